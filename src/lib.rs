@@ -10,6 +10,7 @@ pub mod testing;
 
 pub use quorate_client as client;
 pub use quorate_eventsourcing as eventsourcing;
+pub use quorate_health as health;
 pub use quorate_proto as pb;
 pub use quorate_resilience::{self as resilience, layers};
 pub use quorate_server as server;

@@ -21,6 +21,8 @@ const DETERMINISTIC: &[&str] = &[
     "crates/machine/src/",
     "crates/resilience/src/",
     "crates/client/src/lease.rs",
+    "crates/health/src/report.rs",
+    "crates/health/src/state.rs",
     "crates/sim/src/",
     "crates/node/src/replica.rs",
     "crates/node/src/replica/",

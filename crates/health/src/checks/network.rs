@@ -1,0 +1,241 @@
+//! Checks over TCP, HTTP and gRPC, which are safe to run against untrusted servers.
+//!
+//! A run opens one connection, reads at most 64 KiB from it, and starts no task, so dropping the
+//! run closes the connection. It follows no redirect and uses no proxy, and its outcome contains
+//! no text from the response.
+
+use std::net::SocketAddr;
+#[cfg(feature = "tls")]
+use std::sync::Arc;
+
+use bytes::{BufMut as _, BytesMut};
+use http::{
+    Request, StatusCode, header,
+    uri::{Authority, PathAndQuery},
+};
+use hyper_util::rt::TokioIo;
+use prost::Message as _;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
+#[cfg(feature = "tls")]
+use tokio_rustls::{TlsConnector, rustls::ClientConfig};
+use tonic::{Code, codegen::StdError};
+
+use crate::{
+    Check, Error, Outcome,
+    pb::{HealthCheckRequest, HealthCheckResponse, health_check_response::ServingStatus},
+};
+
+/// The maximum number of bytes that a run reads, including a TLS handshake.
+const READ_BYTES_MAX: u32 = 64 << 10;
+
+const USER_AGENT: &str = "quorate-health";
+
+trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
+
+/// The server that a check connects to.
+#[derive(Clone, Debug)]
+pub struct Target {
+    authority: Authority,
+    resolved: Option<SocketAddr>,
+    #[cfg(feature = "tls")]
+    tls: Option<Arc<ClientConfig>>,
+}
+
+impl Target {
+    /// The server at `host:port`. Each run resolves the host again.
+    ///
+    /// # Errors
+    /// If the address has another form.
+    pub fn new(address: &str) -> Result<Self, Error> {
+        let authority = address
+            .parse::<Authority>()
+            .ok()
+            .filter(|it| it.port().is_some() && !it.host().is_empty() && !address.contains('@'))
+            .ok_or_else(|| Error::new("address", format!("{address:?} is not HOST:PORT")))?;
+        Ok(Self {
+            authority,
+            resolved: None,
+            #[cfg(feature = "tls")]
+            tls: None,
+        })
+    }
+
+    /// Connects only to this address. Requests and TLS still name the host.
+    #[must_use]
+    pub const fn resolved(mut self, address: SocketAddr) -> Self {
+        self.resolved = Some(address);
+        self
+    }
+
+    /// Connects with TLS. The check chooses the ALPN protocol.
+    #[cfg(feature = "tls")]
+    #[must_use]
+    pub fn tls(mut self, config: Arc<ClientConfig>) -> Self {
+        self.tls = Some(config);
+        self
+    }
+
+    /// Returns the connection and its URI scheme.
+    #[cfg_attr(not(feature = "tls"), expect(unused_variables, reason = "ALPN is part of TLS"))]
+    async fn connect(&self, alpn: Option<&str>) -> Result<(Box<dyn Io>, &'static str), StdError> {
+        let address = match self.resolved {
+            Some(address) => address.to_string().parse()?,
+            None => self.authority.clone(),
+        };
+        let tcp = quorate_host::tcp::dial(&address)
+            .await
+            .map_err(|error| format!("cannot connect to {address}: {error}"))?;
+        let (read, write) = tokio::io::split(tcp.into_inner());
+        let io = tokio::io::join(read.take(READ_BYTES_MAX.into()), write);
+        #[cfg(feature = "tls")]
+        if let Some(config) = &self.tls {
+            let mut config = ClientConfig::clone(config);
+            config.alpn_protocols = alpn.into_iter().map(Vec::from).collect();
+            let name = self.authority.host().trim_matches(['[', ']']).to_owned().try_into()?;
+            let io = TlsConnector::from(Arc::new(config)).connect(name, io).await?;
+            return Ok((Box::new(io), "https"));
+        }
+        Ok((Box::new(io), "http"))
+    }
+}
+
+/// Drives a connection until an exchange on it ends. The exchange reports the connection's errors.
+async fn drive<T>(connection: impl Future, exchange: impl Future<Output = T>) -> T {
+    let mut exchange = std::pin::pin!(exchange);
+    tokio::select! {
+        biased;
+        result = &mut exchange => result,
+        () = async { drop(connection.await) } => exchange.await,
+    }
+}
+
+/// Passes if the server accepts a connection, and completes the handshake if TLS is set.
+#[derive(Clone, Debug)]
+pub struct Tcp(Target);
+
+impl Tcp {
+    /// Connects to this server.
+    #[must_use]
+    pub const fn new(target: Target) -> Self {
+        Self(target)
+    }
+}
+
+impl Check for Tcp {
+    async fn run(&self) -> Outcome {
+        self.0.connect(None).await.map(drop).into()
+    }
+}
+
+/// Sends `GET` with HTTP/1.1. As in Consul, 2xx passes, 429 is degraded, and other statuses fail.
+#[derive(Clone, Debug)]
+pub struct Http {
+    target: Target,
+    path: PathAndQuery,
+}
+
+impl Http {
+    /// Requests `path`, which may have a query.
+    ///
+    /// # Errors
+    /// If the path does not start with `/`, or has characters that need escaping.
+    pub fn new(target: Target, path: &str) -> Result<Self, Error> {
+        match path.parse() {
+            Ok(parsed) if path.starts_with('/') => Ok(Self { target, path: parsed }),
+            _ => Err(Error::new("path", format!("{path:?} is not a URL path such as /readyz"))),
+        }
+    }
+
+    async fn status(&self) -> Result<StatusCode, StdError> {
+        let (io, _) = self.target.connect(Some("http/1.1")).await?;
+        let (mut sender, connection) =
+            hyper::client::conn::http1::handshake(TokioIo::new(io)).await?;
+        let request = Request::get(self.path.clone())
+            .header(header::HOST, self.target.authority.as_str())
+            .header(header::USER_AGENT, USER_AGENT)
+            .header(header::CONNECTION, "close")
+            .body(String::new())?;
+        Ok(drive(connection, sender.send_request(request)).await?.status())
+    }
+}
+
+impl Check for Http {
+    async fn run(&self) -> Outcome {
+        match self.status().await {
+            Ok(code) if code.is_success() => Outcome::passing(),
+            Ok(code @ StatusCode::TOO_MANY_REQUESTS) => Outcome::degraded(format!("HTTP {code}")),
+            Ok(code) => Outcome::failing(format!("HTTP {code}")),
+            Err(error) => Outcome::failing(error),
+        }
+    }
+}
+
+/// Calls `grpc.health.v1.Health/Check`, and passes if the answer is `SERVING`.
+#[derive(Clone, Debug)]
+pub struct Grpc {
+    target: Target,
+    request: HealthCheckRequest,
+}
+
+impl Grpc {
+    /// Asks for `service`; the empty name is the whole server.
+    pub fn new(target: Target, service: impl Into<String>) -> Self {
+        Self { target, request: HealthCheckRequest { service: service.into() } }
+    }
+
+    /// Uses h2 directly, because the tasks of a tonic channel could outlive the run.
+    async fn status(&self) -> Result<ServingStatus, StdError> {
+        let (io, scheme) = self.target.connect(Some("h2")).await?;
+        let (mut sender, connection) = h2::client::Builder::new()
+            .enable_push(false)
+            .max_header_list_size(READ_BYTES_MAX)
+            .handshake(io)
+            .await?;
+        let uri = format!("{scheme}://{}/grpc.health.v1.Health/Check", self.target.authority);
+        let request = Request::post(uri)
+            .header(header::CONTENT_TYPE, "application/grpc")
+            .header(header::TE, "trailers")
+            .header(header::USER_AGENT, USER_AGENT)
+            .body(())?;
+        // A gRPC message follows a compression flag and its length.
+        let mut message = BytesMut::zeroed(1);
+        message.put_u32(self.request.encoded_len().try_into()?);
+        self.request.encode(&mut message)?;
+        let exchange = async {
+            let (response, mut body) = sender.send_request(request, false)?;
+            body.send_data(message.freeze(), true)?;
+            let (head, mut body) = response.await?.into_parts();
+            let mut data = Vec::new();
+            while let Some(chunk) = body.data().await {
+                data.put(chunk?);
+            }
+            Ok::<_, h2::Error>((data, body.trailers().await?.unwrap_or(head.headers)))
+        };
+        // The error itself would print the server's debug data.
+        let (data, trailers) =
+            drive(connection, exchange).await.map_err(|error| match error.reason() {
+                Some(reason) => format!("HTTP/2 error {reason:?}"),
+                None => "the connection closed before the response".to_owned(),
+            })?;
+        let code = trailers.get("grpc-status").map(|code| Code::from_bytes(code.as_bytes()));
+        match (code, data.as_slice()) {
+            (Some(Code::Ok), [0, _, _, _, _, message @ ..]) => {
+                Ok(HealthCheckResponse::decode(message)?.status())
+            }
+            (Some(Code::Ok) | None, _) => Err("the response is not gRPC".into()),
+            (Some(code), _) => Err(format!("gRPC status {code:?}").into()),
+        }
+    }
+}
+
+impl Check for Grpc {
+    async fn run(&self) -> Outcome {
+        match self.status().await {
+            Ok(ServingStatus::Serving) => Outcome::passing(),
+            Ok(status) => Outcome::failing(status.as_str_name()),
+            Err(error) => Outcome::failing(error),
+        }
+    }
+}
