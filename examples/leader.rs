@@ -1,4 +1,4 @@
-//! Any number of workers, of which one leads at a time: the one that holds a lock.
+//! Any number of workers, of which one leads at a time.
 //!
 //! Start a cluster with `cargo run --release -- up`. Then start two or three workers, each in its
 //! own terminal, with `cargo run --example leader`. Stop the leader with Ctrl-C, or kill it with
@@ -10,10 +10,10 @@ use std::{env, error::Error, pin::pin, process, time::Duration};
 use quorate::client::{self, Client, LockGuard, Put, Reason};
 use tokio::{signal, time};
 
-/// The lock that the workers compete for.
-const LOCK: &str = "examples/leader";
+/// The election of the workers.
+const ELECTION: &str = "examples/leader";
 
-/// How long the lock of a crashed leader remains held.
+/// How long the leadership outlives a crashed leader.
 const TTL: Duration = Duration::from_secs(5);
 
 /// How often the leader does its work.
@@ -31,16 +31,16 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let mut stop = pin!(signal::ctrl_c());
     let mut turns = time::interval(TURN);
     loop {
-        println!("{me} waits for the lock");
+        println!("{me} is a candidate");
         let guard = tokio::select! {
-            guard = client.locks().lock(LOCK).ttl(TTL).owner(&me).acquire() => guard,
-            // Dropping the future cancels the acquire.
+            guard = client.elections().campaign(ELECTION, &me).ttl(TTL).win() => guard,
+            // Dropping the future withdraws the candidate.
             stop = &mut stop => return Ok(stop?),
         };
         let guard = match guard {
             Ok(guard) => guard,
             Err(error) => {
-                eprintln!("{me} cannot acquire the lock: {error}");
+                eprintln!("{me} cannot campaign: {error}");
                 turns.tick().await;
                 continue;
             }
@@ -52,12 +52,12 @@ async fn main() -> Result<(), Box<dyn Error>> {
                 Err(loss) => eprintln!("{me} no longer leads: {loss}"),
             },
             stop = &mut stop => {
-                guard.release().await?;
-                println!("{me} released the lock");
+                guard.resign().await?;
+                println!("{me} resigned");
                 return Ok(stop?);
             }
         }
-        // Dropping the guard releases the lock if this worker still holds it.
+        // Dropping the guard resigns if this worker still leads.
     }
 }
 

@@ -30,5 +30,9 @@ pub struct Balancing;
 pub struct Events;
 
 #[cfg(doctest)]
+#[doc = include_str!("../docs/locks.md")]
+pub struct Locks;
+
+#[cfg(doctest)]
 #[doc = include_str!("../docs/resilience.md")]
 pub struct Resilience;

@@ -3,8 +3,8 @@
 use clap::{Parser, Subcommand};
 
 use crate::cli::{
-    Globals, bench, check, cluster, completions, events, kv, lab, lock, node, service, session,
-    sim, status, up,
+    Globals, bench, check, cluster, completions, elect, events, kv, lab, lock, node, service,
+    session, sim, status, up,
 };
 
 /// A coordination and event-streaming server on one Raft log, and its command line.
@@ -41,6 +41,8 @@ pub enum Command {
     /// Acquire and inspect locks with fencing tokens
     #[command(subcommand)]
     Lock(lock::LockCommand),
+    /// Run a command as the leader of an election, or see who leads
+    Elect(elect::ElectArgs),
     /// Register and discover services
     #[command(subcommand, visible_alias = "discovery")]
     Service(service::ServiceCommand),

@@ -109,6 +109,9 @@ pub struct AppendArgs {
     /// Consider only events after this position for --unless-type and --unless-tag
     #[arg(long, default_value_t = 0, value_name = "POSITION", hide_default_value = true)]
     after: u64,
+    /// Append only while this lock is held with this fencing token
+    #[arg(long, value_name = "NAME:TOKEN", value_parser = super::kv::held_lock)]
+    require_lock: Option<quorate_proto::kv::v1::HeldLock>,
 }
 
 /// Flags that select events.
@@ -238,6 +241,7 @@ async fn append(context: &Context, args: AppendArgs) -> Result<(), Error> {
             events: batch,
             expected,
             condition: condition.clone(),
+            require_lock: args.require_lock.clone(),
             ..Default::default()
         };
         let answer = events.append(request).await?;

@@ -398,7 +398,7 @@ async fn standard_input() -> Result<Bytes, Error> {
     Ok(all.into())
 }
 
-fn held_lock(text: &str) -> Result<HeldLock, String> {
+pub(super) fn held_lock(text: &str) -> Result<HeldLock, String> {
     let parsed = text.rsplit_once(':').and_then(|(name, token)| Some((name, token.parse().ok()?)));
     let (name, fencing_token) = parsed.ok_or_else(|| format!("`{text}` is not NAME:TOKEN"))?;
     Ok(HeldLock { name: name.to_owned(), fencing_token })

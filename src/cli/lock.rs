@@ -3,7 +3,7 @@
 //! With a command, the lock is renewed while the command runs, and the command is stopped if the
 //! lock is lost. Standard output then belongs to the command.
 
-use std::{ffi::OsString, future::Future};
+use std::{convert::Infallible, ffi::OsString, future::Future};
 
 use clap::{Args, Subcommand};
 use tokio::time::{Instant, sleep_until};
@@ -22,8 +22,8 @@ use crate::{
 use quorate_client as client;
 use quorate_client::LockGuard;
 use quorate_proto::lock::v1::{
-    AcquireRequest, AcquireResponse, DescribeRequest, ListRequest, ListResponse, Lock, LockEvent,
-    ReleaseRequest, RenewRequest, WatchRequest, lock_event::Kind,
+    AcquireRequest, AcquireResponse, BreakRequest, DescribeRequest, ListRequest, ListResponse,
+    Lock, LockEvent, ReleaseRequest, RenewRequest, WatchRequest, lock_event::Kind,
 };
 use quorate_types::Duration;
 
@@ -43,7 +43,7 @@ const PATIENCE: Duration = Duration::from_secs(1);
 pub enum LockCommand {
     /// Acquire a lock; with CMD, hold it while CMD runs
     #[command(
-        after_help = "Examples:\n  quorate lock acquire demo --ttl 10s -- ./backup.sh\n  quorate -o json lock acquire demo --ttl 30s --wait 0s\n\nCMD gets QUORATE_LOCK_NAME and QUORATE_FENCING_TOKEN in its environment. quorate exits with\nCMD's exit code; use --error-exit-code to distinguish quorate's own errors.\n\nIf renewals fail, CMD gets SIGTERM, and after a fifth of the TTL (at most 5s) SIGKILL, before the\nlock expires; quorate then exits with 74. CMD can overlap with the next holder for that time only\nif the lock was taken away or this machine was paused. If quorate is killed, CMD is stopped too.\n\nWithout CMD, the lock is held until its TTL expires or it is released."
+        after_help = "Examples:\n  quorate lock acquire demo --ttl 10s -- ./backup.sh\n  quorate -o json lock acquire demo --ttl 30s --wait 0s\n  quorate lock acquire data --shared -- ./report.sh\n  quorate lock acquire deploys --permits 3 -- ./deploy.sh\n\nCMD gets QUORATE_LOCK_NAME and QUORATE_FENCING_TOKEN in its environment. quorate exits with\nCMD's exit code; use --error-exit-code to distinguish quorate's own errors.\n\nIf renewals fail, CMD gets SIGTERM, and after a fifth of the TTL (at most 5s) SIGKILL, before the\nlock expires; quorate then exits with 74. CMD can overlap with the next holder for that time only\nif the lock was taken away or this machine was paused. If quorate is killed, CMD is stopped too.\n\nWithout CMD, the lock is held until its TTL expires or it is released."
     )]
     Acquire(AcquireArgs),
     /// Extend a held lock by its TTL
@@ -52,7 +52,12 @@ pub enum LockCommand {
     /// Release a held lock
     #[command(after_help = "Example:\n  quorate lock release demo --fencing-token 42")]
     Release(GrantArgs),
-    /// Show the holder and the waiters of a lock
+    /// Take a lock from its holders; every node logs it
+    #[command(
+        after_help = "Example:\n  quorate lock break demo --fencing-token 42 --reason stuck\n\nThe tokens are void at once, but a holder notices only at its next renewal. Its lock delay applies;\nbreak the token again to end the delay."
+    )]
+    Break(BreakArgs),
+    /// Show the holders and the waiters of a lock
     #[command(after_help = "Example:\n  quorate lock describe demo")]
     Describe(DescribeArgs),
     /// List held locks
@@ -68,12 +73,28 @@ pub enum LockCommand {
 pub struct AcquireArgs {
     /// The lock's name
     name: String,
+    /// Hold the lock together with other shared holders, as a reader
+    #[arg(long, conflicts_with = "permits")]
+    shared: bool,
+    /// Take one permit of a semaphore with N; 1 to 1000
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    permits: Option<u32>,
+    #[command(flatten)]
+    hold: HoldArgs,
+}
+
+/// Flags of the commands that wait for a lock and hold it.
+#[derive(Debug, Args)]
+pub(super) struct HoldArgs {
     /// Time after the last renewal at which the lock expires; 1s to 24h
     #[arg(long, default_value = "30s", value_name = "DURATION", value_parser = parse_duration)]
     ttl: Duration,
     /// How long to wait for the lock: forever, 0s to try once, or a duration
     #[arg(long, default_value = "forever", value_name = "forever|0s|D", value_parser = parse_wait)]
     wait: Wait,
+    /// Keep others out for this long if the lock expires or is broken; at most 60s [default: 0s]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    lock_delay: Option<Duration>,
     /// Label of the holder, shown to others [default: the user name and process id]
     #[arg(long)]
     owner: Option<String>,
@@ -99,11 +120,27 @@ pub struct GrantArgs {
     fencing_token: u64,
 }
 
+/// Flags of `lock break`.
+#[derive(Debug, Args)]
+pub struct BreakArgs {
+    /// The lock's name
+    name: String,
+    /// Break only the grant with this token [default: all current grants]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    fencing_token: Option<u64>,
+    /// Why, for the nodes' logs
+    #[arg(long, value_name = "TEXT")]
+    reason: String,
+}
+
 /// Flags of `lock describe`.
 #[derive(Debug, Args)]
 pub struct DescribeArgs {
     /// The lock's name
     name: String,
+    /// Of the waiters, show only those with this label
+    #[arg(long, value_name = "OWNER")]
+    waiter: Option<String>,
     /// Read the local state of the node that answers, which may be stale
     #[arg(long)]
     stale: bool,
@@ -134,10 +171,12 @@ impl LockCommand {
     /// Returns the exit code, which may be that of the user's command.
     pub(crate) async fn run(self, context: &Context) -> Result<u8, Error> {
         match self {
-            Self::Acquire(args) => {
-                let code = args.error_exit_code;
-                return acquire(context, args).await.map_err(|error| error.exiting_with(code));
+            Self::Acquire(AcquireArgs { name, shared, permits, hold }) => {
+                let permits = permits.unwrap_or(0);
+                let request = AcquireRequest { name, shared, permits, ..Default::default() };
+                return hold.hold(context, request).await;
             }
+            Self::Break(args) => break_lock(context, args).await?,
             Self::Renew(args) => renew(context, args).await?,
             Self::Release(args) => release(context, args).await?,
             Self::Describe(args) => describe(context, args).await?,
@@ -148,23 +187,35 @@ impl LockCommand {
     }
 }
 
-async fn acquire(context: &Context, args: AcquireArgs) -> Result<u8, Error> {
-    let AcquireArgs { name, ttl, wait, owner, command, error_exit_code: _ } = args;
+impl HoldArgs {
+    /// Completes a request with these flags, acquires the lock, and runs the command if there is one.
+    pub(super) async fn hold(
+        self,
+        context: &Context,
+        request: AcquireRequest,
+    ) -> Result<u8, Error> {
+        let code = self.error_exit_code;
+        acquire(context, request, self).await.map_err(|error| error.exiting_with(code))
+    }
+}
+
+async fn acquire(context: &Context, request: AcquireRequest, args: HoldArgs) -> Result<u8, Error> {
+    let HoldArgs { ttl, wait, lock_delay, owner, command, error_exit_code: _ } = args;
     let request = AcquireRequest {
-        name: name.clone(),
         ttl: Some(to_proto(ttl, "--ttl")?),
         wait: wait.0.map(|wait| to_proto(wait, "--wait")).transpose()?,
+        lock_delay: lock_delay.map(|delay| to_proto(delay, "--lock-delay")).transpose()?,
         owner: owner.unwrap_or_else(whoami),
-        ..Default::default()
+        ..request
     };
     let locks = context.client.locks();
     if command.is_empty() {
-        let grant = granted(&name, locks.acquire(request)).await?;
+        let grant = granted(&locks, &request, locks.acquire(request.clone())).await?;
         context.show.answer(&grant, grant_table)?;
         return Ok(0);
     }
     let watchdog = Watchdog::start()?;
-    let guard = granted(&name, locks.acquire_guard(request)).await?;
+    let guard = granted(&locks, &request, locks.acquire_guard(request.clone())).await?;
     run_while_held(guard, grace(ttl), watchdog, &command).await
 }
 
@@ -173,20 +224,36 @@ fn grace(ttl: Duration) -> Duration {
     (ttl / GRACE_SHARE).min(GRACE_MAX)
 }
 
-/// Waits for the grant, and prints a message at a terminal if that takes long.
+/// Waits for the grant, and shows the position in the queue at a terminal if that takes long.
 async fn granted<T>(
-    name: &str,
+    locks: &client::Locks,
+    request: &AcquireRequest,
     grant: impl Future<Output = Result<T, client::Error>>,
 ) -> Result<T, Error> {
-    tokio::pin!(grant);
     tokio::select! {
-        grant = &mut grant => return Ok(grant?),
-        () = sleep_until(Instant::now() + PATIENCE) => {}
+        grant = grant => Ok(grant?),
+        never = show_position(locks, request), if is_heard() => match never {},
     }
-    if is_heard() {
-        say(&format!("waiting for lock {name:?}; press Ctrl-C to cancel"));
+}
+
+async fn show_position(locks: &client::Locks, request: &AcquireRequest) -> Infallible {
+    let name = &request.name;
+    let describe =
+        DescribeRequest { name: name.clone(), waiter_owner: request.owner.clone(), stale: true };
+    let mut shown = None;
+    loop {
+        sleep_until(Instant::now() + PATIENCE).await;
+        let lock = locks.describe(describe.clone()).await.ok().and_then(|answer| answer.lock);
+        // The position is known only if no other waiter has this label.
+        let position = match lock.unwrap_or_default().waiters.as_slice() {
+            [waiter] => format!(" at position {}", waiter.position),
+            _ => String::new(),
+        };
+        if shown.as_ref() != Some(&position) {
+            say(&format!("waiting for lock {name:?}{position}; press Ctrl-C to cancel"));
+            shown = Some(position);
+        }
     }
-    Ok(grant.await?)
 }
 
 /// Runs a command and returns its exit code. Stops it if the lock is lost, or if no renewal is
@@ -285,35 +352,83 @@ async fn release(context: &Context, args: GrantArgs) -> Result<(), Error> {
     })
 }
 
-async fn describe(context: &Context, args: DescribeArgs) -> Result<(), Error> {
-    let request = DescribeRequest { name: args.name, stale: args.stale };
-    let answer = context.client.locks().describe(request).await?;
+async fn break_lock(context: &Context, args: BreakArgs) -> Result<(), Error> {
+    let request = BreakRequest {
+        name: args.name.clone(),
+        fencing_token: args.fencing_token.unwrap_or(0),
+        reason: args.reason,
+        operator: whoami(),
+        ..Default::default()
+    };
+    let answer = context.client.locks().break_lock(request).await?;
     context.show.answer(&answer, |answer| {
-        let lock = answer.lock.clone().unwrap_or_default();
-        let mut table = Table::new(&["PLACE", "OWNER", "TOKEN", "SESSION", "TTL", "SINCE"]);
-        match &lock.holder {
-            None => return format!("{} is free", printable(&lock.name)).into(),
-            Some(holder) => table.row([
-                "holder".into(),
-                optional(&holder.owner).into(),
-                holder.fencing_token.into(),
-                holder.session_id.into(),
-                duration(holder.ttl.as_ref()).into(),
-                time(holder.acquire_time.as_ref()).into(),
-            ]),
-        }
-        for (place, waiter) in lock.waiters.iter().enumerate() {
-            table.row([
-                format!("waiter {}", place + 1).into(),
-                optional(&waiter.owner).into(),
-                "-".into(),
-                table::id(waiter.session_id).into(),
-                "-".into(),
-                time(waiter.enqueue_time.as_ref()).into(),
-            ]);
-        }
-        table.into()
+        let name = printable(&args.name);
+        let broken =
+            answer.fencing_tokens.iter().map(|token| format!("broke {name}, token {token}"));
+        let delay = answer.lock_delay.map(|delay| {
+            format!(
+                "a lock delay of {} has begun; break the token again to end it",
+                duration(Some(&delay))
+            )
+        });
+        Shown::Lines(broken.chain(delay).collect())
     })
+}
+
+async fn describe(context: &Context, args: DescribeArgs) -> Result<(), Error> {
+    let waiter_owner = args.waiter.unwrap_or_default();
+    let request = DescribeRequest { name: args.name, stale: args.stale, waiter_owner };
+    let answer = context.client.locks().describe(request).await?;
+    context.show.answer(&answer, |answer| description(&answer.lock.clone().unwrap_or_default()))
+}
+
+fn description(lock: &Lock) -> Shown {
+    if lock.holder.is_none() && lock.delayed.is_empty() {
+        return format!("{} is free", printable(&lock.name)).into();
+    }
+    let mut table = Table::new(&["PLACE", "OWNER", "TOKEN", "SESSION", "TTL", "MODE", "SINCE"]);
+    for holder in lock.holder.iter().chain(&lock.other_holders) {
+        table.row([
+            "holder".into(),
+            optional(&holder.owner).into(),
+            holder.fencing_token.into(),
+            holder.session_id.into(),
+            duration(holder.ttl.as_ref()).into(),
+            mode(holder.shared, holder.permits).into(),
+            time(holder.acquire_time.as_ref()).into(),
+        ]);
+    }
+    for delayed in &lock.delayed {
+        table.row([
+            "lock delay".into(),
+            optional(&delayed.owner).into(),
+            delayed.fencing_token.into(),
+            "-".into(),
+            "-".into(),
+            "-".into(),
+            format!("until {}", time(delayed.end_time.as_ref())).into(),
+        ]);
+    }
+    for waiter in &lock.waiters {
+        table.row([
+            format!("waiter {}", waiter.position).into(),
+            optional(&waiter.owner).into(),
+            "-".into(),
+            table::id(waiter.session_id).into(),
+            "-".into(),
+            mode(waiter.shared, waiter.permits).into(),
+            time(waiter.enqueue_time.as_ref()).into(),
+        ]);
+    }
+    table.into()
+}
+
+fn mode(shared: bool, permits: u32) -> String {
+    match (shared, permits) {
+        (true, _) => "shared".to_owned(),
+        (false, 0) => "exclusive".to_owned(),
+        (false, permits) => format!("semaphore({permits})"),
+    }
 }
 
 async fn list(context: &Context, args: ListArgs) -> Result<(), Error> {
@@ -332,16 +447,23 @@ async fn list(context: &Context, args: ListArgs) -> Result<(), Error> {
 }
 
 fn locks_table(locks: &[Lock]) -> Table {
-    let mut table = Table::new(&["NAME", "OWNER", "TOKEN", "SESSION", "TTL", "WAITERS", "SINCE"]);
+    let mut table = Table::new(&[
+        "NAME", "OWNER", "TOKEN", "SESSION", "TTL", "WAITERS", "GRANTS", "MODE", "SINCE",
+    ]);
     for lock in locks {
         let holder = lock.holder.clone().unwrap_or_default();
         table.row([
             printable(&lock.name).into(),
             optional(&holder.owner).into(),
-            holder.fencing_token.into(),
-            holder.session_id.into(),
+            table::id(holder.fencing_token).into(),
+            table::id(holder.session_id).into(),
             duration(holder.ttl.as_ref()).into(),
             lock.waiter_count.into(),
+            u64::from(lock.grant_count).into(),
+            match lock.holder {
+                Some(_) => mode(holder.shared, holder.permits).into(),
+                None => "lock delay".into(),
+            },
             time(holder.acquire_time.as_ref()).into(),
         ]);
     }
@@ -372,6 +494,9 @@ fn change(event: &LockEvent) -> String {
             optional(&holder.owner),
             holder.fencing_token
         ),
+        (Kind::Left, Some(holder)) => {
+            format!("{}  LEFT     {name}  token {}", event.revision, holder.fencing_token)
+        }
         _ => format!("{}  FREED    {name}", event.revision),
     }
 }

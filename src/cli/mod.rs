@@ -11,6 +11,7 @@ mod child;
 mod cluster;
 mod completions;
 mod context;
+mod elect;
 mod error;
 mod event_files;
 mod event_groups;

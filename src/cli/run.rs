@@ -125,6 +125,7 @@ async fn carry_out(cli: Cli, found_ca: &OnceCell<PathBuf>) -> Result<u8, Error> 
         Command::Status(args) => args.run(&context()?).await?,
         Command::Kv(command) => command.run(&context()?).await?,
         Command::Lock(command) => return command.run(&context()?).await,
+        Command::Elect(args) => return args.run(&context()?).await,
         Command::Service(command) => return command.run(&context()?).await,
         Command::Session(command) => command.run(&context()?).await?,
         Command::Events(command) => command.run(&context()?).await?,

@@ -16,9 +16,10 @@ use crate::{
 };
 
 /// The services that clients find on a node.
-const CLIENT_SERVICES: [&str; 7] = [
+const CLIENT_SERVICES: [&str; 8] = [
     "quorate.cluster.v1.ClusterService",
     "quorate.discovery.v1.DiscoveryService",
+    "quorate.election.v1.ElectionService",
     "quorate.event.v1.EventService",
     "quorate.group.v1.GroupService",
     "quorate.kv.v1.KvService",

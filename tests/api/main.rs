@@ -5,11 +5,13 @@
 
 mod cli;
 mod commands;
+mod elections;
 mod files;
 mod filters;
 mod groups;
 mod grpcurl;
 mod lab;
+mod locks;
 mod malformed;
 mod observability;
 mod overload;

@@ -113,7 +113,7 @@ async fn waiters_beyond_the_limit_are_refused_and_get_no_place_in_line() {
         let (mut lock, request) = (node.lock.clone(), request.clone());
         waiting.spawn(async move { lock.acquire(request).await });
     }
-    let describe = || DescribeRequest { name: "busy".to_owned(), stale: false };
+    let describe = || DescribeRequest { name: "busy".to_owned(), ..Default::default() };
     let in_line = async |node: &Node| {
         let answer = node.lock.clone().describe(describe()).await.ok()?;
         Some(answer.into_inner().lock?.waiter_count)

@@ -69,7 +69,7 @@ async fn a_lock_answers_only_to_its_token() {
         assert_eq!(info.metadata["fencing_token"], grant.fencing_token.to_string());
         assert_eq!(node.footprint().await, before, "refusals changed something");
 
-        let describe = DescribeRequest { name: name.clone(), stale: false };
+        let describe = DescribeRequest { name: name.clone(), ..Default::default() };
         let lock = node.lock.describe(describe).await.expect("described").into_inner().lock;
         let holder = lock.and_then(|lock| lock.holder).expect("it is held");
         assert_eq!(holder.fencing_token, grant.fencing_token);
@@ -273,7 +273,7 @@ async fn a_deadline_that_ran_out_says_so() {
         let answer = answer.await;
         refused("acquire", answer, Code::DeadlineExceeded, "DEADLINE_EXCEEDED");
         let line = eventually("the waiter to be gone", async || {
-            let describe = DescribeRequest { name: name.clone(), stale: false };
+            let describe = DescribeRequest { name: name.clone(), ..Default::default() };
             let lock = node.lock.clone().describe(describe).await.ok()?.into_inner().lock?;
             (lock.waiter_count == 0).then_some(lock)
         });

@@ -105,7 +105,7 @@ async fn read(client: &Client, call: &Call) -> Result<Answer, Error> {
             Answer::Got { value, revision: Some(answer.revision) }
         }
         Call::Describe { lock } => {
-            let request = DescribeRequest { name: lock.clone(), stale: false };
+            let request = DescribeRequest { name: lock.clone(), ..Default::default() };
             let answer = client.locks().describe(request).await?;
             let holder = answer.lock.and_then(|lock| lock.holder);
             let held = |holder: quorate::pb::lock::v1::Holder| Held {

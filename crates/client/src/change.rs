@@ -3,7 +3,7 @@
 use tokio::time::Instant;
 
 use crate::{Client, Error, call::Limit, router::Effect};
-use quorate_proto::{Unary, discovery, event, group, kv, lock, session};
+use quorate_proto::{Unary, discovery, election, event, group, kv, lock, session};
 
 /// A request with an id.
 pub(crate) trait Identified: Unary {
@@ -63,6 +63,10 @@ identified!(
     kv::v1::CompactRequest,
     lock::v1::AcquireRequest,
     lock::v1::ReleaseRequest,
+    lock::v1::BreakRequest,
+    election::v1::CampaignRequest,
+    election::v1::ProclaimRequest,
+    election::v1::ResignRequest,
     discovery::v1::RegisterRequest,
     discovery::v1::DeregisterRequest,
     discovery::v1::SetInstanceStateRequest,

@@ -33,11 +33,52 @@ pub struct LockRequest {
     wait: Option<Duration>,
     owner: String,
     session_id: u64,
+    shared: bool,
+    permits: Option<u32>,
+    lock_delay: Option<Duration>,
+    value: String,
 }
 
 impl LockRequest {
     pub(super) const fn new(locks: Locks, name: String) -> Self {
-        Self { locks, name, ttl: TTL_DEFAULT, wait: None, owner: String::new(), session_id: 0 }
+        Self {
+            locks,
+            name,
+            ttl: TTL_DEFAULT,
+            wait: None,
+            owner: String::new(),
+            session_id: 0,
+            shared: false,
+            permits: None,
+            lock_delay: None,
+            value: String::new(),
+        }
+    }
+
+    /// Holds the lock together with other shared holders, as a reader. Default: exclusive.
+    pub const fn shared(mut self) -> Self {
+        self.shared = true;
+        self
+    }
+
+    /// Takes one permit of a semaphore with this many; 1 to 1,000. The request fails with
+    /// PERMITS_DIFFER if a holder or waiter has asked for another number.
+    pub const fn permits(mut self, permits: u32) -> Self {
+        self.permits = Some(permits);
+        self
+    }
+
+    /// If the grant expires or is broken, keeps others out for this much longer; at most 60 s,
+    /// default 0. For resources that cannot check tokens (Burrows, *Chubby*, §2.4).
+    pub const fn lock_delay(mut self, delay: Duration) -> Self {
+        self.lock_delay = Some(delay);
+        self
+    }
+
+    /// A text that others see while the lock is held, at most 1,024 bytes.
+    pub fn value(mut self, value: impl Into<String>) -> Self {
+        self.value = value.into();
+        self
     }
 
     /// The lock expires this long after its last renewal; 1 s to 24 h, default 30 s. Ignored with
@@ -75,7 +116,14 @@ impl LockRequest {
     /// # Errors
     /// As [`Locks::acquire_guard`].
     pub async fn acquire(self) -> Result<LockGuard, Error> {
+        if self.permits == Some(0) {
+            return Err(Error::invalid("permits must be at least 1"));
+        }
         let request = AcquireRequest {
+            shared: self.shared,
+            permits: self.permits.unwrap_or(0),
+            value: self.value,
+            lock_delay: self.lock_delay.map(|delay| to_proto(delay, "lock_delay")).transpose()?,
             ttl: Some(to_proto(self.ttl, "ttl")?),
             wait: self.wait.map(|wait| to_proto(wait, "wait")).transpose()?,
             name: self.name,
@@ -86,7 +134,7 @@ impl LockRequest {
         self.locks.acquire_guard(request).await
     }
 
-    /// Tries once: `None` if another client holds the lock. Not cancel-safe, as
+    /// Tries once: `None` if the request would have to wait. Not cancel-safe, as
     /// [`LockRequest::acquire`].
     ///
     /// # Errors

@@ -12,9 +12,10 @@ use crate::{
     stack::Node,
 };
 use quorate_proto::lock::v1::{
-    AcquireRequest, AcquireResponse, DescribeRequest, DescribeResponse, ListRequest, ListResponse,
-    Lock, LockEvent, ReleaseRequest, ReleaseResponse, RenewRequest, RenewResponse, WatchRequest,
-    WatchResponse, lock_event::Kind, lock_service_client::LockServiceClient,
+    AcquireRequest, AcquireResponse, BreakRequest, BreakResponse, DescribeRequest,
+    DescribeResponse, Holder, ListRequest, ListResponse, Lock, LockEvent, ReleaseRequest,
+    ReleaseResponse, RenewRequest, RenewResponse, WatchRequest, WatchResponse, lock_event::Kind,
+    lock_service_client::LockServiceClient,
 };
 use quorate_types::Duration;
 
@@ -56,7 +57,7 @@ impl Client {
 
 impl Locks {
     /// Creates a request for a lock that is held until its guard is dropped. Await it, or first
-    /// set a TTL, a time limit for waiting, an owner or a session.
+    /// set a mode, a TTL, a time limit for waiting, an owner or a session.
     pub fn lock(&self, name: impl Into<String>) -> LockRequest {
         LockRequest::new(self.clone(), name.into())
     }
@@ -118,6 +119,17 @@ impl Locks {
         self.client.change(request).await
     }
 
+    /// Takes a lock from one holder or from all; every node logs it. The holders notice at their
+    /// next renewal, but their tokens are void at once.
+    ///
+    /// Not cancel-safe: if dropped, the change may or may not take effect, but never twice.
+    ///
+    /// # Errors
+    /// FAILED_PRECONDITION if the lock is free, or not held with the given token.
+    pub async fn break_lock(&self, request: BreakRequest) -> Result<BreakResponse, Error> {
+        self.client.change(request).await
+    }
+
     /// Describes one lock.
     ///
     /// Cancel-safe.
@@ -170,23 +182,32 @@ impl Resume for Reconciling<WatchRequest> {
     }
 }
 
+/// The token that an event is about, unless the grant is exclusive.
+fn shared_token(event: &LockEvent) -> Option<u64> {
+    let holder = event.lock.as_ref()?.holder.as_ref()?;
+    (holder.shared || holder.permits > 0 || event.kind() == Kind::Left)
+        .then_some(holder.fencing_token)
+}
+
 impl Entry for LockEvent {
     fn name(&self) -> Bytes {
-        self.lock.as_ref().map(|lock| lock.name.clone().into()).unwrap_or_default()
+        let name = self.lock.as_ref().map_or("", |lock| &lock.name);
+        format!("{name}\0{}", shared_token(self).unwrap_or(0)).into()
     }
 
     fn identity(&self) -> u64 {
-        let holder = self.lock.as_ref().and_then(|lock| lock.holder.as_ref());
-        holder.map_or(0, |holder| holder.fencing_token)
+        self.revision
     }
 
     fn is_gone(&self) -> bool {
-        self.kind() == Kind::Freed
+        matches!(self.kind(), Kind::Freed | Kind::Left)
     }
 
-    fn gone(mut self, revision: u64) -> Self {
-        let name = self.lock.take().map(|lock| lock.name).unwrap_or_default();
-        let lock = Some(Lock { name, ..Default::default() });
-        Self { kind: Kind::Freed.into(), lock, revision }
+    fn gone(self, revision: u64) -> Self {
+        let token = shared_token(&self);
+        let holder = token.map(|fencing_token| Holder { fencing_token, ..Holder::default() });
+        let name = self.lock.map(|lock| lock.name).unwrap_or_default();
+        let lock = Some(Lock { name, holder, ..Default::default() });
+        Self { kind: token.map_or(Kind::Freed, |_| Kind::Left).into(), lock, revision }
     }
 }

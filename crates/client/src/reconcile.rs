@@ -121,6 +121,19 @@ mod tests {
     }
 
     #[test]
+    fn a_shared_holder_that_left_during_an_interruption_is_reported() {
+        let shared = |token| {
+            let mut event = granted("a", token);
+            event.lock.get_or_insert_default().holder.get_or_insert_default().shared = true;
+            event
+        };
+        let mut watch = Reconciling::new(WatchRequest::default());
+        told(&mut watch, vec![shared(1), shared(2)], true);
+        watch.begin();
+        assert_eq!(told(&mut watch, vec![shared(2)], true), [("a".to_owned(), Kind::Left)]);
+    }
+
+    #[test]
     fn a_second_snapshot_tells_only_what_changed_and_what_is_gone() {
         let mut watch = Reconciling::new(WatchRequest::default());
         let first = told(&mut watch, vec![granted("a", 1), granted("b", 2), granted("c", 3)], true);

@@ -286,6 +286,12 @@ impl Append {
         self
     }
 
+    /// Appends only while this lock is held with its token; see [`crate::LockGuard::proof`].
+    pub fn require_lock(mut self, lock: HeldLock) -> Self {
+        self.0.require_lock = Some(lock);
+        self
+    }
+
     /// Appends only if the last event of the stream has this version; 0 if the stream must not
     /// exist. Default: at any version.
     pub const fn expected_version(mut self, version: u64) -> Self {

@@ -84,7 +84,7 @@ impl Machine {
 
     fn check_format(&mut self) -> Result<(), StoreError> {
         self.is_outdated =
-            self.counters.indexed_from == 0 && cluster::is_founded(self.store.as_ref())?;
+            self.counters.format < head::STATE_FORMAT && cluster::is_founded(self.store.as_ref())?;
         Ok(())
     }
 
@@ -189,6 +189,11 @@ fn fire_timers(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
         let Some(Timer { deadline, kind, key }) = buffer.due_timer()? else { break };
         match kind {
             timers::WAIT => lock::time_out(buffer, &key)?,
+            timers::LOCK_DELAY => lock::end_delay(buffer, &key)?,
+            timers::ADMIT => {
+                buffer.clear_timer(deadline, timers::ADMIT, &key);
+                lock::admit(buffer, &write_buffer::text(&key)?)?;
+            }
             timers::AGE => retention::grow_old(buffer, &write_buffer::text(&key)?, deadline)?,
             timers::SWEEP => retention::sweep(buffer, deadline)?,
             timers::GROUP => group::fall_due(buffer, &write_buffer::text(&key)?, deadline)?,

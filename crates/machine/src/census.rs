@@ -13,7 +13,7 @@ pub struct Census {
     pub keys: u64,
     /// Sessions.
     pub sessions: u64,
-    /// Held locks.
+    /// Grants of locks.
     pub locks: u64,
     /// Registered instances, the cluster's nodes included.
     pub instances: u64,

@@ -10,6 +10,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::{
     command::{CHECKED, Command, Properties, done},
     effect::Keyspace,
+    head::STATE_FORMAT,
     keyspace, labels,
     outcome::{Decision, invalid},
     store::{Reader, StoreError},
@@ -80,7 +81,7 @@ impl Command for FoundCluster {
             return Ok(Err(refusal(Reason::WrongIdentity, message).with("cluster_id", known)));
         }
         buffer.put(id_key(), id.to_string().into_bytes());
-        labels::begin(buffer, self.state_format);
+        raise_format(buffer, self.state_format);
         for member in &self.members {
             save(buffer, member)?;
         }
@@ -99,7 +100,7 @@ impl Command for RaiseStateFormat {
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
-        labels::begin(buffer, self.state_format);
+        raise_format(buffer, self.state_format);
         done(Done {})
     }
 }
@@ -193,6 +194,11 @@ impl View {
             keyspace::rows(self.reader().as_ref(), Keyspace::Members, &KeyRange::prefix(b""));
         rows.map(|row| write_buffer::decode(row?.value)).collect()
     }
+}
+
+fn raise_format(buffer: &mut WriteBuffer<'_>, format: u32) {
+    buffer.counters.format = buffer.counters.format.max(format.min(STATE_FORMAT));
+    labels::begin(buffer, format);
 }
 
 #[cfg(test)]

@@ -112,6 +112,8 @@ pub(crate) fn of(op: &Op) -> &dyn Command {
         Op::CloseSession(command) => command,
         Op::Acquire(command) => command,
         Op::Release(command) => command,
+        Op::BreakLock(command) => command,
+        Op::Proclaim(command) => command,
         Op::CancelAcquire(command) => command,
         Op::Register(command) => command,
         Op::Deregister(command) => command,

@@ -15,7 +15,8 @@ use quorate_types::{Duration, LogTime, Revision, SessionId};
 pub enum Keyspace {
     /// Keys of users.
     User,
-    /// Held locks: key is the name, value an encoded `lock.v1.Lock` without waiters.
+    /// Grants of locks: key is the name, or `name \0 token` unless the grant is exclusive; value is
+    /// an encoded `lock.v1.Lock` with that one holder.
     Locks,
     /// Instances: key is `service \0 instance_id`, value an encoded `discovery.v1.Instance`.
     Instances,

@@ -105,7 +105,7 @@ impl Command for ExpireSessions {
 }
 
 /// Ends sessions. They cannot be used from now on, and what is bound to them is released
-/// in stages. No lock goes to an ended session, and an entry grants each lock at most once.
+/// in stages. No lock goes to an ended session.
 pub(crate) fn end(
     buffer: &mut WriteBuffer<'_>,
     sessions: &[SessionId],
@@ -227,13 +227,10 @@ fn take_stage(
     row: &mut EndedRow,
 ) -> Result<bool, StoreError> {
     let stage = STAGES.get(stage).ok_or_else(|| StoreError("a stage is not known".to_owned()))?;
+    let why = if row.expired { End::Expired } else { End::Closed };
     match *stage {
-        Stage::Queues => lock::leave_queues(
-            buffer,
-            session,
-            if row.expired { End::Expired } else { End::Closed },
-        ),
-        Stage::Rows(keyspace) => release_rows(buffer, session, keyspace, &mut row.after),
+        Stage::Queues => lock::leave_queues(buffer, session, why),
+        Stage::Rows(keyspace) => release_rows(buffer, session, why, keyspace, &mut row.after),
         Stage::Requests => dedup::forget_session(buffer, session),
     }
 }
@@ -241,6 +238,7 @@ fn take_stage(
 fn release_rows(
     buffer: &mut WriteBuffer<'_>,
     session: SessionId,
+    why: End,
     keyspace: Keyspace,
     after: &mut Bytes,
 ) -> Result<bool, StoreError> {
@@ -254,7 +252,7 @@ fn release_rows(
         buffer.scan_allowed(&start, range.end.as_deref(), |key, _| Ok(key.slice(prefix..)))?;
     for key in &keys {
         if keyspace == Keyspace::Locks {
-            lock::release_ended(buffer, &write_buffer::text(key)?)?;
+            lock::release_ended(buffer, key, why)?;
         } else {
             buffer.delete_row(keyspace, key)?;
         }

@@ -14,6 +14,7 @@ use crate::{
     cluster,
     command::{Command, client_request, done},
     conditions::{self, check_expectation},
+    kv::{check_held_lock, check_lock},
     labels,
     limits::{TAG_BYTES_MAX, check_metadata, check_size, check_text, too_many},
     outcome::{Decision, invalid},
@@ -86,6 +87,7 @@ impl Command for AppendRequest {
             return Err(too_many("`checks`", self.checks.len(), STREAMS_MAX));
         }
         conditions::check(self)?;
+        check_held_lock(self.require_lock.as_ref())?;
         let mut ids = BTreeSet::new();
         for event in &self.events {
             if let Some(id) = check_event(event)?
@@ -107,6 +109,9 @@ impl Command for AppendRequest {
             Ok(None) => {}
             Ok(Some(answer)) => return done(answer),
             Err(refusal) => return Ok(Err(refusal)),
+        }
+        if let Err(refusal) = check_lock(buffer, self.require_lock.as_ref())? {
+            return Ok(Err(refusal));
         }
         let known = |name: &str| targets.iter().find(|target| target.name == name);
         let known = |name: &str| known(name).map(|target| &target.row);

@@ -14,10 +14,10 @@ use crate::{
 use quorate_raft::Membership;
 use quorate_types::{Duration, LogIndex, LogTime, NodeId, Position, Revision, Term};
 
-/// The newest format of the state. A store with a newer one is rejected. A state of the format before
-/// is raised by an entry of the log: from there on, it has an index of events by type and tag.
-pub const STATE_FORMAT: u32 = FORMAT_WITH_INDEX;
-/// The first format with that index.
+/// The newest format of the state. A store with a newer one is rejected, and an older one is raised
+/// by an entry of the log. Format 4 may have shared locks, lock delays, probes and documents.
+pub const STATE_FORMAT: u32 = 4;
+/// The first format with an index of events by type and tag.
 pub(crate) const FORMAT_WITH_INDEX: u32 = 3;
 /// The format without that index.
 const FORMAT_WITHOUT_INDEX: u32 = 2;
@@ -46,6 +46,8 @@ pub struct Head {
 /// Internal counters, replicated like everything else.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Counters {
+    /// The format of the state; 0 before the first entry.
+    pub(crate) format: u32,
     /// All changes up to and including this revision were swept.
     pub(crate) swept_revision: u64,
     /// How many changes of the next revision were also swept.
@@ -164,6 +166,7 @@ pub(crate) fn decode(row: &[u8]) -> Result<(Head, Counters), StoreError> {
         time_offset: Duration::from_millis(row.time_offset_ms),
     };
     let counters = Counters {
+        format: row.format,
         swept_revision: row.swept_revision,
         swept_changes: row.swept_changes,
         request_first: row.request_first,
@@ -186,7 +189,7 @@ pub(crate) fn encode(head: &Head, counters: &Counters) -> Bytes {
     let nodes =
         |ids: &std::collections::BTreeSet<NodeId>| ids.iter().map(|id| id.value()).collect();
     let row = HeadRow {
-        format: if counters.indexed_from > 0 { FORMAT_WITH_INDEX } else { FORMAT_WITHOUT_INDEX },
+        format: counters.format.max(FORMAT_WITHOUT_INDEX),
         index: head.index.value(),
         term: head.term.value(),
         time_ms: head.time.as_millis(),
@@ -235,6 +238,7 @@ mod tests {
             time_offset: Duration::from_millis(11),
         };
         let counters = Counters {
+            format: 3,
             swept_revision: 2,
             swept_changes: 3,
             request_first: 7,
@@ -250,7 +254,7 @@ mod tests {
             deleted_groups: 8,
         };
         assert_eq!(decode(&encode(&head, &counters)).unwrap(), (head, counters));
-        let error = decode(&HeadRow { format: 4, ..HeadRow::default() }.encode_to_vec());
-        assert!(error.unwrap_err().0.contains("format 4"));
+        let error = decode(&HeadRow { format: 99, ..HeadRow::default() }.encode_to_vec());
+        assert!(error.unwrap_err().0.contains("format 99"));
     }
 }

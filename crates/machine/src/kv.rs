@@ -120,7 +120,7 @@ pub(crate) fn check_held_lock(lock: Option<&HeldLock>) -> Result<(), Refusal> {
 }
 
 /// Checks that a lock is held with its token, if the request requires one.
-fn check_lock(buffer: &WriteBuffer<'_>, required: Option<&HeldLock>) -> Decision<()> {
+pub(crate) fn check_lock(buffer: &WriteBuffer<'_>, required: Option<&HeldLock>) -> Decision<()> {
     let Some(HeldLock { name, fencing_token }) = required else { return Ok(Ok(())) };
     if lock::is_held(buffer, name, *fencing_token)? {
         return Ok(Ok(()));

@@ -23,6 +23,9 @@ pub(crate) const RESULT_BYTES_MAX: usize = 2 << 20;
 /// The longest name of a lock, in bytes.
 pub(crate) const LOCK_NAME_BYTES_MAX: usize = 512;
 
+/// The longest value of a holder or leader, in bytes.
+pub(crate) const HOLDER_VALUE_BYTES_MAX: usize = 1_024;
+
 /// The longest name of a stream, in bytes.
 pub(crate) const STREAM_BYTES_MAX: usize = 512;
 
@@ -30,7 +33,7 @@ pub(crate) const STREAM_BYTES_MAX: usize = 512;
 pub(crate) const TAG_BYTES_MAX: usize = 256;
 
 /// The longest label of a session, holder or waiter, in bytes.
-const OWNER_BYTES_MAX: usize = 256;
+pub(crate) const OWNER_BYTES_MAX: usize = 256;
 /// The most entries in the metadata of an instance or event.
 const METADATA_ENTRIES_MAX: usize = 64;
 /// The largest size of such metadata, keys and values together, in bytes.

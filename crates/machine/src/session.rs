@@ -320,6 +320,9 @@ impl View {
             return Ok(Err(session_not_found(session)));
         };
         let text = |name: Bytes| write_buffer::text(&name);
+        // The row of a shared grant has its token after the name.
+        let lock =
+            |row: Bytes| write_buffer::text(row.split(|&byte| byte == 0).next().unwrap_or(&row));
         let instance = |key: Bytes| {
             let key = write_buffer::text(&key)?;
             let (service, id) = key.split_once('\0').unwrap_or((&key, ""));
@@ -327,7 +330,7 @@ impl View {
         };
         Ok(Ok(DescribeResponse {
             session: Some(self.read_session(session, &row)?),
-            locks: self.names_below(bound(session, Keyspace::Locks), text)?,
+            locks: self.names_below(bound(session, Keyspace::Locks), lock)?,
             instances: self.names_below(bound(session, Keyspace::Instances), instance)?,
             keys: self.names_below(bound(session, Keyspace::User), Ok)?,
             waits: self.names_below(waits(session), text)?,

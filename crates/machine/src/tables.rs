@@ -43,6 +43,10 @@ pub(crate) enum Table {
     WaiterOrigin = 0x33,
     /// Other rows of locks (`lock/`).
     LockDetail = 0x34,
+    /// The counts of locks with several holders (`lock/mode.rs`).
+    LockSharing = 0x35,
+    /// Their grants by request id (`lock/holds.rs`).
+    HoldRequest = 0x36,
     /// `position` -> an event (`events.rs`).
     Event = 0x40,
     /// Streams (`events.rs`).

@@ -16,6 +16,10 @@ pub(crate) const WORK: u8 = 4;
 
 /// The end of a delivery or delay in a consumer group; the key is the group's name.
 pub(crate) const GROUP: u8 = 5;
+/// The end of a lock delay; the key is the grant's row.
+pub(crate) const LOCK_DELAY: u8 = 6;
+/// Waiters may be able to join the holders of a lock; the key is its name.
+pub(crate) const ADMIT: u8 = 7;
 
 /// The interval between entries that do leftover work, in log time.
 const WORK_INTERVAL: Duration = Duration::from_millis(10);

@@ -12,7 +12,7 @@ pub struct Command {
     /// The operation.
     #[prost(
         oneof = "command::Op",
-        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41"
+        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43"
     )]
     pub op: ::core::option::Option<command::Op>,
 }
@@ -108,6 +108,12 @@ pub mod command {
         /// Raises the format of the state after an upgrade.
         #[prost(message, tag = "41")]
         RaiseStateFormat(super::RaiseStateFormat),
+        /// Takes a lock from its holders.
+        #[prost(message, tag = "42")]
+        BreakLock(super::super::super::lock::v1::BreakRequest),
+        /// Changes the value of an election's leader.
+        #[prost(message, tag = "43")]
+        Proclaim(super::super::super::election::v1::ProclaimRequest),
     }
 }
 impl ::prost::Name for Command {
@@ -464,7 +470,7 @@ pub struct Outcome {
     /// The result.
     #[prost(
         oneof = "outcome::Result",
-        tags = "1, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39"
+        tags = "1, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 42, 43"
     )]
     pub result: ::core::option::Option<outcome::Result>,
 }
@@ -542,6 +548,12 @@ pub mod outcome {
         /// Of settled parked events.
         #[prost(message, tag = "39")]
         SettleParked(super::super::super::group::v1::SettleParkedResponse),
+        /// Of a broken lock.
+        #[prost(message, tag = "42")]
+        BreakLock(super::super::super::lock::v1::BreakResponse),
+        /// Of a leader's new value.
+        #[prost(message, tag = "43")]
+        Proclaim(super::super::super::election::v1::ProclaimResponse),
     }
 }
 impl ::prost::Name for Outcome {
@@ -641,6 +653,8 @@ pub enum Reason {
     GroupNotFound = 33,
     /// There is a consumer group with this name and other settings: ALREADY_EXISTS.
     GroupExists = 34,
+    /// The lock is in use with another number of permits: FAILED_PRECONDITION.
+    PermitsDiffer = 35,
 }
 impl Reason {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -684,6 +698,7 @@ impl Reason {
             Self::EventMatches => "REASON_EVENT_MATCHES",
             Self::GroupNotFound => "REASON_GROUP_NOT_FOUND",
             Self::GroupExists => "REASON_GROUP_EXISTS",
+            Self::PermitsDiffer => "REASON_PERMITS_DIFFER",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -724,6 +739,7 @@ impl Reason {
             "REASON_EVENT_MATCHES" => Some(Self::EventMatches),
             "REASON_GROUP_NOT_FOUND" => Some(Self::GroupNotFound),
             "REASON_GROUP_EXISTS" => Some(Self::GroupExists),
+            "REASON_PERMITS_DIFFER" => Some(Self::PermitsDiffer),
             _ => None,
         }
     }

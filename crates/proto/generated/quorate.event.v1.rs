@@ -223,6 +223,9 @@ pub struct AppendRequest {
     /// A condition on the events of all streams.
     #[prost(message, optional, tag = "7")]
     pub condition: ::core::option::Option<AppendCondition>,
+    /// Appends only while this lock is held with this token; otherwise FAILED_PRECONDITION.
+    #[prost(message, optional, tag = "8")]
+    pub require_lock: ::core::option::Option<super::super::kv::v1::HeldLock>,
     /// The required state of `stream`; if unset, any.
     #[prost(oneof = "append_request::Expected", tags = "3, 4")]
     pub expected: ::core::option::Option<append_request::Expected>,

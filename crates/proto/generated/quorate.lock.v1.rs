@@ -22,6 +22,21 @@ pub struct AcquireRequest {
     /// position in the queue, or gets the same token while the lock is still held with it.
     #[prost(string, tag = "6")]
     pub request_id: ::prost::alloc::string::String,
+    /// Holds the lock together with other shared holders, up to 1,000; further ones wait. Without
+    /// `shared` and `permits`, the lock is exclusive.
+    #[prost(bool, tag = "7")]
+    pub shared: bool,
+    /// Takes one permit of a semaphore with this many; 1 to 1,000. All holders and waiters that are
+    /// not exclusive must agree on the number. Not together with `shared`.
+    #[prost(uint32, tag = "8")]
+    pub permits: u32,
+    /// If this grant expires or is broken, it keeps others out for this much longer; 0 (default) to
+    /// 60 s. For resources that cannot check tokens. A release has no delay.
+    #[prost(message, optional, tag = "9")]
+    pub lock_delay: ::core::option::Option<::prost_types::Duration>,
+    /// A text that the holder publishes, such as its address; at most 1,024 bytes.
+    #[prost(string, tag = "10")]
+    pub value: ::prost::alloc::string::String,
 }
 impl ::prost::Name for AcquireRequest {
     const NAME: &'static str = "AcquireRequest";
@@ -147,7 +162,59 @@ impl ::prost::Name for ReleaseResponse {
         "/quorate.lock.v1.ReleaseResponse".into()
     }
 }
-/// The holder of a lock.
+/// Takes a lock from its holders.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BreakRequest {
+    /// The lock's name.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Breaks only this grant; 0 breaks all current grants.
+    #[prost(uint64, tag = "2")]
+    pub fencing_token: u64,
+    /// Why, for the nodes' logs; 1 to 256 bytes.
+    #[prost(string, tag = "3")]
+    pub reason: ::prost::alloc::string::String,
+    /// The person or program that breaks it, for the nodes' logs; at most 256 bytes. Not verified.
+    #[prost(string, tag = "4")]
+    pub operator: ::prost::alloc::string::String,
+    /// Makes retries safe; as in AcquireRequest.
+    #[prost(string, tag = "5")]
+    pub request_id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for BreakRequest {
+    const NAME: &'static str = "BreakRequest";
+    const PACKAGE: &'static str = "quorate.lock.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.lock.v1.BreakRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.lock.v1.BreakRequest".into()
+    }
+}
+/// The response to a BreakRequest.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BreakResponse {
+    /// The tokens of the broken grants.
+    #[prost(uint64, repeated, tag = "1")]
+    pub fencing_tokens: ::prost::alloc::vec::Vec<u64>,
+    /// The store's revision after the change.
+    #[prost(uint64, tag = "2")]
+    pub revision: u64,
+    /// The longest lock delay that has begun; absent if none has.
+    #[prost(message, optional, tag = "3")]
+    pub lock_delay: ::core::option::Option<::prost_types::Duration>,
+}
+impl ::prost::Name for BreakResponse {
+    const NAME: &'static str = "BreakResponse";
+    const PACKAGE: &'static str = "quorate.lock.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.lock.v1.BreakResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.lock.v1.BreakResponse".into()
+    }
+}
+/// A holder of a lock.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Holder {
     /// The label from the holder's request.
@@ -165,6 +232,18 @@ pub struct Holder {
     /// When the lock was granted, according to the clocks of a quorum.
     #[prost(message, optional, tag = "5")]
     pub acquire_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// Whether it is a shared holder.
+    #[prost(bool, tag = "6")]
+    pub shared: bool,
+    /// The size of the semaphore, if it holds a permit.
+    #[prost(uint32, tag = "7")]
+    pub permits: u32,
+    /// The lock delay from the holder's request; absent if it is 0.
+    #[prost(message, optional, tag = "8")]
+    pub lock_delay: ::core::option::Option<::prost_types::Duration>,
+    /// What the holder has published.
+    #[prost(string, tag = "9")]
+    pub value: ::prost::alloc::string::String,
 }
 impl ::prost::Name for Holder {
     const NAME: &'static str = "Holder";
@@ -174,6 +253,29 @@ impl ::prost::Name for Holder {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/quorate.lock.v1.Holder".into()
+    }
+}
+/// A grant that has expired or was broken, and keeps others out until its lock delay ends.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DelayedGrant {
+    /// The label of the former holder.
+    #[prost(string, tag = "1")]
+    pub owner: ::prost::alloc::string::String,
+    /// Its token, which is void.
+    #[prost(uint64, tag = "2")]
+    pub fencing_token: u64,
+    /// When the delay ends, according to the clocks of a quorum.
+    #[prost(message, optional, tag = "3")]
+    pub end_time: ::core::option::Option<::prost_types::Timestamp>,
+}
+impl ::prost::Name for DelayedGrant {
+    const NAME: &'static str = "DelayedGrant";
+    const PACKAGE: &'static str = "quorate.lock.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.lock.v1.DelayedGrant".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.lock.v1.DelayedGrant".into()
     }
 }
 /// A position in a lock's queue.
@@ -188,6 +290,15 @@ pub struct Waiter {
     /// When it entered the queue, according to the clocks of a quorum.
     #[prost(message, optional, tag = "3")]
     pub enqueue_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// Its position in the queue; 1 is next.
+    #[prost(uint32, tag = "4")]
+    pub position: u32,
+    /// Whether it waits for a shared lock.
+    #[prost(bool, tag = "5")]
+    pub shared: bool,
+    /// The size of the semaphore, if it waits for a permit.
+    #[prost(uint32, tag = "6")]
+    pub permits: u32,
 }
 impl ::prost::Name for Waiter {
     const NAME: &'static str = "Waiter";
@@ -205,7 +316,7 @@ pub struct Lock {
     /// The lock's name.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// The holder; absent when the lock is free.
+    /// The holder; of several, the oldest. Absent if there is none.
     #[prost(message, optional, tag = "2")]
     pub holder: ::core::option::Option<Holder>,
     /// The waiters in queue order; at most 1,000 are listed. List and Watch return none.
@@ -214,6 +325,15 @@ pub struct Lock {
     /// The total number of waiters.
     #[prost(uint64, tag = "4")]
     pub waiter_count: u64,
+    /// The further holders of a shared lock or semaphore, oldest first. Only Describe returns them.
+    #[prost(message, repeated, tag = "5")]
+    pub other_holders: ::prost::alloc::vec::Vec<Holder>,
+    /// The grants in their lock delay. Only Describe returns them.
+    #[prost(message, repeated, tag = "6")]
+    pub delayed: ::prost::alloc::vec::Vec<DelayedGrant>,
+    /// The number of holders and delayed grants. Watch returns 0.
+    #[prost(uint32, tag = "7")]
+    pub grant_count: u32,
 }
 impl ::prost::Name for Lock {
     const NAME: &'static str = "Lock";
@@ -234,6 +354,9 @@ pub struct DescribeRequest {
     /// Reads the local state of the node that answers; as in kv.v1.RangeRequest.
     #[prost(bool, tag = "2")]
     pub stale: bool,
+    /// Lists only the waiters with this label, from any position of the queue; empty lists all.
+    #[prost(string, tag = "3")]
+    pub waiter_owner: ::prost::alloc::string::String,
 }
 impl ::prost::Name for DescribeRequest {
     const NAME: &'static str = "DescribeRequest";
@@ -365,10 +488,13 @@ pub mod lock_event {
     pub enum Kind {
         /// Never sent.
         Unspecified = 0,
-        /// The lock was granted to `lock.holder`.
+        /// The lock was granted to `lock.holder`, or that holder has changed its value. An exclusive
+        /// holder replaces the exclusive holder before it.
         Granted = 1,
-        /// The lock was released or expired and is free.
+        /// The exclusive grant has ended, and the lock has no holder.
         Freed = 2,
+        /// The shared grant or permit with `lock.holder.fencing_token` has ended; others may remain.
+        Left = 3,
     }
     impl Kind {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -380,6 +506,7 @@ pub mod lock_event {
                 Self::Unspecified => "KIND_UNSPECIFIED",
                 Self::Granted => "KIND_GRANTED",
                 Self::Freed => "KIND_FREED",
+                Self::Left => "KIND_LEFT",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -388,6 +515,7 @@ pub mod lock_event {
                 "KIND_UNSPECIFIED" => Some(Self::Unspecified),
                 "KIND_GRANTED" => Some(Self::Granted),
                 "KIND_FREED" => Some(Self::Freed),
+                "KIND_LEFT" => Some(Self::Left),
                 _ => None,
             }
         }
@@ -441,8 +569,9 @@ pub mod lock_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Grants exclusive locks in the order of the requests. Each grant has a fencing token that is
+    /// Grants locks in the order of the requests. Each grant has a fencing token that is
     /// larger than all earlier tokens of that lock: pass it to the resource that the lock protects.
+    /// Requests of all modes wait in one queue, so a reader never overtakes a waiting writer.
     #[derive(Debug, Clone)]
     pub struct LockServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -530,7 +659,8 @@ pub mod lock_service_client {
         /// UNAVAILABLE (DRAINING) if the node shuts down: retry at another node with the same
         /// `request_id`; NOT_FOUND if the session does not exist; RESOURCE_EXHAUSTED if 10,000 callers
         /// already wait; CANCELLED if a retry of the same request replaced this call; DEADLINE_EXCEEDED
-        /// if the call's deadline expired.
+        /// if the call's deadline expired; FAILED_PRECONDITION (PERMITS_DIFFER) if the lock's holders or
+        /// waiters have asked for another number of permits.
         pub async fn acquire(
             &mut self,
             request: impl tonic::IntoRequest<super::AcquireRequest>,
@@ -604,7 +734,31 @@ pub mod lock_service_client {
                 .insert(GrpcMethod::new("quorate.lock.v1.LockService", "Release"));
             self.inner.unary(req, path, codec).await
         }
-        /// Describes one lock: its holder and its waiters. A free lock has no holder.
+        /// Takes a lock from its holders, for operators; every node logs it. The tokens are void at once.
+        /// A holder's lock delay applies; breaking the lock again ends the delay.
+        /// FAILED_PRECONDITION if the lock is free, or not held with the given token.
+        pub async fn r#break(
+            &mut self,
+            request: impl tonic::IntoRequest<super::BreakRequest>,
+        ) -> std::result::Result<tonic::Response<super::BreakResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.lock.v1.LockService/Break",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.lock.v1.LockService", "Break"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Describes one lock: its holders and its waiters. A free lock has no holder.
         pub async fn describe(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeRequest>,
@@ -698,7 +852,8 @@ pub mod lock_service_server {
         /// UNAVAILABLE (DRAINING) if the node shuts down: retry at another node with the same
         /// `request_id`; NOT_FOUND if the session does not exist; RESOURCE_EXHAUSTED if 10,000 callers
         /// already wait; CANCELLED if a retry of the same request replaced this call; DEADLINE_EXCEEDED
-        /// if the call's deadline expired.
+        /// if the call's deadline expired; FAILED_PRECONDITION (PERMITS_DIFFER) if the lock's holders or
+        /// waiters have asked for another number of permits.
         async fn acquire(
             &self,
             request: tonic::Request<super::AcquireRequest>,
@@ -715,7 +870,14 @@ pub mod lock_service_server {
             &self,
             request: tonic::Request<super::ReleaseRequest>,
         ) -> std::result::Result<tonic::Response<super::ReleaseResponse>, tonic::Status>;
-        /// Describes one lock: its holder and its waiters. A free lock has no holder.
+        /// Takes a lock from its holders, for operators; every node logs it. The tokens are void at once.
+        /// A holder's lock delay applies; breaking the lock again ends the delay.
+        /// FAILED_PRECONDITION if the lock is free, or not held with the given token.
+        async fn r#break(
+            &self,
+            request: tonic::Request<super::BreakRequest>,
+        ) -> std::result::Result<tonic::Response<super::BreakResponse>, tonic::Status>;
+        /// Describes one lock: its holders and its waiters. A free lock has no holder.
         async fn describe(
             &self,
             request: tonic::Request<super::DescribeRequest>,
@@ -740,8 +902,9 @@ pub mod lock_service_server {
             request: tonic::Request<super::WatchRequest>,
         ) -> std::result::Result<tonic::Response<Self::WatchStream>, tonic::Status>;
     }
-    /// Grants exclusive locks in the order of the requests. Each grant has a fencing token that is
+    /// Grants locks in the order of the requests. Each grant has a fencing token that is
     /// larger than all earlier tokens of that lock: pass it to the resource that the lock protects.
+    /// Requests of all modes wait in one queue, so a reader never overtakes a waiting writer.
     #[derive(Debug)]
     pub struct LockServiceServer<T> {
         inner: Arc<T>,
@@ -936,6 +1099,49 @@ pub mod lock_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ReleaseSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.lock.v1.LockService/Break" => {
+                    #[allow(non_camel_case_types)]
+                    struct BreakSvc<T: LockService>(pub Arc<T>);
+                    impl<T: LockService> tonic::server::UnaryService<super::BreakRequest>
+                    for BreakSvc<T> {
+                        type Response = super::BreakResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::BreakRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as LockService>::r#break(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = BreakSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

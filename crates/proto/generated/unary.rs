@@ -58,6 +58,66 @@ impl Unary for crate::discovery::v1::ListServicesRequest {
         service: "quorate.discovery.v1.DiscoveryService", name: "ListServices", path: "/quorate.discovery.v1.DiscoveryService/ListServices",
     };
 }
+impl Unary for crate::election::v1::CampaignRequest {
+    type Response = crate::election::v1::CampaignResponse;
+    const METHOD: Method = Method {
+        service: "quorate.election.v1.ElectionService", name: "Campaign", path: "/quorate.election.v1.ElectionService/Campaign",
+    };
+}
+impl Unary for crate::election::v1::RenewRequest {
+    type Response = crate::election::v1::RenewResponse;
+    const METHOD: Method = Method {
+        service: "quorate.election.v1.ElectionService", name: "Renew", path: "/quorate.election.v1.ElectionService/Renew",
+    };
+}
+impl Unary for crate::election::v1::ProclaimRequest {
+    type Response = crate::election::v1::ProclaimResponse;
+    const METHOD: Method = Method {
+        service: "quorate.election.v1.ElectionService", name: "Proclaim", path: "/quorate.election.v1.ElectionService/Proclaim",
+    };
+}
+impl Unary for crate::election::v1::ResignRequest {
+    type Response = crate::election::v1::ResignResponse;
+    const METHOD: Method = Method {
+        service: "quorate.election.v1.ElectionService", name: "Resign", path: "/quorate.election.v1.ElectionService/Resign",
+    };
+}
+impl Unary for crate::election::v1::LeaderRequest {
+    type Response = crate::election::v1::LeaderResponse;
+    const METHOD: Method = Method {
+        service: "quorate.election.v1.ElectionService", name: "Leader", path: "/quorate.election.v1.ElectionService/Leader",
+    };
+}
+impl Unary for crate::kv::v1::RangeRequest {
+    type Response = crate::kv::v1::RangeResponse;
+    const METHOD: Method = Method {
+        service: "quorate.kv.v1.KvService", name: "Range", path: "/quorate.kv.v1.KvService/Range",
+    };
+}
+impl Unary for crate::kv::v1::PutRequest {
+    type Response = crate::kv::v1::PutResponse;
+    const METHOD: Method = Method {
+        service: "quorate.kv.v1.KvService", name: "Put", path: "/quorate.kv.v1.KvService/Put",
+    };
+}
+impl Unary for crate::kv::v1::DeleteRangeRequest {
+    type Response = crate::kv::v1::DeleteRangeResponse;
+    const METHOD: Method = Method {
+        service: "quorate.kv.v1.KvService", name: "DeleteRange", path: "/quorate.kv.v1.KvService/DeleteRange",
+    };
+}
+impl Unary for crate::kv::v1::TxnRequest {
+    type Response = crate::kv::v1::TxnResponse;
+    const METHOD: Method = Method {
+        service: "quorate.kv.v1.KvService", name: "Txn", path: "/quorate.kv.v1.KvService/Txn",
+    };
+}
+impl Unary for crate::kv::v1::CompactRequest {
+    type Response = crate::kv::v1::CompactResponse;
+    const METHOD: Method = Method {
+        service: "quorate.kv.v1.KvService", name: "Compact", path: "/quorate.kv.v1.KvService/Compact",
+    };
+}
 impl Unary for crate::event::v1::AppendRequest {
     type Response = crate::event::v1::AppendResponse;
     const METHOD: Method = Method {
@@ -136,36 +196,6 @@ impl Unary for crate::group::v1::SettleParkedRequest {
         service: "quorate.group.v1.GroupService", name: "SettleParked", path: "/quorate.group.v1.GroupService/SettleParked",
     };
 }
-impl Unary for crate::kv::v1::RangeRequest {
-    type Response = crate::kv::v1::RangeResponse;
-    const METHOD: Method = Method {
-        service: "quorate.kv.v1.KvService", name: "Range", path: "/quorate.kv.v1.KvService/Range",
-    };
-}
-impl Unary for crate::kv::v1::PutRequest {
-    type Response = crate::kv::v1::PutResponse;
-    const METHOD: Method = Method {
-        service: "quorate.kv.v1.KvService", name: "Put", path: "/quorate.kv.v1.KvService/Put",
-    };
-}
-impl Unary for crate::kv::v1::DeleteRangeRequest {
-    type Response = crate::kv::v1::DeleteRangeResponse;
-    const METHOD: Method = Method {
-        service: "quorate.kv.v1.KvService", name: "DeleteRange", path: "/quorate.kv.v1.KvService/DeleteRange",
-    };
-}
-impl Unary for crate::kv::v1::TxnRequest {
-    type Response = crate::kv::v1::TxnResponse;
-    const METHOD: Method = Method {
-        service: "quorate.kv.v1.KvService", name: "Txn", path: "/quorate.kv.v1.KvService/Txn",
-    };
-}
-impl Unary for crate::kv::v1::CompactRequest {
-    type Response = crate::kv::v1::CompactResponse;
-    const METHOD: Method = Method {
-        service: "quorate.kv.v1.KvService", name: "Compact", path: "/quorate.kv.v1.KvService/Compact",
-    };
-}
 impl Unary for crate::lock::v1::AcquireRequest {
     type Response = crate::lock::v1::AcquireResponse;
     const METHOD: Method = Method {
@@ -182,6 +212,12 @@ impl Unary for crate::lock::v1::ReleaseRequest {
     type Response = crate::lock::v1::ReleaseResponse;
     const METHOD: Method = Method {
         service: "quorate.lock.v1.LockService", name: "Release", path: "/quorate.lock.v1.LockService/Release",
+    };
+}
+impl Unary for crate::lock::v1::BreakRequest {
+    type Response = crate::lock::v1::BreakResponse;
+    const METHOD: Method = Method {
+        service: "quorate.lock.v1.LockService", name: "Break", path: "/quorate.lock.v1.LockService/Break",
     };
 }
 impl Unary for crate::lock::v1::DescribeRequest {

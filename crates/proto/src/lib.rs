@@ -22,6 +22,15 @@ pub const TTL_DEFAULT: core::time::Duration = core::time::Duration::from_secs(30
 /// The service under which the nodes of a cluster register themselves. Clients cannot change it.
 pub const NODE_SERVICE: &str = "quorate";
 
+/// What precedes an election's name in the name of its lock.
+pub const ELECTION_PREFIX: &str = "election/";
+
+/// The name of the lock that an election's leader holds.
+#[must_use]
+pub fn election_lock(election: &str) -> String {
+    format!("{ELECTION_PREFIX}{election}")
+}
+
 macro_rules! area {
     ($area:ident) => {
         #[allow(missing_docs, unreachable_pub, clippy::all, clippy::pedantic)]
@@ -37,6 +46,7 @@ macro_rules! area {
 area!(cluster);
 area!(command);
 area!(discovery);
+area!(election);
 area!(event);
 area!(group);
 area!(kv);

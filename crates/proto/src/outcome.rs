@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use crate::{
     command::v1::{Deliveries, Done, Outcome, PutBatchDone, Reason, Refusal, outcome},
     discovery::v1::{DeregisterResponse, RegisterResponse, SetInstanceStateResponse},
+    election::v1::ProclaimResponse,
     event::v1::{
         AppendResponse, DeleteStreamResponse, SetStreamLimitsResponse, TrimStreamResponse,
     },
@@ -12,7 +13,7 @@ use crate::{
         CreateRequest, CreateResponse, DeleteResponse, Group, SettleParkedResponse, SettleResponse,
     },
     kv::v1::{CompactResponse, DeleteRangeResponse, PutResponse, TxnResponse},
-    lock::v1::{AcquireResponse, ReleaseResponse},
+    lock::v1::{AcquireResponse, BreakResponse, ReleaseResponse},
     session::v1::{CloseSessionResponse, OpenSessionResponse},
 };
 
@@ -58,6 +59,8 @@ outcomes! {
     CloseSessionResponse => CloseSession,
     AcquireResponse => Acquire,
     ReleaseResponse => Release,
+    BreakResponse => BreakLock,
+    ProclaimResponse => Proclaim,
     RegisterResponse => Register,
     DeregisterResponse => Deregister,
     SetInstanceStateResponse => SetInstanceState,

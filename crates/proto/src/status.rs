@@ -38,6 +38,7 @@ pub const fn code(reason: Reason) -> Code {
         | Reason::StreamNotFound
         | Reason::GroupNotFound => Code::NotFound,
         Reason::LockHeld
+        | Reason::PermitsDiffer
         | Reason::WrongFencingToken
         | Reason::NotAVoter
         | Reason::SessionExpired

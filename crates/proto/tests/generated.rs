@@ -8,8 +8,19 @@ use std::{env, error::Error, fmt::Write as _, fs, path::Path};
 use prost::Message as _;
 use prost_types::FileDescriptorSet;
 
-const AREAS: [&str; 10] =
-    ["cluster", "command", "discovery", "event", "group", "kv", "lab", "lock", "raft", "session"];
+const AREAS: [&str; 11] = [
+    "cluster",
+    "command",
+    "discovery",
+    "election",
+    "event",
+    "group",
+    "kv",
+    "lab",
+    "lock",
+    "raft",
+    "session",
+];
 
 const UPDATE: &str = "UPDATE_EXPECT=1 cargo test -p quorate-proto --test generated";
 

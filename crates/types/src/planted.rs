@@ -65,6 +65,20 @@ pub enum Planted {
     WaiterWokenTwice,
     /// A lock is released with any token (rule L5).
     WrongTokenReleases,
+    /// An exclusive waiter is granted a lock that still has shared holders (rule L1).
+    WriterJoinsReaders,
+    /// A semaphore grants one permit more than it has (rule L1).
+    OnePermitTooMany,
+    /// A shared request joins the holders although others wait (rule L7).
+    ReaderOvertakesWriter,
+    /// Shared waiters stay in the queue after the exclusive waiter before them has left (rule L7).
+    ReadersLeftWaiting,
+    /// An expired grant is passed on without its lock delay (rule L10).
+    LockDelaySkipped,
+    /// Breaking one grant breaks all grants of the lock (rule L5).
+    BreakIgnoresToken,
+    /// A former leader changes the value of the current one (rule L5).
+    FormerLeaderProclaims,
     /// A watch that resumes after a revision starts one revision too late.
     WatchSkipsRevision,
     /// An ended session releases only as much as one entry may.

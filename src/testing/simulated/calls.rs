@@ -106,7 +106,7 @@ fn waiting(owner: &str, wait: Option<u64>) -> AcquireRequest {
 /// Waits until the lock's queue has this length; returns how long that took.
 async fn line_of(client: &Client, waiters: u64) -> Duration {
     let began = Instant::now();
-    let describe = || DescribeRequest { name: "jobs".to_owned(), stale: false };
+    let describe = || DescribeRequest { name: "jobs".to_owned(), ..Default::default() };
     let looking = async {
         loop {
             let lock = client.locks().describe(describe()).await.expect("read").lock;

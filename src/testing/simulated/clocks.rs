@@ -21,7 +21,7 @@ async fn repaired(client: &Client) -> Duration {
 async fn deviation(client: &Client, name: &str) -> Duration {
     let acquire = AcquireRequest { name: name.to_owned(), ..AcquireRequest::default() };
     client.locks().acquire(acquire).await.expect("it is free");
-    let describe = DescribeRequest { name: name.to_owned(), stale: false };
+    let describe = DescribeRequest { name: name.to_owned(), ..Default::default() };
     let lock = client.locks().describe(describe).await.expect("read").lock;
     let time = lock.and_then(|lock| lock.holder).and_then(|holder| holder.acquire_time);
     let time = LogTime::from_timestamp(time.expect("a grant has a time"));

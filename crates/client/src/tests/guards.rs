@@ -20,9 +20,9 @@ use crate::{LockGuard, LostReason, SessionId};
 use quorate_proto::{
     command::v1::Reason,
     lock::v1::{
-        AcquireRequest, AcquireResponse, DescribeRequest, DescribeResponse, Holder, ListRequest,
-        ListResponse, Lock, LockEvent, ReleaseRequest, ReleaseResponse, RenewRequest,
-        RenewResponse, WatchRequest, WatchResponse,
+        AcquireRequest, AcquireResponse, BreakRequest, BreakResponse, DescribeRequest,
+        DescribeResponse, Holder, ListRequest, ListResponse, Lock, LockEvent, ReleaseRequest,
+        ReleaseResponse, RenewRequest, RenewResponse, WatchRequest, WatchResponse,
         lock_event::Kind,
         lock_service_server::{LockService, LockServiceServer},
     },
@@ -110,6 +110,10 @@ impl LockService for Node {
         _: Request<ReleaseRequest>,
     ) -> Result<Response<ReleaseResponse>, Status> {
         self.answer("release", ReleaseResponse { revision: 8 }).await
+    }
+
+    async fn r#break(&self, _: Request<BreakRequest>) -> Result<Response<BreakResponse>, Status> {
+        Err(Status::unimplemented("not in these tests"))
     }
 
     async fn describe(

@@ -1,19 +1,29 @@
-//! Exclusive locks, granted in the order of requests, with fencing tokens that only grow.
+//! Exclusive locks, shared locks and semaphores, granted in the order of requests.
 //!
-//! A held lock has a row in the revisioned keyspace, which is all that users see. The queue of its
+//! Each grant has a row in the revisioned keyspace, which is what watchers see. The queue of
 //! waiters, and the calls that receive a grant, are internal rows outside the history. A free lock
 //! has no queue: the entry that frees a lock grants it to the first waiter. The fencing token is
-//! the revision of the grant's entry, and an entry grants each lock at most once. So the tokens of
-//! a name always grow, whatever happens to the lock in between (rule L2).
+//! the revision of the grant, and no two grants of a lock share a revision. So the tokens of a name
+//! always grow, whatever happens to the lock in between (rule L2).
 
+mod acquire;
 mod grant;
+mod holds;
+mod mode;
 mod queue;
 mod read;
+mod release;
 
-pub use grant::take_back;
-pub(crate) use grant::{is_held, leave_queues, release_ended, time_out};
+pub use acquire::take_back;
+pub(crate) use grant::admit;
+pub(crate) use holds::is_held;
+pub use holds::lock_rows;
+pub use read::lock_event;
+pub(crate) use release::{end_delay, leave_queues, release_ended, time_out};
 
 #[cfg(test)]
 mod model;
+#[cfg(test)]
+mod sharing_tests;
 #[cfg(test)]
 mod tests;

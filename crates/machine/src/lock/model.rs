@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 use prost::Message as _;
 
-use super::queue::RECEIVERS_MAX;
+use super::holds::RECEIVERS_MAX;
 use crate::{Applied, COMMAND_VERSION, testing::Harness};
 use quorate_proto::{
     command::v1::{

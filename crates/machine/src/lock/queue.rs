@@ -1,10 +1,11 @@
-//! The rows of a lock: its holder, and the queue of waiters.
+//! The rows of a lock's queue.
 //!
 //! A queue position can be found by lock and number, by the waiting call, by the request id, and by
 //! the session. Every function here keeps these indexes consistent. Removing the first waiter takes
 //! the same time for a queue of any length, because the queue's row stores where it starts. Nothing
 //! here grants locks, completes calls or closes sessions.
 
+use super::mode::{Mode, Sharing};
 use crate::{
     request_id::RequestId,
     store::StoreError,
@@ -17,9 +18,6 @@ use quorate_types::{Duration, KeyRange, LogTime, SessionId};
 
 /// The most waiters for one lock.
 pub(super) const WAITERS_MAX: u64 = 10_000;
-
-/// The most calls that a hold records. If there were more, no cancel ends it.
-pub(super) const RECEIVERS_MAX: usize = 8;
 
 /// The call that receives the outcome, and its request.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -34,71 +32,6 @@ pub(crate) struct Caller {
     /// id.
     #[prost(uint64, tag = "3")]
     pub(crate) fingerprint: u64,
-}
-
-/// A lock that is held.
-#[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct Hold {
-    /// The session that holds it.
-    #[prost(uint64, tag = "1")]
-    pub(crate) session_id: u64,
-    /// Whether the session was opened only for this grant and ends with it.
-    #[prost(bool, tag = "2")]
-    pub(crate) own_session: bool,
-    /// The token of the grant.
-    #[prost(uint64, tag = "3")]
-    pub(crate) fencing_token: u64,
-    /// The holder's label.
-    #[prost(string, tag = "4")]
-    pub(crate) owner: String,
-    /// The first call that received the grant.
-    #[prost(message, required, tag = "5")]
-    pub(crate) caller: Caller,
-    /// Retries that received the grant later.
-    #[prost(message, repeated, tag = "6")]
-    pub(crate) later_receivers: Vec<Origin>,
-}
-
-impl Hold {
-    pub(super) fn session(&self) -> SessionId {
-        SessionId::new(self.session_id)
-    }
-
-    fn receivers(&self) -> impl Iterator<Item = &Origin> {
-        self.caller.attachment.iter().chain(&self.later_receivers)
-    }
-
-    /// Records another call that receives the grant. Returns whether the hold changed.
-    pub(super) fn add_receiver(&mut self, call: &Origin) -> bool {
-        let new = self.receivers().count() < RECEIVERS_MAX
-            && self.receivers().all(|receiver| receiver != call);
-        if new {
-            self.later_receivers.push(*call);
-        }
-        new
-    }
-
-    /// Records that a call never took the grant.
-    pub(super) fn remove_receiver(&mut self, call: &Origin) -> Removed {
-        if self.receivers().count() >= RECEIVERS_MAX
-            || self.receivers().all(|receiver| receiver != call)
-        {
-            return Removed::Nothing;
-        }
-        self.later_receivers.retain(|receiver| receiver != call);
-        self.caller.attachment.take_if(|receiver| receiver == call);
-        if self.receivers().next().is_none() { Removed::Last } else { Removed::One }
-    }
-}
-
-/// The effect on a hold if a call never took the grant.
-pub(super) enum Removed {
-    /// The call did not receive the grant, or there were too many calls to record.
-    Nothing,
-    /// Another call received the grant and may have taken it.
-    One,
-    /// No call took the grant.
-    Last,
 }
 
 /// A position in a queue.
@@ -125,9 +58,22 @@ pub(crate) struct Waiter {
     /// When its wait ends, in milliseconds of log time; 0 is never.
     #[prost(uint64, tag = "7")]
     pub(crate) deadline_ms: u64,
+    /// The [`Mode`] that it asks for.
+    #[prost(uint32, tag = "8")]
+    pub(crate) mode: u32,
+    /// The lock delay of its grant, in milliseconds.
+    #[prost(uint64, tag = "9")]
+    pub(crate) delay_ms: u64,
+    /// What it publishes as a holder.
+    #[prost(string, tag = "10")]
+    pub(crate) value: String,
 }
 
 impl Waiter {
+    pub(super) const fn mode(&self) -> Mode {
+        Mode::decode(self.mode)
+    }
+
     pub(super) fn session(&self) -> SessionId {
         SessionId::new(self.session_id)
     }
@@ -177,11 +123,6 @@ impl QueueSlot {
     }
 }
 
-/// The row of a hold.
-pub(super) fn hold_key(name: &str) -> Key {
-    Key::of(Table::Lock).raw(name.as_bytes())
-}
-
 /// The row of a queue.
 pub(super) fn queue_key(name: &str) -> Key {
     Key::of(Table::LockDetail).raw(name.as_bytes())
@@ -206,7 +147,7 @@ pub(super) fn waiter_key(slot: &QueueSlot) -> Key {
 }
 
 /// The row of a request; `None` without an id. A retry may have raised the low-water mark.
-fn request_key(id: &str) -> Option<Key> {
+pub(super) fn request_key(id: &str) -> Option<Key> {
     let key = Key::of(Table::WaiterRequest);
     match RequestId::parse(id).ok()? {
         RequestId::Uuid(uuid) => Some(key.u8(0).raw(uuid.as_bytes())),
@@ -235,10 +176,6 @@ pub(super) fn call_sequence(key: &[u8]) -> Result<u64, StoreError> {
     let mut fields = Fields::of_key(key);
     let (_node_id, _boot) = (fields.u64()?, fields.u64()?);
     fields.u64()
-}
-
-pub(super) fn load_hold(buffer: &WriteBuffer<'_>, name: &str) -> Result<Option<Hold>, StoreError> {
-    buffer.load(&hold_key(name))
 }
 
 pub(super) fn count(buffer: &WriteBuffer<'_>, name: &str) -> Result<u64, StoreError> {
@@ -293,7 +230,7 @@ pub(super) fn push(
         buffer.save(key, &slot);
     }
     save(buffer, &slot, waiter);
-    Ok(())
+    Sharing::count(buffer, name, waiter.mode(), |sharing| sharing.waiters += 1)
 }
 
 /// Replaces the call and the deadline of a queue position.
@@ -354,11 +291,14 @@ pub(super) fn remove(
     if let Some(deadline) = waiter.deadline() {
         buffer.clear_timer(deadline, WAIT, &slot.timer_key());
     }
-    Ok(())
+    Sharing::count(buffer, &slot.name, waiter.mode(), |sharing| sharing.waiters -= 1)
 }
 
-/// Removes the first waiter from the queue.
-pub(super) fn pop(buffer: &mut WriteBuffer<'_>, name: &str) -> Result<Option<Waiter>, StoreError> {
+/// The first waiter of the queue.
+pub(super) fn first(
+    buffer: &mut WriteBuffer<'_>,
+    name: &str,
+) -> Result<Option<(QueueSlot, Waiter)>, StoreError> {
     let key = queue_key(name);
     let Some(queue) = buffer.load::<Queue>(&key)? else { return Ok(None) };
     let KeyRange { end, .. } = waiters_key(name).prefix();
@@ -366,11 +306,9 @@ pub(super) fn pop(buffer: &mut WriteBuffer<'_>, name: &str) -> Result<Option<Wai
     let first = buffer.scan(&start, end.as_deref()).next();
     let (row, value) = first.expect("a queue that has a row is not empty")?;
     let slot = QueueSlot { name: name.to_owned(), number: number(&row)? };
-    let waiter: Waiter = write_buffer::decode(value)?;
-    // All remaining positions come after this one, so the next search starts there.
+    // There is no position before this one, so the next search starts here.
     buffer.save(key, &Queue { first: slot.number, ..queue });
-    remove(buffer, &slot, &waiter)?;
-    Ok(Some(waiter))
+    Ok(Some((slot, write_buffer::decode(value)?)))
 }
 
 /// The number in a waiter's key.

@@ -1,20 +1,28 @@
 //! Reads of locks from a view.
 
-use super::queue::{self, Queue, QueueSlot, Waiter};
+use super::{
+    holds::{self, Hold},
+    mode::{Mode, Sharing},
+    queue::{self, Queue, QueueSlot, Waiter},
+};
 use crate::{
-    effect::Keyspace,
-    keyspace::{self, Current},
-    page::{page_size, page_start},
+    duration,
+    effect::{Change, ChangeKind, Keyspace},
+    keyspace,
+    page::page_size,
     store::StoreError,
+    tables::Fields,
     view::View,
     write_buffer,
 };
 use quorate_proto::{
     command::v1::Refusal,
-    kv::v1::KeyValue,
-    lock::v1::{self, DescribeResponse, ListRequest, ListResponse, Lock},
+    lock::v1::{
+        self, DelayedGrant, DescribeRequest, DescribeResponse, Holder, ListRequest, ListResponse,
+        Lock, LockEvent, lock_event::Kind,
+    },
 };
-use quorate_types::{KeyRange, LogTime, NodeId, SessionId};
+use quorate_types::{LogTime, NodeId, SessionId};
 
 /// How many waiters a description lists.
 const WAITERS_LISTED_MAX: usize = 1_000;
@@ -25,22 +33,44 @@ impl View {
     /// # Errors
     /// If the store cannot be read.
     pub fn lock(&self, name: &str) -> Result<DescribeResponse, StoreError> {
-        let row = keyspace::row(self.reader().as_ref(), Keyspace::Locks, name.as_bytes())?;
-        let mut lock = match row {
-            Some(row) => self.read_lock(row)?,
-            None => Lock { name: name.to_owned(), ..Lock::default() },
-        };
-        let range = queue::waiters_key(name).prefix();
-        let waiters = self.reader().scan(&range.start, range.end.as_deref());
-        for row in waiters.take(WAITERS_LISTED_MAX) {
-            let waiter: Waiter = write_buffer::decode(row?.1)?;
-            lock.waiters.push(v1::Waiter {
-                owner: waiter.owner,
-                session_id: waiter.session_id,
-                enqueue_time: Some(LogTime::from_millis(waiter.enqueue_time_ms).to_timestamp()),
-            });
+        self.describe_lock(&DescribeRequest { name: name.to_owned(), ..Default::default() })
+    }
+
+    /// `lock.v1.LockService/Describe`.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn describe_lock(&self, request: &DescribeRequest) -> Result<DescribeResponse, StoreError> {
+        let DescribeRequest { name, waiter_owner, .. } = request;
+        let head = self.head()?;
+        let mut lock = self.lock_summary(name)?;
+        lock.other_holders = self.holders(name).skip(1).collect::<Result<_, _>>()?;
+        for hold in holds::all(self.reader().as_ref(), name) {
+            let Hold { owner, fencing_token, delay_end_ms, .. } = hold?;
+            if delay_end_ms > 0 {
+                let end_ms = delay_end_ms.saturating_sub(duration::millis(head.time_offset));
+                let end_time = Some(LogTime::from_millis(end_ms).to_timestamp());
+                lock.delayed.push(DelayedGrant { owner, fencing_token, end_time });
+            }
         }
-        Ok(DescribeResponse { lock: Some(lock), revision: self.head()?.revision.value() })
+        let range = queue::waiters_key(name).prefix();
+        for (position, row) in (1..).zip(self.reader().scan(&range.start, range.end.as_deref())) {
+            let waiter: Waiter = write_buffer::decode(row?.1)?;
+            if waiter_owner.is_empty() || waiter.owner == *waiter_owner {
+                lock.waiters.push(v1::Waiter {
+                    position,
+                    shared: waiter.mode() == Mode::Shared,
+                    permits: waiter.mode().permits(),
+                    owner: waiter.owner,
+                    session_id: waiter.session_id,
+                    enqueue_time: Some(LogTime::from_millis(waiter.enqueue_time_ms).to_timestamp()),
+                });
+            }
+            if lock.waiters.len() == WAITERS_LISTED_MAX {
+                break;
+            }
+        }
+        Ok(DescribeResponse { lock: Some(lock), revision: head.revision.value() })
     }
 
     /// The calls of a node's process that wait for a lock, each with the session that will hold it.
@@ -73,21 +103,21 @@ impl View {
         &self,
         request: &ListRequest,
     ) -> Result<Result<ListResponse, Refusal>, StoreError> {
-        let key = |name: &str| keyspace::current_key(Keyspace::Locks, name.as_bytes());
-        let range = KeyRange::prefix(&key(&request.prefix));
-        let start = page_start(range.start, &key(&request.page_token));
+        let after = |name: &str| holds::key(name.as_bytes()).u8(1).bytes();
+        let range = holds::key(request.prefix.as_bytes()).prefix();
+        let mut start = range.start.max(after(&request.page_token));
         let size = page_size(request.page_size);
         let mut response =
             ListResponse { revision: self.head()?.revision.value(), ..ListResponse::default() };
-        for row in self.reader().scan(&start, range.end.as_deref()) {
+        while let Some(row) = self.reader().scan(&start, range.end.as_deref()).next() {
             if response.locks.len() == size {
                 let last = response.locks.last().map(|lock| lock.name.clone());
                 response.next_page_token = last.unwrap_or_default();
                 break;
             }
-            let id = Current::decode(&row?.1)?.id;
-            let lock = self.read_lock(keyspace::load(self.reader().as_ref(), id)?)?;
-            response.locks.push(lock);
+            let (name, _) = holds::split_row(Fields::of_key(&row?.0).rest())?;
+            response.locks.push(self.lock_summary(&name)?);
+            start = after(&name);
         }
         Ok(Ok(response))
     }
@@ -101,18 +131,46 @@ impl View {
         name: &str,
         fencing_token: u64,
     ) -> Result<Option<SessionId>, StoreError> {
-        let hold: Option<queue::Hold> =
-            write_buffer::load(self.reader().as_ref(), &queue::hold_key(name))?;
-        let hold = hold.filter(|hold| hold.fencing_token == fencing_token);
-        Ok(hold.map(|hold| hold.session()))
+        let hold = holds::find(self.reader().as_ref(), name, fencing_token)?;
+        Ok(hold.filter(|hold| hold.delay_end().is_none()).map(|hold| hold.session()))
     }
 
-    /// A held lock from its row, with the length of its queue.
-    fn read_lock(&self, row: KeyValue) -> Result<Lock, StoreError> {
-        let mut lock: Lock = write_buffer::decode(row.value)?;
-        let queue: Option<Queue> =
-            write_buffer::load(self.reader().as_ref(), &queue::queue_key(&lock.name))?;
-        lock.waiter_count = queue.map_or(0, |queue| queue.count);
-        Ok(lock)
+    /// The holders of a lock, oldest first.
+    fn holders(&self, name: &str) -> impl Iterator<Item = Result<Holder, StoreError>> {
+        let rows = keyspace::rows(self.reader().as_ref(), Keyspace::Locks, &holds::lock_rows(name));
+        rows.map(|row| Ok(write_buffer::decode::<Lock>(row?.value)?.holder.unwrap_or_default()))
     }
+
+    /// A lock with its oldest holder and its counts.
+    fn lock_summary(&self, name: &str) -> Result<Lock, StoreError> {
+        let reader = self.reader().as_ref();
+        let queue: Option<Queue> = write_buffer::load(reader, &queue::queue_key(name))?;
+        Ok(Lock {
+            name: name.to_owned(),
+            holder: self.holders(name).next().transpose()?,
+            waiter_count: queue.map_or(0, |queue| queue.count),
+            grant_count: match holds::exclusive(reader, name)? {
+                Some(_) => 1,
+                None => Sharing::load(reader, name)?.grants,
+            },
+            ..Lock::default()
+        })
+    }
+}
+
+/// A change of [`Keyspace::Locks`] as watchers receive it.
+#[must_use]
+pub fn lock_event(change: &Change) -> LockEvent {
+    // The state machine wrote this row, so it can be decoded.
+    let (kind, lock) = match change.kind {
+        ChangeKind::Put => {
+            (Kind::Granted, write_buffer::decode(change.kv.value.clone()).unwrap_or_default())
+        }
+        ChangeKind::Delete => {
+            let (name, token) = holds::split_row(&change.kv.key).unwrap_or_default();
+            let holder = token.map(|fencing_token| Holder { fencing_token, ..Holder::default() });
+            (token.map_or(Kind::Freed, |_| Kind::Left), Lock { name, holder, ..Lock::default() })
+        }
+    };
+    LockEvent { kind: kind.into(), lock: Some(lock), revision: change.kv.mod_revision }
 }

@@ -1,6 +1,6 @@
 //! What locks promise, rule by rule. The random walk over all of them is in `model.rs`.
 
-use super::queue::RECEIVERS_MAX;
+use super::holds::RECEIVERS_MAX;
 use crate::{Applied, SessionEffect, testing::Harness};
 use quorate_proto::{
     command::v1::{
@@ -25,22 +25,22 @@ pub(super) fn acquire(name: &str) -> AcquireRequest {
     AcquireRequest { name: name.to_owned(), ttl: seconds(20), ..AcquireRequest::default() }
 }
 
-fn with_id(name: &str, id: u128) -> AcquireRequest {
+pub(super) fn with_id(name: &str, id: u128) -> AcquireRequest {
     AcquireRequest { request_id: uuid::Uuid::from_u128(id).to_string(), ..acquire(name) }
 }
 
-fn release(h: &mut Harness, name: &str, fencing_token: u64) -> Applied {
+pub(super) fn release(h: &mut Harness, name: &str, fencing_token: u64) -> Applied {
     let request =
         ReleaseRequest { name: name.to_owned(), fencing_token, ..ReleaseRequest::default() };
     h.apply(Op::Release(request))
 }
 
-fn cancel(h: &mut Harness, name: &str, call: Origin) -> Applied {
+pub(super) fn cancel(h: &mut Harness, name: &str, call: Origin) -> Applied {
     let command = CancelAcquire { name: name.to_owned(), attachment: Some(call) };
     h.apply(Op::CancelAcquire(command))
 }
 
-fn expire(h: &mut Harness, sessions: &[u64]) -> Applied {
+pub(super) fn expire(h: &mut Harness, sessions: &[u64]) -> Applied {
     let epoch = |id| h.view().session(SessionId::new(id)).unwrap().map_or(0, |info| info.epoch);
     let sessions = sessions
         .iter()
@@ -49,18 +49,18 @@ fn expire(h: &mut Harness, sessions: &[u64]) -> Applied {
     h.apply(Op::ExpireSessions(ExpireSessions { term: h.term, sessions }))
 }
 
-fn open_session(h: &mut Harness) -> u64 {
+pub(super) fn open_session(h: &mut Harness) -> u64 {
     h.outcome(Op::OpenSession(OpenSessionRequest::default()));
     h.index().value()
 }
 
 /// Acquires a lock that is free.
-fn granted(h: &mut Harness, request: AcquireRequest) -> AcquireResponse {
+pub(super) fn granted(h: &mut Harness, request: AcquireRequest) -> AcquireResponse {
     grant_in(&h.outcome(Op::Acquire(request)))
 }
 
 /// Queues for a lock that is held; returns the call that waits.
-fn parked(h: &mut Harness, request: AcquireRequest) -> Origin {
+pub(super) fn parked(h: &mut Harness, request: AcquireRequest) -> Origin {
     let call = h.next_origin();
     let applied = h.apply(Op::Acquire(request));
     assert_eq!(outcome_of(&applied, call), None, "a call that waits has no outcome yet");
@@ -82,7 +82,7 @@ fn refusal_in(outcome: &Outcome) -> Refusal {
     }
 }
 
-fn outcome_of(applied: &Applied, call: Origin) -> Option<Outcome> {
+pub(super) fn outcome_of(applied: &Applied, call: Origin) -> Option<Outcome> {
     let mut outcomes = applied.outcomes.iter().filter(|(to, _)| *to == call);
     let first = outcomes.next().map(|(_, outcome)| outcome.clone());
     assert!(outcomes.next().is_none(), "a call is answered once");
@@ -90,11 +90,11 @@ fn outcome_of(applied: &Applied, call: Origin) -> Option<Outcome> {
 }
 
 /// The grant that an entry gave to a call that waited.
-fn woken(applied: &Applied, call: Origin) -> AcquireResponse {
+pub(super) fn woken(applied: &Applied, call: Origin) -> AcquireResponse {
     grant_in(&outcome_of(applied, call).expect("the call was woken"))
 }
 
-fn describe(h: &Harness, name: &str) -> Lock {
+pub(super) fn describe(h: &Harness, name: &str) -> Lock {
     let DescribeResponse { lock, .. } = h.view().lock(name).unwrap();
     lock.expect("a description has its lock")
 }

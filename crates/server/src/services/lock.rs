@@ -1,6 +1,5 @@
 //! `quorate.lock.v1.LockService`: locks with fencing tokens.
 
-use prost::Message as _;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
@@ -10,7 +9,7 @@ use crate::services::{
     overload::leave,
 };
 use quorate_machine as machine;
-use quorate_machine::{ChangeKind, Keyspace, View};
+use quorate_machine::{Keyspace, View};
 use quorate_node::{
     from_store_error,
     streaming::{Changes, Update, Updates, follow_rows},
@@ -18,9 +17,9 @@ use quorate_node::{
 use quorate_proto::{
     command::v1::{Reason, command::Op},
     lock::v1::{
-        AcquireRequest, AcquireResponse, DescribeRequest, DescribeResponse, ListRequest,
-        ListResponse, Lock, LockEvent, ReleaseRequest, ReleaseResponse, RenewRequest,
-        RenewResponse, WatchRequest, WatchResponse, lock_event, lock_service_server::LockService,
+        AcquireRequest, AcquireResponse, BreakRequest, BreakResponse, DescribeRequest,
+        DescribeResponse, ListRequest, ListResponse, ReleaseRequest, ReleaseResponse, RenewRequest,
+        RenewResponse, WatchRequest, WatchResponse, lock_service_server::LockService,
     },
     refusal,
     status::from_refusal,
@@ -79,6 +78,14 @@ impl LockService for Locks {
         expect_result!(self.0.change(Op::Release(request.into_inner()), &call).await?, Release)
     }
 
+    async fn r#break(
+        &self,
+        mut request: Request<BreakRequest>,
+    ) -> Result<Response<BreakResponse>, Status> {
+        let call = Call::of(&mut request);
+        expect_result!(self.0.change(Op::BreakLock(request.into_inner()), &call).await?, BreakLock)
+    }
+
     async fn describe(
         &self,
         mut request: Request<DescribeRequest>,
@@ -89,8 +96,9 @@ impl LockService for Locks {
             return Err(invalid("name is empty"));
         }
         let view = view_here!(self.0, &request, &call);
-        let describe =
-            move |view: &View| view.lock(&request.name).map_err(|error| from_store_error(&error));
+        let describe = move |view: &View| {
+            view.describe_lock(&request).map_err(|error| from_store_error(&error))
+        };
         Ok(Response::new(self.0.reads.run(view, describe).await?))
     }
 
@@ -118,7 +126,7 @@ impl LockService for Locks {
         let range = if request.prefix {
             KeyRange::prefix(request.name.as_bytes())
         } else {
-            KeyRange::single(request.name.as_bytes())
+            machine::lock_rows(&request.name)
         };
         let revision = revision(&self.0.view(false, &call).await?)?;
         let changes = Changes::new(self.0.node.clone(), Keyspace::Locks, range);
@@ -131,24 +139,8 @@ fn list(view: &View, request: &ListRequest) -> Result<ListResponse, Status> {
 }
 
 fn watch_response(update: Update<Changes>) -> WatchResponse {
-    let events = update.items.into_iter().map(|change| {
-        let revision = change.kv.mod_revision;
-        match change.kind {
-            ChangeKind::Put => {
-                // The state machine wrote this value, so it can be decoded.
-                let lock = Lock::decode(change.kv.value).unwrap_or_default();
-                let kind = lock_event::Kind::Granted.into();
-                LockEvent { kind, lock: Some(lock), revision }
-            }
-            ChangeKind::Delete => {
-                let name = String::from_utf8_lossy(&change.kv.key).into_owned();
-                let lock = Lock { name, ..Default::default() };
-                LockEvent { kind: lock_event::Kind::Freed.into(), lock: Some(lock), revision }
-            }
-        }
-    });
     WatchResponse {
-        events: events.collect(),
+        events: update.items.iter().map(machine::lock_event).collect(),
         revision: update.place.whole().value(),
         caught_up: update.caught_up,
         fell_behind: update.fell_behind,
@@ -158,8 +150,12 @@ fn watch_response(update: Update<Changes>) -> WatchResponse {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_machine::{Change, ChangePlace};
-    use quorate_proto::{kv::v1::KeyValue, lock::v1::Holder};
+    use prost::Message as _;
+    use quorate_machine::{Change, ChangeKind, ChangePlace};
+    use quorate_proto::{
+        kv::v1::KeyValue,
+        lock::v1::{Holder, Lock, lock_event},
+    };
     use quorate_types::Revision;
 
     #[test]

@@ -136,6 +136,12 @@ pub(crate) static METHODS: &[Rpc] = &[
     read("/quorate.discovery.v1.DiscoveryService/Resolve", Class::Keys),
     read("/quorate.discovery.v1.DiscoveryService/ListServices", Class::Lists),
     stream("/quorate.discovery.v1.DiscoveryService/Watch", Class::Keys),
+    wait("/quorate.election.v1.ElectionService/Campaign", Class::Locks),
+    change("/quorate.election.v1.ElectionService/Renew", Class::Sessions),
+    change("/quorate.election.v1.ElectionService/Proclaim", Class::Locks),
+    change("/quorate.election.v1.ElectionService/Resign", Class::Locks),
+    read("/quorate.election.v1.ElectionService/Leader", Class::Keys),
+    stream("/quorate.election.v1.ElectionService/Observe", Class::Keys),
     change("/quorate.event.v1.EventService/Append", Class::Keys),
     stream("/quorate.event.v1.EventService/Read", Class::Keys),
     stream("/quorate.event.v1.EventService/Subscribe", Class::Keys),
@@ -161,6 +167,7 @@ pub(crate) static METHODS: &[Rpc] = &[
     wait("/quorate.lock.v1.LockService/Acquire", Class::Locks),
     change("/quorate.lock.v1.LockService/Renew", Class::Sessions),
     change("/quorate.lock.v1.LockService/Release", Class::Locks),
+    change("/quorate.lock.v1.LockService/Break", Class::Locks),
     read("/quorate.lock.v1.LockService/Describe", Class::Keys),
     read("/quorate.lock.v1.LockService/List", Class::Lists),
     stream("/quorate.lock.v1.LockService/Watch", Class::Keys),
@@ -264,7 +271,7 @@ mod tests {
     #[test]
     fn the_services_are_listed_once() {
         let services: Vec<&str> = services().collect();
-        assert_eq!(services.len(), 7, "{services:?}");
+        assert_eq!(services.len(), 8, "{services:?}");
         assert!(services.is_sorted());
     }
 }

@@ -9,6 +9,7 @@ mod call;
 mod cluster;
 mod deadline;
 mod discovery;
+mod election;
 mod event;
 mod gate;
 mod group;

@@ -11,6 +11,7 @@ use crate::services::{
     call::Context,
     cluster::{Cluster, Peers},
     discovery::Discovery,
+    election::Elections,
     event::EventStreams,
     gate::{self, Admission, Gate, Limits},
     group::Groups,
@@ -30,6 +31,7 @@ use quorate_node::Handle;
 use quorate_proto::{
     cluster::v1::cluster_service_server::ClusterServiceServer,
     discovery::v1::discovery_service_server::DiscoveryServiceServer,
+    election::v1::election_service_server::ElectionServiceServer,
     event::v1::event_service_server::EventServiceServer,
     group::v1::group_service_server::GroupServiceServer,
     kv::v1::kv_service_server::KvServiceServer, lab::v1::lab_service_server::LabServiceServer,
@@ -84,6 +86,7 @@ pub(crate) fn client_side<P: Peers>(
     let faults = lab.map(|lab| Lab::new(context.node.directory().node_id, lab));
     let mut routes = Routes::new(server!(KvServiceServer, Kv(context.clone())))
         .add_service(server!(LockServiceServer, Locks(context.clone())))
+        .add_service(server!(ElectionServiceServer, Elections(context.clone())))
         .add_service(server!(DiscoveryServiceServer, Discovery(context.clone())))
         .add_service(server!(EventServiceServer, EventStreams(context.clone())))
         .add_service(server!(GroupServiceServer, Groups::new(context.clone())))

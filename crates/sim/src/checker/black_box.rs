@@ -194,6 +194,7 @@ pub(crate) fn split<'a>(ops: &'a [Op<'a>]) -> BTreeMap<String, Group<'a>> {
             Call::ReadStream { stream, .. } => add(format!("stream {stream}"), Kind::Stream),
             Call::Compact { .. }
             | Call::Bind { .. }
+            | Call::Contend { .. }
             | Call::Clear { .. }
             | Call::CreateGroup { .. }
             | Call::Fetch { .. }

@@ -68,6 +68,9 @@ pub(crate) fn call(call: &Call) -> String {
         Call::Release { lock, fencing_token } => {
             format!("release {lock} with token {fencing_token}")
         }
+        Call::Contend { lock, step, fencing_token } => {
+            format!("{step:?} on {lock}, last token {fencing_token}")
+        }
         Call::Describe { lock } => format!("describe {lock}"),
         Call::GuardedWrite { lock, fencing_token, .. } => {
             format!("write to what {lock} guards with token {fencing_token}")
@@ -212,6 +215,7 @@ pub(crate) const fn fits(call: &Call, answer: &Answer) -> bool {
         | Call::Enqueue { .. } => matches!(answer, Answer::Done { .. }),
         Call::Fetch { .. } => matches!(answer, Answer::Fetched { .. }),
         Call::Delete { .. } => matches!(answer, Answer::Deleted { .. }),
+        Call::Contend { .. } => matches!(answer, Answer::Acquired { .. } | Answer::Done { .. }),
         Call::Cas { .. } => matches!(answer, Answer::Swapped { .. }),
         Call::Txn { reads: asked, .. } => match answer {
             Answer::Txn { reads, .. } => reads.len() == asked.len(),

@@ -250,6 +250,7 @@ impl Service {
             Call::Enqueue { .. }
             | Call::Dequeue { .. }
             | Call::Bind { .. }
+            | Call::Contend { .. }
             | Call::Clear { .. }
             | Call::CreateGroup { .. }
             | Call::Fetch { .. }

@@ -150,6 +150,16 @@ pub enum Call {
         /// Its name.
         lock: String,
     },
+    /// Uses a lock that has several modes, or an election. The simulator's invariants check these
+    /// calls; the checkers of histories skip them.
+    Contend {
+        /// The lock's name.
+        lock: String,
+        /// What is done.
+        step: Contention,
+        /// The token of the client's last grant; 0 if it has had none.
+        fencing_token: u64,
+    },
     /// Writes to an external resource that is protected by a lock: it rejects tokens below the
     /// largest one that it has seen.
     GuardedWrite {
@@ -251,6 +261,31 @@ pub enum Call {
         /// Whether to acknowledge them, instead of asking for another delivery.
         acknowledge: bool,
     },
+}
+
+/// What [`Call::Contend`] does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Contention {
+    /// Acquires the lock with a TTL of a second.
+    Acquire {
+        /// Whether as a shared holder.
+        shared: bool,
+        /// The size of the semaphore; 0 for none.
+        permits: u32,
+        /// How long it waits in the queue, in milliseconds.
+        wait_ms: u16,
+        /// The lock delay in milliseconds.
+        delay_ms: u16,
+    },
+    /// Releases the grant.
+    Release,
+    /// Changes the leader's value.
+    Proclaim,
+    /// Breaks the grant.
+    Break,
+    /// Breaks all grants.
+    BreakAll,
 }
 
 /// The response to an executed call.

@@ -7,6 +7,6 @@ mod jepsen;
 mod line;
 mod read;
 
-pub use call::{Answer, Call, Change, Compare, Event, Held, Outcome, Versioned};
+pub use call::{Answer, Call, Change, Compare, Contention, Event, Held, Outcome, Versioned};
 pub use line::{Header, History, Line, Recorder, VERSION};
 pub use read::HistoryError;

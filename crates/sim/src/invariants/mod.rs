@@ -6,6 +6,7 @@
 mod durable;
 mod events;
 mod groups;
+mod locks;
 mod log_time;
 mod matching;
 mod raft;
@@ -56,7 +57,7 @@ pub(crate) struct Checks {
     seen: BTreeMap<(LogIndex, Term), (Option<Term>, u64)>,
     /// The state after an entry, for every entry at which a node stopped.
     states: BTreeMap<LogIndex, u64>,
-    locks: state::Locks,
+    locks: locks::Locks,
     groups: groups::Groups,
     /// The position of each tag that only one event may have.
     once: BTreeMap<String, u64>,

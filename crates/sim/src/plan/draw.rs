@@ -65,6 +65,7 @@ pub fn draw(seed: u64) -> Plan {
     if seed >= SMALL_LIMITS_FROM && seed % 4 == 3 {
         intents.extend(consumers(&intents, &settings, &mut root.stream("consumers")));
     }
+    intents.extend(super::contenders::draw(&intents, &settings, &mut root.stream("contenders")));
     Plan { settings, faults, intents }
 }
 

@@ -208,6 +208,7 @@ fn names(intent: &Intent) -> Vec<&str> {
         Intent::PutLocked { key, lock } => vec![key, lock],
         Intent::Txn { keys } => keys.iter().map(String::as_str).collect(),
         Intent::Acquire { lock, .. }
+        | Intent::Contend { lock, .. }
         | Intent::GuardedWrite { lock }
         | Intent::RenewLock { lock }
         | Intent::Release { lock }

@@ -4,6 +4,7 @@
 //! Random details that it does not specify (such as the latency of each message, or the sectors
 //! that a crash tears) depend on its seed.
 
+mod contenders;
 mod draw;
 mod fault;
 mod file;
@@ -12,6 +13,8 @@ mod tests;
 
 use serde::{Deserialize, Serialize};
 
+#[cfg(test)]
+pub(crate) use contenders::CONTENDERS_FROM;
 #[cfg(test)]
 pub(crate) use draw::SMALL_LIMITS_FROM;
 pub use draw::draw;

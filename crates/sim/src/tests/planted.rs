@@ -6,7 +6,7 @@
 
 use crate::{
     Broken,
-    plan::{SMALL_LIMITS_FROM, draw},
+    plan::{CONTENDERS_FROM, SMALL_LIMITS_FROM, draw},
     run,
 };
 use quorate_types::{Planted, Planting};
@@ -87,6 +87,41 @@ planted! {
 }
 
 #[test]
+fn a_writer_that_joins_readers() {
+    finds(Planted::WriterJoinsReaders, CONTENDERS_FROM, 30, &["lock-exclusive"]);
+}
+
+#[test]
+fn a_permit_too_many() {
+    finds(Planted::OnePermitTooMany, CONTENDERS_FROM, 30, &["lock-permits"]);
+}
+
+#[test]
+fn a_reader_that_overtakes_a_writer() {
+    finds(Planted::ReaderOvertakesWriter, CONTENDERS_FROM, 30, &["lock-fifo"]);
+}
+
+#[test]
+fn readers_that_are_left_waiting() {
+    finds(Planted::ReadersLeftWaiting, CONTENDERS_FROM, 30, &["lock-line-moves"]);
+}
+
+#[test]
+fn a_lock_delay_that_is_skipped() {
+    finds(Planted::LockDelaySkipped, CONTENDERS_FROM, 30, &["lock-delay"]);
+}
+
+#[test]
+fn a_break_that_ignores_its_token() {
+    finds(Planted::BreakIgnoresToken, CONTENDERS_FROM, 30, &["lock-exclusive"]);
+}
+
+#[test]
+fn a_former_leader_that_proclaims() {
+    finds(Planted::FormerLeaderProclaims, CONTENDERS_FROM, 30, &["leader-proclaims"]);
+}
+
+#[test]
 fn a_command_whose_work_is_not_counted() {
     finds(Planted::BudgetNotCounted, SMALL_LIMITS_FROM, 30, &["entry-within-limits"]);
 }
@@ -127,5 +162,11 @@ fn small_limits_hold_where_nothing_is_planted() {
 #[test]
 fn the_same_seeds_hold_where_nothing_is_planted() {
     let found = sweep(SHORT_SWEEP..SWEEP);
+    assert!(found.is_none(), "{found:?}");
+}
+
+#[test]
+fn all_workloads_hold_where_nothing_is_planted() {
+    let found = sweep(CONTENDERS_FROM..CONTENDERS_FROM + 30);
     assert!(found.is_none(), "{found:?}");
 }

@@ -92,6 +92,10 @@ impl Client {
                 let known = self.grants.get(&lock).map_or(1, |(token, _)| *token);
                 Call::Release { lock, fencing_token: known + 1_000_000 }
             }
+            Intent::Contend { lock, step } => {
+                let fencing_token = self.grants.get(&lock).map_or(0, |(token, _)| *token);
+                Call::Contend { lock, step, fencing_token }
+            }
             Intent::Describe { lock } => Call::Describe { lock },
             Intent::Register { service, ttl_ms } => {
                 Call::Register { service, instance: self.name(), ttl_ms }
@@ -178,7 +182,10 @@ impl Client {
                 self.session = Some(*session);
                 self.saw(*revision);
             }
-            (Call::Acquire { lock, .. }, Answer::Acquired { fencing_token, session }) => {
+            (
+                Call::Acquire { lock, .. } | Call::Contend { lock, .. },
+                Answer::Acquired { fencing_token, session },
+            ) => {
                 self.grants.insert(lock.clone(), (*fencing_token, *session));
                 self.saw(Some(*fencing_token));
             }

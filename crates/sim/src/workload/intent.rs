@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::history::Contention;
+
 /// The expected version of an append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -95,6 +97,13 @@ pub enum Intent {
     ReleaseWrongly {
         /// The lock.
         lock: String,
+    },
+    /// Use a lock that has several modes, or an election, with the last token.
+    Contend {
+        /// The lock; no other kind of intent may use it.
+        lock: String,
+        /// What to do.
+        step: Contention,
     },
     /// Read the holder of a lock.
     Describe {

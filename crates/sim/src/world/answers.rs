@@ -3,13 +3,15 @@
 use prost_types::Duration;
 
 use crate::{
-    history::{Answer, Call, Change, Event, Held, Versioned},
+    history::{Answer, Call, Change, Contention, Event, Held, Versioned},
     invariants::{ACK_TIMEOUT_MS, ONCE, SECOND, second_event},
 };
 use quorate_machine::View;
 use quorate_proto::{
+    ELECTION_PREFIX,
     command::v1::{Delivery, command::Op, outcome::Result as Done},
     discovery::v1::{DeregisterRequest, RegisterRequest, ResolveRequest},
+    election::v1::ProclaimRequest,
     event::v1::{
         AppendCondition, AppendRequest, Event as NewEvent, EventFilter, ExpectedState,
         append_request::Expected,
@@ -19,7 +21,7 @@ use quorate_proto::{
         CompactRequest, Compare, DeleteRangeRequest, HeldLock, KeyValue, PutRequest, RangeRequest,
         RequestOp, ResponseOp, TxnRequest, compare, request_op, response_op,
     },
-    lock::v1::{AcquireRequest, ReleaseRequest},
+    lock::v1::{AcquireRequest, BreakRequest, ReleaseRequest},
     session::v1::{CloseSessionRequest, OpenSessionRequest},
 };
 use quorate_types::KeyRange;
@@ -87,7 +89,11 @@ pub(super) fn op(call: &Call, request_id: &str) -> Option<Op> {
             session_id: session.unwrap_or(0),
             owner,
             request_id,
+            ..AcquireRequest::default()
         }),
+        Call::Contend { lock, step, fencing_token } => {
+            contention(lock, step, fencing_token, request_id)
+        }
         Call::Release { lock, fencing_token } => {
             Op::Release(ReleaseRequest { name: lock, fencing_token, request_id })
         }
@@ -255,6 +261,8 @@ pub(super) fn answer(call: &Call, result: &Done) -> Answer {
             Answer::Acquired { fencing_token: grant.fencing_token, session: grant.session_id }
         }
         Done::Release(release) => done(release.revision),
+        Done::BreakLock(broken) => done(broken.revision),
+        Done::Proclaim(proclaimed) => done(proclaimed.revision),
         Done::Register(registered) => Answer::Registered { revision: Some(registered.revision) },
         Done::Deregister(gone) => done(gone.revision),
         Done::Append(appended) => Answer::Appended {
@@ -268,6 +276,36 @@ pub(super) fn answer(call: &Call, result: &Done) -> Answer {
             Answer::Fetched { events: given.deliveries.iter().map(event).collect() }
         }
         other => unreachable!("no call of a workload is answered with {other:?}"),
+    }
+}
+
+fn contention(name: String, step: Contention, fencing_token: u64, request_id: String) -> Op {
+    match step {
+        Contention::Acquire { shared, permits, wait_ms, delay_ms } => Op::Acquire(AcquireRequest {
+            name,
+            shared,
+            permits,
+            ttl: Some(span(1_000)),
+            wait: Some(span(wait_ms.into())),
+            lock_delay: Some(span(delay_ms.into())),
+            request_id,
+            ..AcquireRequest::default()
+        }),
+        Contention::Release => Op::Release(ReleaseRequest { name, fencing_token, request_id }),
+        Contention::Proclaim => Op::Proclaim(ProclaimRequest {
+            name: name.trim_start_matches(ELECTION_PREFIX).to_owned(),
+            fencing_token,
+            // The value shows who has proclaimed it.
+            value: fencing_token.to_string(),
+            request_id,
+        }),
+        Contention::Break | Contention::BreakAll => Op::BreakLock(BreakRequest {
+            name,
+            fencing_token: if step == Contention::Break { fencing_token } else { 0 },
+            reason: "simulated".into(),
+            request_id,
+            ..BreakRequest::default()
+        }),
     }
 }
 

@@ -99,7 +99,7 @@ impl World {
         let (head, hash) = (applied.head.clone(), process.store.hash());
         self.checks.applied(node, &head, hash)?;
         let view = View::new(process.store.snapshot());
-        self.checks.changed(&before, entries, &applied, &view)?;
+        self.checks.changed(entries, &applied, &view)?;
         self.checks.appended_once(&applied)?;
         self.readers.replay.add(&applied.events);
         self.checks.distributed(&before, entries, &applied, &view)?;

@@ -1,0 +1,251 @@
+//! The rows of a lock's grants, and the ways to find them.
+//!
+//! The row of an exclusive grant has the lock's name. Other rows add a zero byte and the token, so
+//! a lock's grants are adjacent and ordered by age. Nothing here decides who holds a lock.
+
+use super::{
+    mode::{Mode, Sharing},
+    queue::{self, Caller},
+};
+use crate::{
+    effect::Keyspace,
+    keyspace, session,
+    store::{Reader, StoreError},
+    tables::{Fields, Key, Table},
+    timers::LOCK_DELAY,
+    write_buffer::{self, WriteBuffer},
+};
+use quorate_proto::command::v1::Origin;
+use quorate_types::{KeyRange, LogTime, SessionId};
+
+/// The most calls that a hold records. If there were more, no cancel ends it.
+pub(super) const RECEIVERS_MAX: usize = 8;
+
+/// A grant of a lock.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct Hold {
+    /// The session that holds it.
+    #[prost(uint64, tag = "1")]
+    pub(crate) session_id: u64,
+    /// Whether the session was opened only for this grant and ends with it.
+    #[prost(bool, tag = "2")]
+    pub(crate) own_session: bool,
+    /// The token of the grant.
+    #[prost(uint64, tag = "3")]
+    pub(crate) fencing_token: u64,
+    /// The holder's label.
+    #[prost(string, tag = "4")]
+    pub(crate) owner: String,
+    /// The first call that received the grant.
+    #[prost(message, required, tag = "5")]
+    pub(crate) caller: Caller,
+    /// Retries that received the grant later.
+    #[prost(message, repeated, tag = "6")]
+    pub(crate) later_receivers: Vec<Origin>,
+    /// Its [`Mode`].
+    #[prost(uint32, tag = "7")]
+    pub(crate) mode: u32,
+    /// Its lock delay, in milliseconds.
+    #[prost(uint64, tag = "8")]
+    pub(crate) delay_ms: u64,
+    /// When its lock delay ends, in milliseconds of log time; 0 before it begins.
+    #[prost(uint64, tag = "9")]
+    pub(crate) delay_end_ms: u64,
+}
+
+impl Hold {
+    pub(super) fn session(&self) -> SessionId {
+        SessionId::new(self.session_id)
+    }
+
+    pub(super) const fn mode(&self) -> Mode {
+        Mode::decode(self.mode)
+    }
+
+    /// When its lock delay ends, if that has begun.
+    pub(super) fn delay_end(&self) -> Option<LogTime> {
+        (self.delay_end_ms > 0).then(|| LogTime::from_millis(self.delay_end_ms))
+    }
+
+    /// The name of its row.
+    pub(super) fn row(&self, name: &str) -> Vec<u8> {
+        match self.mode() {
+            Mode::Exclusive => name.into(),
+            _ => shared_row(name, self.fencing_token),
+        }
+    }
+
+    pub(super) fn receivers(&self) -> impl Iterator<Item = &Origin> {
+        self.caller.attachment.iter().chain(&self.later_receivers)
+    }
+
+    /// Records another call that receives the grant. Returns whether the hold changed.
+    pub(super) fn add_receiver(&mut self, call: &Origin) -> bool {
+        let new = self.receivers().count() < RECEIVERS_MAX
+            && self.receivers().all(|receiver| receiver != call);
+        if new {
+            self.later_receivers.push(*call);
+        }
+        new
+    }
+
+    /// Records that a call never took the grant.
+    pub(super) fn remove_receiver(&mut self, call: &Origin) -> Removed {
+        if self.receivers().count() >= RECEIVERS_MAX
+            || self.receivers().all(|receiver| receiver != call)
+        {
+            return Removed::Nothing;
+        }
+        self.later_receivers.retain(|receiver| receiver != call);
+        self.caller.attachment.take_if(|receiver| receiver == call);
+        if self.receivers().next().is_none() { Removed::Last } else { Removed::One }
+    }
+}
+
+/// The effect on a hold if a call never took the grant.
+pub(super) enum Removed {
+    /// The call did not receive the grant, or there were too many calls to record.
+    Nothing,
+    /// Another call received the grant and may have taken it.
+    One,
+    /// No call took the grant.
+    Last,
+}
+
+/// The row of a grant that is not exclusive.
+fn shared_row(name: &str, fencing_token: u64) -> Vec<u8> {
+    [name.as_bytes(), &[0], &fencing_token.to_be_bytes()].concat()
+}
+
+/// The lock that a row belongs to, and the token unless the grant is exclusive.
+pub(super) fn split_row(row: &[u8]) -> Result<(String, Option<u64>), StoreError> {
+    let mut parts = row.splitn(2, |&byte| byte == 0);
+    let name = write_buffer::text(parts.next().unwrap_or_default())?;
+    Ok((name, parts.next().map(|token| Fields::of_value(token).u64()).transpose()?))
+}
+
+/// The rows of one lock's grants in [`Keyspace::Locks`].
+#[must_use]
+pub fn lock_rows(name: &str) -> KeyRange {
+    KeyRange { start: name.to_owned().into(), end: Some([name.as_bytes(), &[1]].concat().into()) }
+}
+
+pub(super) fn key(row: &[u8]) -> Key {
+    Key::of(Table::Lock).raw(row)
+}
+
+fn request_key(name: &str, request_id: &str) -> Option<Key> {
+    let request = queue::request_key(request_id)?;
+    Some(Key::of(Table::HoldRequest).name(name.as_bytes()).raw(&request))
+}
+
+pub(super) fn load(reader: &dyn Reader, row: &[u8]) -> Result<Option<Hold>, StoreError> {
+    write_buffer::load(reader, &key(row))
+}
+
+/// The exclusive grant of a lock.
+pub(super) fn exclusive(reader: &dyn Reader, name: &str) -> Result<Option<Hold>, StoreError> {
+    Ok(load(reader, name.as_bytes())?.filter(|hold| hold.mode() == Mode::Exclusive))
+}
+
+/// All grants of a lock, oldest first.
+pub(super) fn all<'a>(
+    reader: &'a dyn Reader,
+    name: &str,
+) -> impl Iterator<Item = Result<Hold, StoreError>> + use<'a> {
+    let start = key(name.as_bytes());
+    reader.scan(&start, Some(&start.clone().u8(1))).map(|row| write_buffer::decode(row?.1))
+}
+
+/// The grant with a token.
+pub(super) fn find(
+    reader: &dyn Reader,
+    name: &str,
+    fencing_token: u64,
+) -> Result<Option<Hold>, StoreError> {
+    match exclusive(reader, name)? {
+        Some(hold) => Ok(Some(hold).filter(|hold| hold.fencing_token == fencing_token)),
+        None => load(reader, &shared_row(name, fencing_token)),
+    }
+}
+
+/// The grant to a request, among those that are not exclusive.
+pub(super) fn find_by_request(
+    reader: &dyn Reader,
+    name: &str,
+    request_id: &str,
+) -> Result<Option<Hold>, StoreError> {
+    let Some(key) = request_key(name, request_id) else { return Ok(None) };
+    reader.get(&key)?.map_or(Ok(None), |row| load(reader, &row))
+}
+
+/// The grant that is bound to a session.
+pub(super) fn find_by_session(
+    reader: &dyn Reader,
+    name: &str,
+    session: SessionId,
+) -> Result<Option<Hold>, StoreError> {
+    let start = keyspace::bound_key(session, Keyspace::Locks, name.as_bytes());
+    let end = [&start[..], &[1]].concat();
+    let Some(bound) = reader.scan(&start, Some(&end)).next() else { return Ok(None) };
+    load(reader, &bound?.0[start.len() - name.len()..])
+}
+
+/// The grant, unless its token is void: its session has ended, or its lock delay has begun.
+pub(super) fn in_force(
+    buffer: &WriteBuffer<'_>,
+    hold: Option<Hold>,
+) -> Result<Option<Hold>, StoreError> {
+    let Some(hold) = hold.filter(|hold| hold.delay_end().is_none()) else { return Ok(None) };
+    Ok(session::load(buffer, hold.session())?.map(|_| hold))
+}
+
+/// Whether a lock is held with this token: the condition of fenced writes (rule L4).
+pub(crate) fn is_held(
+    buffer: &WriteBuffer<'_>,
+    name: &str,
+    fencing_token: u64,
+) -> Result<bool, StoreError> {
+    Ok(in_force(buffer, find(buffer, name, fencing_token)?)?.is_some())
+}
+
+/// Stores a grant that has changed.
+pub(super) fn save(buffer: &mut WriteBuffer<'_>, name: &str, hold: &Hold) {
+    buffer.save(key(&hold.row(name)), hold);
+}
+
+/// Stores a new grant.
+pub(super) fn insert(
+    buffer: &mut WriteBuffer<'_>,
+    name: &str,
+    hold: &Hold,
+) -> Result<(), StoreError> {
+    save(buffer, name, hold);
+    if hold.mode() != Mode::Exclusive
+        && let Some(key) = request_key(name, &hold.caller.request_id)
+    {
+        buffer.put(key, hold.row(name));
+    }
+    Sharing::count(buffer, name, hold.mode(), |sharing| sharing.grants += 1)
+}
+
+/// Deletes the internal rows of a grant.
+pub(super) fn remove(
+    buffer: &mut WriteBuffer<'_>,
+    name: &str,
+    hold: &Hold,
+) -> Result<(), StoreError> {
+    let row = hold.row(name);
+    buffer.delete(key(&row));
+    if let Some(end) = hold.delay_end() {
+        buffer.clear_timer(end, LOCK_DELAY, &row);
+    }
+    // A forgotten request may have been granted again since this grant's token became void.
+    if hold.mode() != Mode::Exclusive
+        && let Some(key) = request_key(name, &hold.caller.request_id)
+        && buffer.get(&key)?.is_some_and(|known| known == row)
+    {
+        buffer.delete(key);
+    }
+    Sharing::count(buffer, name, hold.mode(), |sharing| sharing.grants -= 1)
+}

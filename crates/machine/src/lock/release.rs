@@ -1,0 +1,266 @@
+//! How grants and waits end: by a release, a cancel, an operator, a timer, or the end of a session.
+//!
+//! A cancel names the call that it takes back. It ends a grant only if no other call that received
+//! the grant may have taken it. A grant that ends against its holder's will keeps others out for
+//! its lock delay (rule L10).
+
+use super::{
+    acquire::{check_name, held},
+    grant::{admit_later, complete, delay_to_wire, hand_over, report_end},
+    holds::{self, Hold, Removed},
+    mode::{Mode, Sharing},
+    queue::{self, QueueSlot, Waiter},
+};
+use crate::{
+    command::{Command, Properties, client_request, done},
+    dedup,
+    effect::Keyspace,
+    ending::{self, End},
+    limits::{OWNER_BYTES_MAX, check_text},
+    outcome::Decision,
+    store::StoreError,
+    tables::miscounted,
+    timers::LOCK_DELAY,
+    write_buffer::{self, WriteBuffer},
+};
+use quorate_proto::{
+    command::v1::{CancelAcquire, Done, Origin, Outcome, Reason, Refusal},
+    lock::v1::{BreakRequest, BreakResponse, ReleaseRequest, ReleaseResponse},
+    refusal,
+};
+use quorate_types::{Duration, Planted, SessionId, planted};
+
+/// Releases a lock that is held with this token. Another token changes nothing (rule L5).
+impl Command for ReleaseRequest {
+    client_request!(Release, needs_space: false, subject: name);
+
+    fn check(&self) -> Result<(), Refusal> {
+        check_name(&self.name)
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        let mut hold = holds::find(buffer, &self.name, self.fencing_token)?;
+        if planted(Planted::WrongTokenReleases) {
+            hold = holds::exclusive(buffer, &self.name)?;
+        }
+        let Some(hold) = holds::in_force(buffer, hold)? else {
+            return Ok(Err(wrong_token(buffer, &self.name, self.fencing_token)?));
+        };
+        give_up(buffer, &self.name, &hold)?;
+        done(ReleaseResponse { revision: buffer.head.revision.value() })
+    }
+}
+
+/// Takes back the acquire of one call: its position in the queue, or its grant if no other call
+/// received it.
+impl Command for CancelAcquire {
+    fn properties(&self) -> Properties<'_> {
+        Properties { subject: self.name.as_bytes(), ..Properties::INTERNAL }
+    }
+
+    fn check(&self) -> Result<(), Refusal> {
+        Ok(())
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        let Some(call) = &self.attachment else { return done(Done {}) };
+        if let Some(slot) = queue::find_by_call(buffer, call)? {
+            let message = "the waiting call was cancelled";
+            let cancelled = refusal(Reason::WaitCancelled, message).with("lock", &slot.name);
+            quit(buffer, &slot, cancelled)?;
+        } else if let Some(mut hold) = received_by(buffer, &self.name, call)? {
+            match hold.remove_receiver(call) {
+                Removed::Nothing => {}
+                Removed::One => holds::save(buffer, &self.name, &hold),
+                Removed::Last => {
+                    // No client received the grant. A retry that still arrives starts a new
+                    // request.
+                    dedup::forget(buffer, &hold.caller.request_id)?;
+                    give_up(buffer, &self.name, &hold)?;
+                }
+            }
+        }
+        done(Done {})
+    }
+}
+
+/// The grant that was sent to a call. Cancels are rare, so grants have no index by call.
+fn received_by(
+    buffer: &WriteBuffer<'_>,
+    name: &str,
+    call: &Origin,
+) -> Result<Option<Hold>, StoreError> {
+    for hold in holds::all(buffer, name) {
+        let hold = hold?;
+        if hold.receivers().any(|receiver| receiver == call) {
+            return Ok(Some(hold));
+        }
+    }
+    Ok(None)
+}
+
+/// Takes a lock from one holder or from all, or ends their lock delays.
+impl Command for BreakRequest {
+    client_request!(BreakLock, needs_space: false, subject: name);
+
+    fn check(&self) -> Result<(), Refusal> {
+        check_name(&self.name)?;
+        check_text("reason", &self.reason, 1, OWNER_BYTES_MAX)?;
+        check_text("operator", &self.operator, 0, OWNER_BYTES_MAX)
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        let name = &self.name;
+        let broken: Vec<Hold> = match self.fencing_token {
+            _ if planted(Planted::BreakIgnoresToken) => {
+                holds::all(buffer, name).flatten().collect()
+            }
+            0 => holds::all(buffer, name).collect::<Result<_, _>>()?,
+            token => holds::find(buffer, name, token)?.into_iter().collect(),
+        };
+        let Some(oldest) = broken.first() else {
+            return Ok(Err(wrong_token(buffer, name, self.fencing_token)?));
+        };
+        let fencing_tokens: Vec<_> = broken.iter().map(|hold| hold.fencing_token).collect();
+        // Logged here, so that it is on record on every node, even if the call's node fails.
+        tracing::warn!(
+            lock = ?name, owner = ?oldest.owner, ?fencing_tokens, operator = ?self.operator,
+            reason = ?self.reason, index = %buffer.index, "lock broken"
+        );
+        let own = broken.iter().filter(|hold| hold.own_session);
+        let sessions: Vec<_> = own.map(Hold::session).collect();
+        let mut delay_ms = 0;
+        for hold in broken {
+            if hold.delay_end().is_some() {
+                hand_over(buffer, name, &hold)?;
+            } else {
+                delay_ms = delay_ms.max(hold.delay_ms);
+                revoke(buffer, name, hold)?;
+            }
+        }
+        // Like an expiry, so that other locks of these sessions get their lock delays.
+        ending::end(buffer, &sessions, End::Expired)?;
+        let revision = buffer.head.revision.value();
+        done(BreakResponse { fencing_tokens, revision, lock_delay: delay_to_wire(delay_ms) })
+    }
+}
+
+/// Ends the wait of a queue position whose deadline has passed; `timer` is the key of its timer.
+pub(crate) fn time_out(buffer: &mut WriteBuffer<'_>, timer: &[u8]) -> Result<(), StoreError> {
+    let slot = QueueSlot::of_timer(timer)?;
+    let why = held(buffer, &slot.name)?;
+    quit(buffer, &slot, why)
+}
+
+/// Removes a position from its queue and completes its call. Its own session ends with it.
+fn quit(buffer: &mut WriteBuffer<'_>, slot: &QueueSlot, why: Refusal) -> Result<(), StoreError> {
+    let waiter = queue::load(buffer, slot)?.expect("every way to a slot is deleted with it");
+    leave(buffer, slot, &waiter)?;
+    complete(buffer, &waiter.caller, why);
+    if waiter.own_session {
+        ending::end(buffer, &[waiter.session()], End::Closed)?;
+    }
+    Ok(())
+}
+
+/// Removes an ended session from the queues that it waits in, as far as the entry's allowance
+/// reaches. Returns whether it is in none any more.
+pub(crate) fn leave_queues(
+    buffer: &mut WriteBuffer<'_>,
+    session: SessionId,
+    why: End,
+) -> Result<bool, StoreError> {
+    let range = queue::session_waits(session).prefix();
+    let (slots, all) = buffer
+        .scan_allowed(&range.start, range.end.as_deref(), |_, row| write_buffer::decode(row))?;
+    for slot in slots {
+        let waiter =
+            queue::load(buffer, &slot)?.expect("a session's wait is deleted with the slot");
+        leave(buffer, &slot, &waiter)?;
+        let ended = match why {
+            End::Closed => "was closed",
+            End::Expired => "expired",
+        };
+        report_end(buffer, &slot.name, &waiter, ended);
+    }
+    Ok(all)
+}
+
+/// Removes a waiter that was not served. Those behind it may fit beside the holders now.
+fn leave(
+    buffer: &mut WriteBuffer<'_>,
+    slot: &QueueSlot,
+    waiter: &Waiter,
+) -> Result<(), StoreError> {
+    queue::remove(buffer, slot, waiter)?;
+    if planted(Planted::ReadersLeftWaiting) {
+        return Ok(());
+    }
+    let Sharing { grants, waiters, .. } = Sharing::load(buffer, &slot.name)?;
+    if waiter.mode() == Mode::Exclusive && grants > 0 && waiters > 0 {
+        // Not at once: a restore empties the queues waiter by waiter, and must grant nothing.
+        admit_later(buffer, &slot.name);
+    }
+    Ok(())
+}
+
+/// Ends the grant in a row, whose session has ended.
+pub(crate) fn release_ended(
+    buffer: &mut WriteBuffer<'_>,
+    row: &[u8],
+    why: End,
+) -> Result<(), StoreError> {
+    let (name, hold) = grant_in(buffer, row)?;
+    match why {
+        End::Closed => hand_over(buffer, &name, &hold),
+        End::Expired => revoke(buffer, &name, hold),
+    }
+}
+
+/// Ends a grant whose holder may still be working: its token is void, and its lock delay begins.
+fn revoke(buffer: &mut WriteBuffer<'_>, name: &str, mut hold: Hold) -> Result<(), StoreError> {
+    if planted(Planted::LockDelaySkipped) {
+        hold.delay_ms = 0;
+    }
+    if hold.delay_ms == 0 {
+        return hand_over(buffer, name, &hold);
+    }
+    let row = hold.row(name);
+    let end = buffer.now.after(Duration::from_millis(hold.delay_ms));
+    hold.delay_end_ms = end.as_millis();
+    holds::save(buffer, name, &hold);
+    buffer.set_timer(end, LOCK_DELAY, &row);
+    buffer.delete_row(Keyspace::Locks, &row).map(drop)
+}
+
+/// Passes on the grant in a row, whose lock delay is over.
+pub(crate) fn end_delay(buffer: &mut WriteBuffer<'_>, row: &[u8]) -> Result<(), StoreError> {
+    let (name, hold) = grant_in(buffer, row)?;
+    hand_over(buffer, &name, &hold)
+}
+
+fn grant_in(buffer: &WriteBuffer<'_>, row: &[u8]) -> Result<(String, Hold), StoreError> {
+    let hold = holds::load(buffer, row)?.ok_or_else(|| miscounted("grants"))?;
+    Ok((holds::split_row(row)?.0, hold))
+}
+
+/// Releases a grant. The session that was opened for it ends with it.
+fn give_up(buffer: &mut WriteBuffer<'_>, name: &str, hold: &Hold) -> Result<(), StoreError> {
+    hand_over(buffer, name, hold)?;
+    if hold.own_session { ending::end(buffer, &[hold.session()], End::Closed) } else { Ok(()) }
+}
+
+fn wrong_token(buffer: &WriteBuffer<'_>, name: &str, token: u64) -> Result<Refusal, StoreError> {
+    let refused = |state: &str| {
+        refusal(Reason::WrongFencingToken, format!("lock \"{name}\" {state}")).with("lock", name)
+    };
+    if let Some(hold) = holds::in_force(buffer, holds::exclusive(buffer, name)?)? {
+        let state = format!("is held with token {}, not {token}", hold.fencing_token);
+        return Ok(refused(&state).with("fencing_token", hold.fencing_token));
+    }
+    Ok(match holds::all(buffer, name).next().transpose()? {
+        Some(_) => refused(&format!("is not held with token {token}")),
+        None if token == 0 => refused("is free"),
+        None => refused(&format!("is free: it is not held with token {token}")),
+    })
+}
