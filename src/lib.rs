@@ -25,6 +25,11 @@ pub struct Readme;
 #[doc = include_str!("../docs/balancing.md")]
 pub struct Balancing;
 
+/// Runs the examples of the documentation as tests.
+#[cfg(doctest)]
+#[doc = include_str!("../docs/discovery.md")]
+pub struct Discovery;
+
 #[cfg(doctest)]
 #[doc = include_str!("../docs/events.md")]
 pub struct Events;

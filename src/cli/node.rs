@@ -48,6 +48,16 @@ pub struct NodeArgs {
     /// Weight of this node for clients that balance by weight; 1 to 65535 [default: 1]
     #[arg(long, value_name = "N", env = "QUORATE_WEIGHT", hide_env_values = true)]
     weight: Option<u32>,
+    /// Addresses that probes of instances may go to: none, or a list of own-address, own-host and
+    /// networks such as 10.0.0.0/8 [default: own-address]
+    #[arg(long, value_name = "TARGET,...", env = "QUORATE_PROBE_TARGETS", hide_env_values = true)]
+    probe_targets: Option<String>,
+    /// Address to answer DNS queries on, over UDP and TCP [default: off]
+    #[arg(long, value_name = "IP:PORT", env = "QUORATE_DNS_LISTEN", hide_env_values = true)]
+    dns_listen: Option<String>,
+    /// Domain of the DNS queries [default: quorate]
+    #[arg(long, value_name = "NAME", env = "QUORATE_DNS_DOMAIN", hide_env_values = true)]
+    dns_domain: Option<String>,
     /// Create a new cluster if the data directory is empty
     #[arg(long, env = "QUORATE_BOOTSTRAP", hide_env_values = true)]
     bootstrap: bool,
@@ -227,6 +237,9 @@ impl NodeArgs {
             peer_advertise: self.peer_advertise,
             zone: self.zone,
             weight: self.weight,
+            probe_targets: self.probe_targets,
+            dns_listen: self.dns_listen,
+            dns_domain: self.dns_domain,
             bootstrap: self.bootstrap.then_some(true),
             initial_cluster: self.initial_cluster,
             restore: self.restore,

@@ -21,8 +21,9 @@ use crate::{
 };
 use quorate_client::{Registration, RegistrationState};
 use quorate_proto::discovery::v1::{
-    DeregisterRequest, Instance, InstanceEvent, InstanceState, ListServicesRequest,
-    RegisterRequest, ResolveRequest, SetInstanceStateRequest, WatchRequest, instance_event::Kind,
+    DeregisterRequest, Health, Instance, InstanceEvent, InstanceState, ListServicesRequest, Probe,
+    RegisterRequest, ResolveRequest, SetInstanceHealthRequest, SetInstanceStateRequest,
+    WatchRequest, instance_event::Kind,
 };
 use quorate_types::Duration;
 
@@ -34,7 +35,7 @@ const TTL_WITH_COMMAND: Duration = Duration::from_secs(10);
 pub enum ServiceCommand {
     /// Register an instance; with CMD, keep it registered while CMD runs
     #[command(
-        after_help = "Examples:\n  quorate service register web --address 127.0.0.1:9000 --ttl 30s\n  quorate service register web --address 127.0.0.1:9000 --meta version=7 -- ./web-server\n\nWith CMD, the instance stays registered while CMD runs, and quorate exits with CMD's exit code;\nuse --error-exit-code to distinguish quorate's own errors.\nWithout CMD, it stays registered until --ttl expires, or until `deregister` if --ttl is not given."
+        after_help = "Examples:\n  quorate service register web --address 127.0.0.1:9000 --ttl 30s\n  quorate service register web --address 127.0.0.1:9000 --probe http:/readyz -- ./web-server\n\nWith CMD, the instance stays registered while CMD runs, and quorate exits with CMD's exit code;\nuse --error-exit-code to distinguish quorate's own errors.\nWithout CMD, it stays registered until --ttl expires, or until `deregister` if --ttl is not given."
     )]
     Register(RegisterArgs),
     /// Remove an instance
@@ -43,11 +44,21 @@ pub enum ServiceCommand {
     /// Stop sending new calls to an instance and let it finish the current ones
     #[command(after_help = "Example:\n  quorate service drain web web-1")]
     Drain(StateArgs),
-    /// Send new calls to a drained instance again
+    /// Take an instance out of service until `resume`, whatever its probe finds
+    #[command(after_help = "Example:\n  quorate service maintenance web web-1")]
+    Maintenance(StateArgs),
+    /// Report the health of an instance that has no probe
+    #[command(
+        after_help = "Example:\n  quorate service report web web-1 warning --detail 'disk 91% full'"
+    )]
+    Report(ReportArgs),
+    /// End the draining or maintenance of an instance
     #[command(after_help = "Example:\n  quorate service resume web web-1")]
     Resume(StateArgs),
     /// Show the instances of a service
-    #[command(after_help = "Example:\n  quorate service resolve web")]
+    #[command(
+        after_help = "Examples:\n  quorate service resolve web\n  quorate service resolve web --health passing,warning --service-version '2.*' --meta tier=gold"
+    )]
     Resolve(ResolveArgs),
     /// List the services that have instances
     #[command(after_help = "Example:\n  quorate service list")]
@@ -77,6 +88,14 @@ pub struct RegisterArgs {
     /// Weight of the instance in load balancing; 1 to 65535
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=65_535))]
     weight: u32,
+    /// Version of the instance
+    #[arg(long, value_name = "VERSION", default_value = "", hide_default_value = true)]
+    service_version: String,
+    #[command(flatten)]
+    probe: Box<ProbeArgs>,
+    /// Initial health: passing, warning or critical [default: passing; with --probe: critical]
+    #[arg(long, value_parser = checked_health)]
+    health: Option<Health>,
     /// Initial state of the instance
     #[arg(long, value_enum, default_value_t = State::Serving)]
     state: State,
@@ -91,6 +110,43 @@ pub struct RegisterArgs {
     command: Vec<OsString>,
 }
 
+/// The flags of a probe.
+#[derive(Debug, Args)]
+struct ProbeArgs {
+    /// Let the nodes check the instance: tcp, `http[:PATH]` or `grpc[:SERVICE]`
+    #[arg(long, value_parser = probe)]
+    probe: Option<Probe>,
+    /// Address to probe, if the nodes' --probe-targets permit it [default: --address]
+    #[arg(long, value_name = "HOST:PORT", requires = "probe")]
+    probe_address: Option<String>,
+    /// Pause between two probes; 100ms to 1h [default: 5s]
+    #[arg(long, value_name = "DURATION", requires = "probe", value_parser = parse_duration)]
+    probe_interval: Option<Duration>,
+    /// Time limit of a probe; 10ms to 10s [default: 2s]
+    #[arg(long, value_name = "DURATION", requires = "probe", value_parser = parse_duration)]
+    probe_timeout: Option<Duration>,
+    /// Consecutive failures that make the instance critical [default: 3]
+    #[arg(long, value_name = "N", requires = "probe", value_parser = clap::value_parser!(u32).range(1..=100))]
+    probe_failures: Option<u32>,
+    /// Consecutive successes that make it passing again [default: 1]
+    #[arg(long, value_name = "N", requires = "probe", value_parser = clap::value_parser!(u32).range(1..=100))]
+    probe_successes: Option<u32>,
+}
+
+impl ProbeArgs {
+    fn into_probe(self) -> Result<Option<Probe>, Error> {
+        let Some(probe) = self.probe else { return Ok(None) };
+        Ok(Some(Probe {
+            address: self.probe_address.unwrap_or_default(),
+            interval: self.probe_interval.map(|it| to_proto(it, "--probe-interval")).transpose()?,
+            timeout: self.probe_timeout.map(|it| to_proto(it, "--probe-timeout")).transpose()?,
+            failure_threshold: self.probe_failures.unwrap_or_default(),
+            success_threshold: self.probe_successes.unwrap_or_default(),
+            ..probe
+        }))
+    }
+}
+
 /// Whether an instance takes new calls.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum State {
@@ -98,6 +154,8 @@ enum State {
     Serving,
     /// Finishes its current calls and accepts no new ones
     Draining,
+    /// Gets no calls, even if no other instance is left
+    Maintenance,
 }
 
 impl From<State> for InstanceState {
@@ -105,17 +163,31 @@ impl From<State> for InstanceState {
         match state {
             State::Serving => Self::Serving,
             State::Draining => Self::Draining,
+            State::Maintenance => Self::Maintenance,
         }
     }
 }
 
-/// Flags of `service drain` and `service resume`.
+/// Flags of `service drain`, `maintenance` and `resume`.
 #[derive(Debug, Args)]
 pub struct StateArgs {
     /// The service's name
     name: String,
     /// The instance's id
     instance_id: String,
+}
+
+/// Flags of `service report`.
+#[derive(Debug, Args)]
+pub struct ReportArgs {
+    #[command(flatten)]
+    instance: StateArgs,
+    /// Its health: passing, warning or critical
+    #[arg(value_parser = checked_health)]
+    health: Health,
+    /// The reason
+    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
+    detail: String,
 }
 
 /// Flags of `service deregister`.
@@ -132,6 +204,15 @@ pub struct DeregisterArgs {
 pub struct ResolveArgs {
     /// The service's name
     name: String,
+    /// Show only instances with one of these: passing, warning, critical, maintenance, draining
+    #[arg(long, value_name = "HEALTH,...", value_delimiter = ',', value_parser = health)]
+    health: Vec<Health>,
+    /// Show only the instances of this version; a final * matches any rest
+    #[arg(long, value_name = "VERSION", default_value = "", hide_default_value = true)]
+    service_version: String,
+    /// Show only instances with this metadata; may be repeated
+    #[arg(long = "meta", value_name = "KEY=VALUE", value_parser = key_value)]
+    metadata: Vec<(String, String)>,
     /// Show only the instances of this zone
     #[arg(long, default_value = "", hide_default_value = true)]
     zone: String,
@@ -166,6 +247,8 @@ impl ServiceCommand {
             }
             Self::Deregister(args) => deregister(context, args).await?,
             Self::Drain(args) => set_state(context, args, State::Draining).await?,
+            Self::Maintenance(args) => set_state(context, args, State::Maintenance).await?,
+            Self::Report(args) => report(context, args).await?,
             Self::Resume(args) => set_state(context, args, State::Serving).await?,
             Self::Resolve(args) => resolve(context, args).await?,
             Self::List(args) => list(context, args).await?,
@@ -187,6 +270,9 @@ async fn register(context: &Context, args: RegisterArgs) -> Result<u8, Error> {
         metadata: args.metadata.into_iter().collect::<BTreeMap<_, _>>(),
         ttl: ttl.map(|ttl| to_proto(ttl, "--ttl")).transpose()?,
         state: InstanceState::from(args.state).into(),
+        version: args.service_version,
+        probe: args.probe.into_probe()?,
+        health: args.health.unwrap_or_default().into(),
         ..Default::default()
     };
     let discovery = context.client.discovery();
@@ -274,32 +360,62 @@ async fn set_state(context: &Context, args: StateArgs, state: State) -> Result<(
     })
 }
 
+async fn report(context: &Context, args: ReportArgs) -> Result<(), Error> {
+    let what =
+        format!("{} reported {}", printable(&args.instance.instance_id), health_word(args.health));
+    let request = SetInstanceHealthRequest {
+        service: args.instance.name,
+        instance_id: args.instance.instance_id,
+        health: args.health.into(),
+        detail: args.detail,
+        ..Default::default()
+    };
+    let answer = context.client.discovery().set_instance_health(request).await?;
+    context.show.answer(&answer, |answer| format!("{what}, revision {}", answer.revision).into())
+}
+
+fn health_word(health: Health) -> String {
+    health.as_str_name().trim_start_matches("HEALTH_").to_lowercase()
+}
+
 const fn word(state: InstanceState) -> &'static str {
     match state {
         InstanceState::Unspecified => "-",
         InstanceState::Serving => "serving",
         InstanceState::Draining => "draining",
+        InstanceState::Maintenance => "in maintenance",
     }
 }
 
 async fn resolve(context: &Context, args: ResolveArgs) -> Result<(), Error> {
-    let request = ResolveRequest { service: args.name, zone: args.zone, stale: args.stale };
-    let answer = context.client.discovery().resolve(request).await?;
+    let request = ResolveRequest {
+        service: args.name,
+        zone: args.zone,
+        stale: args.stale,
+        health: args.health.into_iter().map(i32::from).collect(),
+        version: args.service_version,
+        metadata: args.metadata.into_iter().collect(),
+        ..Default::default()
+    };
+    let answer = context.client.discovery().resolve_all(request).await?;
     context.show.answer(&answer, |answer| instances_table(&answer.instances).into())
 }
 
 fn instances_table(instances: &[Instance]) -> Table {
-    let columns = ["INSTANCE", "ADDRESS", "STATE", "ZONE", "WEIGHT", "TTL", "METADATA"];
+    let columns =
+        ["INSTANCE", "ADDRESS", "HEALTH", "ZONE", "WEIGHT", "TTL", "METADATA", "VERSION", "DETAIL"];
     let mut table = Table::new(&columns);
     for instance in instances {
         table.row([
             printable(&instance.instance_id).into(),
             printable(&instance.address).into(),
-            word(instance.state()).into(),
+            health_word(instance.health()).into(),
             optional(&instance.zone).into(),
             instance.weight.into(),
             duration(instance.ttl.as_ref()).into(),
             optional(&metadata(instance)).into(),
+            optional(&instance.version).into(),
+            optional(&instance.health_detail).into(),
         ]);
     }
     table
@@ -342,10 +458,35 @@ fn change(event: &InstanceEvent) -> String {
         Kind::Removed => format!("{}  REMOVED     {service}  {id}", event.revision),
         _ => {
             let address = printable(&instance.address);
-            let draining = instance.state() == InstanceState::Draining;
-            let state = if draining { "  draining" } else { "" };
+            let state = match instance.health() {
+                Health::Passing | Health::Unspecified => String::new(),
+                health => format!("  {}", health_word(health)),
+            };
             format!("{}  REGISTERED  {service}  {id}  {address}{state}", event.revision)
         }
+    }
+}
+
+fn health(text: &str) -> Result<Health, &'static str> {
+    Health::from_str_name(&format!("HEALTH_{}", text.to_uppercase()))
+        .filter(|health| *health != Health::Unspecified)
+        .ok_or("use passing, warning, critical, maintenance or draining")
+}
+
+fn checked_health(text: &str) -> Result<Health, &'static str> {
+    match health(text) {
+        Ok(health @ (Health::Passing | Health::Warning | Health::Critical)) => Ok(health),
+        _ => Err("use passing, warning or critical"),
+    }
+}
+
+fn probe(text: &str) -> Result<Probe, &'static str> {
+    match text.split_once(':').unwrap_or((text, "")) {
+        ("tcp", "") => Ok(Probe::tcp()),
+        // A URL would be taken for a path.
+        ("http", path) if !path.starts_with("//") => Ok(Probe::http(path)),
+        ("grpc", service) => Ok(Probe::grpc(service)),
+        _ => Err("use tcp, http[:PATH] or grpc[:SERVICE], such as http:/readyz"),
     }
 }
 

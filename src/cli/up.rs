@@ -34,6 +34,9 @@ pub struct UpArgs {
     /// Generate certificates: peers need them to connect, clients need only the CA
     #[arg(long)]
     tls: bool,
+    /// Answer DNS queries for the registered services, on PORT+31 and up
+    #[arg(long)]
+    dns: bool,
     /// Let `quorate lab` inject faults into the links between the nodes
     #[arg(long)]
     lab: bool,
@@ -66,6 +69,7 @@ impl UpArgs {
             ephemeral: self.ephemeral,
             restore: absolute(self.restore)?,
             tls: self.tls,
+            dns: self.dns,
             node_flags: self.node_flags,
             program,
             typed_as,

@@ -21,12 +21,13 @@ use quorate_types::Duration;
 /// Variables with settings of a single node. They are removed from the child's environment,
 /// because flags set these values, and the user may have set the variables for a node of another
 /// cluster.
-const OF_ONE_NODE: [&str; 19] = [
+const OF_ONE_NODE: [&str; 20] = [
     "QUORATE_ID",
     "QUORATE_DATA_DIR",
     "QUORATE_LISTEN",
     "QUORATE_PEER_LISTEN",
     "QUORATE_ADMIN_LISTEN",
+    "QUORATE_DNS_LISTEN",
     "QUORATE_ADVERTISE",
     "QUORATE_PEER_ADVERTISE",
     "QUORATE_ZONE",
@@ -85,6 +86,9 @@ impl NodeSpec {
             "--initial-cluster".into(),
             members.join(",").into(),
         ];
+        if let Some(dns) = self.addresses.dns {
+            args.extend(["--dns-listen".into(), dns.to_string().into()]);
+        }
         if self.bootstrap {
             args.push("--bootstrap".into());
             if let Some(file) = &self.restore {
@@ -231,7 +235,12 @@ mod tests {
         NodeSpec {
             id: 2,
             dir: dir.to_owned(),
-            addresses: Addresses { client: local(7402), peer: local(7412), admin: local(7422) },
+            addresses: Addresses {
+                client: local(7402),
+                peer: local(7412),
+                admin: local(7422),
+                dns: None,
+            },
             members: vec![(1, local(7411)), (2, local(7412))],
             bootstrap: false,
             restore: Some("backup".into()),

@@ -60,7 +60,7 @@ fn own_address(process: u32, cluster: u32) -> Ipv4Addr {
 
 fn at(ip: IpAddr, id: u16) -> Addresses {
     let at = |base| SocketAddr::new(ip, base + id);
-    Addresses { client: at(7400), peer: at(7410), admin: at(7420) }
+    Addresses { client: at(7400), peer: at(7410), admin: at(7420), dns: None }
 }
 
 fn are_free(addresses: &Addresses) -> io::Result<()> {
@@ -79,7 +79,9 @@ fn drawn(nodes: u8) -> Vec<Addresses> {
         held.push(listener);
         address
     };
-    (1..=nodes).map(|_| Addresses { client: draw(), peer: draw(), admin: draw() }).collect()
+    (1..=nodes)
+        .map(|_| Addresses { client: draw(), peer: draw(), admin: draw(), dns: None })
+        .collect()
 }
 
 #[cfg(test)]

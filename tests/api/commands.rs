@@ -130,7 +130,7 @@ async fn services() {
     let id = id.trim_end();
     assert!(!id.is_empty() && !id.contains(char::is_whitespace), "the instance id alone: {id:?}");
     let table = cli.ok(&["service", "resolve", "web"]).await;
-    assert_eq!(row(&table, id)[1..6], ["127.0.0.1:9000", "serving", "-", "1", "110s"]);
+    assert_eq!(row(&table, id)[1..6], ["127.0.0.1:9000", "passing", "-", "1", "110s"]);
     let named = cli
         .json(&[
             "discovery",
@@ -150,7 +150,7 @@ async fn services() {
         .await;
     assert_eq!(named["instanceId"], "two");
     let table = cli.ok(&["service", "resolve", "web", "--zone", "z"]).await;
-    assert_eq!(row(&table, "two"), ["two", "h:1", "serving", "z", "7", "-", "version=7"]);
+    assert_eq!(row(&table, "two"), ["two", "h:1", "passing", "z", "7", "-", "version=7", "-", "-"]);
     let drained = cli.ok(&["service", "drain", "web", "two"]).await;
     assert!(drained.starts_with("two is draining, revision "), "{drained}");
     assert_eq!(cli.ok(&["service", "drain", "web", "two"]).await, drained, "nothing changed");

@@ -5,6 +5,8 @@
 
 mod cli;
 mod commands;
+mod discovery;
+mod dns;
 mod elections;
 mod files;
 mod filters;

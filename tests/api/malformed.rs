@@ -126,14 +126,14 @@ async fn of_instances() {
         ("an address without a port", address("127.0.0.1")),
         ("an address with a large port", address("127.0.0.1:65536")),
         ("a large weight", RegisterRequest { weight: 65_536, ..good() }),
-        ("an unknown state", RegisterRequest { state: 3, ..good() }),
+        ("an unknown state", RegisterRequest { state: 4, ..good() }),
         ("a short ttl", RegisterRequest { ttl: span(0, 1), ..good() }),
         ("a ttl and a session", RegisterRequest { ttl: span(5, 0), session_id: 1, ..good() }),
     ];
     for (what, request) in wrong {
         malformed(what, node.discovery.register(request).await);
     }
-    for state in [0, 3, -1] {
+    for state in [0, 4, -1] {
         let request = SetInstanceStateRequest {
             service: "web".to_owned(),
             instance_id: "one".to_owned(),

@@ -8,6 +8,7 @@ use quorate::{
         Registry,
         balance::{Balancer, RoundRobin, ServedBy, Weighted},
     },
+    pb::discovery::v1::Health,
     testing::Cluster,
 };
 use tokio::net::TcpListener;
@@ -94,6 +95,32 @@ async fn a_balancer_follows_the_registry_and_keeps_what_it_told_last() {
     let (second, _guard) = instances.pop().expect("there are two");
     second.deregister().await.expect("it is registered");
     until_served_by(&balance, &["a", "c"]).await;
+}
+
+#[tokio::test]
+async fn a_balancer_uses_the_health_of_instances() {
+    let cluster = Cluster::start(1).await;
+    let discovery = cluster.client().discovery();
+    let registry = Registry::new(cluster.client(), SERVICE);
+    let balance = Balancer::builder().policy(RoundRobin::new()).resolve(registry);
+    let start = async |id| {
+        let (address, guard) = serve().await;
+        let instance = discovery.register(SERVICE, address).instance_id(id).ttl(TTL);
+        (instance.await.expect("it is registered"), guard)
+    };
+    let [(a, _a), (b, _b), (c, _c)] = [start("a").await, start("b").await, start("c").await];
+    until_served_by(&balance, &["a", "b", "c"]).await;
+    a.set_health(Health::Warning, "slow").await.expect("it is registered");
+    until_served_by(&balance, &["b", "c"]).await;
+    // One passing instance must not get the calls of three.
+    b.set_health(Health::Warning, "slow").await.expect("it is registered");
+    until_served_by(&balance, &["a", "b", "c"]).await;
+    c.set_health(Health::Critical, "no database").await.expect("it is registered");
+    until_served_by(&balance, &["a", "b"]).await;
+    a.maintenance().await.expect("it is registered");
+    until_served_by(&balance, &["b"]).await;
+    b.maintenance().await.expect("it is registered");
+    eventually("calls to fail", async || served(&balance).await.err()).await;
 }
 
 #[tokio::test]

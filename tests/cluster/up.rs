@@ -130,7 +130,7 @@ fn free_base_port() -> u16 {
     for _ in 0..200 {
         let place = (process * 7 + NEXT.fetch_add(1, Ordering::Relaxed)) % 400;
         let base = 10_000 + place * 50;
-        if (1..30).all(|offset| TcpListener::bind(("127.0.0.1", base + offset)).is_ok()) {
+        if (1..40).all(|offset| TcpListener::bind(("127.0.0.1", base + offset)).is_ok()) {
             return base;
         }
     }
@@ -298,4 +298,20 @@ async fn what_stands_in_the_way_is_named_and_nothing_starts() {
     let (_, dir) = up.end(Signal::INT).await;
     let size = refused(dir.path(), free_base_port(), &["--nodes", "5"]).await;
     assert!(size.contains("was created with --nodes 3, not 5"), "{size}");
+}
+
+#[tokio::test]
+async fn with_dns_it_prints_a_dig_command_that_finds_the_nodes() {
+    let mut up = Up::start_with(tempfile::tempdir().expect("a directory"), &["--dns"]).await;
+    let line = up.say("dig @").await;
+    eventually("dig to find three nodes", async || {
+        let Ok(dig) = Command::new("dig").args(line.split_whitespace().skip(1)).output().await
+        else {
+            println!("skipped: there is no dig on the search path; .ci/run installs it");
+            return Some(());
+        };
+        String::from_utf8_lossy(&dig.stdout).contains("ANSWER: 3,").then_some(())
+    })
+    .await;
+    up.end(Signal::INT).await;
 }

@@ -70,6 +70,7 @@ identified!(
     discovery::v1::RegisterRequest,
     discovery::v1::DeregisterRequest,
     discovery::v1::SetInstanceStateRequest,
+    discovery::v1::SetInstanceHealthRequest,
     event::v1::AppendRequest,
     event::v1::SetStreamLimitsRequest,
     event::v1::TrimStreamRequest,

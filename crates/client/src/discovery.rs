@@ -13,9 +13,9 @@ use crate::{
 use quorate_proto::discovery::v1::{
     DeregisterRequest, DeregisterResponse, Instance, InstanceEvent, ListServicesRequest,
     ListServicesResponse, RegisterRequest, RegisterResponse, RenewRequest, RenewResponse,
-    ResolveRequest, ResolveResponse, SetInstanceStateRequest, SetInstanceStateResponse,
-    WatchRequest, WatchResponse, discovery_service_client::DiscoveryServiceClient,
-    instance_event::Kind,
+    ResolveRequest, ResolveResponse, SetInstanceHealthRequest, SetInstanceHealthResponse,
+    SetInstanceStateRequest, SetInstanceStateResponse, WatchRequest, WatchResponse,
+    discovery_service_client::DiscoveryServiceClient, instance_event::Kind,
 };
 
 /// A watch that delivers missed changes after an interruption.
@@ -122,7 +122,7 @@ impl Discovery {
     /// Not cancel-safe: if dropped, the change may or may not take effect, but never twice.
     ///
     /// # Errors
-    /// NOT_FOUND if it does not exist; INVALID_ARGUMENT for a state other than serving or draining.
+    /// NOT_FOUND if it does not exist; INVALID_ARGUMENT for an unspecified state.
     pub async fn set_instance_state(
         &self,
         request: SetInstanceStateRequest,
@@ -130,7 +130,21 @@ impl Discovery {
         self.client.change(request).await
     }
 
-    /// Returns the instances of a service.
+    /// Reports the health of an instance that checks itself.
+    ///
+    /// Not cancel-safe: if dropped, the change may or may not take effect, but never twice.
+    ///
+    /// # Errors
+    /// NOT_FOUND if it does not exist; INVALID_ARGUMENT if it has a probe, or for a health other
+    /// than passing, warning or critical.
+    pub async fn set_instance_health(
+        &self,
+        request: SetInstanceHealthRequest,
+    ) -> Result<SetInstanceHealthResponse, Error> {
+        self.client.change(request).await
+    }
+
+    /// Returns a page of the instances of a service that match the filters.
     ///
     /// Cancel-safe.
     ///
@@ -138,6 +152,24 @@ impl Discovery {
     /// UNAVAILABLE or DEADLINE_EXCEEDED if no node responded.
     pub async fn resolve(&self, request: ResolveRequest) -> Result<ResolveResponse, Error> {
         self.client.read(request).await
+    }
+
+    /// Returns all pages of [`Discovery::resolve`] as one, with the revision of the first. Later
+    /// pages may show later changes.
+    ///
+    /// Cancel-safe.
+    ///
+    /// # Errors
+    /// As [`Discovery::resolve`].
+    pub async fn resolve_all(&self, request: ResolveRequest) -> Result<ResolveResponse, Error> {
+        let mut all = self.resolve(request.clone()).await?;
+        while !all.next_page_token.is_empty() {
+            let page_token = all.next_page_token;
+            let page = self.resolve(ResolveRequest { page_token, ..request.clone() }).await?;
+            all.instances.extend(page.instances);
+            all.next_page_token = page.next_page_token;
+        }
+        Ok(all)
     }
 
     /// Lists the services that have instances.

@@ -23,8 +23,8 @@ use crate::{
     request_ids::to_proto,
 };
 use quorate_proto::discovery::v1::{
-    DeregisterRequest, DeregisterResponse, InstanceState, RegisterRequest, RegisterResponse,
-    RenewRequest, SetInstanceStateRequest,
+    DeregisterRequest, DeregisterResponse, Health, InstanceState, Probe, RegisterRequest,
+    RegisterResponse, RenewRequest, SetInstanceHealthRequest, SetInstanceStateRequest,
 };
 use quorate_types::{Duration, Revision, SessionId};
 
@@ -80,6 +80,25 @@ impl RegistrationRequest {
     /// Adds metadata; can be called for each key. At most 64 entries and 16 KiB in total.
     pub fn metadata(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
         self.request.metadata.insert(key.into(), value.into());
+        self
+    }
+
+    /// The version of the instance, at most 256 bytes.
+    pub fn version(mut self, version: impl Into<String>) -> Self {
+        self.request.version = version.into();
+        self
+    }
+
+    /// Asks the nodes to probe the instance, for example with `Probe::http("/readyz")`.
+    pub fn probe(mut self, probe: Probe) -> Self {
+        self.request.probe = Some(probe);
+        self
+    }
+
+    /// The initial health: passing, warning or critical. Default: critical with a probe, otherwise
+    /// passing.
+    pub fn health(mut self, health: Health) -> Self {
+        self.request.set_health(health);
         self
     }
 
@@ -245,12 +264,46 @@ impl Registration {
         self.set_state(InstanceState::Draining).await
     }
 
-    /// Reverts [`Registration::drain`]. Not cancel-safe either.
+    /// Like [`Registration::drain`], but the instance gets no calls even if no other one is left.
+    ///
+    /// # Errors
+    /// As [`Registration::drain`].
+    pub async fn maintenance(&self) -> Result<Revision, Error> {
+        self.set_state(InstanceState::Maintenance).await
+    }
+
+    /// Ends draining or maintenance. Not cancel-safe either.
     ///
     /// # Errors
     /// As [`Registration::drain`].
     pub async fn resume(&self) -> Result<Revision, Error> {
         self.set_state(InstanceState::Serving).await
+    }
+
+    /// Reports that the instance is passing, warning or critical, with a reason of at most 256
+    /// bytes. It keeps this health if it is registered again. Each call is a write, so report only
+    /// changes. Not cancel-safe; repeating it is harmless.
+    ///
+    /// # Errors
+    /// As [`Discovery::set_instance_health`].
+    pub async fn set_health(
+        &self,
+        health: Health,
+        detail: impl Into<String>,
+    ) -> Result<Revision, Error> {
+        let mut registered = self.shared.request.lock().await;
+        let request = SetInstanceHealthRequest {
+            service: self.service.clone(),
+            instance_id: self.answer.instance_id.clone(),
+            health: health.into(),
+            detail: detail.into(),
+            ..Default::default()
+        };
+        let answer = self.shared.client.discovery().set_instance_health(request).await;
+        if !answer.as_ref().is_err_and(|error| error.code() == Code::InvalidArgument) {
+            registered.set_health(health);
+        }
+        Ok(Revision::new(answer?.revision))
     }
 
     async fn set_state(&self, state: InstanceState) -> Result<Revision, Error> {

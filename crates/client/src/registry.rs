@@ -12,7 +12,9 @@ use crate::{
 };
 use quorate_proto::{
     NODE_SERVICE,
-    discovery::v1::{Instance, InstanceEvent, InstanceState, WatchRequest, instance_event::Kind},
+    discovery::v1::{
+        Health, Instance, InstanceEvent, InstanceState, WatchRequest, instance_event::Kind,
+    },
 };
 use quorate_types::Duration;
 
@@ -23,6 +25,9 @@ const AGAIN: Duration = Duration::from_secs(1);
 ///
 /// While the registry is unavailable, the last list stays valid, and changes are delivered
 /// afterwards. Instances whose address is not `host:port` are omitted.
+///
+/// Instances that are critical or in maintenance are omitted too. Those with a warning are a last
+/// resort, like draining ones, unless they outnumber the passing ones, which could be overloaded.
 #[derive(Debug)]
 #[must_use]
 pub struct Registry {
@@ -60,7 +65,14 @@ impl Registry {
     }
 
     fn endpoints(&self) -> Vec<Endpoint> {
-        self.instances.values().filter_map(endpoint_of).collect()
+        let count = |health| self.instances.values().filter(|it| it.health() == health).count();
+        let spares_warning = count(Health::Warning) <= count(Health::Passing);
+        let endpoint = |instance: &Instance| match instance.health() {
+            Health::Critical | Health::Maintenance => None,
+            Health::Warning => Some(endpoint_of(instance)?.draining(spares_warning)),
+            Health::Passing | Health::Draining | Health::Unspecified => endpoint_of(instance),
+        };
+        self.instances.values().filter_map(endpoint).collect()
     }
 }
 

@@ -118,6 +118,8 @@ pub(crate) fn of(op: &Op) -> &dyn Command {
         Op::Register(command) => command,
         Op::Deregister(command) => command,
         Op::SetInstanceState(command) => command,
+        Op::SetInstanceHealth(command) => command,
+        Op::ReportProbe(command) => command,
         Op::Append(command) => command,
         Op::SetStreamLimits(command) => command,
         Op::TrimStream(command) => command,

@@ -6,35 +6,40 @@
 //! again replaces the old instance and closes the old one's own session. Renewals only renew the
 //! session and stay out of the log.
 //!
-//! A row stores the state only if the instance is draining. A row without a state, like those
-//! written before states existed, means serving.
+//! A row omits the state "serving" and the checked health "passing", like those written before
+//! these existed. The health that clients see is derived from both when a row is read, so a probe
+//! cannot override a state.
+
+mod probe;
 
 use bytes::Bytes;
 use prost::Message as _;
 
 use crate::{
-    command::{CHECKED, Command, client_request, done},
+    command::{CHECKED, Command, Properties, client_request, done},
     duration,
     effect::Keyspace,
     ending::{self, End},
     keyspace,
-    limits::{check_metadata, check_text},
+    limits::{check_metadata, check_size, check_text},
     outcome::{Decision, grant_ended, invalid, session_not_found},
+    page::page_start,
     session::{self, Kind},
     store::StoreError,
     view::View,
     write_buffer::{self, WriteBuffer},
 };
 use quorate_proto::{
-    command::v1::{Origin, Outcome, Reason, Refusal, outcome::Result as Answer},
+    command::v1::{Done, Origin, Outcome, Reason, Refusal, ReportProbe, outcome::Result as Answer},
     discovery::v1::{
-        DeregisterRequest, DeregisterResponse, Instance, InstanceState, ListServicesResponse,
-        RegisterRequest, RegisterResponse, ResolveRequest, ResolveResponse, Service,
-        SetInstanceStateRequest, SetInstanceStateResponse,
+        DeregisterRequest, DeregisterResponse, Health, Instance, InstanceState,
+        ListServicesResponse, RegisterRequest, RegisterResponse, ResolveRequest, ResolveResponse,
+        Service, SetInstanceHealthRequest, SetInstanceHealthResponse, SetInstanceStateRequest,
+        SetInstanceStateResponse,
     },
     refusal,
 };
-use quorate_types::{Duration, KeyRange, SessionId};
+use quorate_types::{Duration, KeyRange, Planted, SessionId, planted};
 
 /// The longest name of a service, instance or zone, in bytes.
 const NAME_BYTES_MAX: usize = 256;
@@ -42,6 +47,11 @@ const NAME_BYTES_MAX: usize = 256;
 const ADDRESS_BYTES_MAX: usize = 512;
 /// The largest weight.
 const WEIGHT_MAX: u32 = 65_535;
+/// The longest reason for a health, in bytes.
+const DETAIL_BYTES_MAX: usize = 256;
+/// The bytes of examined instances after which a page ends. It fits into the 4 MiB that gRPC
+/// clients accept by default.
+const PAGE_BYTES_MAX: usize = 3 << 20;
 
 /// Registers an instance, or replaces the one with the same id.
 impl Command for RegisterRequest {
@@ -51,7 +61,8 @@ impl Command for RegisterRequest {
         check_text("service", &self.service, 1, NAME_BYTES_MAX)?;
         check_text("instance_id", &self.instance_id, 0, NAME_BYTES_MAX)?;
         check_text("zone", &self.zone, 0, NAME_BYTES_MAX)?;
-        check_address(&self.address)?;
+        check_text("version", &self.version, 0, NAME_BYTES_MAX)?;
+        check_address("address", &self.address)?;
         check_metadata(&self.metadata)?;
         if self.weight > WEIGHT_MAX {
             let message = format!("`weight` is {}; it must be at most {WEIGHT_MAX}", self.weight);
@@ -59,6 +70,16 @@ impl Command for RegisterRequest {
         }
         if self.state != 0 {
             check_state(self.state)?;
+        }
+        if self.health != 0 {
+            check_health(self.health, "")?;
+        }
+        if let Some(probe) = &self.probe {
+            probe::complete(probe)?;
+            if !probe.address.is_empty() {
+                check_text("probe.address", &probe.address, 0, ADDRESS_BYTES_MAX)?;
+                check_address("probe.address", &probe.address)?;
+            }
         }
         let ttl = own_ttl(self)?;
         if ttl.is_some() && self.session_id != 0 {
@@ -86,7 +107,15 @@ impl Command for RegisterRequest {
             id => id.to_owned(),
         };
         let key = row_key(&self.service, &id);
-        let before = buffer.row(Keyspace::Instances, &key)?;
+        let before = load(buffer, &self.service, &id)?;
+        let probe = self.probe.as_ref().map(|probe| probe::complete(probe).expect(CHECKED));
+        let (health, health_detail) = match &before {
+            _ if probe.is_none() || self.health != 0 => (kept_health(self.health()), String::new()),
+            Some(old) if old.probe == probe && old.address == self.address => {
+                (old.checked_health(), old.health_detail.clone())
+            }
+            _ => (Health::Critical, String::new()),
+        };
         let ttl = ttl.map(duration::to_wire);
         let instance = Instance {
             service: self.service.clone(),
@@ -100,6 +129,11 @@ impl Command for RegisterRequest {
             revision: buffer.revision_for(Keyspace::Instances, &key).value(),
             register_time: Some(buffer.time_of_day().to_timestamp()),
             state: kept_state(self.state()).into(),
+            health: Health::Unspecified.into(),
+            checked_health: health.into(),
+            health_detail,
+            version: self.version.clone(),
+            probe,
         };
         // The row moves to its new session before the old one ends, so that it does not end with
         // it.
@@ -149,22 +183,95 @@ impl Command for SetInstanceStateRequest {
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
-        let key = row_key(&self.service, &self.instance_id);
-        let Some(row) = buffer.row(Keyspace::Instances, &key)? else {
+        let Some(mut instance) = load(buffer, &self.service, &self.instance_id)? else {
             return Ok(Err(not_found(&self.service, &self.instance_id)));
         };
-        let session = SessionId::new(row.session_id);
-        let mut instance: Instance = write_buffer::decode(row.value)?;
         let state = kept_state(self.state());
-        if kept_state(instance.state()) == state {
-            return done(SetInstanceStateResponse { revision: instance.revision });
+        if kept_state(instance.state()) != state {
+            instance.set_state(state);
+            update(buffer, &mut instance)?;
         }
-        instance.set_state(state);
-        instance.revision = buffer.revision_for(Keyspace::Instances, &key).value();
-        let value = instance.encode_to_vec().into();
-        let revision = buffer.write_row(Keyspace::Instances, &key, value, session)?;
-        done(SetInstanceStateResponse { revision: revision.value() })
+        done(SetInstanceStateResponse { revision: instance.revision })
     }
+}
+
+/// Sets the health of an instance that checks itself. Setting the current health changes nothing.
+impl Command for SetInstanceHealthRequest {
+    client_request!(SetInstanceHealth, needs_space: false, subject: instance_id);
+
+    fn check(&self) -> Result<(), Refusal> {
+        check_text("service", &self.service, 1, NAME_BYTES_MAX)?;
+        check_text("instance_id", &self.instance_id, 1, NAME_BYTES_MAX)?;
+        check_health(self.health, &self.detail)
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        let id = &self.instance_id;
+        let Some(mut instance) = load(buffer, &self.service, id)? else {
+            return Ok(Err(not_found(&self.service, id)));
+        };
+        if planted(Planted::OwnReportOverridesProbe) {
+            instance.probe = None;
+        }
+        if instance.probe.is_some() {
+            return Ok(Err(invalid(format!(
+                "`health` of instance \"{id}\" is set by its probe; use the state MAINTENANCE to \
+                 take it out of service"
+            ))));
+        }
+        let health = kept_health(self.health());
+        if instance.checked_health() != health {
+            instance.set_checked_health(health);
+            instance.health_detail.clone_from(&self.detail);
+            update(buffer, &mut instance)?;
+        }
+        done(SetInstanceHealthResponse { revision: instance.revision })
+    }
+}
+
+/// Sets the health that a probe found, unless the instance has changed since the probe began. So a
+/// late report affects neither a new registration nor the result of a later probe.
+impl Command for ReportProbe {
+    fn properties(&self) -> Properties<'_> {
+        Properties::INTERNAL
+    }
+
+    fn check(&self) -> Result<(), Refusal> {
+        check_health(self.health, &self.detail)
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        let Some(mut instance) = load(buffer, &self.service, &self.instance_id)? else {
+            return done(Done {});
+        };
+        if planted(Planted::StaleProbeReportApplied) {
+            instance.revision = self.revision;
+        }
+        if planted(Planted::ProbeEndsMaintenance) {
+            instance.set_state(InstanceState::Unspecified);
+        }
+        if instance.revision == self.revision {
+            instance.set_checked_health(kept_health(self.health()));
+            instance.health_detail.clone_from(&self.detail);
+            update(buffer, &mut instance)?;
+        }
+        done(Done {})
+    }
+}
+
+/// An instance as its row stores it.
+fn load(buffer: &WriteBuffer<'_>, service: &str, id: &str) -> Result<Option<Instance>, StoreError> {
+    let row = buffer.row(Keyspace::Instances, &row_key(service, id))?;
+    row.map(|row| write_buffer::decode(row.value)).transpose()
+}
+
+/// Writes a changed instance with a new revision.
+fn update(buffer: &mut WriteBuffer<'_>, instance: &mut Instance) -> Result<(), StoreError> {
+    let key = row_key(&instance.service, &instance.instance_id);
+    instance.revision = buffer.revision_for(Keyspace::Instances, &key).value();
+    let session = SessionId::new(instance.session_id);
+    buffer.write_row(Keyspace::Instances, &key, instance.encode_to_vec().into(), session)?;
+    Ok(())
 }
 
 /// Removes an instance.
@@ -188,14 +295,61 @@ impl Command for DeregisterRequest {
 
 fn check_state(state: i32) -> Result<(), Refusal> {
     match InstanceState::try_from(state) {
-        Ok(InstanceState::Serving | InstanceState::Draining) => Ok(()),
+        Ok(InstanceState::Unspecified) | Err(_) => Err(invalid(format!(
+            "`state` is {state}; it must be 1 (INSTANCE_STATE_SERVING), 2 (INSTANCE_STATE_DRAINING) \
+             or 3 (INSTANCE_STATE_MAINTENANCE)"
+        ))),
+        Ok(_) => Ok(()),
+    }
+}
+
+/// Checks the result of a check.
+fn check_health(health: i32, detail: &str) -> Result<(), Refusal> {
+    match Health::try_from(health) {
+        Ok(Health::Passing | Health::Warning | Health::Critical) => {
+            check_size("`detail`", detail.len(), DETAIL_BYTES_MAX)
+        }
         _ => Err(invalid(format!(
-            "`state` is {state}; it must be 1 (INSTANCE_STATE_SERVING) or 2 (INSTANCE_STATE_DRAINING)"
+            "`health` is {health}; it must be 1 (HEALTH_PASSING), 2 (HEALTH_WARNING) or 3 \
+             (HEALTH_CRITICAL)"
         ))),
     }
 }
 
-fn check_address(address: &str) -> Result<(), Refusal> {
+/// Checks the filters of a request for instances.
+///
+/// # Errors
+/// The refusal of the request.
+pub fn validate_resolve(request: &ResolveRequest) -> Result<(), Refusal> {
+    if request.service.is_empty() {
+        return Err(invalid("service is empty"));
+    }
+    for (at, health) in request.health.iter().enumerate() {
+        if matches!(Health::try_from(*health), Ok(Health::Unspecified) | Err(_))
+            || request.health[..at].contains(health)
+        {
+            let message = format!("`health` has {health}; it takes each of 1 to 5 at most once");
+            return Err(invalid(message));
+        }
+    }
+    check_text("version", &request.version, 0, NAME_BYTES_MAX)?;
+    check_text("page_token", &request.page_token, 0, NAME_BYTES_MAX)?;
+    check_metadata(&request.metadata)
+}
+
+/// Whether an instance passes the filters of a request.
+fn is_selected(request: &ResolveRequest, instance: &Instance) -> bool {
+    let has_version = match request.version.strip_suffix('*') {
+        Some(prefix) => instance.version.starts_with(prefix),
+        None => request.version.is_empty() || instance.version == request.version,
+    };
+    has_version
+        && (request.zone.is_empty() || instance.zone == request.zone)
+        && (request.health.is_empty() || request.health.contains(&instance.health))
+        && request.metadata.iter().all(|(key, value)| instance.metadata.get(key) == Some(value))
+}
+
+fn check_address(field: &str, address: &str) -> Result<(), Refusal> {
     let good = address.len() <= ADDRESS_BYTES_MAX
         && address.rsplit_once(':').is_some_and(|(host, port)| {
             let bracketed = host.starts_with('[') && host.ends_with(']') && host.len() > 2;
@@ -209,7 +363,7 @@ fn check_address(address: &str) -> Result<(), Refusal> {
         return Ok(());
     }
     let message = format!(
-        "`address` is \"{}\"; it must be `host:port`, as 10.0.0.1:80 or [::1]:80",
+        "`{field}` is \"{}\"; it must be `host:port`, as 10.0.0.1:80 or [::1]:80",
         address.escape_debug()
     );
     Err(invalid(message))
@@ -244,20 +398,36 @@ fn choose_id(buffer: &WriteBuffer<'_>, service: &str) -> Result<String, StoreErr
 /// The state as rows store it: serving is the default and is not stored.
 const fn kept_state(state: InstanceState) -> InstanceState {
     match state {
-        InstanceState::Draining => InstanceState::Draining,
-        InstanceState::Serving | InstanceState::Unspecified => InstanceState::Unspecified,
+        InstanceState::Serving => InstanceState::Unspecified,
+        other => other,
     }
 }
 
-/// The instance in a row, with its state filled in.
+/// The checked health as rows store it: passing is the default and is not stored.
+const fn kept_health(health: Health) -> Health {
+    match health {
+        Health::Passing => Health::Unspecified,
+        other => other,
+    }
+}
+
+/// The instance in a row, with its state and health filled in.
 ///
 /// # Errors
 /// If the row does not hold an instance.
 pub fn decode_instance(row: Bytes) -> Result<Instance, StoreError> {
     let mut instance: Instance = write_buffer::decode(row)?;
-    if instance.state() != InstanceState::Draining {
+    if instance.state() == InstanceState::Unspecified {
         instance.set_state(InstanceState::Serving);
     }
+    if instance.checked_health() == Health::Unspecified {
+        instance.set_checked_health(Health::Passing);
+    }
+    instance.set_health(match instance.state() {
+        InstanceState::Draining => Health::Draining,
+        InstanceState::Maintenance => Health::Maintenance,
+        InstanceState::Serving | InstanceState::Unspecified => instance.checked_health(),
+    });
     Ok(instance)
 }
 
@@ -297,11 +467,26 @@ impl View {
     /// # Errors
     /// If the store cannot be read.
     pub fn resolve(&self, request: &ResolveRequest) -> Result<ResolveResponse, StoreError> {
-        let mut instances = self.read_instances(&row_key(&request.service, ""))?;
-        if !request.zone.is_empty() {
-            instances.retain(|instance| instance.zone == request.zone);
+        let mut range = KeyRange::prefix(&row_key(&request.service, ""));
+        range.start = page_start(range.start, &row_key(&request.service, &request.page_token));
+        let revision = self.head()?.revision.value();
+        let mut page = ResolveResponse { revision, ..ResolveResponse::default() };
+        let mut last = String::new();
+        let mut bytes = 0;
+        for row in keyspace::rows(self.reader().as_ref(), Keyspace::Instances, &range) {
+            let is_full = (1..=page.instances.len()).contains(&(request.page_size as usize));
+            if is_full || bytes >= PAGE_BYTES_MAX {
+                page.next_page_token = last;
+                break;
+            }
+            let instance = decode_instance(row?.value)?;
+            bytes += instance.encoded_len();
+            last.clone_from(&instance.instance_id);
+            if is_selected(request, &instance) {
+                page.instances.push(instance);
+            }
         }
-        Ok(ResolveResponse { instances, revision: self.head()?.revision.value() })
+        Ok(page)
     }
 
     /// One instance; `None` if it does not exist.
@@ -319,7 +504,9 @@ impl View {
     /// # Errors
     /// If the store cannot be read.
     pub fn instances(&self) -> Result<Vec<Instance>, StoreError> {
-        self.read_instances(b"")
+        let all = KeyRange::prefix(b"");
+        let rows = keyspace::rows(self.reader().as_ref(), Keyspace::Instances, &all);
+        rows.map(|row| decode_instance(row?.value)).collect()
     }
 
     /// `discovery.v1.DiscoveryService/ListServices`.
@@ -335,12 +522,6 @@ impl View {
             }
         }
         Ok(ListServicesResponse { services, revision: self.head()?.revision.value() })
-    }
-
-    fn read_instances(&self, prefix: &[u8]) -> Result<Vec<Instance>, StoreError> {
-        let range = KeyRange::prefix(prefix);
-        let rows = keyspace::rows(self.reader().as_ref(), Keyspace::Instances, &range);
-        rows.map(|row| decode_instance(row?.value)).collect()
     }
 }
 

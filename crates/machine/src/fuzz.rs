@@ -20,6 +20,7 @@ use quorate_fuzz as fuzz;
 use quorate_fuzz::Target;
 use quorate_proto::{
     command::v1::{Command, command::Op},
+    discovery::v1::ResolveRequest,
     event::v1::{DescribeStreamRequest, ListStreamsRequest},
     kv::v1::{RangeRequest, StreamedPut},
     lock::v1::ListRequest,
@@ -182,6 +183,8 @@ fn read_everything(view: &View, rng: &mut Rng) -> Result<(), StoreError> {
     let _ = view.locks(&ListRequest::decode(list.as_slice()).expect("well formed"))?;
     let streams = fuzz::message("quorate.event.v1.ListStreamsRequest", rng);
     let _ = view.streams(&ListStreamsRequest::decode(streams.as_slice()).expect("well formed"))?;
+    let resolve = fuzz::message("quorate.discovery.v1.ResolveRequest", rng);
+    let _ = view.resolve(&ResolveRequest::decode(resolve.as_slice()).expect("well formed"))?;
     let stream = fuzz::text(rng);
     let _ = view.describe_stream(&DescribeStreamRequest { stream, ..Default::default() })?;
     let edge = |rng: &mut Rng| [0, 1, 3, u64::MAX - 1, u64::MAX][rng.below(5) as usize];

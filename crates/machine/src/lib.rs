@@ -57,7 +57,7 @@ pub use census::Census;
 pub use clock::repair;
 pub use command::{COMMAND_VERSION, Properties, cancellation, may_wait, properties, validate};
 pub use config::{Limits, MachineConfig};
-pub use discovery::decode_instance;
+pub use discovery::{decode_instance, validate_resolve};
 pub use effect::{Applied, Change, ChangeKind, Keyspace, SessionEffect};
 pub use election::{check_election, leader_of};
 pub use event_page::{EventPage, Selection};

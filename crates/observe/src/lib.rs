@@ -6,6 +6,7 @@
 
 mod clocks;
 mod connections;
+mod discovery;
 mod histogram;
 mod methods;
 mod metrics;

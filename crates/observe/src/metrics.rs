@@ -23,6 +23,7 @@ use prometheus_client::{
 use crate::{
     clocks::Clocks,
     connections::Connections,
+    discovery::Discovery,
     histogram::{COUNTS, Histogram, SIZES, TIMES},
     methods::{Durations, Ended, Methods, OpenNow},
     overload::Overload,
@@ -81,6 +82,7 @@ pub(super) struct Inner {
     pub(super) reads_passed_on: Counter,
     pub(super) reads_for_others: Counter,
     pub(super) snapshots: Snapshots,
+    pub(super) discovery: Discovery,
     /// Free, required, short.
     pub(super) disk: [Gauge; 3],
     pub(super) clocks: Clocks,
@@ -192,6 +194,7 @@ impl Metrics {
             reads_passed_on: Counter::default(),
             reads_for_others: Counter::default(),
             snapshots: Snapshots::default(),
+            discovery: Discovery::default(),
             disk: Default::default(),
             clocks: Clocks::default(),
             connections: Connections::default(),
@@ -211,6 +214,7 @@ impl Metrics {
         inner.register_streams();
         inner.process.register_collector(Box::new(Process));
         inner.snapshots.register(&mut inner.registry);
+        inner.discovery.register(&mut inner.registry);
         inner.clocks.register(&mut inner.registry);
         inner.connections.register(&mut inner.registry);
         inner.overload.register(&mut inner.registry);

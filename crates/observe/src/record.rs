@@ -24,6 +24,22 @@ impl Metrics {
         self.inner.proposals.inc_by(commands as u64);
     }
 
+    /// Sets the number of instances that this node probes.
+    pub fn set_probed_instances(&self, instances: usize) {
+        self.inner.discovery.probed.set(instances.try_into().unwrap_or(i64::MAX));
+    }
+
+    /// Counts a probe of an instance.
+    pub fn record_probe(&self, failed: bool) {
+        self.inner.discovery.probes.inc();
+        self.inner.discovery.failures.inc_by(failed.into());
+    }
+
+    /// Counts a DNS query.
+    pub fn record_dns_query(&self) {
+        self.inner.discovery.dns_queries.inc();
+    }
+
     /// Counts entries that this node applied in one batch, and records the time since their commit.
     pub fn record_applied(&self, entries: usize, since_commit: Duration) {
         self.inner.applied.inc_by(entries as u64);

@@ -12,7 +12,7 @@ pub struct Command {
     /// The operation.
     #[prost(
         oneof = "command::Op",
-        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43"
+        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 30, 31, 32, 33, 34, 60, 61, 35, 36, 37, 38, 39, 40, 41, 42, 43"
     )]
     pub op: ::core::option::Option<command::Op>,
 }
@@ -87,6 +87,12 @@ pub mod command {
         /// Sets whether an instance accepts new calls.
         #[prost(message, tag = "34")]
         SetInstanceState(super::super::super::discovery::v1::SetInstanceStateRequest),
+        /// Sets the health of an instance that checks itself.
+        #[prost(message, tag = "60")]
+        SetInstanceHealth(super::super::super::discovery::v1::SetInstanceHealthRequest),
+        /// Sets the health of an instance that a node has probed.
+        #[prost(message, tag = "61")]
+        ReportProbe(super::ReportProbe),
         /// Creates a consumer group.
         #[prost(message, tag = "35")]
         CreateGroup(super::super::super::group::v1::CreateRequest),
@@ -219,6 +225,35 @@ impl ::prost::Name for CancelAcquire {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/quorate.command.v1.CancelAcquire".into()
+    }
+}
+/// A change of health that a node has found with an instance's probe.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportProbe {
+    /// The service's name.
+    #[prost(string, tag = "1")]
+    pub service: ::prost::alloc::string::String,
+    /// The instance's id.
+    #[prost(string, tag = "2")]
+    pub instance_id: ::prost::alloc::string::String,
+    /// The instance's revision before the probe began; if it has changed, the command has no effect.
+    #[prost(uint64, tag = "3")]
+    pub revision: u64,
+    /// PASSING, WARNING or CRITICAL.
+    #[prost(enumeration = "super::super::discovery::v1::Health", tag = "4")]
+    pub health: i32,
+    /// The reason, at most 256 bytes.
+    #[prost(string, tag = "5")]
+    pub detail: ::prost::alloc::string::String,
+}
+impl ::prost::Name for ReportProbe {
+    const NAME: &'static str = "ReportProbe";
+    const PACKAGE: &'static str = "quorate.command.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.command.v1.ReportProbe".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.command.v1.ReportProbe".into()
     }
 }
 /// Ends sessions.
@@ -470,7 +505,7 @@ pub struct Outcome {
     /// The result.
     #[prost(
         oneof = "outcome::Result",
-        tags = "1, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 42, 43"
+        tags = "1, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 32, 33, 34, 60, 35, 36, 37, 38, 39, 42, 43"
     )]
     pub result: ::core::option::Option<outcome::Result>,
 }
@@ -533,6 +568,9 @@ pub mod outcome {
         /// Of an instance's state.
         #[prost(message, tag = "34")]
         SetInstanceState(super::super::super::discovery::v1::SetInstanceStateResponse),
+        /// Of an instance's health.
+        #[prost(message, tag = "60")]
+        SetInstanceHealth(super::super::super::discovery::v1::SetInstanceHealthResponse),
         /// Of a created group.
         #[prost(message, tag = "35")]
         CreateGroup(super::super::super::group::v1::CreateResponse),

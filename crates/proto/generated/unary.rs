@@ -46,6 +46,12 @@ impl Unary for crate::discovery::v1::SetInstanceStateRequest {
         service: "quorate.discovery.v1.DiscoveryService", name: "SetInstanceState", path: "/quorate.discovery.v1.DiscoveryService/SetInstanceState",
     };
 }
+impl Unary for crate::discovery::v1::SetInstanceHealthRequest {
+    type Response = crate::discovery::v1::SetInstanceHealthResponse;
+    const METHOD: Method = Method {
+        service: "quorate.discovery.v1.DiscoveryService", name: "SetInstanceHealth", path: "/quorate.discovery.v1.DiscoveryService/SetInstanceHealth",
+    };
+}
 impl Unary for crate::discovery::v1::ResolveRequest {
     type Response = crate::discovery::v1::ResolveResponse;
     const METHOD: Method = Method {

@@ -4,6 +4,7 @@
 #[cfg(test)]
 mod compatibility;
 mod outcome;
+mod probe;
 pub mod status;
 mod trace_parent;
 mod unary;

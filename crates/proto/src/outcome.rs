@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use crate::{
     command::v1::{Deliveries, Done, Outcome, PutBatchDone, Reason, Refusal, outcome},
-    discovery::v1::{DeregisterResponse, RegisterResponse, SetInstanceStateResponse},
+    discovery::v1::{
+        DeregisterResponse, RegisterResponse, SetInstanceHealthResponse, SetInstanceStateResponse,
+    },
     election::v1::ProclaimResponse,
     event::v1::{
         AppendResponse, DeleteStreamResponse, SetStreamLimitsResponse, TrimStreamResponse,
@@ -64,6 +66,7 @@ outcomes! {
     RegisterResponse => Register,
     DeregisterResponse => Deregister,
     SetInstanceStateResponse => SetInstanceState,
+    SetInstanceHealthResponse => SetInstanceHealth,
     CreateResponse => CreateGroup,
     DeleteResponse => DeleteGroup,
     Deliveries => Fetch,

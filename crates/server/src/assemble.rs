@@ -11,6 +11,7 @@ use tonic::service::Routes;
 use crate::{
     Addresses, Boxed, Error, ValidConfig,
     admin::{self, Health},
+    discovery::{DnsSockets, ProbeTargets, probe_share},
     listeners,
     registration::Registration,
     requests::{Ending, RequestLayer},
@@ -70,6 +71,7 @@ struct Bound {
     client: TcpListener,
     peer: TcpListener,
     admin: TcpListener,
+    dns: Option<DnsSockets>,
     addresses: Addresses,
 }
 
@@ -85,10 +87,10 @@ struct Opened {
 }
 
 /// The limits of the client listener.
-#[derive(Clone, Copy)]
 struct Limits {
     calls: services::Limits,
     connections: ConnectionLimits,
+    probe_targets: ProbeTargets,
 }
 
 impl Server {
@@ -144,7 +146,11 @@ impl Server {
         );
         let registration = registration(&handle, addresses, config.zone, config.weight);
         let node = Opened { running, transport, registration, spans, metrics, lab, certificates };
-        let limits = Limits { calls: config.limits, connections: config.connections };
+        let limits = Limits {
+            calls: config.limits,
+            connections: config.connections,
+            probe_targets: config.discovery.probe_targets,
+        };
         Ok(Self::serve(bound, node, limits, config.slow_request).await)
     }
 
@@ -161,6 +167,7 @@ impl Server {
             Arc::clone(&transport),
             ending.streams.clone(),
             limits.calls,
+            limits.probe_targets.clone(),
             lab,
             Some(transport.peer_reads(&handle)),
         );
@@ -193,6 +200,11 @@ impl Server {
         tasks.spawn("leader hint", side.leader.follow(status.clone(), directory));
         leaving.spawn_with("health", move |task| side.health.follow(status, task));
         leaving.spawn("registration", registration.clone().keep());
+        let share = probe_share(handle.clone(), registration.instance_id(), limits.probe_targets);
+        leaving.spawn("probes", share);
+        if let Some(dns) = bound.dns {
+            dns.serve(handle.clone(), &tasks);
+        }
         tasks.spawn("admin pages", pages.into_future());
         for tls in certificates.all() {
             tasks.spawn("certificates", tls.follow(Arc::new(metrics.clone())));
@@ -293,8 +305,20 @@ async fn bind(config: &ValidConfig) -> Result<Bound, Error> {
     let (client, client_address) = listeners::bind(config.listen).await?;
     let (peer, peer_address) = listeners::bind(config.peer_listen).await?;
     let (admin, admin_address) = listeners::bind(config.admin_listen).await?;
-    let addresses = Addresses { client: client_address, peer: peer_address, admin: admin_address };
-    Ok(Bound { client, peer, admin, addresses })
+    let dns = match config.discovery.dns_listen {
+        Some(address) => {
+            let bound = DnsSockets::bind(address, &config.discovery.dns_domain).await;
+            Some(bound.map_err(|why| Error::Listen { address, why })?)
+        }
+        None => None,
+    };
+    let addresses = Addresses {
+        client: client_address,
+        peer: peer_address,
+        admin: admin_address,
+        dns: dns.as_ref().map(|dns| dns.address),
+    };
+    Ok(Bound { client, peer, admin, dns, addresses })
 }
 
 /// Starts the node with its data directory. Blocks.

@@ -8,6 +8,7 @@ mod admin;
 mod assemble;
 mod buffers;
 mod config;
+mod discovery;
 mod drain;
 mod error;
 #[cfg(test)]

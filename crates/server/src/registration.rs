@@ -133,7 +133,7 @@ impl Registration {
         matches!(timeout(limit, done).await, Ok(Ok(_)))
     }
 
-    fn instance_id(&self) -> String {
+    pub(crate) fn instance_id(&self) -> String {
         self.instance.instance_id.clone()
     }
 }

@@ -173,7 +173,10 @@ mod tests {
             c.admin_listen = "0.0.0.0:7421".into();
         });
         assert!(admin.starts_with("--admin-listen"), "{admin}");
-        assert!(admin.contains("plain HTTP") && admin.contains("--insecure-listen"), "{admin}");
+        assert!(
+            admin.contains("does not support TLS") && admin.contains("--insecure-listen"),
+            "{admin}"
+        );
     }
 
     #[test]

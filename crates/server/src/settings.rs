@@ -46,6 +46,12 @@ pub struct Settings {
     pub zone: Option<String>,
     /// [`Config::weight`].
     pub weight: Option<u32>,
+    /// [`Config::probe_targets`].
+    pub probe_targets: Option<String>,
+    /// [`Config::dns_listen`].
+    pub dns_listen: Option<String>,
+    /// [`Config::dns_domain`].
+    pub dns_domain: Option<String>,
     /// [`Config::bootstrap`].
     pub bootstrap: Option<bool>,
     /// [`Config::initial_cluster`].
@@ -172,7 +178,7 @@ impl Settings {
             otlp_endpoint, calls_max, overload_control, waits_max, streams_max, tls_cert, tls_key, tls_client_ca,
             peer_tls_cert, peer_tls_key, peer_tls_ca, peer_tls_name, connections_max,
             peer_connections_max, streams_per_connection_max, message_bytes_max, header_bytes_max,
-            handshake_timeout, keepalive_interval, keepalive_timeout, lab)
+            handshake_timeout, keepalive_interval, keepalive_timeout, lab, probe_targets, dns_listen, dns_domain)
     }
 
     /// Merges this layer with the defaults.
@@ -186,7 +192,7 @@ impl Settings {
             otlp_endpoint, calls_max, overload_control, waits_max, streams_max, tls_cert, tls_key, tls_client_ca,
             peer_tls_cert, peer_tls_key, peer_tls_ca, peer_tls_name, connections_max,
             peer_connections_max, streams_per_connection_max, message_bytes_max, header_bytes_max,
-            handshake_timeout, keepalive_interval, keepalive_timeout, lab)
+            handshake_timeout, keepalive_interval, keepalive_timeout, lab, probe_targets, dns_listen, dns_domain)
     }
 }
 

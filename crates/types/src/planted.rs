@@ -52,6 +52,12 @@ pub enum Planted {
     ConditionSeesLastEvent,
     /// Of an append to several streams, only the events of the first one are recorded.
     SecondStreamLost,
+    /// The report of a probe is applied although the instance has changed since the probe began.
+    StaleProbeReportApplied,
+    /// The report of a probe puts an instance back into service.
+    ProbeEndsMaintenance,
+    /// An instance with a probe can report its own health.
+    OwnReportOverridesProbe,
     /// An event of a consumer group is lost if its consumer does not settle it in time.
     TimedOutDeliveryLost,
     /// A retry is answered with a lock, session or registration that has ended since.

@@ -4,6 +4,8 @@
 //! retries, so a failover shows as a pause and not as errors. The keys, locks and streams of a run
 //! contain its name, so that runs do not interfere; they are not deleted and begin with `bench/`.
 
+mod command;
+mod discovery;
 mod drive;
 mod events;
 mod kv;
@@ -13,4 +15,4 @@ mod put_stream;
 mod report;
 mod soak;
 
-pub(super) use options::BenchCommand;
+pub(super) use command::BenchCommand;

@@ -1,65 +1,13 @@
-//! The flags of the benchmarks, and the choice of the benchmark.
+//! The flags of the benchmarks, and the connections of a run.
 
-use clap::{Args, Subcommand};
-use uuid::Uuid;
+use clap::Args;
 
-use crate::{
-    cli::{
-        Error,
-        bench::{drive::Drive, events, kv, lock, put_stream, report::Report, soak},
-        context::Context,
-    },
-    server::parse_duration,
-};
+use crate::server::parse_duration;
 use quorate_client::Client;
 use quorate_types::Duration;
 
 /// The maximum number of clients.
 const CLIENTS_MAX: u64 = 10_000;
-
-/// `quorate bench`.
-#[derive(Debug, Subcommand)]
-pub enum BenchCommand {
-    /// A benchmark of one kind of operation on a running cluster.
-    #[command(flatten)]
-    One(OneCommand),
-    /// Run a mixed load on a new cluster while its leader is killed repeatedly
-    Soak(soak::SoakArgs),
-}
-
-/// The benchmarks of one kind of operation.
-#[derive(Debug, Subcommand)]
-pub enum OneCommand {
-    /// Write keys
-    #[command(
-        after_help = "Examples:\n  quorate bench put --clients 64 --duration 30s\n  quorate bench put --verify\n\nWith --verify, each write uses a new key, and all acknowledged writes are read back at the end.\nThe exit code is 1 if one is missing or was applied twice."
-    )]
-    Put(PutArgs),
-    /// Write keys over streams, without waiting for each write
-    #[command(
-        after_help = "Examples:\n  quorate bench put-stream --clients 1 --value-size 256\n  quorate bench put-stream --clients 4 --batch 1 --verify\n\nEach client uses one stream; a write is acknowledged once it is durable and applied. --batch 1\nsends one put per message, like a program that does no batching. --verify works as in `bench put`."
-    )]
-    PutStream(PutStreamArgs),
-    /// Read keys
-    #[command(after_help = "Example:\n  quorate bench get --clients 64")]
-    Get(GetArgs),
-    /// Acquire and release locks, one per client
-    #[command(after_help = "Example:\n  quorate bench lock --clients 64")]
-    Lock(LockArgs),
-    /// Pass one lock from client to client, and check its fencing tokens
-    #[command(
-        after_help = "Example:\n  quorate bench contend --clients 16\n\nThe exit code is 1 if a token does not increase or if two clients hold the lock at once."
-    )]
-    Contend(LockArgs),
-    /// Append events, to one stream per client
-    #[command(after_help = "Example:\n  quorate bench append --clients 64 --batch 10")]
-    Append(AppendArgs),
-    /// Subscribe all clients to one stream during appends, and check the order
-    #[command(
-        after_help = "Example:\n  quorate bench subscribe --clients 8\n\nThe exit code is 1 if an event is missing, duplicated or out of order."
-    )]
-    Subscribe(AppendArgs),
-}
 
 /// Options of all benchmarks.
 #[derive(Clone, Debug, Args)]
@@ -152,56 +100,14 @@ pub struct AppendArgs {
     pub(super) batch: u64,
 }
 
-impl BenchCommand {
-    pub(crate) async fn run(self, context: &Context) -> Result<(), Error> {
-        match self {
-            Self::One(command) => command.run(context).await,
-            Self::Soak(args) => soak::run(args, context.show).await,
-        }
-    }
-}
-
-impl OneCommand {
-    async fn run(self, context: &Context) -> Result<(), Error> {
-        let run = Run { name: run_name(), clients: clients(context, self.load())? };
-        let load = self.load().clone();
-        let drive = Drive::new(&load);
-        drive.stop_at_interrupt();
-        let report = match &self {
-            Self::Put(args) => kv::put(&run, drive, args).await?,
-            Self::PutStream(args) => put_stream::put_stream(&run, drive, args).await?,
-            Self::Get(args) => kv::get(&run, drive, args).await?,
-            Self::Lock(args) => lock::lock(&run, drive, args).await?,
-            Self::Contend(args) => lock::contend(&run, drive, args).await?,
-            Self::Append(args) => events::append(&run, drive, args).await?,
-            Self::Subscribe(args) => events::subscribe(&run, drive, args).await?,
-        };
-        let connections = run.clients.len();
-        report.print(self.name(), load.clients, connections, context.show)?;
-        report.verdict()
-    }
-
-    const fn load(&self) -> &Load {
-        match self {
-            Self::Put(args) => &args.load,
-            Self::PutStream(args) => &args.load,
-            Self::Get(args) => &args.load,
-            Self::Lock(args) | Self::Contend(args) => &args.load,
-            Self::Append(args) | Self::Subscribe(args) => &args.load,
-        }
-    }
-
-    const fn name(&self) -> &'static str {
-        match self {
-            Self::Put(_) => "put",
-            Self::PutStream(_) => "put-stream",
-            Self::Get(_) => "get",
-            Self::Lock(_) => "lock",
-            Self::Contend(_) => "contend",
-            Self::Append(_) => "append",
-            Self::Subscribe(_) => "subscribe",
-        }
-    }
+/// Flags of `bench discovery`.
+#[derive(Debug, Args)]
+pub struct DiscoveryArgs {
+    #[command(flatten)]
+    pub(super) load: Load,
+    /// Number of instances to register first and then change, in turn
+    #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u64).range(1..=100_000))]
+    pub(super) instances: u64,
 }
 
 /// A run: its name and its connections.
@@ -209,7 +115,7 @@ impl OneCommand {
 pub(super) struct Run {
     /// The prefix of the run's keys, locks and streams.
     pub(super) name: String,
-    clients: Vec<Client>,
+    pub(super) clients: Vec<Client>,
 }
 
 impl Run {
@@ -217,38 +123,5 @@ impl Run {
     pub(super) fn client(&self, number: u64) -> Client {
         let at = usize::try_from(number).unwrap_or_default() % self.clients.len();
         self.clients[at].clone()
-    }
-}
-
-fn run_name() -> String {
-    let id = Uuid::new_v4().simple().to_string();
-    format!("bench/{}", &id[..8])
-}
-
-/// One client per connection, each with a different endpoint first.
-fn clients(context: &Context, load: &Load) -> Result<Vec<Client>, Error> {
-    let endpoints = &context.endpoints;
-    let one_each = u64::try_from(endpoints.len()).unwrap_or(1).min(load.clients);
-    (0..load.connections.unwrap_or(one_each))
-        .map(|number| {
-            let first = usize::try_from(number).unwrap_or_default() % endpoints.len();
-            let mut rotated = endpoints.clone();
-            rotated.rotate_left(first);
-            context.client_of(&rotated)
-        })
-        .collect()
-}
-
-impl Report {
-    fn verdict(&self) -> Result<(), Error> {
-        if let Some(broken) = self.broken() {
-            return Err(Error::failed(broken));
-        }
-        if self.operations == 0 {
-            let why = self.errors.keys().next();
-            let why = why.map(|why| format!(": {why}")).unwrap_or_default();
-            return Err(Error::failed(format!("no operation succeeded{why}")));
-        }
-        Ok(())
     }
 }

@@ -22,11 +22,12 @@ pub use supervise::run;
 /// The maximum number of nodes: with more, the port ranges would overlap.
 const NODES_MAX: u8 = 9;
 
-/// The offsets of the ports for clients, peers and admin HTTP from the base port; the node's id is
-/// added.
+/// The offsets of the ports for clients, peers, admin HTTP and DNS from the base port; the node's
+/// id is added.
 const CLIENT_OFFSET: u16 = 0;
 const PEER_OFFSET: u16 = 10;
 const ADMIN_OFFSET: u16 = 20;
+const DNS_OFFSET: u16 = 30;
 
 /// The options of `up`.
 #[derive(Clone, Debug)]
@@ -43,6 +44,8 @@ pub struct UpOptions {
     pub restore: Option<PathBuf>,
     /// Generates certificates: peers require them from each other, clients need only the CA.
     pub tls: bool,
+    /// Answers DNS queries on the base port + 31 and up.
+    pub dns: bool,
     /// More flags for each `quorate node`.
     pub node_flags: Vec<String>,
     /// The binary to run as `quorate node`.
@@ -58,7 +61,8 @@ impl UpOptions {
             let what = format!("--nodes {} is not between 1 and {NODES_MAX}", self.nodes);
             return Err(Error::new(what, "3 nodes tolerate the loss of 1, 5 nodes the loss of 2"));
         }
-        let most = u16::MAX - ADMIN_OFFSET - u16::from(NODES_MAX);
+        let offset = if self.dns { DNS_OFFSET } else { ADMIN_OFFSET };
+        let most = u16::MAX - offset - u16::from(NODES_MAX);
         if self.base_port == 0 || self.base_port > most {
             let what = format!("--base-port {} is not between 1 and {most}", self.base_port);
             return Err(Error::new(what, "the default is 7400"));
@@ -91,6 +95,7 @@ impl UpOptions {
                 client: local(CLIENT_OFFSET, id),
                 peer: local(PEER_OFFSET, id),
                 admin: local(ADMIN_OFFSET, id),
+                dns: self.dns.then(|| local(DNS_OFFSET, id)),
             },
             members: members.clone(),
             bootstrap,
@@ -114,6 +119,7 @@ mod tests {
             ephemeral: false,
             restore: None,
             tls: false,
+            dns: false,
             node_flags: Vec::new(),
             program: "quorate".into(),
             typed_as: "quorate".to_owned(),

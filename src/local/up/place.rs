@@ -186,8 +186,9 @@ pub(super) fn endpoints(specs: &[NodeSpec]) -> String {
 /// the start, the node reports it.
 pub(super) fn check_ports(specs: &[NodeSpec]) -> Result<(), Error> {
     for spec in specs {
-        let Addresses { client, peer, admin } = spec.addresses;
-        for (address, use_of) in [(client, "clients"), (peer, "peers"), (admin, "admin HTTP")] {
+        let Addresses { client, peer, admin, dns } = spec.addresses;
+        let always = [(client, "clients"), (peer, "peers"), (admin, "admin HTTP")];
+        for (address, use_of) in always.into_iter().chain(dns.map(|dns| (dns, "DNS"))) {
             check_port(address).map_err(|why| {
                 Error::new(
                     format!("{address}, for node {}'s {use_of}: {why}", spec.id),
@@ -334,6 +335,7 @@ mod tests {
             ephemeral: false,
             restore: None,
             tls: false,
+            dns: false,
             node_flags: Vec::new(),
             program: "quorate".into(),
             typed_as: "quorate".to_owned(),

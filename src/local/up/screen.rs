@@ -86,7 +86,7 @@ fn table(specs: &[NodeSpec], leader: u64) -> String {
     text
 }
 
-/// Three commands, and one for grpcurl.
+/// Three commands, one for grpcurl, and one for dig if DNS is on.
 fn commands(specs: &[NodeSpec], hints: Hints<'_>) -> String {
     let ca = hints.ca.map(|ca| shell_word(&ca.to_string_lossy()));
     let mut program = hints.typed_as.to_owned();
@@ -96,12 +96,15 @@ fn commands(specs: &[NodeSpec], hints: Hints<'_>) -> String {
     }
     let grpcurl = ca.map_or_else(|| "-plaintext".to_owned(), |ca| format!("-cacert {ca}"));
     let client = specs.first().map(|spec| spec.addresses.client.to_string()).unwrap_or_default();
+    let dig = specs.first().and_then(|spec| spec.addresses.dns).map_or_else(String::new, |dns| {
+        format!("  dig @{} -p {} quorate.service.quorate SRV\n", dns.ip(), dns.port())
+    });
     format!(
         "  {program} status\n  \
            {program} kv put greeting hello\n  \
            {program} lock acquire demo --ttl 5s -- sleep 1\n  \
            grpcurl {grpcurl} -d '{{\"name\":\"demo\",\"ttl\":\"5s\"}}' {client} \
-         quorate.lock.v1.LockService/Acquire\n"
+         quorate.lock.v1.LockService/Acquire\n{dig}"
     )
 }
 
@@ -118,6 +121,7 @@ mod tests {
             ephemeral: false,
             restore: None,
             tls: false,
+            dns: false,
             node_flags: Vec::new(),
             program: "quorate".into(),
             typed_as: "quorate".to_owned(),

@@ -4,6 +4,7 @@ use super::*;
 use crate::{Applied, ChangeKind, testing::Harness};
 use quorate_proto::{
     command::v1::{ExpireSessions, ExpiredSession, command::Op, outcome},
+    discovery::v1::Probe,
     session::v1::{CloseSessionRequest, OpenSessionRequest},
 };
 
@@ -73,6 +74,9 @@ fn a_registered_instance_is_found_as_it_was_given() {
         revision: response.revision,
         register_time: Some(quorate_types::LogTime::from_millis(h.now_ms).to_timestamp()),
         state: InstanceState::Serving.into(),
+        health: Health::Passing.into(),
+        checked_health: Health::Passing.into(),
+        ..Instance::default()
     };
     assert_eq!(instance, expected);
     assert_eq!(h.view().instance("we", "b\0one").unwrap(), None);
@@ -242,7 +246,10 @@ fn a_state_is_set_and_nothing_else_of_the_instance_changes() {
     let revision = revision_of(&h);
     assert_eq!(revision, registered.revision + 1);
     let state = InstanceState::Draining.into();
-    assert_eq!(instance(&h, "one"), Instance { state, revision, ..before.clone() });
+    assert_eq!(
+        instance(&h, "one"),
+        Instance { state, health: Health::Draining.into(), revision, ..before.clone() }
+    );
 
     assert_eq!(state_set(&mut h, "one", InstanceState::Serving), revision + 1);
     assert_eq!(instance(&h, "one"), Instance { revision: revision + 1, ..before });
@@ -299,12 +306,12 @@ fn a_state_that_is_none_is_refused_and_so_is_one_of_nobody() {
     };
     for op in [
         wrong(0, "web", "one"),
-        wrong(3, "web", "one"),
+        wrong(4, "web", "one"),
         wrong(-1, "web", "one"),
         wrong(2, "", "one"),
         wrong(2, "web", ""),
         wrong(2, "web", "o\0ne"),
-        Op::Register(RegisterRequest { state: 3, ..web("two") }),
+        Op::Register(RegisterRequest { state: 4, ..web("two") }),
     ] {
         assert_eq!(h.refused(op.clone()).reason(), Reason::InvalidArgument, "{op:?}");
     }
@@ -312,4 +319,162 @@ fn a_state_that_is_none_is_refused_and_so_is_one_of_nobody() {
     assert_eq!(gone.reason(), Reason::InstanceNotFound);
     assert_eq!(gone.metadata["instance_id"], "two");
     assert_eq!(revision_of(&h), revision);
+}
+
+fn probed(id: &str) -> RegisterRequest {
+    RegisterRequest { probe: Some(Probe::tcp()), ..web(id) }
+}
+
+/// The report of a probe of "one" that begins now.
+fn report(h: &Harness, health: Health) -> Op {
+    let Instance { service, instance_id, revision, .. } = instance(h, "one");
+    let detail = "why".to_owned();
+    Op::ReportProbe(ReportProbe { service, instance_id, revision, health: health.into(), detail })
+}
+
+fn set_health(id: &str, health: Health) -> Op {
+    Op::SetInstanceHealth(SetInstanceHealthRequest {
+        service: "web".into(),
+        instance_id: id.into(),
+        health: health.into(),
+        ..SetInstanceHealthRequest::default()
+    })
+}
+
+#[test]
+fn a_probed_instance_is_critical_until_its_address_has_passed() {
+    let mut h = Harness::new();
+    register(&mut h, probed("one"));
+    assert_eq!(instance(&h, "one").health(), Health::Critical);
+    h.apply(report(&h, Health::Passing));
+    register(&mut h, RegisterRequest { weight: 2, ..probed("one") });
+    assert_eq!(instance(&h, "one").health(), Health::Passing);
+    register(&mut h, RegisterRequest { address: "other:80".into(), ..probed("one") });
+    assert_eq!(instance(&h, "one").health(), Health::Critical);
+    register(&mut h, RegisterRequest { health: Health::Passing.into(), ..probed("one") });
+    assert_eq!(instance(&h, "one").health(), Health::Passing);
+}
+
+#[test]
+fn a_stale_report_changes_nothing() {
+    let mut h = Harness::new();
+    register(&mut h, probed("one"));
+    let stale = report(&h, Health::Passing);
+    for op in [report(&h, Health::Warning), deregister("one"), Op::Register(probed("one"))] {
+        assert_eq!(h.apply(op).changes.len(), 1);
+        assert_eq!(h.apply(stale.clone()).changes, []);
+    }
+}
+
+#[test]
+fn a_probe_never_overrides_maintenance_or_draining() {
+    for (state, health) in [
+        (InstanceState::Maintenance, Health::Maintenance),
+        (InstanceState::Draining, Health::Draining),
+    ] {
+        let mut h = Harness::new();
+        register(&mut h, probed("one"));
+        state_set(&mut h, "one", state);
+        h.apply(report(&h, Health::Warning));
+        assert_eq!(instance(&h, "one").health(), health);
+        state_set(&mut h, "one", InstanceState::Serving);
+        assert_eq!(instance(&h, "one").health(), Health::Warning);
+    }
+}
+
+#[test]
+fn only_an_instance_without_a_probe_reports_its_own_health() {
+    let mut h = Harness::new();
+    let session = register(&mut h, RegisterRequest { ttl: seconds(9), ..web("one") }).session_id;
+    register(&mut h, probed("two"));
+    assert_eq!(h.apply(set_health("one", Health::Passing)).changes, []);
+    h.apply(set_health("one", Health::Warning));
+    assert_eq!(instance(&h, "one").health(), Health::Warning);
+    for op in [set_health("two", Health::Passing), set_health("one", Health::Draining)] {
+        assert_eq!(h.refused(op).reason(), Reason::InvalidArgument);
+    }
+    expire(&mut h, session, 1);
+    assert_eq!(h.refused(set_health("one", Health::Passing)).reason(), Reason::InstanceNotFound);
+}
+
+#[test]
+fn health_and_probes_survive_a_restore() {
+    let mut h = Harness::new();
+    register(&mut h, probed("one"));
+    h.apply(report(&h, Health::Warning));
+    let before = instance(&h, "one");
+    crate::restore(h.store.as_ref(), "a backup").unwrap();
+    assert_eq!(instance(&h, "one"), before);
+}
+
+#[test]
+fn a_bad_probe_is_refused_with_its_field() {
+    let mut h = Harness::new();
+    let before = h.state();
+    for (field, probe) in [
+        ("kind", Probe::default()),
+        ("address", Probe { address: "no port".into(), ..Probe::tcp() }),
+        ("http_path", Probe { http_path: "/".into(), ..Probe::tcp() }),
+        ("grpc_service", Probe::grpc("s".repeat(257))),
+        ("interval", Probe::tcp().every(Duration::from_millis(99))),
+        ("interval", Probe::tcp().every(Duration::MAX)),
+        ("timeout", Probe { timeout: seconds(11), ..Probe::tcp() }),
+        ("failure_threshold", Probe { failure_threshold: 101, ..Probe::tcp() }),
+    ] {
+        let refusal = h.refused(Op::Register(RegisterRequest { probe: Some(probe), ..web("one") }));
+        assert!(refusal.message.starts_with(&format!("`probe.{field}`")), "{refusal:?}");
+    }
+    assert!(h.state() == before);
+}
+
+/// The ids on each page of the service "web", joined.
+fn pages(h: &Harness, mut request: ResolveRequest) -> Vec<String> {
+    request.service = "web".into();
+    let mut pages = Vec::new();
+    loop {
+        let page = h.view().resolve(&request).unwrap();
+        pages.push(page.instances.into_iter().map(|instance| instance.instance_id).collect());
+        if page.next_page_token.is_empty() {
+            return pages;
+        }
+        request.page_token = page.next_page_token;
+    }
+}
+
+#[test]
+fn resolve_filters_by_health_zone_version_and_metadata_in_pages() {
+    let mut h = Harness::new();
+    let tier = |tier: &str| [("tier".to_owned(), tier.to_owned())].into();
+    for (id, health, zone, version, metadata) in [
+        ("a", Health::Passing, "eu", "1.2", tier("gold")),
+        ("b", Health::Warning, "us", "1.20", tier("free")),
+        ("c", Health::Critical, "eu", "2.0", tier("gold")),
+        ("d", Health::Passing, "us", "", tier("gold")),
+    ] {
+        let (health, zone, version) = (health.into(), zone.into(), version.into());
+        register(&mut h, RegisterRequest { health, zone, version, metadata, ..web(id) });
+    }
+    let all = ResolveRequest::default;
+    let usable = vec![Health::Passing.into(), Health::Warning.into()];
+    assert_eq!(pages(&h, ResolveRequest { page_size: 2, ..all() }), ["ab", "cd"]);
+    assert_eq!(pages(&h, ResolveRequest { health: usable, page_size: 2, ..all() }), ["ab", "d"]);
+    assert_eq!(pages(&h, ResolveRequest { version: "1.2".into(), ..all() }), ["a"]);
+    assert_eq!(pages(&h, ResolveRequest { version: "1.*".into(), ..all() }), ["ab"]);
+    let both = ResolveRequest { zone: "us".into(), metadata: tier("gold"), ..all() };
+    assert_eq!(pages(&h, both), ["d"]);
+    for health in [vec![0], vec![6], vec![1, 1]] {
+        let request = ResolveRequest { service: "web".into(), health, ..all() };
+        assert!(validate_resolve(&request).unwrap_err().message.starts_with("`health`"));
+    }
+}
+
+#[test]
+fn a_page_examines_a_bounded_number_of_bytes() {
+    let mut h = Harness::new();
+    for id in 0..200 {
+        let metadata = [("k".to_owned(), "v".repeat(16_000))].into();
+        register(&mut h, RegisterRequest { metadata, ..web(&id.to_string()) });
+    }
+    register(&mut h, RegisterRequest { zone: "eu".into(), ..web("z") });
+    assert_eq!(pages(&h, ResolveRequest { zone: "eu".into(), ..Default::default() }), ["", "z"]);
 }

@@ -2,11 +2,12 @@
 
 use tonic::{Request, Response, Status};
 
+use crate::discovery::ProbeTargets;
 use crate::services::{
     call::{Context, Renewed, expect_result, invalid, revision, view_here},
     gate::Call,
 };
-use quorate_machine::{ChangeKind, Keyspace, View, decode_instance};
+use quorate_machine::{ChangeKind, Keyspace, View, decode_instance, validate, validate_resolve};
 use quorate_node::{
     from_store_error,
     streaming::{Changes, Update, Updates, follow_rows},
@@ -17,8 +18,9 @@ use quorate_proto::{
     discovery::v1::{
         DeregisterRequest, DeregisterResponse, Instance, InstanceEvent, ListServicesRequest,
         ListServicesResponse, RegisterRequest, RegisterResponse, RenewRequest, RenewResponse,
-        ResolveRequest, ResolveResponse, SetInstanceStateRequest, SetInstanceStateResponse,
-        WatchRequest, WatchResponse, discovery_service_server::DiscoveryService, instance_event,
+        ResolveRequest, ResolveResponse, SetInstanceHealthRequest, SetInstanceHealthResponse,
+        SetInstanceStateRequest, SetInstanceStateResponse, WatchRequest, WatchResponse,
+        discovery_service_server::DiscoveryService, instance_event,
     },
     refusal,
     status::from_refusal,
@@ -30,7 +32,7 @@ const SEPARATOR: char = '\0';
 
 /// The service on one node.
 #[derive(Clone, Debug)]
-pub(crate) struct Discovery(pub(crate) Context);
+pub(crate) struct Discovery(pub(crate) Context, pub(crate) ProbeTargets);
 
 #[tonic::async_trait]
 impl DiscoveryService for Discovery {
@@ -41,6 +43,11 @@ impl DiscoveryService for Discovery {
         let call = Call::of(&mut request);
         let request = request.into_inner();
         refuse_nodes(&request.service)?;
+        if let Some(probe) = &request.probe {
+            // The sizes come first, because a refusal quotes the fields.
+            validate(&Op::Register(request.clone())).map_err(from_refusal)?;
+            self.1.permit(&request.address, probe).map_err(invalid)?;
+        }
         expect_result!(self.0.change(Op::Register(request), &call).await?, Register)
     }
 
@@ -90,15 +97,26 @@ impl DiscoveryService for Discovery {
         expect_result!(self.0.change(Op::SetInstanceState(request), &call).await?, SetInstanceState)
     }
 
+    async fn set_instance_health(
+        &self,
+        mut request: Request<SetInstanceHealthRequest>,
+    ) -> Result<Response<SetInstanceHealthResponse>, Status> {
+        let call = Call::of(&mut request);
+        let request = request.into_inner();
+        refuse_nodes(&request.service)?;
+        expect_result!(
+            self.0.change(Op::SetInstanceHealth(request), &call).await?,
+            SetInstanceHealth
+        )
+    }
+
     async fn resolve(
         &self,
         mut request: Request<ResolveRequest>,
     ) -> Result<Response<ResolveResponse>, Status> {
         let call = Call::of(&mut request);
         let request = request.into_inner();
-        if request.service.is_empty() {
-            return Err(invalid("service is empty"));
-        }
+        validate_resolve(&request).map_err(from_refusal)?;
         let view = view_here!(self.0, &request, &call);
         Ok(Response::new(self.0.reads.run(view, move |view| resolve(view, &request)).await?))
     }
@@ -187,7 +205,10 @@ mod tests {
 
     use super::*;
     use quorate_machine::{Change, ChangePlace};
-    use quorate_proto::{discovery::v1::InstanceState, kv::v1::KeyValue};
+    use quorate_proto::{
+        discovery::v1::{Health, InstanceState},
+        kv::v1::KeyValue,
+    };
     use quorate_types::Revision;
 
     #[test]
@@ -222,7 +243,12 @@ mod tests {
             fell_behind: false,
             fragment: false,
         });
-        let serving = Instance { state: InstanceState::Serving.into(), ..instance };
+        let serving = Instance {
+            state: InstanceState::Serving.into(),
+            health: Health::Passing.into(),
+            checked_health: Health::Passing.into(),
+            ..instance
+        };
         let first = &told.events[0];
         assert_eq!((first.kind(), first.revision), (instance_event::Kind::Registered, 3));
         assert_eq!(first.instance, Some(serving));

@@ -132,6 +132,7 @@ pub(crate) static METHODS: &[Rpc] = &[
     change("/quorate.discovery.v1.DiscoveryService/Register", Class::Locks),
     change("/quorate.discovery.v1.DiscoveryService/Renew", Class::Sessions),
     change("/quorate.discovery.v1.DiscoveryService/SetInstanceState", Class::Locks),
+    change("/quorate.discovery.v1.DiscoveryService/SetInstanceHealth", Class::Locks),
     change("/quorate.discovery.v1.DiscoveryService/Deregister", Class::Locks),
     read("/quorate.discovery.v1.DiscoveryService/Resolve", Class::Keys),
     read("/quorate.discovery.v1.DiscoveryService/ListServices", Class::Lists),

@@ -7,6 +7,7 @@ use axum::middleware::from_fn_with_state;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
+use crate::discovery::ProbeTargets;
 use crate::services::{
     call::Context,
     cluster::{Cluster, Peers},
@@ -66,6 +67,7 @@ pub(crate) fn client_side<P: Peers>(
     peers: Arc<P>,
     drain: CancellationToken,
     limits: Limits,
+    probe_targets: ProbeTargets,
     lab: Option<Arc<LinkLab>>,
     peer_reads: Option<Arc<dyn PeerReads>>,
 ) -> ClientSide {
@@ -87,7 +89,7 @@ pub(crate) fn client_side<P: Peers>(
     let mut routes = Routes::new(server!(KvServiceServer, Kv(context.clone())))
         .add_service(server!(LockServiceServer, Locks(context.clone())))
         .add_service(server!(ElectionServiceServer, Elections(context.clone())))
-        .add_service(server!(DiscoveryServiceServer, Discovery(context.clone())))
+        .add_service(server!(DiscoveryServiceServer, Discovery(context.clone(), probe_targets)))
         .add_service(server!(EventServiceServer, EventStreams(context.clone())))
         .add_service(server!(GroupServiceServer, Groups::new(context.clone())))
         .add_service(server!(SessionServiceServer, Sessions(context.clone())))

@@ -9,6 +9,7 @@ mod groups;
 mod locks;
 mod log_time;
 mod matching;
+mod probes;
 mod raft;
 mod state;
 
@@ -16,6 +17,7 @@ pub(crate) use durable::{DurableChange, DurableLog};
 pub(crate) use events::{ONCE, SECOND, second_event};
 pub(crate) use groups::ACK_TIMEOUT_MS;
 pub(crate) use log_time::Speeds;
+pub(crate) use probes::Probed;
 pub(crate) use raft::Grown;
 
 use core::fmt;

@@ -15,6 +15,8 @@ const RENEWALS: u64 = 150;
 pub(crate) const SMALL_LIMITS_FROM: u64 = 1_000;
 /// The number of intents of the client that binds keys to sessions.
 const HOARDINGS: u64 = 80;
+/// From this seed on, some plans have probes.
+pub(crate) const PROBES_FROM: u64 = 2_000;
 /// The number of steps of a client that consumes events.
 const CONSUMPTIONS: u64 = 60;
 /// The start of the faults: the cluster exists by then.
@@ -109,6 +111,7 @@ fn settings(seed: u64, rng: &mut Rng) -> Settings {
         apply_us: (apply, apply * 4),
         drift_ppm,
         skew_ms,
+        probes: seed >= PROBES_FROM && seed.is_multiple_of(5),
         near_leader: rng.below(2) == 0,
         remembered_requests: 0,
     }

@@ -15,9 +15,9 @@ use serde::{Deserialize, Serialize};
 
 #[cfg(test)]
 pub(crate) use contenders::CONTENDERS_FROM;
-#[cfg(test)]
-pub(crate) use draw::SMALL_LIMITS_FROM;
 pub use draw::draw;
+#[cfg(test)]
+pub(crate) use draw::{PROBES_FROM, SMALL_LIMITS_FROM};
 pub use fault::{DiskFault, Fault, FaultFamily, LEADER};
 pub use file::PlanError;
 pub(crate) use file::SPAN_MS_MAX;
@@ -82,6 +82,9 @@ pub struct Settings {
     /// Whether clients prefer the leader that their node knows.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub near_leader: bool,
+    /// Whether instances change their health, by probes and by their own reports.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub probes: bool,
     /// The maximum number of remembered requests with a UUID; 0 means the default of a node. If it
     /// is set, clients sometimes retry late.
     #[serde(default, skip_serializing_if = "is_zero")]

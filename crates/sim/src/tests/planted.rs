@@ -6,7 +6,7 @@
 
 use crate::{
     Broken,
-    plan::{CONTENDERS_FROM, SMALL_LIMITS_FROM, draw},
+    plan::{CONTENDERS_FROM, PROBES_FROM, SMALL_LIMITS_FROM, draw},
     run,
 };
 use quorate_types::{Planted, Planting};
@@ -134,6 +134,28 @@ fn a_condition_that_sees_only_the_last_event() {
 #[test]
 fn an_append_that_forgets_its_second_stream() {
     finds(Planted::SecondStreamLost, SMALL_LIMITS_FROM, 30, &["append-atomic"]);
+}
+
+#[test]
+fn a_stale_report_of_a_probe_that_is_applied() {
+    finds(Planted::StaleProbeReportApplied, PROBES_FROM, 12, &["instance-health"]);
+}
+
+#[test]
+fn a_probe_that_ends_maintenance() {
+    finds(Planted::ProbeEndsMaintenance, PROBES_FROM, 12, &["instance-health"]);
+}
+
+#[test]
+fn an_instance_that_overrides_its_probe() {
+    finds(Planted::OwnReportOverridesProbe, PROBES_FROM, 12, &["instance-health"]);
+}
+
+#[test]
+fn probes_hold_if_nothing_is_planted() {
+    for plan in (PROBES_FROM..).map(draw).filter(|plan| plan.settings.probes).take(8) {
+        assert_eq!(run(&plan, false).broken, None, "seed {}", plan.settings.seed);
+    }
 }
 
 #[test]

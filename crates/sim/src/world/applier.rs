@@ -4,7 +4,7 @@
 use std::sync::{Arc, PoisonError};
 
 use crate::{
-    invariants::{Broken, Checks},
+    invariants::{Broken, Checks, Probed},
     store::SimStore,
 };
 use quorate_machine::{Machine, SnapshotWriter, View, store::Store};
@@ -92,9 +92,12 @@ impl World {
     fn apply(&mut self, node: usize, entries: &[Entry]) -> Result<(), Broken> {
         let process = self.nodes[node].process.as_deref_mut().expect("it runs");
         let before = process.machine.head().clone();
+        let probed =
+            self.plan.settings.probes.then(|| Probed::of(&View::new(process.store.snapshot())));
         let applied = process.machine.apply(entries).map_err(|error| {
             Broken::new("state-store", format!("node {} cannot apply: {error}", node + 1))
         })?;
+        probed.map_or(Ok(()), |probed| probed.check(entries, &applied))?;
         Checks::within_limits(entries, &applied, self.plan.settings.machine().limits)?;
         let (head, hash) = (applied.head.clone(), process.store.hash());
         self.checks.applied(node, &head, hash)?;

@@ -15,6 +15,7 @@ mod faults;
 mod links;
 mod net;
 mod node;
+mod probes;
 mod projections;
 mod promises;
 mod readers;
@@ -86,6 +87,9 @@ impl World {
             world.queue.push(Reverse(scheduled));
         }
         world.order = world.plan.faults.len() as u64;
+        if world.plan.settings.probes {
+            world.instance_due(rng.stream("probes"));
+        }
         world.begin_clients();
         world.begin_readers();
         let until = Duration::from_millis(world.plan.settings.faults_until_ms);
@@ -127,6 +131,8 @@ impl World {
             WorldEvent::ConnectionBreaks { a, b, epoch } => self.connection_breaks(a, b, epoch),
             WorldEvent::Connects { a, b, epoch } => self.connects(a, b, epoch),
             WorldEvent::Client { client, due } => self.client_due(client, due)?,
+            WorldEvent::InstanceDue(rng) => self.instance_due(rng),
+            WorldEvent::InstanceChanges { node, op } => self.instance_changes(node, *op),
             WorldEvent::GivesUp { boot, sequence } => self.gives_up(boot, sequence),
             WorldEvent::Reader { reader } => self.reader_looks(reader)?,
             WorldEvent::Phase => self.next_phase()?,

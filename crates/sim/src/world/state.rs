@@ -8,7 +8,8 @@ use crate::{
     invariants::{Broken, Checks, Speeds},
     plan::Plan,
 };
-use quorate_types::Instant;
+use quorate_proto::command::v1::command::Op;
+use quorate_types::{Instant, Rng};
 
 use super::{
     actors::{Clients, Due},
@@ -49,6 +50,10 @@ pub(super) enum WorldEvent {
     Client { client: usize, due: Due },
     /// The caller of a call at a node stops waiting for it.
     GivesUp { boot: Boot, sequence: u64 },
+    /// An instance is changed or probed; the generator decides how.
+    InstanceDue(Rng),
+    /// A node proposes a change of an instance.
+    InstanceChanges { node: usize, op: Box<Op> },
     /// A reader polls for changes.
     Reader { reader: usize },
     /// The next check whether the current phase is complete.

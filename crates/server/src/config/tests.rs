@@ -1,0 +1,124 @@
+//! Invalid settings are refused by name.
+
+use super::*;
+
+fn good() -> Config {
+    Config {
+        id: 2,
+        data_dir: "data".into(),
+        bootstrap: true,
+        initial_cluster: "1=127.0.0.1:7411, 2=127.0.0.1:7412,3=127.0.0.1:7413".to_owned(),
+        ..Config::default()
+    }
+}
+
+/// The error of a valid configuration after `change`.
+fn refusal(change: impl FnOnce(&mut Config)) -> String {
+    let mut config = good();
+    change(&mut config);
+    config.validate().expect_err("must be refused").to_string()
+}
+
+#[test]
+fn a_good_configuration_passes() {
+    let valid = good().validate().expect("valid");
+    assert_eq!(valid.initial_cluster.len(), 3);
+    assert_eq!(valid.peer_advertise.as_deref(), Some("127.0.0.1:7412"));
+    assert_eq!(valid.advertise, None);
+}
+
+#[test]
+fn what_is_missing_is_named() {
+    assert!(refusal(|c| c.id = 0).starts_with("--id"));
+    assert!(refusal(|c| c.data_dir = PathBuf::new()).starts_with("--data-dir"));
+    assert!(refusal(|c| c.initial_cluster = String::new()).starts_with("--bootstrap"));
+    let why = refusal(|c| (c.bootstrap, c.restore) = (false, "backup".into()));
+    assert!(why.starts_with("--restore") && why.contains("--bootstrap"), "{why}");
+}
+
+#[test]
+fn another_address_than_loopback_has_to_be_meant() {
+    for open in ["0.0.0.0:7401", "10.1.2.3:7401", "[::]:7401"] {
+        let why = refusal(|c| c.listen = open.to_owned());
+        assert!(why.contains("--insecure-listen"), "{why}");
+        let mut config = good();
+        config.listen = open.to_owned();
+        config.insecure_listen = true;
+        config.validate().expect("it was meant");
+    }
+    let mut config = good();
+    config.peer_listen = "127.9.9.9:0".to_owned();
+    config.validate().expect("all of 127.0.0.0/8 is loopback");
+}
+
+#[test]
+fn faults_on_purpose_stay_on_this_machine() {
+    let open = "0.0.0.0:7401".to_owned();
+    let at: [fn(&mut Config, String); 3] = [
+        |c, open| c.listen = open,
+        |c, open| c.peer_listen = open,
+        |c, open| c.admin_listen = open,
+    ];
+    for set in at {
+        let why = refusal(|c| {
+            (c.lab, c.insecure_listen) = (true, true);
+            set(c, open.clone());
+        });
+        assert!(why.starts_with("--lab") && why.contains("0.0.0.0:7401"), "{why}");
+    }
+    assert!(Config { lab: true, ..good() }.validate().is_ok());
+}
+
+#[test]
+fn an_address_nobody_can_reach_is_not_advertised() {
+    assert!(refusal(|c| c.advertise = "0.0.0.0:7401".into()).starts_with("--advertise"));
+    assert!(refusal(|c| c.advertise = "host:0".into()).starts_with("--advertise"));
+    assert!(refusal(|c| c.peer_advertise = "host".into()).starts_with("--peer-advertise"));
+}
+
+#[test]
+fn the_members_must_fit() {
+    let cases = [
+        ("1=127.0.0.1:1", "does not contain this node, 2"),
+        ("2=127.0.0.1:1,2=127.0.0.1:2", "listed twice"),
+        ("1=127.0.0.1:1,2=127.0.0.1:1", "listed twice"),
+        ("2", "is not ID=HOST:PORT"),
+        ("0=127.0.0.1:1,2=127.0.0.1:2", "is not ID=HOST:PORT"),
+        ("2=nowhere", "is not HOST:PORT"),
+    ];
+    for (members, expected) in cases {
+        let why = refusal(|c| c.initial_cluster = members.to_owned());
+        assert!(why.starts_with("--initial-cluster") && why.contains(expected), "{why}");
+    }
+}
+
+#[test]
+fn spans_go_to_a_collector_only_where_the_program_can_send_them() {
+    let why = refusal(|c| c.otlp_endpoint = "collector:4317".into());
+    assert!(why.starts_with("--otlp-endpoint"), "{why}");
+    if cfg!(feature = "otel") {
+        assert!(why.contains("is not http://HOST:PORT"), "{why}");
+        assert!(refusal(|c| c.otlp_endpoint = "https://h:4317".into()).contains("http://"));
+        let fit = Config { otlp_endpoint: "http://127.0.0.1:4317".into(), ..good() };
+        assert!(fit.validate().is_ok());
+    } else {
+        assert!(why.contains("--features otel"), "{why}");
+    }
+}
+
+#[test]
+fn timeouts_leave_room_for_heartbeats() {
+    let ms = Duration::from_millis;
+    assert!(refusal(|c| c.heartbeat_interval = ms(1)).starts_with("--heartbeat-interval"));
+    assert!(refusal(|c| c.heartbeat_interval = ms(101)).starts_with("--election-timeout-min"));
+    assert!(refusal(|c| c.election_timeout_max = ms(300)).starts_with("--election-timeout-max"));
+    assert!(refusal(|c| c.retained_log_bytes = 0).starts_with("--retained-log-bytes"));
+    assert!(refusal(|c| c.snapshot_rate = 1_000).starts_with("--snapshot-rate"));
+    assert!(refusal(|c| c.zone = "z".repeat(257)).starts_with("--zone"));
+    assert!(refusal(|c| c.weight = 0).starts_with("--weight"));
+    assert!(refusal(|c| c.weight = 65_536).starts_with("--weight"));
+    assert!(refusal(|c| c.calls_max = 0).starts_with("--calls-max"));
+    assert!(refusal(|c| c.waits_max = 0).starts_with("--waits-max"));
+    assert!(refusal(|c| c.streams_max = 0).starts_with("--streams-max"));
+    assert!(refusal(|c| c.message_bytes_max = 1).starts_with("--message-bytes-max"));
+}

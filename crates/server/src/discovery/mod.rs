@@ -1,0 +1,13 @@
+//! What a node does for discovery besides its gRPC service: it probes instances and answers DNS.
+
+mod dns;
+mod probe;
+mod prober;
+mod records;
+mod settings;
+mod targets;
+
+pub(crate) use dns::DnsSockets;
+pub(crate) use prober::probe_share;
+pub(crate) use settings::DiscoverySettings;
+pub(crate) use targets::ProbeTargets;

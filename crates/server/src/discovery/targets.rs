@@ -1,0 +1,120 @@
+//! Which addresses a node may probe. Only a probe that passes this rule becomes a check.
+//!
+//! Networks match only IP addresses, never names, which could resolve differently later.
+
+use std::{net::SocketAddr, str::FromStr, sync::Arc};
+
+use ipnet::IpNet;
+
+use quorate_health::{
+    Check, Outcome,
+    checks::{Grpc, Http, Target, Tcp},
+};
+use quorate_proto::discovery::v1::{Probe, probe::Kind};
+
+/// The setting `probe_targets`.
+#[derive(Clone, Debug)]
+pub(crate) struct ProbeTargets(Arc<[Rule]>);
+
+#[derive(Debug)]
+enum Rule {
+    OwnAddress,
+    OwnHost,
+    Network(IpNet),
+}
+
+/// The check of a permitted probe.
+#[derive(Debug)]
+pub(crate) enum Permitted {
+    Tcp(Tcp),
+    Http(Http),
+    Grpc(Grpc),
+}
+
+impl FromStr for ProbeTargets {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        if text == "none" {
+            return Ok(Self(Arc::default()));
+        }
+        let rule = |part: &str| match part.trim() {
+            "own-address" => Ok(Rule::OwnAddress),
+            "own-host" => Ok(Rule::OwnHost),
+            part => part.parse().map(Rule::Network).map_err(|_| {
+                format!("`{part}` is not own-address, own-host or a network such as 10.0.0.0/8")
+            }),
+        };
+        text.split(',').map(rule).collect::<Result<_, _>>().map(Self)
+    }
+}
+
+impl ProbeTargets {
+    /// The check for the probe of the instance at `own`, or the field and reason of its refusal.
+    pub(crate) fn permit(&self, own: &str, probe: &Probe) -> Result<Permitted, String> {
+        let (field, address) = match probe.address.as_str() {
+            "" => ("address", own),
+            other => ("probe.address", other),
+        };
+        let [own_host, host] = [own, address].map(|it| it.rsplit_once(':').map(|(host, _)| host));
+        let ip = address.parse::<SocketAddr>().map(|it| it.ip().to_canonical()).ok();
+        let permits = |rule: &Rule| match rule {
+            Rule::OwnAddress => address == own,
+            Rule::OwnHost => host == own_host,
+            Rule::Network(network) => ip.is_some_and(|ip| network.contains(&ip)),
+        };
+        if !self.0.iter().any(permits) {
+            return Err(format!(
+                "`{field}` is {address:?}, which this node may not probe; an operator can permit \
+                 it with --probe-targets"
+            ));
+        }
+        let target =
+            Target::new(address).map_err(|error| format!("`{field}`: {}", error.reason))?;
+        match probe.kind() {
+            Kind::Tcp | Kind::Unspecified => Ok(Permitted::Tcp(Tcp::new(target))),
+            Kind::Grpc => Ok(Permitted::Grpc(Grpc::new(target, &probe.grpc_service))),
+            Kind::Http => {
+                let path = if probe.http_path.is_empty() { "/" } else { &probe.http_path };
+                Http::new(target, path)
+                    .map(Permitted::Http)
+                    .map_err(|error| format!("`probe.http_path`: {}", error.reason))
+            }
+        }
+    }
+}
+
+impl Check for Permitted {
+    async fn run(&self) -> Outcome {
+        match self {
+            Self::Tcp(check) => check.run().await,
+            Self::Http(check) => check.run().await,
+            Self::Grpc(check) => check.run().await,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_probe_goes_only_to_the_targets_of_the_setting() {
+        let addresses =
+            ["", "web:80", "web:81", "db:80", "10.1.2.3:80", "[::ffff:10.1.2.3]:80", "[::1]:80"];
+        for (setting, expected) in [
+            ("own-address", "yy-----"),
+            ("own-host", "yyy----"),
+            ("own-address, 10.0.0.0/8", "yy--yy-"),
+            ("::/0", "------y"),
+            ("none", "-------"),
+        ] {
+            let targets: ProbeTargets = setting.parse().unwrap();
+            let permitted = addresses.map(|address| {
+                let probe = Probe { address: address.into(), ..Probe::tcp() };
+                if targets.permit("web:80", &probe).is_ok() { "y" } else { "-" }
+            });
+            assert_eq!(permitted.concat(), expected, "{setting}");
+        }
+    }
+}

@@ -1,0 +1,158 @@
+//! The choice of the benchmark.
+
+use clap::Subcommand;
+use uuid::Uuid;
+
+use crate::cli::{
+    Error,
+    bench::{
+        discovery,
+        drive::Drive,
+        events, kv, lock,
+        options::{
+            AppendArgs, DiscoveryArgs, GetArgs, Load, LockArgs, PutArgs, PutStreamArgs, Run,
+        },
+        put_stream,
+        report::Report,
+        soak,
+    },
+    context::Context,
+};
+use quorate_client::Client;
+
+/// `quorate bench`.
+#[derive(Debug, Subcommand)]
+pub enum BenchCommand {
+    /// A benchmark of one kind of operation on a running cluster.
+    #[command(flatten)]
+    One(OneCommand),
+    /// Run a mixed load on a new cluster while its leader is killed repeatedly
+    Soak(soak::SoakArgs),
+}
+
+/// The benchmarks of one kind of operation.
+#[derive(Debug, Subcommand)]
+pub enum OneCommand {
+    /// Write keys
+    #[command(
+        after_help = "Examples:\n  quorate bench put --clients 64 --duration 30s\n  quorate bench put --verify\n\nWith --verify, each write uses a new key, and all acknowledged writes are read back at the end.\nThe exit code is 1 if one is missing or was applied twice."
+    )]
+    Put(PutArgs),
+    /// Write keys over streams, without waiting for each write
+    #[command(
+        after_help = "Examples:\n  quorate bench put-stream --clients 1 --value-size 256\n  quorate bench put-stream --clients 4 --batch 1 --verify\n\nEach client uses one stream; a write is acknowledged once it is durable and applied. --batch 1\nsends one put per message, like a program that does no batching. --verify works as in `bench put`."
+    )]
+    PutStream(PutStreamArgs),
+    /// Read keys
+    #[command(after_help = "Example:\n  quorate bench get --clients 64")]
+    Get(GetArgs),
+    /// Acquire and release locks, one per client
+    #[command(after_help = "Example:\n  quorate bench lock --clients 64")]
+    Lock(LockArgs),
+    /// Pass one lock from client to client, and check its fencing tokens
+    #[command(
+        after_help = "Example:\n  quorate bench contend --clients 16\n\nThe exit code is 1 if a token does not increase or if two clients hold the lock at once."
+    )]
+    Contend(LockArgs),
+    /// Append events, to one stream per client
+    #[command(after_help = "Example:\n  quorate bench append --clients 64 --batch 10")]
+    Append(AppendArgs),
+    /// Subscribe all clients to one stream during appends, and check the order
+    #[command(
+        after_help = "Example:\n  quorate bench subscribe --clients 8\n\nThe exit code is 1 if an event is missing, duplicated or out of order."
+    )]
+    Subscribe(AppendArgs),
+    /// Change the health of instances, and measure the time until the last watcher has the change
+    #[command(
+        after_help = "Example:\n  quorate bench discovery --instances 1000 --clients 100 --connections 100\n\nEach client watches all instances. The exit code is 1 if a watcher misses a change."
+    )]
+    Discovery(DiscoveryArgs),
+}
+
+impl BenchCommand {
+    pub(crate) async fn run(self, context: &Context) -> Result<(), Error> {
+        match self {
+            Self::One(command) => command.run(context).await,
+            Self::Soak(args) => soak::run(args, context.show).await,
+        }
+    }
+}
+
+impl OneCommand {
+    async fn run(self, context: &Context) -> Result<(), Error> {
+        let run = Run { name: run_name(), clients: clients(context, self.load())? };
+        let load = self.load().clone();
+        let drive = Drive::new(&load);
+        drive.stop_at_interrupt();
+        let report = match &self {
+            Self::Put(args) => kv::put(&run, drive, args).await?,
+            Self::PutStream(args) => put_stream::put_stream(&run, drive, args).await?,
+            Self::Discovery(args) => discovery::changes(&run, drive, args).await?,
+            Self::Get(args) => kv::get(&run, drive, args).await?,
+            Self::Lock(args) => lock::lock(&run, drive, args).await?,
+            Self::Contend(args) => lock::contend(&run, drive, args).await?,
+            Self::Append(args) => events::append(&run, drive, args).await?,
+            Self::Subscribe(args) => events::subscribe(&run, drive, args).await?,
+        };
+        let connections = run.clients.len();
+        report.print(self.name(), load.clients, connections, context.show)?;
+        report.verdict()
+    }
+
+    const fn load(&self) -> &Load {
+        match self {
+            Self::Put(args) => &args.load,
+            Self::PutStream(args) => &args.load,
+            Self::Discovery(args) => &args.load,
+            Self::Get(args) => &args.load,
+            Self::Lock(args) | Self::Contend(args) => &args.load,
+            Self::Append(args) | Self::Subscribe(args) => &args.load,
+        }
+    }
+
+    const fn name(&self) -> &'static str {
+        match self {
+            Self::Put(_) => "put",
+            Self::PutStream(_) => "put-stream",
+            Self::Discovery(_) => "discovery",
+            Self::Get(_) => "get",
+            Self::Lock(_) => "lock",
+            Self::Contend(_) => "contend",
+            Self::Append(_) => "append",
+            Self::Subscribe(_) => "subscribe",
+        }
+    }
+}
+
+fn run_name() -> String {
+    let id = Uuid::new_v4().simple().to_string();
+    format!("bench/{}", &id[..8])
+}
+
+/// One client per connection, each with a different endpoint first.
+fn clients(context: &Context, load: &Load) -> Result<Vec<Client>, Error> {
+    let endpoints = &context.endpoints;
+    let one_each = u64::try_from(endpoints.len()).unwrap_or(1).min(load.clients);
+    (0..load.connections.unwrap_or(one_each))
+        .map(|number| {
+            let first = usize::try_from(number).unwrap_or_default() % endpoints.len();
+            let mut rotated = endpoints.clone();
+            rotated.rotate_left(first);
+            context.client_of(&rotated)
+        })
+        .collect()
+}
+
+impl Report {
+    fn verdict(&self) -> Result<(), Error> {
+        if let Some(broken) = self.broken() {
+            return Err(Error::failed(broken));
+        }
+        if self.operations == 0 {
+            let why = self.errors.keys().next();
+            let why = why.map(|why| format!(": {why}")).unwrap_or_default();
+            return Err(Error::failed(format!("no operation succeeded{why}")));
+        }
+        Ok(())
+    }
+}
