@@ -3,6 +3,7 @@
 
 #[path = "../../../crates/eventsourcing/tests/bank/mod.rs"]
 mod bank;
+mod health;
 
 use bank::{Account, Command};
 use quorate_eventsourcing::{
