@@ -39,5 +39,9 @@ pub struct Events;
 pub struct Locks;
 
 #[cfg(doctest)]
+#[doc = include_str!("../docs/health.md")]
+pub struct Health;
+
+#[cfg(doctest)]
 #[doc = include_str!("../docs/resilience.md")]
 pub struct Resilience;

@@ -168,7 +168,9 @@ async fn found_by_reflection(cluster: &Cluster, grpcurl: &Grpcurl) {
             assert!(services.as_array().is_some_and(|all| all.len() > 1), "{answer}");
         }
     }
+    let all = grpcurl.call("grpc.health.v1.Health/List", json!({})).await;
     for service in CLIENT_SERVICES {
+        assert_eq!(all["statuses"][service], json!({"status": "SERVING"}), "{all}");
         let described = grpcurl.command(&[], &["describe", service]).await;
         assert!(described.stdout.starts_with(&format!("{service} is a service:")), "{described:?}");
         let health = json!({"service": service});

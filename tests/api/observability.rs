@@ -11,7 +11,9 @@ const DASHBOARD: &str = include_str!("../../docs/grafana-dashboard.json");
 fn exported() -> BTreeSet<(String, String)> {
     let metrics = Metrics::new();
     metrics.set_groups([("a group".to_owned(), 0, 0)]);
-    let text = metrics.encode();
+    let health = quorate::health::Health::new();
+    health.reporter("check", Default::default()).expect("it is new");
+    let text = health.metrics() + &metrics.encode();
     let kinds = text.lines().filter_map(|line| line.strip_prefix("# TYPE "));
     let families = kinds.map(|line| {
         let (name, kind) = line.split_once(' ').expect("a name and a kind");

@@ -1,5 +1,9 @@
 //! A cluster elects a leader, replicates, responds on every node and reports its status.
 
+use quorate::health::{
+    Check as _, Outcome, Verdict,
+    checks::{Grpc, Session, Target},
+};
 use quorate::{client::Client, pb::cluster::v1::StatusRequest, testing::Cluster};
 use tonic::transport::Endpoint;
 use tonic_health::pb::{
@@ -104,13 +108,35 @@ async fn liveness_does_not_depend_on_a_quorum_and_readiness_does() {
             cluster.kill(id).await;
         }
     }
+    let target = Target::new(&cluster.endpoint(leader)).expect("an address");
+    let grpc = async |service| Grpc::new(target.clone(), service).run_within(crate::LIMIT).await;
+    eventually("gRPC health to follow without a probe", async || {
+        (grpc("quorate.kv.v1.KvService").await.detail == "NOT_SERVING").then_some(())
+    })
+    .await;
+    assert_eq!(grpc("quorate.cluster.v1.ClusterService").await, Outcome::passing());
     let (_, why) = eventually("the node to notice that it is alone", async || {
         page(admin, "/readyz").filter(|(code, _)| *code == 503)
     })
     .await;
-    assert!(why.contains("no leader is known"), "{why}");
+    assert!(why.contains(r#""reason":"no leader is known""#), "{why}");
     assert_eq!(page(admin, "/livez").expect("an answer").0, 200);
     assert_eq!(page(admin, "/nothing").expect("an answer").0, 404);
+}
+
+#[tokio::test]
+async fn the_session_check_fails_once_the_cluster_has_ended_the_session() {
+    let cluster = Cluster::start(1).await;
+    let sessions = cluster.client().sessions();
+    let guard = sessions.start().ttl(crate::LIMIT / 5).await.expect("it opens");
+    let check = Session::new(&guard);
+    assert_eq!(check.run().await, Outcome::passing());
+    let session_id = guard.id().value();
+    let close = quorate::pb::session::v1::CloseSessionRequest { session_id, ..Default::default() };
+    sessions.close(close).await.expect("it closes");
+    let failed = async || (check.run().await.verdict == Verdict::Failing).then_some(());
+    eventually("the check to fail", failed).await;
+    assert_eq!(check.run().await.verdict, Verdict::Failing);
 }
 
 #[tokio::test]
@@ -126,6 +152,7 @@ async fn metrics_tell_what_happened() {
         line.rsplit(' ').next().and_then(|value| value.parse().ok()).expect("a number")
     };
     assert_eq!(value("quorate_raft_role{role=\"leader\"}"), 1.0);
+    assert_eq!(value("quorate_health_check_state{check=\"leader\",state=\"passing\"}"), 1.0);
     assert!(value("quorate_raft_term") >= 1.0);
     assert!(value("quorate_raft_proposals_total") >= 1.0);
     assert!(value("quorate_raft_applied_entries_total") >= 1.0);

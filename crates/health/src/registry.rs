@@ -197,7 +197,9 @@ impl Health {
                 let outcome = check.run_within(options.timeout).await;
                 let change = reporter.record(outcome, began.elapsed());
                 if let Some(Change { check, from, to, detail }) = change {
-                    if to == State::Passing {
+                    if (from, to) == (State::Starting, State::Passing) {
+                        tracing::debug!(check, %from, %to, "health changed");
+                    } else if to == State::Passing {
                         tracing::info!(check, %from, %to, "health changed");
                     } else {
                         tracing::warn!(check, %from, %to, detail, "health changed");

@@ -4,11 +4,6 @@
 //! that has lost its quorum makes things worse. `/readyz`, or `/health`, reports whether clients
 //! should use this node.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, Ordering},
-};
-
 use axum::{
     Router,
     extract::State,
@@ -18,7 +13,8 @@ use axum::{
 };
 use serde::{Deserialize, Serialize};
 
-use quorate_node::{Handle, LAG_ENTRIES_MAX};
+use crate::services::health::{CHECKS, NodeHealth};
+use quorate_health::Report;
 use quorate_observe::CONTENT_TYPE;
 use quorate_proto::{
     cluster::v1::{NodeStatus, Role},
@@ -28,6 +24,7 @@ use quorate_proto::{
 /// The list of pages, for users who open the address.
 const PAGES: &str = "/livez    whether the process answers\n\
                      /readyz   whether clients should be sent here, and why not; also /health\n\
+                     /startupz whether the node has opened its data\n\
                      /metrics  for a scraper\n";
 
 /// Whether clients should use this node, and why not: the body of `/readyz`.
@@ -52,22 +49,18 @@ pub struct Readiness {
 }
 
 impl Readiness {
-    fn of(status: &NodeStatus, registered: bool, draining: bool) -> Self {
-        let lag = status.commit_index.saturating_sub(status.applied_index);
-        let reason = if draining {
-            "the node is shutting down".to_owned()
-        } else if status.leader_id == 0 {
-            "no leader is known".to_owned()
-        } else if !registered {
-            "this node's disk is not registered with the cluster yet".to_owned()
-        } else if lag > LAG_ENTRIES_MAX {
-            format!("{lag} committed log entries are not applied yet")
-        } else {
-            String::new()
+    fn of(status: &NodeStatus, report: &Report) -> Self {
+        let mut checks =
+            CHECKS.iter().map(|name| &report.checks[*name]).chain(report.checks.values());
+        let reason = match checks.find(|check| check.critical && !check.state.is_up()) {
+            _ if report.draining => "the node is shutting down",
+            Some(check) if check.detail.is_empty() => check.state.name(),
+            Some(check) => &check.detail,
+            None => "",
         };
         Self {
-            ready: reason.is_empty(),
-            reason,
+            ready: report.ok,
+            reason: reason.to_owned(),
             node_id: status.node_id,
             leads: status.role() == Role::Leader,
             leader_id: status.leader_id,
@@ -78,49 +71,35 @@ impl Readiness {
     }
 }
 
-/// The source of the admin pages and of the gRPC health service. Cheap to clone.
-#[derive(Clone, Debug)]
-pub(crate) struct Health {
-    handle: Handle,
-    draining: Arc<AtomicBool>,
-}
-
-impl Health {
-    pub(crate) fn new(handle: Handle) -> Self {
-        Self { handle, draining: Arc::default() }
-    }
-
-    /// Marks the node as not ready, permanently.
-    pub(crate) fn drain(&self) {
-        self.draining.store(true, Ordering::Release);
-    }
-
-    /// The current readiness.
-    pub(crate) fn readiness(&self) -> Readiness {
-        let registered = self.handle.directory().is_registered();
-        Readiness::of(&self.handle.status(), registered, self.draining.load(Ordering::Acquire))
-    }
-}
-
-/// The pages.
-pub(crate) fn router(health: Health) -> Router {
+/// The pages: the registry's probes, with more fields in `/readyz`.
+pub(crate) fn router(health: NodeHealth) -> Router {
     Router::new()
         .route("/", get(async || PAGES))
-        .route("/livez", get(async || "ok\n"))
         .route("/readyz", get(readyz))
         .route("/health", get(readyz))
         .route("/metrics", get(metrics))
+        .fallback_service(health.registry.router::<()>())
         .with_state(health)
 }
 
-async fn readyz(State(health): State<Health>) -> Response {
-    let readiness = health.readiness();
+async fn readyz(State(health): State<NodeHealth>) -> Response {
+    #[derive(Serialize)]
+    struct Page {
+        #[serde(flatten)]
+        readiness: Readiness,
+        #[serde(flatten)]
+        report: Report,
+    }
+    let (status, report) = health.refresh();
+    let readiness = Readiness::of(&status, &report);
     let code = if readiness.ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    let body = serde_json::to_string(&readiness).expect("plain fields become JSON");
+    let body =
+        serde_json::to_string(&Page { readiness, report }).expect("plain fields become JSON");
     (code, [(header::CONTENT_TYPE, "application/json")], body + "\n").into_response()
 }
 
-async fn metrics(State(health): State<Health>) -> Response {
+async fn metrics(State(health): State<NodeHealth>) -> Response {
+    health.refresh();
     health.handle.measure();
     match health.handle.view().groups(&ListRequest::default()) {
         Ok(page) => health.handle.metrics().set_groups(page.groups.into_iter().map(|progress| {
@@ -131,39 +110,6 @@ async fn metrics(State(health): State<Health>) -> Response {
         // The node stops for the same reason.
         Err(error) => tracing::warn!(%error, "consumer groups are not measured"),
     }
-    ([(header::CONTENT_TYPE, CONTENT_TYPE)], health.handle.metrics().encode()).into_response()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn status() -> NodeStatus {
-        NodeStatus {
-            node_id: 2,
-            leader_id: 1,
-            commit_index: 5_000,
-            applied_index: 4_990,
-            ..NodeStatus::default()
-        }
-    }
-
-    #[test]
-    fn a_follower_with_a_leader_is_ready() {
-        let readiness = Readiness::of(&status(), true, false);
-        assert!(readiness.ready && !readiness.leads, "{readiness:?}");
-    }
-
-    #[test]
-    fn what_makes_a_node_not_ready_is_said() {
-        assert_eq!(Readiness::of(&status(), true, true).reason, "the node is shutting down");
-        let alone = NodeStatus { leader_id: 0, ..status() };
-        assert_eq!(Readiness::of(&alone, true, false).reason, "no leader is known");
-        let unknown = Readiness::of(&status(), false, false).reason;
-        assert_eq!(unknown, "this node's disk is not registered with the cluster yet");
-        let behind = NodeStatus { applied_index: 3_000, ..status() };
-        assert!(
-            Readiness::of(&behind, true, false).reason.starts_with("2000 committed log entries")
-        );
-    }
+    let text = health.registry.metrics() + &health.handle.metrics().encode();
+    ([(header::CONTENT_TYPE, CONTENT_TYPE)], text).into_response()
 }

@@ -9,8 +9,7 @@ use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tonic::service::Routes;
 
 use crate::{
-    Addresses, Boxed, Error, ValidConfig,
-    admin::{self, Health},
+    Addresses, Boxed, Error, ValidConfig, admin,
     discovery::{DnsSockets, ProbeTargets, probe_share},
     listeners,
     registration::Registration,
@@ -18,6 +17,7 @@ use crate::{
     secure::ConnectionLimits,
     services::{
         self,
+        health::NodeHealth,
         peer::{LinkLab, PeerOptions, PeerTransport},
     },
     spans::Spans,
@@ -39,7 +39,7 @@ pub struct Server {
     pub(super) addresses: Addresses,
     pub(super) running: Running,
     pub(super) transport: Arc<PeerTransport>,
-    pub(super) health: Health,
+    pub(super) health: NodeHealth,
     pub(super) spans: Spans,
     pub(super) registration: Registration,
     /// Ends requests that are still running.
@@ -151,10 +151,10 @@ impl Server {
             connections: config.connections,
             probe_targets: config.discovery.probe_targets,
         };
-        Ok(Self::serve(bound, node, limits, config.slow_request).await)
+        Ok(Self::serve(bound, node, limits, config.slow_request))
     }
 
-    async fn serve(bound: Bound, node: Opened, limits: Limits, slow_request: Duration) -> Self {
+    fn serve(bound: Bound, node: Opened, limits: Limits, slow_request: Duration) -> Self {
         let Opened { running, transport, registration, spans, metrics, lab, certificates } = node;
         let handle = running.handle().clone();
         let tasks = scope::Scope::new();
@@ -184,7 +184,7 @@ impl Server {
             client_options,
             closing.clone(),
         );
-        let peer_routes = listeners::peer_routes(&transport).await;
+        let peer_routes = listeners::peer_routes(&transport);
         let peers = listeners::serve_peers(
             bound.peer,
             peer_routes,
@@ -193,12 +193,12 @@ impl Server {
             tasks.handle().token(),
         );
 
-        let health = Health::new(handle.clone());
+        let health = side.health.clone();
         let pages = axum::serve(bound.admin, admin::router(health.clone()))
             .with_graceful_shutdown(tasks.handle().token().cancelled_owned());
         let (status, directory) = (handle.watch_status(), Arc::clone(handle.directory()));
-        tasks.spawn("leader hint", side.leader.follow(status.clone(), directory));
-        leaving.spawn_with("health", move |task| side.health.follow(status, task));
+        tasks.spawn("leader hint", side.leader.follow(status, directory));
+        leaving.spawn_with("health", move |task| side.health.follow(task));
         leaving.spawn("registration", registration.clone().keep());
         let share = probe_share(handle.clone(), registration.instance_id(), limits.probe_targets);
         leaving.spawn("probes", share);

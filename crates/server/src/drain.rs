@@ -49,7 +49,7 @@ impl Server {
 
     async fn drain(mut self, scope: Scope) {
         tracing::info!(?scope, "draining");
-        self.health.drain();
+        self.health.registry.drain();
         self.handle().set_draining();
         let _logged = mem::take(&mut self.leaving).close("node draining").await;
         if scope == Scope::Node {

@@ -23,6 +23,7 @@ mod settings;
 mod signals;
 mod slow;
 mod spans;
+mod supervisor;
 pub mod telemetry;
 
 use std::{future::Future, pin::Pin};

@@ -8,7 +8,6 @@ use std::net::SocketAddr;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tonic::{service::Routes, transport::Server};
-use tonic_health::ServingStatus;
 
 use crate::{
     Error,
@@ -19,6 +18,7 @@ use crate::{
         reflection,
     },
 };
+use quorate_health::Health;
 use quorate_host::tcp::TcpListener;
 use quorate_net as net;
 use quorate_net::ListenOptions;
@@ -39,10 +39,10 @@ pub(crate) async fn bind(address: SocketAddr) -> Result<(TcpListener, SocketAddr
 
 /// The routes for peers, with health and reflection. The health service only reports that the
 /// process responds; leadership is tracked by the members themselves.
-pub(crate) async fn peer_routes(transport: &PeerTransport) -> Routes {
-    let (reporter, health) = tonic_health::server::health_reporter();
-    reporter.set_service_status(RAFT_SERVICE, ServingStatus::Serving).await;
-    let routes = Routes::new(transport.service()).add_service(health);
+pub(crate) fn peer_routes(transport: &PeerTransport) -> Routes {
+    let health = Health::new();
+    health.service(RAFT_SERVICE, &[]).expect("it needs no check");
+    let routes = Routes::new(transport.service()).add_service(health.grpc());
     reflection::add(routes, &[RAFT_SERVICE]).prepare()
 }
 

@@ -7,7 +7,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use crate::{
     Config, Error, Scope, Server, ValidConfig,
     signals::{Signals, Stop, Told},
-    telemetry,
+    supervisor, telemetry,
 };
 
 /// The number of files that a node may need in addition to its connections.
@@ -32,6 +32,7 @@ async fn run_until_stopped(config: Config) -> Result<(), Error> {
         started = Server::start(config) => started?,
         _ = signals.stop() => return Ok(()),
     };
+    let _watchdog = supervisor::started(&server.health.registry);
     let stop = loop {
         tokio::select! {
             error = server.failed() => {
@@ -44,6 +45,7 @@ async fn run_until_stopped(config: Config) -> Result<(), Error> {
             },
         }
     };
+    supervisor::stopping();
     let scope = match stop {
         Stop::Signal => Scope::Node,
         Stop::StdinClosed => Scope::Cluster,

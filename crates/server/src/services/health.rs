@@ -1,38 +1,80 @@
-//! `grpc.health.v1`: serving while a leader is known; not serving without one or during shutdown.
+//! The node's checks in a registry of `quorate-health`, which answers the probes and
+//! `grpc.health.v1`. Only readiness depends on them: restarting a node that has lost its quorum
+//! makes things worse.
 
-use tokio::sync::watch;
-use tonic_health::{ServingStatus, server::HealthReporter};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use crate::services::methods;
+use quorate_health::{Health, Options, Outcome, Probe, Report, Reporter, Thresholds};
+use quorate_node::{Handle, LAG_ENTRIES_MAX};
 use quorate_proto::cluster::v1::NodeStatus;
 use quorate_resilience::layers::scope::Task;
 
 /// The cluster service, which also works without a leader.
 const OPERATOR_SERVICE: &str = "quorate.cluster.v1.ClusterService";
 
-/// Updates the health service.
-#[derive(Clone, Debug)]
-pub(crate) struct Health {
-    reporter: HealthReporter,
+/// The checks of the node's status. Causes come before their effects.
+pub(crate) const CHECKS: [&str; 4] = ["leader", "member", "applied", "disk"];
+
+/// The outcomes of [`CHECKS`].
+fn outcomes(status: &NodeStatus, registered: bool) -> [Outcome; CHECKS.len()] {
+    let lag = status.commit_index.saturating_sub(status.applied_index);
+    let short = (1..status.disk_min_free_bytes).contains(&status.disk_free_bytes);
+    [
+        (status.leader_id == 0).then(|| Outcome::failing("no leader is known")),
+        (!registered)
+            .then(|| Outcome::failing("this node's disk is not registered with the cluster yet")),
+        (lag > LAG_ENTRIES_MAX)
+            .then(|| Outcome::failing(format!("{lag} committed log entries are not applied yet"))),
+        // Clients must still reach the node, to read and to delete.
+        short.then(|| Outcome::degraded("less disk space is free than --min-free-disk")),
+    ]
+    .map(|problem| problem.unwrap_or_else(Outcome::passing))
 }
 
-impl Health {
-    pub(crate) const fn new(reporter: HealthReporter) -> Self {
-        Self { reporter }
+/// Reports a node's status to its registry. Cheap to clone.
+#[derive(Clone, Debug)]
+pub(crate) struct NodeHealth {
+    pub(crate) registry: Health,
+    pub(crate) handle: Handle,
+    reporters: Arc<Mutex<[Reporter; CHECKS.len()]>>,
+}
+
+impl NodeHealth {
+    pub(crate) fn new(handle: Handle) -> Self {
+        let registry = Health::new();
+        let thresholds = Thresholds { failures: 1, successes: 1 };
+        let options = Options { thresholds, startup: false, ..Options::default() };
+        let reporters = CHECKS.map(|name| registry.reporter(name, options).expect("it is new"));
+        // The empty name means the server as a whole.
+        for service in methods::services().chain([""]) {
+            let needs: &[&str] = if service == OPERATOR_SERVICE { &[] } else { &["leader"] };
+            registry.service(service, needs).expect("the check exists");
+        }
+        Self { registry, handle, reporters: Arc::new(Mutex::new(reporters)) }
     }
 
-    /// Follows the node's status until the task's scope is cancelled or the node ends; whichever
-    /// way it ends, the services are then reported as not serving. Cancel the scope some time
-    /// before the streams, so that clients switch to other nodes by themselves.
-    pub(crate) async fn follow(self, mut status: watch::Receiver<NodeStatus>, task: Task) {
-        let last = self.clone();
-        task.cleanup("report not serving", async move { last.report(false, false).await });
+    /// Reports the current status, and returns it with the resulting readiness.
+    pub(crate) fn refresh(&self) -> (NodeStatus, Report) {
+        // Locked first, so that an older status never replaces a newer one.
+        let mut reporters = self.reporters.lock().unwrap_or_else(PoisonError::into_inner);
+        let status = self.handle.status();
+        let outcomes = outcomes(&status, self.handle.directory().is_registered());
+        for (reporter, outcome) in reporters.iter_mut().zip(outcomes) {
+            reporter.report(outcome);
+        }
+        (status, self.registry.report(Probe::Readiness))
+    }
+
+    /// Follows the leader until the task's scope is cancelled or the node ends; whichever way it
+    /// ends, the registry is then drained. Cancel the scope some time before the streams, so that
+    /// clients switch to other nodes by themselves.
+    pub(crate) async fn follow(self, task: Task) {
+        let registry = self.registry.clone();
+        task.cleanup("report not serving", async move { registry.drain() });
+        let mut status = self.handle.watch_status();
         loop {
-            let serving = {
-                let status = status.borrow_and_update();
-                status.leader_id != 0 && !status.draining
-            };
-            self.report(serving, true).await;
+            self.refresh();
             tokio::select! {
                 biased;
                 () = task.cancelled() => return,
@@ -40,66 +82,33 @@ impl Health {
             }
         }
     }
-
-    async fn report(&self, serving: bool, operable: bool) {
-        let status = |serving| {
-            if serving { ServingStatus::Serving } else { ServingStatus::NotServing }
-        };
-        // The empty name means the server as a whole.
-        self.reporter.set_service_status("", status(serving)).await;
-        for service in methods::services() {
-            let serving = serving || (operable && service == OPERATOR_SERVICE);
-            self.reporter.set_service_status(service, status(serving)).await;
-        }
-    }
 }
 
 #[cfg(test)]
 mod tests {
-    use tonic::Request;
-    use tonic_health::{
-        pb::{HealthCheckRequest, health_server::Health as _},
-        server::HealthService,
-    };
-
     use super::*;
-    use quorate_resilience::layers::scope::Scope;
+    use quorate_health::Verdict;
 
-    async fn is_serving(service: &HealthService, name: &str) -> bool {
-        let request = HealthCheckRequest { service: name.to_owned() };
-        let answer = service.check(Request::new(request)).await.unwrap().into_inner();
-        answer.status == ServingStatus::Serving as i32
-    }
-
-    /// Waits until the data services have this status, and returns that of the cluster service.
-    async fn operable_once(service: &HealthService, serving: bool) -> bool {
-        let wait = async {
-            while is_serving(service, "").await != serving
-                || is_serving(service, "quorate.kv.v1.KvService").await != serving
-            {
-                tokio::task::yield_now().await;
-            }
+    #[test]
+    fn each_problem_of_a_node_has_its_own_check() {
+        let problems = |status: NodeStatus, registered| {
+            let verdicts = outcomes(&status, registered).map(|outcome| outcome.verdict);
+            Vec::from_iter(CHECKS.into_iter().zip(verdicts).filter(|it| it.1 != Verdict::Passing))
         };
-        tokio::time::timeout(core::time::Duration::from_secs(10), wait)
-            .await
-            .expect("it comes about");
-        is_serving(service, OPERATOR_SERVICE).await
-    }
-
-    #[tokio::test]
-    async fn health_follows_the_leader_and_the_stop() {
-        let reporter = HealthReporter::new();
-        let service = HealthService::from_health_reporter(reporter.clone());
-        let (sender, status) = watch::channel(NodeStatus::default());
-        let scope = Scope::new();
-        let health = Health::new(reporter);
-        health.report(true, true).await;
-        scope.spawn_with("health", move |task| health.follow(status, task));
-        assert!(operable_once(&service, false).await, "no leader, but one may look");
-        sender.send_replace(NodeStatus { leader_id: 2, ..Default::default() });
-        assert!(operable_once(&service, true).await);
-        scope.spawn("another task", async { panic!("on purpose") });
-        assert!(!scope.join().await.is_ok());
-        assert!(!operable_once(&service, false).await, "whatever it is that ends it");
+        let good = || NodeStatus {
+            leader_id: 1,
+            commit_index: 10,
+            disk_min_free_bytes: 100,
+            ..NodeStatus::default()
+        };
+        assert_eq!(problems(good(), true), []);
+        assert_eq!(problems(good(), false), [("member", Verdict::Failing)]);
+        for (status, problem) in [
+            (NodeStatus { leader_id: 0, ..good() }, ("leader", Verdict::Failing)),
+            (NodeStatus { commit_index: 2_000, ..good() }, ("applied", Verdict::Failing)),
+            (NodeStatus { disk_free_bytes: 99, ..good() }, ("disk", Verdict::Degraded)),
+        ] {
+            assert_eq!(problems(status, true), [problem]);
+        }
     }
 }

@@ -181,6 +181,7 @@ pub(crate) static METHODS: &[Rpc] = &[
     foreign("/quorate.lab.v1.LabService/ListLinkFaults"),
     foreign("/quorate.lab.v1.LabService/ClearLinkFaults"),
     foreign("/grpc.health.v1.Health/Check"),
+    foreign("/grpc.health.v1.Health/List"),
     foreign_stream("/grpc.health.v1.Health/Watch", Kind::HealthWatch),
     foreign_stream("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", Kind::Foreign),
     foreign_stream("/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", Kind::Foreign),
@@ -217,7 +218,7 @@ mod tests {
         let mut methods = BTreeMap::new();
         for descriptors in [
             quorate_proto::DESCRIPTORS,
-            tonic_health::pb::FILE_DESCRIPTOR_SET,
+            quorate_health::pb::DESCRIPTORS,
             v1::FILE_DESCRIPTOR_SET,
             v1alpha::FILE_DESCRIPTOR_SET,
         ] {

@@ -13,7 +13,7 @@ mod election;
 mod event;
 mod gate;
 mod group;
-mod health;
+pub(crate) mod health;
 mod kv;
 mod lab;
 pub(crate) mod leader;

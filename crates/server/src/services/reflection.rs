@@ -23,7 +23,7 @@ pub(crate) fn add(routes: Routes, services: &[&str]) -> Routes {
         let builder = Builder::configure()
             .include_reflection_service(false)
             .register_encoded_file_descriptor_set(DESCRIPTORS)
-            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+            .register_encoded_file_descriptor_set(quorate_health::pb::DESCRIPTORS)
             // The messages in status details, so that tools can print them.
             .register_encoded_file_descriptor_set(tonic_types::pb::FILE_DESCRIPTOR_SET)
             .register_encoded_file_descriptor_set(v1::FILE_DESCRIPTOR_SET)

@@ -16,7 +16,7 @@ use crate::services::{
     event::EventStreams,
     gate::{self, Admission, Gate, Limits},
     group::Groups,
-    health::Health,
+    health::NodeHealth,
     kv::Kv,
     lab::{self, Lab},
     leader::LeaderHint,
@@ -44,8 +44,8 @@ use quorate_proto::{
 pub(crate) struct ClientSide {
     /// For a server of tonic or axum.
     pub routes: Routes,
-    /// Must be updated with [`Health::follow`].
-    pub health: Health,
+    /// Must be updated with [`NodeHealth::follow`].
+    pub health: NodeHealth,
     /// Must be updated with [`LeaderHint::follow`].
     pub leader: LeaderHint,
     /// Checks requests when they arrive.
@@ -76,7 +76,7 @@ pub(crate) fn client_side<P: Peers>(
     let admission = Admission::new(&limits, drain.clone(), leader.clone(), &metrics);
     let gate = Arc::new(Gate::new(limits, admission.clone(), metrics));
     let context = Context { node, drain, peer_reads, reads: Reads::default() };
-    let (reporter, health_service) = tonic_health::server::health_reporter();
+    let health = NodeHealth::new(context.node.clone());
 
     macro_rules! server {
         ($server:ident, $service:expr) => {
@@ -94,7 +94,7 @@ pub(crate) fn client_side<P: Peers>(
         .add_service(server!(GroupServiceServer, Groups::new(context.clone())))
         .add_service(server!(SessionServiceServer, Sessions(context.clone())))
         .add_service(server!(ClusterServiceServer, Cluster::new(context, peers)))
-        .add_service(health_service);
+        .add_service(health.registry.grpc());
     let mut services: Vec<&str> = methods::services().collect();
     if let Some(faults) = faults {
         routes = routes.add_service(LabServiceServer::new(faults));
@@ -102,6 +102,6 @@ pub(crate) fn client_side<P: Peers>(
     }
     let router = reflection::add(routes, &services).into_axum_router();
     let router = router.layer(from_fn_with_state(gate, gate::pass));
-    let (routes, health) = (Routes::from(router).prepare(), Health::new(reporter));
+    let routes = Routes::from(router).prepare();
     ClientSide { routes, health, leader, admission }
 }
