@@ -9,6 +9,7 @@ mod basics;
 mod catch_up;
 mod circuits;
 mod commands;
+mod deploy;
 mod directories;
 mod drain;
 mod events;

@@ -1,0 +1,159 @@
+# Three Quorate nodes with mutual TLS, for Kubernetes 1.31 or later. docs/deploy.md has the steps.
+
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: quorate
+spec:
+  # The members cannot change after the first start. Do not scale.
+  replicas: 3
+  # A pod's index is its node id, which is at least 1.
+  ordinals:
+    start: 1
+  serviceName: quorate-nodes
+  # No pod becomes ready alone.
+  podManagementPolicy: Parallel
+  # Nodes of different versions must not run together, so a new image must not roll out.
+  updateStrategy:
+    type: OnDelete
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: quorate
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: quorate
+    spec:
+      automountServiceAccountToken: false
+      # The variables of these services would begin with QUORATE_, as settings do.
+      enableServiceLinks: false
+      terminationGracePeriodSeconds: 20
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 65532
+        runAsGroup: 65532
+        fsGroup: 65532
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile:
+          type: RuntimeDefault
+      topologySpreadConstraints:
+        - topologyKey: kubernetes.io/hostname
+          maxSkew: 1
+          whenUnsatisfiable: DoNotSchedule
+          nodeTaintsPolicy: Honor
+          labelSelector:
+            matchLabels:
+              app.kubernetes.io/name: quorate
+      containers:
+        - name: quorate
+          image: quorate:0.1.0
+          env:
+            - name: INDEX
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
+            - name: NAMESPACE
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.namespace
+            - name: DOMAIN
+              value: quorate-nodes.$(NAMESPACE).svc
+          args:
+            - node
+            - --id=$(INDEX)
+            # The root of a volume may contain lost+found.
+            - --data-dir=/var/lib/quorate/data
+            - --bootstrap
+            - --initial-cluster=1=quorate-1.$(DOMAIN):7411,2=quorate-2.$(DOMAIN):7411,3=quorate-3.$(DOMAIN):7411
+            - --advertise=quorate-$(INDEX).$(DOMAIN):7401
+            - --listen=0.0.0.0:7401
+            - --peer-listen=0.0.0.0:7411
+            - --admin-listen=0.0.0.0:7421
+            # For the admin port, which has no TLS. The other two have certificates.
+            - --insecure-listen
+            - --tls-cert=/etc/quorate/tls/server.pem
+            - --tls-key=/etc/quorate/tls/server-key.pem
+            - --tls-client-ca=/etc/quorate/tls/client-ca.pem
+            - --peer-tls-cert=/etc/quorate/tls/peer.pem
+            - --peer-tls-key=/etc/quorate/tls/peer-key.pem
+            - --peer-tls-ca=/etc/quorate/tls/peer-ca.pem
+            - --log-format=json
+          ports:
+            - { name: client, containerPort: 7401 }
+            - { name: peer, containerPort: 7411 }
+            - { name: admin, containerPort: 7421 }
+          # Ten minutes for recovering the log.
+          startupProbe:
+            httpGet: { path: /startupz, port: admin }
+            periodSeconds: 2
+            failureThreshold: 300
+          livenessProbe:
+            httpGet: { path: /livez, port: admin }
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: { path: /readyz, port: admin }
+            periodSeconds: 2
+          # No CPU limit: a throttled leader misses heartbeats.
+          resources:
+            requests: { cpu: 500m, memory: 2Gi }
+            limits: { memory: 2Gi }
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: [ALL]
+          volumeMounts:
+            - { name: data, mountPath: /var/lib/quorate }
+            - { name: tls, mountPath: /etc/quorate/tls, readOnly: true }
+      volumes:
+        - name: tls
+          secret:
+            secretName: quorate-tls
+            defaultMode: 288 # 0440
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: { storage: 10Gi }
+---
+# A DNS name for each pod.
+apiVersion: v1
+kind: Service
+metadata:
+  name: quorate-nodes
+spec:
+  clusterIP: None
+  # The nodes must reach each other before they are ready.
+  publishNotReadyAddresses: true
+  selector:
+    app.kubernetes.io/name: quorate
+  ports:
+    - { name: client, port: 7401 }
+    - { name: peer, port: 7411 }
+    - { name: admin, port: 7421 }
+---
+# The ready nodes, for clients.
+apiVersion: v1
+kind: Service
+metadata:
+  name: quorate
+spec:
+  selector:
+    app.kubernetes.io/name: quorate
+  ports:
+    - { name: client, port: 7401 }
+---
+# Evictions leave a quorum.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: quorate
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: quorate
