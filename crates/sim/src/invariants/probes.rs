@@ -4,7 +4,7 @@
 use prost::Message as _;
 
 use crate::invariants::Broken;
-use quorate_machine::{Applied, ChangeKind, Keyspace, View, decode_instance};
+use quorate_machine::{Applied, ChangeKind, Head, Keyspace, View, decode_instance};
 use quorate_proto::{
     command::v1::{Command, command::Op},
     discovery::v1::{Health, Instance, InstanceState},
@@ -32,13 +32,19 @@ impl Probed {
     }
 
     /// Checks that the entries that follow this state made exactly the changes of the model.
-    pub(crate) fn check(mut self, entries: &[Entry], applied: &Applied) -> Result<(), Broken> {
+    pub(crate) fn check(
+        mut self,
+        before: &Head,
+        entries: &[Entry],
+        applied: &Applied,
+    ) -> Result<(), Broken> {
         let broken = |message| Err(Broken::new("instance-health", message));
         let mut changes = applied.changes.iter().filter(|change| {
             change.keyspace == Keyspace::Instances
                 && change.kv.key.starts_with(Self::SERVICE.as_bytes())
         });
-        for entry in entries {
+        // A snapshot may have overtaken the first entries, which the machine then skips.
+        for entry in entries.iter().filter(|entry| entry.index > before.index) {
             let Payload::Command(bytes) = &entry.payload else { continue };
             let Ok(Command { op: Some(op), .. }) = Command::decode(bytes.clone()) else { continue };
             let Some(expected) = self.after(&op) else { continue };

@@ -97,7 +97,7 @@ impl World {
         let applied = process.machine.apply(entries).map_err(|error| {
             Broken::new("state-store", format!("node {} cannot apply: {error}", node + 1))
         })?;
-        probed.map_or(Ok(()), |probed| probed.check(entries, &applied))?;
+        probed.map_or(Ok(()), |probed| probed.check(&before, entries, &applied))?;
         Checks::within_limits(entries, &applied, self.plan.settings.machine().limits)?;
         let (head, hash) = (applied.head.clone(), process.store.hash());
         self.checks.applied(node, &head, hash)?;
