@@ -9,6 +9,7 @@ pub mod local;
 pub mod testing;
 
 pub use quorate_client as client;
+pub use quorate_config as config;
 pub use quorate_eventsourcing as eventsourcing;
 pub use quorate_health as health;
 pub use quorate_proto as pb;
@@ -29,6 +30,10 @@ pub struct Balancing;
 #[cfg(doctest)]
 #[doc = include_str!("../docs/discovery.md")]
 pub struct Discovery;
+
+#[cfg(doctest)]
+#[doc = include_str!("../docs/config.md")]
+pub struct Config;
 
 #[cfg(doctest)]
 #[doc = include_str!("../docs/events.md")]

@@ -3,8 +3,8 @@
 use clap::{Parser, Subcommand};
 
 use crate::cli::{
-    Globals, bench, check, cluster, completions, elect, events, kv, lab, lock, node, service,
-    session, sim, status, up,
+    Globals, bench, check, cluster, completions, config, elect, events, kv, lab, lock, node,
+    service, session, sim, status, up,
 };
 
 /// A coordination and event-streaming server on one Raft log, and its command line.
@@ -46,6 +46,9 @@ pub enum Command {
     /// Register and discover services
     #[command(subcommand, visible_alias = "discovery")]
     Service(service::ServiceCommand),
+    /// Publish and watch configuration documents; show a node's settings
+    #[command(subcommand)]
+    Config(config::ConfigCommand),
     /// Inspect sessions and what is bound to them
     #[command(subcommand)]
     Session(session::SessionCommand),

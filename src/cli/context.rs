@@ -187,7 +187,7 @@ mod tests {
     use std::path::PathBuf;
 
     use super::*;
-    use crate::server::Settings;
+    use crate::server::Sources;
 
     fn endpoints(globals: &Globals, written: &Path) -> Vec<String> {
         Context::from_layers(globals, written).expect("valid").endpoints
@@ -225,13 +225,14 @@ mod tests {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let text = "[client]\nendpoints = [\"c:3\"]\n\n[node]\nid = 7\nlisten = \"127.0.0.1:3\"\n";
         let path = write(directory.path(), "c.toml", text);
-        let node = Settings::read(&path).expect("valid");
-        assert_eq!((node.id, node.listen.as_deref()), (Some(7), Some("127.0.0.1:3")));
+        let load = |path: &Path| Sources { file: Some(path.into()), ..Sources::default() }.load();
+        let node = load(&path).expect("valid");
+        assert_eq!((node.id, node.listen.as_str()), (7, "127.0.0.1:3"));
         let globals = Globals { config: Some(path), ..Default::default() };
         assert_eq!(endpoints(&globals, &directory.path().join("nowhere")), ["c:3"]);
         for text in ["id = 7\n", "[nodes]\nid = 7\n"] {
             let path = write(directory.path(), "wrong.toml", text);
-            let error = Settings::read(&path).expect_err(text).to_string();
+            let error = load(&path).expect_err(text).to_string();
             assert!(error.contains("`node`"), "it names the tables that there are: {error}");
         }
     }

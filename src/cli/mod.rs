@@ -10,6 +10,7 @@ mod check;
 mod child;
 mod cluster;
 mod completions;
+mod config;
 mod context;
 mod elect;
 mod error;

@@ -2,13 +2,16 @@
 //!
 //! `server::Config` validates the values, not this file.
 
-use std::path::{Path, PathBuf};
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+};
 
 use clap::{Args, ValueEnum};
 
 use crate::{
     cli::Error,
-    server::{self, Config, LogFormat, OverloadControl, Settings, parse_bytes, parse_duration},
+    server::{self, LogFormat, OverloadControl, Settings, Sources, parse_bytes, parse_duration},
 };
 use quorate_types::Duration;
 
@@ -187,6 +190,9 @@ pub struct NodeArgs {
     /// Stop when standard input closes; `up` passes this flag
     #[arg(long, hide = true)]
     stop_on_stdin_close: bool,
+    /// The settings that come from variables and not from flags.
+    #[arg(skip)]
+    pub(super) from_variables: BTreeSet<String>,
 }
 
 /// The log format.
@@ -208,19 +214,13 @@ enum OverloadControlArg {
 }
 
 impl NodeArgs {
-    /// The configuration. Flags and variables override the file, the file overrides the defaults.
-    pub(crate) fn config(self, file: Option<&Path>) -> Result<Config, Error> {
-        let file = file.map(Settings::read).transpose();
-        let file = file.map_err(|error| {
-            let first = error.to_string().trim().replace('\n', "; ");
-            Error::failed(first)
-        })?;
-        Ok(self.settings().over(file.unwrap_or_default()).over_defaults())
-    }
-
     pub(crate) async fn run(self, file: Option<&Path>) -> Result<(), Error> {
-        let config = self.config(file)?;
-        server::run(config).await.map_err(|error| match error.is_usage() {
+        let sources = Sources {
+            file: file.map(Path::to_owned),
+            from_variables: self.from_variables.clone(),
+            overrides: self.settings(),
+        };
+        server::run(sources).await.map_err(|error| match error.is_usage() {
             true => Error::Usage(error.to_string()),
             false => Error::failed(error.to_string()),
         })

@@ -66,9 +66,15 @@ pub(crate) fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Cli
 }
 
 fn read(arguments: impl IntoIterator<Item = OsString>) -> Result<Cli, clap::Error> {
-    let mut matches = Cli::command().try_get_matches_from(arguments)?;
+    let matches = Cli::command().try_get_matches_from(arguments)?;
     refuse_client_tls(&matches)?;
-    Cli::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut Cli::command()))
+    let mut cli =
+        Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut Cli::command()))?;
+    if let (Command::Node(args), Some((_, node))) = (&mut cli.command, matches.subcommand()) {
+        let is_variable = |id: &String| node.value_source(id) == Some(ValueSource::EnvVariable);
+        args.from_variables = node.ids().map(ToString::to_string).filter(is_variable).collect();
+    }
+    Ok(cli)
 }
 
 /// Runs a command, prints its error if it fails, and returns its exit code.
@@ -81,22 +87,16 @@ async fn run(cli: Cli) -> ExitCode {
 }
 
 impl Cli {
-    /// Sets up logging to standard error: as configured for `node`, errors only for other commands.
+    /// Sets up logging to standard error: errors only. A node does that itself, from its settings.
     ///
     /// # Errors
-    /// If the log level is invalid. An invalid `--config` file is reported by [`run`].
+    /// If the log level is invalid.
     fn init_telemetry(&self) -> Result<(), Error> {
-        let (format, level) = match &self.command {
-            Command::Node(args) => match args.clone().config(self.globals.config.as_deref()) {
-                Ok(config) => (config.log_format, config.log_level),
-                Err(_) => return Ok(()),
-            },
-            _ => {
-                let level = std::env::var("QUORATE_LOG_LEVEL");
-                (LogFormat::Text, level.unwrap_or_else(|_| LOG_LEVEL_DEFAULT.to_owned()))
-            }
-        };
-        telemetry::init(format, &level)
+        if matches!(self.command, Command::Node(_)) {
+            return Ok(());
+        }
+        let level = std::env::var("QUORATE_LOG_LEVEL");
+        telemetry::init(LogFormat::Text, level.as_deref().unwrap_or(LOG_LEVEL_DEFAULT))
             .map_err(|error: ConfigError| Error::Usage(error.to_string()))
     }
 }
@@ -127,6 +127,7 @@ async fn carry_out(cli: Cli, found_ca: &OnceCell<PathBuf>) -> Result<u8, Error> 
         Command::Lock(command) => return command.run(&context()?).await,
         Command::Elect(args) => return args.run(&context()?).await,
         Command::Service(command) => return command.run(&context()?).await,
+        Command::Config(command) => command.run(&context()?).await?,
         Command::Session(command) => command.run(&context()?).await?,
         Command::Events(command) => command.run(&context()?).await?,
         Command::Cluster(command) => command.run(&context()?).await?,

@@ -307,8 +307,9 @@ async fn every_command_explains_itself() {
         let help = cli.ok(&args).await;
         let inner = help.lines().skip_while(|line| *line != "Commands:").skip(1);
         let inner = inner.take_while(|line| line.starts_with("  "));
-        let names = inner.filter_map(|line| line.strip_prefix("  ")?.split_whitespace().next());
-        let names: Vec<_> = names.filter(|name| *name != "help").collect();
+        let names = inner.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
+        // The second line of a long description has no name.
+        let names: Vec<_> = names.filter(|name| !["help", ""].contains(name)).collect();
         if names.is_empty() || command.is_empty() {
             leaves += 1;
             let shown = help.contains("\n  quorate ") || help.contains("| quorate ");

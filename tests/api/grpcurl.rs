@@ -16,8 +16,9 @@ use crate::{
 };
 
 /// The services that clients find on a node.
-const CLIENT_SERVICES: [&str; 8] = [
+const CLIENT_SERVICES: [&str; 9] = [
     "quorate.cluster.v1.ClusterService",
+    "quorate.config.v1.ConfigService",
     "quorate.discovery.v1.DiscoveryService",
     "quorate.election.v1.ElectionService",
     "quorate.event.v1.EventService",

@@ -5,6 +5,7 @@
 
 mod cli;
 mod commands;
+mod config;
 mod discovery;
 mod dns;
 mod elections;
@@ -19,6 +20,7 @@ mod observability;
 mod overload;
 mod quorum;
 mod refusals;
+mod reload;
 mod retention;
 mod retries;
 mod speech;

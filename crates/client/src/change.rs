@@ -3,7 +3,7 @@
 use tokio::time::Instant;
 
 use crate::{Client, Error, call::Limit, router::Effect};
-use quorate_proto::{Unary, discovery, election, event, group, kv, lock, session};
+use quorate_proto::{Unary, config, discovery, election, event, group, kv, lock, session};
 
 /// A request with an id.
 pub(crate) trait Identified: Unary {
@@ -57,6 +57,9 @@ macro_rules! identified {
 }
 
 identified!(
+    config::v1::PublishRequest,
+    config::v1::RollbackRequest,
+    config::v1::DeleteRequest,
     kv::v1::PutRequest,
     kv::v1::DeleteRangeRequest,
     kv::v1::TxnRequest,

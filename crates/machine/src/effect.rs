@@ -23,6 +23,8 @@ pub enum Keyspace {
     /// Members: key is the node id (8 bytes, big endian), value an encoded
     /// `command.v1.RegisterMember`.
     Members,
+    /// Configuration documents: key is the name, value an encoded `config.v1.Document`.
+    Configs,
 }
 
 impl Keyspace {
@@ -33,6 +35,7 @@ impl Keyspace {
             Self::Locks => 1,
             Self::Instances => 2,
             Self::Members => 3,
+            Self::Configs => 5,
         }
     }
 
@@ -43,6 +46,7 @@ impl Keyspace {
             1 => Ok(Self::Locks),
             2 => Ok(Self::Instances),
             3 => Ok(Self::Members),
+            5 => Ok(Self::Configs),
             _ => Err(StoreError(format!("a row names the unknown keyspace {byte}"))),
         }
     }

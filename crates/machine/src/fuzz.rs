@@ -185,10 +185,14 @@ fn read_everything(view: &View, rng: &mut Rng) -> Result<(), StoreError> {
     let _ = view.streams(&ListStreamsRequest::decode(streams.as_slice()).expect("well formed"))?;
     let resolve = fuzz::message("quorate.discovery.v1.ResolveRequest", rng);
     let _ = view.resolve(&ResolveRequest::decode(resolve.as_slice()).expect("well formed"))?;
+    let documents = fuzz::message("quorate.config.v1.ListRequest", rng);
+    view.documents(&prost::Message::decode(documents.as_slice()).expect("well formed"))?;
     let stream = fuzz::text(rng);
     let _ = view.describe_stream(&DescribeStreamRequest { stream, ..Default::default() })?;
     let edge = |rng: &mut Rng| [0, 1, 3, u64::MAX - 1, u64::MAX][rng.below(5) as usize];
-    for keyspace in [Keyspace::User, Keyspace::Locks, Keyspace::Instances, Keyspace::Members] {
+    for keyspace in
+        [Keyspace::User, Keyspace::Locks, Keyspace::Instances, Keyspace::Members, Keyspace::Configs]
+    {
         let from = Revision::new(edge(rng));
         let all = ChangeFilter::new(keyspace, KeyRange::prefix(b""));
         let filter = ChangeFilter { with_prev: rng.below(2) == 0, ..all };
@@ -202,6 +206,7 @@ fn read_everything(view: &View, rng: &mut Rng) -> Result<(), StoreError> {
         let _ = view.lock(name)?;
         let _ = view.lock_session(name, edge(rng))?;
         let _ = view.events(name, edge(rng), 1 + rng.below(9) as usize, 1_000)?;
+        let _ = (view.document(name, edge(rng))?, view.document_history(name)?);
         let _ = view.stream_bounds(name)?.start(name, edge(rng));
         let _ = view.instance(name, "a")?;
     }

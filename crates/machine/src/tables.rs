@@ -75,6 +75,10 @@ pub(crate) enum Table {
     GroupDetail = 0x71,
     /// Deleted groups with rows that are left (`group/settings.rs`).
     GroupSweep = 0x72,
+    /// `name(document), version` -> a version of a document (`documents.rs`).
+    Document = 0x80,
+    /// The same without content and schema, for listings.
+    DocumentSummary = 0x81,
 }
 
 /// A key that is being built.

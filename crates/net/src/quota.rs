@@ -62,7 +62,7 @@ struct Taken {
 #[derive(Debug)]
 pub struct Quota {
     resource: Resource,
-    max: usize,
+    max: AtomicUsize,
     taken: AtomicUsize,
 }
 
@@ -99,7 +99,12 @@ impl Quota {
     /// A quota with this maximum.
     #[must_use]
     pub fn new(resource: Resource, max: usize) -> Arc<Self> {
-        Arc::new(Self { resource, max, taken: AtomicUsize::new(0) })
+        Arc::new(Self { resource, max: AtomicUsize::new(max), taken: AtomicUsize::new(0) })
+    }
+
+    /// Changes the maximum. Permits above a lower one stay valid.
+    pub fn set_max(&self, max: usize) {
+        self.max.store(max, Relaxed);
     }
 
     /// The amount in use.
@@ -124,7 +129,7 @@ impl Share {
         let mut permit = self.count(amount);
         let before = self.own().map_or(0, |own| own.load(Relaxed).saturating_sub(amount));
         let refused = match self.limit() {
-            None => Some(Full::Node { limit: self.quota.max }),
+            None => Some(Full::Node { limit: self.quota.max.load(Relaxed) }),
             // A single item may be larger than the share.
             Some(limit) if before > 0 && before + amount > limit => {
                 Some(Full::Connection { limit })
@@ -146,8 +151,8 @@ impl Share {
 
     /// The connection's current share; `None` if more than the quota is in use.
     fn limit(&self) -> Option<usize> {
-        let free = self.quota.max.checked_sub(self.quota.taken())?;
-        Some((self.quota.max / 4).min(free).max(ALWAYS))
+        let free = self.quota.max.load(Relaxed).checked_sub(self.quota.taken())?;
+        Some((self.quota.max.load(Relaxed) / 4).min(free).max(ALWAYS))
     }
 
     /// Takes a part even if that exceeds the quota, for resources that are already in use.
@@ -163,7 +168,7 @@ impl Share {
     /// Waits until enough is available, and takes it. Cancel safe.
     pub async fn wait(&self, amount: usize) -> Permit {
         // Waiting for more than the whole quota would never end.
-        let amount = amount.min(self.quota.max / 4);
+        let amount = amount.min(self.quota.max.load(Relaxed) / 4);
         if let Some(held) = self.take_or_first(amount) {
             return held;
         }

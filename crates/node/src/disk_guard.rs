@@ -5,6 +5,7 @@
 
 use std::sync::{
     Arc,
+    atomic::Ordering::Relaxed,
     mpsc::{Receiver, RecvTimeoutError},
 };
 
@@ -21,9 +22,9 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Checks until the other end of `stop` is dropped.
 pub(crate) fn run(shared: &Arc<Shared>, stop: &Receiver<()>) {
-    let needed = shared.tuning.min_free_disk;
-    let mut guard = Guard::new(shared.directory.node_id, needed);
+    let mut guard = Guard::new(shared.directory.node_id, 0);
     loop {
+        guard.needed = shared.min_free_disk.load(Relaxed);
         match free_bytes(shared.data.path()) {
             Ok(free) => {
                 let ask = || reusable(shared);
@@ -48,7 +49,7 @@ fn reusable(shared: &Shared) -> u64 {
 
 fn tell(shared: &Shared, free: u64, shortage: Option<Shortage>) {
     let before = shared.space.set(free, shortage);
-    shared.metrics.set_disk_space(free, shared.tuning.min_free_disk, shortage.is_some());
+    shared.metrics.set_disk_space(free, shared.min_free_disk.load(Relaxed), shortage.is_some());
     match (before, shortage) {
         (None, Some(Shortage { free, reusable, needed, .. })) => {
             tracing::warn!(

@@ -133,7 +133,7 @@ impl Seen {
 pub(crate) struct Guard {
     node: NodeId,
     /// The required free space; 0 disables the guard.
-    needed: u64,
+    pub(crate) needed: u64,
     short: bool,
     /// The free space within the state's file, and when it was measured.
     reusable: Option<(Instant, u64)>,

@@ -260,6 +260,11 @@ impl Handle {
         let origin = Some(self.origin(sequence));
         Command { version: 1, origin, op: Some(op) }.encode_to_vec().into()
     }
+
+    /// Sets the required free disk space in bytes, from the next check on; 0 disables the check.
+    pub fn set_min_free_disk(&self, bytes: u64) {
+        self.shared.min_free_disk.store(bytes, Ordering::Relaxed);
+    }
 }
 
 /// Sends reads until no stream waits for an answer. Does not keep a stopped node alive.

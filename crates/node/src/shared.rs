@@ -80,6 +80,8 @@ pub(crate) struct Shared {
     pub(crate) waiters: AtomicUsize,
     pub(crate) draining: AtomicBool,
     pub(crate) space: Seen,
+    /// Starts as in the tuning, and can change.
+    pub(crate) min_free_disk: AtomicU64,
     /// Whether log time is ahead of the clocks, as this node sees it while it leads.
     pub(crate) log_time_ahead: AtomicBool,
     pub(crate) confirmations: Confirmations,
@@ -173,7 +175,7 @@ impl Shared {
             error: String::new(),
             draining: self.draining.load(Ordering::Relaxed),
             disk_free_bytes: self.space.free(),
-            disk_min_free_bytes: self.tuning.min_free_disk,
+            disk_min_free_bytes: self.min_free_disk.load(Ordering::Relaxed),
             alarms: self.alarms().map(i32::from).collect(),
             clock: Some(self.clock.wall().to_timestamp()),
         }

@@ -175,6 +175,7 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
         waiters: AtomicUsize::new(0),
         draining: AtomicBool::new(false),
         space: disk_space::Seen::default(),
+        min_free_disk: AtomicU64::new(tuning.min_free_disk),
         log_time_ahead: AtomicBool::new(false),
         confirmations: Confirmations::default(),
         installing: tokio::sync::Mutex::default(),

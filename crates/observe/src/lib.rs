@@ -14,6 +14,7 @@ mod overload;
 mod process;
 mod readers;
 mod record;
+mod settings;
 mod snapshots;
 mod stages;
 

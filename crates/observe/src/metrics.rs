@@ -29,6 +29,7 @@ use crate::{
     overload::Overload,
     process::Process,
     readers::Readers,
+    settings::Settings,
     snapshots::Snapshots,
     stages::{Staged, WalBatches},
 };
@@ -87,6 +88,7 @@ pub(super) struct Inner {
     pub(super) disk: [Gauge; 3],
     pub(super) clocks: Clocks,
     pub(super) connections: Connections,
+    pub(super) settings: Settings,
     pub(super) overload: Overload,
 }
 
@@ -198,6 +200,7 @@ impl Metrics {
             disk: Default::default(),
             clocks: Clocks::default(),
             connections: Connections::default(),
+            settings: Settings::default(),
             overload: Overload::default(),
         };
         for reason in REASONS.map(reason_label) {
@@ -216,6 +219,7 @@ impl Metrics {
         inner.snapshots.register(&mut inner.registry);
         inner.discovery.register(&mut inner.registry);
         inner.clocks.register(&mut inner.registry);
+        inner.settings.register(&mut inner.registry);
         inner.connections.register(&mut inner.registry);
         inner.overload.register(&mut inner.registry);
         let metrics = Self { inner: Arc::new(inner) };

@@ -19,6 +19,12 @@ const ROLES: [RoleKind; 4] =
     [RoleKind::Follower, RoleKind::PreCandidate, RoleKind::Candidate, RoleKind::Leader];
 
 impl Metrics {
+    /// Sets whether the settings file is invalid, and how many of its changes need a restart.
+    pub fn set_settings(&self, rejected: bool, pending: usize) {
+        self.inner.settings.rejected.set(rejected.into());
+        self.inner.settings.pending.set(pending.try_into().unwrap_or(i64::MAX));
+    }
+
     /// Counts commands that this node proposed as the leader.
     pub fn record_proposals(&self, commands: usize) {
         self.inner.proposals.inc_by(commands as u64);

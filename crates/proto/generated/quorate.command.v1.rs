@@ -12,7 +12,7 @@ pub struct Command {
     /// The operation.
     #[prost(
         oneof = "command::Op",
-        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 30, 31, 32, 33, 34, 60, 61, 35, 36, 37, 38, 39, 40, 41, 42, 43"
+        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 30, 31, 32, 33, 34, 60, 61, 35, 36, 37, 38, 39, 50, 51, 52, 40, 41, 42, 43"
     )]
     pub op: ::core::option::Option<command::Op>,
 }
@@ -108,6 +108,15 @@ pub mod command {
         /// Settles parked events.
         #[prost(message, tag = "39")]
         SettleParked(super::super::super::group::v1::SettleParkedRequest),
+        /// Publishes a document.
+        #[prost(message, tag = "50")]
+        PublishConfig(super::PublishConfig),
+        /// Publishes an earlier version of a document again.
+        #[prost(message, tag = "51")]
+        RollbackConfig(super::RollbackConfig),
+        /// Deletes a document.
+        #[prost(message, tag = "52")]
+        DeleteConfig(super::super::super::config::v1::DeleteRequest),
         /// Repairs log time that is ahead of the clocks.
         #[prost(message, tag = "40")]
         SetTimeOffset(super::SetTimeOffset),
@@ -182,6 +191,70 @@ impl ::prost::Name for PutBatchDone {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/quorate.command.v1.PutBatchDone".into()
+    }
+}
+/// Publishes a document.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PublishConfig {
+    /// The client's request.
+    #[prost(message, optional, tag = "1")]
+    pub request: ::core::option::Option<super::super::config::v1::PublishRequest>,
+    /// What the node that received it has found.
+    #[prost(message, optional, tag = "2")]
+    pub check: ::core::option::Option<ConfigCheck>,
+}
+impl ::prost::Name for PublishConfig {
+    const NAME: &'static str = "PublishConfig";
+    const PACKAGE: &'static str = "quorate.command.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.command.v1.PublishConfig".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.command.v1.PublishConfig".into()
+    }
+}
+/// Publishes an earlier version of a document again.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RollbackConfig {
+    /// The client's request.
+    #[prost(message, optional, tag = "1")]
+    pub request: ::core::option::Option<super::super::config::v1::RollbackRequest>,
+    /// What the node that received it has found.
+    #[prost(message, optional, tag = "2")]
+    pub check: ::core::option::Option<ConfigCheck>,
+}
+impl ::prost::Name for RollbackConfig {
+    const NAME: &'static str = "RollbackConfig";
+    const PACKAGE: &'static str = "quorate.command.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.command.v1.RollbackConfig".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.command.v1.RollbackConfig".into()
+    }
+}
+/// The result of validating a content against the stored schema. It counts only if the state that it
+/// depends on is still current when the command is applied.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ConfigCheck {
+    /// The `schema_revision` of the document.
+    #[prost(uint64, tag = "1")]
+    pub schema_revision: u64,
+    /// For a rollback, the revision of the version that was validated.
+    #[prost(uint64, tag = "2")]
+    pub content_revision: u64,
+    /// Set if the content violates the schema.
+    #[prost(message, optional, tag = "3")]
+    pub refusal: ::core::option::Option<Refusal>,
+}
+impl ::prost::Name for ConfigCheck {
+    const NAME: &'static str = "ConfigCheck";
+    const PACKAGE: &'static str = "quorate.command.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.command.v1.ConfigCheck".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.command.v1.ConfigCheck".into()
     }
 }
 /// A call that waits on a node.
@@ -505,7 +578,7 @@ pub struct Outcome {
     /// The result.
     #[prost(
         oneof = "outcome::Result",
-        tags = "1, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 32, 33, 34, 60, 35, 36, 37, 38, 39, 42, 43"
+        tags = "1, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 32, 33, 34, 60, 50, 51, 52, 35, 36, 37, 38, 39, 42, 43"
     )]
     pub result: ::core::option::Option<outcome::Result>,
 }
@@ -571,6 +644,15 @@ pub mod outcome {
         /// Of an instance's health.
         #[prost(message, tag = "60")]
         SetInstanceHealth(super::super::super::discovery::v1::SetInstanceHealthResponse),
+        /// Of a published document.
+        #[prost(message, tag = "50")]
+        PublishConfig(super::super::super::config::v1::PublishResponse),
+        /// Of a rollback.
+        #[prost(message, tag = "51")]
+        RollbackConfig(super::super::super::config::v1::RollbackResponse),
+        /// Of a deleted document.
+        #[prost(message, tag = "52")]
+        DeleteConfig(super::super::super::config::v1::DeleteResponse),
         /// Of a created group.
         #[prost(message, tag = "35")]
         CreateGroup(super::super::super::group::v1::CreateResponse),
@@ -687,6 +769,14 @@ pub enum Reason {
     ClocksDiffer = 31,
     /// An event matches the condition of an append: ABORTED.
     EventMatches = 32,
+    /// The document does not exist, or this version of it is not kept: NOT_FOUND.
+    ConfigNotFound = 40,
+    /// The document does not parse or violates its schema, or the schema is invalid: INVALID_ARGUMENT.
+    InvalidConfig = 41,
+    /// The document is not at the expected version: ABORTED.
+    WrongConfigVersion = 42,
+    /// The document's schema changed while a new version was validated: ABORTED.
+    SchemaChanged = 43,
     /// The consumer group does not exist: NOT_FOUND.
     GroupNotFound = 33,
     /// There is a consumer group with this name and other settings: ALREADY_EXISTS.
@@ -734,6 +824,10 @@ impl Reason {
             Self::ResultNotKept => "REASON_RESULT_NOT_KEPT",
             Self::ClocksDiffer => "REASON_CLOCKS_DIFFER",
             Self::EventMatches => "REASON_EVENT_MATCHES",
+            Self::ConfigNotFound => "REASON_CONFIG_NOT_FOUND",
+            Self::InvalidConfig => "REASON_INVALID_CONFIG",
+            Self::WrongConfigVersion => "REASON_WRONG_CONFIG_VERSION",
+            Self::SchemaChanged => "REASON_SCHEMA_CHANGED",
             Self::GroupNotFound => "REASON_GROUP_NOT_FOUND",
             Self::GroupExists => "REASON_GROUP_EXISTS",
             Self::PermitsDiffer => "REASON_PERMITS_DIFFER",
@@ -775,6 +869,10 @@ impl Reason {
             "REASON_RESULT_NOT_KEPT" => Some(Self::ResultNotKept),
             "REASON_CLOCKS_DIFFER" => Some(Self::ClocksDiffer),
             "REASON_EVENT_MATCHES" => Some(Self::EventMatches),
+            "REASON_CONFIG_NOT_FOUND" => Some(Self::ConfigNotFound),
+            "REASON_INVALID_CONFIG" => Some(Self::InvalidConfig),
+            "REASON_WRONG_CONFIG_VERSION" => Some(Self::WrongConfigVersion),
+            "REASON_SCHEMA_CHANGED" => Some(Self::SchemaChanged),
             "REASON_GROUP_NOT_FOUND" => Some(Self::GroupNotFound),
             "REASON_GROUP_EXISTS" => Some(Self::GroupExists),
             "REASON_PERMITS_DIFFER" => Some(Self::PermitsDiffer),

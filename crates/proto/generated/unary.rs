@@ -22,6 +22,48 @@ impl Unary for crate::cluster::v1::RepairTimeRequest {
         service: "quorate.cluster.v1.ClusterService", name: "RepairTime", path: "/quorate.cluster.v1.ClusterService/RepairTime",
     };
 }
+impl Unary for crate::config::v1::PublishRequest {
+    type Response = crate::config::v1::PublishResponse;
+    const METHOD: Method = Method {
+        service: "quorate.config.v1.ConfigService", name: "Publish", path: "/quorate.config.v1.ConfigService/Publish",
+    };
+}
+impl Unary for crate::config::v1::RollbackRequest {
+    type Response = crate::config::v1::RollbackResponse;
+    const METHOD: Method = Method {
+        service: "quorate.config.v1.ConfigService", name: "Rollback", path: "/quorate.config.v1.ConfigService/Rollback",
+    };
+}
+impl Unary for crate::config::v1::DeleteRequest {
+    type Response = crate::config::v1::DeleteResponse;
+    const METHOD: Method = Method {
+        service: "quorate.config.v1.ConfigService", name: "Delete", path: "/quorate.config.v1.ConfigService/Delete",
+    };
+}
+impl Unary for crate::config::v1::GetRequest {
+    type Response = crate::config::v1::GetResponse;
+    const METHOD: Method = Method {
+        service: "quorate.config.v1.ConfigService", name: "Get", path: "/quorate.config.v1.ConfigService/Get",
+    };
+}
+impl Unary for crate::config::v1::HistoryRequest {
+    type Response = crate::config::v1::HistoryResponse;
+    const METHOD: Method = Method {
+        service: "quorate.config.v1.ConfigService", name: "History", path: "/quorate.config.v1.ConfigService/History",
+    };
+}
+impl Unary for crate::config::v1::ListRequest {
+    type Response = crate::config::v1::ListResponse;
+    const METHOD: Method = Method {
+        service: "quorate.config.v1.ConfigService", name: "List", path: "/quorate.config.v1.ConfigService/List",
+    };
+}
+impl Unary for crate::config::v1::EffectiveRequest {
+    type Response = crate::config::v1::EffectiveResponse;
+    const METHOD: Method = Method {
+        service: "quorate.config.v1.ConfigService", name: "Effective", path: "/quorate.config.v1.ConfigService/Effective",
+    };
+}
 impl Unary for crate::discovery::v1::RegisterRequest {
     type Response = crate::discovery::v1::RegisterResponse;
     const METHOD: Method = Method {

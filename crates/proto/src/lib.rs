@@ -46,6 +46,7 @@ macro_rules! area {
 
 area!(cluster);
 area!(command);
+area!(config);
 area!(discovery);
 area!(election);
 area!(event);

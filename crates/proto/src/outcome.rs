@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::{
     command::v1::{Deliveries, Done, Outcome, PutBatchDone, Reason, Refusal, outcome},
+    config::v1 as config,
     discovery::v1::{
         DeregisterResponse, RegisterResponse, SetInstanceHealthResponse, SetInstanceStateResponse,
     },
@@ -32,6 +33,30 @@ impl From<Group> for CreateRequest {
     }
 }
 
+/// The newest version of the document with this name.
+impl From<&str> for config::GetRequest {
+    fn from(name: &str) -> Self {
+        Self { name: name.to_owned(), ..Self::default() }
+    }
+}
+
+impl config::PublishRequest {
+    /// Publishes a content under the document's current schema, whatever its version is.
+    #[must_use]
+    pub fn new(
+        name: impl Into<String>,
+        format: config::Format,
+        content: impl Into<String>,
+    ) -> Self {
+        Self {
+            name: name.into(),
+            format: format.into(),
+            content: content.into(),
+            ..Self::default()
+        }
+    }
+}
+
 impl Refusal {
     /// Adds a machine-readable detail.
     #[must_use]
@@ -42,7 +67,7 @@ impl Refusal {
 }
 
 macro_rules! outcomes {
-    ($($message:ident => $variant:ident,)*) => {
+    ($($message:ty => $variant:ident,)*) => {
         $(impl From<$message> for Outcome {
             fn from(message: $message) -> Self {
                 Self { result: Some(outcome::Result::$variant(message)) }
@@ -72,6 +97,9 @@ outcomes! {
     Deliveries => Fetch,
     SettleResponse => Settle,
     SettleParkedResponse => SettleParked,
+    config::PublishResponse => PublishConfig,
+    config::RollbackResponse => RollbackConfig,
+    config::DeleteResponse => DeleteConfig,
     AppendResponse => Append,
     Done => Done,
     PutBatchDone => PutBatch,

@@ -8,9 +8,10 @@ use std::{env, error::Error, fmt::Write as _, fs, path::Path};
 use prost::Message as _;
 use prost_types::FileDescriptorSet;
 
-const AREAS: [&str; 11] = [
+const AREAS: [&str; 12] = [
     "cluster",
     "command",
+    "config",
     "discovery",
     "election",
     "event",

@@ -53,6 +53,8 @@ pub struct Server {
     pub(super) tasks: scope::Scope,
     pub(super) clients: AbortOnDropHandle<()>,
     pub(super) peers: AbortOnDropHandle<()>,
+    pub(super) requests: RequestLayer,
+    pub(super) effective: services::Effective,
     metrics: Metrics,
     certificates: Certificates,
     /// The routes for reads that other nodes forward.
@@ -179,7 +181,7 @@ impl Server {
         let clients = listeners::serve_clients(
             bound.client,
             side.routes,
-            layer,
+            layer.clone(),
             limits.connections,
             client_options,
             closing.clone(),
@@ -224,6 +226,8 @@ impl Server {
             peers: AbortOnDropHandle::new(peers),
             metrics,
             certificates,
+            requests: layer,
+            effective: side.effective,
             _reads: reads,
         }
     }
@@ -243,9 +247,6 @@ impl Server {
     /// Reloads the certificates. Invalid ones are logged, and the previous ones stay in use; open
     /// connections are not affected.
     pub fn reload(&self) {
-        if self.certificates.all().next().is_none() {
-            tracing::info!("nothing to reload");
-        }
         for tls in self.certificates.all() {
             tls.reload(&self.metrics);
         }

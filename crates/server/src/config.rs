@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf};
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use crate::{
     discovery::DiscoverySettings,
@@ -16,7 +16,7 @@ use quorate_net::TlsFiles;
 use quorate_types::{Duration, NodeId};
 
 /// The log format.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
     /// Plain text.
@@ -27,7 +27,7 @@ pub enum LogFormat {
 }
 
 /// All settings of a node. See [`Config::validate`] for the limits.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Config {
     /// Node id: at least 1, unique in the cluster, never changed. Required.
     pub id: u64,
@@ -239,14 +239,9 @@ pub enum ConfigError {
     /// The settings file is malformed.
     #[error("{0}")]
     Syntax(String),
-    /// A settings file cannot be read or is malformed.
-    #[error("{}: {why}", path.display())]
-    File {
-        /// The path of the file.
-        path: PathBuf,
-        /// What is wrong with it.
-        why: String,
-    },
+    /// A source cannot be read, or the sources together are invalid.
+    #[error(transparent)]
+    Sources(#[from] quorate_config::Error),
     /// A setting is missing or out of range.
     #[error("{setting}: {why}")]
     Setting {

@@ -15,6 +15,7 @@ mod error;
 mod fuzz;
 mod listeners;
 mod registration;
+mod reload;
 mod requests;
 mod run;
 mod secure;
@@ -22,6 +23,7 @@ mod services;
 mod settings;
 mod signals;
 mod slow;
+mod sources;
 mod spans;
 mod supervisor;
 pub mod telemetry;
@@ -37,6 +39,7 @@ pub use error::Error;
 pub use run::run;
 pub use services::OverloadControl;
 pub use settings::{Settings, parse_bytes, parse_duration};
+pub use sources::Sources;
 
 /// A future that is compiled in this crate, and not again in each program that awaits it.
 type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;

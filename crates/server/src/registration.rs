@@ -9,7 +9,10 @@
 //! The node behaves like any service: it registers with a TTL and renews. It registers again if
 //! the registration is lost. Failures never affect serving; they are retried.
 
-use tokio::time::{Instant, timeout};
+use tokio::{
+    sync::watch,
+    time::{Instant, timeout},
+};
 
 use quorate_node::Handle;
 use quorate_proto::{
@@ -38,7 +41,7 @@ const ATTEMPT: Duration = Duration::from_secs(4);
 #[derive(Clone, Debug)]
 pub(crate) struct Registration {
     handle: Handle,
-    instance: RegisterRequest,
+    instance: watch::Sender<RegisterRequest>,
 }
 
 impl Registration {
@@ -50,12 +53,18 @@ impl Registration {
             ttl: Some(prost_types::Duration { seconds: TTL.as_secs().cast_signed(), nanos: 0 }),
             ..instance
         };
-        Self { handle, instance }
+        Self { handle, instance: watch::Sender::new(instance) }
+    }
+
+    /// Registers the node again with this zone and weight.
+    pub(crate) fn place(&self, zone: &str, weight: u32) {
+        self.instance.send_modify(|own| (own.zone, own.weight) = (zone.to_owned(), weight));
     }
 
     /// Registers and renews as long as it is polled.
     pub(crate) async fn keep(self) -> ! {
         let mut session = None;
+        let mut instance = self.instance.subscribe();
         loop {
             let kept = match session {
                 Some(session) => self.renew(session).await.map(|()| session),
@@ -75,12 +84,14 @@ impl Registration {
                     RETRY_INTERVAL
                 }
             };
-            tokio::time::sleep_until(Instant::now() + pause).await;
+            if timeout(pause, instance.changed()).await.is_ok() {
+                session = None;
+            }
         }
     }
 
     async fn register(&self) -> Result<SessionId, Refusal> {
-        let request = self.instance.clone();
+        let request = self.instance.borrow().clone();
         let deadline = Instant::now() + ATTEMPT;
         let outcome = self.handle.propose(Op::Register(request), Some(deadline)).await?;
         match outcome.result {
@@ -134,6 +145,6 @@ impl Registration {
     }
 
     pub(crate) fn instance_id(&self) -> String {
-        self.instance.instance_id.clone()
+        self.instance.borrow().instance_id.clone()
     }
 }

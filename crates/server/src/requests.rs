@@ -82,6 +82,18 @@ impl RequestLayer {
     pub(crate) fn admission(self, admission: Admission) -> Self {
         Self { admission, ..self }
     }
+
+    /// Changes the duration from which requests are logged.
+    pub(crate) fn set_slow(&self, slow: Duration) {
+        self.reporters.slow.set_threshold(slow);
+    }
+
+    /// Changes the limit of open streams.
+    pub(crate) fn set_streams_max(&self, max: usize) {
+        if let Some(quotas) = self.admission.quotas() {
+            quotas.set_streams_max(max);
+        }
+    }
 }
 
 impl<S> Layer<S> for RequestLayer {

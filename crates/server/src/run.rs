@@ -5,7 +5,8 @@ use std::{future::Future, pin::Pin};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::{
-    Config, Error, Scope, Server, ValidConfig,
+    Error, Scope, Server, Sources, ValidConfig,
+    reload::Reloader,
     signals::{Signals, Stop, Told},
     supervisor, telemetry,
 };
@@ -14,15 +15,17 @@ use crate::{
 const FILES_BESIDE: u64 = 256;
 
 /// Runs a node until it is stopped or fails. SIGTERM and SIGINT drain it; a second one ends the
-/// process immediately, as does a drain that takes too long. SIGHUP reloads the certificates.
+/// process immediately, as does a drain that takes too long. Settings and certificates are
+/// reloaded when their files change, and on SIGHUP.
 ///
 /// # Errors
 /// If the node cannot start, its disk fails, or its cluster rejects it.
-pub fn run(config: Config) -> Pin<Box<dyn Future<Output = Result<(), Error>>>> {
-    Box::pin(run_until_stopped(config))
+pub fn run(sources: Sources) -> Pin<Box<dyn Future<Output = Result<(), Error>>>> {
+    Box::pin(run_until_stopped(sources))
 }
 
-async fn run_until_stopped(config: Config) -> Result<(), Error> {
+async fn run_until_stopped(sources: Sources) -> Result<(), Error> {
+    let (mut settings, config) = Reloader::start(&sources).await?;
     telemetry::init(config.log_format, &config.log_level)?;
     let config = config.validate()?;
     raise_open_files(&config);
@@ -34,14 +37,19 @@ async fn run_until_stopped(config: Config) -> Result<(), Error> {
     };
     let _watchdog = supervisor::started(&server.health.registry);
     let stop = loop {
+        settings.apply(&server);
         tokio::select! {
             error = server.failed() => {
                 tracing::error!(%error, "fatal error");
                 return Err(error);
             }
+            () = settings.changed() => {}
             told = signals.next() => match told {
                 Told::Stop(stop) => break stop,
-                Told::Reload => server.reload(),
+                Told::Reload => {
+                    server.reload();
+                    settings.read().await;
+                }
             },
         }
     };

@@ -4,28 +4,16 @@
 //! A layer contains only the values that it sets. This file merges layers; `Config::validate`
 //! validates the values.
 
-use std::{fs, path::Path, path::PathBuf};
+use std::path::PathBuf;
 
-use serde::{
-    Deserialize, Deserializer,
-    de::{Error as _, IgnoredAny},
-};
+use serde::{Deserialize, Deserializer, Serialize, de::Error as _};
 
 use crate::{Config, ConfigError, LogFormat, services::OverloadControl};
 use quorate_types::Duration;
 
-/// The `--config` file as a node reads it; the same file also configures client commands.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-struct File {
-    node: Settings,
-    /// The settings of client commands, ignored here.
-    client: IgnoredAny,
-}
-
 /// One layer of settings: only the values that the flags, variables or file set. Field names are
 /// those of the TOML file, in which unknown names are rejected.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Settings {
     /// [`Config::id`].
@@ -152,19 +140,6 @@ impl Settings {
     /// If the text is not TOML, or has an unknown name or a value of the wrong type.
     pub fn from_toml(text: &str) -> Result<Self, ConfigError> {
         toml::from_str(text).map_err(|error| ConfigError::Syntax(error.to_string()))
-    }
-
-    /// Reads a layer from the table `node` of a TOML file. The table `client` is for client
-    /// commands; other tables are rejected.
-    ///
-    /// # Errors
-    /// If the file cannot be read, and as [`Settings::from_toml`].
-    pub fn read(path: &Path) -> Result<Self, ConfigError> {
-        let text = fs::read_to_string(path)
-            .map_err(|error| ConfigError::File { path: path.to_owned(), why: error.to_string() })?;
-        toml::from_str(&text)
-            .map(|file: File| file.node)
-            .map_err(|error| ConfigError::File { path: path.to_owned(), why: error.to_string() })
     }
 
     /// Merges this layer with `lower`; values of this layer win.

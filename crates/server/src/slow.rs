@@ -94,8 +94,8 @@ impl Ended<'_> {
 /// Writes the log lines.
 #[derive(Debug)]
 pub(crate) struct SlowLog {
-    /// Zero disables logging.
-    threshold: Duration,
+    /// In nanoseconds; zero disables logging.
+    threshold: AtomicU64,
     clock: Clock,
     lines: RateLimiter,
     /// The number of omitted lines since the last written one.
@@ -106,12 +106,19 @@ impl SlowLog {
     /// Logs requests that take at least this long; zero disables it.
     pub(crate) fn new(threshold: Duration) -> Self {
         let lines = RateLimiter::new(LINES.validate().expect("these figures work"));
-        Self { threshold, clock: Clock::start(), lines, left_out: AtomicU64::new(0) }
+        let log = Self { threshold: 0.into(), clock: Clock::start(), lines, left_out: 0.into() };
+        log.set_threshold(threshold);
+        log
+    }
+
+    pub(crate) fn set_threshold(&self, threshold: Duration) {
+        self.threshold.store(threshold.as_nanos().try_into().unwrap_or(u64::MAX), Relaxed);
     }
 
     /// Logs the request if it was slow.
     pub(crate) fn tell(&self, metrics: &Metrics, ended: &Ended<'_>) {
-        if self.threshold.is_zero() || ended.total < self.threshold {
+        let threshold = Duration::from_nanos(self.threshold.load(Relaxed));
+        if threshold.is_zero() || ended.total < threshold {
             return;
         }
         let long = match ended.kind {

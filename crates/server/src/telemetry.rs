@@ -2,11 +2,14 @@
 //!
 //! The process sets it up once; an existing subscriber of a library user is not replaced.
 
-use std::io::IsTerminal as _;
+use std::{io::IsTerminal as _, sync::OnceLock};
 
-use tracing_subscriber::{EnvFilter, fmt};
+use tracing_subscriber::{EnvFilter, Registry, fmt, prelude::*, reload};
 
 use crate::{ConfigError, LogFormat};
+
+/// Replaces the filter, if the subscriber of this process is ours.
+static FILTER: OnceLock<reload::Handle<EnvFilter, Registry>> = OnceLock::new();
 
 /// Logs to standard error. `level` is a level or directives such as `info,quorate_raft=debug`. If
 /// a subscriber is already installed, it stays.
@@ -14,15 +17,31 @@ use crate::{ConfigError, LogFormat};
 /// # Errors
 /// If `level` is invalid.
 pub fn init(format: LogFormat, level: &str) -> Result<(), ConfigError> {
-    let filter = EnvFilter::try_new(level).map_err(|error| ConfigError::Setting {
+    let (filter, handle) = reload::Layer::new(filter(level)?);
+    let filtered = Registry::default().with(filter);
+    let lines = fmt::layer().with_writer(std::io::stderr);
+    let installed = match format {
+        LogFormat::Text => {
+            filtered.with(lines.with_ansi(std::io::stderr().is_terminal())).try_init()
+        }
+        LogFormat::Json => filtered.with(lines.json().flatten_event(true)).try_init(),
+    };
+    if installed.is_ok() {
+        FILTER.get_or_init(|| handle);
+    }
+    Ok(())
+}
+
+/// Changes the level to one that [`filter`] has accepted.
+pub(crate) fn set_level(level: &str) {
+    if FILTER.get().is_none_or(|handle| handle.reload(EnvFilter::new(level)).is_err()) {
+        tracing::warn!("the log level has no effect, because the program has its own subscriber");
+    }
+}
+
+pub(crate) fn filter(level: &str) -> Result<EnvFilter, ConfigError> {
+    EnvFilter::try_new(level).map_err(|error| ConfigError::Setting {
         setting: "--log-level",
         why: format!("`{level}`: {error}"),
-    })?;
-    let lines = fmt().with_env_filter(filter).with_writer(std::io::stderr);
-    let installed = match format {
-        LogFormat::Text => lines.with_ansi(std::io::stderr().is_terminal()).try_init(),
-        LogFormat::Json => lines.json().flatten_event(true).try_init(),
-    };
-    drop(installed);
-    Ok(())
+    })
 }

@@ -58,6 +58,8 @@ pub enum Planted {
     ProbeEndsMaintenance,
     /// An instance with a probe can report its own health.
     OwnReportOverridesProbe,
+    /// A document is published although it was validated against an earlier schema.
+    OutdatedSchemaCheckCounts,
     /// An event of a consumer group is lost if its consumer does not settle it in time.
     TimedOutDeliveryLost,
     /// A retry is answered with a lock, session or registration that has ended since.

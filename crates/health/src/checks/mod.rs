@@ -1,5 +1,7 @@
-//! Ready-made checks. Those of databases and sessions need their features.
+//! Ready-made checks. Those of configurations, databases and sessions need their features.
 
+#[cfg(feature = "config")]
+mod config;
 mod network;
 #[cfg(feature = "redis")]
 mod redis;
@@ -11,6 +13,8 @@ mod sql;
 #[cfg(test)]
 mod tests;
 
+#[cfg(feature = "config")]
+pub use config::ConfigLoaded;
 pub use network::{Grpc, Http, Target, Tcp};
 #[cfg(feature = "redis")]
 pub use redis::Redis;

@@ -13,7 +13,7 @@ use crate::services::{
     reads::Reads,
 };
 use quorate_machine as machine;
-use quorate_machine::{View, store::StoreError};
+use quorate_machine::{Decision, View, store::StoreError};
 use quorate_node::{Directory, Handle, from_store_error, streaming::Terms};
 use quorate_observe as observe;
 use quorate_observe::Subject;
@@ -188,6 +188,11 @@ macro_rules! view_here {
     };
 }
 pub(crate) use view_here;
+
+/// The response of a read, or the status of its refusal or error.
+pub(crate) fn answer<T>(read: Decision<T>) -> Result<T, Status> {
+    read.map_err(|error| from_store_error(&error))?.map_err(from_refusal)
+}
 
 /// The newest revision of a view.
 pub(crate) fn revision(view: &View) -> Result<Revision, Status> {

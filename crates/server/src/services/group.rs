@@ -12,12 +12,12 @@ use tokio::{
 use tonic::{Request, Response, Status};
 
 use crate::services::{
-    call::{Context, expect_result, view_here},
+    call::{Context, answer, expect_result, view_here},
     gate::Call,
     overload::leave,
 };
 use quorate_machine as machine;
-use quorate_machine::{Decision, Seen, Supply, View};
+use quorate_machine::{Seen, Supply, View};
 use quorate_node::from_store_error;
 use quorate_proto::{
     command::v1::{Deliveries, command::Op, outcome},
@@ -153,10 +153,6 @@ impl Groups {
             move |view: &View| view.deliveries(&given).map_err(|error| from_store_error(&error));
         self.context.reads.run(self.context.node.view(), read).await
     }
-}
-
-fn answer<T>(read: Decision<T>) -> Result<T, Status> {
-    read.map_err(|error| from_store_error(&error))?.map_err(from_refusal)
 }
 
 #[tonic::async_trait]

@@ -129,6 +129,14 @@ pub(crate) static METHODS: &[Rpc] = &[
     change("/quorate.cluster.v1.ClusterService/TransferLeadership", Class::Sessions),
     change("/quorate.cluster.v1.ClusterService/RepairTime", Class::Sessions),
     stream("/quorate.cluster.v1.ClusterService/SaveSnapshot", Class::Lists),
+    change("/quorate.config.v1.ConfigService/Publish", Class::Keys),
+    change("/quorate.config.v1.ConfigService/Rollback", Class::Keys),
+    change("/quorate.config.v1.ConfigService/Delete", Class::Keys),
+    read("/quorate.config.v1.ConfigService/Get", Class::Keys),
+    read("/quorate.config.v1.ConfigService/History", Class::Lists),
+    read("/quorate.config.v1.ConfigService/List", Class::Lists),
+    stream("/quorate.config.v1.ConfigService/Watch", Class::Keys),
+    read_here("/quorate.config.v1.ConfigService/Effective", Class::Locks),
     change("/quorate.discovery.v1.DiscoveryService/Register", Class::Locks),
     change("/quorate.discovery.v1.DiscoveryService/Renew", Class::Sessions),
     change("/quorate.discovery.v1.DiscoveryService/SetInstanceState", Class::Locks),
@@ -273,7 +281,7 @@ mod tests {
     #[test]
     fn the_services_are_listed_once() {
         let services: Vec<&str> = services().collect();
-        assert_eq!(services.len(), 8, "{services:?}");
+        assert_eq!(services.len(), 9, "{services:?}");
         assert!(services.is_sorted());
     }
 }

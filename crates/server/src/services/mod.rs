@@ -7,6 +7,7 @@
 mod backup;
 mod call;
 mod cluster;
+mod config;
 mod deadline;
 mod discovery;
 mod election;
@@ -29,6 +30,7 @@ pub(crate) mod reflection;
 mod routes;
 mod session;
 
+pub(crate) use config::Effective;
 pub(crate) use deadline::{Arrival, exceeded};
 pub(crate) use gate::Admission;
 pub(crate) use gate::Limits;

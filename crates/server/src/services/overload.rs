@@ -12,7 +12,7 @@
 use std::sync::Arc;
 
 use http::{HeaderMap, Request, Response};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use tonic::{Code, Status, body::Body};
 
@@ -71,7 +71,7 @@ const DELAY_INTERVAL: Duration = Duration::from_millis(200);
 const SHARES: [u32; CLASSES] = [100, 100, 90, 50, 50, 50, 50, 50];
 
 /// How a node limits concurrent calls.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum OverloadControl {
     /// An adaptive limit that follows the latency, up to the fixed one, and shedding of less

@@ -57,6 +57,12 @@ impl Quotas {
         }
     }
 
+    /// Changes the limit of open streams; those above it stay open.
+    pub(crate) fn set_streams_max(&self, max: usize) {
+        self.streams.set_max(max);
+        self.keep_alives.set_max(max);
+    }
+
     /// The permit for a new call.
     pub(crate) fn admit(
         &self,

@@ -23,11 +23,15 @@ const READS_MAX: usize = 32;
 /// The maximum number of concurrent reads of the whole state, in addition to the others.
 const HASHES_MAX: usize = 2;
 
+/// The maximum number of concurrent validations of documents, in addition to the reads.
+const VALIDATIONS_MAX: usize = 2;
+
 /// The permits of a node's reads. Clones share them.
 #[derive(Clone, Debug)]
 pub(crate) struct Reads {
     reads: Arc<Semaphore>,
     hashes: Arc<Semaphore>,
+    validations: Arc<Semaphore>,
 }
 
 impl Default for Reads {
@@ -39,7 +43,11 @@ impl Default for Reads {
 impl Reads {
     fn new(reads_max: usize, hashes_max: usize) -> Self {
         let permits = |max| Arc::new(Semaphore::new(max));
-        Self { reads: permits(reads_max), hashes: permits(hashes_max) }
+        Self {
+            reads: permits(reads_max),
+            hashes: permits(hashes_max),
+            validations: permits(VALIDATIONS_MAX),
+        }
     }
 
     /// Runs a read that may take long. If the future is dropped, a waiting read is not started,
@@ -59,6 +67,15 @@ impl Reads {
         read: impl FnOnce(&View) -> Result<T, Status> + Send + 'static,
     ) -> Result<T, Status> {
         run(&self.hashes, view, read).await
+    }
+
+    /// As [`run`](Self::run), for parsing and validating a document.
+    pub(crate) async fn run_validation<T: Send + 'static>(
+        &self,
+        view: View,
+        read: impl FnOnce(&View) -> Result<T, Status> + Send + 'static,
+    ) -> Result<T, Status> {
+        run(&self.validations, view, read).await
     }
 }
 

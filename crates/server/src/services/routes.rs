@@ -11,6 +11,7 @@ use crate::discovery::ProbeTargets;
 use crate::services::{
     call::Context,
     cluster::{Cluster, Peers},
+    config::{Configs, Effective},
     discovery::Discovery,
     election::Elections,
     event::EventStreams,
@@ -31,6 +32,7 @@ use crate::services::{
 use quorate_node::Handle;
 use quorate_proto::{
     cluster::v1::cluster_service_server::ClusterServiceServer,
+    config::v1::config_service_server::ConfigServiceServer,
     discovery::v1::discovery_service_server::DiscoveryServiceServer,
     election::v1::election_service_server::ElectionServiceServer,
     event::v1::event_service_server::EventServiceServer,
@@ -50,6 +52,8 @@ pub(crate) struct ClientSide {
     pub leader: LeaderHint,
     /// Checks requests when they arrive.
     pub(crate) admission: Admission,
+    /// Must be updated when the settings change.
+    pub(crate) effective: Effective,
 }
 
 impl fmt::Debug for ClientSide {
@@ -85,6 +89,7 @@ pub(crate) fn client_side<P: Peers>(
                 .max_encoding_message_size(usize::MAX)
         };
     }
+    let effective = Effective::default();
     let faults = lab.map(|lab| Lab::new(context.node.directory().node_id, lab));
     let mut routes = Routes::new(server!(KvServiceServer, Kv(context.clone())))
         .add_service(server!(LockServiceServer, Locks(context.clone())))
@@ -92,6 +97,7 @@ pub(crate) fn client_side<P: Peers>(
         .add_service(server!(DiscoveryServiceServer, Discovery(context.clone(), probe_targets)))
         .add_service(server!(EventServiceServer, EventStreams(context.clone())))
         .add_service(server!(GroupServiceServer, Groups::new(context.clone())))
+        .add_service(server!(ConfigServiceServer, Configs(context.clone(), Arc::clone(&effective))))
         .add_service(server!(SessionServiceServer, Sessions(context.clone())))
         .add_service(server!(ClusterServiceServer, Cluster::new(context, peers)))
         .add_service(health.registry.grpc());
@@ -103,5 +109,5 @@ pub(crate) fn client_side<P: Peers>(
     let router = reflection::add(routes, &services).into_axum_router();
     let router = router.layer(from_fn_with_state(gate, gate::pass));
     let routes = Routes::from(router).prepare();
-    ClientSide { routes, health, leader, admission }
+    ClientSide { routes, health, leader, admission, effective }
 }

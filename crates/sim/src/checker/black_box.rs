@@ -196,6 +196,9 @@ pub(crate) fn split<'a>(ops: &'a [Op<'a>]) -> BTreeMap<String, Group<'a>> {
             | Call::Bind { .. }
             | Call::Contend { .. }
             | Call::Clear { .. }
+            | Call::Publish { .. }
+            | Call::Rollback { .. }
+            | Call::DeleteDocument { .. }
             | Call::CreateGroup { .. }
             | Call::Fetch { .. }
             | Call::Settle { .. } => {}

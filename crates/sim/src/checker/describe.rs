@@ -96,6 +96,11 @@ pub(crate) fn call(call: &Call) -> String {
         Call::Compact { revision } => format!("compact through revision {revision}"),
         Call::Bind { session, keys } => format!("bind {keys:?} to session {session}"),
         Call::Clear { prefix } => format!("delete all keys with the prefix {prefix}"),
+        Call::Publish { document, content, .. } => format!("publish {content} as {document}"),
+        Call::Rollback { document, version } => {
+            format!("roll {document} back to version {version}")
+        }
+        Call::DeleteDocument { document } => format!("delete document {document}"),
         Call::CreateGroup { group } => format!("create group {group}"),
         Call::Fetch { group, consumer } => format!("fetch events of {group} for {consumer}"),
         Call::Settle { group, events, acknowledge } => {
@@ -210,6 +215,9 @@ pub(crate) const fn fits(call: &Call, answer: &Answer) -> bool {
         | Call::Compact { .. }
         | Call::Bind { .. }
         | Call::Clear { .. }
+        | Call::Publish { .. }
+        | Call::Rollback { .. }
+        | Call::DeleteDocument { .. }
         | Call::CreateGroup { .. }
         | Call::Settle { .. }
         | Call::Enqueue { .. } => matches!(answer, Answer::Done { .. }),

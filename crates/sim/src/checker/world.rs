@@ -252,6 +252,9 @@ impl Service {
             | Call::Bind { .. }
             | Call::Contend { .. }
             | Call::Clear { .. }
+            | Call::Publish { .. }
+            | Call::Rollback { .. }
+            | Call::DeleteDocument { .. }
             | Call::CreateGroup { .. }
             | Call::Fetch { .. }
             | Call::Settle { .. } => {

@@ -240,6 +240,29 @@ pub enum Call {
         /// The prefix.
         prefix: String,
     },
+    /// Publishes a configuration document.
+    Publish {
+        /// The document.
+        document: String,
+        /// Its content.
+        content: String,
+        /// The new schema, if it changes.
+        schema: Option<String>,
+        /// The revision of the schema that the content was validated against.
+        checked: u64,
+    },
+    /// Publishes an earlier version of a document again, with its schema.
+    Rollback {
+        /// The document.
+        document: String,
+        /// The version.
+        version: u64,
+    },
+    /// Deletes a document.
+    DeleteDocument {
+        /// The document.
+        document: String,
+    },
     /// Creates a consumer group.
     CreateGroup {
         /// The group.

@@ -3,6 +3,7 @@
 //!
 //! Each rule has a name, which identifies the violation when a plan is shrunk.
 
+mod documents;
 mod durable;
 mod events;
 mod groups;
@@ -13,6 +14,7 @@ mod probes;
 mod raft;
 mod state;
 
+pub(crate) use documents::check_documents;
 pub(crate) use durable::{DurableChange, DurableLog};
 pub(crate) use events::{ONCE, SECOND, second_event};
 pub(crate) use groups::ACK_TIMEOUT_MS;

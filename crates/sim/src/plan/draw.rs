@@ -19,6 +19,10 @@ const HOARDINGS: u64 = 80;
 pub(crate) const PROBES_FROM: u64 = 2_000;
 /// The number of steps of a client that consumes events.
 const CONSUMPTIONS: u64 = 60;
+/// From this seed on, some plans change configuration documents.
+pub(crate) const DOCUMENTS_FROM: u64 = 2_000;
+/// The number of steps of a client that changes documents.
+const PUBLICATIONS: u64 = 40;
 /// The start of the faults: the cluster exists by then.
 const FAULTS_FROM_MS: u64 = 1_500;
 /// The number of intents if each write takes a second.
@@ -68,6 +72,9 @@ pub fn draw(seed: u64) -> Plan {
         intents.extend(consumers(&intents, &settings, &mut root.stream("consumers")));
     }
     intents.extend(super::contenders::draw(&intents, &settings, &mut root.stream("contenders")));
+    if seed >= DOCUMENTS_FROM && seed.is_multiple_of(4) {
+        intents.extend(publishers(&intents, &settings, &mut root.stream("publishers")));
+    }
     Plan { settings, faults, intents }
 }
 
@@ -257,6 +264,17 @@ fn hoarder(intents: &[Planned], settings: &mut Settings, rng: &mut Rng) -> Vec<P
         Planned { client, think_ms: rng.below(think_ms_max), intent }
     };
     (0..HOARDINGS).map(draw).collect()
+}
+
+/// Two clients that change the same document.
+fn publishers(intents: &[Planned], settings: &Settings, rng: &mut Rng) -> Vec<Planned> {
+    let first = 1 + intents.iter().map(|planned| planned.client).max().unwrap_or(0);
+    let think_ms_max = 2 * settings.faults_until_ms / PUBLICATIONS;
+    let draw = |n| {
+        let intent = Intent::Configure { document: "d".to_owned() };
+        Planned { client: first + n % 2, think_ms: rng.below(think_ms_max), intent }
+    };
+    (0..2 * PUBLICATIONS).map(draw).collect()
 }
 
 /// Three clients that share the work on the events.

@@ -218,6 +218,7 @@ fn names(intent: &Intent) -> Vec<&str> {
         | Intent::Deregister { service }
         | Intent::Resolve { service } => vec![service],
         Intent::Append { stream, .. } => vec![stream],
+        Intent::Configure { document } => vec![document],
         Intent::Consume { group } => vec![group],
         Intent::OpenSession { .. }
         | Intent::RenewSession

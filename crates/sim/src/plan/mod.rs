@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use contenders::CONTENDERS_FROM;
 pub use draw::draw;
 #[cfg(test)]
-pub(crate) use draw::{PROBES_FROM, SMALL_LIMITS_FROM};
+pub(crate) use draw::{DOCUMENTS_FROM, PROBES_FROM, SMALL_LIMITS_FROM};
 pub use fault::{DiskFault, Fault, FaultFamily, LEADER};
 pub use file::PlanError;
 pub(crate) use file::SPAN_MS_MAX;

@@ -6,7 +6,7 @@
 
 use crate::{
     Broken,
-    plan::{CONTENDERS_FROM, PROBES_FROM, SMALL_LIMITS_FROM, draw},
+    plan::{CONTENDERS_FROM, DOCUMENTS_FROM, PROBES_FROM, SMALL_LIMITS_FROM, draw},
     run,
 };
 use quorate_types::{Planted, Planting};
@@ -156,6 +156,12 @@ fn probes_hold_if_nothing_is_planted() {
     for plan in (PROBES_FROM..).map(draw).filter(|plan| plan.settings.probes).take(8) {
         assert_eq!(run(&plan, false).broken, None, "seed {}", plan.settings.seed);
     }
+}
+
+#[test]
+fn a_document_that_was_checked_against_an_earlier_schema() {
+    finds(Planted::OutdatedSchemaCheckCounts, DOCUMENTS_FROM, 12, &["config-valid"]);
+    assert_eq!(sweep(DOCUMENTS_FROM..DOCUMENTS_FROM + 5), None);
 }
 
 #[test]

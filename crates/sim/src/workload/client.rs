@@ -34,6 +34,8 @@ pub struct Client {
     /// The last known version of each stream; for the empty name, the last position.
     versions: BTreeMap<String, u64>,
     revision: u64,
+    /// The schema that it last set for each document, and the revision of that.
+    schemas: BTreeMap<String, (String, u64)>,
     /// The events of each known consumer group that are not settled.
     fetched: BTreeMap<String, Vec<(u64, u64)>>,
 }
@@ -129,6 +131,7 @@ impl Client {
                 None => Call::OpenSession { ttl_ms: RENEWED_TTL_MS },
             },
             Intent::Clear => Call::Clear { prefix: BOUND_PREFIX.to_owned() },
+            Intent::Configure { document } => self.configure(document),
             Intent::Consume { group } => match self.fetched.remove(&group) {
                 None => Call::CreateGroup { group },
                 Some(events) if events.is_empty() => {
@@ -142,6 +145,21 @@ impl Client {
                 }
             },
         })
+    }
+
+    /// Like a node, it validates against a schema that may be replaced before the command applies.
+    fn configure(&mut self, document: String) -> Call {
+        let fresh = self.fresh();
+        match (self.serial % 12, self.schemas.get(&document).cloned()) {
+            (0, _) => Call::DeleteDocument { document },
+            (3 | 9, _) => Call::Rollback { document, version: 1 + self.serial % 5 },
+            (1 | 6, _) | (_, None) => {
+                Call::Publish { document, content: fresh.clone(), schema: Some(fresh), checked: 0 }
+            }
+            (_, Some((schema, checked))) => {
+                Call::Publish { document, content: schema + &fresh, schema: None, checked }
+            }
+        }
     }
 
     /// Processes the outcome of a call.
@@ -188,6 +206,9 @@ impl Client {
             ) => {
                 self.grants.insert(lock.clone(), (*fencing_token, *session));
                 self.saw(Some(*fencing_token));
+            }
+            (Call::Publish { document, schema: Some(schema), .. }, Answer::Done { revision }) => {
+                self.schemas.insert(document.clone(), (schema.clone(), revision.unwrap_or(0)));
             }
             (Call::CreateGroup { group }, _) => {
                 self.fetched.insert(group.clone(), Vec::new());

@@ -153,6 +153,11 @@ pub enum Intent {
     },
     /// Delete all keys that clients have bound to sessions.
     Clear,
+    /// Take the next step with a document: set its schema, publish, roll back or delete it.
+    Configure {
+        /// The document.
+        document: String,
+    },
     /// Take the next step with a consumer group: create it, fetch events, or settle the fetched ones.
     Consume {
         /// The group. If its name ends with `o`, it keeps the order of each stream.

@@ -9,7 +9,10 @@ use crate::{
 use quorate_machine::View;
 use quorate_proto::{
     ELECTION_PREFIX,
-    command::v1::{Delivery, command::Op, outcome::Result as Done},
+    command::v1::{
+        ConfigCheck, Delivery, PublishConfig, RollbackConfig, command::Op, outcome::Result as Done,
+    },
+    config::v1::{DeleteRequest, Format, PublishRequest, RollbackRequest},
     discovery::v1::{DeregisterRequest, RegisterRequest, ResolveRequest},
     election::v1::ProclaimRequest,
     event::v1::{
@@ -160,6 +163,27 @@ pub(super) fn op(call: &Call, request_id: &str) -> Option<Op> {
                 ..DeleteRangeRequest::default()
             })
         }
+        Call::Publish { document, content, schema, checked } => Op::PublishConfig(PublishConfig {
+            request: Some(PublishRequest {
+                schema,
+                request_id,
+                ..PublishRequest::new(document, Format::Text, content)
+            }),
+            check: Some(ConfigCheck { schema_revision: checked, ..ConfigCheck::default() }),
+        }),
+        Call::Rollback { document: name, version } => {
+            let request = RollbackRequest {
+                name,
+                version,
+                with_schema: true,
+                request_id,
+                ..Default::default()
+            };
+            Op::RollbackConfig(RollbackConfig { request: Some(request), check: None })
+        }
+        Call::DeleteDocument { document: name } => {
+            Op::DeleteConfig(DeleteRequest { name, expected_version: None, request_id })
+        }
         Call::CreateGroup { group } => {
             let strategy =
                 if group.ends_with('o') { Strategy::OrderedByStream } else { Strategy::RoundRobin };
@@ -270,6 +294,11 @@ pub(super) fn answer(call: &Call, result: &Done) -> Answer {
             first_position: appended.first_position,
             duplicate: appended.duplicate,
         },
+        Done::PublishConfig(new) => done(new.revision),
+        Done::RollbackConfig(new) => {
+            Answer::Done { revision: (!new.unchanged).then_some(new.revision) }
+        }
+        Done::DeleteConfig(gone) => done(gone.revision),
         Done::CreateGroup(_) | Done::Settle(_) => Answer::Done { revision: None },
         Done::Fetch(given) => {
             let event = |delivery: &Delivery| (delivery.position, delivery.delivery_id);

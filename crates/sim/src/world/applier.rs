@@ -103,6 +103,7 @@ impl World {
         self.checks.applied(node, &head, hash)?;
         let view = View::new(process.store.snapshot());
         self.checks.changed(entries, &applied, &view)?;
+        crate::invariants::check_documents(&applied, &view)?;
         self.checks.appended_once(&applied)?;
         self.readers.replay.add(&applied.events);
         self.checks.distributed(&before, entries, &applied, &view)?;

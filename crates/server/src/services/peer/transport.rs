@@ -8,7 +8,7 @@ use std::{
     sync::{Arc, Mutex, OnceLock, Weak},
 };
 
-use arc_swap::ArcSwapOption;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use tokio::{
     runtime,
     sync::watch,
@@ -90,7 +90,7 @@ impl PeerTransport {
         let shared = Shared {
             directory,
             clock: Clock::start(),
-            snapshot_pace: SnapshotPace::new(options.snapshot_rate),
+            snapshot_pace: ArcSwap::from_pointee(SnapshotPace::new(options.snapshot_rate)),
             arrivals: snapshot_in::Arrivals::default(),
             options,
             started: ArcSwapOption::empty(),
@@ -104,6 +104,11 @@ impl PeerTransport {
             tasks: TaskTracker::new(),
         };
         Arc::new(Self { shared: Arc::new(shared) })
+    }
+
+    /// Changes the bytes per second for snapshots, also for those in flight; 0 for no limit.
+    pub(crate) fn set_snapshot_rate(&self, rate: u64) {
+        self.shared.snapshot_pace.store(Arc::new(SnapshotPace::new(rate)));
     }
 
     /// Connects to the peers in the directory, and delivers received messages to the node. Must be
@@ -252,7 +257,7 @@ pub(super) struct Shared {
     pub(super) options: PeerOptions,
     clock: Clock,
     /// The rate limit of outgoing snapshots.
-    snapshot_pace: SnapshotPace,
+    snapshot_pace: ArcSwap<SnapshotPace>,
     /// The snapshot that is being received.
     pub(super) arrivals: snapshot_in::Arrivals,
     pub(super) started: ArcSwapOption<Started>,
@@ -348,7 +353,7 @@ impl Shared {
 
     /// Takes a chunk of a snapshot from the rate limit; returns how long to wait before sending it.
     pub(super) fn pace_snapshot(&self, bytes: usize) -> Duration {
-        self.snapshot_pace.take(self.clock.now(), bytes)
+        self.snapshot_pace.load().take(self.clock.now(), bytes)
     }
 
     /// Checks that a message was sent by `peer`.

@@ -1,0 +1,100 @@
+//! A document of a Quorate cluster as a layer.
+
+use std::time::Duration;
+
+use serde_json::Value;
+use tokio::time::{Instant, sleep_until};
+
+use crate::{
+    error::{Fault, Source},
+    format::Format,
+    layer::Layer,
+};
+use quorate_client::{Client, Error, Reason};
+use quorate_proto::config::v1::{self as pb, WatchRequest};
+
+/// The pause after the client has given up a watch.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A document to follow.
+pub(crate) struct Document {
+    pub(crate) client: Client,
+    pub(crate) name: String,
+    pub(crate) optional: bool,
+}
+
+impl Document {
+    /// Reads the newest version.
+    pub(crate) async fn load(&self) -> Layer {
+        match self.client.configs().get(self.name.as_str()).await {
+            Ok(found) => self.layer(found.document),
+            Err(error) if error.reason() == Some(Reason::ConfigNotFound) => self.layer(None),
+            Err(error) => Layer::new(self.source(0), Err(Fault::new(error))),
+        }
+    }
+
+    /// Reports the newest version and each later one, also after an outage of any length.
+    pub(crate) async fn follow(self, report: impl Fn(Layer) + Sync) {
+        loop {
+            if let Err(error) = self.watch(&report).await {
+                tracing::warn!(document = self.name, %error, "cannot watch the configuration");
+            }
+            sleep_until(Instant::now() + RETRY_INTERVAL).await;
+        }
+    }
+
+    async fn watch(&self, report: &(impl Fn(Layer) + Sync)) -> Result<(), Error> {
+        let request = WatchRequest { name: self.name.clone(), prefix: false };
+        let mut watch = self.client.configs().watch(request);
+        let mut exists = false;
+        while let Some(response) = watch.next().await? {
+            for event in response.events {
+                exists = !event.deleted;
+                report(self.layer(event.document.filter(|_| exists)));
+            }
+            // A deletion before this watch began has no event.
+            if response.caught_up && !exists {
+                report(self.layer(None));
+            }
+        }
+        Ok(())
+    }
+
+    fn layer(&self, document: Option<pb::Document>) -> Layer {
+        let value = match &document {
+            Some(found) => Format::try_from(found.format()).and_then(|of| of.parse(&found.content)),
+            None if self.optional => Ok(Value::Null),
+            None => Err(Fault::new("it does not exist; publish it")),
+        };
+        Layer::new(self.source(document.map_or(0, |found| found.version)), value)
+    }
+
+    pub(crate) fn source(&self, version: u64) -> Source {
+        Source::Document { name: self.name.clone(), version }
+    }
+}
+
+impl TryFrom<pb::Format> for Format {
+    type Error = Fault;
+
+    fn try_from(format: pb::Format) -> Result<Self, Fault> {
+        match format {
+            pb::Format::Text => Ok(Self::Text),
+            pb::Format::Json => Ok(Self::Json),
+            pb::Format::Toml => Ok(Self::Toml),
+            pb::Format::Yaml => Ok(Self::Yaml),
+            pb::Format::Unspecified => Err(Fault::new("the format is unknown")),
+        }
+    }
+}
+
+impl From<Format> for pb::Format {
+    fn from(format: Format) -> Self {
+        match format {
+            Format::Text => Self::Text,
+            Format::Json => Self::Json,
+            Format::Toml => Self::Toml,
+            Format::Yaml => Self::Yaml,
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! Why a configuration is invalid, and where the invalid value comes from.
+
+use std::{fmt, path::PathBuf};
+
+/// Where a value comes from.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Source {
+    /// The program's defaults.
+    Default,
+    /// A file.
+    File(PathBuf),
+    /// An environment variable.
+    Variable(String),
+    /// The command line.
+    Flag,
+    /// A document of a Quorate cluster.
+    Document {
+        /// Its name.
+        name: String,
+        /// Its version; 0 if none could be read.
+        version: u64,
+    },
+}
+
+impl fmt::Display for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Default => f.write_str("default"),
+            Self::File(path) => write!(f, "file {}", path.display()),
+            Self::Variable(name) => write!(f, "variable {name}"),
+            Self::Flag => f.write_str("flag"),
+            Self::Document { name, version: 0 } => write!(f, "document {name:?}"),
+            Self::Document { name, version } => write!(f, "document {name:?} version {version}"),
+        }
+    }
+}
+
+/// What is wrong with a text or value.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{path}{}{reason}", if path.is_empty() { "" } else { ": " })]
+pub struct Fault {
+    /// The faulty field, such as `db.port`, or the JSON Pointer `/db/port` if a schema found it.
+    /// Empty if the fault concerns the syntax or the whole value.
+    pub path: String,
+    /// One line; for a syntax error, with line and column.
+    pub reason: String,
+}
+
+impl Fault {
+    pub(crate) fn new(reason: impl fmt::Display) -> Self {
+        Self::at("", reason)
+    }
+
+    pub(crate) fn at(path: impl Into<String>, reason: impl fmt::Display) -> Self {
+        Self { path: path.into(), reason: reason.to_string().trim().replace('\n', "; ") }
+    }
+}
+
+/// Why a configuration was rejected.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}{fault}", layer.as_ref().map(|layer| format!("{layer}: ")).unwrap_or_default())]
+pub struct Error {
+    /// The layer with the fault; `None` if no single layer is responsible, as for a missing field.
+    pub layer: Option<Source>,
+    /// What is wrong.
+    pub fault: Fault,
+}

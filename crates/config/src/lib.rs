@@ -1,0 +1,26 @@
+//! Typed configuration that reloads while the program runs; `docs/config.md` is the guide.
+//!
+//! A [`Config`] merges layers (defaults, files, the environment, documents of a Quorate cluster),
+//! validates the result and replaces its value atomically. An invalid version never replaces a valid
+//! one. Without the default feature `client`, the crate has no gRPC dependencies.
+
+mod builder;
+#[cfg(feature = "client")]
+mod document;
+mod error;
+mod file;
+mod format;
+mod layer;
+mod live;
+#[cfg(feature = "schema")]
+mod schema;
+#[cfg(test)]
+mod tests;
+
+pub use builder::Builder;
+pub use error::{Error, Fault, Source};
+pub use format::Format;
+pub use layer::{Field, Snapshot};
+pub use live::{Config, Event, Observer};
+#[cfg(feature = "schema")]
+pub use schema::Schema;

@@ -1,0 +1,79 @@
+//! Validation with JSON Schema, for schemas and documents that are not trusted.
+//!
+//! It never reads a file or the network. The validator cannot be interrupted, so `bounds` rejects
+//! input that would take too long before the validator sees it.
+
+mod bounds;
+#[cfg(test)]
+mod tests;
+
+use std::fmt;
+
+use boon::{
+    CompileError, Compiler, ErrorKind, SchemaIndex, Schemas, SchemeUrlLoader, ValidationError,
+};
+use serde_json::Value;
+
+use crate::{error::Fault, format::Format};
+
+/// The address of a schema in the validator's messages.
+const ADDRESS: &str = "quorate:///schema";
+
+/// A JSON Schema of draft 4, 6, 7, 2019-09 or, by default, 2020-12.
+pub struct Schema {
+    root: Value,
+    patterns: bounds::Patterns,
+    compiled: Schemas,
+    index: SchemaIndex,
+}
+
+impl Schema {
+    /// Compiles a schema from JSON.
+    ///
+    /// # Errors
+    /// If it is no schema, refers to anything but its own parts by JSON Pointer, or exceeds the limits
+    /// in `docs/config.md`. The path points into the schema.
+    pub fn parse(text: &str) -> Result<Self, Fault> {
+        let root = Format::Json.parse(text)?;
+        let patterns = bounds::check_schema(&root)?;
+        let mut compiler = Compiler::new();
+        // The default loader reads files; this one knows no scheme.
+        compiler.use_loader(Box::new(SchemeUrlLoader::new()));
+        let mut compiled = Schemas::new();
+        compiler.add_resource(ADDRESS, root.clone()).map_err(Fault::new)?;
+        let index = compiler.compile(ADDRESS, &mut compiled).map_err(|error| match error {
+            CompileError::ValidationError { src, .. } => first_fault(&src),
+            error => Fault::new(format!("{error:#}")),
+        })?;
+        Ok(Self { root, patterns, compiled, index })
+    }
+
+    /// Validates a document.
+    ///
+    /// # Errors
+    /// The first violation, or that the validation would be too much work.
+    pub fn validate(&self, document: &Value) -> Result<(), Fault> {
+        bounds::check_work(&self.root, &self.patterns, document)?;
+        self.compiled.validate(document, self.index).map_err(|error| first_fault(&error))
+    }
+}
+
+fn first_fault(error: &ValidationError<'_, '_>) -> Fault {
+    let mut causes = error.causes.iter().map(first_fault);
+    let cause = match error.kind {
+        // The alternative that matches furthest is most likely the intended one.
+        ErrorKind::AnyOf | ErrorKind::OneOf(_) => causes.rev().max_by_key(|fault| fault.path.len()),
+        ErrorKind::Schema { .. }
+        | ErrorKind::Group
+        | ErrorKind::Reference { .. }
+        | ErrorKind::AllOf => causes.next(),
+        _ => None,
+    };
+    cause.unwrap_or_else(|| Fault::at(error.instance_location.to_string(), &error.kind))
+}
+
+impl fmt::Debug for Schema {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Schema").field(&self.root).finish()
+    }
+}

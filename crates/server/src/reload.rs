@@ -1,0 +1,106 @@
+//! Applies changed settings to a running node, and reports those that need a restart.
+//!
+//! A file counts only if the node could start with it; otherwise none of its changes apply.
+
+use std::sync::Arc;
+
+use serde_json::Value;
+
+use crate::{
+    Config, ConfigError, Server, Sources,
+    sources::{File, table},
+    telemetry,
+};
+use quorate_config::{Observer, Snapshot};
+use quorate_proto::config::v1::{EffectiveResponse, Setting};
+
+/// How a setting takes effect at run time; `None` if it needs a restart.
+fn setter(name: &str) -> Option<fn(&Server, &Config)> {
+    Some(match name {
+        "log_level" => |_, new| telemetry::set_level(&new.log_level),
+        "min_free_disk" => |server, new| server.handle().set_min_free_disk(new.min_free_disk),
+        "slow_request" => |server, new| server.requests.set_slow(new.slow_request),
+        "snapshot_rate" => |server, new| server.transport.set_snapshot_rate(new.snapshot_rate),
+        "streams_max" => |server, new| server.requests.set_streams_max(new.streams_max),
+        "weight" | "zone" => |server, new| server.registration.place(&new.zone, new.weight),
+        _ => return None,
+    })
+}
+
+/// Follows the settings of a node.
+#[derive(Debug)]
+pub(crate) struct Reloader {
+    config: quorate_config::Config<File>,
+    observer: Observer<File>,
+    in_use: Vec<Setting>,
+}
+
+impl Reloader {
+    /// Starts to follow the sources, and returns the configuration to start the node with.
+    pub(crate) async fn start(sources: &Sources) -> Result<(Self, Config), ConfigError> {
+        let layers = sources.layers()?.validate(|file| {
+            let config = file.node.clone().over_defaults();
+            telemetry::filter(&config.log_level)?;
+            config.validate().map(drop)
+        });
+        let config = layers.start().await?;
+        let observer = config.observe();
+        let first = config.snapshot();
+        Ok((Self { config, observer, in_use: settings(&first) }, sources.config(&first.value)))
+    }
+
+    /// Waits until the file has changed. Cancel-safe.
+    pub(crate) async fn changed(&mut self) {
+        self.observer.next().await;
+    }
+
+    /// Reads the file now, and logs whether it is valid.
+    pub(crate) async fn read(&self) {
+        match self.config.reload().await {
+            Ok(()) => tracing::info!("settings read again"),
+            Err(error) => tracing::warn!(%error, "settings not reloaded"),
+        }
+    }
+
+    /// Applies the last valid settings, and updates what the node reports about them.
+    pub(crate) fn apply(&mut self, server: &Server) {
+        let snapshot = self.config.snapshot();
+        let config = snapshot.value.node.clone().over_defaults();
+        let mut pairs: Vec<_> = self.in_use.iter_mut().zip(settings(&snapshot)).collect();
+        // The new log level decides whether the other changes are logged.
+        pairs.sort_by_key(|(_, new)| new.name != "log_level");
+        for (used, new) in pairs {
+            if used.value == new.value {
+                *used = new;
+            } else if let Some(set) = setter(&new.name) {
+                set(server, &config);
+                tracing::info!(setting = new.name, value = new.value, "setting changed");
+                *used = new;
+            } else if used.pending_value.as_ref() != Some(&new.value) {
+                tracing::warn!(setting = new.name, value = new.value, "setting needs a restart");
+                used.pending_value = Some(new.value);
+            }
+        }
+        let error = self.config.error().map(|error| error.to_string()).unwrap_or_default();
+        let pending = self.in_use.iter().filter(|used| used.pending_value.is_some()).count();
+        server.handle().metrics().set_settings(!error.is_empty(), pending);
+        let settings = self.in_use.clone();
+        server.effective.store(Arc::new(EffectiveResponse { node_id: 0, settings, error }));
+    }
+}
+
+/// All settings, always in the same order.
+fn settings(snapshot: &Snapshot<File>) -> Vec<Setting> {
+    let values = table(&snapshot.value.node).expect("they were read from JSON values");
+    let setting = |(name, value): (String, Value)| {
+        let field = snapshot.fields.get(&format!("node.{name}"));
+        Setting {
+            value: value.as_str().map_or_else(|| value.to_string(), str::to_owned),
+            source: field.map(|field| field.source.to_string()).unwrap_or_default(),
+            reloadable: setter(&name).is_some(),
+            pending_value: None,
+            name,
+        }
+    };
+    values.into_iter().map(setting).collect()
+}

@@ -1,0 +1,38 @@
+//! Checks configuration documents: each version satisfies its schema, and the history has every
+//! version without a gap.
+//!
+//! A simulated schema is a text with which the content must start.
+
+use prost::Message as _;
+
+use crate::invariants::Broken;
+use quorate_machine::{Applied, ChangeKind, Keyspace, View};
+use quorate_proto::config::v1::Document;
+
+/// Checks the documents that a run of entries has changed.
+pub(crate) fn check_documents(applied: &Applied, view: &View) -> Result<(), Broken> {
+    let readable = "memory is readable";
+    for change in applied.changes.iter().filter(|change| change.keyspace == Keyspace::Configs) {
+        let name = String::from_utf8_lossy(&change.kv.key);
+        let new = Document::decode(change.kv.value.clone()).expect("the machine wrote it");
+        if !new.content.starts_with(&new.schema) {
+            return Err(Broken::new("config-valid", format!("{new:?} violates its schema")));
+        }
+        let get = |version| view.document(&name, version).expect(readable).unwrap_or_default();
+        let history = view.document_history(&name).expect(readable).unwrap_or_default();
+        let mut whole =
+            history.iter().map(|kept| kept.version).eq((1..=get(0).version).rev().take(100));
+        // A later entry of the run may have deleted the document.
+        if change.kind == ChangeKind::Put && (1..=new.revision).contains(&get(1).revision) {
+            whole &= get(new.version) == new;
+            whole &= new.restored_version == 0 || get(new.restored_version).content == new.content;
+        }
+        if !whole {
+            return Err(Broken::new(
+                "config-history",
+                format!("the history of {name} does not match {new:?}"),
+            ));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,374 @@
+//! `quorate config`: configuration documents, and the settings of a node.
+
+use std::{
+    fs,
+    io::{self, Read as _},
+    path::{Path, PathBuf},
+};
+
+use clap::{Args, Subcommand};
+use similar::TextDiff;
+
+use crate::cli::{
+    Error, OutputFormat,
+    context::Context,
+    show::{Markers, Shown, say},
+    table::{Table, id, optional, printable, time},
+};
+use quorate_proto::config::v1::{
+    DeleteRequest, Document, DocumentEvent, Format, GetRequest, HistoryRequest, ListRequest,
+    ListResponse, PublishRequest, RollbackRequest, WatchRequest,
+};
+use quorate_types::Duration;
+
+/// The largest file that is read, in bytes: the limit for a document.
+const FILE_BYTES_MAX: u64 = 512 << 10;
+
+/// After this time, a diff is no longer made as short as possible.
+const DIFF_TIME_MAX: Duration = Duration::from_secs(2);
+
+/// `quorate config`.
+#[derive(Debug, Subcommand)]
+pub enum ConfigCommand {
+    /// Publish a file as the next version of a document
+    #[command(
+        after_help = "Examples:\n  quorate config publish shop shop.toml --schema shop.schema.json\n  quorate config publish shop shop.toml --expect 1 -m 'more workers'"
+    )]
+    Publish(PublishArgs),
+    /// Print a document as it was published
+    #[command(after_help = "Example:\n  quorate config get shop --version 2 > shop.toml")]
+    Get {
+        /// The document
+        name: String,
+        /// The version [default: the newest]
+        #[arg(long, value_name = "N")]
+        version: Option<u64>,
+        /// Print its schema instead of its content
+        #[arg(long)]
+        schema: bool,
+        /// Read the local state of a node, which works without a quorum and may be outdated
+        #[arg(long)]
+        stale: bool,
+    },
+    /// Compare two versions, or a version and a file, as a unified diff
+    #[command(
+        after_help = "Examples:\n  quorate config diff shop\n  quorate config diff shop 1 3\n  quorate config diff shop --file shop.toml"
+    )]
+    Diff(DiffArgs),
+    /// List the last 100 versions of a document
+    #[command(after_help = "Example:\n  quorate config history shop")]
+    History {
+        /// The document
+        name: String,
+    },
+    /// Publish an earlier version again
+    #[command(after_help = "Example:\n  quorate config rollback shop 2")]
+    Rollback(RollbackArgs),
+    /// Print a line for each new version; with -o json, also the content
+    #[command(after_help = "Example:\n  quorate config watch shop")]
+    Watch {
+        /// The document
+        name: String,
+        /// Watch all documents whose names start with NAME
+        #[arg(long)]
+        prefix: bool,
+    },
+    /// List the documents
+    #[command(after_help = "Example:\n  quorate config list prod/")]
+    List {
+        /// Only names that start with this
+        prefix: Option<String>,
+    },
+    /// Delete a document with its history and schema
+    #[command(after_help = "Example:\n  quorate config delete shop")]
+    Delete {
+        /// The document
+        name: String,
+        /// Only if it is at this version
+        #[arg(long, value_name = "VERSION")]
+        expect: Option<u64>,
+    },
+    /// List the settings of a running node with their sources; choose it with --endpoints
+    #[command(after_help = "Example:\n  quorate config effective --endpoints 127.0.0.1:7402")]
+    Effective,
+}
+
+/// Flags of `config publish`.
+#[derive(Debug, Args)]
+pub struct PublishArgs {
+    /// The document
+    name: String,
+    /// The content; - reads standard input
+    file: PathBuf,
+    /// toml, yaml, json or text [default: from the name of the file]
+    #[arg(long, value_parser = parse_format)]
+    format: Option<Format>,
+    /// JSON Schema for this and later versions [default: the current one]
+    #[arg(long, value_name = "FILE")]
+    schema: Option<PathBuf>,
+    /// Remove the schema
+    #[arg(long, conflicts_with = "schema")]
+    no_schema: bool,
+    #[command(flatten)]
+    change: ChangeArgs,
+}
+
+/// Flags of `config rollback`.
+#[derive(Debug, Args)]
+pub struct RollbackArgs {
+    /// The document
+    name: String,
+    /// The version to restore
+    #[arg(value_parser = clap::value_parser!(u64).range(1..))]
+    version: u64,
+    /// Restore the schema of that version too [default: the current schema applies]
+    #[arg(long)]
+    with_schema: bool,
+    #[command(flatten)]
+    change: ChangeArgs,
+}
+
+#[derive(Debug, Args)]
+struct ChangeArgs {
+    /// Only if the document is at this version; 0 if it must not exist
+    #[arg(long, value_name = "VERSION")]
+    expect: Option<u64>,
+    /// Who makes the change
+    #[arg(long, env = "USER", hide_env_values = true)]
+    author: Option<String>,
+    /// Why
+    #[arg(long, short = 'm')]
+    comment: Option<String>,
+}
+
+/// Flags of `config diff`.
+#[derive(Debug, Args)]
+pub struct DiffArgs {
+    /// The document
+    name: String,
+    /// The old version [default: the one before the newest; with --file, the newest]
+    from: Option<u64>,
+    /// The new version [default: the newest]
+    to: Option<u64>,
+    /// Use this file as the new version; - reads standard input
+    #[arg(long, conflicts_with = "to")]
+    file: Option<PathBuf>,
+}
+
+impl ConfigCommand {
+    pub(crate) async fn run(self, context: &Context) -> Result<(), Error> {
+        let configs = context.client.configs();
+        match self {
+            Self::Publish(args) => publish(context, args).await,
+            Self::Get { name, version, schema, stale } => {
+                let answer =
+                    configs.get(GetRequest { name, version: version.unwrap_or(0), stale }).await?;
+                if context.show.format != OutputFormat::Table {
+                    return context.show.answer(&answer, |_| Shown::Lines(Vec::new()));
+                }
+                let found = answer.document.unwrap_or_default();
+                context.show.bytes(if schema { found.schema } else { found.content }.as_bytes())
+            }
+            Self::Diff(args) => diff(context, args).await,
+            Self::History { name } => {
+                let answer = configs.history(HistoryRequest { name, stale: false }).await?;
+                context.show.answer(&answer, |answer| versions(&answer.versions))
+            }
+            Self::Rollback(args) => rollback(context, args).await,
+            Self::Watch { name, prefix } => watch(context, WatchRequest { name, prefix }).await,
+            Self::List { prefix } => list(context, prefix.unwrap_or_default()).await,
+            Self::Delete { name, expect } => {
+                let line = format!("{}: deleted", printable(&name));
+                let request =
+                    DeleteRequest { name, expected_version: expect, ..Default::default() };
+                context.show.answer(&configs.delete(request).await?, |_| line.into())
+            }
+            Self::Effective => effective(context).await,
+        }
+    }
+}
+
+async fn publish(context: &Context, args: PublishArgs) -> Result<(), Error> {
+    let guessed = quorate_config::Format::of_path(&args.file).map(Format::from);
+    let Some(format) = args.format.or(guessed) else {
+        return Err(bad_file(&args.file, "unknown format; pass --format toml, yaml, json or text"));
+    };
+    let content = read(&args.file)?;
+    let schema = match &args.schema {
+        Some(path) => match read(path)? {
+            schema if schema.is_empty() => return Err(bad_file(path, "the schema is empty")),
+            schema => Some(schema),
+        },
+        None => args.no_schema.then(String::new),
+    };
+    let request = PublishRequest {
+        schema,
+        expected_version: args.change.expect,
+        author: args.change.author.unwrap_or_default(),
+        comment: args.change.comment.unwrap_or_default(),
+        ..PublishRequest::new(&args.name, format, content)
+    };
+    let answer = context.client.configs().publish(request).await?;
+    context.show.answer(&answer, |answer| published(&args.name, answer.version, answer.unchanged))
+}
+
+async fn rollback(context: &Context, args: RollbackArgs) -> Result<(), Error> {
+    let request = RollbackRequest {
+        name: args.name.clone(),
+        version: args.version,
+        with_schema: args.with_schema,
+        expected_version: args.change.expect,
+        author: args.change.author.unwrap_or_default(),
+        comment: args.change.comment.unwrap_or_default(),
+        request_id: String::new(),
+    };
+    let answer = context.client.configs().rollback(request).await?;
+    context.show.answer(&answer, |answer| published(&args.name, answer.version, answer.unchanged))
+}
+
+fn published(name: &str, version: u64, unchanged: bool) -> Shown {
+    let what = if unchanged { "unchanged at" } else { "published" };
+    format!("{}: {what} version {version}", printable(name)).into()
+}
+
+async fn diff(context: &Context, args: DiffArgs) -> Result<(), Error> {
+    let get = async |version| {
+        let request = GetRequest { version, ..args.name.as_str().into() };
+        Ok::<_, Error>(context.client.configs().get(request).await?.document.unwrap_or_default())
+    };
+    let label = |document: &Document| format!("{}@{}", printable(&args.name), document.version);
+    let (new_label, new, old) = if let Some(path) = &args.file {
+        let content = read(path)?;
+        let old = get(args.from.unwrap_or(0)).await?;
+        (path.display().to_string(), Document { content, ..old.clone() }, old)
+    } else {
+        let new = get(args.to.unwrap_or(0)).await?;
+        let old = match args.from.unwrap_or(new.version.saturating_sub(1)) {
+            0 => Document::default(),
+            version => get(version).await?,
+        };
+        (label(&new), new, old)
+    };
+    let mut text = String::new();
+    for (part, from, to) in
+        [("", &old.content, &new.content), (" (schema)", &old.schema, &new.schema)]
+    {
+        let lines = TextDiff::configure().timeout(DIFF_TIME_MAX).diff_lines(from, to);
+        text += &lines
+            .unified_diff()
+            .header(&(label(&old) + part), &format!("{new_label}{part}"))
+            .to_string();
+    }
+    match context.show.format {
+        OutputFormat::Table => context.show.bytes(text.as_bytes()),
+        _ => context.show.line(&serde_json::json!({ "diff": text }).to_string()),
+    }
+}
+
+async fn list(context: &Context, prefix: String) -> Result<(), Error> {
+    let mut request = ListRequest { prefix, ..ListRequest::default() };
+    let mut all = ListResponse::default();
+    loop {
+        let page = context.client.configs().list(request.clone()).await?;
+        all.documents.extend(page.documents);
+        if page.next_page_token.is_empty() {
+            return context.show.answer(&all, |all| versions(&all.documents));
+        }
+        request.page_token = page.next_page_token;
+    }
+}
+
+fn versions(documents: &[Document]) -> Shown {
+    let mut table = Table::new(&[
+        "NAME",
+        "VERSION",
+        "FORMAT",
+        "SCHEMA",
+        "RESTORES",
+        "PUBLISHED",
+        "AUTHOR",
+        "COMMENT",
+    ]);
+    for document in documents {
+        table.row([
+            printable(&document.name).into(),
+            document.version.into(),
+            document.format().as_str_name().trim_start_matches("FORMAT_").to_lowercase().into(),
+            if document.schema_revision == 0 { "no" } else { "yes" }.into(),
+            id(document.restored_version).into(),
+            time(document.publish_time.as_ref()).into(),
+            optional(&document.author).into(),
+            optional(&document.comment).into(),
+        ]);
+    }
+    table.into()
+}
+
+async fn watch(context: &Context, request: WatchRequest) -> Result<(), Error> {
+    let mut watch = context.client.configs().watch(request);
+    let mut markers = Markers::default();
+    while let Some(response) = watch.next().await? {
+        context.show.message(&response, |response| {
+            Shown::Lines(response.events.iter().map(change).collect())
+        })?;
+        let place = format!("revision {}", response.revision);
+        markers.tell(watch.breaks(), response.caught_up, response.fell_behind, &place);
+    }
+    Ok(())
+}
+
+fn change(event: &DocumentEvent) -> String {
+    let Document { name, version, revision, author, comment, .. } =
+        event.document.clone().unwrap_or_default();
+    let [name, author, comment] = [name, author, comment].map(|text| optional(&text));
+    match event.deleted {
+        true => format!("{revision}  DELETED    {name}"),
+        false => format!("{revision}  PUBLISHED  {name}  version {version}  {author}  {comment}"),
+    }
+}
+
+async fn effective(context: &Context) -> Result<(), Error> {
+    let answer = context.client.configs().effective().await?;
+    context.show.answer(&answer, |answer| {
+        if !answer.error.is_empty() {
+            say(&format!("warning: node {} rejects its file: {}", answer.node_id, answer.error));
+        }
+        let mut table = Table::new(&["SETTING", "VALUE", "SOURCE", "CHANGES BY"]);
+        for setting in &answer.settings {
+            let change = match &setting.pending_value {
+                Some(value) => format!("restart (pending: {})", optional(value)),
+                None => if setting.reloadable { "reload" } else { "restart" }.to_owned(),
+            };
+            table.row(
+                [&setting.name, &setting.value, &setting.source, &change]
+                    .map(|text| optional(text).into()),
+            );
+        }
+        table.into()
+    })
+}
+
+fn read(path: &Path) -> Result<String, Error> {
+    let input: Box<dyn io::Read> = match path.to_str() {
+        Some("-") => Box::new(io::stdin()),
+        _ => Box::new(fs::File::open(path).map_err(|error| bad_file(path, error))?),
+    };
+    let mut bytes = Vec::new();
+    input
+        .take(FILE_BYTES_MAX + 1)
+        .read_to_end(&mut bytes)
+        .map_err(|error| bad_file(path, error))?;
+    if bytes.len() as u64 > FILE_BYTES_MAX {
+        return Err(bad_file(path, format!("it has more than {FILE_BYTES_MAX} bytes")));
+    }
+    String::from_utf8(bytes).map_err(|error| bad_file(path, error))
+}
+
+fn bad_file(path: &Path, why: impl std::fmt::Display) -> Error {
+    Error::Usage(format!("{}: {why}", path.display()))
+}
+
+fn parse_format(text: &str) -> Result<Format, &'static str> {
+    let format = Format::from_str_name(&format!("FORMAT_{}", text.to_uppercase()));
+    format.filter(|format| *format != Format::Unspecified).ok_or("use toml, yaml, json or text")
+}
