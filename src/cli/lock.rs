@@ -54,7 +54,7 @@ pub enum LockCommand {
     Release(GrantArgs),
     /// Take a lock from its holders; every node logs it
     #[command(
-        after_help = "Example:\n  quorate lock break demo --fencing-token 42 --reason stuck\n\nThe tokens are void at once, but a holder notices only at its next renewal. Its lock delay applies;\nbreak the token again to end the delay."
+        after_help = "Example:\n  quorate lock break demo --fencing-token 42 --reason stuck\n\nThe tokens are void at once, but a holder notices only at its next renewal. Its lock delay applies."
     )]
     Break(BreakArgs),
     /// Show the holders and the waiters of a lock
@@ -92,7 +92,7 @@ pub(super) struct HoldArgs {
     /// How long to wait for the lock: forever, 0s to try once, or a duration
     #[arg(long, default_value = "forever", value_name = "forever|0s|D", value_parser = parse_wait)]
     wait: Wait,
-    /// Keep others out for this long if the lock expires or is broken; at most 60s [default: 0s]
+    /// Keep others out for this long if CMD is killed, or the lock expires or is broken; at most 60s [default: 0s]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     lock_delay: Option<Duration>,
     /// Label of the holder, shown to others [default: the user name and process id]
@@ -131,6 +131,9 @@ pub struct BreakArgs {
     /// Why, for the nodes' logs
     #[arg(long, value_name = "TEXT")]
     reason: String,
+    /// Begin no lock delay, and end those that have begun; only if the holders have stopped
+    #[arg(long)]
+    skip_delay: bool,
 }
 
 /// Flags of `lock describe`.
@@ -216,7 +219,14 @@ async fn acquire(context: &Context, request: AcquireRequest, args: HoldArgs) -> 
     }
     let watchdog = Watchdog::start()?;
     let guard = granted(&locks, &request, locks.acquire_guard(request.clone())).await?;
-    run_while_held(guard, grace(ttl), watchdog, &command).await
+    run_while_held(
+        guard,
+        grace(ttl),
+        lock_delay.is_some_and(|delay| !delay.is_zero()),
+        watchdog,
+        &command,
+    )
+    .await
 }
 
 /// The time between a command's SIGTERM and SIGKILL.
@@ -261,6 +271,7 @@ async fn show_position(locks: &client::Locks, request: &AcquireRequest) -> Infal
 async fn run_while_held(
     guard: LockGuard,
     grace: Duration,
+    has_delay: bool,
     mut watchdog: Watchdog,
     command: &[OsString],
 ) -> Result<u8, Error> {
@@ -300,7 +311,11 @@ async fn run_while_held(
             ended = child.wait() => {
                 let Ended(code) = ended?;
                 watchdog.dismiss().await;
-                let_go(guard).await;
+                if has_delay && code > 128 {
+                    say("the command was killed; the lock expires, and its lock delay follows");
+                } else {
+                    let_go(guard).await;
+                }
                 return Ok(code);
             }
             signal = signals.next() => child.forward(signal),
@@ -357,6 +372,7 @@ async fn break_lock(context: &Context, args: BreakArgs) -> Result<(), Error> {
         name: args.name.clone(),
         fencing_token: args.fencing_token.unwrap_or(0),
         reason: args.reason,
+        skip_delay: args.skip_delay,
         operator: whoami(),
         ..Default::default()
     };
@@ -366,10 +382,7 @@ async fn break_lock(context: &Context, args: BreakArgs) -> Result<(), Error> {
         let broken =
             answer.fencing_tokens.iter().map(|token| format!("broke {name}, token {token}"));
         let delay = answer.lock_delay.map(|delay| {
-            format!(
-                "a lock delay of {} has begun; break the token again to end it",
-                duration(Some(&delay))
-            )
+            format!("a lock delay of {} has begun; --skip-delay ends it", duration(Some(&delay)))
         });
         Shown::Lines(broken.chain(delay).collect())
     })

@@ -1,6 +1,8 @@
 //! Shared locks, semaphores, lock delays and broken locks, from the command line.
 
-use quorate::testing::Cluster;
+use std::time::Duration;
+
+use quorate::{client::Reason, testing::Cluster};
 
 use crate::{PROGRAM, cli::Cli, eventually, settled};
 
@@ -67,4 +69,35 @@ async fn a_lock_delay_ends_in_an_idle_cluster() {
     let cli = Cli::of(&cluster);
     acquire(&cli, &["--ttl", "1s", "--lock-delay", "500ms"]).await;
     acquire(&cli, &[]).await;
+}
+
+#[tokio::test]
+async fn a_killed_command_and_a_dropped_guard_get_their_lock_delay() {
+    let cluster = Cluster::processes(PROGRAM, 1).await;
+    let cli = Cli::of(&cluster);
+    cli.run(&[
+        "lock",
+        "acquire",
+        "a",
+        "--ttl",
+        "3s",
+        "--lock-delay",
+        "60s",
+        "--",
+        "sh",
+        "-c",
+        "kill -9 $$",
+    ])
+    .await;
+    let locks = cluster.client().locks();
+    let permit = locks.lock("b").permits(2).ttl(Duration::from_secs(3));
+    drop(permit.clone().lock_delay(Duration::from_secs(60)).await.expect("it is free"));
+    described(&cli, "a", "lock delay").await;
+    described(&cli, "b", "lock delay").await;
+    let _other = permit.clone().ttl(Duration::from_secs(600)).await.expect("one permit is left");
+    assert!(permit.try_acquire().await.expect("it is answered").is_none());
+    let reader = locks.lock("b").shared().try_acquire().await.expect_err("it is a semaphore");
+    assert_eq!(reader.reason(), Some(Reason::PermitsDiffer));
+    cli.ok(&["lock", "break", "a", "--skip-delay", "--reason", "it is dead"]).await;
+    cli.ok(&["lock", "acquire", "a", "--wait", "0s"]).await;
 }

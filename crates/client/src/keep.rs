@@ -54,6 +54,11 @@ pub(super) trait Renewable: Send + Sync + 'static {
     /// Whether the error of a renewal means that it no longer exists.
     fn is_gone(error: &Error) -> bool;
 
+    /// Whether it is left to expire if its handle is dropped without a release.
+    fn expires_if_dropped(&self) -> bool {
+        false
+    }
+
     /// Releases it.
     fn end(&self) -> impl Future<Output = Result<Self::Ended, Error>> + Send;
 }
@@ -226,6 +231,9 @@ async fn run<R: Renewable>(
         order = &mut ordered => order,
         () = renewals(&thing, &claim) => ordered.await,
     };
+    if order.is_err() && thing.expires_if_dropped() {
+        return;
+    }
     let ended = match claim.loss() {
         Some(LostReason::Refused(error)) => Err(error),
         _ => thing.end().await,

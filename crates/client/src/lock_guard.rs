@@ -70,6 +70,9 @@ impl LockRequest {
 
     /// If the grant expires or is broken, keeps others out for this much longer; at most 60 s,
     /// default 0. For resources that cannot check tokens (Burrows, *Chubby*, §2.4).
+    ///
+    /// End such a lock with [`LockGuard::release`]. Dropping its guard, as a panic does, counts as a
+    /// crash: the lock expires, and the delay follows.
     pub const fn lock_delay(mut self, delay: Duration) -> Self {
         self.lock_delay = Some(delay);
         self
@@ -177,7 +180,7 @@ awaited!(LockRequest, acquire -> LockGuard);
 /// Dropping the guard releases the lock without waiting: the background task sends the release
 /// once, within the client's timeout. If the runtime has ended by then, as at the end of `main`,
 /// or no node is reachable, the lock expires after its TTL. To wait for the release, use
-/// [`LockGuard::release`].
+/// [`LockGuard::release`]. A lock with a [`LockRequest::lock_delay`] is not released by a drop.
 #[must_use = "the lock is released when its guard is dropped"]
 pub struct LockGuard {
     grant: AcquireResponse,
@@ -188,6 +191,7 @@ impl LockGuard {
     /// Acquires a lock and keeps it alive.
     pub(super) async fn acquire(client: Client, request: AcquireRequest) -> Result<Self, Error> {
         let in_session = request.session_id != 0;
+        let has_delay = request.lock_delay.is_some_and(|delay| delay != Default::default());
         let clock = Clock::start();
         // If the request id was used before, the grant may be old.
         let fresh = request.request_id.is_empty();
@@ -196,6 +200,7 @@ impl LockGuard {
         let granted = clock.now();
         let ttl = grant.ttl.and_then(|ttl| Duration::try_from(ttl).ok()).unwrap_or(TTL_DEFAULT);
         let held = Held {
+            has_delay,
             name: grant.name.clone(),
             fencing_token: grant.fencing_token,
             client: client.clone(),
@@ -309,6 +314,7 @@ impl fmt::Debug for LockGuard {
 
 /// A grant, as needed for renewals and the release.
 struct Held {
+    has_delay: bool,
     client: Client,
     name: String,
     fencing_token: u64,
@@ -325,6 +331,11 @@ impl Renewable for Held {
 
     fn is_gone(error: &Error) -> bool {
         matches!(error.code(), Code::FailedPrecondition | Code::NotFound)
+    }
+
+    /// The work may have been cut off, which is what the lock delay is for.
+    fn expires_if_dropped(&self) -> bool {
+        self.has_delay
     }
 
     async fn end(&self) -> Result<ReleaseResponse, Error> {

@@ -199,6 +199,10 @@ impl Entry for LockEvent {
         self.revision
     }
 
+    fn predecessors(&self) -> Option<Bytes> {
+        self.lock.as_ref().map(|lock| format!("{}\0", lock.name).into())
+    }
+
     fn is_gone(&self) -> bool {
         matches!(self.kind(), Kind::Freed | Kind::Left)
     }

@@ -23,6 +23,11 @@ pub trait Entry: Clone {
     fn name(&self) -> Bytes;
     /// Distinguishes successive entries with the same name.
     fn identity(&self) -> u64;
+    /// The prefix of the entries that a snapshot lists before this one if they still exist. If
+    /// there is one, [`Entry::identity`] must be the entry's revision.
+    fn predecessors(&self) -> Option<Bytes> {
+        None
+    }
     /// Whether the event reports a removal.
     fn is_gone(&self) -> bool;
     /// The event for the entry's removal.
@@ -72,7 +77,25 @@ impl<Q: Watched> Reconciling<Q> {
         revision: u64,
     ) -> Outlook {
         let in_snapshot = self.missing.is_some();
-        events.retain(|event| self.is_news(event));
+        for event in std::mem::take(events) {
+            let is_first = !self.known.contains_key(&event.name());
+            if !self.is_news(&event) {
+                continue;
+            }
+            // A reader must see the former holders of a lock leave before the new one comes.
+            if is_first
+                && let Some(missing) = &mut self.missing
+                && let Some(prefix) = event.predecessors()
+            {
+                let names = missing.range(prefix.clone()..).map(|(name, _)| name.clone());
+                let names: Vec<_> = names.take_while(|name| name.starts_with(&prefix)).collect();
+                for name in names {
+                    self.known.remove(&name);
+                    events.extend(missing.remove(&name).map(|old| old.gone(event.identity())));
+                }
+            }
+            events.push(event);
+        }
         if caught_up && let Some(missing) = self.missing.take() {
             for (name, event) in missing {
                 self.known.remove(&name);
@@ -131,6 +154,12 @@ mod tests {
         told(&mut watch, vec![shared(1), shared(2)], true);
         watch.begin();
         assert_eq!(told(&mut watch, vec![shared(2)], true), [("a".to_owned(), Kind::Left)]);
+        for (new, end) in [(granted("a", 3), Kind::Left), (shared(4), Kind::Freed)] {
+            watch.begin();
+            let expected = [end, Kind::Granted].map(|kind| ("a".to_owned(), kind));
+            assert_eq!(told(&mut watch, vec![new], false), expected);
+            assert_eq!(told(&mut watch, Vec::new(), true), []);
+        }
     }
 
     #[test]

@@ -9,7 +9,7 @@ use quorate_proto::{
     discovery::v1::{InstanceState, RegisterRequest, SetInstanceStateRequest},
     event::v1::{AppendRequest, Event, SetStreamLimitsRequest, StreamLimits},
     kv::v1::StreamedPut,
-    lock::v1::AcquireRequest,
+    lock::v1::{AcquireRequest, BreakRequest},
     session::v1::OpenSessionRequest,
 };
 
@@ -62,13 +62,45 @@ fn filled() -> Harness {
     h
 }
 
-#[test]
-fn the_state_format_is_the_golden_one() {
+fn rows(h: &Harness) -> String {
     let mut text = String::new();
-    for (key, value) in filled().state() {
+    for (key, value) in h.state() {
         let (key, value) = (key.escape_ascii(), value.escape_ascii());
         writeln!(text, "{key} = {value}").unwrap();
     }
+    text
+}
+
+#[test]
+fn the_rows_of_a_semaphore_with_a_lock_delay_are_the_golden_ones() {
+    let mut h = Harness::new();
+    let lock_delay = Some(prost_types::Duration { seconds: 5, nanos: 0 });
+    for request_id in [UUID, "", ""].map(String::from) {
+        h.apply(Op::Acquire(AcquireRequest {
+            name: "l".into(),
+            permits: 2,
+            value: "v".into(),
+            lock_delay,
+            request_id,
+            ..Default::default()
+        }));
+    }
+    h.apply(Op::BreakLock(BreakRequest {
+        name: "l".into(),
+        fencing_token: 2,
+        reason: "r".into(),
+        ..Default::default()
+    }));
+    let text = rows(&h);
+    assert!(
+        text == include_str!("../../../tests/golden/semaphore-v4.txt"),
+        "the state is now\n{text}"
+    );
+}
+
+#[test]
+fn the_state_format_is_the_golden_one() {
+    let text = rows(&filled());
     let golden = include_str!("../../../tests/golden/state-v3.txt");
     assert!(text == golden, "the state is now\n{text}");
 }

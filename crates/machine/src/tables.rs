@@ -47,6 +47,8 @@ pub(crate) enum Table {
     LockSharing = 0x35,
     /// Their grants by request id (`lock/holds.rs`).
     HoldRequest = 0x36,
+    /// Their grants by session (`lock/holds.rs`).
+    HoldSession = 0x37,
     /// `position` -> an event (`events.rs`).
     Event = 0x40,
     /// Streams (`events.rs`).

@@ -180,6 +180,9 @@ pub struct BreakRequest {
     /// Makes retries safe; as in AcquireRequest.
     #[prost(string, tag = "5")]
     pub request_id: ::prost::alloc::string::String,
+    /// Begins no lock delay, and ends those that have begun. Set it only if the holders have stopped.
+    #[prost(bool, tag = "6")]
+    pub skip_delay: bool,
 }
 impl ::prost::Name for BreakRequest {
     const NAME: &'static str = "BreakRequest";
@@ -735,8 +738,8 @@ pub mod lock_service_client {
             self.inner.unary(req, path, codec).await
         }
         /// Takes a lock from its holders, for operators; every node logs it. The tokens are void at once.
-        /// A holder's lock delay applies; breaking the lock again ends the delay.
-        /// FAILED_PRECONDITION if the lock is free, or not held with the given token.
+        /// Lock delays apply unless `skip_delay` is set.
+        /// FAILED_PRECONDITION if the lock has no holder, or not held with the given token.
         pub async fn r#break(
             &mut self,
             request: impl tonic::IntoRequest<super::BreakRequest>,
@@ -871,8 +874,8 @@ pub mod lock_service_server {
             request: tonic::Request<super::ReleaseRequest>,
         ) -> std::result::Result<tonic::Response<super::ReleaseResponse>, tonic::Status>;
         /// Takes a lock from its holders, for operators; every node logs it. The tokens are void at once.
-        /// A holder's lock delay applies; breaking the lock again ends the delay.
-        /// FAILED_PRECONDITION if the lock is free, or not held with the given token.
+        /// Lock delays apply unless `skip_delay` is set.
+        /// FAILED_PRECONDITION if the lock has no holder, or not held with the given token.
         async fn r#break(
             &self,
             request: tonic::Request<super::BreakRequest>,

@@ -360,7 +360,7 @@ fn session_ttl(buffer: &WriteBuffer<'_>, session: SessionId) -> Result<Duration,
 
 /// The refusal for a request that cannot be granted in time.
 pub(super) fn held(buffer: &WriteBuffer<'_>, name: &str) -> Result<Refusal, StoreError> {
-    let hold = holds::all(buffer, name).next().ok_or_else(|| miscounted("grants"))??;
+    let hold = holds::all(buffer, name)?.next().ok_or_else(|| miscounted("grants"))??;
     let by = if hold.owner.is_empty() { String::new() } else { format!(" by \"{}\"", hold.owner) };
     let state = match (Sharing::load(buffer, name)?.grants, hold.delay_end()) {
         (grants @ 2.., _) => format!("has {grants} holders"),

@@ -8,8 +8,7 @@ use super::{
     queue::{self, Caller},
 };
 use crate::{
-    effect::Keyspace,
-    keyspace, session,
+    session,
     store::{Reader, StoreError},
     tables::{Fields, Key, Table},
     timers::LOCK_DELAY,
@@ -124,7 +123,7 @@ pub(super) fn split_row(row: &[u8]) -> Result<(String, Option<u64>), StoreError>
     Ok((name, parts.next().map(|token| Fields::of_value(token).u64()).transpose()?))
 }
 
-/// The rows of one lock's grants in [`Keyspace::Locks`].
+/// The rows of one lock's grants in [`crate::Keyspace::Locks`].
 #[must_use]
 pub fn lock_rows(name: &str) -> KeyRange {
     KeyRange { start: name.to_owned().into(), end: Some([name.as_bytes(), &[1]].concat().into()) }
@@ -137,6 +136,17 @@ pub(super) fn key(row: &[u8]) -> Key {
 fn request_key(name: &str, request_id: &str) -> Option<Key> {
     let request = queue::request_key(request_id)?;
     Some(Key::of(Table::HoldRequest).name(name.as_bytes()).raw(&request))
+}
+
+fn session_key(name: &str, session: SessionId) -> Key {
+    Key::of(Table::HoldSession).u64(session.value()).raw(name.as_bytes())
+}
+
+/// The keys that lead to a grant that is not exclusive.
+fn index_keys(name: &str, hold: &Hold) -> impl Iterator<Item = Key> {
+    request_key(name, &hold.caller.request_id)
+        .into_iter()
+        .chain([session_key(name, hold.session())])
 }
 
 pub(super) fn load(reader: &dyn Reader, row: &[u8]) -> Result<Option<Hold>, StoreError> {
@@ -152,9 +162,13 @@ pub(super) fn exclusive(reader: &dyn Reader, name: &str) -> Result<Option<Hold>,
 pub(super) fn all<'a>(
     reader: &'a dyn Reader,
     name: &str,
-) -> impl Iterator<Item = Result<Hold, StoreError>> + use<'a> {
-    let start = key(name.as_bytes());
-    reader.scan(&start, Some(&start.clone().u8(1))).map(|row| write_buffer::decode(row?.1))
+) -> Result<impl Iterator<Item = Result<Hold, StoreError>> + use<'a>, StoreError> {
+    let Sharing { oldest, grants, .. } = Sharing::load(reader, name)?;
+    let end = key(name.as_bytes()).u8(1);
+    let rows = (grants > 0).then(|| reader.scan(&key(&shared_row(name, oldest)), Some(&end)));
+    let shared =
+        rows.into_iter().flatten().take(grants as usize).map(|row| write_buffer::decode(row?.1));
+    Ok(exclusive(reader, name)?.map(Ok).into_iter().chain(shared))
 }
 
 /// The grant with a token.
@@ -185,10 +199,11 @@ pub(super) fn find_by_session(
     name: &str,
     session: SessionId,
 ) -> Result<Option<Hold>, StoreError> {
-    let start = keyspace::bound_key(session, Keyspace::Locks, name.as_bytes());
-    let end = [&start[..], &[1]].concat();
-    let Some(bound) = reader.scan(&start, Some(&end)).next() else { return Ok(None) };
-    load(reader, &bound?.0[start.len() - name.len()..])
+    let hold = match reader.get(&session_key(name, session))? {
+        Some(row) => load(reader, &row)?,
+        None => exclusive(reader, name)?,
+    };
+    Ok(hold.filter(|hold| hold.session() == session && hold.delay_end().is_none()))
 }
 
 /// The grant, unless its token is void: its session has ended, or its lock delay has begun.
@@ -221,12 +236,18 @@ pub(super) fn insert(
     hold: &Hold,
 ) -> Result<(), StoreError> {
     save(buffer, name, hold);
-    if hold.mode() != Mode::Exclusive
-        && let Some(key) = request_key(name, &hold.caller.request_id)
-    {
+    if hold.mode() == Mode::Exclusive {
+        return Ok(());
+    }
+    for key in index_keys(name, hold) {
         buffer.put(key, hold.row(name));
     }
-    Sharing::count(buffer, name, hold.mode(), |sharing| sharing.grants += 1)
+    Sharing::count(buffer, name, hold.mode(), |sharing| {
+        if sharing.grants == 0 {
+            sharing.oldest = hold.fencing_token;
+        }
+        sharing.grants += 1;
+    })
 }
 
 /// Deletes the internal rows of a grant.
@@ -240,12 +261,18 @@ pub(super) fn remove(
     if let Some(end) = hold.delay_end() {
         buffer.clear_timer(end, LOCK_DELAY, &row);
     }
-    // A forgotten request may have been granted again since this grant's token became void.
-    if hold.mode() != Mode::Exclusive
-        && let Some(key) = request_key(name, &hold.caller.request_id)
-        && buffer.get(&key)?.is_some_and(|known| known == row)
-    {
-        buffer.delete(key);
+    if hold.mode() == Mode::Exclusive {
+        return Ok(());
     }
-    Sharing::count(buffer, name, hold.mode(), |sharing| sharing.grants -= 1)
+    for key in index_keys(name, hold) {
+        // The request or session may have a new grant since this one's token became void.
+        if buffer.get(&key)?.is_some_and(|known| known == row) {
+            buffer.delete(key);
+        }
+    }
+    let oldest = all(buffer, name)?.next().transpose()?.map_or(0, |hold| hold.fencing_token);
+    Sharing::count(buffer, name, hold.mode(), |sharing| {
+        sharing.grants -= 1;
+        sharing.oldest = oldest;
+    })
 }

@@ -97,6 +97,9 @@ pub(super) struct Sharing {
     pub(super) grants: u32,
     #[prost(uint32, tag = "3")]
     pub(super) waiters: u32,
+    /// The token of the oldest grant, so that deleted rows before it are not scanned.
+    #[prost(uint64, tag = "4")]
+    pub(super) oldest: u64,
 }
 
 impl Sharing {

@@ -45,7 +45,7 @@ impl View {
         let head = self.head()?;
         let mut lock = self.lock_summary(name)?;
         lock.other_holders = self.holders(name).skip(1).collect::<Result<_, _>>()?;
-        for hold in holds::all(self.reader().as_ref(), name) {
+        for hold in holds::all(self.reader().as_ref(), name)? {
             let Hold { owner, fencing_token, delay_end_ms, .. } = hold?;
             if delay_end_ms > 0 {
                 let end_ms = delay_end_ms.saturating_sub(duration::millis(head.time_offset));

@@ -90,7 +90,7 @@ fn received_by(
     name: &str,
     call: &Origin,
 ) -> Result<Option<Hold>, StoreError> {
-    for hold in holds::all(buffer, name) {
+    for hold in holds::all(buffer, name)? {
         let hold = hold?;
         if hold.receivers().any(|receiver| receiver == call) {
             return Ok(Some(hold));
@@ -111,13 +111,14 @@ impl Command for BreakRequest {
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
         let name = &self.name;
-        let broken: Vec<Hold> = match self.fencing_token {
+        let mut broken: Vec<Hold> = match self.fencing_token {
             _ if planted(Planted::BreakIgnoresToken) => {
-                holds::all(buffer, name).flatten().collect()
+                holds::all(buffer, name)?.flatten().collect()
             }
-            0 => holds::all(buffer, name).collect::<Result<_, _>>()?,
+            0 => holds::all(buffer, name)?.collect::<Result<_, _>>()?,
             token => holds::find(buffer, name, token)?.into_iter().collect(),
         };
+        broken.retain(|hold| self.skip_delay || hold.delay_end().is_none());
         let Some(oldest) = broken.first() else {
             return Ok(Err(wrong_token(buffer, name, self.fencing_token)?));
         };
@@ -125,13 +126,13 @@ impl Command for BreakRequest {
         // Logged here, so that it is on record on every node, even if the call's node fails.
         tracing::warn!(
             lock = ?name, owner = ?oldest.owner, ?fencing_tokens, operator = ?self.operator,
-            reason = ?self.reason, index = %buffer.index, "lock broken"
+            reason = ?self.reason, skip_delay = self.skip_delay, index = %buffer.index, "lock broken"
         );
         let own = broken.iter().filter(|hold| hold.own_session);
         let sessions: Vec<_> = own.map(Hold::session).collect();
         let mut delay_ms = 0;
         for hold in broken {
-            if hold.delay_end().is_some() {
+            if self.skip_delay {
                 hand_over(buffer, name, &hold)?;
             } else {
                 delay_ms = delay_ms.max(hold.delay_ms);
@@ -258,7 +259,10 @@ fn wrong_token(buffer: &WriteBuffer<'_>, name: &str, token: u64) -> Result<Refus
         let state = format!("is held with token {}, not {token}", hold.fencing_token);
         return Ok(refused(&state).with("fencing_token", hold.fencing_token));
     }
-    Ok(match holds::all(buffer, name).next().transpose()? {
+    Ok(match holds::all(buffer, name)?.next().transpose()? {
+        Some(hold) if hold.delay_end().is_some() && [0, hold.fencing_token].contains(&token) => {
+            refused(&format!("is in the lock delay of token {}", hold.fencing_token))
+        }
         Some(_) => refused(&format!("is not held with token {token}")),
         None if token == 0 => refused("is free"),
         None => refused(&format!("is free: it is not held with token {token}")),

@@ -193,7 +193,7 @@ fn l10_an_expired_grant_keeps_others_out_for_its_delay_and_a_released_one_does_n
 }
 
 #[test]
-fn l4_the_token_of_a_broken_lock_appends_nothing_and_a_second_break_ends_the_delay() {
+fn l4_the_token_of_a_broken_lock_appends_nothing_and_its_delay_ends_only_on_request() {
     let mut h = Harness::new();
     let session_id = open_session(&mut h);
     let request = AcquireRequest { session_id, ..delayed(with_id("a", 1)) };
@@ -206,7 +206,11 @@ fn l4_the_token_of_a_broken_lock_appends_nothing_and_a_second_break_ends_the_del
     assert_eq!(h.refused(Op::Acquire(request)).reason(), Reason::GrantEnded);
     assert_eq!(h.view().lock_session("a", token).unwrap(), None);
     assert!(h.view().session(SessionId::new(session_id)).unwrap().is_some());
-    let applied = h.apply(break_lock(token));
+    for token in [0, token] {
+        assert!(h.refused(break_lock(token)).message.contains("lock delay"));
+    }
+    let Op::BreakLock(request) = break_lock(token) else { unreachable!() };
+    let applied = h.apply(Op::BreakLock(BreakRequest { skip_delay: true, ..request }));
     woken(&applied, next);
     assert_eq!(applied.next_timer, None);
 }

@@ -92,8 +92,8 @@ impl LockService for Locks {
     ) -> Result<Response<DescribeResponse>, Status> {
         let call = Call::of(&mut request);
         let request = request.into_inner();
-        if request.name.is_empty() {
-            return Err(invalid("name is empty"));
+        if request.name.is_empty() || request.name.contains('\0') {
+            return Err(invalid("name is empty or contains a zero byte"));
         }
         let view = view_here!(self.0, &request, &call);
         let describe = move |view: &View| {

@@ -93,7 +93,7 @@ impl Checks {
         let run = Run { ops, from: entries[0].time, until: through.time, sessions };
         for (name, seen) in locks.iter_mut() {
             seen.delayed.retain(|(holder, end)| {
-                *end > run.until && run.breaks(name, holder) == 0 && !run.cancels(name)
+                *end > run.until && !run.breaks(name, holder, true) && !run.cancels(name)
             });
         }
         let mut touched = BTreeSet::new();
@@ -129,14 +129,13 @@ impl Run<'_> {
         self.ops.iter().any(|op| matches!(op, Op::CancelAcquire(op) if op.name == name))
     }
 
-    fn breaks(&self, name: &str, holder: &Holder) -> usize {
-        let breaks = self.ops.iter().filter(|op| match op {
-            Op::BreakLock(op) => {
+    fn breaks(&self, name: &str, holder: &Holder, skip_delay: bool) -> bool {
+        self.ops.iter().any(|op| match op {
+            Op::BreakLock(op) if op.skip_delay == skip_delay => {
                 op.name == name && [0, holder.fencing_token].contains(&op.fencing_token)
             }
             _ => false,
-        });
-        breaks.count()
+        })
     }
 }
 
@@ -168,13 +167,11 @@ impl Seen {
     /// Checks that a grant ends for a reason in the log (rules L3 and L5).
     fn end(&mut self, name: &str, index: usize, run: &Run<'_>) -> Result<(), Broken> {
         let holder = self.holders.remove(index);
-        if run.releases(name, &holder) || run.cancels(name) {
+        if run.releases(name, &holder) || run.cancels(name) || run.breaks(name, &holder, true) {
             return Ok(());
         }
         let Holder { fencing_token, session_id, .. } = holder;
-        let breaks = run.breaks(name, &holder);
-        let has_ended = run.sessions.ended.contains(&session_id);
-        if breaks == 0 && !has_ended {
+        if !run.breaks(name, &holder, false) && !run.sessions.ended.contains(&session_id) {
             let message = format!(
                 "{name} was taken from token {fencing_token}: neither released nor broken, nor did \
                  session {session_id} end"
@@ -183,8 +180,7 @@ impl Seen {
         }
         let delay = Duration::try_from(holder.lock_delay.unwrap_or_default()).unwrap_or_default();
         let end = run.from.after(delay);
-        // A break after an expiry or after another break ends the delay.
-        if end > run.until && breaks + usize::from(has_ended) == 1 {
+        if end > run.until {
             self.delayed.push((holder, end));
         }
         Ok(())

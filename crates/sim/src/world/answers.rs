@@ -332,6 +332,7 @@ fn contention(name: String, step: Contention, fencing_token: u64, request_id: St
             name,
             fencing_token: if step == Contention::Break { fencing_token } else { 0 },
             reason: "simulated".into(),
+            skip_delay: fencing_token.is_multiple_of(3),
             request_id,
             ..BreakRequest::default()
         }),
