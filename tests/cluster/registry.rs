@@ -119,6 +119,8 @@ async fn a_balancer_uses_the_health_of_instances() {
     until_served_by(&balance, &["a", "b"]).await;
     a.maintenance().await.expect("it is registered");
     until_served_by(&balance, &["b"]).await;
+    // Draining does not make a critical instance a last resort.
+    c.drain().await.expect("it is registered");
     b.maintenance().await.expect("it is registered");
     eventually("calls to fail", async || served(&balance).await.err()).await;
 }

@@ -69,6 +69,7 @@ impl Registry {
         let spares_warning = count(Health::Warning) <= count(Health::Passing);
         let endpoint = |instance: &Instance| match instance.health() {
             Health::Critical | Health::Maintenance => None,
+            Health::Draining if instance.checked_health() == Health::Critical => None,
             Health::Warning => Some(endpoint_of(instance)?.draining(spares_warning)),
             Health::Passing | Health::Draining | Health::Unspecified => endpoint_of(instance),
         };

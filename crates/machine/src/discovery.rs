@@ -110,10 +110,10 @@ impl Command for RegisterRequest {
         let before = load(buffer, &self.service, &id)?;
         let probe = self.probe.as_ref().map(|probe| probe::complete(probe).expect(CHECKED));
         let (health, health_detail) = match &before {
-            _ if probe.is_none() || self.health != 0 => (kept_health(self.health()), String::new()),
-            Some(old) if old.probe == probe && old.address == self.address => {
+            Some(old) if probe.is_some() && old.probe == probe && old.address == self.address => {
                 (old.checked_health(), old.health_detail.clone())
             }
+            _ if probe.is_none() || self.health != 0 => (kept_health(self.health()), String::new()),
             _ => (Health::Critical, String::new()),
         };
         let ttl = ttl.map(duration::to_wire);

@@ -11,8 +11,9 @@ use crate::{
     supervisor, telemetry,
 };
 
-/// The number of files that a node may need in addition to its connections.
-const FILES_BESIDE: u64 = 256;
+/// The number of files that a node may need in addition to its connections: its own, and those of
+/// probes and DNS.
+const FILES_BESIDE: u64 = 256 + 256 + 128;
 
 /// Runs a node until it is stopped or fails. SIGTERM and SIGINT drain it; a second one ends the
 /// process immediately, as does a drain that takes too long. Settings and certificates are

@@ -2,6 +2,7 @@
 
 #[cfg(feature = "config")]
 mod config;
+mod lookup;
 mod network;
 #[cfg(feature = "redis")]
 mod redis;

@@ -15,7 +15,10 @@ use http::{
 };
 use hyper_util::rt::TokioIo;
 use prost::Message as _;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt as _, AsyncWrite},
+    net::TcpStream,
+};
 #[cfg(feature = "tls")]
 use tokio_rustls::{TlsConnector, rustls::ClientConfig};
 use tonic::{Code, codegen::StdError};
@@ -77,17 +80,28 @@ impl Target {
         self
     }
 
+    async fn dial(&self) -> Result<TcpStream, StdError> {
+        let port = self.authority.port_u16().expect("a target has a port");
+        let addresses: Vec<SocketAddr> = match self.resolved {
+            Some(address) => vec![address],
+            None => {
+                let found = super::lookup::addresses(self.authority.host()).await?;
+                found.into_iter().map(|ip| (ip, port).into()).collect()
+            }
+        };
+        let tcp = TcpStream::connect(addresses.as_slice()).await?;
+        tcp.set_nodelay(true)?;
+        Ok(tcp)
+    }
+
     /// Returns the connection and its URI scheme.
     #[cfg_attr(not(feature = "tls"), expect(unused_variables, reason = "ALPN is part of TLS"))]
     async fn connect(&self, alpn: Option<&str>) -> Result<(Box<dyn Io>, &'static str), StdError> {
-        let address = match self.resolved {
-            Some(address) => address.to_string().parse()?,
-            None => self.authority.clone(),
-        };
-        let tcp = quorate_host::tcp::dial(&address)
+        let tcp = self
+            .dial()
             .await
-            .map_err(|error| format!("cannot connect to {address}: {error}"))?;
-        let (read, write) = tokio::io::split(tcp.into_inner());
+            .map_err(|error| format!("cannot connect to {}: {error}", self.authority))?;
+        let (read, write) = tokio::io::split(tcp);
         let io = tokio::io::join(read.take(READ_BYTES_MAX.into()), write);
         #[cfg(feature = "tls")]
         if let Some(config) = &self.tls {

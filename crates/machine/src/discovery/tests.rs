@@ -353,6 +353,9 @@ fn a_probed_instance_is_critical_until_its_address_has_passed() {
     assert_eq!(instance(&h, "one").health(), Health::Critical);
     register(&mut h, RegisterRequest { health: Health::Passing.into(), ..probed("one") });
     assert_eq!(instance(&h, "one").health(), Health::Passing);
+    h.apply(report(&h, Health::Critical));
+    register(&mut h, RegisterRequest { health: Health::Passing.into(), ..probed("one") });
+    assert_eq!(instance(&h, "one").health(), Health::Critical, "the probe knows better");
 }
 
 #[test]

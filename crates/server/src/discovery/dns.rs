@@ -11,7 +11,10 @@ use tokio::{
     time::{Instant, sleep_until, timeout},
 };
 
-use super::records::{self, Transport};
+use super::{
+    listing::Listings,
+    records::{self, Transport},
+};
 use quorate_node::Handle;
 use quorate_resilience::layers::scope::Scope;
 use quorate_types::{Duration, Rng};
@@ -42,6 +45,7 @@ struct Dns {
     sockets: DnsSockets,
     node: Handle,
     answers: Arc<Semaphore>,
+    listings: Arc<Listings>,
 }
 
 impl DnsSockets {
@@ -61,7 +65,7 @@ impl DnsSockets {
     pub(crate) fn serve(self, node: Handle, tasks: &Scope) {
         tracing::info!(address = %self.address, domain = %self.domain, "answering DNS queries");
         let answers = Arc::new(Semaphore::new(ANSWERS_MAX));
-        let dns = Arc::new(Dns { sockets: self, node, answers });
+        let dns = Arc::new(Dns { sockets: self, node, answers, listings: Arc::default() });
         for _ in 0..ANSWERS_MAX {
             tasks.spawn("dns over udp", Arc::clone(&dns).serve_udp());
         }
@@ -119,9 +123,17 @@ impl Dns {
         self.node.metrics().record_dns_query();
         let view = self.node.view();
         let domain = self.sockets.domain.clone();
+        let listings = Arc::clone(&self.listings);
         let respond = move || {
             let _permit = permit;
-            records::respond(&view, &domain, &query, transport, &mut Rng::new(quorate_host::seed()))
+            let services = |name: &str| listings.get(&view, name);
+            records::respond(
+                &services,
+                &domain,
+                &query,
+                transport,
+                &mut Rng::new(quorate_host::seed()),
+            )
         };
         quorate_host::blocking(respond).await.ok()?
     }

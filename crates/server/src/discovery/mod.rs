@@ -1,6 +1,7 @@
 //! What a node does for discovery besides its gRPC service: it probes instances and answers DNS.
 
 mod dns;
+mod listing;
 mod probe;
 mod prober;
 mod records;

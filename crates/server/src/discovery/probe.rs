@@ -3,7 +3,10 @@
 //! The replicated health is the truth. A node keeps only the count of consecutive results, so a
 //! report that is lost or stale is repeated after the next probe.
 
-use std::sync::Arc;
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, PoisonError, Weak},
+};
 
 use tokio::{
     sync::Semaphore,
@@ -21,6 +24,8 @@ use quorate_types::{Duration, Rng};
 
 /// The most probes and reports in flight on a node. Others wait, and their time limit starts later.
 const IN_FLIGHT_MAX: usize = 256;
+/// The share of one service, so that its hanging instances do not delay the probes of others.
+const OF_SERVICE_MAX: usize = IN_FLIGHT_MAX / 4;
 
 /// First probes are spread over this time, so that those of a new share do not run in step.
 const SPREAD: Duration = Duration::from_secs(1);
@@ -44,11 +49,27 @@ pub(super) struct Probes {
     node: Handle,
     targets: ProbeTargets,
     in_flight: Semaphore,
+    services: Mutex<BTreeMap<String, Weak<Semaphore>>>,
 }
 
 impl Probes {
     pub(super) fn new(node: Handle, targets: ProbeTargets) -> Arc<Self> {
-        Arc::new(Self { node, targets, in_flight: Semaphore::new(IN_FLIGHT_MAX) })
+        Arc::new(Self {
+            node,
+            targets,
+            in_flight: Semaphore::new(IN_FLIGHT_MAX),
+            services: Mutex::default(),
+        })
+    }
+
+    fn share_of(&self, service: &str) -> Arc<Semaphore> {
+        let mut services = self.services.lock().unwrap_or_else(PoisonError::into_inner);
+        services.get(service).and_then(Weak::upgrade).unwrap_or_else(|| {
+            services.retain(|_, share| share.strong_count() > 0);
+            let share = Arc::new(Semaphore::new(OF_SERVICE_MAX));
+            services.insert(service.to_owned(), Arc::downgrade(&share));
+            share
+        })
     }
 
     /// Probes an instance as long as it is polled.
@@ -57,8 +78,10 @@ impl Probes {
         let mut pause =
             Rng::new(quorate_host::seed()).between(Duration::ZERO, interval.min(SPREAD));
         let mut judge = Judge::new(&subject.probe);
+        let share = self.share_of(&subject.service);
         loop {
             sleep_until(Instant::now() + pause).await;
+            let _of_service = share.acquire().await;
             let _permit = self.in_flight.acquire().await;
             // Boxed, so that an instance costs little memory between its probes.
             Box::pin(self.once(&subject, &mut judge)).await;

@@ -2,7 +2,10 @@
 //!
 //! The node is authoritative for one domain, and never forwards a query.
 
-use std::net::{IpAddr, SocketAddr};
+use std::{
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+};
 
 use hickory_proto::{
     op::{Edns, Header, Message, MessageType, Metadata, OpCode, Query, ResponseCode},
@@ -13,8 +16,8 @@ use hickory_proto::{
     serialize::binary::BinDecodable as _,
 };
 
-use quorate_machine::View;
-use quorate_proto::discovery::v1::{Health, Instance, ResolveRequest};
+use super::listing::Listing;
+use quorate_proto::discovery::v1::{Health, Instance};
 use quorate_types::Rng;
 
 /// How long resolvers may cache a response, also a negative one, in seconds.
@@ -23,6 +26,9 @@ const TTL_SECONDS: u32 = 5;
 const UDP_BYTES_MAX: u16 = 1_232;
 /// The most records in an answer. So many of the longest SRV records fit into a TCP message.
 const RECORDS_MAX: usize = 200;
+
+/// Finds the instances of a service; `None` if the state cannot be read.
+type Services<'a> = &'a dyn Fn(&str) -> Option<Arc<Listing>>;
 
 /// How a query arrived.
 #[derive(Clone, Copy, Debug)]
@@ -33,7 +39,7 @@ pub(super) enum Transport {
 
 /// The encoded response; `None` if the bytes are no query. `rng` orders the records.
 pub(super) fn respond(
-    view: &View,
+    services: Services<'_>,
     domain: &Name,
     query: &[u8],
     transport: Transport,
@@ -55,7 +61,7 @@ pub(super) fn respond(
     response.metadata.response_code = match request.queries.as_slice() {
         _ if asked.op_code != OpCode::Query => ResponseCode::NotImp,
         _ if request.version() > 0 => ResponseCode::BADVERS,
-        [question] => answer(view, domain, question, &mut response, rng),
+        [question] => answer(services, domain, question, &mut response, rng),
         _ => ResponseCode::FormErr,
     };
     let bytes_max = match transport {
@@ -84,7 +90,7 @@ fn encode(mut response: Message, bytes_max: usize) -> Option<Vec<u8>> {
 
 /// Adds the records for a question to the response.
 fn answer(
-    view: &View,
+    services: Services<'_>,
     domain: &Name,
     question: &Query,
     response: &mut Message,
@@ -97,7 +103,7 @@ fn answer(
     {
         return ResponseCode::Refused;
     }
-    let (code, mut found) = match look_up(view, domain, question) {
+    let (code, mut found) = match look_up(services, domain, question) {
         Ok(found) => (ResponseCode::NoError, found),
         Err(code) => (code, Vec::new()),
     };
@@ -127,7 +133,11 @@ fn add_once(records: &mut Vec<Record>, record: Record) {
 }
 
 /// The data of a name in the domain, including all of the question's type.
-fn look_up(view: &View, domain: &Name, question: &Query) -> Result<Vec<RData>, ResponseCode> {
+fn look_up(
+    services: Services<'_>,
+    domain: &Name,
+    question: &Query,
+) -> Result<Vec<RData>, ResponseCode> {
     let name = question.name().to_lowercase();
     let labels = name.iter().take(name.iter().len() - domain.iter().len()).map(str::from_utf8);
     let labels: Vec<_> = labels.collect::<Result<_, _>>().map_err(|_| ResponseCode::NXDomain)?;
@@ -141,14 +151,16 @@ fn look_up(view: &View, domain: &Name, question: &Query) -> Result<Vec<RData>, R
         [zone, service, "service"] => (service, zone),
         _ => return Err(ResponseCode::NXDomain),
     };
-    let request =
-        ResolveRequest { service: service.into(), zone: zone.into(), ..Default::default() };
-    let instances = view.resolve(&request).map_err(|_| ResponseCode::ServFail)?.instances;
-    if instances.is_empty() {
+    let listing = services(service).ok_or(ResponseCode::ServFail)?;
+    let mut instances = listing.instances.iter().filter(|it| zone.is_empty() || it.zone == zone);
+    let usable =
+        instances.clone().filter(|it| matches!(it.health(), Health::Passing | Health::Warning));
+    if !listing.is_complete && usable.clone().next().is_none() {
+        return Err(ResponseCode::ServFail);
+    }
+    if instances.next().is_none() {
         return Err(ResponseCode::NXDomain);
     }
-    let usable =
-        instances.iter().filter(|it| matches!(it.health(), Health::Passing | Health::Warning));
     let data = |instance: &Instance| match question.query_type() {
         RecordType::SRV => srv(instance, domain),
         _ => Some(instance.address.parse::<SocketAddr>().ok()?.ip().into()),
@@ -213,16 +225,17 @@ mod tests {
             query.add_query(Query::query(Name::from_ascii(name).unwrap(), RecordType::SRV));
             query.set_edns(Edns::new()).to_vec().unwrap()
         });
-        let view = h.view();
+        let listings = crate::discovery::listing::Listings::default();
+        let services = |name: &str| listings.get(&h.view(), name);
         quorate_fuzz::Target::new("dns queries", 2_000).allocating(64, 4 << 20).made(
             |rng| quorate_fuzz::mutate(&good, rng),
             |query, rng| {
-                let Some(response) = respond(&view, &domain, query, Transport::Udp, rng) else {
+                let Some(response) = respond(&services, &domain, query, Transport::Udp, rng) else {
                     return;
                 };
                 assert!(response.len() <= UDP_BYTES_MAX.into());
                 Message::from_vec(&response).expect("a response is well formed");
-                assert_eq!(respond(&view, &domain, &response, Transport::Udp, rng), None);
+                assert_eq!(respond(&services, &domain, &response, Transport::Udp, rng), None);
             },
         );
     }
