@@ -87,6 +87,7 @@ fn the_house_is_tidy() {
 const TABLES: &[(&str, &str)] = &[
     ("benches/balance/README.md", "Comparison with other balancers"),
     ("benches/resilience/README.md", "Comparison with other libraries"),
+    ("docs/comparison.md", "Features"),
     ("docs/found-bugs.md", "Faults and their tests"),
 ];
 
