@@ -58,6 +58,12 @@ impl File {
     }
 
     fn read(&self) -> Content {
+        // A pipe has its content only once.
+        if matches!(self.last, Ok(Some(_)))
+            && fs::metadata(&self.path).is_ok_and(|it| !it.is_file() && !it.is_dir())
+        {
+            return self.last.clone();
+        }
         let mut text = String::new();
         let read = fs::File::open(&self.path)
             .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text));
@@ -80,5 +86,23 @@ impl File {
             (Err(fault), _) => Err(fault.clone()),
         };
         Layer::new(Source::File(self.path.clone()), value)
+    }
+}
+
+#[cfg(all(test, unix))]
+mod tests {
+    use std::{io::Write as _, os::fd::AsRawFd as _};
+
+    use super::*;
+
+    #[test]
+    fn a_pipe_keeps_its_content_after_it_was_read() {
+        let (reader, mut writer) = std::io::pipe().unwrap();
+        writer.write_all(b"a = 1").unwrap();
+        drop(writer);
+        let mut file =
+            File::new(format!("/dev/fd/{}", reader.as_raw_fd()).into(), Some(Format::Toml), false);
+        file.load();
+        assert_eq!(file.read(), Ok(Some("a = 1".to_owned())));
     }
 }

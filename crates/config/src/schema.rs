@@ -59,17 +59,25 @@ impl Schema {
 }
 
 fn first_fault(error: &ValidationError<'_, '_>) -> Fault {
-    let mut causes = error.causes.iter().map(first_fault);
+    let cause = first_cause(error);
+    Fault::at(cause.instance_location.to_string(), &cause.kind)
+}
+
+/// Formats nothing, because there may be very many alternatives.
+fn first_cause<'e, 's, 'v>(error: &'e ValidationError<'s, 'v>) -> &'e ValidationError<'s, 'v> {
+    let mut causes = error.causes.iter().map(first_cause);
     let cause = match error.kind {
         // The alternative that matches furthest is most likely the intended one.
-        ErrorKind::AnyOf | ErrorKind::OneOf(_) => causes.rev().max_by_key(|fault| fault.path.len()),
+        ErrorKind::AnyOf | ErrorKind::OneOf(_) => {
+            causes.rev().max_by_key(|cause| cause.instance_location.tokens.len())
+        }
         ErrorKind::Schema { .. }
         | ErrorKind::Group
         | ErrorKind::Reference { .. }
         | ErrorKind::AllOf => causes.next(),
         _ => None,
     };
-    cause.unwrap_or_else(|| Fault::at(error.instance_location.to_string(), &error.kind))
+    cause.unwrap_or(error)
 }
 
 impl fmt::Debug for Schema {

@@ -1,10 +1,11 @@
 //! Applies changed settings to a running node, and reports those that need a restart.
 //!
-//! A file counts only if the node could start with it; otherwise none of its changes apply.
+//! A file counts only if all its settings are valid; otherwise none of its changes apply.
 
 use std::sync::Arc;
 
 use serde_json::Value;
+use tokio::task::JoinSet;
 
 use crate::{
     Config, ConfigError, Server, Sources,
@@ -33,6 +34,7 @@ pub(crate) struct Reloader {
     config: quorate_config::Config<File>,
     observer: Observer<File>,
     in_use: Vec<Setting>,
+    reads: JoinSet<()>,
 }
 
 impl Reloader {
@@ -46,7 +48,10 @@ impl Reloader {
         let config = layers.start().await?;
         let observer = config.observe();
         let first = config.snapshot();
-        Ok((Self { config, observer, in_use: settings(&first) }, sources.config(&first.value)))
+        Ok((
+            Self { config, observer, in_use: settings(&first), reads: JoinSet::new() },
+            sources.config(&first.value),
+        ))
     }
 
     /// Waits until the file has changed. Cancel-safe.
@@ -54,12 +59,20 @@ impl Reloader {
         self.observer.next().await;
     }
 
-    /// Reads the file now, and logs whether it is valid.
-    pub(crate) async fn read(&self) {
-        match self.config.reload().await {
-            Ok(()) => tracing::info!("settings read again"),
-            Err(error) => tracing::warn!(%error, "settings not reloaded"),
+    /// Reads the file, and logs whether it is valid. A read may hang, so it runs in the background;
+    /// one more may wait for it.
+    pub(crate) fn read(&mut self) {
+        while self.reads.try_join_next().is_some() {}
+        if self.reads.len() > 1 {
+            return;
         }
+        let config = self.config.clone();
+        self.reads.spawn(async move {
+            match config.reload().await {
+                Ok(()) => tracing::info!("settings read again"),
+                Err(error) => tracing::warn!(%error, "settings not reloaded"),
+            }
+        });
     }
 
     /// Applies the last valid settings, and updates what the node reports about them.

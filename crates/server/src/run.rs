@@ -49,7 +49,7 @@ async fn run_until_stopped(sources: Sources) -> Result<(), Error> {
                 Told::Stop(stop) => break stop,
                 Told::Reload => {
                     server.reload();
-                    settings.read().await;
+                    settings.read();
                 }
             },
         }

@@ -40,8 +40,22 @@ pub(crate) fn set_level(level: &str) {
 }
 
 pub(crate) fn filter(level: &str) -> Result<EnvFilter, ConfigError> {
-    EnvFilter::try_new(level).map_err(|error| ConfigError::Setting {
+    let invalid = |why: &dyn std::error::Error| ConfigError::Setting {
         setting: "--log-level",
-        why: format!("`{level}`: {error}"),
-    })
+        why: format!("`{level}`: {why}"),
+    };
+    // A misspelt level would count as the name of a module, and silence all others.
+    for word in level.split(',').filter(|directive| !directive.contains(['=', '['])) {
+        word.parse::<tracing::level_filters::LevelFilter>().map_err(|why| invalid(&why))?;
+    }
+    EnvFilter::try_new(level).map_err(|why| invalid(&why))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_misspelt_level_is_refused() {
+        assert!(super::filter("info,quorate_raft=debug").is_ok());
+        assert!(super::filter("degub").is_err());
+    }
 }
