@@ -111,8 +111,10 @@ async fn run() -> Result<(), Box<dyn Error>> {
     Ok(axum::serve(listener, pages).with_graceful_shutdown(work).await?)
 }
 
-async fn greet(State(shop): State<Shop>) -> Result<String, StatusCode> {
-    let report = report::read(&shop.database).await.map_err(|_| StatusCode::SERVICE_UNAVAILABLE)?;
+async fn greet(State(shop): State<Shop>) -> Result<String, (StatusCode, String)> {
+    let report = report::read(&shop.database)
+        .await
+        .map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, format!("no database: {error}\n")))?;
     let report = report.unwrap_or_else(|| "no report yet".to_owned());
     Ok(format!("{} from {}; {report}\n", shop.config.get().greeting, shop.address))
 }
@@ -122,6 +124,9 @@ impl Shop {
         let mut observer = self.config.observe();
         while let Some(event) = observer.next().await {
             match event {
+                Event::Changed { fields, .. } if fields.is_empty() => {
+                    println!("configuration valid again")
+                }
                 Event::Changed { fields, .. } => println!("configuration changed: {fields:?}"),
                 Event::Rejected(error) => println!("configuration rejected: {error}"),
             }

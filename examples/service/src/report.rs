@@ -15,7 +15,10 @@ pub async fn open(url: &str) -> sqlx::Result<AnyPool> {
     let pool =
         AnyPoolOptions::new().max_lifetime(second).acquire_timeout(5 * second).connect(url).await?;
     let create = "CREATE TABLE IF NOT EXISTS report (id INTEGER PRIMARY KEY, token BIGINT NOT NULL, text TEXT NOT NULL)";
-    sqlx::query(create).execute(&pool).await?;
+    // In PostgreSQL, the first attempt fails if another instance is just creating the table.
+    if sqlx::query(create).execute(&pool).await.is_err() {
+        sqlx::query(create).execute(&pool).await?;
+    }
     Ok(pool)
 }
 
