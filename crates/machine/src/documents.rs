@@ -108,10 +108,13 @@ impl Command for RollbackConfig {
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
         let request = self.request.clone().expect(CHECKED);
-        let old = match find(buffer, &request.name, request.version)? {
+        let mut old = match find(buffer, &request.name, request.version)? {
             Ok(old) => old,
             Err(refusal) => return Ok(Err(refusal)),
         };
+        if planted(Planted::RollbackKeepsContent) {
+            old.content = find(buffer, &request.name, 0)?.unwrap_or_default().content + " ";
+        }
         let draft = Draft {
             schema: request.with_schema.then(|| old.schema.clone()),
             document: Document {
@@ -144,7 +147,9 @@ impl Command for DeleteRequest {
         if let Err(refusal) = check_version(&self.name, self.expected_version, newest) {
             return Ok(Err(refusal));
         }
-        (oldest(newest)..=newest).for_each(|version| forget(buffer, &self.name, version));
+        if !planted(Planted::DeletionKeepsHistory) {
+            (oldest(newest)..=newest).for_each(|version| forget(buffer, &self.name, version));
+        }
         let revision = buffer.next_revision().value();
         buffer.delete_row(Keyspace::Configs, self.name.as_bytes())?;
         done(DeleteResponse { revision })

@@ -60,6 +60,10 @@ pub enum Planted {
     OwnReportOverridesProbe,
     /// A document is published although it was validated against an earlier schema.
     OutdatedSchemaCheckCounts,
+    /// A rollback builds on the newest content instead of the old one.
+    RollbackKeepsContent,
+    /// The versions of a deleted document stay in its history.
+    DeletionKeepsHistory,
     /// An event of a consumer group is lost if its consumer does not settle it in time.
     TimedOutDeliveryLost,
     /// A retry is answered with a lock, session or registration that has ended since.

@@ -161,7 +161,16 @@ fn probes_hold_if_nothing_is_planted() {
 #[test]
 fn a_document_that_was_checked_against_an_earlier_schema() {
     finds(Planted::OutdatedSchemaCheckCounts, DOCUMENTS_FROM, 12, &["config-valid"]);
-    assert_eq!(sweep(DOCUMENTS_FROM..DOCUMENTS_FROM + 5), None);
+}
+
+#[test]
+fn a_rollback_that_keeps_the_content() {
+    finds(Planted::RollbackKeepsContent, DOCUMENTS_FROM, 12, &["config-history", "config-valid"]);
+}
+
+#[test]
+fn a_deletion_that_keeps_the_history() {
+    finds(Planted::DeletionKeepsHistory, DOCUMENTS_FROM, 12, &["config-history"]);
 }
 
 #[test]
