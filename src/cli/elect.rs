@@ -19,7 +19,7 @@ use quorate_proto::{
 #[derive(Debug, Args)]
 #[command(
     group = ArgGroup::new("action").required(true).args(["command", "leader", "observe", "proclaim", "resign"]),
-    override_usage = "quorate elect [OPTIONS] <NAME> -- <CMD>...\n       quorate elect <NAME> --leader|--observe\n       quorate elect <NAME> --proclaim <VALUE>|--resign --fencing-token <N>",
+    override_usage = "quorate elect [OPTIONS] <NAME> [-- <CMD>...]",
     after_help = "Examples:\n  quorate elect scheduler --value 10.0.0.5:8080 --ttl 10s -- ./scheduler\n  quorate elect scheduler --observe\n  quorate elect scheduler --proclaim ready --fencing-token 42\n\nThe leader of NAME holds the lock election/NAME, and CMD runs as with `quorate lock acquire`: it\ngets QUORATE_LOCK_NAME and QUORATE_FENCING_TOKEN, and is stopped if the leadership is lost (exit\ncode 74). When CMD ends, the next candidate leads.\n\n`quorate lock describe election/NAME` lists the candidates."
 )]
 pub struct ElectArgs {
