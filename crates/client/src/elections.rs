@@ -153,6 +153,7 @@ awaited!(Campaign, win -> Leadership);
 
 /// A leadership that renews itself, and resigns when it is dropped. It dereferences to the
 /// [`LockGuard`] of the election's lock, for `fencing_token`, `proof`, `lost` and `while_held`.
+/// With a [`Campaign::lock_delay`], a drop counts as a crash: call [`Leadership::resign`].
 #[derive(Debug)]
 #[must_use = "the leader resigns when this is dropped"]
 pub struct Leadership {

@@ -125,7 +125,7 @@ impl Locks {
     /// Not cancel-safe: if dropped, the change may or may not take effect, but never twice.
     ///
     /// # Errors
-    /// FAILED_PRECONDITION if the lock is free, or not held with the given token.
+    /// FAILED_PRECONDITION if the lock has no holder, or is not held with the given token.
     pub async fn break_lock(&self, request: BreakRequest) -> Result<BreakResponse, Error> {
         self.client.change(request).await
     }
