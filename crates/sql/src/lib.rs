@@ -1,0 +1,21 @@
+//! Continuous SQL over events, in the dialect of Apache Flink. `docs/sql.md` is the reference.
+//!
+//! A [`Catalog`] turns text into a [`Query`], and an [`Engine`] runs it on the operators of
+//! `quorate-stream`. Nothing here reads a clock, a file or the network: the same events give the same
+//! rows in the same order.
+
+mod bind;
+mod decode;
+mod engine;
+mod expr;
+mod plan;
+mod source;
+mod value;
+
+pub use bind::{Catalog, Object, Piece, SqlError, Statement, split};
+pub use decode::{Event, write_row};
+pub use engine::{Counts, Engine, Limits, Pushed, RunError};
+pub use plan::Query;
+pub use quorate_stream::{Change, ChangeKind};
+pub use source::Selection;
+pub use value::{Column, Row, Type, Value};

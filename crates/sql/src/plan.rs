@@ -1,0 +1,221 @@
+//! The plan of a query: a tree of operators over numbered columns, without names to resolve.
+//!
+//! Durations are in milliseconds. A `time` is the number of a column that the watermark of its input
+//! applies to; it is never NULL, and that input only inserts.
+
+use std::sync::Arc;
+
+use crate::expr::Expr;
+use crate::source::{Selection, Source};
+use crate::value::{Column, Row, Type, Value};
+
+/// A checked query, which an engine can run.
+#[derive(Clone, Debug)]
+pub struct Query {
+    pub(crate) plan: Plan,
+    /// The first columns of `plan`; the others only serve `order`.
+    pub(crate) columns: Vec<Column>,
+    /// Set for a query without EMIT CHANGES.
+    pub(crate) table: Option<Table>,
+}
+
+/// How the final result of a query is presented.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Table {
+    pub(crate) order: Vec<SortKey>,
+    pub(crate) offset: u64,
+    pub(crate) limit: Option<u64>,
+}
+
+impl Query {
+    /// The columns of the result.
+    pub fn columns(&self) -> &[Column] {
+        &self.columns
+    }
+
+    /// Whether the query follows new events. If not, it ends with the last recorded event and returns
+    /// the final rows.
+    pub fn is_continuous(&self) -> bool {
+        self.table.is_none()
+    }
+
+    /// Whether the result has other changes than inserts.
+    pub fn is_updating(&self) -> bool {
+        self.is_continuous() && self.plan.updating
+    }
+
+    /// The events that the query reads, without duplicates.
+    pub fn selections(&self) -> Vec<Selection> {
+        todo!()
+    }
+
+    /// The CREATE statements of the sources and views that the query uses, in an order in which they can be defined.
+    pub fn definitions(&self) -> &[String] {
+        todo!()
+    }
+
+    /// The plan as text, one operator a line.
+    pub fn explain(&self) -> String {
+        todo!()
+    }
+}
+
+/// An operator with its inputs. Equal subtrees run once.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Plan {
+    pub(crate) step: Step,
+    pub(crate) inputs: Vec<Self>,
+    pub(crate) columns: Vec<Column>,
+    /// Whether rows can be retracted.
+    pub(crate) updating: bool,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Step {
+    /// The fields and computed columns of a source. Those that are not `used` may be NULL.
+    Scan {
+        source: Arc<Source>,
+        used: Vec<bool>,
+    },
+    Values(Vec<Row>),
+    Filter(Expr),
+    Project(Vec<Expr>),
+    /// UNION ALL of any number of inputs.
+    Union,
+    /// PROCTIME(): appends log time, and replaces the watermark by that of log time.
+    LogTime,
+    /// Appends `window_start`, `window_end` and `window_time`, once for each window of the row.
+    /// `partition` is that of a session.
+    Windows {
+        time: usize,
+        window: Window,
+        partition: Vec<usize>,
+    },
+    /// Gives the keys, the calls, `window_start`, `window_end` and `window_time`. The keys are also the
+    /// partition of a session. Updating if there is `lateness`.
+    WindowAggregate {
+        time: usize,
+        window: Window,
+        lateness: i64,
+        keys: Vec<usize>,
+        calls: Vec<Call>,
+    },
+    /// Gives the keys, then the calls. Without keys it always has one row. Without calls, it is
+    /// updating only if its input is.
+    Aggregate {
+        keys: Vec<usize>,
+        calls: Vec<Call>,
+    },
+    /// The first `limit` rows of each partition; appends the row's number if `numbered`. Among equal rows
+    /// the earlier one is first, unless `latest_first`. With `window_end`, a column of the partition,
+    /// rows are inserted once, when the window closes.
+    TopN {
+        partition: Vec<usize>,
+        order: Vec<SortKey>,
+        latest_first: bool,
+        limit: u64,
+        numbered: bool,
+        window_end: Option<usize>,
+    },
+    /// Gives the left columns, then the right ones, which is also what `condition` sees. The keys of
+    /// a pair have one type, and NULL matches nothing.
+    Join {
+        kind: JoinKind,
+        keys: Vec<(usize, usize)>,
+        condition: Option<Expr>,
+        timing: Timing,
+    },
+    /// Appends one column for each call, in the order of `time`.
+    Over {
+        time: usize,
+        partition: Vec<usize>,
+        frame: Frame,
+        calls: Vec<OverCall>,
+    },
+}
+
+/// Sizes are positive; `size` is a multiple of `step`, and at most 10,000 times `slide` or `step`.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Window {
+    Tumble { size: i64, offset: i64 },
+    Hop { slide: i64, size: i64, offset: i64 },
+    Cumulate { step: i64, size: i64, offset: i64 },
+    Session { gap: i64 },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct SortKey {
+    pub(crate) column: usize,
+    pub(crate) descending: bool,
+    pub(crate) nulls_first: bool,
+}
+
+/// A call of an aggregate function.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Call {
+    pub(crate) function: Aggregation,
+    /// None for COUNT(*).
+    pub(crate) argument: Option<usize>,
+    pub(crate) distinct: bool,
+    /// A BOOLEAN column.
+    pub(crate) filter: Option<usize>,
+    /// The type of the result.
+    pub(crate) ty: Type,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Aggregation {
+    Count,
+    Sum,
+    Avg,
+    Min,
+    Max,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum JoinKind {
+    Inner,
+    Left,
+    Right,
+    Full,
+}
+
+/// Which rows of a join can meet. `times` are a column of the left input and one of the right.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Timing {
+    /// All rows. Updating if an input is, or if the join is an outer join.
+    Always,
+    /// Those with `lower <= right - left <= upper`. Both times remain time columns.
+    Interval { times: (usize, usize), lower: i64, upper: i64 },
+    /// Those with equal `window_end`.
+    Window { ends: (usize, usize) },
+    /// FOR SYSTEM_TIME AS OF event time; the keys are the primary key of the right input. Inner or left.
+    AsOf { times: (usize, usize) },
+    /// FOR SYSTEM_TIME AS OF PROCTIME(): as `AsOf`, but in the order of the log. The watermark is the left one.
+    Latest,
+}
+
+/// The rows before the current one that an OVER aggregate includes; None is UNBOUNDED PRECEDING.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Frame {
+    Rows(Option<u64>),
+    Range(Option<i64>),
+}
+
+/// Offsets are at most 10,000.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum OverCall {
+    Aggregate(Call),
+    RowNumber,
+    Lag {
+        column: usize,
+        offset: u64,
+        default: Value,
+    },
+    /// A row waits for its successors, so the output has no time column.
+    Lead {
+        column: usize,
+        offset: u64,
+        default: Value,
+    },
+}

@@ -1,0 +1,68 @@
+//! A source: which events it selects, and how they become rows.
+
+use crate::value::Column;
+
+/// Selects events by stream and type.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Selection {
+    /// The name of a stream, or the beginning of several.
+    pub stream: String,
+    /// Whether `stream` is a prefix.
+    pub prefix: bool,
+    /// The types of events; all if empty.
+    pub types: Vec<String>,
+}
+
+impl Selection {
+    /// Whether an event of this stream and type is selected.
+    pub fn matches(&self, stream: &str, event_type: &str) -> bool {
+        let named =
+            if self.prefix { stream.starts_with(&self.stream) } else { stream == self.stream };
+        named && (self.types.is_empty() || self.types.iter().any(|name| name == event_type))
+    }
+}
+
+/// Where the value of a column comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Origin {
+    /// The field of the JSON data that has the column's name.
+    Data,
+    Stream,
+    Version,
+    Position,
+    Type,
+    /// The client's time of the event, or else the time at which it was recorded.
+    Time,
+    RecordTime,
+    Tags,
+}
+
+/// A column that is read from the event.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Field {
+    pub(crate) column: Column,
+    pub(crate) origin: Origin,
+    pub(crate) not_null: bool,
+}
+
+/// What CREATE SOURCE declares. Its rows have the fields, then the computed columns.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Source {
+    pub(crate) name: String,
+    pub(crate) selection: Selection,
+    pub(crate) fields: Vec<Field>,
+    /// Expressions over the fields.
+    pub(crate) computed: Vec<crate::expr::Expr>,
+    pub(crate) watermark: Option<WatermarkRule>,
+    /// Whether an event that does not fit is skipped. Otherwise it stops the query.
+    pub(crate) skip_invalid: bool,
+}
+
+/// WATERMARK FOR. Durations are in milliseconds.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct WatermarkRule {
+    pub(crate) column: usize,
+    pub(crate) delay: i64,
+    /// After so much log time without an event, the watermark advances with log time.
+    pub(crate) idle_timeout: Option<i64>,
+}

@@ -1,0 +1,72 @@
+//! The types and values of SQL. Every type includes NULL.
+
+use std::sync::Arc;
+
+use rust_decimal::Decimal;
+
+/// The type of a column or an expression.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Type {
+    /// The type of the literal NULL, which converts to every type.
+    Null,
+    /// BOOLEAN.
+    Boolean,
+    /// INT, 32 bits.
+    Int,
+    /// BIGINT, 64 bits.
+    BigInt,
+    /// DOUBLE.
+    Double,
+    /// DECIMAL with its precision and scale.
+    Decimal(u8, u8),
+    /// STRING.
+    String,
+    /// DATE.
+    Date,
+    /// TIMESTAMP(3), in UTC.
+    Timestamp,
+    /// An interval of days to milliseconds.
+    Interval,
+    /// `ARRAY<T>`.
+    Array(Arc<Self>),
+    /// `ROW<name T, ...>`: a nested JSON object.
+    Row(Arc<[Column]>),
+}
+
+/// A name with a type.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Column {
+    /// The name; its case matters.
+    pub name: String,
+    /// The type.
+    pub ty: Type,
+}
+
+/// A value. Its [`Type`] gives it its meaning.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub enum Value {
+    /// NULL.
+    #[default]
+    Null,
+    /// A BOOLEAN.
+    Bool(bool),
+    /// An INT or BIGINT; the milliseconds of an interval; a TIMESTAMP or DATE in milliseconds since 1970.
+    Int(i64),
+    /// A DOUBLE.
+    Double(f64),
+    /// A DECIMAL.
+    Decimal(Decimal),
+    /// A STRING.
+    String(Arc<str>),
+    /// The elements of an ARRAY, or the fields of a ROW.
+    List(Arc<[Self]>),
+}
+
+/// One value for each column.
+pub type Row = Vec<Value>;
+
+impl std::fmt::Display for Type {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        todo!()
+    }
+}
