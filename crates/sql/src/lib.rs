@@ -7,14 +7,16 @@
 mod bind;
 mod decode;
 mod engine;
+mod error;
 mod expr;
 mod plan;
 mod source;
 mod value;
 
-pub use bind::{Catalog, Object, Piece, SqlError, Statement, split};
+pub use bind::{Catalog, Object, Piece, Statement, split};
 pub use decode::{Event, write_row};
 pub use engine::{Counts, Engine, Limits, Pushed, RunError};
+pub use error::SqlError;
 pub use plan::Query;
 pub use quorate_stream::{Change, ChangeKind};
 pub use source::Selection;

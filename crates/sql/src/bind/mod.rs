@@ -1,29 +1,8 @@
 //! From text to plans.
 
+use crate::error::SqlError;
 use crate::plan::Query;
 use crate::value::Column;
-
-/// What is wrong with a statement, and where.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("line {line}, column {column}: {message}")]
-pub struct SqlError {
-    /// The line in the statement's text, from 1.
-    pub line: u32,
-    /// The character in that line, from 1.
-    pub column: u32,
-    /// What was found and what was expected, with a suggestion if there is one.
-    pub message: String,
-}
-
-impl SqlError {
-    pub(crate) fn at(span: sqlparser::tokenizer::Span, message: impl Into<String>) -> Self {
-        Self {
-            line: span.start.line as u32,
-            column: span.start.column as u32,
-            message: message.into(),
-        }
-    }
-}
 
 /// One statement of a script.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -39,20 +39,20 @@ pub(crate) trait Scope {
     fn resolve(
         &mut self,
         ast: &sqlparser::ast::Expr,
-    ) -> Result<Option<Expr>, crate::bind::SqlError>;
+    ) -> Result<Option<Expr>, crate::error::SqlError>;
 }
 
 /// Types an expression, inserts casts and folds constants.
 pub(crate) fn bind(
     ast: &sqlparser::ast::Expr,
     scope: &mut dyn Scope,
-) -> Result<Expr, crate::bind::SqlError> {
+) -> Result<Expr, crate::error::SqlError> {
     todo!()
 }
 /// Parses a type, with ARRAY<..> and ROW<..>.
 pub(crate) fn parse_type(
     parser: &mut sqlparser::parser::Parser<'_>,
-) -> Result<Type, crate::bind::SqlError> {
+) -> Result<Type, crate::error::SqlError> {
     todo!()
 }
 /// The type to which both convert implicitly.

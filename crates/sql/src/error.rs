@@ -1,0 +1,37 @@
+//! Errors in statements, with their position.
+
+/// What is wrong with a statement, and where.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("line {line}, column {column}: {message}")]
+pub struct SqlError {
+    /// The line in the statement's text, from 1.
+    pub line: u32,
+    /// The character in that line, from 1.
+    pub column: u32,
+    /// What was found and what was expected, with a suggestion if there is one.
+    pub message: String,
+}
+
+impl SqlError {
+    pub(crate) fn at(span: sqlparser::tokenizer::Span, message: impl Into<String>) -> Self {
+        Self {
+            line: span.start.line as u32,
+            column: span.start.column as u32,
+            message: message.into(),
+        }
+    }
+}
+
+/// The end of a message that proposes the candidate nearest to `name`; empty if none is near.
+pub(crate) fn suggest<'a>(name: &str, candidates: impl IntoIterator<Item = &'a str>) -> String {
+    // The distance takes quadratic time.
+    const MAX_BYTES: usize = 64;
+    let name = name.to_lowercase();
+    let tolerance = (name.len() + 1) / 3;
+    (candidates.into_iter())
+        .filter(|candidate| candidate.len().max(name.len()) <= MAX_BYTES)
+        .map(|candidate| (strsim::osa_distance(&name, &candidate.to_lowercase()), candidate))
+        .filter(|(distance, _)| *distance <= tolerance)
+        .min_by_key(|(distance, _)| *distance)
+        .map_or_else(String::new, |(_, candidate)| format!("; did you mean `{candidate}`?"))
+}
