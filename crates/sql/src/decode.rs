@@ -1,7 +1,31 @@
 //! Rows from JSON, and JSON from rows.
+//!
+//! Decoding is most of the work of a simple query. It takes one pass without an intermediate tree,
+//! and builds no values for columns that the query does not use.
 
-use crate::source::Field;
-use crate::value::{Column, Row, Value};
+use std::cell::{Cell, RefCell};
+use std::fmt;
+use std::sync::Arc;
+
+use serde::de::{
+    self, Deserialize, DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Unexpected,
+    Visitor,
+};
+use serde_json::value::RawValue;
+
+use crate::expr::{fit_integer, json_text, parse_value};
+use crate::source::{Field, Origin};
+use crate::value::{Column, Row, Type, Value};
+
+#[cfg(test)]
+mod tests;
+
+/// The most elements of arrays and fields of nested rows in one event. The event's size does not
+/// bound them, because `{}` has a NULL for every declared field.
+const MAX_NESTED_VALUES: usize = 1 << 19;
+
+/// Stands for a value that was checked but not built, until NOT NULL is checked too.
+const PRESENT: Value = Value::Bool(true);
 
 /// A recorded event, as a query sees it.
 #[derive(Clone, Copy, Debug, Default)]
@@ -24,21 +48,398 @@ pub struct Event<'a> {
     pub data: &'a [u8],
 }
 
+/// Reads the fields of a source from events.
 #[derive(Debug)]
-pub(crate) struct Decoder;
+pub(crate) struct Decoder {
+    width: usize,
+    data: Members,
+    metadata: Vec<(usize, Field)>,
+    /// The NOT NULL fields of the data: column, name, and whether it is used.
+    required: Vec<(usize, String, bool)>,
+}
 
 impl Decoder {
     /// Fields that are not `used` are checked, so that all queries skip the same events, but become NULL.
     pub(crate) fn new(fields: &[Field], used: &[bool]) -> Self {
-        todo!()
+        let (mut data, mut metadata, mut required) = (Vec::new(), Vec::new(), Vec::new());
+        for (index, (field, &used)) in fields.iter().zip(used).enumerate() {
+            if field.origin == Origin::Data {
+                let mut member = Member::new(index, &field.column, used);
+                member.stored |= field.not_null;
+                data.push(member);
+                if field.not_null {
+                    required.push((index, field.column.name.clone(), used));
+                }
+            } else if used || field.origin == Origin::Time {
+                metadata.push((if used { index } else { usize::MAX }, field.clone()));
+            }
+        }
+        Self { width: fields.len(), data: Members::new(data), metadata, required }
     }
+
     /// Replaces the content of `row` by one value for each field.
     pub(crate) fn decode(&self, event: &Event<'_>, row: &mut Row) -> Result<(), String> {
-        todo!()
+        row.clear();
+        row.resize_with(self.width, || Value::Null);
+        if !event.data.is_empty() && !self.data.declared.is_empty() {
+            let text = str::from_utf8(event.data).map_err(|_| "the data is not UTF-8")?;
+            let mut json = serde_json::Deserializer::from_str(text);
+            let progress = Progress::default();
+            json.deserialize_map(Object { members: &self.data, row, progress: &progress })
+                .and_then(|()| json.end())
+                .map_err(|error| progress.explain(&error))?;
+        }
+        for (index, name, used) in &self.required {
+            if matches!(row[*index], Value::Null) {
+                return Err(format!("field `{name}` is null or missing, but is declared NOT NULL"));
+            } else if !used {
+                row[*index] = Value::Null;
+            }
+        }
+        for (index, field) in &self.metadata {
+            let value = metadata(event, field)?;
+            if let Some(slot) = row.get_mut(*index) {
+                *slot = value;
+            }
+        }
+        Ok(())
     }
 }
 
-/// Appends a row as a JSON object.
+fn metadata(event: &Event<'_>, field: &Field) -> Result<Value, String> {
+    let text = |text: &str| Value::String(text.into());
+    let number = match field.origin {
+        Origin::Data => return Ok(Value::Null),
+        Origin::Stream => return Ok(text(event.stream)),
+        Origin::Type => return Ok(text(event.event_type)),
+        Origin::Tags => return Ok(Value::List(event.tags.iter().map(|tag| text(tag)).collect())),
+        Origin::Version => event.version.cast_signed(),
+        Origin::Position => event.position.cast_signed(),
+        Origin::Time => event.event_time.unwrap_or(event.record_time),
+        Origin::RecordTime => event.record_time,
+    };
+    fit_integer(number, &field.column.ty)
+        .map_err(|why| format!("field `{}`: {why}", field.column.name))
+}
+
+/// The declared fields of a JSON object.
+#[derive(Debug)]
+struct Members {
+    declared: Vec<Member>,
+    /// Indexes of `declared`, sorted by name.
+    by_name: Vec<usize>,
+}
+
+impl Members {
+    fn new(declared: Vec<Member>) -> Self {
+        let mut by_name: Vec<_> = (0..declared.len()).collect();
+        by_name.sort_by_key(|&index| sort_key(&declared[index].name));
+        Self { declared, by_name }
+    }
+
+    fn find(&self, name: &str) -> Option<usize> {
+        let key = |index: &usize| sort_key(&self.declared[*index].name);
+        Some(self.by_name[self.by_name.binary_search_by_key(&sort_key(name), key).ok()?])
+    }
+}
+
+/// The length decides most comparisons.
+fn sort_key(name: &str) -> (usize, &str) {
+    (name.len(), name)
+}
+
+#[derive(Debug)]
+struct Member {
+    name: String,
+    column: usize,
+    stored: bool,
+    shape: Shape,
+}
+
+impl Member {
+    fn new(index: usize, column: &Column, used: bool) -> Self {
+        Self {
+            name: column.name.clone(),
+            column: index,
+            stored: used,
+            shape: Shape::new(&column.ty, used),
+        }
+    }
+}
+
+/// A type, prepared for decoding.
+#[derive(Debug)]
+struct Shape {
+    ty: Type,
+    used: bool,
+    element: Option<Box<Self>>,
+    members: Option<Members>,
+}
+
+impl Shape {
+    fn new(ty: &Type, used: bool) -> Self {
+        let mut shape = Self { ty: ty.clone(), used, element: None, members: None };
+        if let Type::Array(element) = ty {
+            shape.element = Some(Box::new(Self::new(element, used)));
+        } else if let Type::Row(fields) = ty {
+            let members = fields.iter().enumerate().map(|(i, field)| Member::new(i, field, used));
+            shape.members = Some(Members::new(members.collect()));
+        }
+        shape
+    }
+}
+
+/// The state of decoding one event.
+#[derive(Default)]
+struct Progress {
+    nested_values: Cell<usize>,
+    /// After an error, the names of the fields that contain it.
+    path: RefCell<Vec<String>>,
+}
+
+impl Progress {
+    fn count<E: de::Error>(&self, values: usize) -> Result<(), E> {
+        self.nested_values.update(|count| count + values);
+        if self.nested_values.get() > MAX_NESTED_VALUES {
+            return Err(E::custom(format_args!("more than {MAX_NESTED_VALUES} nested values")));
+        }
+        Ok(())
+    }
+
+    #[cold]
+    fn explain(&self, error: &serde_json::Error) -> String {
+        let path = self.path.borrow().join(".");
+        if !error.is_data() {
+            format!("the data is not valid JSON: {error}")
+        } else if path.is_empty() {
+            "the data is not a JSON object".into()
+        } else {
+            let error = error.to_string();
+            let why = error.rsplit_once(" at line ").map_or(&*error, |(why, _)| why);
+            format!("field `{path}`: {why}")
+        }
+    }
+}
+
+/// Reads an object into a row.
+struct Object<'a> {
+    members: &'a Members,
+    row: &'a mut [Value],
+    progress: &'a Progress,
+}
+
+impl<'de> Visitor<'de> for Object<'_> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
+        let Self { members, row, progress } = self;
+        let mut guess = 0;
+        let mut unused = Value::Null;
+        while let Some(found) = map.next_key_seed(Key { members, guess })? {
+            let Some(index) = found else {
+                map.next_value::<IgnoredAny>()?;
+                continue;
+            };
+            guess = index + 1;
+            let member = &members.declared[index];
+            let out = if member.stored { &mut row[member.column] } else { &mut unused };
+            map.next_value_seed(Slot { shape: &member.shape, out, progress })
+                .inspect_err(|_| progress.path.borrow_mut().insert(0, member.name.clone()))?;
+        }
+        Ok(())
+    }
+}
+
+/// Finds the member with a key's name. Keys mostly come in the declared order.
+struct Key<'a> {
+    members: &'a Members,
+    guess: usize,
+}
+
+impl<'de> DeserializeSeed<'de> for Key<'_> {
+    type Value = Option<usize>;
+
+    #[inline]
+    fn deserialize<D: Deserializer<'de>>(self, json: D) -> Result<Self::Value, D::Error> {
+        json.deserialize_str(self)
+    }
+}
+
+impl Visitor<'_> for Key<'_> {
+    type Value = Option<usize>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a name")
+    }
+
+    #[inline]
+    fn visit_str<E>(self, name: &str) -> Result<Self::Value, E> {
+        let guessed = self.members.declared.get(self.guess).is_some_and(|next| next.name == name);
+        Ok(if guessed { Some(self.guess) } else { self.members.find(name) })
+    }
+}
+
+/// Reads one value.
+struct Slot<'a> {
+    shape: &'a Shape,
+    out: &'a mut Value,
+    progress: &'a Progress,
+}
+
+impl Slot<'_> {
+    #[inline]
+    fn set<E>(self, value: Value) -> Result<(), E> {
+        *self.out = value;
+        Ok(())
+    }
+}
+
+impl<'de> DeserializeSeed<'de> for Slot<'_> {
+    type Value = ();
+
+    #[inline]
+    fn deserialize<D: Deserializer<'de>>(self, json: D) -> Result<(), D::Error> {
+        if !matches!(self.shape.ty, Type::String | Type::Double | Type::Decimal(..)) {
+            return json.deserialize_any(self);
+        }
+        // A STRING takes any JSON as text, and serde_json would round the digits of a number.
+        let text = json_text(<&RawValue>::deserialize(json)?).map_err(de::Error::custom)?;
+        match text {
+            None => self.set(Value::Null),
+            Some(text) => self.visit_str(&text),
+        }
+    }
+}
+
+impl<'de> Visitor<'de> for Slot<'_> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.shape.ty)
+    }
+
+    fn visit_unit<E>(self) -> Result<(), E> {
+        self.set(Value::Null)
+    }
+
+    fn visit_bool<E: de::Error>(self, value: bool) -> Result<(), E> {
+        match self.shape.ty {
+            Type::Boolean => self.set(Value::Bool(value)),
+            _ => Err(E::invalid_type(Unexpected::Bool(value), &self)),
+        }
+    }
+
+    #[inline]
+    fn visit_i64<E: de::Error>(self, number: i64) -> Result<(), E> {
+        match &self.shape.ty {
+            Type::BigInt => self.set(Value::Int(number)),
+            ty @ (Type::Int | Type::Timestamp) => {
+                self.set(fit_integer(number, ty).map_err(E::custom)?)
+            }
+            _ => Err(E::invalid_type(Unexpected::Signed(number), &self)),
+        }
+    }
+
+    #[inline]
+    fn visit_u64<E: de::Error>(self, number: u64) -> Result<(), E> {
+        match i64::try_from(number) {
+            Ok(number) => self.visit_i64(number),
+            Err(_) => Err(E::invalid_value(Unexpected::Unsigned(number), &self)),
+        }
+    }
+
+    fn visit_f64<E: de::Error>(self, number: f64) -> Result<(), E> {
+        // Some encoders write 3.0 for 3. A larger number may have been rounded.
+        if number.fract() == 0.0 && number.abs() < 1e14 {
+            return self.visit_i64(number as i64);
+        }
+        Err(E::invalid_type(Unexpected::Float(number), &self))
+    }
+
+    #[inline]
+    fn visit_str<E: de::Error>(self, text: &str) -> Result<(), E> {
+        match &self.shape.ty {
+            Type::String if self.shape.used => self.set(Value::String(text.into())),
+            Type::String => self.set(PRESENT),
+            ty => self.set(parse_value(text, ty).map_err(E::custom)?),
+        }
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut array: A) -> Result<(), A::Error> {
+        let (Some(shape), progress) = (&self.shape.element, self.progress) else {
+            return Err(de::Error::invalid_type(Unexpected::Other("array"), &self));
+        };
+        let mut elements = Vec::new();
+        let mut element = Value::Null;
+        while array.next_element_seed(Slot { shape, out: &mut element, progress })?.is_some() {
+            progress.count(1)?;
+            if shape.used {
+                elements.push(std::mem::take(&mut element));
+            }
+        }
+        self.set(if shape.used { Value::List(elements.into()) } else { PRESENT })
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<(), A::Error> {
+        let (Some(members), progress) = (&self.shape.members, self.progress) else {
+            return Err(de::Error::invalid_type(Unexpected::Other("object"), &self));
+        };
+        progress.count(members.declared.len())?;
+        if !self.shape.used {
+            Object { members, row: &mut [], progress }.visit_map(map)?;
+            return self.set(PRESENT);
+        }
+        let mut fields: Arc<[Value]> = members.declared.iter().map(|_| Value::Null).collect();
+        let row = Arc::get_mut(&mut fields).expect("it is not shared yet");
+        Object { members, row, progress }.visit_map(map)?;
+        self.set(Value::List(fields))
+    }
+}
+
+/// Appends a row as a JSON object, which a source with the same columns reads back.
+///
+/// A TIMESTAMP becomes `"2026-01-31 12:00:00.000"`, a DECIMAL a number with all its digits, and an
+/// interval a number of milliseconds.
 pub fn write_row(columns: &[Column], row: &[Value], out: &mut Vec<u8>) {
-    todo!()
+    out.push(b'{');
+    for (index, (column, value)) in columns.iter().zip(row).enumerate() {
+        if index > 0 {
+            out.push(b',');
+        }
+        write_json(&column.name, out);
+        out.push(b':');
+        write_value(value, &column.ty, out);
+    }
+    out.push(b'}');
+}
+
+fn write_value(value: &Value, ty: &Type, out: &mut Vec<u8>) {
+    match (value, ty) {
+        (Value::Bool(value), _) => write_json(value, out),
+        (Value::Int(_), Type::Date | Type::Timestamp) => write_json(&value.to_text(ty), out),
+        (Value::Int(number), _) => write_json(number, out),
+        (Value::Double(number), _) => write_json(number, out),
+        (Value::Decimal(_), _) => out.extend_from_slice(value.to_text(ty).as_bytes()),
+        (Value::String(text), _) => write_json(&&**text, out),
+        (Value::List(fields), Type::Row(columns)) => write_row(columns, fields, out),
+        (Value::List(elements), Type::Array(ty)) => {
+            out.push(b'[');
+            for (index, element) in elements.iter().enumerate() {
+                if index > 0 {
+                    out.push(b',');
+                }
+                write_value(element, ty, out);
+            }
+            out.push(b']');
+        }
+        (Value::Null | Value::List(_), _) => out.extend_from_slice(b"null"),
+    }
+}
+
+fn write_json(scalar: &impl serde::Serialize, out: &mut Vec<u8>) {
+    serde_json::to_writer(out, scalar).expect("a scalar can be written to memory");
 }

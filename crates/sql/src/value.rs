@@ -52,9 +52,9 @@ pub enum Value {
     Bool(bool),
     /// An INT or BIGINT; the milliseconds of an interval; a TIMESTAMP or DATE in milliseconds since 1970.
     Int(i64),
-    /// A DOUBLE.
+    /// A DOUBLE: finite, and never -0.0.
     Double(f64),
-    /// A DECIMAL.
+    /// A DECIMAL, at the scale of its type as far as 28 digits allow.
     Decimal(Decimal),
     /// A STRING.
     String(Arc<str>),
@@ -67,6 +67,23 @@ pub type Row = Vec<Value>;
 
 impl std::fmt::Display for Type {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        todo!()
+        f.write_str(match self {
+            Self::Null => "NULL",
+            Self::Boolean => "BOOLEAN",
+            Self::Int => "INT",
+            Self::BigInt => "BIGINT",
+            Self::Double => "DOUBLE",
+            Self::Decimal(precision, scale) => return write!(f, "DECIMAL({precision}, {scale})"),
+            Self::String => "STRING",
+            Self::Date => "DATE",
+            Self::Timestamp => "TIMESTAMP(3)",
+            Self::Interval => "INTERVAL",
+            Self::Array(element) => return write!(f, "ARRAY<{element}>"),
+            Self::Row(fields) => {
+                let fields: Vec<_> =
+                    fields.iter().map(|c| format!("{} {}", c.name, c.ty)).collect();
+                return write!(f, "ROW<{}>", fields.join(", "));
+            }
+        })
     }
 }

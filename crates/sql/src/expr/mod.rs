@@ -1,90 +1,31 @@
 //! Typed scalar expressions: their type rules and their evaluation.
+//!
+//! `syntax` reduces every form of SQL to a name with arguments, `functions` has the table of those
+//! names, and `tree` evaluates the result. A new function is a row in that table and an example in
+//! `docs/sql-functions.md`. A value depends on the row alone, never on a clock or on chance.
 
-use crate::value::{Type, Value};
+mod calendar;
+mod convert;
+mod functions;
+mod json;
+mod literals;
+mod logic;
+mod numbers;
+mod patterns;
+mod scalar;
+mod show;
+mod strings;
+mod syntax;
+#[cfg(test)]
+mod tests;
+mod times;
+mod tree;
+mod types;
 
-/// An expression over the columns of a row.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Expr {
-    pub(crate) ty: Type,
-    pub(crate) kind: ExprKind,
-}
-
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) enum ExprKind {
-    Column(usize),
-    Literal(Value),
-    Call(Function, Vec<Expr>),
-}
-
-/// A resolved function or operator.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Function;
-
-impl Function {
-    /// "AND", "OR", "NOT", "=", "<>", "<", "<=", ">", ">=", "+", "-" (two arguments each but NOT; BETWEEN is
-    /// rewritten to these), "CAST", "UPPER", ...
-    pub(crate) fn name(&self) -> &'static str {
-        todo!()
-    }
-}
-
-/// Why an expression has no value, such as a division by zero.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub(crate) struct EvalError(pub(crate) Box<str>);
-
-/// What the surrounding query knows.
-pub(crate) trait Scope {
-    /// Asked first for every node. Answers for names (also `a.b.c`), aggregates, OVER, PROCTIME(), grouped expressions.
-    fn resolve(
-        &mut self,
-        ast: &sqlparser::ast::Expr,
-    ) -> Result<Option<Expr>, crate::error::SqlError>;
-}
-
-/// Types an expression, inserts casts and folds constants.
-pub(crate) fn bind(
-    ast: &sqlparser::ast::Expr,
-    scope: &mut dyn Scope,
-) -> Result<Expr, crate::error::SqlError> {
-    todo!()
-}
-/// Parses a type, with ARRAY<..> and ROW<..>.
-pub(crate) fn parse_type(
-    parser: &mut sqlparser::parser::Parser<'_>,
-) -> Result<Type, crate::error::SqlError> {
-    todo!()
-}
-/// The type to which both convert implicitly.
-pub(crate) fn common_type(a: &Type, b: &Type) -> Option<Type> {
-    todo!()
-}
-/// For completion.
-pub(crate) fn function_names() -> Vec<&'static str> {
-    todo!()
-}
-
-impl Expr {
-    /// Applies the function or operator with this `Function::name`.
-    pub(crate) fn call(name: &str, arguments: Vec<Self>) -> Result<Self, String> {
-        todo!()
-    }
-    pub(crate) fn cast(self, to: &Type) -> Result<Self, String> {
-        todo!()
-    }
-    /// A field of a ROW.
-    pub(crate) fn field(self, index: usize) -> Self {
-        todo!()
-    }
-    /// As SQL, for EXPLAIN.
-    pub(crate) fn show(&self, columns: &[crate::value::Column]) -> String {
-        todo!()
-    }
-    pub(crate) fn eval(&self, row: &[Value]) -> Result<Value, EvalError> {
-        todo!()
-    }
-    /// Whether the value is TRUE.
-    pub(crate) fn holds(&self, row: &[Value]) -> Result<bool, EvalError> {
-        todo!()
-    }
-}
+pub(crate) use convert::parse_value;
+pub(crate) use functions::function_names;
+pub(crate) use json::json_text;
+pub(crate) use scalar::{EvalError, finite, fit_decimal, fit_integer};
+pub(crate) use syntax::{Scope, bind, position};
+pub(crate) use tree::{Expr, ExprKind};
+pub(crate) use types::{common_type, parse_type};

@@ -1,0 +1,285 @@
+//! The table of all operators and scalar functions, and the choice of a row for a call.
+
+use std::cmp::Ordering;
+use std::f64::consts;
+
+use rust_decimal::RoundingStrategy::{MidpointAwayFromZero, ToZero};
+
+use self::Rule::{Common, Compare, Custom, Fixed, Math, Part, Test, Text};
+use super::calendar::{SECOND, midnight};
+use super::convert::{coerce, unify};
+use super::scalar::{Argument, Outcome, compare, count, finite, string};
+use super::tree::Code::{self, Binary, Lazy, Strict};
+use super::tree::{Expr, Resolved, constant, constant_text, fold, prepared};
+use super::types::is_number;
+use super::{json, logic, numbers, patterns, strings, times};
+use crate::error::suggest;
+use crate::value::{Type, Value};
+
+/// How the type and the code of a call follow from its arguments.
+enum Rule {
+    Fixed(Type, Code),
+    /// A STRING, or NULL if an argument is NULL.
+    Text(fn(&[&Value]) -> Outcome),
+    /// A BOOLEAN that is never NULL.
+    Test(fn(&[Expr], &[Value]) -> Outcome),
+    /// A BOOLEAN from arguments that are made comparable.
+    Compare(Code),
+    /// The arguments and the result have the arguments' common type.
+    Common(fn(&[Expr], &[Value]) -> Outcome),
+    /// A DOUBLE from one number.
+    Math(fn(f64) -> f64),
+    /// As EXTRACT.
+    Part(&'static str),
+    Custom(fn(&mut [Expr]) -> Resolved),
+}
+
+fn truth(value: bool) -> Outcome {
+    Ok(Value::Bool(value))
+}
+
+/// Name, parameters and rule; the first row that fits is taken. `accepts` has the kinds of
+/// parameters. One in brackets is optional, and `...` repeats the last one.
+#[rustfmt::skip]
+static TABLE: &[(&str, &str, Rule)] = &[
+    ("AND", "BOOLEAN, BOOLEAN", Fixed(Type::Boolean, Lazy(logic::connect::<false>))),
+    ("OR", "BOOLEAN, BOOLEAN", Fixed(Type::Boolean, Lazy(logic::connect::<true>))),
+    ("NOT", "BOOLEAN", Fixed(Type::Boolean, Strict(|a| truth(*a[0] == Value::Bool(false))))),
+    ("IS NULL", "any", Test(|a, row| truth(a[0].peek(row)?.null()))),
+    ("IS NOT NULL", "any", Test(|a, row| truth(!a[0].peek(row)?.null()))),
+    ("IS TRUE", "BOOLEAN", Test(|a, row| truth(a[0].holds(row)?))),
+    ("IS FALSE", "BOOLEAN", Test(|a, row| truth(a[0].eval(row)? == Value::Bool(false)))),
+    ("IS UNKNOWN", "BOOLEAN", Test(|a, row| truth(a[0].peek(row)?.null()))),
+    ("IS DISTINCT FROM", "any, any", Compare(Lazy(|a, row| truth(a[0].peek(row)? != a[1].peek(row)?)))),
+    ("=", "any, any", Compare(Binary(|a, b, _| truth(a == b)))),
+    ("<>", "any, any", Compare(Binary(|a, b, _| truth(a != b)))),
+    ("<", "any, any", Compare(Binary(|a, b, _| truth(compare(a, b).is_lt())))),
+    ("<=", "any, any", Compare(Binary(|a, b, _| truth(compare(a, b).is_le())))),
+    (">", "any, any", Compare(Binary(|a, b, _| truth(compare(a, b).is_gt())))),
+    (">=", "any, any", Compare(Binary(|a, b, _| truth(compare(a, b).is_ge())))),
+    ("BETWEEN", "any, any, any", Compare(Lazy(logic::between))),
+    ("IN", "any, any, ...", Custom(logic::in_list)),
+
+    ("CASE", "any, any, any, ...", Custom(logic::case)),
+    ("IF", "BOOLEAN, any, any", Custom(logic::case)),
+    ("COALESCE", "any, ...", Common(logic::coalesce)),
+    ("IFNULL", "any, any", Common(logic::coalesce)),
+    ("NULLIF", "any, any", Custom(logic::null_if)),
+    ("GREATEST", "any, ...", Common(|a, row| logic::extreme(a, row, Ordering::Greater))),
+    ("LEAST", "any, ...", Common(|a, row| logic::extreme(a, row, Ordering::Less))),
+
+    ("+", "number, number", Custom(numbers::arithmetic::<'+'>)),
+    ("+", "time, INTERVAL", Custom(numbers::shift::<'+'>)),
+    ("+", "INTERVAL, time", Custom(numbers::shift::<'+'>)),
+    ("+", "INTERVAL, INTERVAL", Fixed(Type::Interval, Binary(numbers::integers::<'+'>))),
+    ("-", "number, number", Custom(numbers::arithmetic::<'-'>)),
+    ("-", "time, INTERVAL", Custom(numbers::shift::<'-'>)),
+    ("-", "INTERVAL, INTERVAL", Fixed(Type::Interval, Binary(numbers::integers::<'-'>))),
+    ("*", "number, number", Custom(numbers::arithmetic::<'*'>)),
+    ("*", "INTERVAL, integer", Fixed(Type::Interval, Binary(numbers::integers::<'*'>))),
+    ("*", "integer, INTERVAL", Fixed(Type::Interval, Binary(numbers::integers::<'*'>))),
+    ("/", "number, number", Custom(numbers::arithmetic::<'/'>)),
+    ("/", "INTERVAL, integer", Fixed(Type::Interval, Binary(numbers::integers::<'/'>))),
+    ("%", "number, number", Custom(numbers::arithmetic::<'%'>)),
+    ("MOD", "number, number", Custom(numbers::arithmetic::<'%'>)),
+    ("unary +", "number", Common(logic::coalesce)),
+    ("unary -", "number", Custom(|a| numbers::same_type(a, numbers::negate))),
+    ("unary -", "INTERVAL", Custom(|a| numbers::same_type(a, numbers::negate))),
+    ("ABS", "number", Custom(|a| numbers::same_type(a, numbers::abs))),
+    ("SIGN", "number", Custom(numbers::sign)),
+    ("FLOOR", "number", Custom(numbers::whole::<false>)),
+    ("CEIL", "number", Custom(numbers::whole::<true>)),
+    ("CEILING", "number", Custom(numbers::whole::<true>)),
+    ("ROUND", "number, [integer]", Custom(|a| numbers::round(a, MidpointAwayFromZero))),
+    ("TRUNCATE", "number, [integer]", Custom(|a| numbers::round(a, ToZero))),
+    ("POWER", "number, number", Fixed(Type::Double, Binary(|a, b, _| finite(a.float().powf(b.float()))))),
+    ("SQRT", "number", Math(f64::sqrt)),
+    ("EXP", "number", Math(f64::exp)),
+    ("LN", "number", Math(f64::ln)),
+    ("LOG", "number", Math(f64::ln)),
+    ("LOG", "number, number", Fixed(Type::Double, Binary(|a, b, _| finite(b.float().log(a.float()))))),
+    ("LOG2", "number", Math(f64::log2)),
+    ("LOG10", "number", Math(f64::log10)),
+    ("SIN", "number", Math(f64::sin)),
+    ("COS", "number", Math(f64::cos)),
+    ("TAN", "number", Math(f64::tan)),
+    ("ASIN", "number", Math(f64::asin)),
+    ("ACOS", "number", Math(f64::acos)),
+    ("ATAN", "number", Math(f64::atan)),
+    ("ATAN2", "number, number", Fixed(Type::Double, Binary(|a, b, _| finite(a.float().atan2(b.float()))))),
+    ("DEGREES", "number", Math(f64::to_degrees)),
+    ("RADIANS", "number", Math(f64::to_radians)),
+    ("PI", "", Fixed(Type::Double, Strict(|_| finite(consts::PI)))),
+    ("E", "", Fixed(Type::Double, Strict(|_| finite(consts::E)))),
+
+    ("||", "scalar, scalar", Fixed(Type::String, Lazy(strings::concat))),
+    ("CONCAT", "scalar, ...", Fixed(Type::String, Lazy(strings::concat))),
+    ("CONCAT_WS", "STRING, scalar, ...", Fixed(Type::String, Lazy(strings::concat_ws))),
+    ("CHAR_LENGTH", "STRING", Fixed(Type::Int, Strict(|a| count(a[0].str().chars().count())))),
+    ("CHARACTER_LENGTH", "STRING", Fixed(Type::Int, Strict(|a| count(a[0].str().chars().count())))),
+    ("UPPER", "STRING", Text(|a| string(a[0].str().to_uppercase()))),
+    ("LOWER", "STRING", Text(|a| string(a[0].str().to_lowercase()))),
+    ("INITCAP", "STRING", Text(strings::initcap)),
+    ("SUBSTRING", "STRING, integer, [integer]", Text(strings::substring)),
+    ("LEFT", "STRING, integer", Text(|a| string(strings::cut(a[0].str(), a[1].int()).0))),
+    ("RIGHT", "STRING, integer", Text(strings::right)),
+    ("OVERLAY", "STRING, STRING, integer, [integer]", Text(strings::overlay)),
+    ("POSITION", "STRING, STRING", Fixed(Type::Int, Strict(strings::locate))),
+    ("LOCATE", "STRING, STRING, [integer]", Fixed(Type::Int, Strict(strings::locate))),
+    ("INSTR", "STRING, STRING", Fixed(Type::Int, Binary(|a, b, _| strings::locate(&[b, a])))),
+    ("STARTSWITH", "STRING, STRING", Fixed(Type::Boolean, Binary(|a, b, _| truth(a.str().starts_with(b.str()))))),
+    ("ENDSWITH", "STRING, STRING", Fixed(Type::Boolean, Binary(|a, b, _| truth(a.str().ends_with(b.str()))))),
+    ("TRIM", "STRING, [STRING]", Text(strings::trim::<true, true>)),
+    ("BTRIM", "STRING, [STRING]", Text(strings::trim::<true, true>)),
+    ("LTRIM", "STRING, [STRING]", Text(strings::trim::<true, false>)),
+    ("RTRIM", "STRING, [STRING]", Text(strings::trim::<false, true>)),
+    ("LPAD", "STRING, integer, STRING", Text(strings::pad::<true>)),
+    ("RPAD", "STRING, integer, STRING", Text(strings::pad::<false>)),
+    ("REPEAT", "STRING, integer", Text(strings::repeat)),
+    ("REPLACE", "STRING, STRING, STRING", Text(strings::replace)),
+    ("REVERSE", "STRING", Text(|a| string(a[0].str().chars().rev().collect::<String>()))),
+    ("SPLIT_INDEX", "STRING, STRING, integer", Text(strings::split_index)),
+    ("ASCII", "STRING", Fixed(Type::Int, Strict(|a| count(a[0].str().bytes().next().map_or(0, usize::from))))),
+    ("CHR", "integer", Text(strings::chr)),
+    ("LIKE", "STRING, STRING, [STRING]", Custom(patterns::like)),
+    ("REGEXP", "STRING, constant STRING", Custom(patterns::regexp)),
+    ("REGEXP_EXTRACT", "STRING, constant STRING, [integer]", Custom(patterns::regexp_extract)),
+    ("REGEXP_REPLACE", "STRING, constant STRING, STRING", Custom(patterns::regexp_replace)),
+    ("JSON_VALUE", "STRING, constant STRING", Custom(json::json_value)),
+
+    ("EXTRACT", "unit, time", Custom(|a| times::extract(constant_text(&a[0])))),
+    ("YEAR", "time", Part("YEAR")),
+    ("QUARTER", "time", Part("QUARTER")),
+    ("MONTH", "time", Part("MONTH")),
+    ("WEEK", "time", Part("WEEK")),
+    ("DAYOFYEAR", "time", Part("DOY")),
+    ("DAYOFMONTH", "time", Part("DAY")),
+    ("DAYOFWEEK", "time", Part("DOW")),
+    ("HOUR", "time", Part("HOUR")),
+    ("MINUTE", "time", Part("MINUTE")),
+    ("SECOND", "time", Part("SECOND")),
+    ("FLOOR", "time, unit", Custom(times::whole::<false>)),
+    ("CEIL", "time, unit", Custom(times::whole::<true>)),
+    ("TIMESTAMPADD", "unit, integer, time", Custom(times::add)),
+    ("TIMESTAMPDIFF", "unit, time, time", Custom(times::difference)),
+    ("DATE_FORMAT", "time, constant STRING", Custom(|a| times::format(a, 1))),
+    ("FROM_UNIXTIME", "integer, [constant STRING]", Custom(|a| times::format(a, SECOND))),
+    ("TO_TIMESTAMP_LTZ", "number, [integer]", Custom(times::from_number)),
+    ("TO_TIMESTAMP", "STRING, [constant STRING]", Custom(|a| times::parse(a, Type::Timestamp, |time| time))),
+    ("TO_DATE", "STRING, [constant STRING]", Custom(|a| times::parse(a, Type::Date, midnight))),
+    ("UNIX_TIMESTAMP", "STRING, [constant STRING]", Custom(|a| times::parse(a, Type::BigInt, |time| time.div_euclid(SECOND)))),
+
+    ("ARRAY", "any, ...", Custom(logic::array)),
+    ("[]", "ARRAY, integer", Custom(logic::element)),
+    ("CARDINALITY", "ARRAY", Fixed(Type::Int, Strict(|a| count(a[0].items().len())))),
+    ("ARRAY_CONTAINS", "ARRAY, any", Custom(logic::array_contains)),
+];
+
+/// For completion.
+pub(crate) fn function_names() -> Vec<&'static str> {
+    let mut names: Vec<_> =
+        signatures().map(|(name, _)| name).chain(["CAST", "TRY_CAST", "SUBSTR"]).collect();
+    names.retain(|name| name.starts_with(char::is_uppercase) && !name.contains(' '));
+    names.sort_unstable();
+    names.dedup();
+    names
+}
+
+/// The name and parameters of each row.
+pub(super) fn signatures() -> impl Iterator<Item = (&'static str, &'static str)> {
+    TABLE.iter().map(|(name, parameters, _)| (*name, *parameters))
+}
+
+/// The type as which a kind of parameter takes an argument, if it does.
+fn accepts(kind: &str, argument: &Expr) -> Option<Type> {
+    let ty = &argument.ty;
+    match (kind, ty) {
+        ("unit" | "constant STRING", _) => {
+            matches!(constant(argument), Some(Value::String(_))).then_some(Type::String)
+        }
+        ("any", _)
+        | ("integer", Type::Int | Type::BigInt)
+        | ("time", Type::Date | Type::Timestamp)
+        | ("ARRAY", Type::Array(_) | Type::Null) => Some(ty.clone()),
+        ("number" | "integer", Type::Null) => Some(Type::Int),
+        ("number", _) if is_number(ty) => Some(ty.clone()),
+        ("time", Type::String | Type::Null) => Some(Type::Timestamp),
+        ("scalar", Type::Array(_) | Type::Row(_)) => None,
+        ("scalar", _) | ("STRING", Type::String | Type::Null) => Some(Type::String),
+        ("BOOLEAN", Type::Boolean | Type::Null) => Some(Type::Boolean),
+        ("INTERVAL", Type::Interval | Type::Null) => Some(Type::Interval),
+        _ => None,
+    }
+}
+
+fn accept_all(parameters: &str, arguments: &[Expr]) -> Option<Vec<Type>> {
+    let mut kinds = parameters.trim_end_matches(", ...").split_terminator(", ");
+    let repeated = kinds.clone().last().filter(|_| parameters.ends_with("..."));
+    let types = arguments
+        .iter()
+        .map(|argument| accepts(kinds.next().or(repeated)?.trim_matches(['[', ']']), argument));
+    types.collect::<Option<_>>().filter(|_| kinds.all(|kind| kind.starts_with('[')))
+}
+
+impl Expr {
+    /// Applies the function or operator with this `Function::name`.
+    pub(crate) fn call(name: &str, mut arguments: Vec<Self>) -> Result<Self, String> {
+        let (name, rule, types) = (TABLE.iter().filter(|row| row.0 == name))
+            .find_map(|(name, parameters, rule)| {
+                Some((name, rule, accept_all(parameters, &arguments)?))
+            })
+            .ok_or_else(|| refusal(name, &arguments))?;
+        arguments.iter_mut().zip(&types).try_for_each(|(argument, ty)| coerce(argument, ty))?;
+        let resolved = match rule {
+            Fixed(ty, code) => (ty.clone(), code.clone()),
+            Text(code) => (Type::String, Strict(*code)),
+            Test(code) => (Type::Boolean, Lazy(*code)),
+            Compare(code) => {
+                logic::comparable(&mut arguments).map(|()| (Type::Boolean, code.clone()))?
+            }
+            Common(code) => (unify(&mut arguments)?, Lazy(*code)),
+            Math(code) => prepared(Type::Double, move |a| finite(code(a[0].float())))?,
+            Part(part) => times::extract(part)?,
+            Custom(resolve) => resolve(&mut arguments)?,
+        };
+        Ok(fold(name, resolved, arguments))
+    }
+}
+
+/// Why no row fits.
+fn refusal(name: &str, arguments: &[Expr]) -> String {
+    let unrepeatable = |instead: &str| {
+        format!(
+            "{name} is not supported, because a replay of the events must give the same result; {instead}"
+        )
+    };
+    let forms: Vec<_> =
+        signatures().filter(|row| row.0 == name).map(|row| format!("({})", row.1)).collect();
+    match (name, arguments) {
+        ("NOW" | "LOCALTIME" | "LOCALTIMESTAMP" | "CURRENT_DATE" | "CURRENT_TIME", _)
+        | ("CURRENT_TIMESTAMP" | "CURRENT_ROW_TIMESTAMP", _)
+        | ("UNIX_TIMESTAMP", []) => {
+            unrepeatable("use PROCTIME(), the time at which the event was recorded")
+        }
+        ("RAND" | "RANDOM" | "RAND_INTEGER" | "UUID", _) => {
+            unrepeatable("derive the value from the event's position")
+        }
+        ("LENGTH" | "LEN", _) => format!("unknown function `{name}`; did you mean `CHAR_LENGTH`?"),
+        ("-", [a, b]) if a.ty == Type::Timestamp && b.ty == a.ty => {
+            "cannot subtract timestamps; use TIMESTAMPDIFF(SECOND, from, to)".into()
+        }
+        _ if forms.is_empty() => {
+            let others =
+                ["COUNT", "SUM", "AVG", "MIN", "MAX", "ROW_NUMBER", "LAG", "LEAD", "PROCTIME"];
+            format!(
+                "unknown function `{name}`{}",
+                suggest(name, others.into_iter().chain(function_names()))
+            )
+        }
+        _ => {
+            let found: Vec<_> =
+                arguments.iter().take(8).map(|argument| argument.ty.to_string()).collect();
+            format!("{name} expects {}, found ({})", forms.join(" or "), found.join(", "))
+        }
+    }
+}

@@ -1,0 +1,140 @@
+//! Literals, and the types that expressions name.
+
+use sqlparser::ast::{self, ArrayElemTypeDef, DataType};
+use sqlparser::dialect::GenericDialect;
+use sqlparser::parser::Parser;
+use sqlparser::tokenizer::Token;
+
+use super::calendar::{self, DAY, HOUR, MINUTE, SECOND};
+use super::convert::{parse_decimal, parse_value};
+use super::scalar::excerpt;
+use super::times::{Unit, unit};
+use super::tree::{Expr, literal, text_literal};
+use super::types::parse_type;
+use crate::value::{Type, Value};
+
+pub(super) fn value(value: &ast::Value) -> Result<Expr, String> {
+    match value {
+        ast::Value::Null => Ok(literal(Type::Null, Value::Null)),
+        ast::Value::Boolean(value) => Ok(literal(Type::Boolean, Value::Bool(*value))),
+        ast::Value::Number(text, false) => number(text),
+        ast::Value::SingleQuotedString(text) | ast::Value::UnicodeStringLiteral(text) => {
+            Ok(text_literal(text))
+        }
+        other => Err(format!("expected a number, a 'string' or a `name`, found {other}")),
+    }
+}
+
+pub(super) fn integer(number: i64) -> Expr {
+    literal(
+        if i32::try_from(number).is_ok() { Type::Int } else { Type::BigInt },
+        Value::Int(number),
+    )
+}
+
+pub(super) fn number(text: &str) -> Result<Expr, String> {
+    if let Ok(number) = text.parse() {
+        return Ok(integer(number));
+    } else if text.contains(['e', 'E']) {
+        return parsed(text, Type::Double);
+    }
+    let scale = text.split_once('.').map_or(0, |(_, fraction)| fraction.len());
+    let number =
+        parse_decimal(text).filter(|number| number.scale() as usize == scale).ok_or_else(|| {
+            format!(
+                "expected a number of at most 28 digits, or with an exponent, found {}",
+                excerpt(text)
+            )
+        })?;
+    let whole = number.trunc().abs().to_string().len();
+    Ok(literal(Type::Decimal((whole + scale) as u8, scale as u8), Value::Decimal(number)))
+}
+
+fn parsed(text: &str, ty: Type) -> Result<Expr, String> {
+    parse_value(text, &ty).map(|value| literal(ty, value)).map_err(|error| error.to_string())
+}
+
+pub(super) fn typed(typed: &ast::TypedString) -> Result<Expr, String> {
+    match (data_type(&typed.data_type)?, &typed.value.value) {
+        (ty @ (Type::Date | Type::Timestamp), ast::Value::SingleQuotedString(text)) => {
+            parsed(text, ty)
+        }
+        _ => Err("expected DATE '..' or TIMESTAMP '..'; use CAST for other types".into()),
+    }
+}
+
+/// Reads the type's text again, so that CAST and CREATE SOURCE know the same names.
+pub(super) fn data_type(ty: &DataType) -> Result<Type, String> {
+    let mut element = ty;
+    while let DataType::Array(array) = element {
+        element = match array {
+            ArrayElemTypeDef::AngleBracket(inner)
+                if !matches!(**inner, DataType::Varchar(Some(_))) =>
+            {
+                inner
+            }
+            _ => return Err("expected an array type such as ARRAY<STRING>".into()),
+        };
+    }
+    let text = ty.to_string();
+    let unsupported = || format!("the type {text} is not supported");
+    let mut parser = Parser::new(&GenericDialect).try_with_sql(&text).map_err(|_| unsupported())?;
+    let ty = parse_type(&mut parser).map_err(|error| error.message)?;
+    if parser.peek_token_ref().token == Token::EOF { Ok(ty) } else { Err(unsupported()) }
+}
+
+/// The length of an interval.
+pub(super) fn interval(interval: &ast::Interval) -> Result<Unit, String> {
+    let example = "expected an interval such as INTERVAL '5' SECOND";
+    let (ast::Expr::Value(value), Some(first)) = (&*interval.value, &interval.leading_field) else {
+        return Err(example.into());
+    };
+    let (ast::Value::SingleQuotedString(text) | ast::Value::Number(text, false)) = &value.value
+    else {
+        return Err(example.into());
+    };
+    let last = interval.last_field.as_ref().unwrap_or(first);
+    let sign = if text.starts_with('-') { -1 } else { 1 };
+    let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
+    let (whole, fraction) = unsigned.split_once('.').unwrap_or((unsigned, "0"));
+    let places = fraction.trim_end_matches('0').len() as u64;
+    let leading = whole.bytes().take_while(u8::is_ascii_digit).count() as u64;
+    if places > interval.fractional_seconds_precision.unwrap_or(3).min(3)
+        || interval.leading_precision.is_some_and(|most| leading > most)
+    {
+        return Err(format!("the interval {} has more digits than its precision", excerpt(text)));
+    }
+    let length = match (
+        unit(&first.to_string())?,
+        unit(&last.to_string())?,
+        calendar::fraction(fraction.as_bytes()),
+    ) {
+        (Unit::Months(first), Unit::Months(last), Some((0, []))) => {
+            fields(whole, first, last, &[(1, '-')]).map(|months| Unit::Months(sign * months))
+        }
+        (Unit::Millis(first), Unit::Millis(last), Some((millis, [])))
+            if millis == 0 || last == SECOND =>
+        {
+            fields(whole, first, last, &[(DAY, ' '), (HOUR, ' '), (MINUTE, ':'), (SECOND, ':')])
+                .and_then(|sum| Some(Unit::Millis(sign * sum.checked_add(millis)?)))
+        }
+        _ => None,
+    };
+    length.ok_or_else(|| {
+        format!("{example} or INTERVAL '1:30' HOUR TO MINUTE, found {}", excerpt(text))
+    })
+}
+
+/// Adds up the fields from the unit `first` to the unit `last`. `smaller` has the size of each unit
+/// that can follow another, and the separator before it.
+fn fields(mut text: &str, first: i64, last: i64, smaller: &[(i64, char)]) -> Option<i64> {
+    let read =
+        |field: &str, size: i64| i64::try_from(field.parse::<u64>().ok()?).ok()?.checked_mul(size);
+    let (mut sum, mut size, mut limit) = (0_i64, first, i64::MAX);
+    for &(next, separator) in smaller.iter().filter(|(size, _)| (last..first).contains(size)) {
+        let (field, rest) = text.split_once(separator)?;
+        sum = sum.checked_add(read(field, size).filter(|length| *length < limit)?)?;
+        (text, limit, size) = (rest, size, next);
+    }
+    sum.checked_add(read(text, size).filter(|length| *length < limit && size == last)?)
+}

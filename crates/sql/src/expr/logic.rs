@@ -1,0 +1,193 @@
+//! Comparisons, three-valued logic, conditional expressions and arrays.
+
+use std::cmp::Ordering;
+
+use super::convert::{coerce, unify};
+use super::scalar::{Argument, Outcome, check_size, compare, weight};
+use super::tree::{Code, Expr, ExprKind, Resolved, constant};
+use super::types::{MAX_NESTING, common_type, is_number};
+use crate::value::{Type, Value};
+
+/// Gives expressions one representation. Exact numbers are never rounded for it, and a string is
+/// read as a time if it is compared with one.
+pub(super) fn comparable<'a>(exprs: impl IntoIterator<Item = &'a mut Expr>) -> Result<(), String> {
+    let exprs: Vec<_> = exprs.into_iter().collect();
+    let ty = exprs.iter().try_fold(Type::Null, |ty, expr| match (&ty, &expr.ty) {
+        (Type::String, Type::Date | Type::Timestamp)
+        | (Type::Date | Type::Timestamp, Type::String) => Ok(Type::Timestamp),
+        (a, b) => common_type(a, b).ok_or_else(|| format!("cannot compare {a} with {b}; use CAST")),
+    })?;
+    exprs.into_iter().try_for_each(|expr| match (&expr.ty, &ty) {
+        (Type::Int, Type::BigInt)
+        | (Type::Date, Type::Timestamp)
+        | (Type::Decimal(..), Type::Decimal(..)) => Ok(()),
+        (Type::Int | Type::BigInt, Type::Decimal(..)) => coerce(expr, &Type::Decimal(19, 0)),
+        _ => coerce(expr, &ty),
+    })
+}
+
+/// AND if FALSE decides, OR if TRUE does.
+pub(super) fn connect<const DECIDES: bool>(a: &[Expr], row: &[Value]) -> Outcome {
+    let mut known = true;
+    for operand in a {
+        match operand.eval(row)? {
+            Value::Bool(value) if value == DECIDES => return Ok(Value::Bool(DECIDES)),
+            Value::Bool(_) => {}
+            _ => known = false,
+        }
+    }
+    Ok(if known { Value::Bool(!DECIDES) } else { Value::Null })
+}
+
+pub(super) fn between(a: &[Expr], row: &[Value]) -> Outcome {
+    let (value, low, high) = (a[0].peek(row)?, a[1].peek(row)?, a[2].peek(row)?);
+    let beyond =
+        |bound: &Value, side| !value.null() && !bound.null() && compare(&value, bound) == side;
+    Ok(if beyond(&low, Ordering::Less) || beyond(&high, Ordering::Greater) {
+        Value::Bool(false)
+    } else if value.null() || low.null() || high.null() {
+        Value::Null
+    } else {
+        Value::Bool(true)
+    })
+}
+
+pub(super) fn in_list(a: &mut [Expr]) -> Resolved {
+    fn known(expr: &Expr) -> &Value {
+        constant(expr).unwrap_or(&Value::Null)
+    }
+    comparable(&mut *a)?;
+    if a[1..].iter().any(|item| known(item).null()) {
+        return Ok((Type::Boolean, Code::Lazy(scan_list)));
+    }
+    a[1..].sort_by(|a, b| compare(known(a), known(b)));
+    let search = Code::Lazy(|a, row| {
+        let value = a[0].peek(row)?;
+        let found = a[1..].binary_search_by(|item| compare(known(item), &value)).is_ok();
+        Ok(if value.null() { Value::Null } else { Value::Bool(found) })
+    });
+    Ok((Type::Boolean, search))
+}
+
+fn scan_list(a: &[Expr], row: &[Value]) -> Outcome {
+    let value = a[0].peek(row)?;
+    let mut result = Value::Bool(false);
+    for item in &a[1..] {
+        let item = item.peek(row)?;
+        if item.null() || value.null() {
+            result = Value::Null;
+        } else if item == value {
+            return Ok(Value::Bool(true));
+        }
+    }
+    Ok(result)
+}
+
+/// The arguments are an optional operand, pairs of WHEN and THEN, and ELSE.
+pub(super) fn case(a: &mut [Expr]) -> Resolved {
+    let (otherwise, start) = a.split_last_mut().expect("the signature has arguments");
+    let (operand, branches) = start.as_rchunks_mut();
+    let mut whens = branches.iter_mut().map(|[when, _]| when);
+    if !operand.is_empty() {
+        comparable(operand.iter_mut().chain(whens))?;
+    } else if let Some(when) = whens.find(|when| !matches!(when.ty, Type::Boolean | Type::Null)) {
+        return Err(format!("WHEN expects BOOLEAN, found {}", when.ty));
+    }
+    let ty = unify(branches.iter_mut().map(|[_, then]| then).chain([otherwise]))?;
+    Ok((ty, Code::Lazy(choose)))
+}
+
+fn choose(a: &[Expr], row: &[Value]) -> Outcome {
+    let (operand, branches) = a[..a.len() - 1].as_rchunks();
+    let wanted = operand.first().map_or(Ok(Value::Bool(true)), |operand| operand.eval(row))?;
+    for [when, then] in branches {
+        if !wanted.null() && *when.peek(row)? == wanted {
+            return then.eval(row);
+        }
+    }
+    a[a.len() - 1].eval(row)
+}
+
+pub(super) fn coalesce(a: &[Expr], row: &[Value]) -> Outcome {
+    let mut values = a.iter().map(|argument| argument.eval(row));
+    values.find(|value| !matches!(value, Ok(Value::Null))).unwrap_or(Ok(Value::Null))
+}
+
+/// The result keeps the type of the first argument, whatever the type of the comparison is.
+pub(super) fn null_if(a: &mut [Expr]) -> Resolved {
+    let mut first = Expr { ty: a[0].ty.clone(), kind: ExprKind::Column(0) };
+    comparable([&mut first, &mut a[1]])?;
+    if !is_number(&a[0].ty) {
+        coerce(&mut a[0], &first.ty)?;
+    }
+    let code = Code::Lazy(|a, row| {
+        let value = a[0].eval(row)?;
+        let equal = match &*a[1].peek(row)? {
+            Value::Double(other) => value.float() == *other,
+            Value::Decimal(other) => value.exact() == *other,
+            other => value == *other,
+        };
+        Ok(if equal { Value::Null } else { value })
+    });
+    Ok((a[0].ty.clone(), code))
+}
+
+pub(super) fn extreme(a: &[Expr], row: &[Value], side: Ordering) -> Outcome {
+    let mut best = a[0].peek(row)?;
+    for argument in &a[1..] {
+        let value = argument.peek(row)?;
+        if value.null() || best.null() {
+            return Ok(Value::Null);
+        } else if compare(&value, &best) == side {
+            best = value;
+        }
+    }
+    Ok(best.into_owned())
+}
+
+fn element_type(ty: &Type) -> Option<&Type> {
+    if let Type::Array(element) = ty { Some(element) } else { None }
+}
+
+pub(super) fn array(a: &mut [Expr]) -> Resolved {
+    let ty = unify(a)?;
+    if std::iter::successors(Some(&ty), |ty| element_type(ty)).count() > MAX_NESTING {
+        return Err(format!("the array is nested more than {MAX_NESTING} levels deep"));
+    }
+    let code = Code::Lazy(|a, row| {
+        let mut bytes = 0;
+        let mut items = Vec::with_capacity(a.len());
+        for argument in a {
+            let item = argument.eval(row)?;
+            bytes += weight(&item);
+            check_size(bytes)?;
+            items.push(item);
+        }
+        Ok(Value::List(items.into()))
+    });
+    Ok((Type::Array(ty.into()), code))
+}
+
+pub(super) fn element(a: &mut [Expr]) -> Resolved {
+    if let Some(Value::Int(index @ ..=0)) = constant(&a[1]) {
+        return Err(format!("the index of an array starts at 1, found {index}"));
+    }
+    let code = Code::Binary(|array, index, _| {
+        let index = usize::try_from(index.int().saturating_sub(1)).ok();
+        Ok(index.and_then(|index| array.items().get(index)).cloned().unwrap_or_default())
+    });
+    Ok((element_type(&a[0].ty).cloned().unwrap_or(Type::Null), code))
+}
+
+pub(super) fn array_contains(a: &mut [Expr]) -> Resolved {
+    let element = element_type(&a[0].ty).unwrap_or(&Type::Null);
+    let ty = common_type(element, &a[1].ty)
+        .ok_or_else(|| format!("cannot compare {element} with {}; use CAST", a[1].ty))?;
+    coerce(&mut a[1], &ty)?;
+    coerce(&mut a[0], &Type::Array(ty.into()))?;
+    let code = Code::Lazy(|a, row| match &*a[0].peek(row)? {
+        Value::List(items) => Ok(Value::Bool(items.contains(&*a[1].peek(row)?))),
+        _ => Ok(Value::Null),
+    });
+    Ok((Type::Boolean, code))
+}

@@ -1,0 +1,203 @@
+//! LIKE and regular expressions, with bounded work for each call.
+
+use regex_automata::meta::Regex;
+use regex_automata::nfa::thompson::NFA;
+
+use super::scalar::{Argument, Outcome, excerpt, failure, string, string_or_null};
+use super::strings::append;
+use super::tree::{Code, Expr, Resolved, constant, constant_text, prepared};
+use crate::value::{Type, Value};
+
+const MAX_PATTERN_BYTES: usize = 1024;
+const MAX_AUTOMATON_BYTES: usize = 128 << 10;
+const MAX_GROUPS: usize = 32;
+
+/// The most steps of one call in the worst case: bytes of the text times the size of the pattern.
+const MAX_STEPS: usize = 1 << 26;
+
+fn check_steps(text_bytes: usize, pattern_size: usize) -> Outcome<()> {
+    if text_bytes.saturating_mul(pattern_size) > MAX_STEPS {
+        return Err(failure("matching takes too many steps; shorten the text or the pattern"));
+    }
+    Ok(())
+}
+
+/// What is between two `%`: texts, with one `_` between each two.
+type Segment = Vec<String>;
+
+pub(super) fn like(a: &mut [Expr]) -> Resolved {
+    let constants: Option<Vec<_>> =
+        a[1..].iter().map(|expr| constant(expr).filter(|value| !value.null())).collect();
+    let Some(constants) = constants else {
+        return Ok((
+            Type::Boolean,
+            Code::Strict(|a| is_like(a[0].str(), &segments(&a[1..])?).map(Value::Bool)),
+        ));
+    };
+    let pattern = segments(&constants).map_err(|error| error.to_string())?;
+    prepared(Type::Boolean, move |a| is_like(a[0].str(), &pattern).map(Value::Bool))
+}
+
+/// Takes the pattern and its optional escape character.
+fn segments(a: &[&Value]) -> Outcome<Vec<Segment>> {
+    if a[0].str().len() > MAX_PATTERN_BYTES {
+        return Err(failure(format!("the pattern has more than {MAX_PATTERN_BYTES} bytes")));
+    }
+    let escape = a.get(1).map(|escape| escape.str().parse::<char>()).transpose();
+    let escape = escape.map_err(|_| failure("ESCAPE expects one character"))?;
+    let (mut all, mut segment, mut text) = (Vec::new(), Vec::new(), String::new());
+    let mut pattern = a[0].str().chars();
+    while let Some(c) = pattern.next() {
+        if Some(c) == escape {
+            let next = pattern.next().filter(|next| ['%', '_', c].contains(next));
+            text.push(next.ok_or_else(|| {
+                failure(format!("expected %, _ or {c} after the escape character"))
+            })?);
+        } else if c == '_' || c == '%' {
+            segment.push(std::mem::take(&mut text));
+            if c == '%' {
+                all.push(std::mem::take(&mut segment));
+            }
+        } else {
+            text.push(c);
+        }
+    }
+    segment.push(text);
+    all.push(segment);
+    Ok(all)
+}
+
+/// The text after a segment that matches at its start.
+fn after<'a>(text: &'a str, segment: &[String]) -> Option<&'a str> {
+    let rest = text.strip_prefix(&segment[0])?;
+    segment[1..].iter().try_fold(rest, |rest, part| rest.strip_prefix(|_| true)?.strip_prefix(part))
+}
+
+fn is_like(text: &str, pattern: &[Segment]) -> Outcome<bool> {
+    let Some(mut rest) = after(text, &pattern[0]) else { return Ok(false) };
+    let [_, middle @ .., last] = pattern else { return Ok(rest.is_empty()) };
+    // The earliest match of a segment leaves the most to the others, so no backtracking is needed.
+    for segment in middle {
+        let found = if let [part] = segment.as_slice() {
+            rest.split_once(part).map(|(_, rest)| rest)
+        } else {
+            check_steps(rest.len(), segment.len())?;
+            rest.char_indices().find_map(|(at, _)| after(&rest[at..], segment))
+        };
+        let Some(found) = found else { return Ok(false) };
+        rest = found;
+    }
+    let start = last[1..]
+        .iter()
+        .try_rfold(rest, |rest, part| rest.strip_suffix(part)?.strip_suffix(|_| true));
+    Ok(start.is_some_and(|start| start.ends_with(&last[0])))
+}
+
+/// Makes `\d`, `\s`, `\w` and `\b` mean ASCII, as in Java. Refuses to ignore the case of classes
+/// that may be huge, which takes milliseconds for each.
+fn translate(pattern: &str) -> Result<String, String> {
+    let mut flags =
+        pattern.split("(?").skip(1).filter_map(|rest| rest.split([':', ')', '<']).next());
+    let ignores_case = flags.any(|flags| flags.contains('i'));
+    let mut out = String::new();
+    let mut class_start = None;
+    let mut huge = false;
+    let mut chars = pattern.chars();
+    while let Some(c) = chars.next() {
+        let in_class = class_start.is_some();
+        if c == '\\'
+            && let Some(next) = chars.next()
+        {
+            huge |= "pP".contains(next) || (in_class && "DSWxuU".contains(next));
+            let negation = if next.is_uppercase() { "^" } else { "" };
+            out += &match next {
+                'd' | 'D' => format!("[{negation}0-9]"),
+                's' | 'S' => format!("[{negation}[:space:]]"),
+                'w' | 'W' => format!("[{negation}[:word:]]"),
+                'b' | 'B' if !in_class => format!("(?-u:\\{next})"),
+                '<' | '>' => next.into(),
+                _ => format!("\\{next}"),
+            };
+            continue;
+        }
+        huge |= in_class && (c == '[' || c > '\u{7ff}');
+        if c == '[' {
+            class_start = Some(out.len());
+        } else if c == ']' {
+            // As the first member of a class it stands for itself.
+            class_start = class_start.filter(|start| matches!(&out[*start..], "[" | "[^"));
+        }
+        out.push(c);
+    }
+    if ignores_case && huge {
+        return Err("ignores the case of a Unicode class or a nested class; use LOWER".into());
+    }
+    Ok(out)
+}
+
+/// A regular expression and the number of its states.
+fn compile(pattern: &Expr) -> Result<(Regex, usize), String> {
+    let pattern = constant_text(pattern);
+    let refuse = |why: &str| format!("the pattern {} {why}", excerpt(pattern));
+    if pattern.len() > MAX_PATTERN_BYTES {
+        return Err(refuse(&format!("has more than {MAX_PATTERN_BYTES} bytes")));
+    }
+    let translated = translate(pattern).map_err(|why| refuse(&why))?;
+    let syntax = regex_automata::util::syntax::Config::new().nest_limit(32);
+    let tree = regex_automata::util::syntax::parse_with(&translated, &syntax).map_err(|error| {
+        let error = error.to_string();
+        refuse(&format!("is malformed: {}", error.rsplit("error: ").next().unwrap_or_default()))
+    })?;
+    if tree.properties().explicit_captures_len() > MAX_GROUPS {
+        return Err(refuse(&format!("has more than {MAX_GROUPS} groups")));
+    }
+    let limit = Some(MAX_AUTOMATON_BYTES);
+    let automaton =
+        NFA::compiler().configure(NFA::config().nfa_size_limit(limit)).build_from_hir(&tree);
+    let config = Regex::config()
+        .nfa_size_limit(limit)
+        .onepass_size_limit(limit)
+        .hybrid_cache_capacity(MAX_AUTOMATON_BYTES);
+    match (Regex::builder().configure(config).build_from_hir(&tree), automaton) {
+        (Ok(regex), Ok(automaton)) => Ok((regex, automaton.states().len())),
+        _ => Err(refuse("is too large; use fewer repetitions")),
+    }
+}
+
+pub(super) fn regexp(a: &mut [Expr]) -> Resolved {
+    let (regex, states) = compile(&a[1])?;
+    prepared(Type::Boolean, move |a| {
+        check_steps(a[0].str().len(), states)?;
+        Ok(Value::Bool(regex.is_match(a[0].str())))
+    })
+}
+
+pub(super) fn regexp_extract(a: &mut [Expr]) -> Resolved {
+    let (regex, states) = compile(&a[1])?;
+    prepared(Type::String, move |a| {
+        let text = a[0].str();
+        check_steps(text.len(), states)?;
+        let mut groups = regex.create_captures();
+        regex.captures(text, &mut groups);
+        let index = u8::try_from(a.get(2).map_or(0, |index| index.int())).ok();
+        string_or_null(index.and_then(|index| text.get(groups.get_group(index.into())?.range())))
+    })
+}
+
+pub(super) fn regexp_replace(a: &mut [Expr]) -> Resolved {
+    let (regex, states) = compile(&a[1])?;
+    prepared(Type::String, move |a| {
+        let text = a[0].str();
+        let (mut out, mut copied, mut searched) = (String::new(), 0, text.len());
+        check_steps(searched, states)?;
+        for found in regex.find_iter(text) {
+            append(&mut out, &text[copied..found.start()])?;
+            append(&mut out, a[2].str())?;
+            copied = found.end();
+            // Each search can read to the end of the text, however early its match is.
+            searched += text.len() - copied;
+            check_steps(searched, states)?;
+        }
+        string(out + &text[copied..])
+    })
+}

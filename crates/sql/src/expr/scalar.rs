@@ -1,0 +1,170 @@
+//! Makes values that are within the range of their types, reads them, and compares them.
+
+use std::cmp::Ordering;
+
+use rust_decimal::{Decimal, RoundingStrategy};
+
+use super::calendar::TIMES;
+use crate::value::{Type, Value};
+
+/// The largest string or array that a function makes.
+pub(super) const MAX_VALUE_BYTES: usize = 1 << 20;
+
+/// Why an expression has no value, such as a division by zero.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct EvalError(pub(crate) Box<str>);
+
+pub(super) type Outcome<T = Value> = Result<T, EvalError>;
+
+#[cold]
+pub(super) fn failure(message: impl Into<Box<str>>) -> EvalError {
+    EvalError(message.into())
+}
+
+#[cold]
+pub(super) fn overflow(ty: &Type) -> EvalError {
+    failure(format!("overflow: the value is out of range for {ty}"))
+}
+
+/// The beginning of a text in quotes, for a message.
+pub(super) fn excerpt(text: &str) -> String {
+    let (start, rest) = text.split_at(text.floor_char_boundary(60));
+    format!(
+        "'{}{}'",
+        start.replace(char::is_control, " "),
+        if rest.is_empty() { "" } else { "..." }
+    )
+}
+
+/// A value of a type that is stored as an integer, if it is in range.
+#[inline]
+pub(crate) fn fit_integer(number: i64, ty: &Type) -> Outcome {
+    let fits = match ty {
+        Type::Int => i32::try_from(number).is_ok(),
+        Type::Date | Type::Timestamp => TIMES.contains(&number),
+        _ => true,
+    };
+    if fits { Ok(Value::Int(number)) } else { Err(overflow(ty)) }
+}
+
+/// A DOUBLE, unless it is infinite or NaN.
+pub(crate) fn finite(number: f64) -> Outcome {
+    if number.is_finite() {
+        // The addition turns -0.0 into 0.0.
+        Ok(Value::Double(number + 0.0))
+    } else {
+        Err(failure("the result is infinite or not a number, which is out of range for DOUBLE"))
+    }
+}
+
+/// Rounds to the scale of a DECIMAL, half away from zero, and checks the precision.
+pub(crate) fn fit_decimal(mut number: Decimal, ty: &Type) -> Outcome {
+    let &Type::Decimal(precision, scale) = ty else { return Err(overflow(ty)) };
+    let stored = u32::from(scale).min(Decimal::MAX_SCALE);
+    if number.scale() != stored {
+        number = number.round_dp_with_strategy(stored, RoundingStrategy::MidpointAwayFromZero);
+        number.rescale(stored);
+    }
+    if number.is_zero() {
+        number.set_sign_positive(true);
+    }
+    let digits = u32::from(precision - scale) + number.scale();
+    if number.mantissa().unsigned_abs() >= 10_u128.pow(digits) {
+        return Err(overflow(ty));
+    }
+    Ok(Value::Decimal(number))
+}
+
+/// Checks the size of a result before it is built.
+pub(super) fn check_size(bytes: usize) -> Outcome<()> {
+    if bytes > MAX_VALUE_BYTES {
+        return Err(failure(format!("the result is larger than {MAX_VALUE_BYTES} bytes")));
+    }
+    Ok(())
+}
+
+pub(super) fn string(text: impl AsRef<str>) -> Outcome {
+    check_size(text.as_ref().len())?;
+    Ok(Value::String(text.as_ref().into()))
+}
+
+pub(super) fn string_or_null(text: Option<impl AsRef<str>>) -> Outcome {
+    text.map_or(Ok(Value::Null), string)
+}
+
+pub(super) fn count(count: usize) -> Outcome {
+    Ok(Value::Int(count as i64))
+}
+
+/// The bytes of a value, as if no part of it were shared.
+pub(super) fn weight(value: &Value) -> usize {
+    8 + value.str().len() + value.items().iter().map(weight).sum::<usize>()
+}
+
+/// Reads an argument whose type was checked. Any other value reads as zero or empty.
+pub(super) trait Argument {
+    fn int(&self) -> i64;
+    fn float(&self) -> f64;
+    fn exact(&self) -> Decimal;
+    fn str(&self) -> &str;
+    fn items(&self) -> &[Value];
+    fn null(&self) -> bool;
+}
+
+impl Argument for Value {
+    fn int(&self) -> i64 {
+        if let Self::Int(number) = self { *number } else { 0 }
+    }
+
+    fn float(&self) -> f64 {
+        match self {
+            Self::Double(number) => *number,
+            // Both operands are exact, so the quotient is the nearest DOUBLE.
+            Self::Decimal(number) if number.mantissa().abs() < 1 << 53 && number.scale() < 19 => {
+                number.mantissa() as f64 / 10_u64.pow(number.scale()) as f64
+            }
+            Self::Decimal(number) => number.to_string().parse().unwrap_or_default(),
+            _ => self.int() as f64,
+        }
+    }
+
+    fn exact(&self) -> Decimal {
+        if let Self::Decimal(number) = self { *number } else { self.int().into() }
+    }
+
+    fn str(&self) -> &str {
+        if let Self::String(text) = self { text } else { "" }
+    }
+
+    fn items(&self) -> &[Value] {
+        if let Self::List(items) = self { items } else { &[] }
+    }
+
+    fn null(&self) -> bool {
+        matches!(self, Self::Null)
+    }
+}
+
+/// Orders two values of one type; NULL is lowest.
+#[inline]
+pub(super) fn compare(a: &Value, b: &Value) -> Ordering {
+    match (a, b) {
+        (Value::Int(a), Value::Int(b)) => a.cmp(b),
+        _ => compare_others(a, b),
+    }
+}
+
+fn compare_others(a: &Value, b: &Value) -> Ordering {
+    match (a, b) {
+        (Value::Bool(a), Value::Bool(b)) => a.cmp(b),
+        (Value::Double(a), Value::Double(b)) => a.total_cmp(b),
+        (Value::Decimal(a), Value::Decimal(b)) => a.cmp(b),
+        (Value::String(a), Value::String(b)) => a.cmp(b),
+        (Value::List(a), Value::List(b)) => {
+            let mut orders = a.iter().zip(b.iter()).map(|(a, b)| compare(a, b));
+            orders.find(|order| order.is_ne()).unwrap_or(a.len().cmp(&b.len()))
+        }
+        _ => b.null().cmp(&a.null()),
+    }
+}

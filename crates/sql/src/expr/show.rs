@@ -1,0 +1,98 @@
+//! Expressions as SQL, for EXPLAIN.
+
+use super::calendar::{DAY, HOUR, MINUTE, SECOND};
+use super::tree::{Expr, ExprKind, constant_text};
+use crate::value::{Column, Type, Value};
+
+impl Expr {
+    /// As SQL, for EXPLAIN.
+    pub(crate) fn show(&self, columns: &[Column]) -> String {
+        match &self.kind {
+            ExprKind::Column(index) => {
+                columns.get(*index).map_or_else(|| format!("${index}"), |c| c.name.clone())
+            }
+            ExprKind::Literal(value) => literal(value, &self.ty),
+            ExprKind::Call(function, arguments) => {
+                let mut shown = Vec::new();
+                for argument in arguments {
+                    let text = argument.show(columns);
+                    let enclosed =
+                        precedence(self).zip(precedence(argument)).is_some_and(|(outer, inner)| {
+                            inner < outer
+                                || (inner == outer
+                                    && (!shown.is_empty() || matches!(outer, COMPARISON | SIGN)))
+                        });
+                    shown.push(if enclosed { format!("({text})") } else { text });
+                }
+                call(self, function.name(), arguments, &shown)
+            }
+        }
+    }
+}
+
+const COMPARISON: u8 = 4;
+const SIGN: u8 = 7;
+
+/// How tightly an operator binds; None for other expressions.
+fn precedence(expr: &Expr) -> Option<u8> {
+    let ExprKind::Call(function, arguments) = &expr.kind else { return None };
+    Some(match function.name() {
+        "OR" => 1,
+        "AND" => 2,
+        "NOT" => 3,
+        "=" | "<>" | "<" | "<=" | ">" | ">=" | "IN" | "LIKE" | "BETWEEN" => COMPARISON,
+        name if name.starts_with("IS ") => COMPARISON,
+        "+" | "-" | "||" if arguments.len() == 2 => 5,
+        "*" | "/" | "%" => 6,
+        "unary -" | "unary +" => SIGN,
+        _ => return None,
+    })
+}
+
+fn call(expr: &Expr, name: &str, arguments: &[Expr], shown: &[String]) -> String {
+    let word = |index: usize| constant_text(&arguments[index]);
+    match (name, shown) {
+        ("CAST" | "TRY_CAST", [a]) => format!("{name}({a} AS {})", expr.ty),
+        ("NOT", [a]) => format!("NOT {a}"),
+        ("unary -" | "unary +", [a]) => format!("{}{a}", name.trim_start_matches("unary ")),
+        (".", [a, _]) => format!("{a}.{}", word(1)),
+        ("[]", [a, index]) => format!("{a}[{index}]"),
+        ("ARRAY", _) => format!("ARRAY[{}]", shown.join(", ")),
+        ("IN", [a, list @ ..]) => format!("{a} IN ({})", list.join(", ")),
+        ("BETWEEN", [a, low, high]) => format!("{a} BETWEEN {low} AND {high}"),
+        ("LIKE", [a, pattern, escape]) => format!("{a} LIKE {pattern} ESCAPE {escape}"),
+        ("EXTRACT", [_, a]) => format!("EXTRACT({} FROM {a})", word(0)),
+        ("FLOOR" | "CEIL", [a, _]) => format!("{name}({a} TO {})", word(1)),
+        ("TIMESTAMPADD" | "TIMESTAMPDIFF", [_, a, b]) => format!("{name}({}, {a}, {b})", word(0)),
+        ("CASE", [start @ .., otherwise]) => {
+            let (operand, branches) = start.as_rchunks();
+            let branches = branches.iter().map(|[when, then]| format!("WHEN {when} THEN {then}"));
+            let parts: Vec<_> = operand.iter().cloned().chain(branches).collect();
+            format!("CASE {} ELSE {otherwise} END", parts.join(" "))
+        }
+        (_, [a]) if precedence(expr).is_some() => format!("{a} {name}"),
+        (_, [a, b]) if precedence(expr).is_some() => format!("{a} {name} {b}"),
+        _ => format!("{name}({})", shown.join(", ")),
+    }
+}
+
+fn literal(value: &Value, ty: &Type) -> String {
+    match (value, ty) {
+        (Value::String(text), _) => format!("'{}'", text.replace('\'', "''")),
+        (Value::Double(number), _) => format!("{number:E}"),
+        (Value::Int(_), Type::Date) => format!("DATE '{}'", value.to_text(ty)),
+        (Value::Int(_), Type::Timestamp) => format!("TIMESTAMP '{}'", value.to_text(ty)),
+        (Value::Int(span), Type::Interval) => {
+            let units = [(DAY, "DAY"), (HOUR, "HOUR"), (MINUTE, "MINUTE"), (SECOND, "SECOND")];
+            match units.iter().find(|(unit, _)| span % unit == 0) {
+                Some((unit, name)) => format!("INTERVAL '{}' {name}", span / unit),
+                None => format!("INTERVAL '{}' SECOND", rust_decimal::Decimal::new(*span, 3)),
+            }
+        }
+        (Value::List(items), Type::Array(ty)) => {
+            let items: Vec<_> = items.iter().map(|item| literal(item, ty)).collect();
+            format!("ARRAY[{}]", items.join(", "))
+        }
+        _ => value.to_text(ty),
+    }
+}

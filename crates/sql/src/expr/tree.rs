@@ -1,0 +1,198 @@
+//! The tree of a typed expression, and its evaluation.
+
+use std::borrow::Cow;
+use std::fmt;
+use std::sync::Arc;
+
+use super::scalar::{Argument, EvalError, Outcome, weight};
+use crate::value::{Type, Value};
+
+/// A larger constant is computed for each row, so that a short query cannot have a huge plan.
+const MAX_FOLDED_BYTES: usize = 1024;
+
+/// An expression over the columns of a row.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Expr {
+    pub(crate) ty: Type,
+    pub(crate) kind: ExprKind,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum ExprKind {
+    Column(usize),
+    Literal(Value),
+    Call(Function, Vec<Expr>),
+}
+
+/// A resolved function or operator. Its code follows from its name, arguments and type.
+#[derive(Clone)]
+pub(crate) struct Function {
+    name: &'static str,
+    code: Code,
+}
+
+impl Function {
+    /// "AND", "OR", "NOT", "=", "<>", "<", "<=", ">", ">=", "+", "-" (two arguments each but NOT; BETWEEN is
+    /// rewritten to these unless its operand is large), "CAST", "UPPER", ...
+    pub(crate) fn name(&self) -> &'static str {
+        self.name
+    }
+}
+
+impl PartialEq for Function {
+    fn eq(&self, other: &Self) -> bool {
+        self.name == other.name
+    }
+}
+
+impl fmt::Debug for Function {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name)
+    }
+}
+
+type Closure = dyn Fn(&[&Value]) -> Outcome + Send + Sync;
+
+/// How a call is evaluated. Except with `Lazy`, a NULL argument makes the result NULL.
+#[derive(Clone)]
+pub(super) enum Code {
+    /// Takes up to four values.
+    Strict(fn(&[&Value]) -> Outcome),
+    /// The same with something that was prepared once, such as a compiled pattern.
+    Prepared(Arc<Closure>),
+    /// Takes two values and the type of the result.
+    Binary(fn(&Value, &Value, &Type) -> Outcome),
+    /// Takes the arguments and the row, and evaluates what it needs.
+    Lazy(fn(&[Expr], &[Value]) -> Outcome),
+    /// A field of a ROW.
+    Field(usize),
+}
+
+/// The type and code of a call, or what is wrong with its arguments.
+pub(super) type Resolved = Result<(Type, Code), String>;
+
+pub(super) fn prepared(
+    ty: Type,
+    code: impl Fn(&[&Value]) -> Outcome + Send + Sync + 'static,
+) -> Resolved {
+    Ok((ty, Code::Prepared(Arc::new(code))))
+}
+
+pub(super) fn literal(ty: Type, value: Value) -> Expr {
+    Expr { ty, kind: ExprKind::Literal(value) }
+}
+
+pub(super) fn text_literal(text: &str) -> Expr {
+    literal(Type::String, Value::String(text.into()))
+}
+
+pub(super) fn constant(expr: &Expr) -> Option<&Value> {
+    if let ExprKind::Literal(value) = &expr.kind { Some(value) } else { None }
+}
+
+/// The text of an argument that its signature declares as constant.
+pub(super) fn constant_text(expr: &Expr) -> &str {
+    constant(expr).map_or("", Argument::str)
+}
+
+/// A call, or its value if the arguments are constant. A call that fails is kept, because it may be
+/// in a branch that no row takes.
+pub(super) fn fold(name: &'static str, (ty, code): (Type, Code), arguments: Vec<Expr>) -> Expr {
+    let is_constant = arguments.iter().all(|argument| constant(argument).is_some());
+    let given: usize = arguments.iter().filter_map(constant).map(weight).sum();
+    let call = Expr { ty, kind: ExprKind::Call(Function { name, code }, arguments) };
+    match is_constant.then(|| call.eval(&[])) {
+        Some(Ok(value)) if weight(&value) <= MAX_FOLDED_BYTES.max(given + 8) => {
+            literal(call.ty, value)
+        }
+        _ => call,
+    }
+}
+
+impl Expr {
+    /// A field of a ROW.
+    pub(crate) fn field(self, index: usize) -> Self {
+        let Type::Row(fields) = &self.ty else { return literal(Type::Null, Value::Null) };
+        let field = fields[index].clone();
+        fold(".", (field.ty, Code::Field(index)), vec![self, text_literal(&field.name)])
+    }
+
+    #[inline]
+    pub(crate) fn eval(&self, row: &[Value]) -> Result<Value, EvalError> {
+        match &self.kind {
+            ExprKind::Column(index) => Ok(row[*index].clone()),
+            ExprKind::Literal(value) => Ok(value.clone()),
+            ExprKind::Call(function, arguments) => function.code.run(arguments, &self.ty, row),
+        }
+    }
+
+    /// Whether the value is TRUE.
+    #[inline]
+    pub(crate) fn holds(&self, row: &[Value]) -> Result<bool, EvalError> {
+        Ok(matches!(self.eval(row)?, Value::Bool(true)))
+    }
+
+    /// The value, if it exists already.
+    #[inline]
+    fn stored<'a>(&'a self, row: &'a [Value]) -> Option<&'a Value> {
+        match &self.kind {
+            ExprKind::Column(index) => Some(&row[*index]),
+            ExprKind::Literal(value) => Some(value),
+            ExprKind::Call(Function { code: Code::Field(field), .. }, arguments) => {
+                match arguments[0].kind {
+                    ExprKind::Column(index) => row[index].items().get(*field),
+                    _ => None,
+                }
+            }
+            ExprKind::Call(..) => None,
+        }
+    }
+
+    /// As `eval`, but without a copy of a column or literal.
+    #[inline]
+    pub(super) fn peek<'a>(&'a self, row: &'a [Value]) -> Outcome<Cow<'a, Value>> {
+        match self.stored(row) {
+            Some(value) => Ok(Cow::Borrowed(value)),
+            None => self.eval(row).map(Cow::Owned),
+        }
+    }
+}
+
+impl Code {
+    fn run(&self, arguments: &[Expr], ty: &Type, row: &[Value]) -> Outcome {
+        match self {
+            Self::Binary(code) => {
+                let a = match arguments[0].stored(row) {
+                    Some(value) => value,
+                    None => &arguments[0].eval(row)?,
+                };
+                let b = match arguments[1].stored(row) {
+                    Some(value) => value,
+                    None => &arguments[1].eval(row)?,
+                };
+                if a.null() || b.null() { Ok(Value::Null) } else { code(a, b, ty) }
+            }
+            Self::Strict(code) => run_strict(code, arguments, row),
+            Self::Prepared(code) => run_strict(&**code, arguments, row),
+            Self::Lazy(code) => code(arguments, row),
+            Self::Field(index) => {
+                Ok(arguments[0].peek(row)?.items().get(*index).cloned().unwrap_or_default())
+            }
+        }
+    }
+}
+
+fn run_strict(code: &Closure, arguments: &[Expr], row: &[Value]) -> Outcome {
+    let mut computed = [const { None }; 4];
+    let mut values = [&Value::Null; 4];
+    for ((argument, value), slot) in arguments.iter().zip(&mut values).zip(&mut computed) {
+        *value = match argument.stored(row) {
+            Some(value) => value,
+            None => slot.insert(argument.eval(row)?),
+        };
+        if value.null() {
+            return Ok(Value::Null);
+        }
+    }
+    code(&values[..arguments.len()])
+}

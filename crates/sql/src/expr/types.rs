@@ -1,0 +1,205 @@
+//! The names of types, and the type that two others have in common.
+
+use std::collections::BTreeSet;
+
+use sqlparser::keywords::Keyword;
+use sqlparser::parser::Parser;
+use sqlparser::tokenizer::{Token, TokenWithSpan};
+
+use crate::error::{SqlError, suggest};
+use crate::value::{Column, Type};
+
+pub(super) const MAX_PRECISION: u8 = 38;
+
+/// The most levels of ARRAY and ROW.
+pub(super) const MAX_NESTING: usize = 16;
+
+pub(super) fn is_number(ty: &Type) -> bool {
+    matches!(ty, Type::Int | Type::BigInt | Type::Double | Type::Decimal(..))
+}
+
+/// The digits of an exact number before and after the point.
+pub(super) fn exact_digits(ty: &Type) -> Option<(u8, u8)> {
+    match ty {
+        Type::Int => Some((10, 0)),
+        Type::BigInt => Some((19, 0)),
+        Type::Decimal(precision, scale) => Some((precision - scale, *scale)),
+        _ => None,
+    }
+}
+
+/// The type to which both convert implicitly.
+pub(crate) fn common_type(a: &Type, b: &Type) -> Option<Type> {
+    Some(match (a, b) {
+        _ if a == b => a.clone(),
+        (Type::Null, other) | (other, Type::Null) => other.clone(),
+        (Type::Int | Type::BigInt, Type::Int | Type::BigInt) => Type::BigInt,
+        (Type::Double, other) | (other, Type::Double) if is_number(other) => Type::Double,
+        (Type::Date | Type::Timestamp, Type::Date | Type::Timestamp) => Type::Timestamp,
+        (Type::Array(a), Type::Array(b)) => Type::Array(common_type(a, b)?.into()),
+        (Type::Row(a), Type::Row(b)) if a.len() == b.len() => {
+            let fields = a.iter().zip(b.iter()).map(|(a, b)| {
+                Some(Column { name: a.name.clone(), ty: common_type(&a.ty, &b.ty)? })
+            });
+            Type::Row(fields.collect::<Option<_>>()?)
+        }
+        _ => {
+            let (a, b) = (exact_digits(a)?, exact_digits(b)?);
+            let whole = a.0.max(b.0);
+            let scale = a.1.max(b.1).min(MAX_PRECISION - whole);
+            Type::Decimal(whole + scale, scale)
+        }
+    })
+}
+
+/// Parses a type, with ARRAY<..> and ROW<..>.
+pub(crate) fn parse_type(parser: &mut Parser<'_>) -> Result<Type, SqlError> {
+    let mut reader = Reader { parser, half_closed: false };
+    let ty = reader.any(0)?;
+    if reader.half_closed {
+        return Err(expected(">", reader.parser.peek_token_ref()));
+    }
+    Ok(ty)
+}
+
+fn expected(what: &str, found: &TokenWithSpan) -> SqlError {
+    SqlError::at(found.span, format!("expected {what}, found {found}"))
+}
+
+struct Reader<'a, 'b> {
+    parser: &'a mut Parser<'b>,
+    /// Whether the next token is `>>`, and its first half is consumed.
+    half_closed: bool,
+}
+
+impl Reader<'_, '_> {
+    fn any(&mut self, depth: usize) -> Result<Type, SqlError> {
+        let token = self.parser.next_token();
+        let Token::Word(word) = &token.token else { return Err(expected("a type", &token)) };
+        if depth > MAX_NESTING {
+            return Err(SqlError::at(
+                token.span,
+                format!("the type is nested more than {MAX_NESTING} levels deep"),
+            ));
+        }
+        match word.value.to_uppercase().as_str() {
+            "ARRAY" => {
+                self.take(&Token::Lt)?;
+                let element = self.any(depth + 1)?;
+                self.take(&Token::Gt)?;
+                Ok(Type::Array(element.into()))
+            }
+            "ROW" => self.row(depth),
+            name => {
+                let numbers = self.numbers()?;
+                let _ = match name {
+                    "DOUBLE" => self.parser.parse_keyword(Keyword::PRECISION),
+                    "TIMESTAMP" => {
+                        use Keyword::{LOCAL, TIME, WITH, WITHOUT, ZONE};
+                        self.parser.parse_keywords(&[WITHOUT, TIME, ZONE])
+                            || self.parser.parse_keywords(&[WITH, LOCAL, TIME, ZONE])
+                    }
+                    _ => false,
+                };
+                scalar(name, &numbers).map_err(|message| SqlError::at(token.span, message))
+            }
+        }
+    }
+
+    fn row(&mut self, depth: usize) -> Result<Type, SqlError> {
+        let round = self.parser.consume_token(&Token::LParen);
+        if !round {
+            self.take(&Token::Lt)?;
+        }
+        let mut fields = Vec::new();
+        let mut names = BTreeSet::new();
+        while fields.is_empty() || self.parser.consume_token(&Token::Comma) {
+            let token = self.parser.next_token();
+            let Token::Word(word) = &token.token else {
+                return Err(expected("the name of a field", &token));
+            };
+            let name = word.value.clone();
+            if !names.insert(name.clone()) {
+                return Err(SqlError::at(
+                    token.span,
+                    format!("the field `{name}` is declared twice"),
+                ));
+            }
+            fields.push(Column { name, ty: self.any(depth + 1)? });
+        }
+        self.take(if round { &Token::RParen } else { &Token::Gt })?;
+        Ok(Type::Row(fields.into()))
+    }
+
+    fn numbers(&mut self) -> Result<Vec<u64>, SqlError> {
+        let mut numbers = Vec::new();
+        if self.parser.consume_token(&Token::LParen) {
+            while numbers.is_empty() || self.parser.consume_token(&Token::Comma) {
+                let token = self.parser.next_token();
+                numbers.push(token.to_string().parse().map_err(|_| expected("a number", &token))?);
+            }
+            self.take(&Token::RParen)?;
+        }
+        Ok(numbers)
+    }
+
+    fn take(&mut self, token: &Token) -> Result<(), SqlError> {
+        let next = self.parser.peek_token_ref();
+        if *token == Token::Gt && next.token == Token::ShiftRight {
+            self.half_closed = !self.half_closed;
+        } else if next.token != *token {
+            return Err(expected(&token.to_string(), next));
+        }
+        if !self.half_closed {
+            self.parser.advance_token();
+        }
+        Ok(())
+    }
+}
+
+fn scalar(name: &str, numbers: &[u64]) -> Result<Type, String> {
+    const NAMES: [&str; 12] = [
+        "BOOLEAN",
+        "INT",
+        "INTEGER",
+        "BIGINT",
+        "DOUBLE",
+        "DECIMAL",
+        "STRING",
+        "VARCHAR",
+        "DATE",
+        "TIMESTAMP",
+        "ARRAY",
+        "ROW",
+    ];
+    let instead = |other: &str| Err(format!("the type {name} is not supported; use {other}"));
+    match (name, numbers) {
+        ("BOOLEAN", []) => Ok(Type::Boolean),
+        ("INT" | "INTEGER", []) => Ok(Type::Int),
+        ("BIGINT", []) => Ok(Type::BigInt),
+        ("DOUBLE", []) => Ok(Type::Double),
+        ("STRING", []) | ("VARCHAR", [] | [1..=u64::MAX]) => Ok(Type::String),
+        ("DATE", []) => Ok(Type::Date),
+        ("TIMESTAMP" | "TIMESTAMP_LTZ", [] | [3]) => Ok(Type::Timestamp),
+        ("TIMESTAMP" | "TIMESTAMP_LTZ", _) => {
+            Err(format!("timestamps have milliseconds; use {name}(3)"))
+        }
+        ("DECIMAL" | "DEC" | "NUMERIC", _) => match *numbers {
+            [] => Ok(Type::Decimal(10, 0)),
+            [precision @ 1..=38] => Ok(Type::Decimal(precision as u8, 0)),
+            [precision @ 1..=38, scale] if scale <= precision => {
+                Ok(Type::Decimal(precision as u8, scale as u8))
+            }
+            _ => {
+                Err("DECIMAL needs a precision of 1 to 38, and a scale of at most the precision"
+                    .into())
+            }
+        },
+        ("TINYINT" | "SMALLINT", _) => instead("INT"),
+        ("FLOAT" | "REAL", _) => instead("DOUBLE"),
+        ("CHAR" | "TEXT" | "TIME" | "BYTES" | "BINARY" | "VARBINARY", _) => instead("STRING"),
+        ("MAP" | "JSON", _) => instead("ROW<..>, or STRING with JSON_VALUE"),
+        _ if NAMES.contains(&name) => Err(format!("the type {name} does not take this length")),
+        _ => Err(format!("unknown type {name}{}", suggest(name, NAMES))),
+    }
+}
