@@ -1,5 +1,13 @@
 //! Errors in statements, with their position.
 
+use sqlparser::tokenizer::{Location, Span};
+
+pub(crate) type Result<T, E = SqlError> = std::result::Result<T, E>;
+
+/// The position of an error that concerns the whole statement.
+pub(crate) const START: Span =
+    Span { start: Location { line: 1, column: 1 }, end: Location { line: 1, column: 1 } };
+
 /// What is wrong with a statement, and where.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}, column {column}: {message}")]
@@ -13,13 +21,22 @@ pub struct SqlError {
 }
 
 impl SqlError {
-    pub(crate) fn at(span: sqlparser::tokenizer::Span, message: impl Into<String>) -> Self {
+    pub(crate) fn at(span: Span, message: impl Into<String>) -> Self {
         Self {
             line: span.start.line as u32,
             column: span.start.column as u32,
             message: message.into(),
         }
     }
+
+    /// Supplies the position if there is none: `sqlparser` has no span for some nodes.
+    pub(crate) fn or_at(self, span: Span) -> Self {
+        if self.line == 0 { Self::at(span, self.message) } else { self }
+    }
+}
+
+pub(crate) fn fail<T>(span: Span, message: impl Into<String>) -> Result<T> {
+    Err(SqlError::at(span, message))
 }
 
 /// The end of a message that proposes the candidate nearest to `name`; empty if none is near.

@@ -17,6 +17,7 @@ pub struct Query {
     pub(crate) columns: Vec<Column>,
     /// Set for a query without EMIT CHANGES.
     pub(crate) table: Option<Table>,
+    pub(crate) definitions: Vec<String>,
 }
 
 /// How the final result of a query is presented.
@@ -46,17 +47,20 @@ impl Query {
 
     /// The events that the query reads, without duplicates.
     pub fn selections(&self) -> Vec<Selection> {
-        todo!()
+        let mut selections = Vec::new();
+        for plan in self.plan.operators() {
+            if let Step::Scan { source, .. } = &plan.step
+                && !selections.contains(&source.selection)
+            {
+                selections.push(source.selection.clone());
+            }
+        }
+        selections
     }
 
     /// The CREATE statements of the sources and views that the query uses, in an order in which they can be defined.
     pub fn definitions(&self) -> &[String] {
-        todo!()
-    }
-
-    /// The plan as text, one operator a line.
-    pub fn explain(&self) -> String {
-        todo!()
+        &self.definitions
     }
 }
 

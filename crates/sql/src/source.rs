@@ -56,6 +56,10 @@ pub(crate) struct Source {
     pub(crate) watermark: Option<WatermarkRule>,
     /// Whether an event that does not fit is skipped. Otherwise it stops the query.
     pub(crate) skip_invalid: bool,
+    /// The columns that identify the versions of one row; may be empty.
+    pub(crate) primary_key: Vec<usize>,
+    /// For how many milliseconds after its end the aggregate of a window is still corrected.
+    pub(crate) lateness: i64,
 }
 
 /// WATERMARK FOR. Durations are in milliseconds.

@@ -1,0 +1,219 @@
+//! A plan with the names under which a query sees its columns, and the limits of its size.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use sqlparser::ast::Ident;
+use sqlparser::tokenizer::Span;
+
+use crate::error::{Result, fail, suggest};
+use crate::expr::{Expr, ExprKind};
+use crate::parse::query::Alias;
+use crate::plan::{Plan, Step};
+use crate::value::{Column, Type, Value};
+
+/// The columns of one table, and the keys and calls of one SELECT.
+const MAX_COLUMNS: usize = 512;
+const MAX_OPERATORS: usize = 256;
+/// The columns and expression nodes of all intermediate plans of a statement together.
+const MAX_WORK: usize = 250_000;
+
+/// Bounds the time and memory of planning, since names let a short text stand for a large plan.
+#[derive(Default)]
+pub(super) struct Budget {
+    spent: usize,
+}
+
+impl Budget {
+    pub(super) fn spend(&mut self, work: usize, span: Span) -> Result<()> {
+        self.spent += work;
+        if self.spent > MAX_WORK {
+            return fail(span, "the query is too large with its views expanded; split it");
+        }
+        Ok(())
+    }
+
+    pub(super) fn charge(&mut self, plan: &Plan, span: Span) -> Result<()> {
+        for (index, operator) in plan.operators().enumerate() {
+            if index == MAX_OPERATORS {
+                return fail(span, format!("the query has more than {MAX_OPERATORS} operators"));
+            }
+            let exprs = match &operator.step {
+                Step::Project(exprs) => exprs.iter().map(Expr::weight).sum(),
+                Step::Filter(expr) | Step::Join { condition: Some(expr), .. } => expr.weight(),
+                Step::Values(rows) => rows.iter().map(Vec::len).sum(),
+                _ => 0,
+            };
+            self.spend(1 + operator.columns.len() + exprs, span)?;
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn check_width(columns: usize, span: Span) -> Result<()> {
+    if columns > MAX_COLUMNS {
+        return fail(span, format!("expected at most {MAX_COLUMNS} columns"));
+    }
+    Ok(())
+}
+
+#[derive(Clone)]
+pub(super) struct Name {
+    pub(super) table: Option<String>,
+    pub(super) column: String,
+    /// USING has replaced the column, so that it needs the name of its table.
+    pub(super) hidden: bool,
+}
+
+impl Name {
+    pub(super) fn new(column: impl Into<String>) -> Self {
+        Self { table: None, column: column.into(), hidden: false }
+    }
+
+    pub(super) fn is_in(&self, table: Option<&Ident>) -> bool {
+        table.map_or(!self.hidden, |table| self.table.as_ref() == Some(&table.value))
+    }
+}
+
+#[derive(Clone)]
+pub(super) struct Relation {
+    pub(super) plan: Plan,
+    /// The first columns of the plan; any others only serve ORDER BY.
+    pub(super) names: Vec<Name>,
+}
+
+impl Relation {
+    /// One row without columns: the input of a SELECT without FROM.
+    pub(super) fn unit() -> Self {
+        Self { plan: Plan::leaf(Step::Values(vec![Vec::new()]), Vec::new()), names: Vec::new() }
+    }
+
+    /// The columns, with a number appended to a repeated name, as in Flink.
+    pub(super) fn columns(&self) -> Vec<Column> {
+        let mut taken = BTreeSet::new();
+        let mut numbers = BTreeMap::new();
+        let unique = |(Name { column: stem, .. }, Column { ty, .. }): (&Name, &Column)| {
+            let mut name = stem.clone();
+            while !taken.insert(name.clone()) {
+                let number = numbers.entry(stem.clone()).and_modify(|n| *n += 1).or_insert(0);
+                name = format!("{stem}{number}");
+            }
+            Column { name, ty: ty.clone() }
+        };
+        self.names.iter().zip(&self.plan.columns).map(unique).collect()
+    }
+
+    pub(super) fn rename(&mut self, Alias { name: table, columns }: &Alias) -> Result<()> {
+        let visible: Vec<_> = self.names.iter_mut().filter(|name| !name.hidden).collect();
+        if !columns.is_empty() && columns.len() != visible.len() {
+            let message =
+                format!("expected {} column names, found {}", visible.len(), columns.len());
+            return fail(columns[0].span, message);
+        }
+        for (name, column) in visible.into_iter().zip(columns) {
+            name.column.clone_from(&column.value);
+        }
+        for name in &mut self.names {
+            name.table = (!name.hidden).then(|| table.value.clone());
+        }
+        Ok(())
+    }
+
+    pub(super) fn find(&self, table: Option<&Ident>, column: &Ident) -> Result<usize> {
+        let name = &column.value;
+        let visible = || self.names.iter().enumerate().filter(|(_, it)| it.is_in(table));
+        let mut found = visible().filter(|(_, it)| it.column == *name);
+        match (found.next(), found.next()) {
+            (Some((index, _)), None) => Ok(index),
+            (Some((_, first)), Some((_, second))) => {
+                let advice = match (&first.table, &second.table) {
+                    (Some(a), Some(b)) if a != b => format!("write `{a}.{name}` or `{b}.{name}`"),
+                    _ => "use an alias".into(),
+                };
+                fail(column.span, format!("the column `{name}` is ambiguous; {advice}"))
+            }
+            _ => unknown("column", column, visible().map(|(_, it)| it.column.as_str())),
+        }
+    }
+
+    pub(super) fn tables(&self) -> impl Iterator<Item = &str> {
+        self.names.iter().filter_map(|name| name.table.as_deref())
+    }
+
+    /// Resolves `[table.]column[.field]...`.
+    pub(super) fn resolve(&self, path: &[Ident]) -> Result<Expr> {
+        let first = &path[0];
+        let is_table = path.len() > 1 && self.tables().any(|table| table == first.value);
+        let has = |table, column: &Ident| {
+            self.names.iter().any(|it| it.is_in(table) && it.column == column.value)
+        };
+        let (index, fields) = if is_table && (has(Some(first), &path[1]) || !has(None, first)) {
+            (self.find(Some(first), &path[1])?, &path[2..])
+        } else if path.len() == 1 || has(None, first) {
+            (self.find(None, first)?, &path[1..])
+        } else {
+            let columns = self.names.iter().map(|it| it.column.as_str());
+            return unknown("table or column", first, self.tables().chain(columns));
+        };
+        fields.iter().try_fold(self.plan.column(index), |expr, field| {
+            let Type::Row(columns) = &expr.ty else {
+                return fail(
+                    field.span,
+                    format!("expected a ROW before `{field}`, found {}", expr.ty),
+                );
+            };
+            match columns.iter().position(|column| column.name == field.value) {
+                Some(index) => Ok(expr.field(index)),
+                None => unknown("field", field, columns.iter().map(|column| column.name.as_str())),
+            }
+        })
+    }
+}
+
+/// The error for a name that is not among the candidates: it proposes the nearest, or the first few.
+pub(super) fn unknown<'a, T>(
+    what: &str,
+    name: &Ident,
+    candidates: impl IntoIterator<Item = &'a str>,
+) -> Result<T> {
+    const LISTED: usize = 8;
+    let mut candidates: Vec<_> = candidates.into_iter().collect();
+    candidates.dedup();
+    let mut hint = suggest(&name.value, candidates.iter().copied());
+    if hint.is_empty() && !candidates.is_empty() {
+        let more = if candidates.len() > LISTED { ", ..." } else { "" };
+        candidates.truncate(LISTED);
+        hint = format!("; expected one of `{}`{more}", candidates.join("`, `"));
+    }
+    fail(name.span, format!("unknown {what} `{}`{hint}", name.value))
+}
+
+/// Checks that a column can serve as the time of `operator`.
+pub(super) fn check_time(plan: &Plan, time: usize, operator: &str, span: Span) -> Result<()> {
+    if plan.updating {
+        return fail(
+            span,
+            format!("{operator} needs an input that only inserts, but this one updates"),
+        );
+    }
+    if plan.roles()[time].is_time() {
+        return Ok(());
+    }
+    let mut message = format!(
+        "{operator} needs a time attribute: a column with a WATERMARK, window_time or PROCTIME()"
+    );
+    if plan.columns[time].ty == Type::Timestamp && !plan.inputs.is_empty() {
+        message += "; a computation, a regular join, GROUP BY, LEAD or PROCTIME() leaves a plain timestamp";
+    }
+    fail(span, message)
+}
+
+/// The value of an expression without columns, converted to `ty`.
+pub(super) fn constant(expr: Expr, ty: &Type, span: Span, budget: &mut Budget) -> Result<Value> {
+    if expr.reads().next().is_some() {
+        return fail(span, "expected a constant");
+    }
+    let mut expr = expr.cast(ty).or_else(|message| fail(span, message))?;
+    let value = expr.eval(&[]).or_else(|error| fail(span, error.to_string()))?;
+    expr.kind = ExprKind::Literal(value.clone());
+    budget.spend(expr.weight(), span).map(|()| value)
+}

@@ -1,0 +1,206 @@
+//! Checks CREATE SOURCE, and describes its columns.
+
+use std::sync::Arc;
+
+use sqlparser::ast::{self, Ident, Spanned};
+
+use super::calls::is_proctime;
+use super::relation::{Budget, Name, Relation, check_width, unknown};
+use super::scope::{Level, Scope};
+use crate::error::{Result, fail};
+use crate::explain::duration;
+use crate::parse::statement::{Content, Schema};
+use crate::plan::{Plan, Step};
+use crate::rewrite::scalar::MAX_DURATION;
+use crate::source::{Field, Origin, Selection, Source, WatermarkRule};
+use crate::value::{Column, Type};
+
+const METADATA: [(&str, Origin); 7] = [
+    ("stream", Origin::Stream),
+    ("version", Origin::Version),
+    ("position", Origin::Position),
+    ("type", Origin::Type),
+    ("time", Origin::Time),
+    ("record_time", Origin::RecordTime),
+    ("tags", Origin::Tags),
+];
+
+pub(super) fn source(
+    name: &Ident,
+    schema: &Schema,
+    selection: &Selection,
+    budget: &mut Budget,
+) -> Result<Relation> {
+    check_width(schema.columns.len(), name.span)?;
+    let mut fields = Vec::new();
+    let mut formulas = Vec::new();
+    for (index, (name, content)) in schema.columns.iter().enumerate() {
+        if schema.columns[..index].iter().any(|(other, _)| other.value == name.value) {
+            return fail(name.span, format!("the column `{}` is declared twice", name.value));
+        }
+        let (ty, origin, not_null) = match content {
+            Content::Field { ty, metadata: None, not_null } => (ty, Origin::Data, *not_null),
+            Content::Field { ty, metadata: Some(key), not_null } => {
+                (ty, origin(key, ty)?, *not_null)
+            }
+            Content::Computed(ast) if is_proctime(ast) => {
+                (&Type::Timestamp, Origin::RecordTime, false)
+            }
+            Content::Computed(ast) => {
+                formulas.push((name, ast));
+                continue;
+            }
+        };
+        let column = Column { name: name.value.clone(), ty: ty.clone() };
+        fields.push(Field { column, origin, not_null });
+    }
+    let mut row = Relation::unit();
+    row.plan.columns.extend(fields.iter().map(|field| field.column.clone()));
+    row.names.extend(fields.iter().map(|field| Name::new(&field.column.name)));
+    let mut scope = Scope::new(&row, budget);
+    let computed = formulas.iter().map(|(_, ast)| scope.bind(ast, Level::Columns));
+    let computed = computed.collect::<Result<Vec<_>>>()?;
+    for ((name, _), expr) in formulas.iter().zip(&computed) {
+        row.plan.columns.push(Column { name: name.value.clone(), ty: expr.ty.clone() });
+        row.names.push(Name::new(&name.value));
+    }
+    let rule = schema.watermark.as_ref().map(|(name, ast)| watermark(&row, name, ast, budget));
+    let mut source = Source {
+        name: name.value.clone(),
+        selection: selection.clone(),
+        fields,
+        computed,
+        watermark: rule.transpose()?,
+        skip_invalid: false,
+        primary_key: schema
+            .primary_key
+            .iter()
+            .map(|it| row.find(None, it))
+            .collect::<Result<_>>()?,
+        lateness: 0,
+    };
+    for (key, value) in &schema.options {
+        set(&mut source, key, value)?;
+    }
+    let declared = schema.columns.iter().map(|(name, _)| row.find(None, name));
+    let declared = declared.collect::<Result<Vec<_>>>()?;
+    let names = declared.iter().map(|index| row.names[*index].clone()).collect();
+    row.plan.step = Step::Scan { source: Arc::new(source), used: vec![true; declared.len()] };
+    Ok(Relation { plan: row.plan.pick(declared), names })
+}
+
+fn origin(key: &Ident, declared: &Type) -> Result<Origin> {
+    let Some((name, origin)) = METADATA.into_iter().find(|(name, _)| *name == key.value) else {
+        return unknown("metadata", key, METADATA.map(|(name, _)| name));
+    };
+    let ty = match origin {
+        Origin::Version | Origin::Position => Type::BigInt,
+        Origin::Time | Origin::RecordTime => Type::Timestamp,
+        Origin::Tags => Type::Array(Arc::new(Type::String)),
+        _ => Type::String,
+    };
+    if ty != *declared {
+        return fail(key.span, format!("expected the type {ty} for `{name}`, found {declared}"));
+    }
+    Ok(origin)
+}
+
+fn watermark(
+    row: &Relation,
+    name: &Ident,
+    ast: &ast::Expr,
+    budget: &mut Budget,
+) -> Result<WatermarkRule> {
+    let column = row.find(None, name)?;
+    let ty = &row.plan.columns[column].ty;
+    if *ty != Type::Timestamp {
+        return fail(
+            name.span,
+            format!("expected a TIMESTAMP column for the watermark, found {ty}"),
+        );
+    }
+    match Scope::new(row, budget).bind(ast, Level::Columns)?.as_shifted() {
+        Some((read, shift @ ..=0)) if read == column => {
+            Ok(WatermarkRule { column, delay: -shift, idle_timeout: None })
+        }
+        _ => fail(ast.span(), format!("expected {name}, or {name} minus a constant interval")),
+    }
+}
+
+fn set(source: &mut Source, key: &Ident, value: &Ident) -> Result<()> {
+    match (key.value.as_str(), &mut source.watermark) {
+        ("types", _) => {
+            source.selection.types = value.value.split(',').map(|it| it.trim().into()).collect();
+            if source.selection.types.iter().any(String::is_empty) {
+                return fail(value.span, "expected event types with commas between them");
+            }
+        }
+        ("on-error", _) => match value.value.as_str() {
+            choice @ ("skip" | "fail") => source.skip_invalid = choice == "skip",
+            _ => return unknown("value", value, ["skip", "fail"]),
+        },
+        ("allowed-lateness" | "idle-timeout", None) => {
+            return fail(key.span, format!("the option '{key}' needs a WATERMARK"));
+        }
+        ("allowed-lateness", _) => source.lateness = millis(value)?,
+        ("idle-timeout", Some(rule)) => {
+            rule.idle_timeout = Some(millis(value)?).filter(|it| *it > 0)
+        }
+        _ => {
+            return unknown(
+                "option",
+                key,
+                ["types", "on-error", "allowed-lateness", "idle-timeout"],
+            );
+        }
+    }
+    Ok(())
+}
+
+/// A duration as Flink's options write it.
+fn millis(text: &Ident) -> Result<i64> {
+    let number = text.value.trim_end_matches(char::is_alphabetic);
+    let unit = match &text.value[number.len()..] {
+        "ms" | "millisecond" | "milliseconds" => Some(1),
+        "s" | "sec" | "second" | "seconds" => Some(1000),
+        "m" | "min" | "minute" | "minutes" => Some(60_000),
+        "h" | "hour" | "hours" => Some(3_600_000),
+        "d" | "day" | "days" => Some(86_400_000),
+        _ => None,
+    };
+    match unit.and_then(|unit| number.trim().parse::<i64>().ok()?.checked_mul(unit)) {
+        Some(millis @ 0..=MAX_DURATION) => Ok(millis),
+        _ => fail(text.span, "expected a duration in ms, s, min, h or d, such as '10 s'"),
+    }
+}
+
+/// What DESCRIBE shows beside each column.
+pub(super) fn remarks(plan: &Plan) -> Vec<String> {
+    let (scan, exprs) = match &plan.step {
+        Step::Project(exprs) => (&plan.inputs[0], exprs.clone()),
+        _ => (plan, plan.identity()),
+    };
+    (exprs.iter().zip(plan.roles()))
+        .map(|(expr, role)| match (&scan.step, expr.as_column()) {
+            _ if role.is_clock() => "PROCTIME()".into(),
+            (Step::Scan { source, .. }, Some(index)) => declared(source, &scan.columns, index),
+            _ if role.is_time() => "time attribute".into(),
+            _ => String::new(),
+        })
+        .collect()
+}
+
+fn declared(source: &Source, columns: &[Column], index: usize) -> String {
+    let mut parts = Vec::new();
+    if let Some(field) = source.fields.get(index) {
+        let metadata = METADATA.iter().find(|(_, origin)| *origin == field.origin);
+        parts.extend(field.not_null.then(|| "NOT NULL".into()));
+        parts.extend(metadata.map(|(name, _)| format!("METADATA FROM '{name}'")));
+    } else {
+        parts.push(format!("AS {}", source.computed[index - source.fields.len()].show(columns)));
+    }
+    parts.extend(source.primary_key.contains(&index).then(|| "PRIMARY KEY".into()));
+    let rule = source.watermark.filter(|rule| rule.column == index);
+    parts.extend(rule.map(|rule| format!("WATERMARK with a delay of {}", duration(rule.delay))));
+    parts.join(", ")
+}

@@ -1,0 +1,160 @@
+//! A plan as text, for EXPLAIN.
+
+use crate::plan::{Frame, Plan, Query, SortKey, Step, Timing, Window};
+use crate::source::Source;
+use crate::value::Column;
+
+impl Query {
+    /// The plan as text, one operator a line, each above its indented inputs.
+    pub fn explain(&self) -> String {
+        let mode = match &self.table {
+            Some(_) => "Final rows",
+            None if self.plan.updating => "Changes",
+            None => "Inserts",
+        };
+        let mut text = mode.to_owned() + &list("", self.columns.iter().map(|it| it.name.clone()));
+        if let Some(table) = &self.table {
+            text += &order(&table.order, &self.plan.columns);
+            text.extend(table.limit.map(|limit| format!(" limit={limit}")));
+            text.extend((table.offset > 0).then(|| format!(" offset={}", table.offset)));
+        }
+        let mut shown = Vec::new();
+        let mut open = vec![(&self.plan, 1)];
+        while let Some((plan, depth)) = open.pop() {
+            text.extend(["\n", &"  ".repeat(depth), &line(plan)]);
+            if shown.contains(&plan) {
+                text += " (shared)";
+            } else {
+                shown.push(plan);
+                open.extend(plan.inputs.iter().rev().map(|input| (input, depth + 1)));
+            }
+        }
+        text
+    }
+}
+
+/// The units of durations, in milliseconds.
+const UNITS: [(i64, &str); 4] = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "min"), (1000, "s")];
+
+pub(crate) fn duration(millis: i64) -> String {
+    let unit = UNITS.into_iter().find(|(size, _)| millis != 0 && millis % size == 0);
+    let (size, name) = unit.unwrap_or((1, "ms"));
+    format!("{}{name}", millis / size)
+}
+
+/// Nothing if there are no items.
+fn list(label: &str, items: impl Iterator<Item = String>) -> String {
+    let items = items.collect::<Vec<_>>().join(", ");
+    if items.is_empty() { items } else { format!(" {label}[{items}]") }
+}
+
+fn order(keys: &[SortKey], input: &[Column]) -> String {
+    let key = |key: &SortKey| {
+        input[key.column].name.clone()
+            + match (key.descending, key.nulls_first) {
+                (false, true) => "",
+                (false, false) => " NULLS LAST",
+                (true, false) => " DESC",
+                (true, true) => " DESC NULLS FIRST",
+            }
+    };
+    list("order=", keys.iter().map(key))
+}
+
+fn windows(window: Window, time: &Column) -> String {
+    let (name, mut sizes, offset) = match window {
+        Window::Tumble { size, offset } => ("TUMBLE", vec![size], offset),
+        Window::Hop { slide, size, offset } => ("HOP", vec![slide, size], offset),
+        Window::Cumulate { step, size, offset } => ("CUMULATE", vec![step, size], offset),
+        Window::Session { gap } => ("SESSION", vec![gap], 0),
+    };
+    sizes.extend((offset != 0).then_some(offset));
+    let sizes: Vec<_> = sizes.into_iter().map(duration).collect();
+    format!("{name}({}, {})", time.name, sizes.join(", "))
+}
+
+fn scan(source: &Source, columns: &[Column], used: &[bool]) -> String {
+    let read = columns.iter().zip(used).filter(|(_, used)| **used);
+    let watermark = (source.watermark.iter())
+        .map(|rule| format!("{} - {}", columns[rule.column].name, duration(rule.delay)));
+    format!("Scan {}", source.name)
+        + &list("", read.map(|(column, _)| column.name.clone()))
+        + &list("watermark=", watermark)
+}
+
+fn line(plan: &Plan) -> String {
+    let input = &plan.inputs.first().unwrap_or(plan).columns;
+    let names =
+        |label, columns: &[usize]| list(label, columns.iter().map(|n| input[*n].name.clone()));
+    match &plan.step {
+        Step::Scan { source, used } => scan(source, input, used),
+        Step::Values(rows) => format!("Values rows={}", rows.len()),
+        Step::Filter(condition) => format!("Filter [{}]", condition.label(input)),
+        Step::Project(exprs) => {
+            let items = exprs.iter().zip(&plan.columns).map(|(expr, Column { name, .. })| {
+                let text = expr.label(input);
+                if text == *name { text } else { format!("{text} AS {name}") }
+            });
+            format!("Project{}", list("", items))
+        }
+        Step::Union => "Union".into(),
+        Step::LogTime => "LogTime".into(),
+        Step::Windows { time, window, partition } => {
+            format!("Windows {}", windows(*window, &input[*time])) + &names("partition=", partition)
+        }
+        Step::WindowAggregate { time, window, lateness, keys, calls } => {
+            format!("WindowAggregate {}", windows(*window, &input[*time]))
+                + &names("keys=", keys)
+                + &list("calls=", calls.iter().map(|call| call.label(input)))
+                + &list("lateness=", (*lateness > 0).then(|| duration(*lateness)).into_iter())
+        }
+        Step::Aggregate { keys, calls } => {
+            format!("Aggregate{}", names("keys=", keys))
+                + &list("calls=", calls.iter().map(|call| call.label(input)))
+        }
+        Step::TopN { partition, order: keys, limit, numbered, window_end, .. } => {
+            format!("{}TopN limit={limit}", if window_end.is_some() { "Window" } else { "" })
+                + &names("partition=", partition)
+                + &order(keys, input)
+                + if *numbered { " numbered" } else { "" }
+        }
+        Step::Over { time, partition, frame, calls } => {
+            let (unit, extent) = match frame {
+                Frame::Rows(rows) => ("rows", rows.map(|rows| rows.to_string())),
+                Frame::Range(range) => ("range", range.map(duration)),
+            };
+            format!("Over {unit}={}", extent.as_deref().unwrap_or("unbounded"))
+                + &names("partition=", partition)
+                + &names("order=", &[*time])
+                + &list("calls=", calls.iter().map(|call| call.label(input)))
+        }
+        Step::Join { kind, keys, condition, timing } => {
+            let mut both = plan.columns.clone();
+            for (index, column) in both.iter_mut().enumerate() {
+                column.name.insert_str(0, if index < input.len() { "l." } else { "r." });
+            }
+            let (left, right) = both.split_at(input.len());
+            let (name, times) = timed(*timing, left, right);
+            let keys = keys.iter().map(|(l, r)| format!("{} = {}", left[*l].name, right[*r].name));
+            format!("{name} {}", format!("{kind:?}").to_lowercase())
+                + &list("keys=", keys)
+                + &list("time=", times.into_iter())
+                + &list("condition=", condition.iter().map(|condition| condition.label(&both)))
+        }
+    }
+}
+
+/// The name of a join, and its condition on time.
+fn timed(timing: Timing, left: &[Column], right: &[Column]) -> (&'static str, Option<String>) {
+    let pair = |(l, r): (usize, usize), sign| format!("{} {sign} {}", right[r].name, left[l].name);
+    match timing {
+        Timing::Always => ("Join", None),
+        Timing::Interval { times, lower, upper } => {
+            let bounds = [duration(lower), pair(times, "-"), duration(upper)];
+            ("IntervalJoin", Some(bounds.join(" <= ")))
+        }
+        Timing::Window { ends } => ("WindowJoin", Some(pair(ends, "="))),
+        Timing::AsOf { times } => ("TemporalJoin", Some(pair(times, "<="))),
+        Timing::Latest => ("TemporalJoin", Some("latest".into())),
+    }
+}

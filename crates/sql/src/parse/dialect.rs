@@ -1,0 +1,145 @@
+//! Flink's expressions for `sqlparser`, with bounds on their depth and on the parser's work.
+//!
+//! The parser limits only its own recursion. A chain such as `1 + 1 + ...` needs none, but gives a
+//! tree whose `Drop` overflows the stack. So the dialect measures each node while it is parsed.
+
+use std::cell::{Cell, OnceCell};
+
+use sqlparser::ast::Expr;
+use sqlparser::dialect::Dialect;
+use sqlparser::keywords::Keyword;
+use sqlparser::parser::{Parser, ParserError};
+use sqlparser::tokenizer::Token;
+
+use crate::error::SqlError;
+
+/// The longest path in the tree of an expression, in nodes.
+const MAX_HEIGHT: usize = 100;
+/// How many nodes of one statement are parsed, including those that backtracking discards.
+const MAX_ATTEMPTS: usize = 50_000;
+
+/// Words that are names only in backticks. Flink reserves all of them.
+pub(crate) const RESERVED: &str = "AND AS BY CROSS DISTINCT ELSE END EXCEPT FETCH FOR FROM FULL \
+    GROUP HAVING INNER INTERSECT JOIN LATERAL LEFT LIMIT MATCH_RECOGNIZE MINUS NATURAL OFFSET ON OR \
+    ORDER OUTER QUALIFY RIGHT SELECT TABLESAMPLE THEN UNION USING WHEN WHERE WINDOW WITH";
+
+/// The other words of the language, without its scalar functions.
+pub(crate) const KEYWORDS: &str = "ALL ARRAY ASC AVG BETWEEN BIGINT BOOLEAN CASE CHANGES COUNT \
+    CREATE CUMULATE CURRENT DATE DAY DECIMAL DESC DESCRIBE DESCRIPTOR DOUBLE DROP EMIT ENFORCED \
+    EXISTS EXPLAIN FALSE FILTER FIRST HOP HOUR IF IN INSERT INT INTERVAL INTO IS KEY LAG LAST LEAD \
+    LIKE MAX METADATA MIN MINUTE NOT NULL NULLS OF OVER PARTITION PAUSE PRECEDING PREFIX PRIMARY \
+    PROCTIME QUERIES QUERY RANGE RESUME ROW ROWS ROW_NUMBER SECOND SESSION SHOW SOURCE SOURCES \
+    STREAM STRING SUM SYSTEM_TIME TABLE TIMESTAMP TRUE TUMBLE UNBOUNDED VALUES VIEW VIEWS WATERMARK";
+
+/// Whether the token is one of the space-separated `words`, without backticks.
+pub(super) fn is_among(token: &Token, words: &str) -> bool {
+    matches!(token, Token::Word(word) if word.quote_style.is_none()
+        && words.split(' ').any(|other| other.eq_ignore_ascii_case(&word.value)))
+}
+
+/// The dialect for one statement.
+#[derive(Debug, Default)]
+pub(super) struct Flink {
+    /// Set while a hook calls the parser, which calls the same hook first.
+    reentered: Cell<bool>,
+    /// The height of the node that was completed last.
+    last: Cell<usize>,
+    /// The greatest height among the children of the node that is being parsed.
+    children: Cell<usize>,
+    attempts: Cell<usize>,
+    /// An error that backtracking must not hide.
+    pub(super) refusal: OnceCell<SqlError>,
+}
+
+impl Flink {
+    fn refuse(&self, parser: &Parser<'_>, message: &str) -> Result<Expr, ParserError> {
+        self.refusal.get_or_init(|| SqlError::at(parser.peek_token_ref().span, message));
+        Err(ParserError::RecursionLimitExceeded)
+    }
+
+    fn measure(
+        &self,
+        parser: &mut Parser<'_>,
+        left: usize,
+        parse: impl FnOnce(&mut Parser<'_>) -> Result<Expr, ParserError>,
+    ) -> Result<Expr, ParserError> {
+        self.attempts.set(self.attempts.get() + 1);
+        if self.attempts.get() > MAX_ATTEMPTS || self.refusal.get().is_some() {
+            return self.refuse(parser, "the expression is too complex");
+        }
+        let siblings = self.children.replace(left);
+        self.reentered.set(true);
+        let parsed = parse(parser);
+        let height = self.children.get()
+            + match &parsed {
+                Ok(Expr::CompoundFieldAccess { access_chain, .. }) => 1 + access_chain.len(),
+                _ => 1,
+            };
+        self.last.set(height);
+        self.children.set(siblings.max(height));
+        if height > MAX_HEIGHT {
+            let message = format!("the expression chains more than {MAX_HEIGHT} operations");
+            return self.refuse(parser, &message);
+        }
+        parsed
+    }
+}
+
+impl Dialect for Flink {
+    fn is_delimited_identifier_start(&self, c: char) -> bool {
+        c == '`'
+    }
+
+    fn is_identifier_start(&self, c: char) -> bool {
+        c.is_alphabetic() || c == '_'
+    }
+
+    fn is_identifier_part(&self, c: char) -> bool {
+        c.is_alphanumeric() || c == '_' || c == '$'
+    }
+
+    fn supports_filter_during_aggregation(&self) -> bool {
+        true
+    }
+
+    fn supports_named_fn_args_with_rarrow_operator(&self) -> bool {
+        false
+    }
+
+    /// After an error in one of these, a second attempt as a name would hide the error's position.
+    fn is_reserved_for_identifier(&self, keyword: Keyword) -> bool {
+        use Keyword::{ARRAY, CASE, CAST, EXTRACT, INTERVAL, NOT, TRIM, TRY_CAST};
+        matches!(keyword, ARRAY | CASE | CAST | EXTRACT | INTERVAL | NOT | TRIM | TRY_CAST)
+    }
+
+    fn parse_prefix(&self, parser: &mut Parser<'_>) -> Option<Result<Expr, ParserError>> {
+        if self.reentered.take() {
+            return None;
+        }
+        let [next, after] = parser.peek_tokens_ref();
+        let before = &parser.get_current_token().token;
+        if *before == Token::LParen && is_among(&next.token, "SELECT WITH") {
+            return Some(self.refuse(parser, "a subquery is supported only in FROM; use a join"));
+        }
+        let call = after.token == Token::LParen && is_among(&next.token, "LEFT RIGHT");
+        // After a period the parser recurses without counting, so only a plain name may follow.
+        if *before == Token::Period || is_among(&next.token, RESERVED) && !call {
+            return Some(parser.expected_ref("an expression", next));
+        }
+        Some(self.measure(parser, 0, |parser| {
+            parser.parse_prefix().and_then(|root| parser.parse_compound_expr(root, Vec::new()))
+        }))
+    }
+
+    fn parse_infix(
+        &self,
+        parser: &mut Parser<'_>,
+        left: &Expr,
+        precedence: u8,
+    ) -> Option<Result<Expr, ParserError>> {
+        (!self.reentered.take()).then(|| {
+            let parse = |parser: &mut Parser<'_>| parser.parse_infix(left.clone(), precedence);
+            self.measure(parser, self.last.get(), parse)
+        })
+    }
+}

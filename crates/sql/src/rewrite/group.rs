@@ -1,0 +1,87 @@
+//! Chooses the operator for GROUP BY.
+//!
+//! Grouping by both bounds of a window gives one final row when the window closes. If possible, the
+//! aggregation assigns the windows itself, so that a row is not copied for each of them.
+
+use super::build::intern;
+use super::roles::Role;
+use super::scalar::integer;
+use crate::expr::Expr;
+use crate::plan::{Call, Plan, Step, Window};
+use crate::value::Type;
+
+impl Plan {
+    /// Gives the keys, then the calls.
+    pub(crate) fn group(self, keys: Vec<usize>, calls: Vec<Call>) -> Self {
+        let roles = self.roles();
+        let Some(end) = window_end(&roles, &keys) else {
+            return self.then(Step::Aggregate { keys, calls });
+        };
+        let mut own: Vec<_> = keys.iter().copied().filter(|n| !roles[*n].is_window()).collect();
+        let reads_window = calls.iter().filter_map(|it| it.argument).any(|n| roles[n].is_window());
+        let fused = unassigned(&self).filter(|(_, window, partition)| {
+            let same = || {
+                own.iter().all(|n| partition.contains(n))
+                    && partition.iter().all(|n| own.contains(n))
+            };
+            !reads_window && (!matches!(window, Window::Session { .. }) || same())
+        });
+        let (input, time, window) = if let Some((input, window, _)) = fused {
+            (input, end, window)
+        } else {
+            for start in keys.iter().filter(|n| roles[**n] == Role::Start) {
+                intern(&mut own, *start);
+            }
+            let last = Expr::call("-", vec![self.column(end), integer(1, Type::Interval)]);
+            let input = self.append(last.expect("the end of a window is a timestamp"));
+            (input, roles.len(), Window::Tumble { size: 1, offset: 0 })
+        };
+        let lateness = if let Role::Time { lateness } = input.roles()[time] { lateness } else { 0 };
+        let start = own.len() + calls.len();
+        let position = |key: &usize| match roles[*key] {
+            Role::End => start + 1,
+            Role::Last => start + 2,
+            _ => own.iter().position(|other| other == key).unwrap_or(start),
+        };
+        let output: Vec<_> = keys.iter().map(position).chain(own.len()..start).collect();
+        input.then(Step::WindowAggregate { time, window, lateness, keys: own, calls }).pick(output)
+    }
+
+    pub(crate) fn distinct(self) -> Self {
+        let keys = (0..self.columns.len()).collect();
+        self.group(keys, Vec::new())
+    }
+}
+
+/// The end of a window among `keys`, if they also contain its start.
+pub(crate) fn window_end(roles: &[Role], keys: &[usize]) -> Option<usize> {
+    let find = |role| keys.iter().copied().find(|key| roles[*key] == role);
+    find(Role::Start).and(find(Role::End))
+}
+
+/// The plan without its window function and with the time in place of each window column, then the
+/// window and its partition. None if anything in between depends on the windows.
+fn unassigned(plan: &Plan) -> Option<(Plan, Window, Vec<usize>)> {
+    let input = plan.inputs.first()?;
+    let roles = input.roles();
+    let independent = |expr: &Expr| !expr.reads().any(|n| roles[n].is_window());
+    match &plan.step {
+        Step::Windows { time, window, partition } => {
+            let columns = (0..input.columns.len()).chain([*time; 3]);
+            Some((input.clone().pick(columns), *window, partition.clone()))
+        }
+        Step::Project(exprs)
+            if exprs.iter().all(|it| it.as_column().is_some() || independent(it)) =>
+        {
+            let (input, window, partition) = unassigned(input)?;
+            let find = |n| exprs.iter().position(|expr| expr.as_column() == Some(n));
+            let partition = partition.into_iter().map(find).collect::<Option<_>>()?;
+            Some((input.project(exprs.clone()), window, partition))
+        }
+        Step::Filter(condition) if independent(condition) => match unassigned(input)? {
+            (_, Window::Session { .. }, _) => None,
+            (input, window, partition) => Some((input.then(plan.step.clone()), window, partition)),
+        },
+        _ => None,
+    }
+}

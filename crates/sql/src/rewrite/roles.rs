@@ -1,0 +1,155 @@
+//! Derives which columns of a plan are time attributes or the bounds of a window.
+
+use crate::plan::{JoinKind, OverCall, Plan, Step, Timing};
+use crate::source::Origin;
+use crate::value::Type;
+
+/// The limit of a ROW_NUMBER that no filter has limited yet.
+pub(crate) const UNLIMITED: u64 = u64::MAX;
+
+/// What is known about a column. In one relation, all ends of windows are equal.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Role {
+    Plain,
+    /// The watermark applies to it.
+    Time {
+        lateness: i64,
+    },
+    /// Log time. The watermark applies to it only if it is `driving`.
+    Clock {
+        driving: bool,
+    },
+    /// A time attribute that a window function has used.
+    Spent,
+    Start,
+    /// The row arrives before the watermark closes this window.
+    End,
+    /// `window_time`: 1 ms before the end.
+    Last,
+}
+
+impl Role {
+    pub(crate) fn is_event_time(self) -> bool {
+        matches!(self, Self::Time { .. } | Self::Last)
+    }
+
+    pub(crate) fn is_clock(self) -> bool {
+        matches!(self, Self::Clock { .. })
+    }
+
+    pub(crate) fn is_time(self) -> bool {
+        self.is_event_time() || self.is_clock()
+    }
+
+    pub(crate) fn is_window(self) -> bool {
+        matches!(self, Self::Start | Self::End | Self::Last)
+    }
+
+    fn only_if(self, kept: bool) -> Self {
+        if kept { self } else { Self::Plain }
+    }
+
+    fn union(self, other: Self) -> Self {
+        match (self, other) {
+            _ if self == other => self,
+            (Self::Time { lateness: a }, Self::Time { lateness: b }) => {
+                Self::Time { lateness: a.max(b) }
+            }
+            _ if self.is_clock() && other.is_clock() => Self::Clock { driving: false },
+            _ => Self::Time { lateness: 0 }.only_if(self.is_event_time() && other.is_event_time()),
+        }
+    }
+}
+
+impl Plan {
+    /// The role of each column.
+    pub(crate) fn roles(&self) -> Vec<Role> {
+        let mut roles = Vec::new();
+        if !self.updating {
+            for input in &self.inputs {
+                roles.extend(input.roles());
+            }
+            roles = self.roles_after(roles);
+        }
+        roles.resize(self.columns.len(), Role::Plain);
+        roles
+    }
+
+    /// The roles of the first columns, given those of all inputs in a row.
+    fn roles_after(&self, input: Vec<Role>) -> Vec<Role> {
+        const WINDOW: [Role; 3] = [Role::Start, Role::End, Role::Last];
+        let width = self.columns.len();
+        let keep = |kept: &dyn Fn(usize, Role) -> bool| -> Vec<Role> {
+            input.iter().enumerate().map(|(n, role)| role.only_if(kept(n, *role))).collect()
+        };
+        match &self.step {
+            Step::Scan { source, .. } => (0..width)
+                .map(|n| match source.watermark {
+                    Some(rule) if rule.column == n => Role::Time { lateness: source.lateness },
+                    _ => Role::Clock { driving: false }.only_if(source.fields.get(n).is_some_and(
+                        |it| it.origin == Origin::RecordTime && it.column.ty == Type::Timestamp,
+                    )),
+                })
+                .collect(),
+            Step::Project(exprs) => exprs
+                .iter()
+                .map(|expr| expr.as_column().map_or(Role::Plain, |n| input[n]))
+                .collect(),
+            Step::Union => (0..width)
+                .filter_map(|n| input[n..].iter().step_by(width).copied().reduce(Role::union))
+                .collect(),
+            Step::LogTime => {
+                [keep(&|_, role| role.is_clock()), vec![Role::Clock { driving: true }]].concat()
+            }
+            Step::Windows { .. } => {
+                input.iter().map(|role| Role::Spent.only_if(role.is_time())).chain(WINDOW).collect()
+            }
+            Step::WindowAggregate { keys, calls, .. } => {
+                let keys = keys.iter().map(|key| Role::Start.only_if(input[*key] == Role::Start));
+                keys.chain(calls.iter().map(|_| Role::Plain)).chain(WINDOW).collect()
+            }
+            Step::TopN { window_end: Some(_), .. } => keep(&|_, role| role.is_window()),
+            Step::Values(_) | Step::Aggregate { .. } | Step::TopN { limit: UNLIMITED, .. } => {
+                Vec::new()
+            }
+            Step::Filter(_) | Step::TopN { .. } => input,
+            Step::Over { calls, .. }
+                if calls.iter().any(|it| matches!(it, OverCall::Lead { .. })) =>
+            {
+                Vec::new()
+            }
+            Step::Over { time, .. } => {
+                keep(&|n, role| n == *time || role.is_window() && input[*time] == Role::Last)
+            }
+            Step::Join { kind, timing, .. } => {
+                let left = self.inputs[0].columns.len();
+                let mut roles = keep(&|n, role| {
+                    !kind.pads(usize::from(n >= left))
+                        && match *timing {
+                            Timing::Always => false,
+                            Timing::Interval { times, .. } => {
+                                role.is_time() && (n == times.0 || n == left + times.1)
+                            }
+                            Timing::Window { .. } => role.is_window(),
+                            Timing::AsOf { times } => n == times.0,
+                            Timing::Latest => n < left,
+                        }
+                });
+                if matches!(timing, Timing::Interval { .. }) {
+                    // Rows have waited, so that all kinds of time are now only bound by the watermark.
+                    for role in roles.iter_mut().filter(|role| role.is_time()) {
+                        *role = Role::Time { lateness: 0 };
+                    }
+                }
+                roles
+            }
+        }
+    }
+}
+
+impl JoinKind {
+    /// Whether the columns of the left (0) or right (1) input are NULL in rows without a match.
+    pub(crate) fn pads(self, side: usize) -> bool {
+        self == Self::Full || self == [Self::Right, Self::Left][side]
+    }
+}
