@@ -1,1 +1,127 @@
-//! Tests.
+//! Decoding and writing of JSON.
+
+use sqlparser::dialect::GenericDialect;
+use sqlparser::parser::Parser;
+
+use super::*;
+use crate::expr::parse_type;
+
+const COLUMNS: &str = "i INT, b BOOLEAN, f DOUBLE, d DECIMAL(25, 2), s STRING, t TIMESTAMP(3), \
+    day DATE, a ARRAY<ROW<x BIGINT, y ARRAY<STRING>>>";
+const FULL: &str = concat!(
+    r#"{"i":-1,"b":true,"f":0.30000000000000004,"d":12345678901234567890123.40,"s":"é\n\"","#,
+    r#""t":"1969-12-31 23:59:59.999","day":"2024-02-29","a":[{"x":9007199254740993,"y":["z"]},null]}"#
+);
+
+/// The field `i` is NOT NULL.
+fn fields(columns: &str) -> Vec<Field> {
+    let mut parser = Parser::new(&GenericDialect).try_with_sql(&format!("ROW<{columns}>")).unwrap();
+    let Ok(Type::Row(columns)) = parse_type(&mut parser) else { panic!("{columns}") };
+    let field =
+        |c: &Column| Field { column: c.clone(), origin: Origin::Data, not_null: c.name == "i" };
+    columns.iter().map(field).collect()
+}
+
+/// Decodes and writes an event, and checks that the verdict is the same if no field is used.
+fn rewrite_event(fields: &[Field], event: &Event<'_>) -> Result<String, String> {
+    let mut row = vec![PRESENT];
+    let unused = Decoder::new(fields, &vec![false; fields.len()]).decode(event, &mut row);
+    assert!(unused.is_err() || row == vec![Value::Null; fields.len()]);
+    assert_eq!(Decoder::new(fields, &vec![true; fields.len()]).decode(event, &mut row), unused);
+    unused?;
+    let columns: Vec<_> = fields.iter().map(|field| field.column.clone()).collect();
+    let mut out = Vec::new();
+    write_row(&columns, &row, &mut out);
+    Ok(String::from_utf8(out).unwrap())
+}
+
+fn rewrite(fields: &[Field], data: impl AsRef<[u8]>) -> Result<String, String> {
+    rewrite_event(fields, &Event { data: data.as_ref(), ..Event::default() })
+}
+
+#[test]
+fn every_type_is_written_as_it_was_read() {
+    assert_eq!(rewrite(&fields(COLUMNS), FULL).unwrap(), FULL);
+}
+
+#[test]
+fn fields_may_be_missing_undeclared_repeated_and_in_any_order() {
+    let data = r#" {"c": 3, "other": [{"a": 9}], "a": 0, "\u0061": 1} "#;
+    assert_eq!(
+        rewrite(&fields("a INT, bb INT, c INT"), data).unwrap(),
+        r#"{"a":1,"bb":null,"c":3}"#
+    );
+}
+
+#[test]
+fn other_spellings_of_a_value_are_read() {
+    for (ty, given, written) in [
+        ("BIGINT", r#""7""#, "7"),
+        ("INT", "7.0", "7"),
+        ("DOUBLE", "-0.0", "0.0"),
+        ("DECIMAL(5, 2)", "1005e-3", "1.01"),
+        ("DECIMAL(5, 2)", &format!("0.{}", "9".repeat(100_000)), "1.00"),
+        ("STRING", "[1, {}]", r#""[1, {}]""#),
+        ("TIMESTAMP", "1500", r#""1970-01-01 00:00:01.500""#),
+        ("TIMESTAMP", r#""2026-01-01T00:00:00.123999+01:30""#, r#""2025-12-31 22:30:00.123""#),
+    ] {
+        let found = rewrite(&fields(&format!("v {ty}")), format!(r#"{{"v": {given} }}"#));
+        assert_eq!(found, Ok(format!(r#"{{"v":{written}}}"#)));
+    }
+}
+
+#[test]
+fn an_event_that_does_not_fit_is_refused_with_field_and_reason() {
+    for (data, reason) in [
+        ("", "field `i` is null or missing"),
+        (r#"{"i":1,"i":null}"#, "field `i` is null or missing"),
+        ("[1]", "the data is not a JSON object"),
+        (r#"{"i":1}x"#, "the data is not valid JSON: trailing characters"),
+        (r#"{"i":2147483648}"#, "field `i`: overflow"),
+        (r#"{"i":1.5}"#, "field `i`: invalid type: floating point `1.5`, expected INT"),
+        (r#"{"f":1e999}"#, "field `f`: '1e999' is not a valid DOUBLE"),
+        (r#"{"d":1e23}"#, "field `d`: overflow"),
+        (r#"{"s":"\ud800"}"#, "field `s`: the string is not valid Unicode"),
+        (r#"{"t":253402300800000}"#, "field `t`: overflow"),
+        (r#"{"a":[{"x":"many"}]}"#, "field `a.x`: 'many' is not a valid BIGINT"),
+    ] {
+        let error = rewrite(&fields(COLUMNS), data).unwrap_err();
+        assert!(error.starts_with(reason), "{data}: {error}");
+    }
+}
+
+#[test]
+fn a_small_event_cannot_fill_the_memory_or_the_stack() {
+    let wide: Vec<_> = (0..1000).map(|n| format!("c{n} INT")).collect();
+    let fields = fields(&format!("s STRING, a ARRAY<ROW<{}>>", wide.join(",")));
+    let error = rewrite(&fields, format!(r#"{{"a":[{}null]}}"#, "{},".repeat(600)));
+    assert_eq!(error.unwrap_err(), "field `a`: more than 524288 nested values");
+    let deep = "[".repeat(50_000) + &"]".repeat(50_000);
+    assert!(rewrite(&fields, format!(r#"{{"s":{deep},"other":{deep}}}"#)).is_ok());
+}
+
+#[test]
+fn metadata_is_read_whatever_the_data_is() {
+    use Origin::*;
+    let mut fields =
+        fields("s STRING, v BIGINT, p BIGINT, k STRING, t BIGINT, r BIGINT, l ARRAY<STRING>");
+    for (field, origin) in
+        fields.iter_mut().zip([Stream, Version, Position, Type, Time, RecordTime, Tags])
+    {
+        field.origin = origin;
+    }
+    let event = Event {
+        stream: "a",
+        version: 1,
+        position: 2,
+        event_type: "B",
+        tags: &["c".into()],
+        record_time: 4,
+        event_time: Some(3),
+        data: b"\xff",
+    };
+    assert_eq!(
+        rewrite_event(&fields, &event).unwrap(),
+        r#"{"s":"a","v":1,"p":2,"k":"B","t":3,"r":4,"l":["c"]}"#
+    );
+}

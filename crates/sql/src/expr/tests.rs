@@ -1,1 +1,180 @@
-//! Tests.
+//! The examples of the guide and of `edges.txt`, and every function with extreme arguments.
+
+use sqlparser::ast::Expr as Ast;
+use sqlparser::dialect::GenericDialect;
+use sqlparser::parser::Parser;
+
+use super::functions::signatures;
+use super::syntax::MAX_DEPTH;
+use super::tree::text_literal;
+use super::*;
+use crate::error::SqlError;
+use crate::value::{Column, Type, Value};
+
+const GUIDE: &str = include_str!("../../../../docs/sql-functions.md");
+
+/// Has the column `n INT`.
+struct OneColumn;
+
+impl Scope for OneColumn {
+    fn resolve(&mut self, ast: &Ast) -> Result<Option<Expr>, SqlError> {
+        let named = matches!(ast, Ast::Identifier(name) if name.value == "n");
+        Ok(named.then_some(Expr { ty: Type::Int, kind: ExprKind::Column(0) }))
+    }
+}
+
+fn bound(sql: &str) -> Result<Expr, SqlError> {
+    let ast = Parser::new(&GenericDialect).try_with_sql(sql).and_then(|mut p| p.parse_expr());
+    bind(&ast.expect(sql), &mut OneColumn)
+}
+
+/// The value for n = 7, and its type.
+fn run(sql: &str) -> Result<(String, Type), Box<dyn std::error::Error>> {
+    let expr = bound(sql)?;
+    Ok((expr.eval(&[Value::Int(7)])?.to_text(&expr.ty), expr.ty))
+}
+
+fn show(sql: &str) -> String {
+    bound(sql).unwrap().show(&[Column { name: "n".into(), ty: Type::Int }])
+}
+
+fn examples(text: &str) -> impl Iterator<Item = (&str, &str)> {
+    text.lines().filter_map(|line| line.split_once(" → "))
+}
+
+fn check(text: &str) {
+    assert!(examples(text).count() > 100);
+    let mut wrong = String::new();
+    for (sql, expected) in examples(text) {
+        match (run(sql), expected.strip_prefix("error: ")) {
+            (Ok((text, ty)), _) if expected == text || expected == format!("{text} as {ty}") => {}
+            (Err(error), Some(part)) if error.to_string().contains(part) => {}
+            (found, _) => wrong += &format!("{sql}: expected {expected}, found {found:?}\n"),
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong}");
+}
+
+#[test]
+fn the_examples_of_the_guide_give_the_printed_results() {
+    check(GUIDE);
+}
+
+#[test]
+fn edge_cases_give_their_values_or_errors() {
+    check(include_str!("edges.txt"));
+}
+
+#[test]
+fn every_function_has_an_example_in_the_guide() {
+    let words = || examples(GUIDE).flat_map(|(sql, _)| sql.split([' ', '(', '[']));
+    for name in function_names() {
+        assert!(words().any(|word| word == name), "{name}");
+    }
+}
+
+#[test]
+fn constants_are_folded_and_the_rest_is_shown_as_sql() {
+    assert_eq!(show("n BETWEEN 1 + 1 AND ABS(-5)"), "n >= 2 AND n <= 5");
+    for sql in [
+        "(n + 1) * -(-n) - (n - 2)",
+        "NOT (n IN (1, 2) OR n IS NULL)",
+        "CASE n WHEN 1 THEN 'it''s' ELSE CAST(n AS STRING) END",
+        "FLOOR(TO_TIMESTAMP_LTZ(n) TO DAY) + INTERVAL '90' SECOND",
+        "REPEAT('a', 100000)",
+    ] {
+        assert_eq!(show(sql), sql);
+    }
+}
+
+#[test]
+fn depth_is_bounded_and_rewrites_do_not_multiply_an_expression() {
+    let chain = |link: &str, links: usize| format!("n IS NULL{}", link.repeat(links));
+    let sql = chain(" NOT BETWEEN TRUE AND TRUE", MAX_DEPTH - 2);
+    assert_eq!(run(&sql).unwrap().0, "FALSE");
+    assert!(show(&sql).len() < 2 * sql.len());
+    let error = bound(&chain(" OR TRUE", 2000)).unwrap_err();
+    assert_eq!(
+        error.to_string(),
+        "line 1, column 1: the expression is nested more than 128 levels deep"
+    );
+}
+
+/// All sequences of so many items.
+fn tuples<T: Clone>(items: &[T], length: u32) -> impl Iterator<Item = Vec<T>> {
+    let base = items.len();
+    (0..base.pow(length))
+        .map(move |n| (0..length).map(|at| items[n / base.pow(at) % base].clone()).collect())
+}
+
+#[test]
+fn like_agrees_with_its_definition() {
+    fn like(text: &[char], pattern: &[char]) -> bool {
+        match (pattern, text) {
+            (['%', rest @ ..], _) => (0..=text.len()).any(|skip| like(&text[skip..], rest)),
+            ([p, rest @ ..], [c, text @ ..]) => (*p == '_' || p == c) && like(text, rest),
+            _ => pattern.is_empty() && text.is_empty(),
+        }
+    }
+    for pattern in (0..=5).flat_map(|length| tuples(&['a', 'é', '%', '_'], length)) {
+        let column = Expr { ty: Type::String, kind: ExprKind::Column(0) };
+        let expr =
+            Expr::call("LIKE", vec![column, text_literal(&String::from_iter(&pattern))]).unwrap();
+        for text in (0..=4).flat_map(|length| tuples(&['a', 'é'], length)) {
+            let row = [Value::String(String::from_iter(&text).into())];
+            assert_eq!(expr.holds(&row), Ok(like(&text, &pattern)), "{text:?} {pattern:?}");
+        }
+    }
+}
+
+fn is_valid(value: &Value, ty: &Type) -> bool {
+    match (value, ty) {
+        (Value::Null, _) | (Value::Bool(_), Type::Boolean) | (Value::String(_), Type::String) => {
+            true
+        }
+        (Value::Int(time), Type::Date) => {
+            calendar::TIMES.contains(time) && time % calendar::DAY == 0
+        }
+        (Value::Int(number), Type::Int | Type::BigInt | Type::Timestamp | Type::Interval) => {
+            fit_integer(*number, ty).is_ok()
+        }
+        (Value::Double(number), Type::Double) => number.is_finite() && number.to_bits() != 1 << 63,
+        (Value::Decimal(number), _) => {
+            fit_decimal(*number, ty).is_ok_and(|fit| fit.to_text(ty) == value.to_text(ty))
+        }
+        (Value::List(items), Type::Array(ty)) => items.iter().all(|item| is_valid(item, ty)),
+        _ => false,
+    }
+}
+
+#[test]
+fn extreme_arguments_give_a_valid_value_or_an_error() {
+    // Calls with more arguments take only the first of these.
+    let extremes = "9223372036854775807; -9223372036854775808; 1; 'é%'; ''; NULL; 'MONTH'; \
+        DATE '0000-01-01'; TIMESTAMP '9999-12-31 23:59:59.999'; 'WEEK'; TRUE; 0; -1; -28; -2147483648; \
+        1.7e308; -5e-324; 79228162514264337593543950335; -0.0000000000000000000000000001; \
+        CAST(0.9 AS DECIMAL(38, 38)); CAST(-9 AS DECIMAL(38, 0)); '1e2147483647'; ARRAY[1, NULL]; \
+        INTERVAL '0.001' SECOND * -9223372036854775808";
+    let extremes: Vec<_> = extremes.split(';').map(|sql| bound(sql).unwrap()).collect();
+    let mut values = 0;
+    let mut check = |name: &str, arguments: &[Expr], call: Result<Expr, String>| {
+        if let Ok(call) = call
+            && let Ok(value) = call.eval(&[])
+        {
+            assert!(is_valid(&value, &call.ty), "{name} {arguments:?} gave {call:?}");
+            values += 1;
+        }
+    };
+    for (name, parameters) in signatures() {
+        for length in 0..=parameters.split(',').count() {
+            let taken = [0, extremes.len(), extremes.len(), 11, 6][length];
+            for arguments in tuples(&extremes[..taken], length as u32) {
+                check(name, &arguments, Expr::call(name, arguments.clone()));
+            }
+        }
+    }
+    for pair in tuples(&extremes, 2) {
+        check("CAST", &pair, pair[0].clone().cast(&pair[1].ty));
+    }
+    assert!(values > 5000, "{values}");
+}
