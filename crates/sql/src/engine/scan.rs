@@ -1,0 +1,77 @@
+//! Reads the events of one source as rows, and derives its watermark from the log.
+
+use std::sync::Arc;
+
+use quorate_stream::Time;
+
+use crate::decode::{Decoder, Event};
+use crate::expr::{Expr, ExprKind};
+use crate::source::Source;
+use crate::value::{Row, Value};
+
+pub(super) struct Scan {
+    pub(super) source: Arc<Source>,
+    used: Vec<bool>,
+    decoder: Decoder,
+    /// The watermark that the times of the events give, and the log time of the last event.
+    pub(super) last: (Time, Time),
+}
+
+/// Visits the columns that an expression reads.
+pub(super) fn columns_of(expr: &Expr, visit: &mut impl FnMut(usize)) {
+    match &expr.kind {
+        ExprKind::Column(column) => visit(*column),
+        ExprKind::Literal(_) => {}
+        ExprKind::Call(_, arguments) => arguments.iter().for_each(|inner| columns_of(inner, visit)),
+    }
+}
+
+impl Scan {
+    pub(super) fn new(source: Arc<Source>) -> Self {
+        let time = source.watermark.map(|rule| rule.column);
+        let mut used: Vec<_> = (0..source.fields.len()).map(|field| Some(field) == time).collect();
+        // Computed columns can fail, and all queries must skip the same events.
+        source.computed.iter().for_each(|expr| columns_of(expr, &mut |field| used[field] = true));
+        Self { decoder: Decoder::new(&source.fields, &used), source, used, last: (Time::MIN, 0) }
+    }
+
+    /// Adds the columns of another reader, so that an event is decoded once for all.
+    pub(super) fn also_read(&mut self, used: &[bool]) {
+        self.used.iter_mut().zip(used).for_each(|(mine, theirs)| *mine |= theirs);
+        self.decoder = Decoder::new(&self.source.fields, &self.used);
+    }
+
+    /// The row of an event, or the reason why it does not fit.
+    pub(super) fn read(&mut self, event: &Event<'_>, log_time: Time) -> Result<Row, String> {
+        let mut row = Vec::with_capacity(self.source.fields.len() + self.source.computed.len());
+        self.decoder.decode(event, &mut row)?;
+        for expr in &self.source.computed {
+            row.push(expr.eval(&row).map_err(|error| format!("a computed column: {error}"))?);
+        }
+        if let Some(rule) = self.source.watermark {
+            let Value::Int(time) = row[rule.column] else {
+                return Err(match self.source.fields.get(rule.column) {
+                    Some(field) => {
+                        format!("the time column `{}` is NULL or missing", field.column.name)
+                    }
+                    None => "the computed time column is NULL".to_owned(),
+                });
+            };
+            self.last = (self.last.0.max(time.saturating_sub(rule.delay)), log_time);
+        }
+        Ok(row)
+    }
+
+    /// Between two events this only grows with log time, so it does not matter how often it is asked.
+    /// The next event can lower it; the engine keeps the largest.
+    pub(super) fn watermark(&self, log_time: Time) -> Time {
+        let (watermark, since) = self.last;
+        let idle = log_time.saturating_sub(since);
+        match self.source.watermark.and_then(|rule| rule.idle_timeout) {
+            Some(timeout) if idle >= timeout && watermark > Time::MIN => {
+                watermark.saturating_add(idle)
+            }
+            _ => watermark,
+        }
+    }
+}
