@@ -24,6 +24,8 @@ const DETERMINISTIC: &[&str] = &[
     "crates/health/src/report.rs",
     "crates/health/src/state.rs",
     "crates/sim/src/",
+    "crates/sql/src/",
+    "crates/stream/src/",
     "crates/node/src/replica.rs",
     "crates/node/src/replica/",
     "crates/node/src/calls.rs",

@@ -53,10 +53,12 @@ impl<K: Data + Ord, L, R: Data> Stateful for LatestJoin<K, L, R> {
 pub struct AsOfJoin<K, L, R> {
     watermark: Time,
     arrivals: u64,
-    /// By time, values before events, then by arrival.
-    waiting: State<(Time, bool, u64), (K, Side<L, R>)>,
+    waiting: State<Turn, (K, Side<L, R>)>,
     table: State<K, (Time, R)>,
 }
+
+/// Orders by time, values before events, then by arrival.
+type Turn = (Time, bool, u64);
 
 impl<K, L, R> Default for AsOfJoin<K, L, R> {
     fn default() -> Self {
