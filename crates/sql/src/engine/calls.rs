@@ -47,8 +47,8 @@ pub(super) struct Calls {
     /// By group, call and value: how often it occurs, and the value.
     values: State<Key, Cell>,
     writer: KeyWriter,
-    /// The steps spent on merging; the stage takes them.
-    pub(super) work: u64,
+    /// The steps that merging may still take. At 0 it stops, and the stage must fail.
+    pub(super) steps_left: u64,
 }
 
 impl Calls {
@@ -61,7 +61,7 @@ impl Calls {
             last_id: 0,
             values: State::default(),
             writer: KeyWriter::default(),
-            work: 0,
+            steps_left: u64::MAX,
         }
     }
 
@@ -207,7 +207,8 @@ impl Aggregate<Row> for Calls {
 
     fn merge(&mut self, into: &mut Group, from: &Group) {
         for (index, (count, value)) in from.cells.iter().enumerate().take(self.calls.len()) {
-            self.work += 1;
+            let Some(left) = self.steps_left.checked_sub(1) else { return };
+            self.steps_left = left;
             let (call, keeps) = &self.calls[index];
             if *keeps {
                 let all = self.writer.start().int(from.id).int(index as i64).range();
@@ -217,7 +218,7 @@ impl Aggregate<Row> for Calls {
                     let Some((key, entry)) = next else { break };
                     let (count, value) = entry.clone();
                     rest.0 = Bound::Excluded(key.clone());
-                    self.work += steps(value.weight());
+                    self.steps_left = self.steps_left.saturating_sub(steps(value.weight()));
                     self.keep(into, index, &value, count);
                 }
             } else if *count > 0 {

@@ -127,25 +127,36 @@ struct Windowing<O, T> {
     operator: O,
     time: usize,
     keys: Vec<usize>,
-    /// Takes the steps that the operator has spent.
-    work: fn(&mut O) -> u64,
+    calls: fn(&mut O) -> Option<&mut Calls>,
     results: Vec<Change<Windowed<Key, T>>>,
     writer: KeyWriter,
 }
 
 impl<O, T: Rows> Windowing<O, T> {
-    fn new(operator: O, time: usize, keys: &[usize], work: fn(&mut O) -> u64) -> Box<Self> {
+    fn new(
+        operator: O,
+        time: usize,
+        keys: &[usize],
+        calls: fn(&mut O) -> Option<&mut Calls>,
+    ) -> Box<Self> {
         let writer = KeyWriter::default();
-        Box::new(Self { operator, time, keys: keys.to_vec(), work, results: Vec::new(), writer })
+        Box::new(Self { operator, time, keys: keys.to_vec(), calls, results: Vec::new(), writer })
     }
 
-    fn emit(&mut self, out: &mut Out) -> Result<(), Stop> {
+    /// Calls the operator within the work that is left, and emits its results.
+    fn step<R>(&mut self, out: &mut Out, call: impl FnOnce(&mut Self) -> R) -> Result<R, Stop> {
+        let allowed = out.work_max.saturating_sub(out.work) + 1;
+        if let Some(calls) = (self.calls)(&mut self.operator) {
+            calls.steps_left = allowed;
+        }
+        let returned = call(self);
+        out.spend((self.calls)(&mut self.operator).map_or(0, |calls| allowed - calls.steps_left))?;
         for Change { kind, row: result } in self.results.drain(..) {
             for row in result.value.rows()? {
                 out.push(Change { kind, row: with_window(row, result.window) })?;
             }
         }
-        out.spend((self.work)(&mut self.operator))
+        Ok(returned)
     }
 }
 
@@ -161,13 +172,12 @@ where
     ) -> Result<(), Stop> {
         let record =
             Record::new(self.writer.of(&row, &self.keys).key(), time_of(&row, self.time)?, row);
-        out.late |= self.operator.event(record, &mut self.results).is_err();
-        self.emit(out)
+        out.late |= self.step(out, |this| this.operator.event(record, &mut this.results))?.is_err();
+        Ok(())
     }
 
     fn watermark(&mut self, time: Time, out: &mut Out) -> Result<Option<Time>, Stop> {
-        let watermark = self.operator.watermark(time, &mut self.results);
-        self.emit(out).map(|()| watermark)
+        self.step(out, |this| this.operator.watermark(time, &mut this.results))
     }
 }
 
@@ -190,15 +200,11 @@ pub(super) fn window_aggregate(
         Ok(windows) => {
             let operator =
                 WindowAggregate::new(windows, calls).allowed_lateness(duration(lateness));
-            Windowing::new(operator, time, keys, |operator| {
-                std::mem::take(&mut operator.function().work)
-            })
+            Windowing::new(operator, time, keys, |operator| Some(operator.function()))
         }
         Err(gap) => {
             let operator = SessionAggregate::new(gap, calls).allowed_lateness(duration(lateness));
-            Windowing::new(operator, time, keys, |operator| {
-                std::mem::take(&mut operator.function().work)
-            })
+            Windowing::new(operator, time, keys, |operator| Some(operator.function()))
         }
     }
 }
@@ -207,7 +213,7 @@ pub(super) fn window_aggregate(
 pub(super) fn windows(time: usize, window: Window, partition: &[usize]) -> Box<dyn Stage> {
     match fixed(window) {
         Ok(windows) => Box::new(Assign { time, windows }),
-        Err(gap) => Windowing::new(SessionAggregate::new(gap, Collect), time, partition, |_| 0),
+        Err(gap) => Windowing::new(SessionAggregate::new(gap, Collect), time, partition, |_| None),
     }
 }
 

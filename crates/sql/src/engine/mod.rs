@@ -12,6 +12,8 @@ mod over;
 mod run;
 mod scan;
 mod stage;
+#[cfg(test)]
+mod tests;
 mod top;
 
 pub use run::{Counts, Engine, Limits, Pushed, RunError};

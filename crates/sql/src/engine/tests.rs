@@ -1,0 +1,134 @@
+//! What other engines cannot confirm: limits, the size of the state, log time, and old checkpoints.
+//! `tests/engines/` compares the results themselves.
+
+use crate::{Catalog, Engine, Event, Limits, RunError, Value};
+
+const MINUTES: &str = "TABLE(TUMBLE(TABLE t, DESCRIPTOR(ts), INTERVAL '1' MINUTE))";
+
+/// Queries whose state the watermark bounds; `@` stands for `MINUTES`.
+const BOUNDED: [&str; 8] = [
+    "SELECT k, COUNT(DISTINCT s) FROM @ GROUP BY k, window_start, window_end",
+    "SELECT COUNT(DISTINCT s) FROM TABLE(HOP(TABLE t, DESCRIPTOR(ts), INTERVAL '20' SECOND, INTERVAL '1' MINUTE))
+     GROUP BY window_start, window_end",
+    "SELECT k, MAX(s) FROM TABLE(CUMULATE(TABLE t, DESCRIPTOR(ts), INTERVAL '20' SECOND, INTERVAL '1' MINUTE))
+     GROUP BY k, window_start, window_end",
+    "SELECT k, SUM(k * 1.5) FROM TABLE(SESSION(TABLE t PARTITION BY k, DESCRIPTOR(ts), INTERVAL '1' MINUTE))
+     GROUP BY k, window_start, window_end",
+    "SELECT s FROM @ QUALIFY ROW_NUMBER() OVER (PARTITION BY window_start, window_end, k ORDER BY s) <= 2",
+    "SELECT a.s, b.s FROM t a FULL JOIN t b ON a.k = b.k AND b.ts BETWEEN a.ts AND a.ts + INTERVAL '1' MINUTE",
+    "SELECT a.s FROM @ a JOIN @ b ON a.k = b.k AND a.window_start = b.window_start AND a.window_end = b.window_end",
+    "SELECT MIN(s) OVER (PARTITION BY k ORDER BY ts RANGE BETWEEN INTERVAL '1' MINUTE PRECEDING AND CURRENT ROW) FROM t",
+];
+
+/// Queries whose state grows with each key.
+const GROWING: [&str; 4] = [
+    "SELECT k, COUNT(*) FROM t GROUP BY k ORDER BY 2 LIMIT 3",
+    "SELECT a.s, b.s FROM t a LEFT JOIN t b ON a.k = b.k",
+    "SELECT a.s, b.s FROM t a JOIN t FOR SYSTEM_TIME AS OF a.ts AS b ON a.k = b.k",
+    "SELECT LAG(s) OVER (PARTITION BY k ORDER BY ts) FROM t",
+];
+
+fn start(sql: &str, limits: Limits) -> Engine {
+    let mut catalog = Catalog::default();
+    let source =
+        "CREATE SOURCE t (k BIGINT, s STRING, ts TIMESTAMP(3), PRIMARY KEY (k) NOT ENFORCED,
+        WATERMARK FOR ts AS ts) FROM STREAM 't' WITH ('idle-timeout' = '5 s')";
+    catalog.define(source).unwrap();
+    let sql = format!("{} EMIT CHANGES", sql.replace('@', MINUTES));
+    Engine::new(&catalog.query(&sql).unwrap(), limits)
+}
+
+/// Pushes an event that is recorded at its own time. Each key has two events.
+fn push(engine: &mut Engine, number: i64, time: i64) -> Result<Vec<Vec<Value>>, RunError> {
+    let data = format!(r#"{{"k":{},"s":"{number:030}","ts":{time}}}"#, number / 2);
+    engine.push(&Event {
+        stream: "t",
+        record_time: time,
+        data: data.as_bytes(),
+        ..Event::default()
+    })?;
+    Ok(std::iter::from_fn(|| engine.pop()).map(|change| change.row).collect())
+}
+
+#[test]
+fn the_watermark_releases_all_state_of_keys_that_never_return() {
+    for sql in BOUNDED {
+        let mut engine = start(sql, Limits { state_bytes: 100_000, ..Limits::default() });
+        (0..3_000).for_each(|n| drop(push(&mut engine, n, n * 1_000).expect(sql)));
+        engine.advance(4_000_000).unwrap();
+        assert_eq!(engine.state_bytes(), 0, "{sql}");
+    }
+}
+
+#[test]
+fn a_query_stops_at_its_state_limit_with_about_that_much_memory_allocated() {
+    let limit = 500_000;
+    for sql in BOUNDED.into_iter().chain(GROWING) {
+        let mut engine = start(sql, Limits { state_bytes: limit, ..Limits::default() });
+        let memory = allocation_counter::measure(|| {
+            let error = (0..50_000).find_map(|n| push(&mut engine, n, n).err());
+            assert_eq!(error, Some(RunError::StateLimit { limit }), "{sql}");
+        });
+        assert!((250_000..550_000).contains(&memory.bytes_max), "{memory:?}: {sql}");
+    }
+}
+
+#[test]
+fn one_event_cannot_take_unlimited_work_or_memory() {
+    let limits = Limits { state_bytes: 1 << 20, memory_bytes: 1 << 20 };
+    let many = "TABLE(HOP(TABLE t, DESCRIPTOR(ts), INTERVAL '1' SECOND, INTERVAL '25' MINUTE))";
+    let pairs = format!("SELECT a.window_end, b.window_end FROM {many} a, {many} b");
+    let error = push(&mut start(&pairs, limits), 0, 0);
+    assert_eq!(error, Err(RunError::MemoryLimit { limit: 1 << 20 }));
+    let none = format!("{pairs} WHERE YEAR(a.window_end) < YEAR(b.window_end)");
+    let error = push(
+        &mut start(&none, Limits { state_bytes: 8 << 20, memory_bytes: 8 << 20 }),
+        0,
+        10_000_000,
+    );
+    assert_eq!(error, Err(RunError::WorkLimit { limit: 1 << 20 }));
+}
+
+#[test]
+fn an_idle_source_closes_its_windows_and_a_replay_agrees() {
+    let run = |ticks: &[i64]| {
+        let mut engine =
+            start("SELECT COUNT(*) FROM @ GROUP BY window_start, window_end", Limits::default());
+        push(&mut engine, 0, 58_000).unwrap();
+        for &tick in ticks {
+            engine.advance(tick).unwrap();
+            assert_eq!(engine.counts().rows, u64::from(tick >= 63_000));
+        }
+        let data = br#"{"k":1,"ts":59000}"#;
+        engine.push(&Event { stream: "t", record_time: 70_000, data, ..Event::default() }).unwrap();
+        (engine.pop().map(|change| change.row), engine.counts().late)
+    };
+    assert_eq!(run(&[62_999, 63_000, 65_000]), (Some(vec![Value::Int(1)]), 1));
+    assert_eq!(run(&[]), run(&[64_000]));
+}
+
+/// If this fails, an upgrade stops the persistent queries of users. Keep their plans and the format.
+#[test]
+fn checkpoints_of_the_first_format_still_continue() {
+    let stored = include_str!("checkpoints-v1.hex").lines().collect::<Vec<_>>();
+    for (index, sql) in BOUNDED.into_iter().chain(GROWING).enumerate() {
+        let [mut engine, mut restored] = [(); 2].map(|()| start(sql, Limits::default()));
+        (0..3).for_each(|n| drop(push(&mut engine, n, n * 15_000).unwrap()));
+        let now: String =
+            engine.checkpoint(true).iter().map(|byte| format!("{byte:02x}")).collect();
+        println!("checkpoint {now}");
+        let Some(hex) = stored.get(index) else { continue };
+        let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
+        let checkpoint: Vec<_> = (0..hex.len()).step_by(2).map(byte).collect();
+        restored.restore(&checkpoint).expect(sql);
+        for n in 3..12 {
+            assert_eq!(
+                push(&mut restored, n, n * 15_000),
+                push(&mut engine, n, n * 15_000),
+                "{sql}"
+            );
+        }
+        assert!(start("SELECT k FROM t", Limits::default()).restore(&checkpoint).is_err());
+    }
+    assert_eq!(stored.len(), BOUNDED.len() + GROWING.len(), "add the checkpoint printed above");
+}
