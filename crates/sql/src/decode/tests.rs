@@ -22,13 +22,18 @@ fn fields(columns: &str) -> Vec<Field> {
     columns.iter().map(field).collect()
 }
 
-/// Decodes and writes an event, and checks that the verdict is the same if no field is used.
+/// Decodes and writes an event, and checks that the verdict is the same if no field is used,
+/// and the row is the same without the shortcut.
 fn rewrite_event(fields: &[Field], event: &Event<'_>) -> Result<String, String> {
     let mut row = vec![PRESENT];
     let unused = Decoder::new(fields, &vec![false; fields.len()]).decode(event, &mut row);
     assert!(unused.is_err() || row == vec![Value::Null; fields.len()]);
     assert_eq!(Decoder::new(fields, &vec![true; fields.len()]).decode(event, &mut row), unused);
+    let general = Decoder { flat: false, ..Decoder::new(fields, &vec![true; fields.len()]) };
+    let mut expected = Row::new();
+    assert_eq!(general.decode(event, &mut expected), unused);
     unused?;
+    assert_eq!(row, expected);
     let columns: Vec<_> = fields.iter().map(|field| field.column.clone()).collect();
     let mut out = Vec::new();
     write_row(&columns, &row, &mut out);
@@ -124,4 +129,41 @@ fn metadata_is_read_whatever_the_data_is() {
         rewrite_event(&fields, &event).unwrap(),
         r#"{"s":"a","v":1,"p":2,"k":"B","t":3,"r":4,"l":["c"]}"#
     );
+}
+
+const PLAIN: &str = concat!(
+    r#"{"i":-10,"b":false, "f": -0.25,"d":100,"other":"x","s":"é","day":null,"#,
+    r#""t":"2026-01-01T00:00:00.5+01:00","a":999999999999999999}"#
+);
+
+fn flat_fields() -> Vec<Field> {
+    let mut fields = fields(COLUMNS);
+    fields[7].column.ty = Type::BigInt;
+    fields
+}
+
+#[test]
+fn the_shortcut_agrees_with_serde_json_after_any_change_of_one_byte() {
+    let fields = flat_fields();
+    let decoder = Decoder::new(&fields, &[true; 8]);
+    assert!(decoder.flat && decoder.data.read_plain(PLAIN, &mut vec![Value::Null; 8]).is_some());
+    for at in 0..PLAIN.len() {
+        let (before, after) = PLAIN.as_bytes().split_at(at);
+        for new in b"09-+.eE\"\\ \n,:{}[tn\xff".chunks(1).chain([&[][..]]) {
+            let _ = rewrite(&fields, [before, new, after].concat());
+            let _ = rewrite(&fields, [before, new, &after[1..]].concat());
+        }
+    }
+}
+
+#[test]
+fn fuzz_event_data() {
+    let sources = [fields(COLUMNS), flat_fields()];
+    quorate_fuzz::Target::new("event data", 5_000).damaged(&[FULL.into(), PLAIN.into()], |data| {
+        for fields in &sources {
+            if let Ok(written) = rewrite(fields, data) {
+                assert_eq!(rewrite(fields, &written), Ok(written));
+            }
+        }
+    });
 }

@@ -13,10 +13,12 @@ use serde::de::{
 };
 use serde_json::value::RawValue;
 
+use self::plain::{Scalar, Scanner};
 use crate::expr::{fit_integer, json_text, parse_value};
 use crate::source::{Field, Origin};
 use crate::value::{Column, Row, Type, Value};
 
+mod plain;
 #[cfg(test)]
 mod tests;
 
@@ -53,6 +55,8 @@ pub struct Event<'a> {
 pub(crate) struct Decoder {
     width: usize,
     data: Members,
+    /// Whether the shortcut for plain objects is tried first.
+    flat: bool,
     metadata: Vec<(usize, Field)>,
     /// The NOT NULL fields of the data: column, name, and whether it is used.
     required: Vec<(usize, String, bool)>,
@@ -74,7 +78,9 @@ impl Decoder {
                 metadata.push((if used { index } else { usize::MAX }, field.clone()));
             }
         }
-        Self { width: fields.len(), data: Members::new(data), metadata, required }
+        let flat =
+            !data.iter().any(|field| matches!(field.shape.ty, Type::Array(_) | Type::Row(_)));
+        Self { width: fields.len(), flat, data: Members::new(data), metadata, required }
     }
 
     /// Replaces the content of `row` by one value for each field.
@@ -83,11 +89,14 @@ impl Decoder {
         row.resize_with(self.width, || Value::Null);
         if !event.data.is_empty() && !self.data.declared.is_empty() {
             let text = str::from_utf8(event.data).map_err(|_| "the data is not UTF-8")?;
-            let mut json = serde_json::Deserializer::from_str(text);
-            let progress = Progress::default();
-            json.deserialize_map(Object { members: &self.data, row, progress: &progress })
-                .and_then(|()| json.end())
-                .map_err(|error| progress.explain(&error))?;
+            // If the shortcut stops halfway, the fields that it has set are set again.
+            if !self.flat || self.data.read_plain(text, row).is_none() {
+                let mut json = serde_json::Deserializer::from_str(text);
+                let progress = Progress::default();
+                json.deserialize_map(Object { members: &self.data, row, progress: &progress })
+                    .and_then(|()| json.end())
+                    .map_err(|error| progress.explain(&error))?;
+            }
         }
         for (index, name, used) in &self.required {
             if matches!(row[*index], Value::Null) {
@@ -137,6 +146,25 @@ impl Members {
         Self { declared, by_name }
     }
 
+    /// None if the object is not plain or does not fit.
+    fn read_plain(&self, text: &str, row: &mut [Value]) -> Option<()> {
+        let mut json = Scanner::open(text)?;
+        let mut guess = 0;
+        loop {
+            let guessed = self.declared.get(guess).is_some_and(|next| json.word(&next.key));
+            let found = if guessed { Some(guess) } else { self.find(json.string()?) };
+            json.punctuation(b':').then_some(())?;
+            let scalar = json.scalar()?;
+            if let Some(index) = found {
+                guess = index + 1;
+                self.declared[index].store(scalar, row)?;
+            }
+            if !json.punctuation(b',') {
+                return (json.rest() == b"}").then_some(());
+            }
+        }
+    }
+
     fn find(&self, name: &str) -> Option<usize> {
         let key = |index: &usize| sort_key(&self.declared[*index].name);
         Some(self.by_name[self.by_name.binary_search_by_key(&sort_key(name), key).ok()?])
@@ -151,6 +179,8 @@ fn sort_key(name: &str) -> (usize, &str) {
 #[derive(Debug)]
 struct Member {
     name: String,
+    /// The name as JSON.
+    key: Vec<u8>,
     column: usize,
     stored: bool,
     shape: Shape,
@@ -160,10 +190,40 @@ impl Member {
     fn new(index: usize, column: &Column, used: bool) -> Self {
         Self {
             name: column.name.clone(),
+            key: serde_json::to_vec(&column.name).expect("it is a string"),
             column: index,
             stored: used,
             shape: Shape::new(&column.ty, used),
         }
+    }
+
+    #[inline]
+    fn store(&self, scalar: Scalar<'_>, row: &mut [Value]) -> Option<()> {
+        let mut set = |value| {
+            if self.stored {
+                row[self.column] = value;
+            }
+        };
+        let ty = &self.shape.ty;
+        match (scalar, ty) {
+            (Scalar::Null, _) => set(Value::Null),
+            (Scalar::Bool(value), Type::Boolean) => set(Value::Bool(value)),
+            (Scalar::Integer(number, _), Type::BigInt) => set(Value::Int(number)),
+            (Scalar::Integer(number, _), Type::Int | Type::Timestamp) => {
+                set(fit_integer(number, ty).ok()?)
+            }
+            (Scalar::String(text), Type::String) if self.shape.used => {
+                set(Value::String(text.into()))
+            }
+            (Scalar::String(_), Type::String) => set(PRESENT),
+            (Scalar::String(text), _)
+            | (
+                Scalar::Integer(_, text) | Scalar::Fraction(text),
+                Type::Double | Type::Decimal(..),
+            ) => set(parse_value(text, ty).ok()?),
+            _ => return None,
+        }
+        Some(())
     }
 }
 
