@@ -6,7 +6,7 @@ use sqlparser::ast::Ident;
 use sqlparser::tokenizer::Span;
 
 use crate::error::{Result, fail, suggest};
-use crate::expr::{Expr, ExprKind};
+use crate::expr::{Expr, ExprKind, Input};
 use crate::parse::query::Alias;
 use crate::plan::{Plan, Step};
 use crate::value::{Column, Type, Value};
@@ -213,7 +213,8 @@ pub(super) fn constant(expr: Expr, ty: &Type, span: Span, budget: &mut Budget) -
         return fail(span, "expected a constant");
     }
     let mut expr = expr.cast(ty).or_else(|message| fail(span, message))?;
-    let value = expr.eval(&[]).or_else(|error| fail(span, error.to_string()))?;
+    let input = Input::new(&[], MAX_WORK as u64);
+    let value = expr.eval(&input).or_else(|error| fail(span, error.to_string()))?;
     expr.kind = ExprKind::Literal(value.clone());
-    budget.spend(expr.weight(), span).map(|()| value)
+    budget.spend(expr.weight() + input.steps() as usize, span).map(|()| value)
 }

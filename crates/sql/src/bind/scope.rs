@@ -174,7 +174,7 @@ impl<'a> Scope<'a> {
 
 impl expr::Scope for Scope<'_> {
     fn resolve(&mut self, ast: &ast::Expr) -> Result<Option<Expr>> {
-        self.budget.spend(1, Span::empty())?;
+        self.budget.spend(expr::cost(ast), Span::empty())?;
         match ast {
             ast::Expr::Identifier(name) => self.name(std::slice::from_ref(name)).map(Some),
             ast::Expr::CompoundIdentifier(path) => self.name(path).map(Some),

@@ -82,7 +82,7 @@ impl Pairing {
         let pair = if side == 0 { [row, other] } else { [other, row] }.concat();
         let Some(condition) = &self.condition else { return Ok(Some(pair)) };
         out.handle(pair.weight())?;
-        Ok(condition.holds(&pair)?.then_some(pair))
+        Ok(out.holds(condition, &pair)?.then_some(pair))
     }
 
     /// Emits a row without a partner, if its side is outer.

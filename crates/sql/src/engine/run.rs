@@ -8,6 +8,7 @@ use std::{collections::VecDeque, fmt, mem::take};
 use quorate_stream::{Change, END, Part, Stateful, Time, Weigh};
 
 use super::graph::{self, Node, Projected, Work};
+use super::scan::Unread;
 use super::stage::{Out, Port, Stop};
 use crate::decode::Event;
 use crate::plan::{Plan, Query, Step};
@@ -253,13 +254,16 @@ impl Engine {
             }
             let node = &mut self.saved.nodes[index];
             let Work::Scan(scan) = &mut node.work else { continue };
-            match scan.read(event, self.saved.log_time) {
+            match scan.read(event, self.saved.log_time, &mut self.out) {
                 Ok(row) => {
                     advanced |= scan.last.0 > node.watermark;
                     self.emit(index, Change::insert(row)).map_err(|stop| self.error(stop))?;
                 }
-                Err(reason) if scan.source.skip_invalid => pushed = Pushed::Skipped(reason),
-                Err(reason) => {
+                Err(Unread::Stopped(stop)) => return Err(self.error(stop)),
+                Err(Unread::Invalid(reason)) if scan.source.skip_invalid => {
+                    pushed = Pushed::Skipped(reason)
+                }
+                Err(Unread::Invalid(reason)) => {
                     let reason = format!("source `{}`: {reason}", scan.source.name);
                     return Err(RunError::InvalidEvent { position: event.position, reason });
                 }
@@ -426,7 +430,7 @@ impl Engine {
     fn process(&mut self, index: usize, port: Port, mut change: Change<Row>) -> Result<(), Stop> {
         self.out.spend(1)?;
         match &mut self.saved.nodes[index].work {
-            Work::Filter(condition) if !condition.holds(&change.row)? => return Ok(()),
+            Work::Filter(condition) if !self.out.holds(condition, &change.row)? => return Ok(()),
             Work::Project(values) => change.row = project(values, change.row, &mut self.out)?,
             Work::LogTime => change.row.push(Value::Int(self.saved.log_time)),
             Work::Stage(stage) => {
@@ -505,7 +509,7 @@ fn project(values: &[Projected], mut input: Row, out: &mut Out) -> Result<Row, S
         row.push(match value {
             Projected::Taken(column) => take(&mut input[*column]),
             Projected::Computed(expr) => {
-                let value = expr.eval(&input)?;
+                let value = out.eval(expr, &input)?;
                 bytes += value.weight();
                 if out.bytes + bytes > out.bytes_max {
                     return Err(Stop::Memory);

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use quorate_stream::Time;
+use quorate_stream::{Time, Weigh};
 
+use super::stage::{Out, Stop};
 use crate::decode::{Decoder, Event};
 use crate::expr::{Expr, ExprKind};
 use crate::source::Source;
@@ -15,6 +16,14 @@ pub(super) struct Scan {
     decoder: Decoder,
     /// The watermark that the times of the events give, and the log time of the last event.
     pub(super) last: (Time, Time),
+}
+
+/// Why an event gives no row.
+pub(super) enum Unread {
+    /// It does not fit, for this reason.
+    Invalid(String),
+    /// A limit of the query, which must not decide which events are skipped.
+    Stopped(Stop),
 }
 
 /// Visits the columns that an expression reads.
@@ -41,21 +50,34 @@ impl Scan {
         self.decoder = Decoder::new(&self.source.fields, &self.used);
     }
 
-    /// The row of an event, or the reason why it does not fit.
-    pub(super) fn read(&mut self, event: &Event<'_>, log_time: Time) -> Result<Row, String> {
+    pub(super) fn read(
+        &mut self,
+        event: &Event<'_>,
+        log_time: Time,
+        out: &mut Out,
+    ) -> Result<Row, Unread> {
         let mut row = Vec::with_capacity(self.source.fields.len() + self.source.computed.len());
-        self.decoder.decode(event, &mut row)?;
+        self.decoder.decode(event, &mut row).map_err(Unread::Invalid)?;
+        let mut bytes = out.bytes;
         for expr in &self.source.computed {
-            row.push(expr.eval(&row).map_err(|error| format!("a computed column: {error}"))?);
+            let value = out.eval(expr, &row).map_err(|stop| match stop {
+                Stop::Evaluation(error) => Unread::Invalid(format!("a computed column: {error}")),
+                stop => Unread::Stopped(stop),
+            })?;
+            bytes += value.weight();
+            if bytes > out.bytes_max {
+                return Err(Unread::Stopped(Stop::Memory));
+            }
+            row.push(value);
         }
         if let Some(rule) = self.source.watermark {
             let Value::Int(time) = row[rule.column] else {
-                return Err(match self.source.fields.get(rule.column) {
+                return Err(Unread::Invalid(match self.source.fields.get(rule.column) {
                     Some(field) => {
                         format!("the time column `{}` is NULL or missing", field.column.name)
                     }
                     None => "the computed time column is NULL".to_owned(),
-                });
+                }));
             };
             self.last = (self.last.0.max(time.saturating_sub(rule.delay)), log_time);
         }

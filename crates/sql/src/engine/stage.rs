@@ -2,7 +2,7 @@
 
 use quorate_stream::{Change, END, Stateful, Time, Weigh};
 
-use crate::expr::EvalError;
+use crate::expr::{EvalError, Expr, Input};
 use crate::value::{Row, Value};
 
 /// Why the work on an event ends early.
@@ -47,6 +47,21 @@ impl Out {
     pub(super) fn spend(&mut self, steps: u64) -> Result<(), Stop> {
         self.work += steps;
         if self.work > self.work_max { Err(Stop::Work) } else { Ok(()) }
+    }
+
+    /// Evaluates an expression with the work that is left.
+    #[inline]
+    pub(super) fn eval(&mut self, expr: &Expr, row: &[Value]) -> Result<Value, Stop> {
+        let input = Input::new(row, self.work_max.saturating_sub(self.work));
+        let value = expr.eval(&input);
+        self.spend(input.steps())?;
+        Ok(value?)
+    }
+
+    /// Whether the condition is TRUE.
+    #[inline]
+    pub(super) fn holds(&mut self, condition: &Expr, row: &[Value]) -> Result<bool, Stop> {
+        Ok(matches!(self.eval(condition, row)?, Value::Bool(true)))
     }
 
     /// Counts the work on a row of this size.

@@ -8,6 +8,7 @@ use rust_decimal::RoundingStrategy::{MidpointAwayFromZero, ToZero};
 use self::Rule::{Common, Compare, Custom, Fixed, Math, Part, Test, Text};
 use super::calendar::{SECOND, midnight};
 use super::convert::{coerce, unify};
+use super::input::Input;
 use super::scalar::{Argument, Outcome, compare, count, finite, string};
 use super::tree::Code::{self, Binary, Lazy, Strict};
 use super::tree::{Expr, Resolved, constant, constant_text, fold, prepared};
@@ -22,11 +23,11 @@ enum Rule {
     /// A STRING, or NULL if an argument is NULL.
     Text(fn(&[&Value]) -> Outcome),
     /// A BOOLEAN that is never NULL.
-    Test(fn(&[Expr], &[Value]) -> Outcome),
+    Test(fn(&[Expr], &Input<'_>) -> Outcome),
     /// A BOOLEAN from arguments that are made comparable.
     Compare(Code),
     /// The arguments and the result have the arguments' common type.
-    Common(fn(&[Expr], &[Value]) -> Outcome),
+    Common(fn(&[Expr], &Input<'_>) -> Outcome),
     /// A DOUBLE from one number.
     Math(fn(f64) -> f64),
     /// As EXTRACT.
@@ -47,7 +48,7 @@ static TABLE: &[(&str, &str, Rule)] = &[
     ("NOT", "BOOLEAN", Fixed(Type::Boolean, Strict(|a| truth(*a[0] == Value::Bool(false))))),
     ("IS NULL", "any", Test(|a, row| truth(a[0].peek(row)?.null()))),
     ("IS NOT NULL", "any", Test(|a, row| truth(!a[0].peek(row)?.null()))),
-    ("IS TRUE", "BOOLEAN", Test(|a, row| truth(a[0].holds(row)?))),
+    ("IS TRUE", "BOOLEAN", Test(|a, row| truth(a[0].eval(row)? == Value::Bool(true)))),
     ("IS FALSE", "BOOLEAN", Test(|a, row| truth(a[0].eval(row)? == Value::Bool(false)))),
     ("IS UNKNOWN", "BOOLEAN", Test(|a, row| truth(a[0].peek(row)?.null()))),
     ("IS DISTINCT FROM", "any, any", Compare(Lazy(|a, row| truth(a[0].peek(row)? != a[1].peek(row)?)))),

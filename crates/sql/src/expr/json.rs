@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde_json::value::RawValue;
 
 use super::scalar::{Argument, excerpt, string_or_null};
-use super::tree::{Expr, Resolved, constant_text, prepared};
+use super::tree::{Expr, Resolved, constant_text, metered};
 use crate::value::Type;
 
 /// Each step of a path reads its part of the document again.
@@ -79,5 +79,8 @@ pub(super) fn json_value(a: &mut [Expr]) -> Resolved {
             excerpt(text)
         )
     })?;
-    prepared(Type::String, move |a| string_or_null(scalar_at(a[0].str(), &path)))
+    metered(Type::String, move |a, row| {
+        row.spend(a[0].str().len() * (4 + path.len()))?;
+        string_or_null(scalar_at(a[0].str(), &path))
+    })
 }

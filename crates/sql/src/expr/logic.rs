@@ -3,6 +3,7 @@
 use std::cmp::Ordering;
 
 use super::convert::{coerce, unify};
+use super::input::Input;
 use super::scalar::{Argument, Outcome, check_size, compare, weight};
 use super::tree::{Code, Expr, ExprKind, Resolved, constant};
 use super::types::{MAX_NESTING, common_type, is_number};
@@ -27,7 +28,7 @@ pub(super) fn comparable<'a>(exprs: impl IntoIterator<Item = &'a mut Expr>) -> R
 }
 
 /// AND if FALSE decides, OR if TRUE does.
-pub(super) fn connect<const DECIDES: bool>(a: &[Expr], row: &[Value]) -> Outcome {
+pub(super) fn connect<const DECIDES: bool>(a: &[Expr], row: &Input<'_>) -> Outcome {
     let mut known = true;
     for operand in a {
         match operand.eval(row)? {
@@ -39,7 +40,7 @@ pub(super) fn connect<const DECIDES: bool>(a: &[Expr], row: &[Value]) -> Outcome
     Ok(if known { Value::Bool(!DECIDES) } else { Value::Null })
 }
 
-pub(super) fn between(a: &[Expr], row: &[Value]) -> Outcome {
+pub(super) fn between(a: &[Expr], row: &Input<'_>) -> Outcome {
     let (value, low, high) = (a[0].peek(row)?, a[1].peek(row)?, a[2].peek(row)?);
     let beyond =
         |bound: &Value, side| !value.null() && !bound.null() && compare(&value, bound) == side;
@@ -69,7 +70,7 @@ pub(super) fn in_list(a: &mut [Expr]) -> Resolved {
     Ok((Type::Boolean, search))
 }
 
-fn scan_list(a: &[Expr], row: &[Value]) -> Outcome {
+fn scan_list(a: &[Expr], row: &Input<'_>) -> Outcome {
     let value = a[0].peek(row)?;
     let mut result = Value::Bool(false);
     for item in &a[1..] {
@@ -97,7 +98,7 @@ pub(super) fn case(a: &mut [Expr]) -> Resolved {
     Ok((ty, Code::Lazy(choose)))
 }
 
-fn choose(a: &[Expr], row: &[Value]) -> Outcome {
+fn choose(a: &[Expr], row: &Input<'_>) -> Outcome {
     let (operand, branches) = a[..a.len() - 1].as_rchunks();
     let wanted = operand.first().map_or(Ok(Value::Bool(true)), |operand| operand.eval(row))?;
     for [when, then] in branches {
@@ -108,7 +109,7 @@ fn choose(a: &[Expr], row: &[Value]) -> Outcome {
     a[a.len() - 1].eval(row)
 }
 
-pub(super) fn coalesce(a: &[Expr], row: &[Value]) -> Outcome {
+pub(super) fn coalesce(a: &[Expr], row: &Input<'_>) -> Outcome {
     let mut values = a.iter().map(|argument| argument.eval(row));
     values.find(|value| !matches!(value, Ok(Value::Null))).unwrap_or(Ok(Value::Null))
 }
@@ -132,7 +133,7 @@ pub(super) fn null_if(a: &mut [Expr]) -> Resolved {
     Ok((a[0].ty.clone(), code))
 }
 
-pub(super) fn extreme(a: &[Expr], row: &[Value], side: Ordering) -> Outcome {
+pub(super) fn extreme(a: &[Expr], row: &Input<'_>, side: Ordering) -> Outcome {
     let mut best = a[0].peek(row)?;
     for argument in &a[1..] {
         let value = argument.peek(row)?;

@@ -3,9 +3,10 @@
 use regex_automata::meta::Regex;
 use regex_automata::nfa::thompson::NFA;
 
+use super::input::Input;
 use super::scalar::{Argument, Outcome, excerpt, failure, string, string_or_null};
 use super::strings::append;
-use super::tree::{Code, Expr, Resolved, constant, constant_text, prepared};
+use super::tree::{Expr, Resolved, constant, constant_text, metered};
 use crate::value::{Type, Value};
 
 const MAX_PATTERN_BYTES: usize = 1024;
@@ -22,6 +23,11 @@ fn check_steps(text_bytes: usize, pattern_size: usize) -> Outcome<()> {
     Ok(())
 }
 
+fn spend(row: &Input<'_>, text_bytes: usize, pattern_size: usize) -> Outcome<()> {
+    check_steps(text_bytes, pattern_size)?;
+    row.spend(text_bytes * pattern_size)
+}
+
 /// What is between two `%`: texts, with one `_` between each two.
 type Segment = Vec<String>;
 
@@ -29,13 +35,13 @@ pub(super) fn like(a: &mut [Expr]) -> Resolved {
     let constants: Option<Vec<_>> =
         a[1..].iter().map(|expr| constant(expr).filter(|value| !value.null())).collect();
     let Some(constants) = constants else {
-        return Ok((
-            Type::Boolean,
-            Code::Strict(|a| is_like(a[0].str(), &segments(&a[1..])?).map(Value::Bool)),
-        ));
+        return metered(Type::Boolean, |a, row| {
+            row.spend(8 * a[1].str().len())?;
+            is_like(a[0].str(), &segments(&a[1..])?, row).map(Value::Bool)
+        });
     };
     let pattern = segments(&constants).map_err(|error| error.to_string())?;
-    prepared(Type::Boolean, move |a| is_like(a[0].str(), &pattern).map(Value::Bool))
+    metered(Type::Boolean, move |a, row| is_like(a[0].str(), &pattern, row).map(Value::Bool))
 }
 
 /// Takes the pattern and its optional escape character.
@@ -73,7 +79,7 @@ fn after<'a>(text: &'a str, segment: &[String]) -> Option<&'a str> {
     segment[1..].iter().try_fold(rest, |rest, part| rest.strip_prefix(|_| true)?.strip_prefix(part))
 }
 
-fn is_like(text: &str, pattern: &[Segment]) -> Outcome<bool> {
+fn is_like(text: &str, pattern: &[Segment], row: &Input<'_>) -> Outcome<bool> {
     let Some(mut rest) = after(text, &pattern[0]) else { return Ok(false) };
     let [_, middle @ .., last] = pattern else { return Ok(rest.is_empty()) };
     // The earliest match of a segment leaves the most to the others, so no backtracking is needed.
@@ -81,7 +87,7 @@ fn is_like(text: &str, pattern: &[Segment]) -> Outcome<bool> {
         let found = if let [part] = segment.as_slice() {
             rest.split_once(part).map(|(_, rest)| rest)
         } else {
-            check_steps(rest.len(), segment.len())?;
+            spend(row, rest.len(), segment.len())?;
             rest.char_indices().find_map(|(at, _)| after(&rest[at..], segment))
         };
         let Some(found) = found else { return Ok(false) };
@@ -166,17 +172,17 @@ fn compile(pattern: &Expr) -> Result<(Regex, usize), String> {
 
 pub(super) fn regexp(a: &mut [Expr]) -> Resolved {
     let (regex, states) = compile(&a[1])?;
-    prepared(Type::Boolean, move |a| {
-        check_steps(a[0].str().len(), states)?;
+    metered(Type::Boolean, move |a, row| {
+        spend(row, a[0].str().len(), states)?;
         Ok(Value::Bool(regex.is_match(a[0].str())))
     })
 }
 
 pub(super) fn regexp_extract(a: &mut [Expr]) -> Resolved {
     let (regex, states) = compile(&a[1])?;
-    prepared(Type::String, move |a| {
+    metered(Type::String, move |a, row| {
         let text = a[0].str();
-        check_steps(text.len(), states)?;
+        spend(row, text.len(), states)?;
         let mut groups = regex.create_captures();
         regex.captures(text, &mut groups);
         let index = u8::try_from(a.get(2).map_or(0, |index| index.int())).ok();
@@ -186,10 +192,10 @@ pub(super) fn regexp_extract(a: &mut [Expr]) -> Resolved {
 
 pub(super) fn regexp_replace(a: &mut [Expr]) -> Resolved {
     let (regex, states) = compile(&a[1])?;
-    prepared(Type::String, move |a| {
+    metered(Type::String, move |a, row| {
         let text = a[0].str();
         let (mut out, mut copied, mut searched) = (String::new(), 0, text.len());
-        check_steps(searched, states)?;
+        spend(row, searched, states)?;
         for found in regex.find_iter(text) {
             append(&mut out, &text[copied..found.start()])?;
             append(&mut out, a[2].str())?;
@@ -197,6 +203,7 @@ pub(super) fn regexp_replace(a: &mut [Expr]) -> Resolved {
             // Each search can read to the end of the text, however early its match is.
             searched += text.len() - copied;
             check_steps(searched, states)?;
+            row.spend((text.len() - copied) * states)?;
         }
         string(out + &text[copied..])
     })

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use super::input::Input;
 use super::scalar::{Argument, Outcome, check_size, count, string, string_or_null};
 use super::tree::Expr;
 use crate::value::Value;
@@ -22,7 +23,7 @@ pub(super) fn append(out: &mut String, text: &str) -> Outcome<()> {
     Ok(())
 }
 
-pub(super) fn concat(a: &[Expr], row: &[Value]) -> Outcome {
+pub(super) fn concat(a: &[Expr], row: &Input<'_>) -> Outcome {
     let mut out = String::new();
     for argument in a {
         let Value::String(text) = &*argument.peek(row)? else { return Ok(Value::Null) };
@@ -31,7 +32,7 @@ pub(super) fn concat(a: &[Expr], row: &[Value]) -> Outcome {
     string(out)
 }
 
-pub(super) fn concat_ws(a: &[Expr], row: &[Value]) -> Outcome {
+pub(super) fn concat_ws(a: &[Expr], row: &Input<'_>) -> Outcome {
     let Value::String(separator) = &*a[0].peek(row)? else { return Ok(Value::Null) };
     let mut out = String::new();
     let mut before = "";

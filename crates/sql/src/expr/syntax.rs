@@ -35,6 +35,14 @@ pub(crate) fn bind(ast: &Ast, scope: &mut dyn Scope) -> Result<Expr, SqlError> {
     bind_at(ast, scope, 1)
 }
 
+/// The time and memory that binding this node takes, in ordinary nodes.
+pub(crate) fn cost(ast: &Ast) -> usize {
+    match ast {
+        Ast::Function(call) if call.name.to_string().to_uppercase().contains("REGEXP") => 4000,
+        _ => 1,
+    }
+}
+
 fn bind_at(ast: &Ast, scope: &mut dyn Scope, depth: usize) -> Result<Expr, SqlError> {
     let here = |message: String| SqlError::at(position(ast), message);
     if depth > MAX_DEPTH {

@@ -8,8 +8,8 @@ use super::functions::signatures;
 use super::syntax::MAX_DEPTH;
 use super::tree::text_literal;
 use super::*;
-use crate::error::SqlError;
 use crate::value::{Column, Type, Value};
+use crate::{Catalog, Engine, Event, Limits, RunError, SqlError};
 
 const GUIDE: &str = include_str!("../../../../docs/sql-functions.md");
 
@@ -28,10 +28,28 @@ fn bound(sql: &str) -> Result<Expr, SqlError> {
     bind(&ast.expect(sql), &mut OneColumn)
 }
 
-/// The value for n = 7, and its type.
-fn run(sql: &str) -> Result<(String, Type), Box<dyn std::error::Error>> {
-    let expr = bound(sql)?;
-    Ok((expr.eval(&[Value::Int(7)])?.to_text(&expr.ty), expr.ty))
+/// The result of a query over one event with n = 7.
+fn query(computed: &str, sql: &str) -> Result<(String, Type), Box<dyn std::error::Error>> {
+    let mut catalog = Catalog::default();
+    catalog.define(&format!(
+        "CREATE SOURCE t (n INT, r ROW<a ARRAY<ROW<name STRING>>> {computed}) \
+         FROM STREAM 't' WITH ('on-error' = 'skip')"
+    ))?;
+    let query = catalog.query(sql)?;
+    let mut engine = Engine::new(&query, Limits::default());
+    let data = br#"{"n": 7, "r": {"a": [{"name": "x"}]}}"#;
+    engine.push(&Event { stream: "t", position: 1, data, ..Event::default() })?;
+    engine.finish()?;
+    let ty = query.columns()[0].ty.clone();
+    Ok((engine.pop().ok_or("no row")?.row[0].to_text(&ty), ty))
+}
+
+fn run(expr: &str) -> Result<(String, Type), Box<dyn std::error::Error>> {
+    query("", &format!("SELECT\n{expr} FROM t"))
+}
+
+fn eval(expr: &Expr, row: &[Value]) -> Result<Value, EvalError> {
+    expr.eval(&Input::new(row, u64::MAX))
 }
 
 fn show(sql: &str) -> String {
@@ -91,13 +109,50 @@ fn constants_are_folded_and_the_rest_is_shown_as_sql() {
 fn depth_is_bounded_and_rewrites_do_not_multiply_an_expression() {
     let chain = |link: &str, links: usize| format!("n IS NULL{}", link.repeat(links));
     let sql = chain(" NOT BETWEEN TRUE AND TRUE", MAX_DEPTH - 2);
-    assert_eq!(run(&sql).unwrap().0, "FALSE");
+    assert_eq!(eval(&bound(&sql).unwrap(), &[Value::Int(7)]), Ok(Value::Bool(false)));
     assert!(show(&sql).len() < 2 * sql.len());
     let error = bound(&chain(" OR TRUE", 2000)).unwrap_err();
     assert_eq!(
         error.to_string(),
         "line 1, column 1: the expression is nested more than 128 levels deep"
     );
+}
+
+#[test]
+fn the_work_of_expressions_counts_against_the_limits() {
+    let heavy =
+        |n: &str| format!("GREATEST({}'')", format!("REPEAT('a', 999000 + {n}), ").repeat(700));
+    let patterns =
+        |call: &str, count| format!("SELECT GREATEST({}TRUE) FROM t", call.repeat(count));
+    for (computed, sql) in [
+        ("", format!("SELECT {} FROM t", heavy("1"))),
+        ("", format!("SELECT n FROM t WHERE {} = ''", heavy("n"))),
+        (
+            "",
+            format!("SELECT 1 FROM t a LEFT JOIN t b ON a.n = b.n AND {} = CHR(b.n)", heavy("a.n")),
+        ),
+        (&format!(", c AS {}", heavy("n")), "SELECT n FROM t".into()),
+        ("", patterns("REGEXP(REPEAT('a', 999000), '^b{50}'), ", 20)),
+    ] {
+        let error = query(computed, &sql).unwrap_err();
+        assert!(matches!(error.downcast_ref(), Some(RunError::WorkLimit { .. })), "{error}");
+    }
+    for (sql, reason) in [
+        (format!("SELECT * FROM (VALUES ({}))", heavy("1")), "too much work"),
+        (patterns("REGEXP('a', 'b'), ", 100), "too large"),
+    ] {
+        let error = query("", &sql).unwrap_err();
+        assert!(error.to_string().contains(reason), "{error}");
+    }
+}
+
+#[test]
+fn a_join_compares_decimals_without_rounding() {
+    let join = |added: &str| {
+        format!("SELECT COUNT(*) FROM t a JOIN t b ON CAST(a.n AS DECIMAL(38, 0)) = b.n + {added}")
+    };
+    assert_eq!(query("", &join("0.0")).unwrap().0, "1");
+    assert_eq!(query("", &join("0.1")).unwrap().0, "0");
 }
 
 /// All sequences of so many items.
@@ -122,7 +177,11 @@ fn like_agrees_with_its_definition() {
             Expr::call("LIKE", vec![column, text_literal(&String::from_iter(&pattern))]).unwrap();
         for text in (0..=4).flat_map(|length| tuples(&['a', 'é'], length)) {
             let row = [Value::String(String::from_iter(&text).into())];
-            assert_eq!(expr.holds(&row), Ok(like(&text, &pattern)), "{text:?} {pattern:?}");
+            assert_eq!(
+                eval(&expr, &row),
+                Ok(Value::Bool(like(&text, &pattern))),
+                "{text:?} {pattern:?}"
+            );
         }
     }
 }
@@ -159,7 +218,7 @@ fn extreme_arguments_give_a_valid_value_or_an_error() {
     let mut values = 0;
     let mut check = |name: &str, arguments: &[Expr], call: Result<Expr, String>| {
         if let Ok(call) = call
-            && let Ok(value) = call.eval(&[])
+            && let Ok(value) = eval(&call, &[])
         {
             assert!(is_valid(&value, &call.ty), "{name} {arguments:?} gave {call:?}");
             values += 1;

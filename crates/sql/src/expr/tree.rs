@@ -4,11 +4,15 @@ use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
 
+use super::input::Input;
 use super::scalar::{Argument, EvalError, Outcome, weight};
 use crate::value::{Type, Value};
 
 /// A larger constant is computed for each row, so that a short query cannot have a huge plan.
 const MAX_FOLDED_BYTES: usize = 1024;
+
+/// The same for a constant that takes more work.
+const MAX_FOLDED_STEPS: u64 = 2048;
 
 /// An expression over the columns of a row.
 #[derive(Clone, Debug, PartialEq)]
@@ -51,7 +55,7 @@ impl fmt::Debug for Function {
     }
 }
 
-type Closure = dyn Fn(&[&Value]) -> Outcome + Send + Sync;
+type Closure = dyn Fn(&[&Value], &Input<'_>) -> Outcome + Send + Sync;
 
 /// How a call is evaluated. Except with `Lazy`, a NULL argument makes the result NULL.
 #[derive(Clone)]
@@ -63,7 +67,7 @@ pub(super) enum Code {
     /// Takes two values and the type of the result.
     Binary(fn(&Value, &Value, &Type) -> Outcome),
     /// Takes the arguments and the row, and evaluates what it needs.
-    Lazy(fn(&[Expr], &[Value]) -> Outcome),
+    Lazy(fn(&[Expr], &Input<'_>) -> Outcome),
     /// A field of a ROW.
     Field(usize),
 }
@@ -74,6 +78,14 @@ pub(super) type Resolved = Result<(Type, Code), String>;
 pub(super) fn prepared(
     ty: Type,
     code: impl Fn(&[&Value]) -> Outcome + Send + Sync + 'static,
+) -> Resolved {
+    metered(ty, move |a, _| code(a))
+}
+
+/// For code whose work is not proportional to its arguments and its result, and which reports it.
+pub(super) fn metered(
+    ty: Type,
+    code: impl Fn(&[&Value], &Input<'_>) -> Outcome + Send + Sync + 'static,
 ) -> Resolved {
     Ok((ty, Code::Prepared(Arc::new(code))))
 }
@@ -101,7 +113,7 @@ pub(super) fn fold(name: &'static str, (ty, code): (Type, Code), arguments: Vec<
     let is_constant = arguments.iter().all(|argument| constant(argument).is_some());
     let given: usize = arguments.iter().filter_map(constant).map(weight).sum();
     let call = Expr { ty, kind: ExprKind::Call(Function { name, code }, arguments) };
-    match is_constant.then(|| call.eval(&[])) {
+    match is_constant.then(|| call.eval(&Input::new(&[], MAX_FOLDED_STEPS))) {
         Some(Ok(value)) if weight(&value) <= MAX_FOLDED_BYTES.max(given + 8) => {
             literal(call.ty, value)
         }
@@ -118,48 +130,47 @@ impl Expr {
     }
 
     #[inline]
-    pub(crate) fn eval(&self, row: &[Value]) -> Result<Value, EvalError> {
-        match &self.kind {
-            ExprKind::Column(index) => Ok(row[*index].clone()),
+    pub(crate) fn eval(&self, row: &Input<'_>) -> Result<Value, EvalError> {
+        let outcome = match &self.kind {
+            ExprKind::Column(index) => Ok(row.values[*index].clone()),
             ExprKind::Literal(value) => Ok(value.clone()),
             ExprKind::Call(function, arguments) => function.code.run(arguments, &self.ty, row),
+        };
+        if let Ok(value) = &outcome {
+            row.touch(value);
         }
-    }
-
-    /// Whether the value is TRUE.
-    #[inline]
-    pub(crate) fn holds(&self, row: &[Value]) -> Result<bool, EvalError> {
-        Ok(matches!(self.eval(row)?, Value::Bool(true)))
+        outcome
     }
 
     /// The value, if it exists already.
     #[inline]
-    fn stored<'a>(&'a self, row: &'a [Value]) -> Option<&'a Value> {
-        match &self.kind {
-            ExprKind::Column(index) => Some(&row[*index]),
-            ExprKind::Literal(value) => Some(value),
+    fn stored<'a>(&'a self, row: &Input<'a>) -> Option<&'a Value> {
+        let value = match &self.kind {
+            ExprKind::Column(index) => &row.values[*index],
+            ExprKind::Literal(value) => value,
             ExprKind::Call(Function { code: Code::Field(field), .. }, arguments) => {
-                match arguments[0].kind {
-                    ExprKind::Column(index) => row[index].items().get(*field),
-                    _ => None,
-                }
+                let ExprKind::Column(index) = arguments[0].kind else { return None };
+                row.values[index].items().get(*field)?
             }
-            ExprKind::Call(..) => None,
-        }
+            ExprKind::Call(..) => return None,
+        };
+        row.touch(value);
+        Some(value)
     }
 
     /// As `eval`, but without a copy of a column or literal.
     #[inline]
-    pub(super) fn peek<'a>(&'a self, row: &'a [Value]) -> Outcome<Cow<'a, Value>> {
+    pub(super) fn peek<'a>(&'a self, row: &Input<'a>) -> Outcome<Cow<'a, Value>> {
         match self.stored(row) {
-            Some(value) => Ok(Cow::Borrowed(value)),
+            Some(value) => row.spend(0).map(|()| Cow::Borrowed(value)),
             None => self.eval(row).map(Cow::Owned),
         }
     }
 }
 
 impl Code {
-    fn run(&self, arguments: &[Expr], ty: &Type, row: &[Value]) -> Outcome {
+    fn run(&self, arguments: &[Expr], ty: &Type, row: &Input<'_>) -> Outcome {
+        row.spend(2)?;
         match self {
             Self::Binary(code) => {
                 let a = match arguments[0].stored(row) {
@@ -172,17 +183,25 @@ impl Code {
                 };
                 if a.null() || b.null() { Ok(Value::Null) } else { code(a, b, ty) }
             }
-            Self::Strict(code) => run_strict(code, arguments, row),
+            Self::Strict(code) => run_strict(|a, _| code(a), arguments, row),
             Self::Prepared(code) => run_strict(&**code, arguments, row),
             Self::Lazy(code) => code(arguments, row),
             Self::Field(index) => {
-                Ok(arguments[0].peek(row)?.items().get(*index).cloned().unwrap_or_default())
+                let whole = match arguments[0].kind {
+                    ExprKind::Column(column) => &row.values[column],
+                    _ => &arguments[0].eval(row)?,
+                };
+                Ok(whole.items().get(*index).cloned().unwrap_or_default())
             }
         }
     }
 }
 
-fn run_strict(code: &Closure, arguments: &[Expr], row: &[Value]) -> Outcome {
+fn run_strict(
+    code: impl Fn(&[&Value], &Input<'_>) -> Outcome,
+    arguments: &[Expr],
+    row: &Input<'_>,
+) -> Outcome {
     let mut computed = [const { None }; 4];
     let mut values = [&Value::Null; 4];
     for ((argument, value), slot) in arguments.iter().zip(&mut values).zip(&mut computed) {
@@ -194,5 +213,6 @@ fn run_strict(code: &Closure, arguments: &[Expr], row: &[Value]) -> Outcome {
             return Ok(Value::Null);
         }
     }
-    code(&values[..arguments.len()])
+    row.spend(32)?;
+    code(&values[..arguments.len()], row)
 }

@@ -98,6 +98,11 @@ impl Dialect for Flink {
         c.is_alphanumeric() || c == '_' || c == '$'
     }
 
+    /// Also allows `TRIM(LEADING FROM text)`.
+    fn supports_comma_separated_trim(&self) -> bool {
+        true
+    }
+
     fn supports_filter_during_aggregation(&self) -> bool {
         true
     }

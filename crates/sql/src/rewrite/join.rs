@@ -80,6 +80,12 @@ fn equation(condition: &Expr, width: usize) -> Option<[Expr; 2]> {
         return None;
     }
     let ty = common_type(&left.ty, &right.ty)?;
+    // Rounding would make different keys equal.
+    let rounds =
+        |from: &Type| matches!((from, &ty), (Type::Decimal(_, a), Type::Decimal(_, b)) if a > b);
+    if rounds(&left.ty) || rounds(&right.ty) {
+        return None;
+    }
     let mut right = right.clone();
     right.renumber(|n| n - width);
     Some([left.clone().cast(&ty).ok()?, right.cast(&ty).ok()?])

@@ -1,0 +1,49 @@
+//! The row that an expression reads, and the work that it may do on it.
+//!
+//! Work is counted from the values alone, so a replay reaches a limit at the same event.
+
+use std::cell::Cell;
+
+use super::scalar::{Outcome, failure, weight};
+use crate::value::Value;
+
+/// A step of the engine takes about 100 ns; a tick is the work on one byte.
+const STEP_TICKS: u64 = 32;
+
+pub(crate) struct Input<'a> {
+    pub(super) values: &'a [Value],
+    ticks: Cell<u64>,
+    max_steps: u64,
+}
+
+impl<'a> Input<'a> {
+    pub(crate) fn new(values: &'a [Value], max_steps: u64) -> Self {
+        Self { values, ticks: Cell::new(0), max_steps }
+    }
+
+    /// The work so far. It is above the limit if that has ended an evaluation.
+    pub(crate) fn steps(&self) -> u64 {
+        self.ticks.get() / STEP_TICKS
+    }
+
+    #[inline]
+    pub(super) fn spend(&self, ticks: usize) -> Outcome<()> {
+        self.ticks.update(|spent| spent + ticks as u64);
+        if self.steps() > self.max_steps {
+            return Err(failure("the expression takes too much work"));
+        }
+        Ok(())
+    }
+
+    /// Counts a value that is read or made. The next call checks the limit.
+    #[inline]
+    pub(super) fn touch(&self, value: &Value) {
+        let ticks = match value {
+            Value::String(text) => 8 + text.len(),
+            Value::List(_) => weight(value),
+            Value::Decimal(_) => 16,
+            _ => 2,
+        };
+        self.ticks.update(|spent| spent + ticks as u64);
+    }
+}
