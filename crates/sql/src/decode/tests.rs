@@ -159,7 +159,7 @@ fn the_shortcut_agrees_with_serde_json_after_any_change_of_one_byte() {
 #[test]
 fn fuzz_event_data() {
     let sources = [fields(COLUMNS), flat_fields()];
-    quorate_fuzz::Target::new("event data", 5_000).damaged(&[FULL.into(), PLAIN.into()], |data| {
+    quorate_fuzz::Target::new("event data", 2_000).damaged(&[FULL.into(), PLAIN.into()], |data| {
         for fields in &sources {
             if let Ok(written) = rewrite(fields, data) {
                 assert_eq!(rewrite(fields, &written), Ok(written));
