@@ -5,6 +5,7 @@ use sqlparser::dialect::GenericDialect;
 use sqlparser::parser::Parser;
 
 use super::functions::signatures;
+use super::scalar::fit_decimal;
 use super::syntax::MAX_DEPTH;
 use super::tree::text_literal;
 use super::*;
