@@ -19,6 +19,7 @@ const DETERMINISTIC: &[&str] = &[
     "crates/types/src/",
     "crates/raft/src/",
     "crates/machine/src/",
+    "crates/query/src/",
     "crates/resilience/src/",
     "crates/client/src/lease.rs",
     "crates/health/src/report.rs",

@@ -20,7 +20,7 @@ use crate::{
     labels, lock,
     outcome::{Decision, invalid},
     request_id::Requests,
-    restore, retention,
+    restore, retention, sql,
     store::{Store, StoreError},
     timers,
     write_buffer::{self, Finished, Timer, WriteBuffer},
@@ -197,6 +197,7 @@ fn fire_timers(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
             timers::AGE => retention::grow_old(buffer, &write_buffer::text(&key)?, deadline)?,
             timers::SWEEP => retention::sweep(buffer, deadline)?,
             timers::GROUP => group::fall_due(buffer, &write_buffer::text(&key)?, deadline)?,
+            timers::QUERY_SWEEP => sql::sweep(buffer, &key, deadline)?,
             timers::WORK => {
                 buffer.clear_timer(deadline, timers::WORK, &[]);
                 (buffer.counters.work_due_ms, buffer.timed) = (0, true);

@@ -35,7 +35,7 @@ use quorate_types::{Planted, planted};
 /// The longest type or media type of an event, in bytes.
 const TYPE_BYTES_MAX: usize = 256;
 /// The most data of one event, in bytes.
-const DATA_BYTES_MAX: usize = 1024 * 1024;
+pub const DATA_BYTES_MAX: usize = 1024 * 1024;
 /// The longest key of an event, in bytes.
 const EVENT_KEY_BYTES_MAX: usize = 1024;
 /// The most labels of one event.

@@ -15,8 +15,9 @@ use quorate_raft::Membership;
 use quorate_types::{Duration, LogIndex, LogTime, NodeId, Position, Revision, Term};
 
 /// The newest format of the state. A store with a newer one is rejected, and an older one is raised
-/// by an entry of the log. Format 4 may have shared locks, lock delays, probes and documents.
-pub const STATE_FORMAT: u32 = 4;
+/// by an entry of the log. Format 4 may have shared locks, lock delays, probes and documents,
+/// format 5 a SQL catalog.
+pub const STATE_FORMAT: u32 = 5;
 /// The first format with an index of events by type and tag.
 pub(crate) const FORMAT_WITH_INDEX: u32 = 3;
 /// The format without that index.

@@ -43,6 +43,7 @@ mod restore;
 mod retention;
 mod session;
 mod snapshot;
+mod sql;
 pub mod store;
 mod stream;
 mod tables;
@@ -63,6 +64,7 @@ pub use documents::check_document_name;
 pub use effect::{Applied, Change, ChangeKind, Keyspace, SessionEffect};
 pub use election::{check_election, leader_of};
 pub use event_page::{EventPage, Selection};
+pub use events::DATA_BYTES_MAX;
 pub use filter::{check_filters, selects};
 pub use group::{Seen, Supply};
 pub use head::{Head, STATE_FORMAT};
@@ -76,5 +78,9 @@ pub use request_id::RequestId;
 pub use restore::restore;
 pub use retention::StreamBounds;
 pub use snapshot::{SnapshotError, SnapshotLoader, SnapshotWriter};
+pub use sql::{
+    Assignment, OFFER_TTL, QueryRow, REASON_BYTES_MAX, SQL_BYTES_MAX, Share, definition_not_found,
+    kind_name,
+};
 pub use txn::only_reads;
 pub use view::{SessionInfo, View};

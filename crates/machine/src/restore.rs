@@ -15,6 +15,7 @@ use crate::{
     head::{self, Head},
     lock,
     session::{self, Kind, SessionRow},
+    sql::roster,
     store::{Store, StoreError},
     tables::{Fields, Key, Table},
     write_buffer::{self, Finished, WriteBuffer},
@@ -49,6 +50,7 @@ pub fn restore(store: &dyn Store, restored_from: &str) -> Result<Head, StoreErro
         ending::step(&mut buffer)?;
     }
     discovery::remove_nodes(&mut buffer)?;
+    roster::disown(&mut buffer)?;
     cluster::disown(&mut buffer, restored_from)?;
     buffer.head.membership = Membership::default();
     buffer.head.compact_revision = buffer.head.revision;

@@ -10,6 +10,7 @@ use crate::{
     conditions::{check_expectation, check_expected},
     duration, labels,
     outcome::{Decision, invalid},
+    sql::roster,
     store::StoreError,
     stream::{
         StreamRow, VersionRow, check_stream, event_key, first_owing, id_key, load_version,
@@ -277,14 +278,16 @@ fn last_that(
 }
 
 fn trim_to(
-    buffer: &WriteBuffer<'_>,
+    buffer: &mut WriteBuffer<'_>,
     name: &str,
     row: &mut StreamRow,
     version: u64,
 ) -> Result<(), StoreError> {
     if version > row.trimmed {
-        row.bytes_trimmed = load_version(buffer, name, version)?.bytes_end;
+        let last = load_version(buffer, name, version)?;
+        row.bytes_trimmed = last.bytes_end;
         row.trimmed = version;
+        roster::trimmed(buffer, name, last.position)?;
     }
     Ok(())
 }

@@ -81,6 +81,18 @@ pub(crate) enum Table {
     Document = 0x80,
     /// The same without content and schema, for listings.
     DocumentSummary = 0x81,
+    /// `name` -> a source, view or persistent query (`sql/catalog.rs`).
+    Definition = 0xa0,
+    /// One row: the persistent queries and their owners (`sql/roster.rs`).
+    QueryRoster = 0xa1,
+    /// `query` -> the last position that was removed from its input (`sql/roster.rs`).
+    QueryTrimmed = 0xa2,
+    /// `query` -> what it has committed (`sql/commit.rs`).
+    Query = 0xa3,
+    /// `query, sequence` -> a part of a checkpoint.
+    QueryState = 0xa4,
+    /// `query, sequence` -> output that is not appended yet.
+    QueryOutput = 0xa5,
 }
 
 /// A key that is being built.

@@ -20,6 +20,8 @@ pub(crate) const GROUP: u8 = 5;
 pub(crate) const LOCK_DELAY: u8 = 6;
 /// Waiters may be able to join the holders of a lock; the key is its name.
 pub(crate) const ADMIT: u8 = 7;
+/// Chunks of a persistent query to delete; the key is its id and the range of their numbers.
+pub(crate) const QUERY_SWEEP: u8 = 8;
 
 /// The interval between entries that do leftover work, in log time.
 const WORK_INTERVAL: Duration = Duration::from_millis(10);

@@ -12,7 +12,7 @@ pub struct Command {
     /// The operation.
     #[prost(
         oneof = "command::Op",
-        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 30, 31, 32, 33, 34, 60, 61, 35, 36, 37, 38, 39, 50, 51, 52, 40, 41, 42, 43"
+        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 30, 31, 32, 33, 34, 60, 61, 35, 36, 37, 38, 39, 50, 51, 52, 40, 41, 42, 43, 70, 71, 72, 73, 74, 75"
     )]
     pub op: ::core::option::Option<command::Op>,
 }
@@ -129,6 +129,24 @@ pub mod command {
         /// Changes the value of an election's leader.
         #[prost(message, tag = "43")]
         Proclaim(super::super::super::election::v1::ProclaimRequest),
+        /// Creates a source, view or persistent query.
+        #[prost(message, tag = "70")]
+        CreateDefinition(super::CreateDefinition),
+        /// Drops one.
+        #[prost(message, tag = "71")]
+        DropDefinition(super::DropDefinition),
+        /// Pauses a persistent query.
+        #[prost(message, tag = "72")]
+        PauseQuery(super::PauseQuery),
+        /// Resumes one.
+        #[prost(message, tag = "73")]
+        ResumeQuery(super::ResumeQuery),
+        /// Divides the persistent queries among the nodes.
+        #[prost(message, tag = "74")]
+        AssignQueries(super::AssignQueries),
+        /// Stores the work of a query's owner.
+        #[prost(message, tag = "75")]
+        CommitQuery(super::CommitQuery),
     }
 }
 impl ::prost::Name for Command {
@@ -255,6 +273,213 @@ impl ::prost::Name for ConfigCheck {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/quorate.command.v1.ConfigCheck".into()
+    }
+}
+/// Creates a source, view or persistent query whose statement a node has checked.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CreateDefinition {
+    /// The definition, without id and time.
+    #[prost(message, optional, tag = "1")]
+    pub definition: ::core::option::Option<super::super::sql::v1::Definition>,
+    /// The id of each definition in its `uses` when the statement was checked.
+    #[prost(uint64, repeated, tag = "2")]
+    pub used_ids: ::prost::alloc::vec::Vec<u64>,
+    /// Whether an object of this name and kind may exist.
+    #[prost(bool, tag = "3")]
+    pub if_not_exists: bool,
+    /// The client's request id.
+    #[prost(string, tag = "4")]
+    pub request_id: ::prost::alloc::string::String,
+    /// The streams of a query.
+    #[prost(message, optional, tag = "5")]
+    pub streams: ::core::option::Option<QueryStreams>,
+    /// The options of a query.
+    #[prost(message, optional, tag = "6")]
+    pub options: ::core::option::Option<super::super::sql::v1::QueryOptions>,
+}
+impl ::prost::Name for CreateDefinition {
+    const NAME: &'static str = "CreateDefinition";
+    const PACKAGE: &'static str = "quorate.command.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.command.v1.CreateDefinition".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.command.v1.CreateDefinition".into()
+    }
+}
+/// The streams that a persistent query reads and writes.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QueryStreams {
+    /// It reads these streams.
+    #[prost(string, repeated, tag = "1")]
+    pub inputs: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// It reads the streams whose names start with one of these.
+    #[prost(string, repeated, tag = "2")]
+    pub input_prefixes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The stream of its results.
+    #[prost(string, tag = "3")]
+    pub output: ::prost::alloc::string::String,
+    /// The stream of its late events, if not empty.
+    #[prost(string, tag = "4")]
+    pub late: ::prost::alloc::string::String,
+}
+impl ::prost::Name for QueryStreams {
+    const NAME: &'static str = "QueryStreams";
+    const PACKAGE: &'static str = "quorate.command.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.command.v1.QueryStreams".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.command.v1.QueryStreams".into()
+    }
+}
+/// Drops a source, view or persistent query.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DropDefinition {
+    /// Its name.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Its kind.
+    #[prost(enumeration = "super::super::sql::v1::ObjectKind", tag = "2")]
+    pub kind: i32,
+    /// Whether it may be missing.
+    #[prost(bool, tag = "3")]
+    pub if_exists: bool,
+    /// The client's request id.
+    #[prost(string, tag = "4")]
+    pub request_id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for DropDefinition {
+    const NAME: &'static str = "DropDefinition";
+    const PACKAGE: &'static str = "quorate.command.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.command.v1.DropDefinition".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.command.v1.DropDefinition".into()
+    }
+}
+/// Pauses a persistent query.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PauseQuery {
+    /// Its name.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Why; at most 2,048 bytes.
+    #[prost(string, tag = "2")]
+    pub reason: ::prost::alloc::string::String,
+    /// From an owner, its epoch: in any other the command has no effect. 0 from a client.
+    #[prost(uint64, tag = "3")]
+    pub epoch: u64,
+    /// The client's request id.
+    #[prost(string, tag = "4")]
+    pub request_id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for PauseQuery {
+    const NAME: &'static str = "PauseQuery";
+    const PACKAGE: &'static str = "quorate.command.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.command.v1.PauseQuery".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.command.v1.PauseQuery".into()
+    }
+}
+/// Resumes a persistent query, or changes the options of a running one.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ResumeQuery {
+    /// Its name.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The options that change.
+    #[prost(message, optional, tag = "2")]
+    pub options: ::core::option::Option<super::super::sql::v1::QueryOptions>,
+    /// The client's request id.
+    #[prost(string, tag = "3")]
+    pub request_id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for ResumeQuery {
+    const NAME: &'static str = "ResumeQuery";
+    const PACKAGE: &'static str = "quorate.command.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.command.v1.ResumeQuery".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.command.v1.ResumeQuery".into()
+    }
+}
+/// The outcome of a change of the SQL catalog.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CatalogChanged {
+    /// False if everything already was as requested.
+    #[prost(bool, tag = "1")]
+    pub changed: bool,
+}
+impl ::prost::Name for CatalogChanged {
+    const NAME: &'static str = "CatalogChanged";
+    const PACKAGE: &'static str = "quorate.command.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.command.v1.CatalogChanged".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.command.v1.CatalogChanged".into()
+    }
+}
+/// Offers a node for persistent queries, and divides them evenly among such nodes.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AssignQueries {
+    /// The node.
+    #[prost(uint64, tag = "1")]
+    pub node_id: u64,
+    /// The session with which its offer ends. Unless it is that of the current offer, a new one is
+    /// opened. The outcome names the session.
+    #[prost(uint64, tag = "2")]
+    pub session_id: u64,
+}
+impl ::prost::Name for AssignQueries {
+    const NAME: &'static str = "AssignQueries";
+    const PACKAGE: &'static str = "quorate.command.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.command.v1.AssignQueries".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.command.v1.AssignQueries".into()
+    }
+}
+/// A commit of a persistent query, or a part of one (decision 22). While committed output is still
+/// staged, it is empty and appends the next part of that output.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CommitQuery {
+    /// The query's id.
+    #[prost(uint64, tag = "1")]
+    pub query_id: u64,
+    /// The owner's epoch; in any other the command has no effect.
+    #[prost(uint64, tag = "2")]
+    pub epoch: u64,
+    /// How many of these commands the query has applied; otherwise the command has no effect.
+    #[prost(uint64, tag = "3")]
+    pub sequence: u64,
+    /// The next part of the checkpoint.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub state: ::prost::bytes::Bytes,
+    /// The next results, and late events, which name their stream.
+    #[prost(message, repeated, tag = "5")]
+    pub events: ::prost::alloc::vec::Vec<super::super::event::v1::Event>,
+    /// Set in the last part, with which all parts take effect.
+    #[prost(message, optional, tag = "6")]
+    pub progress: ::core::option::Option<super::super::sql::v1::Progress>,
+    /// In the last part: whether the checkpoint replaces all earlier ones.
+    #[prost(bool, tag = "7")]
+    pub full: bool,
+}
+impl ::prost::Name for CommitQuery {
+    const NAME: &'static str = "CommitQuery";
+    const PACKAGE: &'static str = "quorate.command.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.command.v1.CommitQuery".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.command.v1.CommitQuery".into()
     }
 }
 /// A call that waits on a node.
@@ -578,7 +803,7 @@ pub struct Outcome {
     /// The result.
     #[prost(
         oneof = "outcome::Result",
-        tags = "1, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 32, 33, 34, 60, 50, 51, 52, 35, 36, 37, 38, 39, 42, 43"
+        tags = "1, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 32, 33, 34, 60, 50, 51, 52, 35, 36, 37, 38, 39, 42, 43, 70"
     )]
     pub result: ::core::option::Option<outcome::Result>,
 }
@@ -674,6 +899,9 @@ pub mod outcome {
         /// Of a leader's new value.
         #[prost(message, tag = "43")]
         Proclaim(super::super::super::election::v1::ProclaimResponse),
+        /// Of a change of the SQL catalog.
+        #[prost(message, tag = "70")]
+        CatalogChanged(super::CatalogChanged),
     }
 }
 impl ::prost::Name for Outcome {
@@ -783,6 +1011,22 @@ pub enum Reason {
     GroupExists = 34,
     /// The lock is in use with another number of permits: FAILED_PRECONDITION.
     PermitsDiffer = 35,
+    /// The SQL statement is wrong: INVALID_ARGUMENT.
+    InvalidSql = 50,
+    /// A source, view or query with this name exists: ALREADY_EXISTS.
+    DefinitionExists = 51,
+    /// The source, view or query does not exist: NOT_FOUND.
+    DefinitionNotFound = 52,
+    /// A view or query reads the source or view: FAILED_PRECONDITION.
+    DefinitionInUse = 53,
+    /// Something that the statement refers to changed while it was checked: ABORTED.
+    CatalogChanged = 54,
+    /// There are too many sources, views or queries: FAILED_PRECONDITION.
+    CatalogFull = 55,
+    /// The query cannot process an event: FAILED_PRECONDITION.
+    QueryFailed = 56,
+    /// The query exceeds its limit of state, memory or work: FAILED_PRECONDITION.
+    QueryLimit = 57,
 }
 impl Reason {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -831,6 +1075,14 @@ impl Reason {
             Self::GroupNotFound => "REASON_GROUP_NOT_FOUND",
             Self::GroupExists => "REASON_GROUP_EXISTS",
             Self::PermitsDiffer => "REASON_PERMITS_DIFFER",
+            Self::InvalidSql => "REASON_INVALID_SQL",
+            Self::DefinitionExists => "REASON_DEFINITION_EXISTS",
+            Self::DefinitionNotFound => "REASON_DEFINITION_NOT_FOUND",
+            Self::DefinitionInUse => "REASON_DEFINITION_IN_USE",
+            Self::CatalogChanged => "REASON_CATALOG_CHANGED",
+            Self::CatalogFull => "REASON_CATALOG_FULL",
+            Self::QueryFailed => "REASON_QUERY_FAILED",
+            Self::QueryLimit => "REASON_QUERY_LIMIT",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -876,6 +1128,14 @@ impl Reason {
             "REASON_GROUP_NOT_FOUND" => Some(Self::GroupNotFound),
             "REASON_GROUP_EXISTS" => Some(Self::GroupExists),
             "REASON_PERMITS_DIFFER" => Some(Self::PermitsDiffer),
+            "REASON_INVALID_SQL" => Some(Self::InvalidSql),
+            "REASON_DEFINITION_EXISTS" => Some(Self::DefinitionExists),
+            "REASON_DEFINITION_NOT_FOUND" => Some(Self::DefinitionNotFound),
+            "REASON_DEFINITION_IN_USE" => Some(Self::DefinitionInUse),
+            "REASON_CATALOG_CHANGED" => Some(Self::CatalogChanged),
+            "REASON_CATALOG_FULL" => Some(Self::CatalogFull),
+            "REASON_QUERY_FAILED" => Some(Self::QueryFailed),
+            "REASON_QUERY_LIMIT" => Some(Self::QueryLimit),
             _ => None,
         }
     }

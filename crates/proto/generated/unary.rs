@@ -304,6 +304,18 @@ impl Unary for crate::session::v1::DescribeRequest {
         service: "quorate.session.v1.SessionService", name: "Describe", path: "/quorate.session.v1.SessionService/Describe",
     };
 }
+impl Unary for crate::sql::v1::ListDefinitionsRequest {
+    type Response = crate::sql::v1::ListDefinitionsResponse;
+    const METHOD: Method = Method {
+        service: "quorate.sql.v1.SqlService", name: "ListDefinitions", path: "/quorate.sql.v1.SqlService/ListDefinitions",
+    };
+}
+impl Unary for crate::sql::v1::ListQueriesRequest {
+    type Response = crate::sql::v1::ListQueriesResponse;
+    const METHOD: Method = Method {
+        service: "quorate.sql.v1.SqlService", name: "ListQueries", path: "/quorate.sql.v1.SqlService/ListQueries",
+    };
+}
 impl Unary for crate::lab::v1::AddLinkFaultRequest {
     type Response = crate::lab::v1::AddLinkFaultResponse;
     const METHOD: Method = Method {

@@ -56,6 +56,7 @@ area!(lab);
 area!(lock);
 area!(raft);
 area!(session);
+area!(sql);
 
 /// All encoded descriptors, for reflection and for the canonical JSON form.
 pub const DESCRIPTORS: &[u8] = include_bytes!("../generated/descriptors.bin");

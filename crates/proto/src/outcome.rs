@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    command::v1::{Deliveries, Done, Outcome, PutBatchDone, Reason, Refusal, outcome},
+    command::v1::{
+        CatalogChanged, Deliveries, Done, Outcome, PutBatchDone, Reason, Refusal, outcome,
+    },
     config::v1 as config,
     discovery::v1::{
         DeregisterResponse, RegisterResponse, SetInstanceHealthResponse, SetInstanceStateResponse,
@@ -102,6 +104,7 @@ outcomes! {
     config::DeleteResponse => DeleteConfig,
     AppendResponse => Append,
     Done => Done,
+    CatalogChanged => CatalogChanged,
     PutBatchDone => PutBatch,
     SetStreamLimitsResponse => SetStreamLimits,
     TrimStreamResponse => TrimStream,

@@ -31,12 +31,14 @@ pub const fn code(reason: Reason) -> Code {
     match reason {
         Reason::InvalidArgument
         | Reason::InvalidConfig
+        | Reason::InvalidSql
         | Reason::RequestIdReused
         | Reason::TooLarge => Code::InvalidArgument,
         Reason::Compacted | Reason::FutureRevision | Reason::Trimmed => Code::OutOfRange,
         Reason::SessionNotFound
         | Reason::InstanceNotFound
         | Reason::ConfigNotFound
+        | Reason::DefinitionNotFound
         | Reason::StreamNotFound
         | Reason::GroupNotFound => Code::NotFound,
         Reason::LockHeld
@@ -49,14 +51,22 @@ pub const fn code(reason: Reason) -> Code {
         | Reason::RequestForgotten
         | Reason::GrantEnded
         | Reason::PutStreamGap
+        | Reason::DefinitionInUse
+        | Reason::CatalogFull
+        | Reason::QueryFailed
+        | Reason::QueryLimit
         | Reason::ClocksDiffer => Code::FailedPrecondition,
         Reason::WaitCancelled => Code::Cancelled,
         Reason::WrongExpectedVersion
         | Reason::WrongConfigVersion
         | Reason::SchemaChanged
+        | Reason::CatalogChanged
         | Reason::EventMatches
         | Reason::TransferAborted => Code::Aborted,
-        Reason::EventIdExists | Reason::GroupExists | Reason::ResultNotKept => Code::AlreadyExists,
+        Reason::EventIdExists
+        | Reason::GroupExists
+        | Reason::DefinitionExists
+        | Reason::ResultNotKept => Code::AlreadyExists,
         Reason::NotLeader | Reason::NoQuorum | Reason::Draining => Code::Unavailable,
         Reason::Overloaded | Reason::NoSpace => Code::ResourceExhausted,
         Reason::DeadlineExceeded => Code::DeadlineExceeded,

@@ -8,7 +8,7 @@ use std::{env, error::Error, fmt::Write as _, fs, path::Path};
 use prost::Message as _;
 use prost_types::FileDescriptorSet;
 
-const AREAS: [&str; 12] = [
+const AREAS: [&str; 13] = [
     "cluster",
     "command",
     "config",
@@ -21,6 +21,7 @@ const AREAS: [&str; 12] = [
     "lock",
     "raft",
     "session",
+    "sql",
 ];
 
 const UPDATE: &str = "UPDATE_EXPECT=1 cargo test -p quorate-proto --test generated";

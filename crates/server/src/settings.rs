@@ -10,6 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize, de::Error as _};
 
 use crate::{Config, ConfigError, LogFormat, services::OverloadControl};
 use quorate_types::Duration;
+pub use quorate_types::parse_bytes;
 
 /// One layer of settings: only the values that the flags, variables or file set. Field names are
 /// those of the TOML file, in which unknown names are rejected.
@@ -194,26 +195,6 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
         _ => return Err(refuse()),
     };
     Duration::try_from_secs_f64(number * seconds).map_err(|_| refuse())
-}
-
-/// Parses a number of bytes such as `65536`, `64KiB`, `512MiB`, `10GiB` or `2TiB`.
-///
-/// # Errors
-/// A message with the text and the valid units.
-pub fn parse_bytes(text: &str) -> Result<u64, String> {
-    let refuse = || format!("`{text}` is not a number of bytes such as 65536, 64KiB or 10GiB");
-    let split = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let (number, unit) = text.split_at(split);
-    let number: u64 = number.parse().map_err(|_| refuse())?;
-    let unit = match unit {
-        "" | "B" => 1,
-        "KiB" => 1 << 10,
-        "MiB" => 1 << 20,
-        "GiB" => 1 << 30,
-        "TiB" => 1 << 40,
-        _ => return Err(refuse()),
-    };
-    number.checked_mul(unit).ok_or_else(refuse)
 }
 
 fn bytes_text<'de, D: Deserializer<'de>>(input: D) -> Result<Option<u64>, D::Error> {

@@ -7,6 +7,7 @@ mod ids;
 mod planted;
 mod range;
 mod rng;
+mod size;
 mod time;
 
 pub use ids::{
@@ -18,4 +19,5 @@ pub use planted::Planting;
 pub use planted::{Planted, planted};
 pub use range::KeyRange;
 pub use rng::Rng;
+pub use size::parse_bytes;
 pub use time::{Duration, Instant, LogTime};

@@ -113,6 +113,20 @@ pub enum Planted {
     PositionAheadOfView,
     /// A session expires although a timely renewal is waiting for the state machine.
     ExpiryOvertakesRenewal,
+    /// A commit of a persistent query is applied whatever its epoch is.
+    FormerOwnerCommits,
+    /// A commit that is sent again after an unknown outcome is applied again.
+    CommitAppliedTwice,
+    /// The parts of a former owner's unfinished commit become part of the next commit.
+    AbandonedPartsKept,
+    /// The output in a part of a commit is appended before the last part has arrived.
+    OutputBeforeCommit,
+    /// A resumed query misses the events that were appended during its pause.
+    ResumeSkipsBacklog,
+    /// A view is created although its source was dropped after the statement was checked.
+    OutdatedStatementCounts,
+    /// A source is dropped although a view reads it.
+    UsedDefinitionDropped,
 }
 
 /// Whether a bug is injected.

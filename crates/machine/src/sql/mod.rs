@@ -1,0 +1,18 @@
+//! The SQL catalog and the state of persistent queries (decision 22).
+//!
+//! Nothing here parses SQL or runs a query: statements are texts, and checkpoints are bytes.
+//! `catalog.rs` has the definitions, `roster.rs` the node that owns each query, and `commit.rs` what
+//! owners store.
+
+mod catalog;
+mod commit;
+pub(crate) mod roster;
+mod status;
+#[cfg(test)]
+mod tests;
+
+pub use catalog::{SQL_BYTES_MAX, definition_not_found, kind_name};
+pub use commit::QueryRow;
+pub(crate) use commit::sweep;
+pub use roster::{Assignment, OFFER_TTL, Share};
+pub use status::REASON_BYTES_MAX;

@@ -1,0 +1,213 @@
+//! The list of persistent queries, with the streams and the owner of each.
+//!
+//! A node offers itself with a session, whose renewals need no log entries. Each assignment has a
+//! new epoch, so a former owner cannot commit. The list is one row that changes rarely, because
+//! every node polls it and every trim of a stream reads it.
+
+use std::collections::BTreeMap;
+
+use crate::{
+    command::{Command, Properties, done},
+    outcome::{Decision, invalid},
+    session::{self, Kind},
+    store::{Reader, StoreError},
+    stream::read_number,
+    tables::{Key, Table},
+    view::View,
+    write_buffer::{self, WriteBuffer},
+};
+use quorate_proto::{
+    NODE_SERVICE,
+    command::v1::{AssignQueries, Origin, Outcome, QueryStreams, Refusal},
+    session::v1::OpenSessionResponse,
+};
+use quorate_types::{Duration, NodeId, Position, SessionId};
+
+/// How long a crashed node keeps its queries.
+pub const OFFER_TTL: Duration = Duration::from_secs(3);
+
+/// A persistent query and its owner.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Assignment {
+    /// The id of the query's definition.
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    /// Its name.
+    #[prost(string, tag = "2")]
+    pub name: String,
+    /// What it reads and writes.
+    #[prost(message, required, tag = "3")]
+    pub streams: QueryStreams,
+    /// The number of the entry that chose the owner; 0 without an owner.
+    #[prost(uint64, tag = "4")]
+    pub epoch: u64,
+    /// The owner; 0 if there is none.
+    #[prost(uint64, tag = "5")]
+    pub(super) node: u64,
+    #[prost(bool, tag = "6")]
+    pub(super) paused: bool,
+}
+
+impl Assignment {
+    pub(super) const fn disown(&mut self) {
+        (self.node, self.epoch) = (0, 0);
+    }
+
+    pub(super) fn reads(&self, stream: &str) -> bool {
+        self.streams.inputs.iter().any(|input| input == stream)
+            || self.streams.input_prefixes.iter().any(|prefix| stream.starts_with(prefix))
+    }
+
+    pub(super) fn outputs(&self) -> impl Iterator<Item = &String> {
+        [&self.streams.output, &self.streams.late].into_iter().filter(|name| !name.is_empty())
+    }
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct Roster {
+    /// In the order of their names.
+    #[prost(message, repeated, tag = "1")]
+    pub(super) queries: Vec<Assignment>,
+    /// The session of each node that has offered itself.
+    #[prost(btree_map = "uint64, uint64", tag = "2")]
+    offers: BTreeMap<u64, u64>,
+}
+
+impl Roster {
+    pub(super) fn load(reader: &dyn Reader) -> Result<Self, StoreError> {
+        Ok(write_buffer::load(reader, &Key::of(Table::QueryRoster))?.unwrap_or_default())
+    }
+
+    /// Gives each query that is not paused an owner, and stores the row.
+    pub(super) fn save(mut self, buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
+        self.remove_expired(buffer)?;
+        while self.assign_one(buffer.entry_number()).is_some() {}
+        if self == Self::default() {
+            buffer.delete(Key::of(Table::QueryRoster));
+        } else {
+            buffer.save(Key::of(Table::QueryRoster), &self);
+        }
+        Ok(())
+    }
+
+    /// Removes the nodes whose sessions have ended. Returns whether there were any.
+    pub(super) fn remove_expired(&mut self, reader: &dyn Reader) -> Result<bool, StoreError> {
+        let before = self.offers.len();
+        for (node, session) in self.offers.clone() {
+            if reader.get(&session::key(SessionId::new(session)))?.is_none() {
+                self.remove(node);
+            }
+        }
+        Ok(self.offers.len() < before)
+    }
+
+    fn remove(&mut self, node: u64) {
+        self.offers.remove(&node);
+        self.queries.iter_mut().filter(|query| query.node == node).for_each(Assignment::disown);
+    }
+
+    /// Gives the node with the fewest queries one that has no owner, or one of a node with at least
+    /// two more.
+    fn assign_one(&mut self, epoch: u64) -> Option<()> {
+        let count = |node| self.queries.iter().filter(|query| query.node == node).count();
+        let counts = self.offers.keys().map(|&node| (count(node), node));
+        let ((fewest, idlest), (most, busiest)) = (counts.clone().min()?, counts.max()?);
+        let of = |node| self.queries.iter().position(|query| query.node == node && !query.paused);
+        let at = of(0).or_else(|| of(busiest).filter(|_| most > fewest + 1))?;
+        (self.queries[at].node, self.queries[at].epoch) = (idlest, epoch);
+        Some(())
+    }
+}
+
+impl Command for AssignQueries {
+    fn properties(&self) -> Properties<'_> {
+        Properties::INTERNAL
+    }
+
+    fn check(&self) -> Result<(), Refusal> {
+        if self.node_id == 0 { Err(invalid("`node_id` is 0")) } else { Ok(()) }
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        let mut roster = Roster::load(buffer)?;
+        roster.remove_expired(buffer)?;
+        let mut session_id = self.session_id;
+        if roster.offers.get(&self.node_id) != Some(&session_id) {
+            // A restarted node needs new epochs: commits of its last process may still arrive.
+            roster.remove(self.node_id);
+            // As the session of the node's registration, it is hidden from clients.
+            session_id = session::start(buffer, Kind::Instance, OFFER_TTL, NODE_SERVICE).value();
+            roster.offers.insert(self.node_id, session_id);
+        }
+        roster.save(buffer)?;
+        done(OpenSessionResponse { session_id, ..OpenSessionResponse::default() })
+    }
+}
+
+/// Takes the queries from the nodes of the cluster that a backup was made of.
+pub(crate) fn disown(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
+    let mut roster = Roster::load(buffer)?;
+    roster.offers.clear();
+    roster.queries.iter_mut().for_each(Assignment::disown);
+    roster.save(buffer)
+}
+
+pub(super) fn trimmed_key(query: u64) -> Key {
+    Key::of(Table::QueryTrimmed).u64(query)
+}
+
+fn load_trimmed(reader: &dyn Reader, query: u64) -> Result<u64, StoreError> {
+    reader.get(&trimmed_key(query))?.as_deref().map_or(Ok(0), read_number)
+}
+
+/// Records for the queries that read a stream that its events up to `position` were removed.
+pub(crate) fn trimmed(
+    buffer: &mut WriteBuffer<'_>,
+    stream: &str,
+    position: Position,
+) -> Result<(), StoreError> {
+    for query in Roster::load(buffer)?.queries.iter().filter(|query| query.reads(stream)) {
+        let last = load_trimmed(buffer, query.id)?.max(position.value());
+        buffer.put(trimmed_key(query.id), last.to_be_bytes().to_vec());
+    }
+    Ok(())
+}
+
+/// What one node has to do for persistent queries.
+#[derive(Clone, Debug, Default)]
+pub struct Share {
+    /// Whether any query is not paused, so that the node has to renew its session.
+    pub is_needed: bool,
+    /// The command to propose if this node is not on offer, or another one has expired.
+    pub assign: Option<AssignQueries>,
+    /// The queries that the node owns.
+    pub queries: Vec<Assignment>,
+}
+
+impl View {
+    /// The share of a node. `session` is from the outcome of the last `AssignQueries` of the node's
+    /// current process; 0 before the first.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn query_share(&self, node: NodeId, session: SessionId) -> Result<Share, StoreError> {
+        let (node_id, session_id) = (node.value(), session.value());
+        let mut roster = Roster::load(self.reader().as_ref())?;
+        if roster.queries.iter().all(|query| query.paused) {
+            return Ok(Share::default());
+        }
+        let expired = roster.remove_expired(self.reader().as_ref())?;
+        let offered = roster.offers.get(&node_id) == Some(&session_id);
+        roster.queries.retain(|query| offered && query.node == node_id);
+        let assign = (expired || !offered).then_some(AssignQueries { node_id, session_id });
+        Ok(Share { is_needed: true, assign, queries: roster.queries })
+    }
+
+    /// The highest position that was removed from a query's input streams since it was created.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn query_trimmed(&self, query: u64) -> Result<u64, StoreError> {
+        load_trimmed(self.reader().as_ref(), query)
+    }
+}

@@ -1,0 +1,132 @@
+//! Pauses and resumes persistent queries, and reports their status.
+
+use super::{
+    catalog::{check_name, not_found},
+    commit::{QueryRow, query_key},
+    roster::Roster,
+};
+use crate::{
+    command::{Command, client_request, done},
+    limits::{STREAM_BYTES_MAX, check_size, check_text},
+    outcome::Decision,
+    page::page_size,
+    view::View,
+    write_buffer::WriteBuffer,
+};
+use quorate_proto::{
+    command::v1::{CatalogChanged, Origin, Outcome, PauseQuery, Refusal, ResumeQuery},
+    sql::v1::{
+        ListQueriesRequest, ListQueriesResponse, ObjectKind, QueryOptions, QueryState, QueryStatus,
+    },
+};
+use quorate_types::{Planted, planted};
+
+/// The longest reason for a pause, in bytes.
+pub const REASON_BYTES_MAX: usize = 2_048;
+
+impl Command for PauseQuery {
+    client_request!(PauseQuery, needs_space: false, subject: name);
+
+    fn check(&self) -> Result<(), Refusal> {
+        check_name(&self.name)?;
+        check_size("`reason`", self.reason.len(), REASON_BYTES_MAX)
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        let mut roster = Roster::load(buffer)?;
+        let Some(query) = roster.queries.iter_mut().find(|query| query.name == self.name) else {
+            return Ok(Err(not_found(ObjectKind::Query, &self.name)));
+        };
+        let changed = !query.paused && (self.epoch == 0 || self.epoch == query.epoch);
+        if changed {
+            let mut row = QueryRow::load(buffer, query.id)?;
+            row.reason.clone_from(&self.reason);
+            buffer.save(query_key(query.id), &row);
+            query.paused = true;
+            query.disown();
+            roster.save(buffer)?;
+        }
+        done(CatalogChanged { changed })
+    }
+}
+
+impl Command for ResumeQuery {
+    client_request!(ResumeQuery, needs_space: false, subject: name);
+
+    fn check(&self) -> Result<(), Refusal> {
+        check_name(&self.name)
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        let mut roster = Roster::load(buffer)?;
+        let Some(query) = roster.queries.iter_mut().find(|query| query.name == self.name) else {
+            return Ok(Err(not_found(ObjectKind::Query, &self.name)));
+        };
+        let mut row = QueryRow::load(buffer, query.id)?;
+        let (old, new) = (row.options, self.options.unwrap_or_default());
+        row.options = QueryOptions {
+            max_state_bytes: new.max_state_bytes.or(old.max_state_bytes),
+            max_memory_bytes: new.max_memory_bytes.or(old.max_memory_bytes),
+            skip_trimmed: new.skip_trimmed.or(old.skip_trimmed),
+            skip_position: new.skip_position.or(old.skip_position),
+        };
+        let changed = query.paused || row.options != old;
+        if changed {
+            if planted(Planted::ResumeSkipsBacklog) {
+                row.progress.position = buffer.head.position.value();
+            }
+            row.reason.clear();
+            buffer.save(query_key(query.id), &row);
+            query.paused = false;
+            // An owner reads the options once, so they need a new epoch.
+            query.disown();
+            roster.save(buffer)?;
+        }
+        done(CatalogChanged { changed })
+    }
+}
+
+impl View {
+    /// `sql.v1.SqlService/ListQueries`.
+    ///
+    /// # Errors
+    /// If the store cannot be read. The inner error is the refusal of a malformed request.
+    pub fn queries(&self, request: &ListQueriesRequest) -> Decision<ListQueriesResponse> {
+        if let Err(refusal) = check_text("page_token", &request.page_token, 0, STREAM_BYTES_MAX) {
+            return Ok(Err(refusal));
+        }
+        let reader = self.reader().as_ref();
+        let mut roster = Roster::load(reader)?;
+        roster.remove_expired(reader)?;
+        let last_position = self.head()?.position.value();
+        let mut page = ListQueriesResponse { last_position, ..ListQueriesResponse::default() };
+        for query in roster.queries.into_iter().filter(|query| query.name > request.page_token) {
+            if page.queries.len() == page_size(request.page_size) {
+                let last = page.queries.last().map(|last| last.name.clone());
+                page.next_page_token = last.unwrap_or_default();
+                break;
+            }
+            let row = QueryRow::load(reader, query.id)?;
+            let state = match query.node {
+                _ if query.paused => QueryState::Paused,
+                0 => QueryState::Starting,
+                _ => QueryState::Running,
+            };
+            let mut progress = row.progress;
+            progress.caught_up &= state == QueryState::Running && !row.owes_output();
+            page.queries.push(QueryStatus {
+                name: query.name,
+                state: state.into(),
+                reason: row.reason,
+                node_id: query.node,
+                stream: query.streams.output,
+                late_stream: query.streams.late,
+                options: Some(row.options),
+                progress: Some(progress),
+                checkpoint_bytes: row.chain_bytes,
+                commit_time: row.commit_time,
+            });
+        }
+        Ok(Ok(page))
+    }
+}

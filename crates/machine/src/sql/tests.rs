@@ -1,0 +1,1 @@
+//! Tests of the catalog, the roster and commits.

@@ -1,0 +1,66 @@
+//! Converts between the types of the SQL engine and those of the protocol.
+
+use prost_types::Timestamp;
+
+use quorate_proto::{
+    command::v1::{Reason, Refusal},
+    event::v1::RecordedEvent,
+    refusal,
+    sql::v1 as pb,
+};
+use quorate_sql::{Column, Engine, Event, SqlError};
+
+/// The milliseconds since 1970 that a timestamp can have: the years 1 to 9999.
+const MILLIS: core::ops::RangeInclusive<i64> = -62_135_596_800_000..=253_402_300_799_999;
+
+/// The refusal of a wrong statement.
+#[must_use]
+pub fn invalid_sql(error: SqlError) -> Refusal {
+    let refusal = refusal(Reason::InvalidSql, error.to_string());
+    refusal.with("line", error.line).with("column", error.column)
+}
+
+/// Columns with their types as SQL.
+#[must_use]
+pub fn columns(columns: &[Column]) -> Vec<pb::Column> {
+    let convert = |of: &Column| pb::Column { name: of.name.clone(), r#type: of.ty.to_string() };
+    columns.iter().map(convert).collect()
+}
+
+/// An event as the engine takes it.
+#[must_use]
+pub fn event(event: &RecordedEvent) -> Event<'_> {
+    let millis = |time: Timestamp| {
+        time.seconds.saturating_mul(1_000).saturating_add(i64::from(time.nanos) / 1_000_000)
+    };
+    Event {
+        stream: &event.stream,
+        version: event.version,
+        position: event.position,
+        event_type: &event.r#type,
+        tags: &event.tags,
+        record_time: event.record_time.map_or(0, millis),
+        event_time: event.event_time.map(millis),
+        data: event.data(),
+    }
+}
+
+/// The progress of an engine that has processed all events up to `position`.
+#[must_use]
+pub fn progress(engine: &Engine, position: u64, caught_up: bool) -> pb::Progress {
+    let counts = engine.counts();
+    let watermark = engine.watermark().filter(|time| MILLIS.contains(time)).map(|time| Timestamp {
+        seconds: time.div_euclid(1_000),
+        nanos: time.rem_euclid(1_000) as i32 * 1_000_000,
+    });
+    pb::Progress {
+        position,
+        watermark,
+        events: counts.events,
+        late: counts.late,
+        skipped: counts.skipped,
+        rows: counts.rows,
+        caught_up,
+        state_bytes: engine.state_bytes() as u64,
+    }
+}
