@@ -26,7 +26,7 @@ impl ::prost::Name for ExecuteRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ExecuteResponse {
     /// The part.
-    #[prost(oneof = "execute_response::Part", tags = "1, 2, 3, 4, 5")]
+    #[prost(oneof = "execute_response::Part", tags = "1, 2, 3, 4, 5, 6")]
     pub part: ::core::option::Option<execute_response::Part>,
 }
 /// Nested message and enum types in `ExecuteResponse`.
@@ -49,6 +49,9 @@ pub mod execute_response {
         /// What a statement without rows has done.
         #[prost(string, tag = "5")]
         Message(::prost::alloc::string::String),
+        /// The result of EXPLAIN or SHOW CREATE.
+        #[prost(string, tag = "6")]
+        Text(::prost::alloc::string::String),
     }
 }
 impl ::prost::Name for ExecuteResponse {
@@ -159,7 +162,7 @@ impl ::prost::Name for LateEvents {
     }
 }
 /// How far a query has read.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Progress {
     /// All events up to and including this position were processed.
     #[prost(uint64, tag = "1")]
@@ -185,6 +188,9 @@ pub struct Progress {
     /// The size of the query's state in memory, in bytes.
     #[prost(uint64, tag = "8")]
     pub state_bytes: u64,
+    /// The position of the last skipped event, and why it did not fit; only for interactive queries.
+    #[prost(string, tag = "9")]
+    pub last_skipped: ::prost::alloc::string::String,
 }
 impl ::prost::Name for Progress {
     const NAME: &'static str = "Progress";

@@ -62,5 +62,6 @@ pub fn progress(engine: &Engine, position: u64, caught_up: bool) -> pb::Progress
         rows: counts.rows,
         caught_up,
         state_bytes: engine.state_bytes() as u64,
+        last_skipped: String::new(),
     }
 }

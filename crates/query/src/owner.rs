@@ -166,7 +166,7 @@ impl Owner {
         if self.proposed.is_none() {
             let mut part = CommitQuery::default();
             if !row.owes_output() {
-                let (progress, full) = self.committing?;
+                let (progress, full) = self.committing.clone()?;
                 let outbox = &mut self.run.as_mut()?.outbox;
                 part = outbox.take_part(self.size);
                 if outbox.is_empty() {

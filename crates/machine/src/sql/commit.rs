@@ -191,7 +191,7 @@ fn store(
         buffer.save(output_key(id, sequence), &append);
         staged.output_to = sequence + 1;
     }
-    let Some(progress) = part.progress else {
+    let Some(progress) = part.progress.clone() else {
         row.staged = Some(staged);
         return append;
     };

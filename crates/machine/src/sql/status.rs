@@ -112,7 +112,7 @@ impl View {
                 0 => QueryState::Starting,
                 _ => QueryState::Running,
             };
-            let mut progress = row.progress;
+            let mut progress = row.progress.clone();
             progress.caught_up &= state == QueryState::Running && !row.owes_output();
             page.queries.push(QueryStatus {
                 name: query.name,
