@@ -4,13 +4,14 @@
 
 use std::collections::BTreeMap;
 
-use sqlparser::ast::{Ident, OrderByExpr, Spanned};
+use sqlparser::ast::{Ident, OrderByExpr};
 use sqlparser::tokenizer::Span;
 
 use super::relation::{Budget, Name, Relation, unknown};
 use super::select::{Ordered, limited, select};
 use super::{from, source};
 use crate::error::{Result, fail};
+use crate::expr::position;
 use crate::parse::MAX_TOKENS;
 use crate::parse::query::{Alias, Item, Join, Query, Select, Table, Term};
 use crate::parse::statement::{Definition, Syntax, parse};
@@ -137,7 +138,7 @@ impl<'a> Binder<'a> {
 
     fn query(&mut self, query: &Query) -> Result<Relation> {
         let (relation, table) = self.unlimited(query)?;
-        let span = query.order.first().map_or(query.span, |key| key.expr.span());
+        let span = query.order.first().map_or(query.span, |key| position(&key.expr));
         limited(relation, table, span).map_err(|error| error.or_at(query.span))
     }
 

@@ -9,7 +9,7 @@ use sqlparser::tokenizer::Span;
 use super::relation::{constant, unknown};
 use super::scope::{Deferred, Level, Located, Over, Scope, sort_key};
 use crate::error::{Result, fail, suggest};
-use crate::expr::{Expr, common_type};
+use crate::expr::{Expr, common_type, position};
 use crate::plan::{Aggregation, Call, Frame, OverCall, Window};
 use crate::rewrite::scalar::column;
 use crate::value::{Type, Value};
@@ -86,7 +86,11 @@ impl Scope<'_> {
             let (call, ty) = self.over_call(function, span)?;
             (Deferred::Over(self.over(window, &call, span)?, call), ty)
         } else if let Some((_, aggregation)) = AGGREGATES.iter().find(|(it, _)| *it == name) {
-            needs(Level::Aggregates, &name, "the select list, HAVING and ORDER BY")?;
+            needs(
+                Level::Aggregates,
+                &name,
+                "the select list, HAVING and ORDER BY, outside of other aggregates",
+            )?;
             let call = self.aggregate(function, *aggregation, span)?;
             (Deferred::Aggregate(call.clone()), call.ty)
         } else if ONLY_OVER.contains(&name.as_str()) {
@@ -176,9 +180,12 @@ impl Scope<'_> {
         if let Some(ast) = arguments.get(2) {
             let expr = self.bind(ast, Level::Columns)?;
             let Some(ty) = common_type(&value.expr.ty, &expr.ty) else {
-                return fail(ast.span(), format!("expected {}, found {}", value.expr.ty, expr.ty));
+                return fail(
+                    position(ast),
+                    format!("expected {}, found {}", value.expr.ty, expr.ty),
+                );
             };
-            default = constant(expr, &ty, ast.span(), self.budget)?;
+            default = constant(expr, &ty, position(ast))?;
             value.expr = value.expr.cast(&ty).or_else(|message| fail(span, message))?;
         }
         let ty = value.expr.ty.clone();
@@ -193,7 +200,9 @@ impl Scope<'_> {
         let expr = self.bind(ast, Level::Columns)?;
         match (expr.as_integer(), expr.ty) {
             (Some(rows @ 0..), Type::Int | Type::BigInt) if rows <= most => Ok(rows.unsigned_abs()),
-            _ => fail(ast.span(), format!("expected a constant number of rows from 0 to {most}")),
+            _ => {
+                fail(position(ast), format!("expected a constant number of rows from 0 to {most}"))
+            }
         }
     }
 
@@ -309,7 +318,7 @@ impl Scope<'_> {
             _ if size % step == 0 => Window::Cumulate { step, size, offset },
             _ => {
                 return fail(
-                    intervals[last].span(),
+                    position(intervals[last]),
                     "expected a size that is a multiple of the step",
                 );
             }

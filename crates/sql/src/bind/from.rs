@@ -1,13 +1,13 @@
 //! Plans what makes and combines tables: VALUES, UNION, window functions and joins.
 
-use sqlparser::ast::{self, Spanned};
+use sqlparser::ast;
 use sqlparser::tokenizer::Span;
 
 use super::calls::is_proctime;
 use super::relation::{Budget, Name, Relation, check_time, check_width, constant};
 use super::scope::{Level, Scope};
 use crate::error::{Result, fail};
-use crate::expr::{Expr, common_type};
+use crate::expr::{Expr, common_type, position};
 use crate::parse::query::{Join, Windows};
 use crate::plan::{JoinKind, Plan, Step};
 use crate::rewrite::build::WINDOW_COLUMNS;
@@ -44,8 +44,7 @@ pub(super) fn values(rows: &[(Span, Vec<ast::Expr>)], budget: &mut Budget) -> Re
     }
     let mut rows = Vec::new();
     for (span, row) in bound {
-        let row =
-            row.into_iter().zip(&columns).map(|(expr, it)| constant(expr, &it.ty, span, budget));
+        let row = row.into_iter().zip(&columns).map(|(expr, it)| constant(expr, &it.ty, span));
         rows.push(row.collect::<Result<_>>()?);
     }
     let names = columns.iter().map(|column| Name::new(&column.name)).collect();
@@ -142,8 +141,8 @@ fn as_of(left: &Relation, ast: &ast::Expr, budget: &mut Budget) -> Result<Option
         return Ok(None);
     }
     let Some(time) = Scope::new(left, budget).bind(ast, Level::Columns)?.as_column() else {
-        return fail(ast.span(), "expected a time attribute of the left side, or PROCTIME()");
+        return fail(position(ast), "expected a time attribute of the left side, or PROCTIME()");
     };
-    check_time(&left.plan, time, "FOR SYSTEM_TIME AS OF", ast.span())?;
+    check_time(&left.plan, time, "FOR SYSTEM_TIME AS OF", position(ast))?;
     Ok(left.plan.roles()[time].is_event_time().then_some(time))
 }

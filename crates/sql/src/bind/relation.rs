@@ -16,6 +16,8 @@ const MAX_COLUMNS: usize = 512;
 const MAX_OPERATORS: usize = 256;
 /// The columns and expression nodes of all intermediate plans of a statement together.
 const MAX_WORK: usize = 250_000;
+/// Types are shared, so that the fields of a ROW cost only time.
+const FIELDS_PER_NODE: usize = 4;
 
 /// Bounds the time and memory of planning, since names let a short text stand for a large plan.
 #[derive(Default)]
@@ -37,15 +39,34 @@ impl Budget {
             if index == MAX_OPERATORS {
                 return fail(span, format!("the query has more than {MAX_OPERATORS} operators"));
             }
-            let exprs = match &operator.step {
-                Step::Project(exprs) => exprs.iter().map(Expr::weight).sum(),
-                Step::Filter(expr) | Step::Join { condition: Some(expr), .. } => expr.weight(),
-                Step::Values(rows) => rows.iter().map(Vec::len).sum(),
-                _ => 0,
+            let (exprs, rows) = match &operator.step {
+                Step::Project(exprs) => (&exprs[..], 1),
+                Step::Scan { source, .. } => (&source.computed[..], 1),
+                Step::Filter(expr) | Step::Join { condition: Some(expr), .. } => {
+                    (std::slice::from_ref(expr), 1)
+                }
+                Step::Values(rows) => (&[][..], rows.len()),
+                _ => (&[][..], 1),
             };
-            self.spend(1 + operator.columns.len() + exprs, span)?;
+            self.spend(1 + rows * operator.columns.len(), span)?;
+            for column in &operator.columns {
+                self.spend(fields(&column.ty) / FIELDS_PER_NODE, span)?;
+            }
+            for expr in exprs {
+                let fields: usize = expr.parts().map(|part| fields(&part.ty)).sum();
+                self.spend(expr.weight() + fields / FIELDS_PER_NODE, span)?;
+            }
         }
         Ok(())
+    }
+}
+
+/// The fields in a type, at all levels.
+fn fields(ty: &Type) -> usize {
+    match ty {
+        Type::Array(element) => fields(element),
+        Type::Row(columns) => columns.iter().map(|column| 1 + fields(&column.ty)).sum(),
+        _ => 0,
     }
 }
 
@@ -208,13 +229,17 @@ pub(super) fn check_time(plan: &Plan, time: usize, operator: &str, span: Span) -
 }
 
 /// The value of an expression without columns, converted to `ty`.
-pub(super) fn constant(expr: Expr, ty: &Type, span: Span, budget: &mut Budget) -> Result<Value> {
+pub(super) fn constant(expr: Expr, ty: &Type, span: Span) -> Result<Value> {
     if expr.reads().next().is_some() {
         return fail(span, "expected a constant");
     }
-    let mut expr = expr.cast(ty).or_else(|message| fail(span, message))?;
-    let input = Input::new(&[], MAX_WORK as u64);
-    let value = expr.eval(&input).or_else(|error| fail(span, error.to_string()))?;
-    expr.kind = ExprKind::Literal(value.clone());
-    budget.spend(expr.weight() + input.steps() as usize, span).map(|()| value)
+    let expr = expr.cast(ty).or_else(|message| fail(span, message))?;
+    if let ExprKind::Literal(value) = expr.kind {
+        return Ok(value);
+    }
+    // A constant is folded unless it fails or is large.
+    match expr.eval(&Input::new(&[], MAX_WORK as u64)) {
+        Ok(_) => fail(span, "the constant is too large"),
+        Err(error) => fail(span, error.to_string()),
+    }
 }

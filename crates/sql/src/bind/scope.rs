@@ -5,12 +5,12 @@
 
 use std::collections::BTreeMap;
 
-use sqlparser::ast::{self, Ident, OrderByExpr, OrderBySort, Spanned, WindowSpec};
+use sqlparser::ast::{self, Ident, OrderByExpr, OrderBySort, WindowSpec};
 use sqlparser::tokenizer::Span;
 
 use super::relation::{Budget, Relation, check_width};
 use crate::error::{Result, fail};
-use crate::expr::{self, Expr};
+use crate::expr::{self, Expr, position};
 use crate::plan::{Call, Frame, OverCall, SortKey, Window};
 use crate::rewrite::build::intern;
 use crate::rewrite::scalar::{MAX_DURATION, column};
@@ -108,7 +108,7 @@ impl<'a> Scope<'a> {
         let mut condition = self.located(ast, level)?;
         let ty = std::mem::replace(&mut condition.expr.ty, Type::Boolean);
         if !matches!(ty, Type::Boolean | Type::Null) {
-            return fail(ast.span(), format!("expected a BOOLEAN condition, found {ty}"));
+            return fail(position(ast), format!("expected a BOOLEAN condition, found {ty}"));
         }
         Ok(Some(condition))
     }
@@ -117,11 +117,13 @@ impl<'a> Scope<'a> {
     pub(super) fn interval(&mut self, ast: &ast::Expr, least: i64) -> Result<i64> {
         let expr = self.bind(ast, Level::Columns)?;
         match expr.as_integer().filter(|_| expr.ty == Type::Interval) {
-            None => fail(ast.span(), "expected a constant interval, such as INTERVAL '10' SECOND"),
-            Some(millis) if !(-MAX_DURATION..=MAX_DURATION).contains(&millis) => {
-                fail(ast.span(), "expected an interval of at most 100000 days")
+            None => {
+                fail(position(ast), "expected a constant interval, such as INTERVAL '10' SECOND")
             }
-            Some(millis) if millis < least => fail(ast.span(), "expected a positive interval"),
+            Some(millis) if !(-MAX_DURATION..=MAX_DURATION).contains(&millis) => {
+                fail(position(ast), "expected an interval of at most 100000 days")
+            }
+            Some(millis) if millis < least => fail(position(ast), "expected a positive interval"),
             Some(millis) => Ok(millis),
         }
     }
@@ -132,7 +134,7 @@ impl<'a> Scope<'a> {
     }
 
     pub(super) fn over_operand(&mut self, operand: Located, span: Span) -> Result<usize> {
-        let index = position(&mut self.found.over_operands, operand);
+        let index = place(&mut self.found.over_operands, operand);
         check_width(index + 1, span).map(|()| index)
     }
 
@@ -185,7 +187,7 @@ impl expr::Scope for Scope<'_> {
 }
 
 /// The position of an expression in `list`, to which it is added if it is missing.
-pub(super) fn position(list: &mut Vec<Located>, item: Located) -> usize {
+pub(super) fn place(list: &mut Vec<Located>, item: Located) -> usize {
     list.iter().position(|other| other.expr == item.expr).unwrap_or_else(|| {
         list.push(item);
         list.len() - 1

@@ -5,13 +5,13 @@
 
 use std::collections::BTreeMap;
 
-use sqlparser::ast::{self, OrderByExpr, Spanned};
+use sqlparser::ast::{self, OrderByExpr};
 use sqlparser::tokenizer::Span;
 
 use super::relation::{Budget, Name, Relation, check_time, check_width, unknown};
-use super::scope::{DEFERRED, Deferred, Found, Level, Located, Over, Scope, position, sort_key};
+use super::scope::{DEFERRED, Deferred, Found, Level, Located, Over, Scope, place, sort_key};
 use crate::error::{Result, fail};
-use crate::expr::Expr;
+use crate::expr::{Expr, position};
 use crate::parse::query::{Item, Select};
 use crate::plan::{Frame, OverCall, Plan, SortKey, Step, Table, Window};
 use crate::rewrite::build::intern;
@@ -125,11 +125,11 @@ fn order_key(
     distinct: bool,
 ) -> Result<SortKey> {
     let selected = scope.aliases.len();
-    let span = key.expr.span();
+    let span = position(&key.expr);
     let column = match ordinal(&key.expr) {
         Some(number) if (1..=selected).contains(&number) => number - 1,
         Some(_) => return fail(span, format!("expected a column number from 1 to {selected}")),
-        None => position(outputs, scope.located(&key.expr, Level::Over)?),
+        None => place(outputs, scope.located(&key.expr, Level::Over)?),
     };
     if distinct && column >= selected {
         return fail(span, "with DISTINCT, ORDER BY can use only what is selected");
@@ -140,7 +140,7 @@ fn order_key(
 fn grouping(scope: &mut Scope<'_>, keys: &[ast::Expr]) -> Result<Grouping> {
     let mut grouping = Grouping::default();
     for key in keys {
-        let span = key.span();
+        let span = position(key);
         if ordinal(key).is_some() {
             return fail(span, "GROUP BY takes no column numbers; repeat the expression");
         } else if let Some((time, window)) = scope.group_window(key)? {

@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
-use sqlparser::ast::{self, Ident, Spanned};
+use sqlparser::ast::{self, Ident};
 
 use super::calls::is_proctime;
 use super::relation::{Budget, Name, Relation, check_width, unknown};
 use super::scope::{Level, Scope};
 use crate::error::{Result, fail};
 use crate::explain::duration;
+use crate::expr::position;
 use crate::parse::statement::{Content, Schema};
 use crate::plan::{Plan, Step};
 use crate::rewrite::scalar::MAX_DURATION;
@@ -123,7 +124,7 @@ fn watermark(
         Some((read, shift @ ..=0)) if read == column => {
             Ok(WatermarkRule { column, delay: -shift, idle_timeout: None })
         }
-        _ => fail(ast.span(), format!("expected {name}, or {name} minus a constant interval")),
+        _ => fail(position(ast), format!("expected {name}, or {name} minus a constant interval")),
     }
 }
 

@@ -15,6 +15,8 @@ use crate::error::SqlError;
 
 /// The longest path in the tree of an expression, in nodes.
 const MAX_HEIGHT: usize = 100;
+/// The stack for one expression in KiB. The costs of nodes were measured without optimisation.
+const MAX_STACK: usize = 1100;
 /// How many nodes of one statement are parsed, including those that backtracking discards.
 const MAX_ATTEMPTS: usize = 50_000;
 
@@ -47,6 +49,8 @@ pub(super) struct Flink {
     /// The greatest height among the children of the node that is being parsed.
     children: Cell<usize>,
     attempts: Cell<usize>,
+    /// The estimated stack of the unfinished nodes, in KiB.
+    stack: Cell<usize>,
     /// An error that backtracking must not hide.
     pub(super) refusal: OnceCell<SqlError>,
 }
@@ -61,15 +65,22 @@ impl Flink {
         &self,
         parser: &mut Parser<'_>,
         left: usize,
+        stack: usize,
         parse: impl FnOnce(&mut Parser<'_>) -> Result<Expr, ParserError>,
     ) -> Result<Expr, ParserError> {
         self.attempts.set(self.attempts.get() + 1);
         if self.attempts.get() > MAX_ATTEMPTS || self.refusal.get().is_some() {
             return self.refuse(parser, "the expression is too complex");
         }
+        let outer = self.stack.get();
+        if outer > MAX_STACK {
+            return self.refuse(parser, "the expression is nested too deeply");
+        }
+        self.stack.set(outer + stack);
         let siblings = self.children.replace(left);
         self.reentered.set(true);
         let parsed = parse(parser);
+        self.stack.set(outer);
         let height = self.children.get()
             + match &parsed {
                 Ok(Expr::CompoundFieldAccess { access_chain, .. }) => 1 + access_chain.len(),
@@ -131,7 +142,12 @@ impl Dialect for Flink {
         if *before == Token::Period || is_among(&next.token, RESERVED) && !call {
             return Some(parser.expected_ref("an expression", next));
         }
-        Some(self.measure(parser, 0, |parser| {
+        let stack = match &next.token {
+            word if is_among(word, "POSITION") => 130,
+            Token::Word(_) => 90,
+            _ => 40,
+        };
+        Some(self.measure(parser, 0, stack, |parser| {
             parser.parse_prefix().and_then(|root| parser.parse_compound_expr(root, Vec::new()))
         }))
     }
@@ -144,7 +160,7 @@ impl Dialect for Flink {
     ) -> Option<Result<Expr, ParserError>> {
         (!self.reentered.take()).then(|| {
             let parse = |parser: &mut Parser<'_>| parser.parse_infix(left.clone(), precedence);
-            self.measure(parser, self.last.get(), parse)
+            self.measure(parser, self.last.get(), 55, parse)
         })
     }
 }

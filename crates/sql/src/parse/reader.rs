@@ -12,7 +12,7 @@ const MAX_TEXT_BYTES: usize = 64 << 10;
 /// The tokens of one statement.
 pub(crate) const MAX_TOKENS: usize = 10_000;
 const MAX_NAME_BYTES: usize = 128;
-/// Levels of recursion in an expression. One takes up to 70 KiB of stack without optimisation.
+/// Levels of recursion in `sqlparser`, also those that the dialect does not see, such as in types.
 const MAX_RECURSION: usize = 22;
 /// Parentheses inside each other.
 const MAX_PARENTHESES: usize = 24;
@@ -241,8 +241,7 @@ fn tokenize(dialect: &Flink, text: &str) -> Result<Vec<TokenWithSpan>> {
         let ahead = |n: usize| tokens.get(index + n).map_or(&Token::EOF, |token| &token.token);
         // These keywords would lead `sqlparser` from an expression into its grammar of queries.
         let plain = is_among(ahead(0), "DELETE EXISTS INSERT MERGE SELECT TABLE UPDATE VALUES")
-            || is_among(ahead(0), "WITH") && !is_among(ahead(1), "TIME")
-            || is_among(ahead(0), "WITH") && !is_among(ahead(2), "ZONE")
+            || is_among(ahead(0), "WITH") && !is_among(ahead(2), "TIME ZONE")
             // It would also consume and ignore a FILTER without its condition.
             || is_among(ahead(0), "FILTER")
                 && !(*ahead(1) == Token::LParen && is_among(ahead(2), "WHERE"));

@@ -77,11 +77,15 @@ impl Expr {
 
     /// The columns that are read, once for each mention.
     pub(crate) fn reads(&self) -> impl Iterator<Item = usize> {
+        self.parts().filter_map(Self::as_column)
+    }
+
+    /// All nodes, each before its operands.
+    pub(crate) fn parts(&self) -> impl Iterator<Item = &Self> {
         let mut open = vec![self];
-        let nodes = std::iter::from_fn(move || {
+        std::iter::from_fn(move || {
             open.pop().inspect(|next| open.extend(next.operands().iter().rev()))
-        });
-        nodes.filter_map(Self::as_column)
+        })
     }
 
     /// Replaces the outermost parts for which `with` has a replacement.

@@ -1,0 +1,145 @@
+-- Syntax.
+
+SELCT 1;
+--| line 1, column 1: expected EXPLAIN, CREATE, INSERT, DROP, SHOW, DESCRIBE, PAUSE, RESUME, WITH, VALUES or SELECT, found `SELCT`; did you mean `SELECT`?
+SELECT k FORM a;
+--| line 1, column 15: expected `,`, FROM, WHERE, GROUP BY, HAVING, QUALIFY, UNION, ORDER BY, LIMIT, EMIT or the end of the statement, found `a` after `FORM`; did you mean `FROM`?
+SELECT * FROM a WHER k = 1;
+--| line 1, column 22: expected `,`, JOIN, WHERE, GROUP BY, HAVING, QUALIFY, UNION, ORDER BY, LIMIT, EMIT or the end of the statement, found `k` after `WHER`; did you mean `WHERE`?
+SELECT * FROM (
+  SELECT 'é', FROM a);
+--| line 2, column 15: expected an expression, found `FROM`
+SELECT k +;
+--| line 1, column 11: expected an expression, found the end of the statement
+SELECT CASE WHEN k THEN 1 FROM a;
+--| line 1, column 27: expected END, found `FROM`
+SELECT "k" FROM a;
+--| line 1, column 8: expected a 'string' or a `name`, found double quotes
+SELECT * FROM a JOIN b;
+--| line 1, column 23: expected ON or USING, found the end of the statement
+CREATE TABLE t (k INT);
+--| line 1, column 8: expected SOURCE, VIEW or QUERY, found `TABLE`
+EXPLAIN SHOW VIEWS;
+--| line 1, column 9: expected SELECT or INSERT after EXPLAIN
+
+-- Names and types.
+
+SELECT amuont FROM orders;
+--| line 1, column 8: unknown column `amuont`; did you mean `amount`?
+SELECT customer.Name FROM orders;
+--| line 1, column 17: unknown field `Name`; did you mean `name`?
+SELECT x FROM a;
+--| line 1, column 8: unknown column `x`; expected one of `k`, `v`, `ts`, `note`, `p`
+SELECT c.k FROM a;
+--| line 1, column 8: unknown table or column `c`; expected one of `a`, `k`, `v`, `ts`, `note`, `p`
+SELECT * FROM ordrs;
+--| line 1, column 15: unknown source or view `ordrs`; did you mean `orders`?
+SELECT k FROM a, b;
+--| line 1, column 8: the column `k` is ambiguous; write `a.k` or `b.k`
+SELECT * FROM a, a;
+--| line 1, column 18: FROM has two tables named `a`; use an alias
+SELECT * FROM a t (x, y);
+--| line 1, column 20: expected 5 column names, found 2
+SELECT CONUT(*) FROM a;
+--| line 1, column 8: unknown function `CONUT`; did you mean `COUNT`?
+SELECT SUM(note) FROM a;
+--| line 1, column 8: SUM takes a number, found STRING
+SELECT * FROM a WHERE v;
+--| line 1, column 23: expected a BOOLEAN condition, found BIGINT
+SELECT k FROM a UNION SELECT note FROM a;
+--| line 1, column 23: expected INT in column 1, found STRING
+VALUES (1, 2), (3);
+--| line 1, column 16: expected 2 columns, found 1
+VALUES 1 / 0;
+--| line 1, column 8: division by zero
+SELECT SUM(v) + v FROM a GROUP BY k;
+--| line 1, column 17: `v` must be in GROUP BY or inside an aggregate
+SELECT k FROM a WHERE COUNT(*) > 1;
+--| line 1, column 23: COUNT is not allowed here, only in the select list, HAVING and ORDER BY, outside of other aggregates; use a subquery
+SELECT SUM(MAX(v)) FROM a;
+--| line 1, column 12: MAX is not allowed here, only in the select list, HAVING and ORDER BY, outside of other aggregates; use a subquery
+SELECT k FROM a GROUP BY 1;
+--| line 1, column 26: GROUP BY takes no column numbers; repeat the expression
+SELECT k FROM a ORDER BY 2;
+--| line 1, column 26: expected a column number from 1 to 1
+SELECT DISTINCT k FROM a ORDER BY v;
+--| line 1, column 35: with DISTINCT, ORDER BY can use only what is selected
+
+-- Clauses that are not supported are never ignored.
+
+SELECT * FROM a WHERE k IN (SELECT k FROM b);
+--| line 1, column 29: a subquery is supported only in FROM; use a join
+SELECT * FROM a WHERE NOT EXISTS (SELECT k FROM b);
+--| line 1, column 35: a subquery is supported only in FROM; use a join
+SELECT k FROM a EXCEPT SELECT k FROM b;
+--| line 1, column 17: EXCEPT is not supported
+SELECT * FROM a NATURAL JOIN b;
+--| line 1, column 17: NATURAL is not supported
+SELECT * FROM a ANTI JOIN b USING (k);
+--| line 1, column 17: expected `,`, JOIN, WHERE, GROUP BY, HAVING, QUALIFY, UNION, ORDER BY, LIMIT, EMIT or the end of the statement, found `ANTI`
+SELECT * FROM a, UNNEST(k);
+--| line 1, column 18: expected TUMBLE, HOP, CUMULATE or SESSION, found `UNNEST`
+SELECT /*+ STATE_TTL('a' = '1d') */ k FROM a;
+--| line 1, column 8: hints are not supported
+SELECT k FROM a GROUP BY ROLLUP (k);
+--| line 1, column 26: GROUPING SETS, ROLLUP and CUBE are not supported; use UNION ALL
+SELECT k FROM a FETCH FIRST 1 ROW WITH TIES;
+--| line 1, column 35: expected ONLY, found `WITH`
+SELECT SUM(v ORDER BY k) FROM a;
+--| line 1, column 8: SUM does not support ORDER BY k
+SELECT SUM(v) FILTER ( FROM a;
+--| line 1, column 22: expected `,`, FROM, WHERE, GROUP BY, HAVING, QUALIFY, UNION, ORDER BY, LIMIT, EMIT or the end of the statement, found `(`
+SELECT COUNT(DISTINCT k, v) FROM a;
+--| line 1, column 8: COUNT takes 1 argument, found 2
+SELECT LAG(v) IGNORE NULLS OVER (ORDER BY ts) FROM a;
+--| line 1, column 8: LAG does not support IGNORE NULLS
+SELECT RANK() OVER (ORDER BY v) FROM a;
+--| line 1, column 8: expected one of COUNT, SUM, AVG, MIN, MAX, ROW_NUMBER, LAG, LEAD before OVER, found RANK
+SELECT SUM(v) OVER (ORDER BY ts ROWS BETWEEN 1 PRECEDING AND 1 FOLLOWING) FROM a;
+--| line 1, column 8: expected ROWS or RANGE BETWEEN .. PRECEDING AND CURRENT ROW
+SELECT k FROM a ORDER BY k EMIT CHANGES;
+--| line 1, column 26: in a continuous query or a subquery, ORDER BY needs a LIMIT, unless it sorts by one time attribute, ascending
+
+-- Time.
+
+SELECT * FROM ranked;
+--| line 1, column 15: ROW_NUMBER needs a limit such as `<= 10`, in QUALIFY or in the WHERE of the next query, unless it sorts by one time attribute, ascending
+SELECT SUM(v) OVER (ORDER BY k) FROM a;
+--| line 1, column 8: ORDER BY in OVER needs a time attribute: a column with a WATERMARK, window_time or PROCTIME()
+SELECT * FROM TUMBLE(a, DESCRIPTOR(ts), INTERVAL '1' DAY);
+--| line 1, column 22: expected TABLE, found `a`
+SELECT * FROM HOP(TABLE a, DESCRIPTOR(ts), INTERVAL '1' DAY);
+--| line 1, column 15: an argument is missing; HOP takes DATA, TIMECOL, SLIDE, SIZE, OFFSET
+SELECT * FROM HOP(TABLE a, DESCRIPTOR(ts), INTERVAL '1' SECOND, INTERVAL '1' DAY);
+--| line 1, column 15: a row would be in more than 10000 windows
+SELECT * FROM CUMULATE(TABLE a, DESCRIPTOR(ts), INTERVAL '7' HOUR, INTERVAL '1' DAY);
+--| line 1, column 77: expected a size that is a multiple of the step
+SELECT * FROM TUMBLE(TABLE a, DESCRIPTOR(ts), INTERVAL '0' DAY);
+--| line 1, column 56: expected a positive interval
+SELECT * FROM TUMBLE(TABLE newest, DESCRIPTOR(ts), INTERVAL '1' DAY);
+--| line 1, column 47: a window needs an input that only inserts, but this one updates
+SELECT * FROM TUMBLE((SELECT a.ts FROM a, b), DESCRIPTOR(ts), INTERVAL '1' DAY);
+--| line 1, column 58: a window needs a time attribute: a column with a WATERMARK, window_time or PROCTIME(); a computation, a regular join, GROUP BY, LEAD or PROCTIME() leaves a plain timestamp
+SELECT TUMBLE_END(ts, INTERVAL '2' DAY) FROM a GROUP BY TUMBLE(ts, INTERVAL '1' DAY);
+--| line 1, column 8: expected the same window in GROUP BY
+SELECT * FROM b JOIN a FOR SYSTEM_TIME AS OF b.ts USING (k);
+--| line 1, column 22: expected a source with a PRIMARY KEY, or a view that keeps the latest row of each key with ROW_NUMBER
+SELECT * FROM a JOIN b FOR SYSTEM_TIME AS OF a.ts ON v = w;
+--| line 1, column 22: expected an equation with the primary key `k` in ON
+
+-- Sources.
+
+CREATE SOURCE s (k INT, k INT) FROM STREAM s;
+--| line 1, column 25: the column `k` is declared twice
+CREATE SOURCE s (k INT METADATA FROM 'position') FROM STREAM s;
+--| line 1, column 38: expected the type BIGINT for `position`, found INT
+CREATE SOURCE s (k BIGINT METADATA FROM 'postion') FROM STREAM s;
+--| line 1, column 41: unknown metadata `postion`; did you mean `position`?
+CREATE SOURCE s (k INT) FROM STREAM s WITH ('on_error' = 'skip');
+--| line 1, column 45: unknown option `on_error`; did you mean `on-error`?
+CREATE SOURCE s (k INT) FROM STREAM s WITH ('idle-timeout' = '1 s');
+--| line 1, column 45: the option 'idle-timeout' needs a WATERMARK
+CREATE SOURCE s (t TIMESTAMP(3)) FROM STREAM s WATERMARK FOR t AS t WITH ('idle-timeout' = '1');
+--| line 1, column 92: expected a duration in ms, s, min, h or d, such as '10 s'
+CREATE SOURCE s (t TIMESTAMP(3)) FROM STREAM s WATERMARK FOR t AS t + INTERVAL '1' DAY;
+--| line 1, column 67: expected t, or t minus a constant interval
