@@ -435,6 +435,9 @@ pub struct AssignQueries {
     /// opened. The outcome names the session.
     #[prost(uint64, tag = "2")]
     pub session_id: u64,
+    /// Ends the offer with this session instead, because the node stops.
+    #[prost(bool, tag = "3")]
+    pub leaves: bool,
 }
 impl ::prost::Name for AssignQueries {
     const NAME: &'static str = "AssignQueries";

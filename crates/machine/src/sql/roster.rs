@@ -132,7 +132,10 @@ impl Command for AssignQueries {
         let mut roster = Roster::load(buffer)?;
         roster.remove_expired(buffer)?;
         let mut session_id = self.session_id;
-        if roster.offers.get(&self.node_id) != Some(&session_id) {
+        let offered = roster.offers.get(&self.node_id) == Some(&session_id);
+        if offered && self.leaves {
+            roster.remove(self.node_id);
+        } else if !offered && !self.leaves {
             // A restarted node needs new epochs: commits of its last process may still arrive.
             roster.remove(self.node_id);
             // As the session of the node's registration, it is hidden from clients.
@@ -199,7 +202,8 @@ impl View {
         let expired = roster.remove_expired(self.reader().as_ref())?;
         let offered = roster.offers.get(&node_id) == Some(&session_id);
         roster.queries.retain(|query| offered && query.node == node_id);
-        let assign = (expired || !offered).then_some(AssignQueries { node_id, session_id });
+        let assign =
+            (expired || !offered).then_some(AssignQueries { node_id, session_id, leaves: false });
         Ok(Share { is_needed: true, assign, queries: roster.queries })
     }
 
