@@ -56,7 +56,7 @@ pub(crate) struct Decoder {
     width: usize,
     data: Members,
     /// Whether the shortcut for plain objects is tried first.
-    flat: bool,
+    plain: bool,
     metadata: Vec<(usize, Field)>,
     /// The NOT NULL fields of the data: column, name, and whether it is used.
     required: Vec<(usize, String, bool)>,
@@ -78,9 +78,18 @@ impl Decoder {
                 metadata.push((if used { index } else { usize::MAX }, field.clone()));
             }
         }
-        let flat =
-            !data.iter().any(|field| matches!(field.shape.ty, Type::Array(_) | Type::Row(_)));
-        Self { width: fields.len(), flat, data: Members::new(data), metadata, required }
+        let plain = data.iter().all(|field| field.shape.is_plain());
+        Self { width: fields.len(), plain, data: Members::new(data), metadata, required }
+    }
+
+    /// Builds only some fields of a ROW column. The others are checked, but become NULL.
+    pub(crate) fn narrow(&mut self, column: usize, used: impl Fn(usize) -> bool) {
+        let found = self.data.declared.iter_mut().find(|member| member.column == column);
+        let Some(members) = found.and_then(|member| member.shape.members.as_mut()) else { return };
+        for member in members.declared.iter_mut().filter(|member| !used(member.column)) {
+            member.stored = false;
+            member.shape = Shape::new(&member.shape.ty, false);
+        }
     }
 
     /// Replaces the content of `row` by one value for each field.
@@ -90,7 +99,7 @@ impl Decoder {
         if !event.data.is_empty() && !self.data.declared.is_empty() {
             let text = str::from_utf8(event.data).map_err(|_| "the data is not UTF-8")?;
             // If the shortcut stops halfway, the fields that it has set are set again.
-            if !self.flat || self.data.read_plain(text, row).is_none() {
+            if !self.plain || self.data.read_plain(text, row).is_none() {
                 let mut json = serde_json::Deserializer::from_str(text);
                 let progress = Progress::default();
                 json.deserialize_map(Object { members: &self.data, row, progress: &progress })
@@ -137,30 +146,51 @@ struct Members {
     declared: Vec<Member>,
     /// Indexes of `declared`, sorted by name.
     by_name: Vec<usize>,
+    /// Which member came first in the last object, and which after each member. Producers keep their order.
+    successors: Vec<Cell<usize>>,
 }
 
 impl Members {
     fn new(declared: Vec<Member>) -> Self {
         let mut by_name: Vec<_> = (0..declared.len()).collect();
         by_name.sort_by_key(|&index| sort_key(&declared[index].name));
-        Self { declared, by_name }
+        Self { successors: (0..=declared.len()).map(Cell::new).collect(), declared, by_name }
     }
 
     /// None if the object is not plain or does not fit.
     fn read_plain(&self, text: &str, row: &mut [Value]) -> Option<()> {
         let mut json = Scanner::open(text)?;
-        let mut guess = 0;
+        self.read_members(&mut json, row, &mut 0)?;
+        json.rest().is_empty().then_some(())
+    }
+
+    /// Reads from the first key to the closing brace. `nested` counts as `Progress::nested_values`.
+    fn read_members(
+        &self,
+        json: &mut Scanner<'_>,
+        row: &mut [Value],
+        nested: &mut usize,
+    ) -> Option<()> {
+        let mut successor = &self.successors[0];
         loop {
+            let guess = successor.get();
             let guessed = self.declared.get(guess).is_some_and(|next| json.word(&next.key));
             let found = if guessed { Some(guess) } else { self.find(json.string()?) };
             json.punctuation(b':').then_some(())?;
-            let scalar = json.scalar()?;
             if let Some(index) = found {
-                guess = index + 1;
-                self.declared[index].store(scalar, row)?;
+                successor.set(index);
+                successor = &self.successors[index + 1];
+                let member = &self.declared[index];
+                if json.punctuation(b'{') {
+                    member.store_row(json, row, nested)?;
+                } else {
+                    member.store(json.scalar()?, row)?;
+                }
+            } else {
+                json.scalar()?;
             }
             if !json.punctuation(b',') {
-                return (json.rest() == b"}").then_some(());
+                return json.punctuation(b'}').then_some(());
             }
         }
     }
@@ -195,6 +225,29 @@ impl Member {
             stored: used,
             shape: Shape::new(&column.ty, used),
         }
+    }
+
+    fn store_row(
+        &self,
+        json: &mut Scanner<'_>,
+        row: &mut [Value],
+        nested: &mut usize,
+    ) -> Option<()> {
+        let members = self.shape.members.as_ref()?;
+        *nested += members.declared.len();
+        (*nested <= MAX_NESTED_VALUES).then_some(())?;
+        let value = if self.shape.used {
+            let mut fields: Arc<[Value]> = members.declared.iter().map(|_| Value::Null).collect();
+            members.read_members(json, Arc::get_mut(&mut fields)?, nested)?;
+            Value::List(fields)
+        } else {
+            members.read_members(json, &mut [], nested)?;
+            PRESENT
+        };
+        if self.stored {
+            row[self.column] = value;
+        }
+        Some(())
     }
 
     #[inline]
@@ -246,6 +299,11 @@ impl Shape {
             shape.members = Some(Members::new(members.collect()));
         }
         shape
+    }
+
+    fn is_plain(&self) -> bool {
+        let mut members = self.members.iter().flat_map(|members| &members.declared);
+        self.element.is_none() && members.all(|member| member.shape.is_plain())
     }
 }
 

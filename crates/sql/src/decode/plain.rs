@@ -1,4 +1,4 @@
-//! A scanner for the JSON that most events have: one line, no escapes, no nesting.
+//! A scanner for the JSON that most events have: one line, no escapes, no arrays.
 //!
 //! It is a shortcut, and never refuses an event: at anything else it returns None, and serde_json
 //! reads the event from its start. `fuzz_event_data` checks that the two agree.

@@ -29,7 +29,7 @@ fn rewrite_event(fields: &[Field], event: &Event<'_>) -> Result<String, String> 
     let unused = Decoder::new(fields, &vec![false; fields.len()]).decode(event, &mut row);
     assert!(unused.is_err() || row == vec![Value::Null; fields.len()]);
     assert_eq!(Decoder::new(fields, &vec![true; fields.len()]).decode(event, &mut row), unused);
-    let general = Decoder { flat: false, ..Decoder::new(fields, &vec![true; fields.len()]) };
+    let general = Decoder { plain: false, ..Decoder::new(fields, &vec![true; fields.len()]) };
     let mut expected = Row::new();
     assert_eq!(general.decode(event, &mut expected), unused);
     unused?;
@@ -133,20 +133,20 @@ fn metadata_is_read_whatever_the_data_is() {
 
 const PLAIN: &str = concat!(
     r#"{"i":-10,"b":false, "f": -0.25,"d":100,"other":"x","s":"é","day":null,"#,
-    r#""t":"2026-01-01T00:00:00.5+01:00","a":999999999999999999}"#
+    r#""t":"2026-01-01T00:00:00.5+01:00","a":{"x":999999999999999999,"y":{"z":"z"}}}"#
 );
 
-fn flat_fields() -> Vec<Field> {
-    let mut fields = fields(COLUMNS);
-    fields[7].column.ty = Type::BigInt;
-    fields
+fn plain_fields() -> Vec<Field> {
+    fields(
+        &COLUMNS.replace("ARRAY<ROW<x BIGINT, y ARRAY<STRING>>>", "ROW<x BIGINT, y ROW<z STRING>>"),
+    )
 }
 
 #[test]
 fn the_shortcut_agrees_with_serde_json_after_any_change_of_one_byte() {
-    let fields = flat_fields();
+    let fields = plain_fields();
     let decoder = Decoder::new(&fields, &[true; 8]);
-    assert!(decoder.flat && decoder.data.read_plain(PLAIN, &mut vec![Value::Null; 8]).is_some());
+    assert!(decoder.plain && decoder.data.read_plain(PLAIN, &mut vec![Value::Null; 8]).is_some());
     for at in 0..PLAIN.len() {
         let (before, after) = PLAIN.as_bytes().split_at(at);
         for new in b"09-+.eE\"\\ \n,:{}[tn\xff".chunks(1).chain([&[][..]]) {
@@ -158,7 +158,7 @@ fn the_shortcut_agrees_with_serde_json_after_any_change_of_one_byte() {
 
 #[test]
 fn fuzz_event_data() {
-    let sources = [fields(COLUMNS), flat_fields()];
+    let sources = [fields(COLUMNS), plain_fields()];
     quorate_fuzz::Target::new("event data", 2_000).damaged(&[FULL.into(), PLAIN.into()], |data| {
         for fields in &sources {
             if let Ok(written) = rewrite(fields, data) {

@@ -6,7 +6,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::group::{self, Grouping};
 use super::join::join;
 use super::over::Over;
-use super::scan::{Scan, columns_of};
+use super::scan::{Reads, Scan};
 use super::stage::Stage;
 use super::top::{Emit, Ranking, TopN};
 use crate::expr::{Expr, ExprKind};
@@ -65,6 +65,13 @@ pub(super) fn build(query: &Query) -> (Vec<Node>, u64) {
         });
         builder.connect(Work::Stage(Box::new(sort)), &[root]);
     }
+    for index in 0..builder.built.len() {
+        if let Some(reads) = builder.reads(index)
+            && let Work::Scan(scan) = &mut builder.nodes[index].work
+        {
+            scan.narrow(reads);
+        }
+    }
     let mut layout = String::new();
     for (plan, inputs) in &builder.built {
         layout.extend(plan.columns.iter().map(|column| format!("{} {},", column.name, column.ty)));
@@ -118,6 +125,26 @@ impl<'a> Builder<'a> {
         });
     }
 
+    /// What is read of a node's rows; None if they are passed on whole.
+    fn reads(&self, index: usize) -> Option<Reads> {
+        let readers = &self.nodes[index].readers;
+        let mut reads = Reads::new();
+        for &(reader, _) in readers {
+            let exprs = match &self.built.get(reader)?.0.step {
+                Step::Project(exprs) => exprs,
+                Step::Filter(condition) => {
+                    reads.extend(self.reads(reader)?);
+                    std::slice::from_ref(condition)
+                }
+                _ => return None,
+            };
+            for expr in exprs {
+                expr.read_fields(&mut |column, field| reads.extend([(column, field)]));
+            }
+        }
+        (!readers.is_empty()).then_some(reads)
+    }
+
     /// Whether the running operator can retract rows.
     fn retracts(&self, plan: &Plan) -> bool {
         match plan.step {
@@ -169,7 +196,7 @@ impl<'a> Builder<'a> {
 fn projection(exprs: &[Expr], input: &Plan) -> Vec<Projected> {
     let mut last_reader = vec![0; input.columns.len()];
     for (index, expr) in exprs.iter().enumerate() {
-        columns_of(expr, &mut |column| last_reader[column] = index);
+        expr.read_fields(&mut |column, _| last_reader[column] = index);
     }
     let projected = |(index, expr): (usize, &Expr)| match expr.kind {
         ExprKind::Column(column) if last_reader[column] == index => Projected::Taken(column),

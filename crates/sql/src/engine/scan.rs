@@ -1,12 +1,11 @@
 //! Reads the events of one source as rows, and derives its watermark from the log.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use quorate_stream::{Time, Weigh};
 
 use super::stage::{Out, Stop};
 use crate::decode::{Decoder, Event};
-use crate::expr::{Expr, ExprKind};
 use crate::source::Source;
 use crate::value::{Row, Value};
 
@@ -26,21 +25,18 @@ pub(super) enum Unread {
     Stopped(Stop),
 }
 
-/// Visits the columns that an expression reads.
-pub(super) fn columns_of(expr: &Expr, visit: &mut impl FnMut(usize)) {
-    match &expr.kind {
-        ExprKind::Column(column) => visit(*column),
-        ExprKind::Literal(_) => {}
-        ExprKind::Call(_, arguments) => arguments.iter().for_each(|inner| columns_of(inner, visit)),
-    }
-}
+/// Columns, and single fields of ROW columns.
+pub(super) type Reads = BTreeSet<(usize, Option<usize>)>;
 
 impl Scan {
     pub(super) fn new(source: Arc<Source>) -> Self {
         let time = source.watermark.map(|rule| rule.column);
         let mut used: Vec<_> = (0..source.fields.len()).map(|field| Some(field) == time).collect();
         // Computed columns can fail, and all queries must skip the same events.
-        source.computed.iter().for_each(|expr| columns_of(expr, &mut |field| used[field] = true));
+        source
+            .computed
+            .iter()
+            .for_each(|expr| expr.read_fields(&mut |field, _| used[field] = true));
         Self { decoder: Decoder::new(&source.fields, &used), source, used, last: (Time::MIN, 0) }
     }
 
@@ -48,6 +44,16 @@ impl Scan {
     pub(super) fn also_read(&mut self, used: &[bool]) {
         self.used.iter_mut().zip(used).for_each(|(mine, theirs)| *mine |= theirs);
         self.decoder = Decoder::new(&self.source.fields, &self.used);
+    }
+
+    /// Builds only those fields of ROW columns that are read.
+    pub(super) fn narrow(&mut self, mut reads: Reads) {
+        for expr in &self.source.computed {
+            expr.read_fields(&mut |column, field| reads.extend([(column, field)]));
+        }
+        for column in (0..self.used.len()).filter(|&column| !reads.contains(&(column, None))) {
+            self.decoder.narrow(column, |field| reads.contains(&(column, Some(field))));
+        }
     }
 
     pub(super) fn read(

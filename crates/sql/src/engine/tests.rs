@@ -132,3 +132,28 @@ fn checkpoints_of_the_first_format_still_continue() {
     }
     assert_eq!(stored.len(), BOUNDED.len() + GROWING.len(), "add the checkpoint printed above");
 }
+
+#[test]
+fn each_reader_of_a_nested_row_gets_its_fields_and_unread_ones_are_checked() {
+    let mut catalog = Catalog::default();
+    catalog
+        .define("CREATE SOURCE t (r ROW<a INT, b INT, c INT>, x AS r.c) FROM STREAM 't'")
+        .unwrap();
+    let whole = Value::List([1, 2, 3].map(Value::Int).into());
+    for (sql, expected) in [
+        ("SELECT r.a + x FROM t WHERE r.b = 2", vec![Value::Int(4)]),
+        ("SELECT r.a FROM t UNION ALL SELECT r.b FROM t", vec![Value::Int(1), Value::Int(2)]),
+        ("SELECT r FROM t WHERE r.b = 2", vec![whole.clone()]),
+        ("SELECT * FROM t WHERE r.b = 2", vec![whole, Value::Int(3)]),
+        ("SELECT x FROM t", vec![Value::Int(3)]),
+    ] {
+        let mut engine = Engine::new(&catalog.query(sql).unwrap(), Limits::default());
+        let event = |data| Event { stream: "t", data, ..Event::default() };
+        engine.push(&event(br#"{"r":{"a":1,"b":2,"c":3}}"#)).unwrap();
+        assert!(
+            std::iter::from_fn(|| engine.pop()).flat_map(|change| change.row).eq(expected),
+            "{sql}"
+        );
+        assert!(engine.push(&event(br#"{"r":{"a":true}}"#)).is_err(), "{sql}");
+    }
+}

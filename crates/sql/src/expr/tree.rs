@@ -129,6 +129,20 @@ impl Expr {
         fold(".", (field.ty, Code::Field(index)), vec![self, text_literal(&field.name)])
     }
 
+    /// Visits the columns that the expression reads, each with its field if only that is read.
+    pub(crate) fn read_fields(&self, visit: &mut impl FnMut(usize, Option<usize>)) {
+        match &self.kind {
+            ExprKind::Column(column) => visit(*column, None),
+            ExprKind::Literal(_) => {}
+            ExprKind::Call(function, arguments) => match (&function.code, &arguments[..]) {
+                (Code::Field(field), [Self { kind: ExprKind::Column(column), .. }, ..]) => {
+                    visit(*column, Some(*field));
+                }
+                _ => arguments.iter().for_each(|inner| inner.read_fields(visit)),
+            },
+        }
+    }
+
     #[inline]
     pub(crate) fn eval(&self, row: &Input<'_>) -> Result<Value, EvalError> {
         let outcome = match &self.kind {
