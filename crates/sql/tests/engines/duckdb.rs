@@ -1,0 +1,100 @@
+//! Compares the results of generated queries with those that DuckDB computes from the final data.
+
+use std::env;
+use std::io::{BufRead, BufReader, Write};
+use std::process::{Child, Command, Stdio};
+
+use crate::events::Events;
+use crate::expressions::{Dice, dialects};
+use crate::queries::generate;
+use crate::run::{Checked, Log, Table, report, rounded, same_rows};
+
+/// So many consecutive seeds share their events.
+const QUERIES_PER_LOG: u64 = 25;
+
+#[test]
+fn generated_queries_give_the_results_of_duckdb() {
+    let Some(mut duckdb) = DuckDb::start() else {
+        eprintln!(
+            "skipped: `pip install duckdb`, or name a Python with it in QUORATE_DUCKDB_PYTHON"
+        );
+        return;
+    };
+    let setting = |name, default| env::var(name).map_or(default, |n| n.parse().expect("a number"));
+    let first = setting("QUORATE_SQL_FIRST", 0);
+    let seeds: Vec<u64> = (first..first + setting("QUORATE_SQL_SEEDS", 600)).collect();
+    let mut failures = Vec::new();
+    let mut sizes = Vec::new();
+    for seeds in seeds.chunk_by(|a, b| a / QUERIES_PER_LOG == b / QUERIES_PER_LOG) {
+        let events = Events::generate(seeds[0] / QUERIES_PER_LOG);
+        duckdb.run(&events.tables).expect("the events can be loaded");
+        for &seed in seeds {
+            let (select, order) = generate(&Dice::new(seed), events.late);
+            let [ours, theirs] = dialects(&select);
+            match check(&events.log, &mut duckdb, [&ours, &theirs], order) {
+                Ok(rows) => sizes.push(rows),
+                Err(error) => failures
+                    .push(format!("QUORATE_SQL_FIRST={seed} QUORATE_SQL_SEEDS=1\n{ours}\n{error}")),
+            }
+            if seeds.len() == 1 {
+                println!("For DuckDB:\n{}\n{theirs}", events.tables);
+            }
+        }
+    }
+    report(failures);
+    let empty = sizes.iter().filter(|rows| **rows == 0).count();
+    println!("{} queries, {empty} empty, {} rows", sizes.len(), sizes.iter().sum::<usize>());
+    assert!(empty <= 5 + sizes.len() / 6, "{empty} results are empty, which proves little");
+}
+
+/// Returns the number of rows.
+fn check(
+    log: &Log,
+    duckdb: &mut DuckDb,
+    [ours, theirs]: [&str; 2],
+    order: Option<String>,
+) -> Checked<usize> {
+    // DuckDB has other rules for the types of numbers; ours are compared with Flink's.
+    let round = |table| rounded(table, |_| true);
+    let expected = round(duckdb.run(theirs)?);
+    same_rows("final rows", &round(log.final_rows(ours)?), &expected)?;
+    same_rows("changes", &round(log.folded_changes(ours)?), &expected)?;
+    if let Some(order) = order {
+        let ours = round(log.final_rows(&format!("{ours} {order}"))?);
+        let theirs = round(duckdb.run(&format!("{theirs} {order}"))?);
+        if ours != theirs {
+            return Err(format!("{order} gives {ours:?} instead of {theirs:?}").into());
+        }
+    }
+    Ok(expected.len())
+}
+
+struct DuckDb(Child);
+
+impl DuckDb {
+    fn start() -> Option<Self> {
+        let named = env::var("QUORATE_DUCKDB_PYTHON").ok();
+        let python = || Command::new(named.as_deref().unwrap_or("python3"));
+        if !python().args(["-c", "import duckdb"]).output().is_ok_and(|out| out.status.success()) {
+            assert_eq!(named, None, "this Python cannot import duckdb");
+            return None;
+        }
+        let script = ["-c", include_str!("duck.py")];
+        let child = python().args(script).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
+        Some(Self(child.expect("Python has just run")))
+    }
+
+    fn run(&mut self, sql: &str) -> Checked<Table> {
+        writeln!(self.0.stdin.as_mut().expect("it is piped"), "{}", serde_json::to_string(sql)?)?;
+        let mut line = String::new();
+        BufReader::new(self.0.stdout.as_mut().expect("it is piped")).read_line(&mut line)?;
+        Ok(serde_json::from_str::<Result<Table, String>>(&line)??)
+    }
+}
+
+impl Drop for DuckDb {
+    fn drop(&mut self) {
+        // This closes the input, which ends the script.
+        let _ = self.0.wait();
+    }
+}

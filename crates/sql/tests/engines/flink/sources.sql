@@ -1,0 +1,17 @@
+-- Out of order, but never late.
+CREATE SOURCE bids (id INT, item STRING, qty INT, price DECIMAL(8, 2), ts TIMESTAMP(3),
+  WATERMARK FOR ts AS ts - INTERVAL '15' SECOND) FROM STREAM 'bids';
+CREATE SOURCE asks (id INT, item STRING, qty INT, ts TIMESTAMP(3),
+  WATERMARK FOR ts AS ts - INTERVAL '15' SECOND) FROM STREAM 'asks';
+CREATE SOURCE rates (item STRING, rate DECIMAL(4, 2), ts TIMESTAMP(3), PRIMARY KEY (item) NOT ENFORCED,
+  WATERMARK FOR ts AS ts - INTERVAL '15' SECOND) FROM STREAM 'rates';
+
+-- The same bids with a shorter delay, so that many are late.
+CREATE SOURCE late (id INT, item STRING, qty INT, price DECIMAL(8, 2), ts TIMESTAMP(3),
+  WATERMARK FOR ts AS ts - INTERVAL '1' SECOND) FROM STREAM 'bids';
+
+-- Within a millisecond of the bounds of windows. Each `n` is a power of two, so a sum identifies its rows.
+CREATE SOURCE edges (n INT, ts TIMESTAMP(3), WATERMARK FOR ts AS ts) FROM STREAM 'edges';
+
+CREATE SOURCE things (i INT, b BIGINT, d DECIMAL(8, 3), f DOUBLE, s STRING, num STRING, ok BOOLEAN,
+  t TIMESTAMP(3), place ROW<city STRING, zip INT>, list ARRAY<INT>) FROM STREAM 'things';

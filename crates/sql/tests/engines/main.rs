@@ -1,0 +1,8 @@
+//! Compares the results of queries with those of DuckDB and Apache Flink; see `docs/testing.md`.
+
+mod duckdb;
+mod events;
+mod expressions;
+mod flink;
+mod queries;
+mod run;
