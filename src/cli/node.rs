@@ -156,6 +156,17 @@ pub struct NodeArgs {
     /// [default: 16384]
     #[arg(long, value_name = "N", env = "QUORATE_STREAMS_MAX", hide_env_values = true)]
     streams_max: Option<usize>,
+    /// Maximum number of SQL statements that clients run at the same time [default: 128]
+    #[arg(long, value_name = "N", env = "QUORATE_SQL_QUERIES_MAX", hide_env_values = true)]
+    sql_queries_max: Option<usize>,
+    /// Memory for all SQL queries; interactive ones get at most half [default: 512MiB]
+    #[arg(long, value_name = "BYTES", env = "QUORATE_SQL_MEMORY", hide_env_values = true)]
+    #[arg(value_parser = parse_bytes)]
+    sql_memory: Option<u64>,
+    /// Memory for one interactive SQL query [default: 128MiB]
+    #[arg(long, value_name = "BYTES", env = "QUORATE_SQL_QUERY_MEMORY", hide_env_values = true)]
+    #[arg(value_parser = parse_bytes)]
+    sql_query_memory: Option<u64>,
     /// Maximum number of client connections; more are closed [default: 4096]
     #[arg(long, value_name = "N", env = "QUORATE_CONNECTIONS_MAX", hide_env_values = true)]
     connections_max: Option<usize>,
@@ -265,6 +276,9 @@ impl NodeArgs {
             }),
             waits_max: self.waits_max,
             streams_max: self.streams_max,
+            sql_queries_max: self.sql_queries_max,
+            sql_memory: self.sql_memory,
+            sql_query_memory: self.sql_query_memory,
             tls_cert: self.tls_cert,
             tls_key: self.tls_key,
             tls_client_ca: self.tls_client_ca,

@@ -5,12 +5,14 @@
 //! the build of the unit tests, a simulation can replace them, so that the tests run the same code
 //! as a release (docs/testing.md).
 
+mod background;
 mod clock;
 #[cfg(feature = "simulated")]
 pub mod simulated;
 mod suspended;
 pub mod tcp;
 
+pub use background::Background;
 pub use clock::Clock;
 pub use suspended::suspended;
 

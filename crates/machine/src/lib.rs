@@ -19,6 +19,7 @@ mod duration;
 mod effect;
 mod election;
 mod ending;
+mod event_merge;
 mod event_page;
 mod events;
 mod filter;

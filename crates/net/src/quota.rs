@@ -42,10 +42,12 @@ pub enum Resource {
     Bytes,
     /// Bytes that streams have read ahead of their readers.
     Queued,
+    /// SQL statements that are running.
+    Statements,
 }
 
 /// The number of resources.
-const RESOURCES: usize = 8;
+const RESOURCES: usize = 9;
 
 /// Identifies a connection. Clones are the same connection.
 #[derive(Clone, Debug, Default)]

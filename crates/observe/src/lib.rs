@@ -16,10 +16,12 @@ mod readers;
 mod record;
 mod settings;
 mod snapshots;
+mod sql;
 mod stages;
 
 pub use methods::MethodMetrics;
 pub use metrics::{CONTENT_TYPE, Metrics, Queue};
 pub use overload::OverloadReading;
 pub use readers::{Reader, ReaderKind};
+pub use sql::QueryKind;
 pub use stages::{ReadStage, Stage, Subject, Trace, WalBatch, note, traced};

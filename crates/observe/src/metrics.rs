@@ -31,6 +31,7 @@ use crate::{
     readers::Readers,
     settings::Settings,
     snapshots::Snapshots,
+    sql::Sql,
     stages::{Staged, WalBatches},
 };
 use quorate_raft::{CampaignReason, RoleKind};
@@ -90,6 +91,7 @@ pub(super) struct Inner {
     pub(super) connections: Connections,
     pub(super) settings: Settings,
     pub(super) overload: Overload,
+    pub(super) sql: Sql,
 }
 
 /// The queues inside a node.
@@ -202,6 +204,7 @@ impl Metrics {
             connections: Connections::default(),
             settings: Settings::default(),
             overload: Overload::default(),
+            sql: Sql::default(),
         };
         for reason in REASONS.map(reason_label) {
             drop(inner.elections.get_or_create(&reason));
@@ -222,6 +225,7 @@ impl Metrics {
         inner.settings.register(&mut inner.registry);
         inner.connections.register(&mut inner.registry);
         inner.overload.register(&mut inner.registry);
+        inner.sql.register(&mut inner.registry);
         let metrics = Self { inner: Arc::new(inner) };
         metrics.set_role(RoleKind::Follower);
         metrics.measure_readers(Revision::ZERO, Position::ZERO);

@@ -5,7 +5,7 @@ use std::sync::PoisonError;
 use quorate_net::Meter;
 
 use crate::{
-    MethodMetrics, Metrics, OverloadReading, Queue,
+    MethodMetrics, Metrics, OverloadReading, QueryKind, Queue,
     connections::{FailureLabel, ListenerLabel, ReloadLabel},
     metrics::{GroupLabel, KindLabel, RoleLabel, reason_label},
     overload::RefusalLabel,
@@ -259,6 +259,21 @@ impl Metrics {
         overload.limit.set(count(limit));
         overload.in_flight.set(count(in_flight));
         overload.pressure.set(pressure.into());
+    }
+
+    /// Sets the number of running queries of a kind, and their memory in bytes.
+    pub fn set_sql_usage(&self, kind: QueryKind, queries: usize, bytes: usize) {
+        self.inner.sql.queries.get_or_create(&kind.label()).set(clamp(queries as u64));
+        self.inner.sql.memory.get_or_create(&kind.label()).set(clamp(bytes as u64));
+    }
+
+    /// Counts events that a query has read, and those of them that were late or skipped.
+    pub fn record_sql_events(&self, kind: QueryKind, events: u64, late: u64, skipped: u64) {
+        let sql = &self.inner.sql;
+        for (counters, count) in [(&sql.events, events), (&sql.late, late), (&sql.skipped, skipped)]
+        {
+            counters.get_or_create(&kind.label()).inc_by(count);
+        }
     }
 
     /// Counts a rejected call; `class` and `reason` are constants.

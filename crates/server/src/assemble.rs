@@ -21,6 +21,7 @@ use crate::{
         peer::{LinkLab, PeerOptions, PeerTransport},
     },
     spans::Spans,
+    sql::pool::Pool,
 };
 use quorate_host as host;
 use quorate_host::tcp::TcpListener;
@@ -93,6 +94,7 @@ struct Limits {
     calls: services::Limits,
     connections: ConnectionLimits,
     probe_targets: ProbeTargets,
+    pool: Pool,
 }
 
 impl Server {
@@ -115,6 +117,10 @@ impl Server {
         let spans = Spans::open(&config)?;
         let addresses = bound.addresses;
         let metrics = Metrics::new();
+        let pool = Pool::start(config.sql, metrics.clone()).map_err(|why| Error::Io {
+            what: "cannot start the threads for SQL".to_owned(),
+            why,
+        })?;
         let lab = config.lab.then(Arc::<LinkLab>::default);
         if lab.is_some() {
             tracing::warn!(
@@ -152,6 +158,7 @@ impl Server {
             calls: config.limits,
             connections: config.connections,
             probe_targets: config.discovery.probe_targets,
+            pool,
         };
         Ok(Self::serve(bound, node, limits, config.slow_request))
     }

@@ -11,6 +11,7 @@ use crate::{
     discovery::DiscoverySettings,
     secure::{ConnectionLimits, PeerTls},
     services::{Limits, OverloadControl},
+    sql::pool::SqlLimits,
 };
 use quorate_net::TlsFiles;
 use quorate_types::{Duration, NodeId};
@@ -119,6 +120,13 @@ pub struct Config {
     pub waits_max: usize,
     /// Maximum number of open streams; session keep-alive streams have a limit of the same size.
     pub streams_max: usize,
+    /// Maximum number of SQL statements that clients run at the same time; at least 1.
+    pub sql_queries_max: usize,
+    /// Bytes of memory for all SQL queries, of which interactive ones get at most half; at least
+    /// 16 MiB.
+    pub sql_memory: u64,
+    /// Bytes of memory for one interactive query; at least 1 MiB.
+    pub sql_query_memory: u64,
     /// Maximum number of client connections; more are closed. At least 1, like the next limit.
     pub connections_max: usize,
     /// Maximum number of peer connections.
@@ -180,6 +188,9 @@ impl Default for Config {
             overload_control: OverloadControl::Adaptive,
             waits_max: 16_384,
             streams_max: 16_384,
+            sql_queries_max: 128,
+            sql_memory: 512 << 20,
+            sql_query_memory: 128 << 20,
             connections_max: 4_096,
             peer_connections_max: 256,
             streams_per_connection_max: 4_096,
@@ -219,6 +230,7 @@ pub struct ValidConfig {
     pub(crate) snapshot_rate: u64,
     pub(crate) min_free_disk: u64,
     pub(crate) limits: Limits,
+    pub(crate) sql: SqlLimits,
     pub(crate) tls: Option<TlsFiles>,
     pub(crate) peer_tls: Option<PeerTls>,
     pub(crate) connections: ConnectionLimits,
@@ -268,6 +280,7 @@ impl Config {
         self.check_registration()?;
         check_collector(&self.otlp_endpoint)?;
         let limits = self.limits()?;
+        let sql = self.sql_limits()?;
         let id = NodeId::new(self.id);
         let (tls, peer_tls) = (self.tls()?, self.peer_tls()?);
         let connections = self.connection_limits()?;
@@ -321,6 +334,7 @@ impl Config {
             snapshot_rate: self.snapshot_rate,
             min_free_disk: self.min_free_disk,
             limits,
+            sql,
             tls,
             peer_tls,
             connections,
@@ -376,6 +390,7 @@ impl Config {
             ("--calls-max", calls_max),
             ("--waits-max", waits_max),
             ("--streams-max", streams_max),
+            ("--sql-queries-max", self.sql_queries_max),
         ];
         if let Some((setting, _)) = limits.into_iter().find(|(_, max)| *max == 0) {
             return refuse(setting, "must be at least 1");
@@ -388,6 +403,20 @@ impl Config {
         }
         let limits = Limits { calls_max, waits_max, streams_max, ..Limits::default() };
         Ok(Limits { message_bytes_max, overload_control, ..limits })
+    }
+
+    fn sql_limits(&self) -> Result<SqlLimits, ConfigError> {
+        let bytes = |setting, bytes: u64, mib_min: u64| {
+            if bytes < mib_min << 20 {
+                return refuse(setting, format!("must be at least {mib_min}MiB"));
+            }
+            Ok(usize::try_from(bytes).unwrap_or(usize::MAX))
+        };
+        Ok(SqlLimits {
+            queries_max: self.sql_queries_max,
+            memory: bytes("--sql-memory", self.sql_memory, 16)?,
+            query_memory: bytes("--sql-query-memory", self.sql_query_memory, 1)?,
+        })
     }
 
     /// Rejects plaintext on other addresses than loopback, unless explicitly allowed.

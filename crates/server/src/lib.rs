@@ -25,6 +25,7 @@ mod signals;
 mod slow;
 mod sources;
 mod spans;
+mod sql;
 mod supervisor;
 pub mod telemetry;
 

@@ -99,6 +99,14 @@ pub struct Settings {
     pub waits_max: Option<usize>,
     /// [`Config::streams_max`].
     pub streams_max: Option<usize>,
+    /// [`Config::sql_queries_max`].
+    pub sql_queries_max: Option<usize>,
+    /// [`Config::sql_memory`]: a number of bytes, or a text such as `512MiB`.
+    #[serde(deserialize_with = "bytes_text")]
+    pub sql_memory: Option<u64>,
+    /// [`Config::sql_query_memory`]: a number of bytes, or a text such as `128MiB`.
+    #[serde(deserialize_with = "bytes_text")]
+    pub sql_query_memory: Option<u64>,
     /// [`Config::connections_max`].
     pub connections_max: Option<usize>,
     /// [`Config::peer_connections_max`].
@@ -154,7 +162,8 @@ impl Settings {
             otlp_endpoint, calls_max, overload_control, waits_max, streams_max, tls_cert, tls_key, tls_client_ca,
             peer_tls_cert, peer_tls_key, peer_tls_ca, peer_tls_name, connections_max,
             peer_connections_max, streams_per_connection_max, message_bytes_max, header_bytes_max,
-            handshake_timeout, keepalive_interval, keepalive_timeout, lab, probe_targets, dns_listen, dns_domain)
+            handshake_timeout, keepalive_interval, keepalive_timeout, lab, probe_targets, dns_listen, dns_domain,
+            sql_queries_max, sql_memory, sql_query_memory)
     }
 
     /// Merges this layer with the defaults.
@@ -168,7 +177,8 @@ impl Settings {
             otlp_endpoint, calls_max, overload_control, waits_max, streams_max, tls_cert, tls_key, tls_client_ca,
             peer_tls_cert, peer_tls_key, peer_tls_ca, peer_tls_name, connections_max,
             peer_connections_max, streams_per_connection_max, message_bytes_max, header_bytes_max,
-            handshake_timeout, keepalive_interval, keepalive_timeout, lab, probe_targets, dns_listen, dns_domain)
+            handshake_timeout, keepalive_interval, keepalive_timeout, lab, probe_targets, dns_listen, dns_domain,
+            sql_queries_max, sql_memory, sql_query_memory)
     }
 }
 

@@ -232,7 +232,10 @@ where
 
 /// Reads the state on a blocking thread, for a reader that catches up. The number of threads is
 /// limited.
-pub(super) async fn catch_up<T: Send + 'static>(
+///
+/// # Errors
+/// If the state cannot be read.
+pub async fn catch_up<T: Send + 'static>(
     read: impl FnOnce() -> Result<T, StoreError> + Send + 'static,
 ) -> Result<T, Status> {
     let permit = CATCH_UPS.acquire().await.expect("the semaphore is never closed");

@@ -15,7 +15,7 @@ mod steps;
 mod updates;
 
 pub use changes::{Changes, gather};
-pub use cursor::Cursor;
+pub use cursor::{Cursor, catch_up};
 pub use events::{EventPlace, Events};
 pub use opening::follow_rows;
 pub use queue::{Queue, Slot};

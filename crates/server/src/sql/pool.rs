@@ -1,0 +1,210 @@
+//! What the queries of a node share: a few threads of low priority, and limits on their number and
+//! their memory.
+//!
+//! A query does its work in short jobs, one at a time, so that all take turns. Memory is counted
+//! after each job. The limit can therefore be exceeded by what one job on each thread allocates.
+
+use std::{
+    io,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use tokio::{
+    sync::oneshot,
+    time::{Duration, Instant},
+};
+use tonic::Status;
+
+use quorate_host::Background;
+use quorate_net::{Caller, Full, Permit, Quota, Resource};
+use quorate_observe::{Metrics, QueryKind};
+use quorate_proto::{command::v1::Reason, refusal, status::from_refusal};
+
+/// The most threads for queries.
+const THREADS_MAX: usize = 4;
+
+/// The limits of a node's queries.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SqlLimits {
+    /// Statements of clients that run at the same time.
+    pub(crate) queries_max: usize,
+    /// Bytes of all queries. Interactive ones get half, so that they cannot stop persistent ones.
+    pub(crate) memory: usize,
+    /// Bytes of one interactive query.
+    pub(crate) query_memory: usize,
+}
+
+/// The threads and limits of a node's queries. Clones share them.
+#[derive(Clone, Debug)]
+pub(crate) struct Pool(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    threads: Background,
+    limits: SqlLimits,
+    metrics: Metrics,
+    statements: Arc<Quota>,
+    usage: Mutex<Usage>,
+}
+
+#[derive(Debug, Default)]
+struct Usage {
+    /// The number of queries, by [`QueryKind`].
+    queries: [usize; 2],
+    /// Their memory, by [`QueryKind`].
+    bytes: [usize; 2],
+    /// When a query last advanced the log's time.
+    ticked: Option<Instant>,
+}
+
+impl Pool {
+    pub(crate) fn start(limits: SqlLimits, metrics: Metrics) -> io::Result<Self> {
+        let threads = Background::start("sql", THREADS_MAX)?;
+        let statements = Quota::new(Resource::Statements, limits.queries_max);
+        Ok(Self(Arc::new(Shared { threads, limits, metrics, statements, usage: Mutex::default() })))
+    }
+
+    pub(crate) fn limits(&self) -> SqlLimits {
+        self.0.limits
+    }
+
+    /// Runs a job, and fails if it panics. If the future is dropped, a waiting job is not started.
+    pub(crate) async fn run<T: Send + 'static>(
+        &self,
+        job: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Status> {
+        let (sender, result) = oneshot::channel();
+        self.0.threads.spawn(move || {
+            if !sender.is_closed() {
+                let _abandoned = sender.send(job());
+            }
+        });
+        result.await.map_err(|_| {
+            Status::internal("the query failed because of a bug; the node's log has the details")
+        })
+    }
+
+    /// Drops a value that is large or deeply nested.
+    pub(crate) fn discard(&self, value: impl Send + 'static) {
+        self.0.threads.spawn(move || drop(value));
+    }
+
+    /// Admits a client's statement, unless the node or the connection has too many.
+    pub(crate) fn interactive(&self, caller: Option<&Caller>) -> Result<Lease, Status> {
+        let permit = self.0.statements.of(caller).take(1).map_err(|full| {
+            let (owner, limit) = match full {
+                Full::Node { limit } => ("node", limit),
+                Full::Connection { limit } => ("connection", limit),
+            };
+            let message = format!(
+                "this {owner} runs {limit} queries already: end one, or raise --sql-queries-max"
+            );
+            from_refusal(refusal(Reason::Overloaded, message).with("limit", limit))
+        })?;
+        Ok(self.lease(QueryKind::Interactive, Some(permit)))
+    }
+
+    /// Counts a persistent query. The catalog bounds their number.
+    pub(crate) fn persistent(&self) -> Lease {
+        self.lease(QueryKind::Persistent, None)
+    }
+
+    /// Whether the caller is the first within `interval` that wants to advance the log's time.
+    pub(super) fn claim_tick(&self, interval: Duration) -> bool {
+        let mut usage = self.usage();
+        let is_due = usage.ticked.is_none_or(|last| last.elapsed() >= interval);
+        if is_due {
+            usage.ticked = Some(Instant::now());
+        }
+        is_due
+    }
+
+    fn lease(&self, kind: QueryKind, permit: Option<Permit>) -> Lease {
+        let mut usage = self.usage();
+        usage.queries[kind as usize] += 1;
+        self.report(&usage, kind);
+        Lease { pool: self.clone(), kind, bytes: 0, _permit: permit }
+    }
+
+    fn usage(&self) -> MutexGuard<'_, Usage> {
+        self.0.usage.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn report(&self, usage: &Usage, kind: QueryKind) {
+        let at = kind as usize;
+        self.0.metrics.set_sql_usage(kind, usage.queries[at], usage.bytes[at]);
+    }
+}
+
+/// One query's part of the node's limits; released when dropped.
+#[derive(Debug)]
+pub(crate) struct Lease {
+    pool: Pool,
+    kind: QueryKind,
+    bytes: usize,
+    _permit: Option<Permit>,
+}
+
+impl Lease {
+    /// Records the query's memory. Fails if it grew beyond the node's limit: the query must end.
+    pub(crate) fn set_memory(&mut self, bytes: usize) -> Result<(), Status> {
+        let limit = self.pool.limits().memory;
+        let mut usage = self.pool.usage();
+        let mut wanted = usage.bytes;
+        wanted[self.kind as usize] = wanted[self.kind as usize] - self.bytes + bytes;
+        if wanted.iter().sum::<usize>() > limit
+            || wanted[QueryKind::Interactive as usize] > limit / 2
+        {
+            let message = format!(
+                "this node's memory for queries is full ({limit} bytes, at most half of them for \
+                 interactive ones): end another query, or raise --sql-memory"
+            );
+            return Err(from_refusal(refusal(Reason::Overloaded, message).with("limit", limit)));
+        }
+        (usage.bytes, self.bytes) = (wanted, bytes);
+        self.pool.report(&usage, self.kind);
+        Ok(())
+    }
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        let mut usage = self.pool.usage();
+        usage.queries[self.kind as usize] -= 1;
+        usage.bytes[self.kind as usize] -= self.bytes;
+        self.pool.report(&usage, self.kind);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pool() -> Pool {
+        let limits = SqlLimits { queries_max: 2, memory: 100, query_memory: 50 };
+        Pool::start(limits, Metrics::new()).unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_panic_fails_only_its_job() {
+        let pool = pool();
+        for _ in 0..=THREADS_MAX {
+            let failed: Result<(), _> = pool.run(|| panic!("on purpose")).await;
+            assert_eq!(failed.unwrap_err().code(), tonic::Code::Internal);
+        }
+        assert_eq!(pool.run(|| 7).await.unwrap(), 7);
+    }
+
+    #[test]
+    fn interactive_queries_leave_half_of_the_memory_to_persistent_ones() {
+        let pool = pool();
+        let [mut first, mut second] = [(); 2].map(|()| pool.interactive(None).unwrap());
+        first.set_memory(40).unwrap();
+        second.set_memory(11).unwrap_err();
+        let mut persistent = pool.persistent();
+        persistent.set_memory(60).unwrap();
+        persistent.set_memory(61).unwrap_err();
+        drop(first);
+        persistent.set_memory(100).unwrap();
+    }
+}
