@@ -15,6 +15,8 @@ pub use quorate_health as health;
 pub use quorate_proto as pb;
 pub use quorate_resilience::{self as resilience, layers};
 pub use quorate_server as server;
+pub use quorate_sql as sql;
+pub use quorate_stream as stream;
 
 /// Runs the examples of the README as tests.
 #[cfg(doctest)]
@@ -42,6 +44,10 @@ pub struct Events;
 #[cfg(doctest)]
 #[doc = include_str!("../docs/locks.md")]
 pub struct Locks;
+
+#[cfg(doctest)]
+#[doc = include_str!("../docs/sql.md")]
+pub struct Sql;
 
 #[cfg(doctest)]
 #[doc = include_str!("../docs/health.md")]

@@ -4,7 +4,7 @@ use clap::{Parser, Subcommand};
 
 use crate::cli::{
     Globals, bench, check, cluster, completions, config, elect, events, kv, lab, lock, node,
-    service, session, sim, status, up,
+    service, session, sim, sql, status, up,
 };
 
 /// A coordination and event-streaming server on one Raft log, and its command line.
@@ -55,6 +55,8 @@ pub enum Command {
     /// Append to, read and subscribe to event streams
     #[command(subcommand)]
     Events(events::EventsCommand),
+    /// Query event streams with SQL, in a shell or from a file
+    Sql(sql::SqlArgs),
     /// Transfer leadership, compare the nodes' state, take backups
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),

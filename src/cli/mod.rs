@@ -33,6 +33,7 @@ mod session;
 mod show;
 mod sim;
 mod snapshot;
+mod sql;
 mod status;
 mod table;
 #[cfg(test)]

@@ -130,6 +130,7 @@ async fn carry_out(cli: Cli, found_ca: &OnceCell<PathBuf>) -> Result<u8, Error> 
         Command::Config(command) => command.run(&context()?).await?,
         Command::Session(command) => command.run(&context()?).await?,
         Command::Events(command) => command.run(&context()?).await?,
+        Command::Sql(args) => return args.run(&context()?, &globals).await,
         Command::Cluster(command) => command.run(&context()?).await?,
         Command::Bench(command) => command.run(&context()?).await?,
         Command::Lab(command) => command.run(&context()?).await?,

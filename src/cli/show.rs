@@ -58,6 +58,11 @@ impl Show {
         }
     }
 
+    /// Text in bold, if colours are used.
+    pub(crate) fn bold(&self, text: &str) -> String {
+        if self.colour { format!("\x1b[1m{text}\x1b[0m") } else { text.to_owned() }
+    }
+
     pub(crate) fn line(&self, text: &str) -> Result<(), Error> {
         self.bytes(format!("{text}\n").as_bytes())
     }

@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// The services that clients find on a node.
-const CLIENT_SERVICES: [&str; 9] = [
+const CLIENT_SERVICES: [&str; 10] = [
     "quorate.cluster.v1.ClusterService",
     "quorate.config.v1.ConfigService",
     "quorate.discovery.v1.DiscoveryService",
@@ -26,6 +26,7 @@ const CLIENT_SERVICES: [&str; 9] = [
     "quorate.kv.v1.KvService",
     "quorate.lock.v1.LockService",
     "quorate.session.v1.SessionService",
+    "quorate.sql.v1.SqlService",
 ];
 
 /// grpcurl, from the search path or from where `go install` puts it.
@@ -148,8 +149,29 @@ async fn every_service_speaks_to_grpcurl_as_the_command_line_prints() {
     keys(&grpcurl, &cli).await;
     put_stream(&grpcurl, &cli).await;
     sessions(&grpcurl).await;
+    sql(&grpcurl, &cli).await;
     operation(&grpcurl, &cli, follower).await;
     refusals(&grpcurl).await;
+}
+
+async fn sql(grpcurl: &Grpcurl, cli: &Cli) {
+    let method = |name| format!("quorate.sql.v1.SqlService/{name}");
+    let create = "CREATE SOURCE numbers (n INT) FROM STREAM 'numbers'";
+    let created = grpcurl.call(&method("Execute"), json!({"sql": create})).await;
+    assert_eq!(created, json!({"message": "created source numbers"}));
+    cli.run_with(&["events", "append", "numbers"], r#"{"type":"N","data":{"n":7}}"#).await;
+    let select = "SELECT n FROM numbers";
+    let (code, mut parts) = grpcurl.messages(&[], &method("Execute"), json!({"sql": select})).await;
+    // A slow query reports its progress more often.
+    let is_certain = |part: &Value| part.get("progress").is_none_or(|of| of["caughtUp"] == true);
+    parts.retain(is_certain);
+    assert_eq!((code, &parts[1]["rows"]["rows"][0]["json"]), (0, &json!(r#"{"n":7}"#)));
+    let printed = cli.ok(&["sql", "-o", "jsonl", "-e", select]).await;
+    let printed = printed.lines().map(|line| serde_json::from_str(line).expect("JSON"));
+    assert_eq!(printed.filter(is_certain).collect::<Vec<_>>(), parts);
+    let listed = grpcurl.call(&method("ListDefinitions"), json!({})).await;
+    assert_eq!(listed["definitions"][0]["sql"], create);
+    assert_eq!(grpcurl.call(&method("ListQueries"), json!({})).await["queries"], Value::Null);
 }
 
 async fn found_by_reflection(cluster: &Cluster, grpcurl: &Grpcurl) {

@@ -24,6 +24,8 @@ mod reload;
 mod retention;
 mod retries;
 mod speech;
+mod sql;
+mod sql_shell;
 mod tls;
 mod unread;
 mod watching;

@@ -29,7 +29,7 @@ async fn one() -> Cluster {
 }
 
 /// A connection whose window permits a node to send only headers.
-async fn closed_window(cluster: &Cluster) -> (SendRequest<Bytes>, JoinHandle<()>) {
+pub(crate) async fn closed_window(cluster: &Cluster) -> (SendRequest<Bytes>, JoinHandle<()>) {
     let tcp = TcpStream::connect(cluster.endpoint(1)).await.expect("the node listens");
     let builder = Builder::new().initial_window_size(0).handshake(tcp).await;
     let (requests, connection) = builder.expect("the node speaks HTTP/2");
@@ -37,13 +37,13 @@ async fn closed_window(cluster: &Cluster) -> (SendRequest<Bytes>, JoinHandle<()>
     (requests, connection)
 }
 
-async fn send(
+pub(crate) async fn send(
     requests: &SendRequest<Bytes>,
     method: &str,
     message: &Bytes,
     is_whole: bool,
 ) -> (ResponseFuture, SendStream<Bytes>) {
-    let request = http::Request::post(format!("http://node/quorate.kv.v1.KvService/{method}"))
+    let request = http::Request::post(format!("http://node/quorate.{method}"))
         .header("content-type", "application/grpc")
         .header("te", "trailers")
         .body(())
@@ -54,7 +54,7 @@ async fn send(
     (answer, body)
 }
 
-fn framed(message: &impl Message) -> Bytes {
+pub(crate) fn framed(message: &impl Message) -> Bytes {
     let mut framed = BytesMut::new();
     framed.put_u8(0);
     framed.put_u32(u32::try_from(message.encoded_len()).expect("it is small"));
@@ -112,7 +112,7 @@ async fn answers_that_nobody_reads_take_a_share_of_the_memory_and_no_more() {
     let ((requests, connection), message) = (closed_window(&cluster).await, framed(&list()));
     let mut codes = JoinSet::new();
     for _ in 0..300 {
-        let (answer, _) = send(&requests, "Range", &message, true).await;
+        let (answer, _) = send(&requests, "kv.v1.KvService/Range", &message, true).await;
         codes.spawn(code(answer));
     }
     refused(&cluster, &mut codes, 300 - SHARE / ANSWER).await;
@@ -135,7 +135,7 @@ async fn requests_that_are_never_finished_take_a_share_of_the_memory_and_no_more
     let (requests, connection) = closed_window(&cluster).await;
     let (mut codes, mut open) = (JoinSet::new(), Vec::new());
     for _ in 0..100 {
-        let (answer, body) = send(&requests, "Put", &half, false).await;
+        let (answer, body) = send(&requests, "kv.v1.KvService/Put", &half, false).await;
         open.push(body);
         codes.spawn(code(answer));
     }

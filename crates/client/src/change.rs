@@ -107,7 +107,12 @@ mod tests {
             .filter(|input| input.get_field_by_name("request_id").is_some())
             .map(|input| input.full_name().trim_start_matches("quorate.").replace('.', "::"))
             .collect();
-        let are = IDENTIFIED.iter().map(|name| name.replace(' ', "")).collect();
+        // A statement has a stream as its response, and gets its id in `sql.rs`.
+        let are = IDENTIFIED
+            .iter()
+            .chain(&["sql::v1::ExecuteRequest"])
+            .map(|name| name.replace(' ', ""))
+            .collect();
         assert_eq!(can, are);
     }
 }

@@ -210,6 +210,17 @@ impl Error {
         self
     }
 
+    /// The same error for a query that has begun to deliver its result.
+    pub(crate) fn of_query(mut self) -> Self {
+        if self.code == Code::Unavailable {
+            self.message = format!(
+                "the query was interrupted ({}); if it is run again, it repeats all rows",
+                self.message
+            );
+        }
+        self.of_read()
+    }
+
     /// The same error for a request that an earlier attempt may have executed and that cannot be
     /// repeated.
     pub(crate) fn into_unknown(mut self) -> Self {

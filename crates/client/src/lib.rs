@@ -67,6 +67,7 @@ mod retries;
 mod router;
 mod session_guard;
 mod sessions;
+mod sql;
 mod stack;
 #[cfg(test)]
 mod tests;
@@ -95,6 +96,7 @@ pub use resume::Resuming;
 pub use retries::RetryStats;
 pub use session_guard::{SessionGuard, SessionRequest};
 pub use sessions::Sessions;
+pub use sql::{SqlResult, SqlRow};
 pub use tls::Tls;
 
 pub use quorate_proto::command::v1::Reason;

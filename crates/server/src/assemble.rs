@@ -175,8 +175,11 @@ impl Server {
             handle.clone(),
             Arc::clone(&transport),
             ending.streams.clone(),
-            limits.calls,
-            limits.probe_targets.clone(),
+            services::ServiceLimits {
+                calls: limits.calls,
+                probe_targets: limits.probe_targets.clone(),
+                pool: limits.pool.clone(),
+            },
             lab,
             Some(transport.peer_reads(&handle)),
         );

@@ -185,6 +185,9 @@ pub(crate) static METHODS: &[Rpc] = &[
     change("/quorate.session.v1.SessionService/CloseSession", Class::Locks),
     read("/quorate.session.v1.SessionService/List", Class::Lists),
     read("/quorate.session.v1.SessionService/Describe", Class::Keys),
+    change_stream("/quorate.sql.v1.SqlService/Execute", Class::Lists),
+    read("/quorate.sql.v1.SqlService/ListDefinitions", Class::Lists),
+    read("/quorate.sql.v1.SqlService/ListQueries", Class::Lists),
     foreign("/quorate.lab.v1.LabService/AddLinkFault"),
     foreign("/quorate.lab.v1.LabService/ListLinkFaults"),
     foreign("/quorate.lab.v1.LabService/ClearLinkFaults"),
@@ -281,7 +284,7 @@ mod tests {
     #[test]
     fn the_services_are_listed_once() {
         let services: Vec<&str> = services().collect();
-        assert_eq!(services.len(), 9, "{services:?}");
+        assert_eq!(services.len(), 10, "{services:?}");
         assert!(services.is_sorted());
     }
 }

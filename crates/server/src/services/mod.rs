@@ -29,6 +29,7 @@ mod reads;
 pub(crate) mod reflection;
 mod routes;
 mod session;
+mod sql;
 
 pub(crate) use config::Effective;
 pub(crate) use deadline::{Arrival, exceeded};
@@ -38,4 +39,4 @@ pub(crate) use methods::{Class, Kind, METHODS, Rpc};
 pub use overload::OverloadControl;
 pub(crate) use peer_reads::PeerReads;
 pub(crate) use quotas::Quotas;
-pub(crate) use routes::client_side;
+pub(crate) use routes::{ServiceLimits, client_side};

@@ -28,7 +28,9 @@ use crate::services::{
     reads::Reads,
     reflection,
     session::Sessions,
+    sql::Sql,
 };
+use crate::sql::pool::Pool;
 use quorate_node::Handle;
 use quorate_proto::{
     cluster::v1::cluster_service_server::ClusterServiceServer,
@@ -40,6 +42,7 @@ use quorate_proto::{
     kv::v1::kv_service_server::KvServiceServer, lab::v1::lab_service_server::LabServiceServer,
     lock::v1::lock_service_server::LockServiceServer,
     session::v1::session_service_server::SessionServiceServer,
+    sql::v1::sql_service_server::SqlServiceServer,
 };
 
 /// The client side of a node.
@@ -62,6 +65,14 @@ impl fmt::Debug for ClientSide {
     }
 }
 
+/// What the clients of a node may use.
+#[derive(Debug)]
+pub(crate) struct ServiceLimits {
+    pub(crate) calls: Limits,
+    pub(crate) probe_targets: ProbeTargets,
+    pub(crate) pool: Pool,
+}
+
 /// Puts the services of a node behind the gate. Cancelling `drain` ends all streams and refuses
 /// new calls; calls in flight complete. The lab service exists only if `lab` is set. Reads that
 /// this node cannot serve are forwarded to `peer_reads`, if set.
@@ -70,11 +81,11 @@ pub(crate) fn client_side<P: Peers>(
     node: Handle,
     peers: Arc<P>,
     drain: CancellationToken,
-    limits: Limits,
-    probe_targets: ProbeTargets,
+    limits: ServiceLimits,
     lab: Option<Arc<LinkLab>>,
     peer_reads: Option<Arc<dyn PeerReads>>,
 ) -> ClientSide {
+    let ServiceLimits { calls: limits, probe_targets, pool } = limits;
     let leader = LeaderHint::default();
     let metrics = node.metrics().clone();
     let admission = Admission::new(&limits, drain.clone(), leader.clone(), &metrics);
@@ -99,6 +110,7 @@ pub(crate) fn client_side<P: Peers>(
         .add_service(server!(GroupServiceServer, Groups::new(context.clone())))
         .add_service(server!(ConfigServiceServer, Configs(context.clone(), Arc::clone(&effective))))
         .add_service(server!(SessionServiceServer, Sessions(context.clone())))
+        .add_service(server!(SqlServiceServer, Sql(context.clone(), pool)))
         .add_service(server!(ClusterServiceServer, Cluster::new(context, peers)))
         .add_service(health.registry.grpc());
     let mut services: Vec<&str> = methods::services().collect();

@@ -6,7 +6,6 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use prost::Message as _;
-use prost_types::Timestamp;
 use tokio::time::{Duration, Instant, sleep_until, timeout};
 use tonic::Status;
 
@@ -18,7 +17,7 @@ use quorate_proto::{
     event::v1::{EventFilter, RecordedEvent},
     status::from_refusal,
 };
-use quorate_sql::{Event, Selection};
+use quorate_sql::Selection;
 use quorate_types::{LogIndex, Position};
 
 /// The approximate size of a batch, in bytes; one event may exceed it.
@@ -55,7 +54,7 @@ pub(crate) struct Input {
     follows_log_time: bool,
     position: u64,
     /// The last version that was read of each stream that a source names, to detect trimming.
-    pub(crate) versions: BTreeMap<String, u64>,
+    versions: BTreeMap<String, u64>,
     /// The feed also has events that were deleted before the query began, so it starts without.
     reads_feed: bool,
     /// If the last batch has caught up: when, and with which entry.
@@ -222,21 +221,4 @@ fn read_page(view: &View, selections: &[Selection], after: u64) -> Result<EventP
 /// The prefixes of the selections, or else their whole names.
 fn names(selections: &[Selection], prefix: bool) -> Vec<&str> {
     selections.iter().filter(|of| of.prefix == prefix).map(|of| of.stream.as_str()).collect()
-}
-
-/// An event as the engine takes it.
-pub(crate) fn event(event: &RecordedEvent) -> Event<'_> {
-    let millis = |time: Timestamp| {
-        time.seconds.saturating_mul(1_000).saturating_add(i64::from(time.nanos) / 1_000_000)
-    };
-    Event {
-        stream: &event.stream,
-        version: event.version,
-        position: event.position,
-        event_type: &event.r#type,
-        tags: &event.tags,
-        record_time: event.record_time.map_or(0, millis),
-        event_time: event.event_time.map(millis),
-        data: event.data(),
-    }
 }

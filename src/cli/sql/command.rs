@@ -1,0 +1,64 @@
+//! The flags of `quorate sql`, and the choice between the shell and a script.
+
+use std::{
+    fs,
+    io::{self, IsTerminal as _},
+    path::PathBuf,
+};
+
+use clap::Args;
+
+use crate::cli::{
+    Error, Globals, OutputFormat,
+    context::Context,
+    sql::{print::Style, script::Runner, shell},
+};
+
+/// Flags of `sql`.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  quorate sql\n  quorate sql report.sql\n  quorate sql -e \"CREATE SOURCE orders (item STRING) FROM STREAM 'orders'\"\n  quorate sql -e 'SELECT item, COUNT(*) AS n FROM orders GROUP BY item EMIT CHANGES'\n\nA terminal gets a table, a pipe one JSON object per row; -o table also gives a pipe a table.\nA script stops at its first error."
+)]
+pub struct SqlArgs {
+    /// Statements, separated by semicolons; - is standard input [default: a shell on a terminal,
+    /// else standard input]
+    file: Option<PathBuf>,
+    /// Run these statements
+    #[arg(short, long, value_name = "SQL", conflicts_with = "file", allow_hyphen_values = true)]
+    execute: Option<String>,
+    /// Print the events that queries drop as late
+    #[arg(long)]
+    show_late: bool,
+    /// The shell's history [default: ~/.quorate_sql_history]
+    #[arg(long, value_name = "FILE", env = "QUORATE_SQL_HISTORY", hide_env_values = true)]
+    history: Option<PathBuf>,
+}
+
+impl SqlArgs {
+    pub(crate) async fn run(self, context: &Context, globals: &Globals) -> Result<u8, Error> {
+        let style = match context.show.format {
+            OutputFormat::Json | OutputFormat::Jsonl => Style::Messages,
+            OutputFormat::Table if context.show.terminal || globals.output.is_some() => {
+                Style::Table
+            }
+            OutputFormat::Table => Style::Lines,
+        };
+        let runner = Runner { context, style, show_late: self.show_late };
+        let (name, script) = match (self.execute, self.file) {
+            (Some(script), _) => (None, Ok(script)),
+            (None, Some(file)) if file.as_os_str() != "-" => {
+                (Some(file.display().to_string()), fs::read_to_string(file))
+            }
+            (None, None) if io::stdin().is_terminal() => {
+                let at_home = || Some(std::env::home_dir()?.join(".quorate_sql_history"));
+                return shell::run(runner, self.history.or_else(at_home)).await.map(|()| 0);
+            }
+            (None, _) => (None, io::read_to_string(io::stdin())),
+        };
+        let name = name.as_deref();
+        let script = script.map_err(|error| {
+            Error::Usage(format!("{}: {error}", name.unwrap_or("standard input")))
+        })?;
+        runner.script(name, script.trim_start_matches('\u{feff}')).await
+    }
+}

@@ -1,0 +1,259 @@
+//! Prints the parts of one result: rows to standard output, all else to standard error.
+//!
+//! On a terminal, the last lines are a frame that is drawn again and again: a footer, and above it
+//! the rows of an updating result. Rows that never change scroll past above the frame.
+
+use std::{fmt::Write as _, io, mem};
+
+use crate::cli::{
+    Error, event_lines, json,
+    show::{Show, say},
+    sql::{
+        grid::{Grid, cut},
+        live::LiveRows,
+    },
+    table::printable,
+};
+use quorate_proto::sql::v1::{
+    ChangeKind, ExecuteResponse, Header, Progress, Row, execute_response::Part,
+};
+
+/// How many bytes of rows are collected to find the widths of the columns.
+const PENDING_BYTES_MAX: usize = 256 << 10;
+
+/// The form of rows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Style {
+    Table,
+    /// One JSON object for each row.
+    Lines,
+    /// The canonical JSON of each response.
+    Messages,
+}
+
+#[derive(Debug)]
+pub(super) struct Printer {
+    show: Show,
+    style: Style,
+    header: Option<Header>,
+    grid: Grid,
+    needs_names: bool,
+    pending: Vec<Row>,
+    pending_bytes: usize,
+    live: Option<LiveRows>,
+    rows: u64,
+    progress: Option<Progress>,
+    /// The number of lines of the frame; the cursor is in its last.
+    drawn: usize,
+    /// The size of the window, if the frame is up to date.
+    drawn_for: Option<(usize, usize)>,
+}
+
+impl Printer {
+    pub(super) fn new(show: Show, style: Style) -> Self {
+        Self {
+            show,
+            style,
+            header: None,
+            grid: Grid::default(),
+            needs_names: true,
+            pending: Vec::new(),
+            pending_bytes: 0,
+            live: None,
+            rows: 0,
+            progress: None,
+            drawn: 0,
+            drawn_for: None,
+        }
+    }
+
+    pub(super) fn print(&mut self, part: Part) -> Result<(), Error> {
+        self.drawn_for = None;
+        if self.style == Style::Messages {
+            return self.show.line(&json::line(&ExecuteResponse { part: Some(part) })?);
+        }
+        match part {
+            Part::Message(message) => say(&printable(&message)),
+            Part::Text(text) => {
+                for line in text.lines() {
+                    self.show
+                        .line(&line.split('\t').map(printable).collect::<Vec<_>>().join("\t"))?;
+                }
+            }
+            Part::Header(header) => {
+                self.grid = Grid::new(header.columns.clone());
+                self.live = (header.updating && self.show.terminal).then(LiveRows::default);
+                self.header = Some(header);
+            }
+            Part::Rows(part) => self.add(part.rows)?,
+            Part::Late(late) => {
+                self.write("")?;
+                for event in &late.events {
+                    say(&format!("late: {}", printable(&event_lines::render(event))));
+                }
+            }
+            Part::Progress(progress) => {
+                // A pipe has no footer and may never end. Each doubling is reported.
+                let lost = |of: &Progress| [of.late, of.skipped].map(u64::checked_ilog2);
+                let grew = lost(&progress) != self.progress.as_ref().map_or([None; 2], lost);
+                self.progress = Some(progress);
+                if self.is_continuous() && !self.show.terminal {
+                    self.flush()?;
+                    if grew {
+                        say(&format!("so far: {}", self.counts()));
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, rows: Vec<Row>) -> Result<(), Error> {
+        self.rows += rows.len() as u64;
+        if let Some(live) = &mut self.live {
+            rows.iter().for_each(|row| live.apply(row.kind(), &row.json));
+            return Ok(());
+        }
+        self.pending_bytes += rows.iter().map(|row| row.json.len()).sum::<usize>();
+        self.pending.extend(rows);
+        if self.style == Style::Lines || self.pending_bytes >= PENDING_BYTES_MAX {
+            self.flush()?;
+        }
+        Ok(())
+    }
+
+    /// Prints the collected rows. The names are repeated if the columns had to grow.
+    fn flush(&mut self) -> Result<(), Error> {
+        let rows = mem::take(&mut self.pending);
+        self.pending_bytes = 0;
+        if rows.is_empty() {
+            return Ok(());
+        }
+        let updating = self.is_updating();
+        let mut lines = Vec::new();
+        if self.style == Style::Lines {
+            lines.extend(rows.into_iter().map(|row| match updating {
+                true => format!(r#"{{"op":"{}","row":{}}}"#, symbol(&row), row.json),
+                false => row.json,
+            }));
+        } else {
+            let cells: Vec<_> = rows.iter().map(|row| self.grid.cells(&row.json)).collect();
+            cells.iter().for_each(|cells| self.needs_names |= self.grid.widen(cells));
+            let line = |op: &str, cells: &[String]| match updating {
+                true => format!("{op}  {}", self.grid.line(cells)),
+                false => self.grid.line(cells),
+            };
+            if mem::take(&mut self.needs_names) {
+                lines.push(self.show.bold(&line("op", &self.grid.names())));
+            }
+            lines.extend(rows.iter().zip(&cells).map(|(row, cells)| line(symbol(row), cells)));
+        }
+        self.write(&(lines.join("\n") + "\n"))
+    }
+
+    /// Updates the frame on a terminal.
+    pub(super) fn draw(&mut self) -> Result<(), Error> {
+        let size = window();
+        let Some(progress) = &self.progress else { return Ok(()) };
+        if !self.show.terminal || self.drawn_for == Some(size) {
+            return Ok(());
+        }
+        let mut state = if progress.caught_up { "live" } else { "reading" }.to_owned();
+        if let Some(watermark) = &progress.watermark {
+            write!(state, ", watermark {watermark}").expect("a string takes it");
+        }
+        if self.is_continuous() {
+            self.flush()?;
+        }
+        let mut lines = self.live_lines(size);
+        lines.extend(
+            [self.counts(), state + "; Ctrl-C ends the query"].map(|line| cut(&line, size.0)),
+        );
+        self.write(&lines.join("\n"))?;
+        (self.drawn, self.drawn_for) = (lines.len(), Some(size));
+        Ok(())
+    }
+
+    /// The table of an updating result, with the last rows that fit.
+    fn live_lines(&mut self, (width, height): (usize, usize)) -> Vec<String> {
+        let Some(live) = &self.live else { return Vec::new() };
+        let fit = height.saturating_sub(5).max(1);
+        let rows: Vec<_> = live.last(fit).map(|json| self.grid.cells(json)).collect();
+        for cells in &rows {
+            self.grid.widen(cells);
+        }
+        let mut lines = self.grid.fitted(&rows, width);
+        lines[0] = self.show.bold(&lines[0]);
+        let hidden = live.count.saturating_sub(rows.len() as u64);
+        if hidden > 0 {
+            lines.insert(1, cut(&format!("… {hidden} more"), width));
+        }
+        lines
+    }
+
+    /// Prints the rest, and the counts: below a table always, else if events were dropped.
+    pub(super) fn finish(&mut self, interrupted: bool) -> Result<(), Error> {
+        if interrupted && self.show.terminal && self.style == Style::Table {
+            // The terminal has echoed ^C.
+            self.drawn = self.drawn.max(1);
+        }
+        self.flush()?;
+        let mut lines = self.live_lines(window());
+        let is_table = self.style == Style::Table && self.header.is_some();
+        if is_table && self.needs_names && lines.is_empty() {
+            lines.push(self.show.bold(&self.grid.line(&self.grid.names())));
+        }
+        self.write(&lines.into_iter().map(|line| line + "\n").collect::<String>())?;
+        let Progress { late, skipped, last_skipped, .. } =
+            self.progress.clone().unwrap_or_default();
+        if is_table || late > 0 || skipped > 0 {
+            say(&format!("({}{})", self.counts(), if interrupted { "; interrupted" } else { "" }));
+        }
+        if !last_skipped.is_empty() {
+            say(&format!("last skipped: {}", printable(&last_skipped)));
+        }
+        Ok(())
+    }
+
+    fn counts(&self) -> String {
+        let counted = |count, noun| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
+        let rows = match &self.live {
+            Some(live) => counted(live.count, "row"),
+            None => counted(self.rows, if self.is_updating() { "change" } else { "row" }),
+        };
+        let Some(Progress { events, late, skipped, .. }) = self.progress else { return rows };
+        format!("{rows} from {}, {late} late, {skipped} skipped", counted(events, "event"))
+    }
+
+    /// Writes text in place of the frame.
+    fn write(&mut self, text: &str) -> Result<(), Error> {
+        let erase = match mem::take(&mut self.drawn) {
+            0 => String::new(),
+            lines => format!("\r{}\x1b[J", "\x1b[A".repeat(lines - 1)),
+        };
+        self.show.bytes((erase + text).as_bytes())
+    }
+
+    fn is_continuous(&self) -> bool {
+        self.header.as_ref().is_some_and(|header| header.continuous)
+    }
+
+    fn is_updating(&self) -> bool {
+        self.header.as_ref().is_some_and(|header| header.updating)
+    }
+}
+
+fn symbol(row: &Row) -> &'static str {
+    match row.kind() {
+        ChangeKind::Unspecified | ChangeKind::Insert => "+I",
+        ChangeKind::UpdateBefore => "-U",
+        ChangeKind::UpdateAfter => "+U",
+        ChangeKind::Delete => "-D",
+    }
+}
+
+/// The usable width and the height of the terminal. An echoed ^C must not begin a new line.
+fn window() -> (usize, usize) {
+    let size = rustix::termios::tcgetwinsize(io::stdout()).ok().filter(|size| size.ws_col > 2);
+    size.map_or((78, 24), |size| (usize::from(size.ws_col) - 2, size.ws_row.into()))
+}

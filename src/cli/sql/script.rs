@@ -1,0 +1,120 @@
+//! Runs the statements of a script one after another, and shows where an error is.
+
+use tokio::{
+    signal::unix::{SignalKind, signal},
+    time::{Duration, MissedTickBehavior, interval},
+};
+use unicode_width::UnicodeWidthStr as _;
+
+use crate::cli::{
+    Error,
+    context::Context,
+    show::say,
+    sql::print::{Printer, Style},
+    table::printable,
+};
+use quorate_proto::sql::v1::ExecuteRequest;
+use quorate_sql::{Piece, split};
+
+/// The exit code after Ctrl-C, as if SIGINT had ended the process.
+const INTERRUPTED: u8 = 130;
+
+/// How often a terminal is updated.
+const FRAME: Duration = Duration::from_millis(100);
+
+/// How many characters of a line are shown on each side of an error.
+const EXCERPT_CHARS: usize = 70;
+
+/// Runs statements and prints their results.
+#[derive(Debug)]
+pub(super) struct Runner<'a> {
+    pub(super) context: &'a Context,
+    pub(super) style: Style,
+    pub(super) show_late: bool,
+}
+
+impl Runner<'_> {
+    /// Runs a script until its end, its first error or Ctrl-C, and returns the exit code.
+    pub(super) async fn script(&self, file: Option<&str>, script: &str) -> Result<u8, Error> {
+        let mut interrupts = signal(SignalKind::interrupt())
+            .map_err(|error| Error::failed(format!("cannot handle Ctrl-C: {error}")))?;
+        let pieces = split(script);
+        for piece in &pieces {
+            let mut printer = Printer::new(self.context.show, self.style);
+            let ended = tokio::select! {
+                biased;
+                _ = interrupts.recv() => None,
+                ended = self.statement(piece.text, &mut printer) => Some(ended),
+            };
+            let printed = printer.finish(ended.is_none());
+            match ended {
+                None => return Ok(INTERRUPTED),
+                Some(Ok(())) => printed?,
+                Some(Err(Error::Call(error))) => {
+                    let number = |fact| error.fact(fact)?.parse().ok();
+                    let place = number("line").zip(number("column"));
+                    // Among several statements, an error without a place points to its statement.
+                    let start = (pieces.len() > 1 && error.reason().is_some()).then_some((1, 1));
+                    let Some(place) = place.or(start) else { return Err(error.into()) };
+                    say(&pointed(file, script, piece, place, error.message()));
+                    let error = Error::Call(error);
+                    if let Some(hint) = error.hint() {
+                        say(&format!("hint: {hint}"));
+                    }
+                    return Ok(error.exit_code());
+                }
+                Some(Err(error)) => return Err(error),
+            }
+        }
+        Ok(0)
+    }
+
+    async fn statement(&self, sql: &str, printer: &mut Printer) -> Result<(), Error> {
+        let request =
+            ExecuteRequest { sql: sql.into(), include_late: self.show_late, ..Default::default() };
+        let mut result = self.context.client.sql_with(request).await?;
+        let mut frames = interval(FRAME);
+        frames.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                biased;
+                _ = frames.tick() => printer.draw()?,
+                part = result.next() => match part? {
+                    Some(part) => printer.print(part)?,
+                    None => return Ok(()),
+                },
+            }
+            // Parts that are always ready must not hide Ctrl-C.
+            tokio::task::yield_now().await;
+        }
+    }
+}
+
+/// An error at a line and column of a statement, with its place in the script and a caret.
+fn pointed(
+    file: Option<&str>,
+    script: &str,
+    piece: &Piece<'_>,
+    (line, column): (usize, usize),
+    message: &str,
+) -> String {
+    let message = message.trim_start_matches(&format!("line {line}, column {column}: "));
+    let before = &script[..piece.offset];
+    let indent = before.chars().rev().take_while(|c| *c != '\n').count();
+    let column = column.max(1) + if line <= 1 { indent } else { 0 };
+    let line = line.max(1) + before.matches('\n').count();
+    let text = script.lines().nth(line - 1).unwrap_or_default().replace('\t', " ");
+    let cut = (column - 1).saturating_sub(EXCERPT_CHARS);
+    let part = |from, count| printable(&text.chars().skip(from).take(count).collect::<String>());
+    let left = format!("{}{}", if cut > 0 { "…" } else { "" }, part(cut, column - 1 - cut));
+    let right = part(column - 1, EXCERPT_CHARS);
+    let place = match file {
+        Some(file) => format!("{file}:{line}:{column}"),
+        None => format!("line {line}, column {column}"),
+    };
+    format!(
+        "error: {place}: {}\n  {left}{right}\n  {}^",
+        printable(message),
+        " ".repeat(left.width())
+    )
+}

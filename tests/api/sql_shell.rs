@@ -1,0 +1,171 @@
+//! Tests of `quorate sql` on a pseudo-terminal, whose screen an emulator keeps.
+#![cfg(target_os = "linux")]
+
+use std::{
+    fs::{self, File},
+    io::{Read as _, Write as _},
+    path::Path,
+    sync::{Arc, Mutex},
+};
+
+use nix::pty::{Winsize, openpty};
+use quorate::testing::Cluster;
+use tokio::{
+    process::{Child, Command},
+    time::timeout,
+};
+
+use crate::{
+    LIMIT, PROGRAM, eventually,
+    sql::{append, one, wait_for_queries},
+};
+
+const FOOTER: &str = "Ctrl-C ends the query";
+
+struct Terminal {
+    shell: Child,
+    keys: File,
+    emulator: Arc<Mutex<vt100::Parser>>,
+}
+
+impl Terminal {
+    async fn open(cluster: &Cluster, home: &Path, ws_row: u16, ws_col: u16) -> Self {
+        let pty =
+            openpty(&Winsize { ws_row, ws_col, ws_xpixel: 0, ws_ypixel: 0 }, None).expect("a pty");
+        let device = || pty.slave.try_clone().expect("a descriptor");
+        // Only a controlling terminal turns Ctrl-C into a signal.
+        let mut command = Command::new("setsid");
+        command.args(["--ctty", PROGRAM, "sql", "--endpoints", &cluster.endpoint(1)]);
+        command.env_clear().env("HOME", home).env("TERM", "xterm").kill_on_drop(true);
+        let shell =
+            command.stdin(device()).stdout(device()).stderr(device()).spawn().expect("it starts");
+        let keys = File::from(pty.master);
+        let emulator = Arc::new(Mutex::new(vt100::Parser::new(ws_row, ws_col, 0)));
+        let (mut output, screen) = (keys.try_clone().expect("a descriptor"), Arc::clone(&emulator));
+        std::thread::spawn(move || {
+            let mut bytes = [0; 4096];
+            while let Ok(count @ 1..) = output.read(&mut bytes) {
+                screen.lock().expect("no panic").process(&bytes[..count]);
+            }
+        });
+        let terminal = Self { shell, keys, emulator };
+        terminal.shows("sql>").await;
+        terminal
+    }
+
+    fn press(&mut self, keys: &str) -> &Self {
+        self.keys.write_all(keys.as_bytes()).expect("it is open");
+        self
+    }
+
+    fn screen(&self) -> String {
+        let text = self.emulator.lock().expect("no panic").screen().contents();
+        text.trim_end().lines().map(str::trim_end).collect::<Vec<_>>().join("\n")
+    }
+
+    /// Waits until the screen ends with a text.
+    async fn shows(&self, end: &str) -> String {
+        eventually(end, async || Some(self.screen()).filter(|screen| screen.ends_with(end))).await
+    }
+
+    /// Enters a statement on an empty screen, and returns the screen once it has ended or is live.
+    async fn enter(&mut self, statement: &str) -> String {
+        self.press("\x0c");
+        eventually("an empty screen", async || (self.screen() == "sql>").then_some(())).await;
+        self.press(&format!("{statement}\r"));
+        eventually(statement, async || {
+            let screen = self.screen();
+            let is_live =
+                statement.contains("EMIT") && screen.contains("\nlive") && screen.ends_with(FOOTER);
+            screen.strip_suffix("\nsql>").or(is_live.then_some(&screen)).map(str::to_owned)
+        })
+        .await
+    }
+}
+
+impl Drop for Terminal {
+    fn drop(&mut self) {
+        println!("the screen:\n{}", self.screen());
+    }
+}
+
+#[tokio::test]
+async fn the_shell_completes_updates_in_place_survives_ctrl_c_and_remembers() {
+    let (cluster, home) = (one("").await, tempfile::tempdir().unwrap());
+    let mut terminal = Terminal::open(&cluster, home.path(), 8, 50).await;
+    terminal.enter("CREATE SOURCE visits (page STRING)\nFROM STREAM 'v';").await;
+    terminal
+        .press("sele\t COALE\t(pa\t) from vi\t")
+        .shows("select COALESCE(page) from visits")
+        .await;
+    terminal.press("\x03").shows("\nsql>").await;
+
+    let query = "SELECT page, COUNT(*) AS n FROM visits\nGROUP BY page EMIT CHANGES;";
+    terminal.enter(query).await;
+    let client = cluster.client();
+    let visit = async |pages: &[&str]| {
+        append(&client, "v", pages.iter().map(|page| serde_json::json!({"page": page}))).await;
+    };
+    let footer = |counts| format!("{counts}, 0 late, 0 skipped\nlive; {FOOTER}");
+    visit(&["a", "b"]).await;
+    terminal
+        .shows(&format!("{query}\npage  n\na     1\nb     1\n{}", footer("2 rows from 2 events")))
+        .await;
+    visit(&["a"]).await;
+    terminal
+        .shows(&format!("{query}\npage  n\na     2\nb     1\n{}", footer("2 rows from 3 events")))
+        .await;
+    visit(&["\x1b[2J", &"漢".repeat(60)]).await;
+    let screen = terminal
+        .shows(&format!("{}…  1\n{}", "漢".repeat(22), footer("4 rows from 5 events")))
+        .await;
+    assert!(screen.contains("n\n… 1 more\nb ") && screen.contains("\n\\u{1b}[2J "));
+
+    terminal.press("\x03").shows("interrupted)\nsql>").await;
+    wait_for_queries(&cluster, 0).await;
+    terminal.press("help\r").shows("leave\nsql>").await;
+    terminal.press("\x04");
+    assert!(timeout(LIMIT, terminal.shell.wait()).await.unwrap().unwrap().success());
+    Terminal::open(&cluster, home.path(), 8, 50).await.press("\x1b[A").shows(query).await;
+}
+
+/// `UPDATE_EXPECT=1` writes the output into the page.
+#[tokio::test]
+async fn the_tour_prints_what_its_page_shows() {
+    let (cluster, home) = (one("").await, tempfile::tempdir().unwrap());
+    let mut terminal = Terminal::open(&cluster, home.path(), 40, 140).await;
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let page = fs::read_to_string(root.join("docs/sql.md")).unwrap();
+    let (tour, _) = page.split_once("## The shell").unwrap();
+    let mut blocks: Vec<String> = tour.split("```").map(str::to_owned).collect();
+    for block in &mut blocks {
+        if let Some(script) = block.strip_prefix("sh\n") {
+            let script = script.replace("quorate sql\n", "").replace("quorate ", "\"$0\" ");
+            let mut sh = Command::new("sh");
+            sh.args(["-c", &script, PROGRAM]).env("QUORATE_ENDPOINTS", cluster.endpoint(1));
+            let ended = sh.current_dir(root).output().await.unwrap();
+            assert!(ended.status.success(), "{ended:?}");
+        } else if block.starts_with("console\n") {
+            let mut printed = "console\n".to_owned();
+            for entry in block.split("sql> ").skip(1) {
+                let screen = terminal.enter(&entry[..=entry.find(';').unwrap()]).await;
+                printed.extend([&screen, "\n"]);
+                if screen.ends_with(FOOTER) {
+                    terminal.press("\x03").shows("\nsql>").await;
+                }
+            }
+            *block = printed;
+            eventually("persistent queries to commit", async || {
+                let listed = cluster.client().sql_queries(Default::default()).await.ok()?;
+                let mut progress = listed.queries.into_iter().map(|query| query.progress);
+                progress.all(|of| of.is_some_and(|of| of.events == 11)).then_some(())
+            })
+            .await;
+        }
+    }
+    let printed = blocks.join("```");
+    if std::env::var_os("UPDATE_EXPECT").is_some() {
+        return fs::write(root.join("docs/sql.md"), page.replacen(tour, &printed, 1)).unwrap();
+    }
+    assert!(printed == tour, "{}", similar::TextDiff::from_lines(tour, &printed).unified_diff());
+}
