@@ -78,10 +78,11 @@ fn unassigned(plan: &Plan) -> Option<(Plan, Window, Vec<usize>)> {
             let partition = partition.into_iter().map(find).collect::<Option<_>>()?;
             Some((input.project(exprs.clone()), window, partition))
         }
-        Step::Filter(condition) if independent(condition) => match unassigned(input)? {
-            (_, Window::Session { .. }, _) => None,
-            (input, window, partition) => Some((input.then(plan.step.clone()), window, partition)),
-        },
+        // As in Flink, the rows that the filter removes then do not extend a session.
+        Step::Filter(condition) if independent(condition) => {
+            let (input, window, partition) = unassigned(input)?;
+            Some((input.then(plan.step.clone()), window, partition))
+        }
         _ => None,
     }
 }

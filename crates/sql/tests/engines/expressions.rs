@@ -185,7 +185,7 @@ impl Dice {
             (0, _) => (format!("COUNT(*){tail}"), Ty::Int),
             (1 | 2, _) => (format!("COUNT{call}"), Ty::Int),
             (3 | 4, Ty::Int) => (format!("SUM{call}«¦::BIGINT»"), ty),
-            (3 | 4, Ty::Decimal) => (format!("SUM{call}«¦::DECIMAL(18, 6)»"), ty),
+            (3 | 4, Ty::Decimal) => (format!("CAST(SUM{call} AS DECIMAL(18, 6))"), ty),
             (3 | 4, Ty::Double) => (format!("SUM{call}"), ty),
             (5 | 6, Ty::Int) => (format!("«AVG{call}¦trunc(AVG{call})::BIGINT»"), ty),
             (5 | 6, Ty::Decimal) => {

@@ -204,7 +204,7 @@ impl Generator<'_> {
                 LATENESS,
             ),
             2 => {
-                // Lateness applies to sessions only without a filter, and with the partition as key.
+                // Lateness applies to sessions only with the partition as key.
                 let window =
                     Window { function: "SESSION", offset: 0, keyed: true, ..self.window(false) };
                 let from = window.over(&Relation::source("patient", &[]), "ts", None);
@@ -290,8 +290,8 @@ impl Generator<'_> {
         Relation { streams, ..self.add(position, &outputs, timed.then_some("ts"), &from) }
     }
 
-    /// The outputs and the clauses after FROM of an aggregation by `keys`, and maybe by another key.
-    fn grouping(&self, input: &Relation, mut keys: Vec<Typed>) -> (Vec<Typed>, String) {
+    /// The outputs and the clauses after WHERE of an aggregation by `keys`, and maybe by another key.
+    fn grouping(&self, input: &Relation, keys: &mut Vec<Typed>) -> (Vec<Typed>, String) {
         let dice = self.dice;
         let scope = input.scope("");
         if dice.one_in(3) {
@@ -304,9 +304,9 @@ impl Generator<'_> {
             outputs.insert(0, ("MOD(COUNT(*), 5)".to_owned(), Ty::Int));
         }
         outputs.extend((0..dice.between(0, 4)).map(|_| dice.aggregate(&scope, "")));
-        let mut clauses = self.filter("WHERE", &scope);
+        let mut clauses = String::new();
         if !keys.is_empty() {
-            clauses += &format!(" GROUP BY {}", list(&keys));
+            clauses += &format!(" GROUP BY {}", list(keys));
             clauses += &self
                 .filter("HAVING", &[("COUNT(*)".to_owned(), Ty::Int), dice.aggregate(&scope, "")]);
         }
@@ -314,9 +314,10 @@ impl Generator<'_> {
     }
 
     fn aggregate(&mut self, input: &Relation) -> Relation {
-        let keys = input.columns[..self.dice.pick(&[0, 1, 1])].to_vec();
-        let (outputs, clauses) = self.grouping(input, keys);
-        self.add("", &outputs, None, &format!("{}{clauses}", input.name))
+        let mut keys = input.columns[..self.dice.pick(&[0, 1, 1])].to_vec();
+        let (outputs, clauses) = self.grouping(input, &mut keys);
+        let filter = self.filter("WHERE", &input.scope(""));
+        self.add("", &outputs, None, &format!("{}{filter}{clauses}", input.name))
     }
 
     /// Which late rows a session accepts cannot be stated in plain SQL; Flink's results cover that.
@@ -348,9 +349,15 @@ impl Generator<'_> {
         keys.extend(
             ["window_start", "window_end", "window_time"].map(|key| (key.to_owned(), Ty::Time)),
         );
-        let (mut outputs, clauses) = self.grouping(input, keys);
+        let (mut outputs, clauses) = self.grouping(input, &mut keys);
         outputs.retain(|output| output.0 != "window_time");
-        let from = window.over(input, time, Some(lateness)) + &clauses;
+        let filter = self.filter("WHERE", &input.scope(""));
+        // If the keys are the partition, the filter applies before sessions are formed.
+        let mut input = input.clone();
+        if keys.iter().all(|key| key.0.starts_with("window_") || window.keyed && key.0 == "k") {
+            input.name = format!("«{0}¦(FROM {0}{filter})»", input.name);
+        }
+        let from = window.over(&input, time, Some(lateness)) + &filter + &clauses;
         self.add("", &outputs, Some("window_time"), &from)
     }
 

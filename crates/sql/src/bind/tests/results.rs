@@ -59,7 +59,7 @@ fn a_filter_never_passes_an_operator_whose_other_rows_it_would_change() {
     gives("SELECT v FROM a JOIN b FOR SYSTEM_TIME AS OF a.ts ON a.k = b.k WHERE w = 100", "10, 30");
     gives(
         "SELECT COUNT(*) FROM SESSION(TABLE a, DESCRIPTOR(ts), INTERVAL '2' SECOND)
-         WHERE v IN (30, 5) GROUP BY window_start, window_end",
+         WHERE v IN (30, 5) GROUP BY k, window_start, window_end",
         "2",
     );
 }
