@@ -187,6 +187,12 @@ fn read_everything(view: &View, rng: &mut Rng) -> Result<(), StoreError> {
     let _ = view.resolve(&ResolveRequest::decode(resolve.as_slice()).expect("well formed"))?;
     let documents = fuzz::message("quorate.config.v1.ListRequest", rng);
     view.documents(&prost::Message::decode(documents.as_slice()).expect("well formed"))?;
+    let definitions = fuzz::message("quorate.sql.v1.ListDefinitionsRequest", rng);
+    let _ =
+        view.definitions(&prost::Message::decode(definitions.as_slice()).expect("well formed"))?;
+    let queries = fuzz::message("quorate.sql.v1.ListQueriesRequest", rng);
+    let _ = view.queries(&prost::Message::decode(queries.as_slice()).expect("well formed"))?;
+    view.query_share(NodeId::new(1), SessionId::new(rng.below(9)))?;
     let stream = fuzz::text(rng);
     let _ = view.describe_stream(&DescribeStreamRequest { stream, ..Default::default() })?;
     let edge = |rng: &mut Rng| [0, 1, 3, u64::MAX - 1, u64::MAX][rng.below(5) as usize];

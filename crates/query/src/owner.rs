@@ -15,7 +15,7 @@ use quorate_proto::{
     command::v1::{CommitQuery, PauseQuery, command::Op},
     sql::v1::Progress,
 };
-use quorate_sql::Selection;
+use quorate_sql::{Counts, Selection};
 use quorate_types::{Duration, Instant};
 
 /// The shortest time between two commits that do not fill an entry.
@@ -141,6 +141,12 @@ impl Owner {
     #[must_use]
     pub fn follows_log_time(&self) -> bool {
         self.run.as_ref().is_some_and(|run| run.engine.follows_log_time())
+    }
+
+    /// What the query has done since its first event; `None` until its checkpoints are loaded.
+    #[must_use]
+    pub fn counts(&self) -> Option<Counts> {
+        self.run.as_ref().filter(|run| run.loading.is_none()).map(|run| run.engine.counts())
     }
 
     /// The approximate size of the state and of the current commit, in bytes.

@@ -18,8 +18,8 @@ use quorate_sql::{Engine, Pushed, Query, RunError};
 const EVENTS_PER_STEP: usize = 512;
 /// A step loads checkpoints until it has this many bytes.
 const LOADED_BYTES_PER_STEP: usize = 1 << 20;
-/// Loading a checkpoint costs at least as much as loading this many bytes.
-const CHECKPOINT_COST_BYTES: usize = 4 << 10;
+/// Loading this many checkpoints costs as much as loading one more entry's worth of bytes.
+const CHECKPOINTS_PER_ENTRY: usize = 128;
 
 /// The next events of a query.
 #[derive(Debug, Default)]
@@ -92,7 +92,7 @@ impl Run {
             if let Err(error) = self.engine.restore(&checkpoint) {
                 return Ok(Err(self.failure(&error, None)));
             }
-            bytes += checkpoint.len() + CHECKPOINT_COST_BYTES;
+            bytes += checkpoint.len() + LOADED_BYTES_PER_STEP / CHECKPOINTS_PER_ENTRY;
             self.checkpoints += 1;
             self.loading = Some(next);
         }
@@ -183,7 +183,7 @@ impl Run {
     /// one. Those are written once the chain has outgrown the state, so their cost is proportional
     /// to that of the changes.
     pub(crate) fn checkpoint(&mut self, row: &QueryRow, size: EntrySize) -> (Progress, bool) {
-        let cost = row.chain_bytes + (self.checkpoints * CHECKPOINT_COST_BYTES) as u64;
+        let cost = row.chain_bytes + (self.checkpoints * size.bytes / CHECKPOINTS_PER_ENTRY) as u64;
         let full = cost > (2 * self.engine.state_bytes() + size.bytes) as u64;
         self.checkpoints = if full { 1 } else { self.checkpoints + 1 };
         self.outbox.state = self.engine.checkpoint(full).into();

@@ -181,6 +181,8 @@ pub(crate) fn trimmed(
 pub struct Share {
     /// Whether any query is not paused, so that the node has to renew its session.
     pub is_needed: bool,
+    /// How many queries of the cluster are paused.
+    pub paused: usize,
     /// The command to propose if this node is not on offer, or another one has expired.
     pub assign: Option<AssignQueries>,
     /// The queries that the node owns.
@@ -196,15 +198,16 @@ impl View {
     pub fn query_share(&self, node: NodeId, session: SessionId) -> Result<Share, StoreError> {
         let (node_id, session_id) = (node.value(), session.value());
         let mut roster = Roster::load(self.reader().as_ref())?;
-        if roster.queries.iter().all(|query| query.paused) {
-            return Ok(Share::default());
+        let paused = roster.queries.iter().filter(|query| query.paused).count();
+        if paused == roster.queries.len() {
+            return Ok(Share { paused, ..Share::default() });
         }
         let expired = roster.remove_expired(self.reader().as_ref())?;
         let offered = roster.offers.get(&node_id) == Some(&session_id);
         roster.queries.retain(|query| offered && query.node == node_id);
         let assign =
             (expired || !offered).then_some(AssignQueries { node_id, session_id, leaves: false });
-        Ok(Share { is_needed: true, assign, queries: roster.queries })
+        Ok(Share { is_needed: true, paused, assign, queries: roster.queries })
     }
 
     /// The highest position that was removed from a query's input streams since it was created.

@@ -11,6 +11,7 @@ mod locks;
 mod log_time;
 mod matching;
 mod probes;
+pub(crate) mod queries;
 mod raft;
 mod state;
 

@@ -23,6 +23,8 @@ const CONSUMPTIONS: u64 = 60;
 pub(crate) const DOCUMENTS_FROM: u64 = 2_000;
 /// The number of steps of a client that changes documents.
 const PUBLICATIONS: u64 = 40;
+/// From this seed on, some plans have persistent queries.
+pub(crate) const QUERIES_FROM: u64 = 3_000;
 /// The start of the faults: the cluster exists by then.
 const FAULTS_FROM_MS: u64 = 1_500;
 /// The number of intents if each write takes a second.
@@ -75,6 +77,15 @@ pub fn draw(seed: u64) -> Plan {
     if seed >= DOCUMENTS_FROM && seed.is_multiple_of(4) {
         intents.extend(publishers(&intents, &settings, &mut root.stream("publishers")));
     }
+    if settings.queries {
+        (settings.readers, settings.owner_kills) = (0, seed % 3);
+        intents.retain(|Planned { intent, .. }| {
+            !matches!(
+                intent,
+                Intent::Append { .. } | Intent::ReadStream { .. } | Intent::Consume { .. }
+            )
+        });
+    }
     Plan { settings, faults, intents }
 }
 
@@ -119,6 +130,8 @@ fn settings(seed: u64, rng: &mut Rng) -> Settings {
         drift_ppm,
         skew_ms,
         probes: seed >= PROBES_FROM && seed.is_multiple_of(5),
+        queries: seed >= QUERIES_FROM && seed % 7 == QUERIES_FROM % 7,
+        owner_kills: 0,
         near_leader: rng.below(2) == 0,
         remembered_requests: 0,
     }

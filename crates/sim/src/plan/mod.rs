@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use contenders::CONTENDERS_FROM;
 pub use draw::draw;
 #[cfg(test)]
-pub(crate) use draw::{DOCUMENTS_FROM, PROBES_FROM, SMALL_LIMITS_FROM};
+pub(crate) use draw::{DOCUMENTS_FROM, PROBES_FROM, QUERIES_FROM, SMALL_LIMITS_FROM};
 pub use fault::{DiskFault, Fault, FaultFamily, LEADER};
 pub use file::PlanError;
 pub(crate) use file::SPAN_MS_MAX;
@@ -85,6 +85,13 @@ pub struct Settings {
     /// Whether instances change their health, by probes and by their own reports.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub probes: bool,
+    /// Whether persistent queries run. The history does not have their events, so such a plan must
+    /// have no readers, and no intents that append or read events.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub queries: bool,
+    /// How often at most the owner of a query loses power, in addition to the faults.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub owner_kills: u64,
     /// The maximum number of remembered requests with a UUID; 0 means the default of a node. If it
     /// is set, clients sometimes retry late.
     #[serde(default, skip_serializing_if = "is_zero")]

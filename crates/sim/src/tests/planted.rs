@@ -6,7 +6,7 @@
 
 use crate::{
     Broken,
-    plan::{CONTENDERS_FROM, DOCUMENTS_FROM, PROBES_FROM, SMALL_LIMITS_FROM, draw},
+    plan::{CONTENDERS_FROM, DOCUMENTS_FROM, PROBES_FROM, QUERIES_FROM, SMALL_LIMITS_FROM, draw},
     run,
 };
 use quorate_types::{Planted, Planting};
@@ -17,15 +17,21 @@ const SWEEP: u64 = 80;
 const SHORT_SWEEP: u64 = 30;
 
 /// The first of these seeds that violates a rule, in the order of the sweep.
-fn sweep(mut seeds: core::ops::Range<u64>) -> Option<(u64, Broken)> {
+fn sweep(mut seeds: impl Iterator<Item = u64>) -> Option<(u64, Broken)> {
     seeds.find_map(|seed| run(&draw(seed), false).broken.map(|broken| (seed, broken)))
+}
+
+fn has_queries(seed: u64) -> bool {
+    draw(seed).settings.queries
 }
 
 /// Checks that a planted bug is found within this many seeds after the first, by one of these
 /// rules, as documented in the table.
 fn finds(bug: Planted, first: u64, seeds: u64, rules: &[&str]) {
     let planting = Planting::of(bug);
-    let found = sweep(first..first + seeds);
+    // Bugs of queries cannot show in other plans, so these are left out to save time.
+    let found =
+        sweep((first..first + seeds).filter(|&seed| first != QUERIES_FROM || has_queries(seed)));
     drop(planting);
     let Some((seed, broken)) = found else {
         panic!("{bug:?} was not found within {seeds} seeds");
@@ -171,6 +177,59 @@ fn a_rollback_that_keeps_the_content() {
 #[test]
 fn a_deletion_that_keeps_the_history() {
     finds(Planted::DeletionKeepsHistory, DOCUMENTS_FROM, 12, &["config-history"]);
+}
+
+#[test]
+fn a_former_owner_of_a_query_that_commits() {
+    finds(Planted::FormerOwnerCommits, QUERIES_FROM, 80, &["query-exactly-once", "query-runs"]);
+}
+
+#[test]
+fn a_commit_of_a_query_that_is_applied_twice() {
+    finds(Planted::CommitAppliedTwice, QUERIES_FROM, 80, &["query-exactly-once", "query-runs"]);
+}
+
+#[test]
+fn abandoned_parts_that_a_query_keeps() {
+    finds(Planted::AbandonedPartsKept, QUERIES_FROM, 80, &["query-exactly-once", "query-runs"]);
+}
+
+#[test]
+fn output_of_a_query_before_its_commit() {
+    finds(Planted::OutputBeforeCommit, QUERIES_FROM, 80, &["query-exactly-once", "query-runs"]);
+}
+
+#[test]
+fn a_resumed_query_that_skips_its_backlog() {
+    finds(Planted::ResumeSkipsBacklog, QUERIES_FROM, 80, &["query-exactly-once", "query-runs"]);
+}
+
+#[test]
+fn a_query_that_was_checked_against_a_dropped_source() {
+    finds(Planted::OutdatedStatementCounts, QUERIES_FROM, 80, &["catalog-complete", "query-runs"]);
+}
+
+#[test]
+fn a_source_that_is_dropped_while_a_query_reads_it() {
+    finds(Planted::UsedDefinitionDropped, QUERIES_FROM, 80, &["catalog-complete", "query-runs"]);
+}
+
+#[test]
+fn every_query_holds_if_nothing_is_planted() {
+    let found = sweep((QUERIES_FROM..QUERIES_FROM + 50).filter(|&seed| has_queries(seed)));
+    assert!(found.is_none(), "{found:?}");
+}
+
+#[test]
+fn a_query_survives_ten_kills_of_its_owner_with_each_result_once() {
+    let plans = (QUERIES_FROM..).map(draw);
+    for mut plan in plans.filter(|plan| plan.settings.queries && plan.settings.nodes >= 3).take(2) {
+        plan.faults.clear();
+        (plan.settings.owner_kills, plan.settings.faults_until_ms) = (10, 140_000);
+        let report = run(&plan, false);
+        assert_eq!(report.broken, None, "seed {}", plan.settings.seed);
+        assert_eq!(report.counts.events["owners of queries killed"], 10);
+    }
 }
 
 #[test]

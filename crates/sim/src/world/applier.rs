@@ -121,7 +121,8 @@ impl World {
             (report, learned)
         };
         let cluster = process.directory.cluster_id();
-        for (sequence, _) in &told.outcomes {
+        for (sequence, outcome) in &told.outcomes {
+            process.owners.answered(*sequence, outcome);
             if !process.answered.insert(*sequence) {
                 let message = format!("call {sequence} of node {} was answered twice", node + 1);
                 return Err(Broken::new("one-outcome", message));

@@ -1,19 +1,36 @@
 //! Calls to a node that do not come from clients: an operator's, and queries for the live end of
 //! streams.
 
+use prost::Message as _;
+
 use quorate_node::{
     calls::{Call, CallKind},
     replica::Event,
     stamps::SlotId,
 };
-use quorate_proto::command::v1::Origin;
+use quorate_proto::command::v1::{Command, Origin, command::Op};
 
-use super::{World, WorldEvent, clients::ATTEMPT, node::Boot};
+use super::{World, WorldEvent, clients::ATTEMPT, node::Boot, state::Phase};
 
 impl World {
     /// Sends an operator's request to a node, without waiting for the response.
     pub(super) fn operate(&mut self, node: usize, kind: impl FnOnce(Origin) -> CallKind) {
         self.ask(node, kind);
+    }
+
+    /// Proposes a command at a node. Returns the call's number if the node runs.
+    pub(super) fn propose(&mut self, node: usize, op: Op) -> Option<u64> {
+        self.ask(node, |origin| {
+            let command = Command { version: 1, origin: Some(origin), op: Some(op) };
+            CallKind::Propose { command: command.encode_to_vec().into(), cancellation: None }
+        })
+    }
+
+    /// Proposes a delayed command, unless the faults have stopped.
+    pub(super) fn propose_late(&mut self, node: usize, op: Op) {
+        if self.phase == Phase::Faults {
+            self.propose(node, op);
+        }
     }
 
     /// Requests a read index at a node for one of its readers. Returns the call's number; the node

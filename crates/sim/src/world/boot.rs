@@ -171,6 +171,7 @@ impl World {
             sequence: first_sequence(name),
             answered: BTreeSet::new(),
             reads: Vec::new(),
+            owners: super::owners::Owners::default(),
             grown,
         })
     }

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use crate::{
-    invariants::{Broken, Checks},
+    invariants::{Broken, Checks, queries::check_output},
     plan::Fault,
     workload::{Intent, Planned},
 };
@@ -47,11 +47,11 @@ impl World {
                 if waited > LATE {
                     self.clients.hurry();
                 }
-                if self.clients.all_done() && self.leader().is_some() {
+                if self.clients.all_done() && self.analyst.is_none() && self.leader().is_some() {
                     self.begin_audit();
                     self.phase = Phase::Audit { since: self.now };
                 } else if waited > HEALS {
-                    return Err(self.does_not_heal("a leader, and an answer for every client"));
+                    return Err(self.does_not_heal("a leader, and all answers and results"));
                 }
             }
             Phase::Audit { since } => {
@@ -152,7 +152,9 @@ impl World {
             intents.extend(keys.iter().map(|key| Intent::Get { key: key.clone(), stale: false }));
             intents.extend(services.iter().map(|s| Intent::Resolve { service: s.clone() }));
             intents.extend(streams.iter().map(|s| Intent::ReadStream { stream: s.clone() }));
-            intents.push(Intent::ReadStream { stream: String::new() });
+            if !self.plan.settings.queries {
+                intents.push(Intent::ReadStream { stream: String::new() });
+            }
             if core::mem::take(&mut first) {
                 for lock in &locks {
                     let lock = lock.clone();
@@ -219,7 +221,11 @@ impl World {
         }
         drop(hashes);
         if let Some(process) = self.nodes.iter().find_map(|node| node.process.as_ref()) {
-            Checks::filters_agree(&View::new(process.store.snapshot()))?;
+            let view = View::new(process.store.snapshot());
+            Checks::filters_agree(&view)?;
+            if self.plan.settings.queries {
+                check_output(&view)?;
+            }
         }
         let rafts: Vec<_> = self
             .nodes

@@ -212,7 +212,13 @@ impl World {
         }
     }
 
-    fn start_again(&mut self, node: usize, for_ms: u64, ran: bool, message: &str) -> bool {
+    pub(super) fn start_again(
+        &mut self,
+        node: usize,
+        for_ms: u64,
+        ran: bool,
+        message: &str,
+    ) -> bool {
         if ran {
             self.note(Some(node), message);
             self.after(Duration::from_millis(for_ms), WorldEvent::Start { node });

@@ -15,9 +15,11 @@ mod faults;
 mod links;
 mod net;
 mod node;
+mod owners;
 mod probes;
 mod projections;
 mod promises;
+mod queries;
 mod readers;
 mod requests;
 mod state;
@@ -39,6 +41,7 @@ use self::{
     actors::Clients,
     links::Net,
     node::Node,
+    owners::Analyst,
     promises::Promises,
     state::{Phase, Scheduled, WorldEvent},
     streams::Readers,
@@ -65,6 +68,11 @@ impl World {
             checks: Checks::new(plan.settings.nodes),
             speeds: Speeds::of(&plan.settings.drift_ppm),
             promises: Promises::new(&plan.settings),
+            analyst: plan.settings.queries.then(|| Analyst {
+                rng: rng.stream("queries"),
+                kills_left: plan.settings.owner_kills,
+                events_at_kill: 0,
+            }),
             found: None,
             counts: Counts::default(),
             at_once: 0,
@@ -89,6 +97,9 @@ impl World {
         world.order = world.plan.faults.len() as u64;
         if world.plan.settings.probes {
             world.instance_due(rng.stream("probes"));
+        }
+        if world.analyst.is_some() {
+            world.after(Duration::ZERO, WorldEvent::QueriesDue);
         }
         world.begin_clients();
         world.begin_readers();
@@ -132,7 +143,8 @@ impl World {
             WorldEvent::Connects { a, b, epoch } => self.connects(a, b, epoch),
             WorldEvent::Client { client, due } => self.client_due(client, due)?,
             WorldEvent::InstanceDue(rng) => self.instance_due(rng),
-            WorldEvent::InstanceChanges { node, op } => self.instance_changes(node, *op),
+            WorldEvent::QueriesDue => self.queries_due()?,
+            WorldEvent::Proposes { node, op } => self.propose_late(node, *op),
             WorldEvent::GivesUp { boot, sequence } => self.gives_up(boot, sequence),
             WorldEvent::Reader { reader } => self.reader_looks(reader)?,
             WorldEvent::Phase => self.next_phase()?,

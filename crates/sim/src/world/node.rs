@@ -22,7 +22,7 @@ use quorate_raft::{Entry, SendSnapshot};
 use quorate_storage::{Disks, Wal, files::MemoryFiles};
 use quorate_types::{ClusterId, Instant, LogIndex, NodeId, Rng};
 
-use super::{actors::Attempt, links::Transfer};
+use super::{actors::Attempt, links::Transfer, owners::Owners};
 
 /// A process: the node, and the number of its start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,6 +106,7 @@ pub(super) struct Process {
     pub(super) reads: Vec<(LogIndex, Attempt)>,
     /// The last values of its replica that may only increase.
     pub(super) grown: crate::invariants::Grown,
+    pub(super) owners: Owners,
 }
 
 /// Work for an applier, in order.

@@ -1,14 +1,11 @@
 //! Instances that change their health. Any node probes what its own state shows, and its report
 //! may be seconds late, while the instance is registered again or taken out of service.
 
-use prost::Message as _;
-
 use super::{World, WorldEvent, state::Phase};
 use crate::invariants::Probed;
 use quorate_machine::{View, store::Store as _};
-use quorate_node::calls::CallKind;
 use quorate_proto::{
-    command::v1::{Command, ReportProbe, command::Op},
+    command::v1::{ReportProbe, command::Op},
     discovery::v1::{
         DeregisterRequest, Probe, RegisterRequest, SetInstanceHealthRequest,
         SetInstanceStateRequest,
@@ -27,20 +24,10 @@ impl World {
             let op = Box::new(draw(&seen, &mut rng));
             let longest = Duration::from_millis(if rng.below(4) == 0 { 3_000 } else { 20 });
             let delay = rng.between(Duration::ZERO, longest);
-            self.after(delay, WorldEvent::InstanceChanges { node, op });
+            self.after(delay, WorldEvent::Proposes { node, op });
         }
         let pause = rng.between(Duration::ZERO, Duration::from_millis(500));
         self.after(pause, WorldEvent::InstanceDue(rng));
-    }
-
-    pub(super) fn instance_changes(&mut self, node: usize, op: Op) {
-        if self.phase != Phase::Faults {
-            return;
-        }
-        self.operate(node, |origin| {
-            let command = Command { version: 1, origin: Some(origin), op: Some(op) };
-            CallKind::Propose { command: command.encode_to_vec().into(), cancellation: None }
-        });
     }
 }
 

@@ -15,6 +15,7 @@ use super::{
     actors::{Clients, Due},
     links::{Net, Packet},
     node::{Boot, Node, Persist},
+    owners::Analyst,
     promises::Promises,
     streams::Readers,
 };
@@ -52,8 +53,10 @@ pub(super) enum WorldEvent {
     GivesUp { boot: Boot, sequence: u64 },
     /// An instance is changed or probed; the generator decides how.
     InstanceDue(Rng),
-    /// A node proposes a change of an instance.
-    InstanceChanges { node: usize, op: Box<Op> },
+    /// The persistent queries and their user take a turn.
+    QueriesDue,
+    /// A node proposes a command that was delayed.
+    Proposes { node: usize, op: Box<Op> },
     /// A reader polls for changes.
     Reader { reader: usize },
     /// The next check whether the current phase is complete.
@@ -103,6 +106,8 @@ pub(crate) struct World {
     /// The speeds of the nodes' monotonic clocks.
     pub(super) speeds: Speeds,
     pub(super) promises: Promises,
+    /// Set until the persistent queries have processed all input after the faults.
+    pub(super) analyst: Option<Analyst>,
     /// A violation that was found while processing a response.
     pub(super) found: Option<Broken>,
     pub(super) counts: Counts,
