@@ -24,6 +24,7 @@ mod old_data;
 mod passed_reads;
 mod pauses;
 mod put_streams;
+mod queries;
 mod reads;
 mod registry;
 mod restarts;

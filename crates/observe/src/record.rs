@@ -267,6 +267,22 @@ impl Metrics {
         self.inner.sql.memory.get_or_create(&kind.label()).set(clamp(bytes as u64));
     }
 
+    /// Sets the number of the cluster's persistent queries that are paused.
+    pub fn set_sql_paused(&self, queries: usize) {
+        self.inner.sql.paused.set(clamp(queries as u64));
+    }
+
+    /// Counts a log entry of a persistent query.
+    pub fn record_sql_commit(&self, bytes: usize) {
+        self.inner.sql.commits.inc();
+        self.inner.sql.commit_bytes.inc_by(bytes as u64);
+    }
+
+    /// Counts a proposal of a persistent query that was rejected or has an unknown outcome.
+    pub fn record_sql_commit_failure(&self) {
+        self.inner.sql.commit_failures.inc();
+    }
+
     /// Counts events that a query has read, and those of them that were late or skipped.
     pub fn record_sql_events(&self, kind: QueryKind, events: u64, late: u64, skipped: u64) {
         let sql = &self.inner.sql;

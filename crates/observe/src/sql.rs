@@ -29,6 +29,10 @@ pub(super) struct Sql {
     pub(super) events: Family<Label, Counter>,
     pub(super) late: Family<Label, Counter>,
     pub(super) skipped: Family<Label, Counter>,
+    pub(super) paused: Gauge,
+    pub(super) commits: Counter,
+    pub(super) commit_bytes: Counter,
+    pub(super) commit_failures: Counter,
 }
 
 impl Sql {
@@ -49,6 +53,18 @@ impl Sql {
         ] {
             labels.iter().for_each(|label| drop(counters.get_or_create(label)));
             registry.register(name, help, counters.clone());
+        }
+        registry.register(
+            "sql_paused_queries",
+            "Paused queries of the cluster",
+            self.paused.clone(),
+        );
+        for (name, help, counter) in [
+            ("sql_commits", "Log entries of this node's persistent queries", &self.commits),
+            ("sql_commit_bytes", "Size of these entries", &self.commit_bytes),
+            ("sql_commit_failures", "Their failed proposals", &self.commit_failures),
+        ] {
+            registry.register(name, help, counter.clone());
         }
     }
 }

@@ -21,7 +21,7 @@ use crate::{
         peer::{LinkLab, PeerOptions, PeerTransport},
     },
     spans::Spans,
-    sql::pool::Pool,
+    sql::{persistent::Persistent, pool::Pool},
 };
 use quorate_host as host;
 use quorate_host::tcp::TcpListener;
@@ -43,6 +43,7 @@ pub struct Server {
     pub(super) health: NodeHealth,
     pub(super) spans: Spans,
     pub(super) registration: Registration,
+    pub(super) queries: Arc<Persistent>,
     /// Ends requests that are still running.
     pub(super) ending: Ending,
     /// Closed first: the node then no longer reports itself as healthy or renews its registration.
@@ -214,6 +215,8 @@ impl Server {
         leaving.spawn("registration", registration.clone().keep());
         let share = probe_share(handle.clone(), registration.instance_id(), limits.probe_targets);
         leaving.spawn("probes", share);
+        let queries = Persistent::new(handle.clone(), limits.pool);
+        leaving.spawn("queries", Arc::clone(&queries).run());
         if let Some(dns) = bound.dns {
             dns.serve(handle.clone(), &tasks);
         }
@@ -228,6 +231,7 @@ impl Server {
             health,
             spans,
             registration,
+            queries,
             ending,
             leaving,
             closing,

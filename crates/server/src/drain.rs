@@ -53,7 +53,7 @@ impl Server {
         self.handle().set_draining();
         let _logged = mem::take(&mut self.leaving).close("node draining").await;
         if scope == Scope::Node {
-            self.registration.drain(TELL_LIMIT).await;
+            tokio::join!(self.registration.drain(TELL_LIMIT), self.queries.leave(TELL_LIMIT));
             let noticed = Instant::now() + NOTICE;
             self.hand_over().await;
             sleep_until(noticed).await;

@@ -17,6 +17,7 @@ use quorate_proto::{
     event::v1::{EventFilter, RecordedEvent},
     status::from_refusal,
 };
+use quorate_query::Batch;
 use quorate_sql::Selection;
 use quorate_types::{LogIndex, Position};
 
@@ -32,19 +33,6 @@ const PAUSE: Duration = Duration::from_millis(10);
 /// How often log time advances in an idle cluster while a query follows it.
 const TICK: Duration = Duration::from_secs(1);
 
-/// The next events of a query.
-#[derive(Debug, Default)]
-pub(crate) struct Batch {
-    /// May be empty.
-    pub(crate) events: Vec<RecordedEvent>,
-    /// Everything up to this position was delivered or is not selected.
-    pub(crate) position: u64,
-    /// No later event has an earlier record time, unless an operator repairs log time.
-    pub(crate) log_time: Option<i64>,
-    /// Whether `position` was this node's last when the read began.
-    pub(crate) caught_up: bool,
-}
-
 /// The position of a query in the log.
 #[derive(Debug)]
 pub(crate) struct Input {
@@ -55,6 +43,8 @@ pub(crate) struct Input {
     position: u64,
     /// The last version that was read of each stream that a source names, to detect trimming.
     versions: BTreeMap<String, u64>,
+    /// The id of a persistent query.
+    query: Option<u64>,
     /// The feed also has events that were deleted before the query began, so it starts without.
     reads_feed: bool,
     /// If the last batch has caught up: when, and with which entry.
@@ -77,9 +67,20 @@ impl Input {
             follows_log_time,
             position: after,
             versions: BTreeMap::new(),
+            query: None,
             reads_feed: false,
             resting: None,
         }
+    }
+
+    /// For a persistent query: removed events are reported in [`Batch::trimmed`], not as an error.
+    pub(crate) fn of(self, query: u64) -> Self {
+        Self { query: Some(query), ..self }
+    }
+
+    /// The position after which the next batch starts.
+    pub(crate) const fn position(&self) -> u64 {
+        self.position
     }
 
     /// The next batch; after one that has caught up, it waits until the log grows. Cancel safe.
@@ -91,8 +92,8 @@ impl Input {
         }
         // Events after this head are recorded at its time or later.
         let head = self.node.view().head().map_err(|error| from_store_error(&error))?;
-        let mut page = match self.live() {
-            Some(page) => page,
+        let (mut page, trimmed) = match self.live() {
+            Some(page) => (page, 0),
             None => self.history().await?,
         };
         for name in names(&self.selections, false) {
@@ -109,7 +110,13 @@ impl Input {
         self.position = page.through;
         let time = i64::try_from(head.time_of_day().as_millis()).ok();
         let log_time = time.filter(|_| caught_up);
-        Ok(Batch { events: page.events, position: self.position, log_time, caught_up })
+        Ok(Batch {
+            events: page.events.into(),
+            position: self.position,
+            log_time,
+            caught_up,
+            trimmed,
+        })
     }
 
     /// Waits for an event, or for any entry after `index` if its time matters.
@@ -165,13 +172,17 @@ impl Input {
         Some(page)
     }
 
-    /// The next events of the selected streams from the state.
-    async fn history(&mut self) -> Result<EventPage, Status> {
+    /// The next events of the selected streams from the state, with [`Batch::trimmed`].
+    async fn history(&mut self) -> Result<(EventPage, u64), Status> {
         let (node, selections) = (self.node.clone(), Arc::clone(&self.selections));
         let (after, mut versions) = (self.position, self.versions.clone());
+        let query = self.query;
         let read = move || -> Decision<_> {
             let view = node.view();
             let page = read_page(&view, &selections, after)?;
+            if let Some(query) = query {
+                return Ok(Ok((page, versions, view.query_trimmed(query)?)));
+            }
             for name in names(&selections, false) {
                 let bounds = view.stream_bounds(name)?;
                 if let Err(mut refusal) =
@@ -188,11 +199,11 @@ impl Input {
                     versions.insert(name.to_owned(), bounds.last);
                 }
             }
-            Ok(Ok((page, versions)))
+            Ok(Ok((page, versions, 0)))
         };
-        let (page, versions) = catch_up(read).await?.map_err(from_refusal)?;
+        let (page, versions, trimmed) = catch_up(read).await?.map_err(from_refusal)?;
         self.versions = versions;
-        Ok(page)
+        Ok((page, trimmed))
     }
 }
 

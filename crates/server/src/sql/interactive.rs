@@ -11,7 +11,7 @@ use tokio::time::{Duration, Instant};
 use tonic::Status;
 
 use crate::sql::{
-    input::{Batch, Input},
+    input::Input,
     pool::{Lease, Pool},
 };
 use quorate_node::{Handle, streaming::Queue};
@@ -23,6 +23,7 @@ use quorate_proto::{
     sql::v1::{self as pb, ExecuteResponse, execute_response::Part},
     status::from_refusal,
 };
+use quorate_query::Batch;
 use quorate_sql::{
     Change, ChangeKind, Column, Engine, Limits, Pushed, Query, Row, RunError, Selection, Value,
     write_row,
@@ -208,7 +209,7 @@ impl Drop for Interactive {
 impl Work {
     fn accept(&mut self, batch: Batch) {
         let end = self.end.unwrap_or(u64::MAX);
-        self.events = batch.events.into();
+        self.events = batch.events;
         self.events.retain(|event| event.position <= end);
         self.log_time = batch.log_time.filter(|_| self.end.is_none());
         self.through = Some(batch.position.min(end));

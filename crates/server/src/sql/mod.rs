@@ -2,5 +2,6 @@
 
 pub(crate) mod input;
 pub(crate) mod interactive;
+pub(crate) mod persistent;
 pub(crate) mod pool;
 pub(crate) mod show;
