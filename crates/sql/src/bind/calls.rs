@@ -103,7 +103,7 @@ impl Scope<'_> {
                     "PROCTIME() takes no arguments, and needs an input that only inserts",
                 );
             }
-            self.found.clock = true;
+            self.found.clock.get_or_insert(span);
             return Ok(Some(column(self.input.names.len(), &Type::Timestamp)));
         } else if GROUP_WINDOWS.contains(&stem) {
             let Some(which) = ["START", "END", "ROWTIME"].iter().position(|it| *it == suffix)

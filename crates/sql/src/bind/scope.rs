@@ -65,7 +65,7 @@ pub(super) struct Scope<'a> {
 #[derive(Default)]
 pub(super) struct Found {
     /// PROCTIME(), as the column after those of the input.
-    pub(super) clock: bool,
+    pub(super) clock: Option<Span>,
     pub(super) deferred: Vec<(Deferred, Span)>,
     /// The input of the aggregation: keys, arguments and filters.
     pub(super) operands: Vec<Expr>,

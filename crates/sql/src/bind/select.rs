@@ -55,7 +55,14 @@ pub(super) fn select(
     let order = order.collect::<Result<_>>()?;
     let mut found = scope.found;
 
-    let mut plan = if found.clock { input.plan.then(Step::LogTime) } else { input.plan };
+    if let Some(span) = found.clock
+        && input.plan.waits_for_log_time()
+    {
+        let message = "PROCTIME() would differ in a replay, because these rows wait for log time or \
+            an idle timeout; use window_time, or a PROCTIME() column of the source";
+        return fail(span, message);
+    }
+    let mut plan = if found.clock.is_some() { input.plan.then(Step::LogTime) } else { input.plan };
     plan = plan.filter(filter.map(|it| it.expr));
     let aggregates = found.deferred.iter().any(|(call, _)| !matches!(call, Deferred::Over(..)));
     if aggregates || having.is_some() || !select.group.is_empty() {

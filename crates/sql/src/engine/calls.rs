@@ -206,6 +206,8 @@ impl Aggregate<Row> for Calls {
     }
 
     fn merge(&mut self, into: &mut Group, from: &Group) {
+        // Without calls, visiting the pane is still work.
+        self.steps_left = self.steps_left.saturating_sub(u64::from(self.calls.is_empty()));
         for (index, (count, value)) in from.cells.iter().enumerate().take(self.calls.len()) {
             let Some(left) = self.steps_left.checked_sub(1) else { return };
             self.steps_left = left;

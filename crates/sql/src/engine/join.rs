@@ -259,11 +259,13 @@ struct Lookup<O> {
     times: Option<[usize; 2]>,
     operator: O,
     found: Vec<Found>,
+    /// As of log time: the versions from the current event, which its own rows must not meet.
+    versions: Vec<Record<Key, Row>>,
 }
 
 impl<O> Lookup<O> {
     fn new(pairing: Pairing, times: Option<[usize; 2]>, operator: O) -> Box<Self> {
-        Box::new(Self { pairing, times, operator, found: Vec::new() })
+        Box::new(Self { pairing, times, operator, found: Vec::new(), versions: Vec::new() })
     }
 
     fn emit(&mut self, out: &mut Out) -> Result<(), Stop> {
@@ -296,10 +298,24 @@ where
             }
             0 => Side::Left(Record::new(key, time, row)),
             _ if self.pairing.has_null_key(1, &row) => return Ok(()),
+            _ if self.times.is_none() => {
+                let version = Record::new(key, time, row);
+                out.bytes += version.weight();
+                out.unsettled = true;
+                self.versions.push(version);
+                return Ok(());
+            }
             _ => Side::Right(Record::new(key, time, row)),
         };
         out.late |= self.operator.event(event, &mut self.found).is_err();
         self.emit(out)
+    }
+
+    fn settle(&mut self, out: &mut Out) {
+        for version in std::mem::take(&mut self.versions) {
+            out.bytes -= version.weight();
+            out.late |= self.operator.event(Side::Right(version), &mut self.found).is_err();
+        }
     }
 
     fn watermark(&mut self, time: Time, out: &mut Out) -> Result<Option<Time>, Stop> {

@@ -251,6 +251,9 @@ impl Engine {
                 self.saved.position = event.position;
                 self.advance(event.record_time)?;
                 self.out.late = false;
+                if self.saved.counts.events == 0 {
+                    self.start_idle_timeouts();
+                }
             }
             let node = &mut self.saved.nodes[index];
             let Work::Scan(scan) = &mut node.work else { continue };
@@ -273,6 +276,7 @@ impl Engine {
             return Ok(pushed);
         }
         let late = self.out.late;
+        self.settle();
         if advanced { self.propagate(false) } else { self.measure() }
             .map_err(|stop| self.error(stop))?;
         let counts = &mut self.saved.counts;
@@ -288,7 +292,8 @@ impl Engine {
     }
 
     /// Promises that no further event was recorded before `log_time`, in milliseconds since 1970. This
-    /// only makes results appear earlier. The first call also gives the rows that need no event.
+    /// makes results appear earlier, which can change how those of two operators interleave.
+    /// The first call also gives the rows that need no event.
     ///
     /// # Errors
     /// If an expression fails, or a limit is exceeded.
@@ -331,7 +336,7 @@ impl Engine {
     }
 
     /// The smallest watermark of the sources that declare one, in milliseconds since 1970. None until
-    /// each of them has had an event.
+    /// each of them has had an event, or is idle.
     pub fn watermark(&self) -> Option<i64> {
         let watermarks = self.saved.nodes.iter().filter_map(|node| match &node.work {
             Work::Scan(scan) => scan
@@ -388,6 +393,24 @@ impl Engine {
             Stop::Work => RunError::WorkLimit { limit: self.out.work_max },
             Stop::Evaluation(error) => {
                 RunError::Evaluation { position: self.saved.position, reason: error.to_string() }
+            }
+        }
+    }
+
+    fn start_idle_timeouts(&mut self) {
+        for node in &mut self.saved.nodes {
+            if let Work::Scan(scan) = &mut node.work {
+                scan.last.1 = self.saved.log_time;
+            }
+        }
+    }
+
+    fn settle(&mut self) {
+        if take(&mut self.out.unsettled) {
+            for &index in &self.stages {
+                if let Work::Stage(stage) = &mut self.saved.nodes[index].work {
+                    stage.settle(&mut self.out);
+                }
             }
         }
     }
@@ -477,7 +500,9 @@ impl Engine {
             let nodes = &mut self.saved.nodes;
             let time = match &nodes[index].work {
                 _ if ended => END,
-                Work::Scan(scan) => scan.watermark(self.saved.log_time),
+                Work::Scan(scan) => scan
+                    .watermark(self.saved.log_time)
+                    .unwrap_or_else(|| least_watermark(nodes, self.saved.log_time)),
                 Work::LogTime => self.saved.log_time - 1,
                 _ => nodes[index].clocks.iter().map(|&at| nodes[at].watermark).min().unwrap_or(END),
             };
@@ -498,8 +523,20 @@ impl Engine {
                 }
             };
         }
+        self.settle();
         self.measure()
     }
+}
+
+/// The least watermark of the sources that have had an event.
+fn least_watermark(nodes: &[Node], log_time: Time) -> Time {
+    let known = nodes.iter().filter_map(|node| match &node.work {
+        Work::Scan(scan) if scan.last.0 > Time::MIN => {
+            Some(scan.watermark(log_time)?.max(node.watermark))
+        }
+        _ => None,
+    });
+    known.min().unwrap_or(Time::MIN)
 }
 
 fn project(values: &[Projected], mut input: Row, out: &mut Out) -> Result<Row, Stop> {

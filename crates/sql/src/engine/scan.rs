@@ -13,7 +13,8 @@ pub(super) struct Scan {
     pub(super) source: Arc<Source>,
     used: Vec<bool>,
     decoder: Decoder,
-    /// The watermark that the times of the events give, and the log time of the last event.
+    /// The watermark that the times of the events give, and the log time of the last event, or else
+    /// of the first event of the query.
     pub(super) last: (Time, Time),
 }
 
@@ -91,15 +92,16 @@ impl Scan {
     }
 
     /// Between two events this only grows with log time, so it does not matter how often it is asked.
-    /// The next event can lower it; the engine keeps the largest.
-    pub(super) fn watermark(&self, log_time: Time) -> Time {
+    /// The next event can lower it; the engine keeps the largest. None if the source is idle before its
+    /// first event, and so has no time of its own to continue.
+    pub(super) fn watermark(&self, log_time: Time) -> Option<Time> {
         let (watermark, since) = self.last;
         let idle = log_time.saturating_sub(since);
         match self.source.watermark.and_then(|rule| rule.idle_timeout) {
-            Some(timeout) if idle >= timeout && watermark > Time::MIN => {
-                watermark.saturating_add(idle)
+            Some(timeout) if idle >= timeout => {
+                (watermark > Time::MIN).then(|| watermark.saturating_add(idle))
             }
-            _ => watermark,
+            _ => Some(watermark),
         }
     }
 }

@@ -34,6 +34,8 @@ pub(super) struct Out {
     pub(super) work_max: u64,
     /// Whether a stage has dropped a row of the current event as late.
     pub(super) late: bool,
+    /// Whether a stage waits for [`Stage::settle`].
+    pub(super) unsettled: bool,
 }
 
 impl Out {
@@ -91,6 +93,9 @@ pub(super) trait Stage: Stateful + Send {
     fn watermark(&mut self, time: Time, _out: &mut Out) -> Result<Option<Time>, Stop> {
         Ok(Some(time))
     }
+
+    /// All rows of an event have arrived. It must not emit.
+    fn settle(&mut self, _out: &mut Out) {}
 
     /// The bytes of the state, and of its changes since the last checkpoint.
     fn sizes(&mut self) -> (usize, usize) {

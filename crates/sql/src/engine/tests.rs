@@ -28,14 +28,22 @@ const GROWING: [&str; 4] = [
     "SELECT LAG(s) OVER (PARTITION BY k ORDER BY ts) FROM t",
 ];
 
-fn start(sql: &str, limits: Limits) -> Engine {
+fn catalog() -> Catalog {
     let mut catalog = Catalog::default();
     let source =
         "CREATE SOURCE t (k BIGINT, s STRING, ts TIMESTAMP(3), PRIMARY KEY (k) NOT ENFORCED,
         WATERMARK FOR ts AS ts) FROM STREAM 't' WITH ('idle-timeout' = '5 s')";
     catalog.define(source).unwrap();
+    catalog.define(&source.replace(" t ", " silent ").replace("'t'", "'silent'")).unwrap();
+    catalog
+        .define(&source.replace(" t ", " lenient ").replace("idle-timeout", "allowed-lateness"))
+        .unwrap();
+    catalog
+}
+
+fn start(sql: &str, limits: Limits) -> Engine {
     let sql = format!("{} EMIT CHANGES", sql.replace('@', MINUTES));
-    Engine::new(&catalog.query(&sql).unwrap(), limits)
+    Engine::new(&catalog().query(&sql).unwrap(), limits)
 }
 
 /// Pushes an event that is recorded at its own time. Each key has two events.
@@ -105,6 +113,57 @@ fn an_idle_source_closes_its_windows_and_a_replay_agrees() {
     };
     assert_eq!(run(&[62_999, 63_000, 65_000]), (Some(vec![Value::Int(1)]), 1));
     assert_eq!(run(&[]), run(&[64_000]));
+}
+
+#[test]
+fn a_source_without_any_event_holds_the_others_back_only_until_its_idle_timeout() {
+    let sql = "SELECT t.k FROM t LEFT JOIN silent FOR SYSTEM_TIME AS OF t.ts ON t.k = silent.k";
+    let mut engine = start(sql, Limits::default());
+    let rows =
+        [60_000, 64_999, 65_000, 65_001].map(|time| push(&mut engine, 0, time).unwrap().len());
+    assert_eq!(rows, [0, 0, 2, 1]);
+}
+
+#[test]
+fn as_of_log_time_a_row_meets_its_predecessor_whatever_is_selected() {
+    for columns in ["b.ts", "b.ts, a.*", "b.ts, b.*"] {
+        let sql = format!(
+            "SELECT {columns} FROM t a JOIN t FOR SYSTEM_TIME AS OF PROCTIME() b ON a.k = b.k"
+        );
+        let mut engine = start(&sql, Limits::default());
+        assert!(push(&mut engine, 0, 10).unwrap().is_empty(), "{sql}");
+        assert_eq!(push(&mut engine, 1, 20).unwrap()[0][0], Value::Int(10), "{sql}");
+        assert_eq!(engine.memory_bytes(), engine.state_bytes());
+    }
+}
+
+#[test]
+fn a_time_that_would_differ_in_a_replay_is_refused() {
+    let error = |sql| catalog().query(sql).unwrap_err().to_string();
+    let sql = "SELECT PROCTIME() FROM (SELECT * FROM t ORDER BY ts)";
+    assert!(error(sql).starts_with("line 1, column 8: PROCTIME() would differ"), "{}", error(sql));
+    catalog().query(&sql.replace(" t ", " lenient ")).unwrap();
+    let sql = "WITH c AS (SELECT k, PROCTIME() p FROM t) SELECT LAG(k) OVER (ORDER BY p)
+        FROM (SELECT k, p FROM c UNION ALL SELECT SUM(k) OVER (ORDER BY p), p FROM c)";
+    assert!(error(sql).contains("needs a time attribute"));
+}
+
+#[test]
+fn a_condition_on_the_window_keeps_the_allowed_lateness() {
+    let sql = "SELECT COUNT(*) FROM TUMBLE(TABLE lenient, DESCRIPTOR(ts), INTERVAL '1' SECOND)
+        WHERE YEAR(window_end) = 1970 GROUP BY window_start, window_end";
+    let mut engine = start(sql, Limits::default());
+    let [.., rows] = [0, 2_000, 1].map(|time| push(&mut engine, 0, time).unwrap());
+    assert_eq!(rows, [[Value::Int(1)], [Value::Int(2)]]);
+}
+
+#[test]
+fn closing_windows_without_aggregates_counts_as_work() {
+    let sql = "SELECT DISTINCT window_start, window_end
+        FROM HOP(TABLE t, DESCRIPTOR(ts), INTERVAL '1' SECOND, INTERVAL '25' MINUTE)";
+    let mut engine = start(sql, Limits { state_bytes: 8 << 20, memory_bytes: 8 << 20 });
+    (0..1_500).rev().for_each(|n| drop(push(&mut engine, 0, n * 1_000).unwrap()));
+    assert_eq!(engine.finish(), Err(RunError::WorkLimit { limit: 1 << 20 }));
 }
 
 /// If this fails, an upgrade stops the persistent queries of users. Keep their plans and the format.

@@ -26,6 +26,7 @@ impl Plan {
             };
             !reads_window && (!matches!(window, Window::Session { .. }) || same())
         });
+        let lateness = lateness(&self, fused.is_some());
         let (input, time, window) = if let Some((input, window, _)) = fused {
             (input, end, window)
         } else {
@@ -36,7 +37,6 @@ impl Plan {
             let input = self.append(last.expect("the end of a window is a timestamp"));
             (input, roles.len(), Window::Tumble { size: 1, offset: 0 })
         };
-        let lateness = if let Role::Time { lateness } = input.roles()[time] { lateness } else { 0 };
         let start = own.len() + calls.len();
         let position = |key: &usize| match roles[*key] {
             Role::End => start + 1,
@@ -57,6 +57,19 @@ impl Plan {
 pub(crate) fn window_end(roles: &[Role], keys: &[usize]) -> Option<usize> {
     let find = |role| keys.iter().copied().find(|key| roles[*key] == role);
     find(Role::Start).and(find(Role::End))
+}
+
+/// The allowed lateness of the rows of a window function. A session that is not `fused` has none.
+fn lateness(plan: &Plan, fused: bool) -> i64 {
+    match plan.step {
+        Step::Project(_) | Step::Filter(_) => lateness(&plan.inputs[0], fused),
+        Step::Windows { window: Window::Session { .. }, .. } if !fused => 0,
+        Step::Windows { time, .. } => match plan.inputs[0].roles()[time] {
+            Role::Time { lateness } => lateness,
+            _ => 0,
+        },
+        _ => 0,
+    }
 }
 
 /// The plan without its window function and with the time in place of each window column, then the

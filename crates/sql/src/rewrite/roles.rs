@@ -1,6 +1,6 @@
 //! Derives which columns of a plan are time attributes or the bounds of a window.
 
-use crate::plan::{JoinKind, OverCall, Plan, Step, Timing};
+use crate::plan::{JoinKind, OverCall, Plan, Step, Timing, Window};
 use crate::source::Origin;
 use crate::value::Type;
 
@@ -75,6 +75,27 @@ impl Plan {
         roles
     }
 
+    /// Whether rows can appear between events, whenever the engine happens to learn the log time.
+    pub(crate) fn waits_for_log_time(&self) -> bool {
+        match self.step {
+            Step::WindowAggregate { .. }
+            | Step::Over { .. }
+            | Step::Windows { window: Window::Session { .. }, .. }
+            | Step::TopN { window_end: Some(_), .. }
+            | Step::Join { timing: Timing::AsOf { .. }, .. } => {}
+            Step::Join {
+                kind, timing: Timing::Interval { .. } | Timing::Window { .. }, ..
+            } if kind != JoinKind::Inner => {}
+            _ => return self.inputs.iter().any(Self::waits_for_log_time),
+        }
+        self.operators().any(|plan| match &plan.step {
+            Step::Scan { source, .. } => {
+                source.watermark.is_some_and(|it| it.idle_timeout.is_some())
+            }
+            step => *step == Step::LogTime,
+        })
+    }
+
     /// The roles of the first columns, given those of all inputs in a row.
     fn roles_after(&self, input: Vec<Role>) -> Vec<Role> {
         const WINDOW: [Role; 3] = [Role::Start, Role::End, Role::Last];
@@ -95,9 +116,14 @@ impl Plan {
                 .iter()
                 .map(|expr| expr.as_column().map_or(Role::Plain, |n| input[n]))
                 .collect(),
-            Step::Union => (0..width)
-                .filter_map(|n| input[n..].iter().step_by(width).copied().reduce(Role::union))
-                .collect(),
+            Step::Union => {
+                // Rows that have waited are no longer in the order of the log with the others.
+                let waits = input.iter().any(|role| role.is_clock()) && self.waits_for_log_time();
+                (0..width)
+                    .filter_map(|n| input[n..].iter().step_by(width).copied().reduce(Role::union))
+                    .map(|role| role.only_if(!(waits && role.is_clock())))
+                    .collect()
+            }
             Step::LogTime => {
                 [keep(&|_, role| role.is_clock()), vec![Role::Clock { driving: true }]].concat()
             }
