@@ -149,7 +149,14 @@ impl Interactive {
                 (reported, reported_at) = (progress.clone(), Instant::now());
                 send(&queue, Part::Progress(progress)).await?;
             }
-            match input.next().await {
+            // Writes to other streams cost a query that has caught up no job.
+            let caught_up = self.work().caught_up;
+            let is_idle = |batch: &Batch| caught_up && !ticks && batch.events.is_empty();
+            let mut batch = input.next().await;
+            while batch.as_ref().is_ok_and(is_idle) {
+                batch = input.next().await;
+            }
+            match batch {
                 Ok(batch) => self.work().accept(batch),
                 Err(status) => break Err(status),
             }
