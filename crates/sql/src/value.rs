@@ -44,6 +44,8 @@ pub struct Column {
 
 /// A value. Its [`Type`] gives it its meaning.
 #[derive(Clone, Debug, Default, PartialEq)]
+// With a tag of one word, values are copied as aligned words.
+#[repr(u64)]
 pub enum Value {
     /// NULL.
     #[default]

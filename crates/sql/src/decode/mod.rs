@@ -97,7 +97,8 @@ impl Decoder {
         row.clear();
         row.resize_with(self.width, || Value::Null);
         if !event.data.is_empty() && !self.data.declared.is_empty() {
-            let text = str::from_utf8(event.data).map_err(|_| "the data is not UTF-8")?;
+            let text =
+                simdutf8::basic::from_utf8(event.data).map_err(|_| "the data is not UTF-8")?;
             // If the shortcut stops halfway, the fields that it has set are set again.
             if !self.plain || self.data.read_plain(text, row).is_none() {
                 let mut json = serde_json::Deserializer::from_str(text);
@@ -252,28 +253,26 @@ impl Member {
 
     #[inline]
     fn store(&self, scalar: Scalar<'_>, row: &mut [Value]) -> Option<()> {
-        let mut set = |value| {
-            if self.stored {
-                row[self.column] = value;
-            }
-        };
         let ty = &self.shape.ty;
+        let mut unused = Value::Null;
+        let slot = if self.stored { &mut row[self.column] } else { &mut unused };
         match (scalar, ty) {
-            (Scalar::Null, _) => set(Value::Null),
-            (Scalar::Bool(value), Type::Boolean) => set(Value::Bool(value)),
-            (Scalar::Integer(number, _), Type::BigInt) => set(Value::Int(number)),
+            (Scalar::Null, _) => *slot = Value::Null,
+            (Scalar::Bool(value), Type::Boolean) => *slot = Value::Bool(value),
+            (Scalar::Integer(number, _), Type::BigInt) => *slot = Value::Int(number),
             (Scalar::Integer(number, _), Type::Int | Type::Timestamp) => {
-                set(fit_integer(number, ty).ok()?)
+                fit_integer(number, ty).ok()?;
+                *slot = Value::Int(number);
             }
             (Scalar::String(text), Type::String) if self.shape.used => {
-                set(Value::String(text.into()))
+                *slot = Value::String(text.into())
             }
-            (Scalar::String(_), Type::String) => set(PRESENT),
+            (Scalar::String(_), Type::String) => *slot = PRESENT,
             (Scalar::String(text), _)
             | (
                 Scalar::Integer(_, text) | Scalar::Fraction(text),
                 Type::Double | Type::Decimal(..),
-            ) => set(parse_value(text, ty).ok()?),
+            ) => *slot = parse_value(text, ty).ok()?,
             _ => return None,
         }
         Some(())

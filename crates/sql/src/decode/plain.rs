@@ -12,6 +12,19 @@ pub(super) enum Scalar<'a> {
     String(&'a str),
 }
 
+/// Compares texts of one length. For short ones, two overlapping words are faster than a call of memcmp.
+#[inline]
+fn equal(a: &[u8], b: &[u8]) -> bool {
+    fn ends<const N: usize>(a: &[u8], b: &[u8]) -> bool {
+        a.first_chunk::<N>() == b.first_chunk() && a.last_chunk::<N>() == b.last_chunk()
+    }
+    match b.len() {
+        4..8 => ends::<4>(a, b),
+        8..=16 => ends::<8>(a, b),
+        _ => a == b,
+    }
+}
+
 pub(super) struct Scanner<'a> {
     text: &'a str,
     at: usize,
@@ -57,7 +70,7 @@ impl<'a> Scanner<'a> {
 
     #[inline]
     pub(super) fn word(&mut self, word: &[u8]) -> bool {
-        let found = self.rest().starts_with(word);
+        let found = self.rest().get(..word.len()).is_some_and(|start| equal(start, word));
         if found {
             self.at += word.len();
         }
@@ -71,7 +84,7 @@ impl<'a> Scanner<'a> {
         self.text.get(start..self.at - 1)
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn scalar(&mut self) -> Option<Scalar<'a>> {
         match self.rest().first()? {
             b'"' => self.string().map(Scalar::String),
@@ -82,7 +95,7 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn number(&mut self) -> Option<Scalar<'a>> {
         let start = self.at;
         let sign = if self.take(b'-') { -1 } else { 1 };
@@ -95,7 +108,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// Takes 1 to 18 digits, which cannot overflow.
-    #[inline]
+    #[inline(always)]
     fn digits(&mut self) -> Option<i64> {
         let digits = self.rest().iter().take(18).take_while(|c| c.is_ascii_digit());
         let (count, number) =

@@ -153,9 +153,14 @@ pub(super) fn compare(a: &Value, b: &Value) -> Ordering {
 impl Weigh for Value {
     #[inline]
     fn heap_bytes(&self) -> usize {
+        // Without the recursion, the rest can be inlined.
+        #[inline(never)]
+        fn nested(values: &std::sync::Arc<[Value]>) -> usize {
+            values.heap_bytes()
+        }
         match self {
             Self::String(text) => text.heap_bytes(),
-            Self::List(values) => values.heap_bytes(),
+            Self::List(values) => nested(values),
             _ => 0,
         }
     }

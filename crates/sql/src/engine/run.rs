@@ -444,6 +444,13 @@ impl Engine {
             let node = &self.saved.nodes[from];
             let (reader, side) = node.readers[number];
             let port = Port { side, watermark: node.watermark };
+            // A row that a filter rejects needs no copy.
+            if let Work::Filter(condition) = &self.saved.nodes[reader].work
+                && !self.out.holds(condition, &change.row)?
+            {
+                self.out.spend(1)?;
+                continue;
+            }
             let row = if number + 1 < readers { change.row.clone() } else { take(&mut change.row) };
             self.process(reader, port, Change { kind: change.kind, row })?;
         }
@@ -453,7 +460,6 @@ impl Engine {
     fn process(&mut self, index: usize, port: Port, mut change: Change<Row>) -> Result<(), Stop> {
         self.out.spend(1)?;
         match &mut self.saved.nodes[index].work {
-            Work::Filter(condition) if !self.out.holds(condition, &change.row)? => return Ok(()),
             Work::Project(values) => change.row = project(values, change.row, &mut self.out)?,
             Work::LogTime => change.row.push(Value::Int(self.saved.log_time)),
             Work::Stage(stage) => {
@@ -543,17 +549,18 @@ fn project(values: &[Projected], mut input: Row, out: &mut Out) -> Result<Row, S
     let mut row = Vec::with_capacity(values.len());
     let mut bytes = 0;
     for value in values {
-        row.push(match value {
-            Projected::Taken(column) => take(&mut input[*column]),
-            Projected::Computed(expr) => {
-                let value = out.eval(expr, &input)?;
-                bytes += value.weight();
-                if out.bytes + bytes > out.bytes_max {
-                    return Err(Stop::Memory);
-                }
-                value
-            }
-        });
+        match value {
+            Projected::Taken(column) => row.push(take(&mut input[*column])),
+            Projected::Computed(expr) => match expr.within(&input) {
+                Some(Value::Int(number)) => row.push(Value::Int(*number)),
+                Some(value) => row.push(value.clone()),
+                None => row.push(out.eval(expr, &input)?),
+            },
+        }
+        bytes += row.last().map_or(0, Value::weight);
+        if out.bytes + bytes > out.bytes_max {
+            return Err(Stop::Memory);
+        }
     }
     out.handle(bytes).map(|()| row)
 }

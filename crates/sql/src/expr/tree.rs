@@ -145,11 +145,13 @@ impl Expr {
 
     #[inline]
     pub(crate) fn eval(&self, row: &Input<'_>) -> Result<Value, EvalError> {
-        let outcome = match &self.kind {
-            ExprKind::Column(index) => Ok(row.values[*index].clone()),
-            ExprKind::Literal(value) => Ok(value.clone()),
-            ExprKind::Call(function, arguments) => function.code.run(arguments, &self.ty, row),
+        if let Some(value) = self.stored(row) {
+            return Ok(value.clone());
+        }
+        let ExprKind::Call(function, arguments) = &self.kind else {
+            unreachable!("columns and literals are stored")
         };
+        let outcome = function.code.run(arguments, &self.ty, row);
         if let Ok(value) = &outcome {
             row.touch(value);
         }
@@ -159,17 +161,21 @@ impl Expr {
     /// The value, if it exists already.
     #[inline]
     fn stored<'a>(&'a self, row: &Input<'a>) -> Option<&'a Value> {
-        let value = match &self.kind {
-            ExprKind::Column(index) => &row.values[*index],
+        self.within(row.values).inspect(|value| row.touch(value))
+    }
+
+    /// The value of a column, of its field, or of a literal.
+    #[inline]
+    pub(crate) fn within<'a>(&'a self, row: &'a [Value]) -> Option<&'a Value> {
+        Some(match &self.kind {
+            ExprKind::Column(index) => &row[*index],
             ExprKind::Literal(value) => value,
             ExprKind::Call(Function { code: Code::Field(field), .. }, arguments) => {
                 let ExprKind::Column(index) = arguments[0].kind else { return None };
-                row.values[index].items().get(*field)?
+                row[index].items().get(*field)?
             }
             ExprKind::Call(..) => return None,
-        };
-        row.touch(value);
-        Some(value)
+        })
     }
 
     /// As `eval`, but without a copy of a column or literal.
