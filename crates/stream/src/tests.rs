@@ -65,13 +65,13 @@ proptest! {
     #[test]
     fn an_event_counts_in_exactly_the_windows_that_accept_it(
         events in events(),
-        (step, size, offset) in (1..12i64, 1..25i64, -9..9i64),
+        (step, size, offset) in (1..12i64, prop_oneof![1..25i64, 100..200i64], -9..9i64),
         cumulating: bool,
         delay in 0..20i64,
         lateness in prop_oneof![Just(0), 0..30i64],
     ) {
         let size = if cumulating { step * (size % 5 + 1) } else { size };
-        let all = (-100..250).map(|n| Window {
+        let all = (-300..250).map(|n| Window {
             start: offset + if cumulating { (n * step).div_euclid(size) * size } else { n * step },
             end: offset + n * step + if cumulating { step } else { size },
         });
@@ -235,4 +235,19 @@ fn extreme_times_and_durations_do_not_overflow() {
         let new = || SessionAggregate::new(size, Sum).allowed_lateness(size);
         assert_eq!(run(new, &events, 0).0.len(), 3);
     }
+}
+
+#[test]
+fn a_day_that_slides_by_the_minute_takes_few_merges_for_each_window() {
+    let merges = Cell::new(0);
+    let sum = Reduce(|a: u64, b| {
+        merges.update(|count| count + 1);
+        a + b
+    });
+    let mut days = WindowAggregate::new(Windows::hopping(ms(1), ms(1_440)), sum);
+    let mut out = Vec::new();
+    (0..1_440).for_each(|time| days.event(Record::new((), time, 1), &mut out).unwrap());
+    days.advance(END, &mut out);
+    assert!(out.iter().map(|change| change.row.value).eq((1..1_440).chain((1..=1_440).rev())));
+    assert!(merges.get() < 20 * out.len(), "{merges:?}");
 }

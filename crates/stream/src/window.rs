@@ -2,7 +2,8 @@
 //!
 //! Time is cut into panes that no window boundary crosses. An event updates one pane, however many
 //! windows contain it, and a window merges its panes when it closes (Li et al., "No Pane, No Gain",
-//! SIGMOD Record 2005).
+//! SIGMOD Record 2005). Hopping windows of many panes also keep a tree of blocks of panes, so that an event
+//! and a closing window both take logarithmic work.
 
 use core::{ops::Range, time::Duration};
 
@@ -10,6 +11,9 @@ use crate::aggregate::Aggregate;
 use crate::operator::{Change, Late, Operator, Record, Time, clamp, millis};
 use crate::state::{Data, Part, State, Stateful};
 use crate::weigh::Weigh;
+
+/// The panes in a block, and the blocks in a larger one.
+const FAN_OUT: i64 = 8;
 
 /// An interval of event time. It closes when the watermark reaches its last millisecond, `end - 1`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -96,6 +100,14 @@ impl Windows {
             .map(move |end| self.ending(end))
     }
 
+    /// The lengths of blocks, in ascending order; each fits into a window twice.
+    fn blocks(self) -> impl Iterator<Item = i64> {
+        core::iter::successors(Some(self.pane * FAN_OUT), |length| length.checked_mul(FAN_OUT))
+            .take_while(move |&length| {
+                !self.cumulating && self.step < self.size && length <= self.size / 2
+            })
+    }
+
     const fn floor(self, time: Time, unit: i64) -> Time {
         time - (time - self.offset).rem_euclid(unit)
     }
@@ -130,6 +142,8 @@ pub struct WindowAggregate<K, V, A: Aggregate<V>> {
     watermark: Time,
     /// By key and start.
     panes: State<(K, Time), A::Accumulator>,
+    /// By key, length and start.
+    blocks: State<(K, i64, Time), A::Accumulator>,
     /// The first open window of each pane, by its end. A closing window registers its successor.
     open: State<(Time, K), ()>,
     /// The closed windows that still accept events, by their end.
@@ -149,6 +163,7 @@ impl<K: Data + Ord, V, A: Aggregate<V>> WindowAggregate<K, V, A> {
             function,
             watermark: Time::MIN,
             panes: State::default(),
+            blocks: State::default(),
             open: State::default(),
             lingering: State::default(),
         }
@@ -167,13 +182,30 @@ impl<K: Data + Ord, V, A: Aggregate<V>> WindowAggregate<K, V, A> {
     }
 
     fn result(&mut self, key: &K, window: Window) -> Option<Windowed<K, A::Out>> {
-        let mut panes = self.panes.range(span(key, window.start, window.end)).peekable();
-        let (_, first) = panes.next()?;
+        // Each length covers the two edges that the next larger one cannot.
+        let mut spans = Vec::new();
+        let (mut length, Window { mut start, mut end }) = (self.windows.pane, window);
+        for larger in self.windows.blocks() {
+            let inner =
+                (self.windows.floor(start + larger - 1, larger), self.windows.floor(end, larger));
+            spans.extend([(length, start, inner.0), (length, inner.1, end)]);
+            (length, (start, end)) = (larger, inner);
+        }
+        let spans = spans.into_iter().chain([(length, start, end)]);
+        let pieces = spans.flat_map(|(length, start, end)| {
+            let small = length == self.windows.pane;
+            let panes = small.then(|| self.panes.range(span(key, start, end)).map(|entry| entry.1));
+            let range = || (key.clone(), length, start)..(key.clone(), length, end);
+            let blocks = (!small).then(|| self.blocks.range(range()).map(|entry| entry.1));
+            panes.into_iter().flatten().chain(blocks.into_iter().flatten())
+        });
+        let mut panes = pieces.peekable();
+        let first = panes.next()?;
         let value = if panes.peek().is_none() {
             self.function.result(first)
         } else {
             let mut all = self.function.copy(first);
-            panes.for_each(|(_, pane)| self.function.merge(&mut all, pane));
+            panes.for_each(|pane| self.function.merge(&mut all, pane));
             let value = self.function.result(&all);
             self.function.discard(all);
             value
@@ -187,6 +219,12 @@ impl<K: Data + Ord, V, A: Aggregate<V>> WindowAggregate<K, V, A> {
         if next.start > window.start {
             while let Some((_, pane)) = self.panes.pop_in(span(key, window.start, next.start)) {
                 self.function.discard(pane);
+            }
+            for length in self.windows.blocks() {
+                let cut = (key.clone(), length, Time::MIN)..(key.clone(), length, next.start);
+                while let Some((_, block)) = self.blocks.pop_in(&cut.start..&cut.end) {
+                    self.function.discard(block);
+                }
             }
         } else {
             self.fold(key, window);
@@ -254,6 +292,13 @@ impl<K: Data + Ord, V, A: Aggregate<V>> Operator for WindowAggregate<K, V, A> {
             }
             Some(self.function.create(&value))
         });
+        for length in self.windows.blocks() {
+            self.blocks.update((key.clone(), length, self.windows.floor(time, length)), |block| {
+                let Some(block) = block else { return Some(self.function.create(&value)) };
+                self.function.add(block, &value);
+                None
+            });
+        }
         for (window, old) in emitted {
             self.lingering.insert((window.end, key.clone()), ());
             out.extend(Change::between(old, self.result(&key, window)));
@@ -281,6 +326,7 @@ impl<K: Data + Ord, V, A: Aggregate<V>> Stateful for WindowAggregate<K, V, A> {
     fn parts(&mut self, visit: &mut dyn FnMut(&mut dyn Part)) {
         visit(&mut self.watermark);
         visit(&mut self.panes);
+        visit(&mut self.blocks);
         visit(&mut self.open);
         visit(&mut self.lingering);
         self.function.parts(visit);

@@ -158,11 +158,12 @@ fn a_condition_on_the_window_keeps_the_allowed_lateness() {
 }
 
 #[test]
-fn closing_windows_without_aggregates_counts_as_work() {
-    let sql = "SELECT DISTINCT window_start, window_end
-        FROM HOP(TABLE t, DESCRIPTOR(ts), INTERVAL '1' SECOND, INTERVAL '25' MINUTE)";
+fn merging_panes_counts_as_work() {
+    let sql = "SELECT COUNT(DISTINCT REPEAT(s, 200))
+        FROM HOP(TABLE t, DESCRIPTOR(ts), INTERVAL '1' SECOND, INTERVAL '25' MINUTE)
+        GROUP BY window_start, window_end";
     let mut engine = start(sql, Limits { state_bytes: 8 << 20, memory_bytes: 8 << 20 });
-    (0..1_500).rev().for_each(|n| drop(push(&mut engine, 0, n * 1_000).unwrap()));
+    (0..100).rev().for_each(|n| drop(push(&mut engine, n, n * 15_000).unwrap()));
     assert_eq!(engine.finish(), Err(RunError::WorkLimit { limit: 1 << 20 }));
 }
 
