@@ -56,3 +56,7 @@ pub struct Health;
 #[cfg(doctest)]
 #[doc = include_str!("../docs/resilience.md")]
 pub struct Resilience;
+
+#[cfg(doctest)]
+#[doc = include_str!("../docs/stream-processing.md")]
+pub struct StreamProcessing;
