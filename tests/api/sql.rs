@@ -167,6 +167,45 @@ async fn a_query_fails_if_events_are_removed_before_it_reads_them() {
 }
 
 #[tokio::test]
+async fn a_select_fails_exactly_if_removed_events_belong_to_its_result() {
+    let cluster = one("").await;
+    let client = cluster.client();
+    client.sql(SOURCE).await.unwrap();
+    append(&client, "early", [json!({})]).await;
+    fill(&client, 0..600).await;
+    append(&client, "unread", [json!({})]).await;
+    for (name, expected) in [("early", Ok(601)), ("unread", Err(Some(Reason::Trimmed)))] {
+        client
+            .sql(format!("CREATE SOURCE {name} (text STRING) FROM STREAM '{name}'"))
+            .await
+            .unwrap();
+        let both = format!("SELECT text FROM t UNION ALL SELECT text FROM {name}");
+        let mut result = client.sql(both).await.unwrap();
+        next(&mut result).await.unwrap();
+        append(&client, name, [json!({})]).await;
+        let delete = DeleteStreamRequest { stream: name.into(), ..Default::default() };
+        client.events().delete_stream(delete).await.unwrap();
+        let rows = result.rows::<Value>().await.map(|rest| 1 + rest.len());
+        assert_eq!(rows.map_err(|error| error.reason()), expected);
+    }
+}
+
+#[tokio::test]
+async fn a_query_reports_whether_its_node_has_a_leader() {
+    let mut cluster = settled().await;
+    let client = cluster.client_at(1);
+    client.sql(SOURCE).await.unwrap();
+    let mut result = client.sql("SELECT n FROM t EMIT CHANGES").await.unwrap();
+    caught_up(&mut result).await;
+    cluster.kill(2).await;
+    cluster.kill(3).await;
+    timeout(LIMIT, result.next()).await.expect("in time").unwrap();
+    assert!(!result.progress().unwrap().caught_up);
+    cluster.restart(2).await;
+    caught_up(&mut result).await;
+}
+
+#[tokio::test]
 async fn a_query_beyond_a_limit_fails_alone() {
     let cluster = one("sql_queries_max = 2\nsql_query_memory = \"1MiB\"\n").await;
     let client = cluster.client();
@@ -181,9 +220,9 @@ async fn a_query_beyond_a_limit_fails_alone() {
 
     let _second = client.sql("SELECT n FROM t EMIT CHANGES").await.unwrap();
     let mut stub = SqlServiceClient::new(client.balancer());
-    let third =
-        stub.execute(ExecuteRequest { sql: "SHOW VIEWS".into(), ..Default::default() }).await;
+    let third = stub.execute(ExecuteRequest { sql: "SELECT 1".into(), ..Default::default() }).await;
     assert!(third.unwrap_err().message().contains("--sql-queries-max"));
+    client.sql("DROP QUERY IF EXISTS q").await.expect("open queries do not block it");
     append(&client, "t", [json!({"n": -1})]).await;
     assert_eq!(next(&mut other).await.unwrap()["n"], -1);
 }

@@ -39,7 +39,7 @@ impl Outbox {
     /// Adds a change of the result, and returns the size of its data.
     pub(crate) fn add_result(&mut self, columns: &[Column], change: &Change<Row>) -> usize {
         let mut data = Vec::new();
-        write_row(columns, &change.row, &mut data);
+        write_row(columns, &change.row, &mut data, quorate_machine::DATA_BYTES_MAX);
         let bytes = data.len();
         let kind = match change.kind {
             ChangeKind::Insert => "INSERT",

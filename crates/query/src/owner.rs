@@ -152,7 +152,7 @@ impl Owner {
     /// The approximate size of the state and of the current commit, in bytes.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
-        self.run.as_ref().map_or(0, Run::memory_bytes)
+        self.run.as_ref().map_or(0, |run| run.memory_bytes() + run.engine.plan_bytes())
     }
 
     /// The command that pauses a query at its last commit, unless it has another owner by then.

@@ -159,8 +159,9 @@ impl Run {
         while let Some(change) = self.engine.pop() {
             let bytes = self.outbox.add_result(self.query.columns(), &change);
             if bytes > DATA_BYTES_MAX {
-                let reason =
-                    format!("a result has {bytes} bytes; an event holds {DATA_BYTES_MAX} at most");
+                let reason = format!(
+                    "a result has more than the {DATA_BYTES_MAX} bytes that an event holds"
+                );
                 return Err(RunError::Evaluation { position, reason });
             }
             if self.memory_bytes() - before > limit {

@@ -11,7 +11,11 @@ use clap::Args;
 use crate::cli::{
     Error, Globals, OutputFormat,
     context::Context,
-    sql::{print::Style, script::Runner, shell},
+    sql::{
+        print::Style,
+        script::{Runner, exit_if_stuck},
+        shell,
+    },
 };
 
 /// Flags of `sql`.
@@ -57,8 +61,14 @@ impl SqlArgs {
         };
         let name = name.as_deref();
         let script = script.map_err(|error| {
-            Error::Usage(format!("{}: {error}", name.unwrap_or("standard input")))
+            let hint = if name.is_some_and(|name| name.contains(' ')) {
+                "; pass statements with -e"
+            } else {
+                ""
+            };
+            Error::Usage(format!("{}: {error}{hint}", name.unwrap_or("standard input")))
         })?;
+        tokio::spawn(exit_if_stuck());
         runner.script(name, script.trim_start_matches('\u{feff}')).await
     }
 }

@@ -158,7 +158,7 @@ impl Printer {
         if !self.show.terminal || self.drawn_for == Some(size) {
             return Ok(());
         }
-        let mut state = if progress.caught_up { "live" } else { "reading" }.to_owned();
+        let mut state = if progress.caught_up { "live" } else { "catching up" }.to_owned();
         if let Some(watermark) = &progress.watermark {
             write!(state, ", watermark {watermark}").expect("a string takes it");
         }

@@ -2,7 +2,7 @@
 
 use tokio::{
     signal::unix::{SignalKind, signal},
-    time::{Duration, MissedTickBehavior, interval},
+    time::{Duration, Instant, MissedTickBehavior, interval, sleep_until},
 };
 use unicode_width::UnicodeWidthStr as _;
 
@@ -39,7 +39,7 @@ impl Runner<'_> {
         let mut interrupts = signal(SignalKind::interrupt())
             .map_err(|error| Error::failed(format!("cannot handle Ctrl-C: {error}")))?;
         let pieces = split(script);
-        for piece in &pieces {
+        for (index, piece) in pieces.iter().enumerate() {
             let mut printer = Printer::new(self.context.show, self.style);
             let ended = tokio::select! {
                 biased;
@@ -47,9 +47,15 @@ impl Runner<'_> {
                 ended = self.statement(piece.text, &mut printer) => Some(ended),
             };
             let printed = printer.finish(ended.is_none());
-            match ended {
+            let left = pieces.len() - index - 1;
+            match ended.map(|ended| ended.and(printed)) {
                 None => return Ok(INTERRUPTED),
-                Some(Ok(())) => printed?,
+                Some(Ok(())) => {}
+                Some(Err(Error::OutputClosed)) if left > 0 => {
+                    return Err(Error::failed(format!(
+                        "the output was closed; statements not run: {left}"
+                    )));
+                }
                 Some(Err(Error::Call(error))) => {
                     let number = |fact| error.fact(fact)?.parse().ok();
                     let place = number("line").zip(number("column"));
@@ -79,7 +85,7 @@ impl Runner<'_> {
             tokio::select! {
                 biased;
                 _ = frames.tick() => printer.draw()?,
-                part = result.next() => match part? {
+                part = result.next() => match part.map_err(broken)? {
                     Some(part) => printer.print(part)?,
                     None => return Ok(()),
                 },
@@ -88,6 +94,24 @@ impl Runner<'_> {
             tokio::task::yield_now().await;
         }
     }
+}
+
+/// Ends the process soon after Ctrl-C, even if a script is blocked on a full pipe.
+pub(super) async fn exit_if_stuck() {
+    if tokio::signal::ctrl_c().await.is_ok() {
+        sleep_until(Instant::now() + Duration::from_secs(1)).await;
+        std::process::exit(INTERRUPTED.into());
+    }
+}
+
+/// The error of a result that had begun, and whose cluster therefore exists.
+fn broken(error: quorate_client::Error) -> Error {
+    if (error.reason(), error.code()) != (None, tonic::Code::Unavailable) {
+        return error.into();
+    }
+    let what = "the connection to the query's node broke, so the result is incomplete";
+    let code = Error::Call(error).exit_code();
+    Error::WithCode { error: Box::new(Error::with_hint(what, "run the query again")), code }
 }
 
 /// An error at a line and column of a statement, with its place in the script and a caret.

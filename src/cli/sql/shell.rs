@@ -54,6 +54,7 @@ fn command(input: &str) -> Option<Command> {
         "late on" => Some(Command::Late(true)),
         "late off" => Some(Command::Late(false)),
         "quit" | "exit" | "\\q" => Some(Command::Quit),
+        other if other.starts_with('\\') => Some(Command::Help),
         _ => None,
     }
 }

@@ -69,6 +69,12 @@ impl<R> Queue<R> {
         Ok(Slot { slot, memory })
     }
 
+    /// Counts the real size of a slot's response in place of the estimate, even above the limit.
+    #[must_use]
+    pub fn resize<'a>(&self, slot: Slot<'a, R>, bytes: usize) -> Slot<'a, R> {
+        Slot { memory: self.memory.as_ref().map(|memory| memory.count(bytes)), ..slot }
+    }
+
     /// Adds a response once there is a free slot.
     ///
     /// # Errors

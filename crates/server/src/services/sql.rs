@@ -125,6 +125,7 @@ fn plan(
     let definitions = Definitions::read(view).map_err(|error| from_store_error(&error))?;
     let parts = match definitions.statement(&request.sql).map_err(from_refusal)? {
         Statement::Select(query) => {
+            lease.may_select()?;
             let last = view.head().map_err(|error| from_store_error(&error))?.position.value();
             let query = Interactive::new(&query, pool, lease, last, request.include_late);
             return Ok(Planned::Select(query));

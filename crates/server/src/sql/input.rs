@@ -43,6 +43,8 @@ pub(crate) struct Input {
     position: u64,
     /// The last version that was read of each stream that a source names, to detect trimming.
     versions: BTreeMap<String, u64>,
+    /// If later events are not needed: the last version of each such stream at the first read.
+    ends: Option<BTreeMap<String, u64>>,
     /// The id of a persistent query.
     query: Option<u64>,
     /// The feed also has events that were deleted before the query began, so it starts without.
@@ -67,6 +69,7 @@ impl Input {
             follows_log_time,
             position: after,
             versions: BTreeMap::new(),
+            ends: None,
             query: None,
             reads_feed: false,
             resting: None,
@@ -76,6 +79,11 @@ impl Input {
     /// For a persistent query: removed events are reported in [`Batch::trimmed`], not as an error.
     pub(crate) fn of(self, query: u64) -> Self {
         Self { query: Some(query), ..self }
+    }
+
+    /// For a query that ends with the events that exist now: later ones may be removed unread.
+    pub(crate) fn bounded(self) -> Self {
+        Self { ends: Some(BTreeMap::new()), ..self }
     }
 
     /// The position after which the next batch starts.
@@ -177,16 +185,21 @@ impl Input {
         let (node, selections) = (self.node.clone(), Arc::clone(&self.selections));
         let (after, mut versions) = (self.position, self.versions.clone());
         let query = self.query;
+        let mut ends = self.ends.clone();
         let read = move || -> Decision<_> {
             let view = node.view();
             let page = read_page(&view, &selections, after)?;
             if let Some(query) = query {
-                return Ok(Ok((page, versions, view.query_trimmed(query)?)));
+                return Ok(Ok((page, versions, ends, view.query_trimmed(query)?)));
             }
             for name in names(&selections, false) {
                 let bounds = view.stream_bounds(name)?;
-                if let Err(mut refusal) =
-                    bounds.start(name, versions.get(name).map_or(0, |v| v + 1))
+                let read =
+                    *versions.entry(name.to_owned()).or_insert(bounds.first.saturating_sub(1));
+                let end =
+                    ends.as_mut().map(|ends| *ends.entry(name.to_owned()).or_insert(bounds.last));
+                if end.is_none_or(|end| read < end)
+                    && let Err(mut refusal) = bounds.start(name, read + 1)
                 {
                     refusal.message = format!(
                         "events of stream {name:?} before version {} were removed before the query \
@@ -199,10 +212,10 @@ impl Input {
                     versions.insert(name.to_owned(), bounds.last);
                 }
             }
-            Ok(Ok((page, versions, 0)))
+            Ok(Ok((page, versions, ends, 0)))
         };
-        let (page, versions, trimmed) = catch_up(read).await?.map_err(from_refusal)?;
-        self.versions = versions;
+        let (page, versions, ends, trimmed) = catch_up(read).await?.map_err(from_refusal)?;
+        (self.versions, self.ends) = (versions, ends);
         Ok((page, trimmed))
     }
 }

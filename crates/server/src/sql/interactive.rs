@@ -4,10 +4,10 @@
 //! only after all output was queued, so a client that does not read stops the query. The state is
 //! in this node's memory only, and ends with the call.
 
-use std::{collections::VecDeque, mem};
+use std::{collections::VecDeque, mem, pin::pin};
 
 use prost::Message as _;
-use tokio::time::{Duration, Instant};
+use tokio::time::{Duration, Instant, timeout};
 use tonic::Status;
 
 use crate::sql::{
@@ -25,8 +25,7 @@ use quorate_proto::{
 };
 use quorate_query::Batch;
 use quorate_sql::{
-    Change, ChangeKind, Column, Engine, Limits, Pushed, Query, Row, RunError, Selection, Value,
-    write_row,
+    Change, ChangeKind, Column, Engine, Limits, Pushed, Query, Row, RunError, Selection, write_row,
 };
 
 /// The approximate size of the rows in a response, in bytes; one row may exceed it.
@@ -128,6 +127,9 @@ impl Interactive {
         let ticks = self.header.continuous && self.work().engine.follows_log_time();
         let mut input =
             Input::new(node.clone(), &self.pool, mem::take(&mut self.selections), 0, ticks);
+        if !self.header.continuous {
+            input = input.bounded();
+        }
         send(&queue, Part::Header(mem::take(&mut self.header))).await?;
         let mut reported = pb::Progress::default();
         let mut reported_at = Instant::now();
@@ -152,10 +154,23 @@ impl Interactive {
             // Writes to other streams cost a query that has caught up no job.
             let caught_up = self.work().caught_up;
             let is_idle = |batch: &Batch| caught_up && !ticks && batch.events.is_empty();
-            let mut batch = input.next().await;
-            while batch.as_ref().is_ok_and(is_idle) {
-                batch = input.next().await;
-            }
+            let batch = loop {
+                let mut next = pin!(input.next());
+                let batch = loop {
+                    if let Ok(batch) = timeout(PROGRESS_INTERVAL, &mut next).await {
+                        break batch;
+                    }
+                    // A node without a leader may be missing events.
+                    let is_live = caught_up && node.standing().0.is_some();
+                    if caught_up && reported.caught_up != is_live {
+                        reported.caught_up = is_live;
+                        send(&queue, Part::Progress(reported.clone())).await?;
+                    }
+                };
+                if !batch.as_ref().is_ok_and(is_idle) || caught_up != reported.caught_up {
+                    break batch;
+                }
+            };
             match batch {
                 Ok(batch) => self.work().accept(batch),
                 Err(status) => break Err(status),
@@ -194,10 +209,13 @@ impl Interactive {
             counts.skipped - before.skipped,
         );
         if !rows.is_empty() {
-            slot.send(ExecuteResponse { part: Some(Part::Rows(pb::Rows { rows })) });
+            let response = ExecuteResponse { part: Some(Part::Rows(pb::Rows { rows })) };
+            queue.resize(slot, response.encoded_len()).send(response);
         }
         if let Some(slot) = late_slot.filter(|_| !late.is_empty()) {
-            slot.send(ExecuteResponse { part: Some(Part::Late(pb::LateEvents { events: late })) });
+            let response =
+                ExecuteResponse { part: Some(Part::Late(pb::LateEvents { events: late })) };
+            queue.resize(slot, response.encoded_len()).send(response);
         }
         next
     }
@@ -271,7 +289,7 @@ impl Work {
     fn count_memory(&mut self) -> Result<(), Status> {
         let data: usize = self.events.iter().map(RecordedEvent::encoded_len).sum();
         let input = data + self.events.capacity() * size_of::<RecordedEvent>();
-        self.lease.set_memory(self.engine.memory_bytes() + input)
+        self.lease.set_memory(self.engine.memory_bytes() + self.engine.plan_bytes() + input)
     }
 
     fn progress(&self) -> pb::Progress {
@@ -282,11 +300,8 @@ impl Work {
 
 fn encode(columns: &[Column], change: &Change<Row>) -> Result<pb::Row, Status> {
     let mut json = Vec::new();
-    // Columns can share one long string, so that JSON needs far more memory than the row.
-    if text_bytes(&change.row) <= ROW_BYTES_MAX {
-        write_row(columns, &change.row, &mut json);
-    }
-    if !(1..=ROW_BYTES_MAX).contains(&json.len()) {
+    write_row(columns, &change.row, &mut json, ROW_BYTES_MAX);
+    if json.len() > ROW_BYTES_MAX {
         let message = "a row of the result has more than 3 MiB: select fewer or shorter columns";
         return Err(from_refusal(
             refusal(Reason::QueryLimit, message).with("limit", ROW_BYTES_MAX),
@@ -301,16 +316,6 @@ fn encode(columns: &[Column], change: &Change<Row>) -> Result<pb::Row, Status> {
     Ok(pb::Row { kind: kind.into(), json: String::from_utf8(json).expect("JSON is UTF-8") })
 }
 
-/// A lower bound of the size of values as JSON.
-fn text_bytes(values: &[Value]) -> usize {
-    let bytes = |value: &Value| match value {
-        Value::String(text) => text.len(),
-        Value::List(values) => text_bytes(values),
-        _ => 1,
-    };
-    values.iter().map(bytes).sum()
-}
-
 fn failure(error: RunError) -> Status {
     let message = error.to_string();
     from_refusal(match error {
@@ -322,7 +327,12 @@ fn failure(error: RunError) -> Status {
             refusal(Reason::QueryLimit, message).with("limit", limit)
         }
         RunError::WorkLimit { limit } => refusal(Reason::QueryLimit, message).with("limit", limit),
-        RunError::InvalidEvent { position, .. } | RunError::Evaluation { position, .. } => {
+        RunError::InvalidEvent { position, .. } => {
+            let message =
+                format!("{message}; a source WITH ('on-error' = 'skip') skips such events");
+            refusal(Reason::QueryFailed, message).with("position", position)
+        }
+        RunError::Evaluation { position, .. } => {
             refusal(Reason::QueryFailed, message).with("position", position)
         }
         RunError::Checkpoint(_) => refusal(Reason::QueryFailed, message),

@@ -23,12 +23,18 @@ use quorate_proto::{command::v1::Reason, refusal, status::from_refusal};
 /// The most threads for queries.
 const THREADS_MAX: usize = 4;
 
+/// Statements beyond the limit that are admitted unless they turn out to be a SELECT.
+const SPARE_STATEMENTS: usize = 8;
+
+/// A query is never refused this fraction of the memory, so that large queries cannot end small ones.
+const GUARANTEED_SHARE: usize = 512;
+
 /// The limits of a node's queries.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SqlLimits {
     /// Statements of clients that run at the same time.
     pub(crate) queries_max: usize,
-    /// Bytes of all queries. Interactive ones get half, so that they cannot stop persistent ones.
+    /// Bytes of all queries. Interactive ones get at most half.
     pub(crate) memory: usize,
     /// Bytes of one interactive query.
     pub(crate) query_memory: usize,
@@ -44,6 +50,7 @@ struct Shared {
     limits: SqlLimits,
     metrics: Metrics,
     statements: Arc<Quota>,
+    spare: Arc<Quota>,
     usage: Mutex<Usage>,
 }
 
@@ -61,7 +68,15 @@ impl Pool {
     pub(crate) fn start(limits: SqlLimits, metrics: Metrics) -> io::Result<Self> {
         let threads = Background::start("sql", THREADS_MAX)?;
         let statements = Quota::new(Resource::Statements, limits.queries_max);
-        Ok(Self(Arc::new(Shared { threads, limits, metrics, statements, usage: Mutex::default() })))
+        let spare = Quota::new(Resource::Statements, SPARE_STATEMENTS);
+        Ok(Self(Arc::new(Shared {
+            threads,
+            limits,
+            metrics,
+            statements,
+            spare,
+            usage: Mutex::default(),
+        })))
     }
 
     pub(crate) fn limits(&self) -> SqlLimits {
@@ -89,7 +104,8 @@ impl Pool {
         self.0.threads.spawn(move || drop(value));
     }
 
-    /// Admits a client's statement, unless the node or the connection has too many.
+    /// Admits a client's statement, unless the node or the connection has too many. A few more
+    /// are admitted for planning, so that open queries cannot block PAUSE or DROP.
     pub(crate) fn interactive(&self, caller: Option<&Caller>) -> Result<Lease, Status> {
         let permit = self.0.statements.of(caller).take(1).map_err(|full| {
             let (owner, limit) = match full {
@@ -100,8 +116,16 @@ impl Pool {
                 "this {owner} runs {limit} queries already: end one, or raise --sql-queries-max"
             );
             from_refusal(refusal(Reason::Overloaded, message).with("limit", limit))
-        })?;
-        Ok(self.lease(QueryKind::Interactive, Some(permit)))
+        });
+        let (permit, refusal) = match permit {
+            Ok(permit) => (permit, None),
+            Err(refusal) => {
+                (self.0.spare.of(None).take(1).map_err(|_| refusal.clone())?, Some(refusal))
+            }
+        };
+        let mut lease = self.lease(QueryKind::Interactive, Some(permit));
+        lease.refusal = refusal;
+        Ok(lease)
     }
 
     /// Counts a persistent query. The catalog bounds their number.
@@ -123,7 +147,7 @@ impl Pool {
         let mut usage = self.usage();
         usage.queries[kind as usize] += 1;
         self.report(&usage, kind);
-        Lease { pool: self.clone(), kind, bytes: 0, _permit: permit }
+        Lease { pool: self.clone(), kind, bytes: 0, refusal: None, _permit: permit }
     }
 
     fn usage(&self) -> MutexGuard<'_, Usage> {
@@ -142,19 +166,27 @@ pub(crate) struct Lease {
     pool: Pool,
     kind: QueryKind,
     bytes: usize,
+    /// Why the statement may not be a SELECT.
+    refusal: Option<Status>,
     _permit: Option<Permit>,
 }
 
 impl Lease {
+    /// Fails if the statement was admitted beyond the limit.
+    pub(crate) fn may_select(&self) -> Result<(), Status> {
+        self.refusal.clone().map_or(Ok(()), Err)
+    }
+
     /// Records the query's memory. Fails if it grew beyond the node's limit: the query must end.
     pub(crate) fn set_memory(&mut self, bytes: usize) -> Result<(), Status> {
         let limit = self.pool.limits().memory;
         let mut usage = self.pool.usage();
         let mut wanted = usage.bytes;
         wanted[self.kind as usize] = wanted[self.kind as usize] - self.bytes + bytes;
-        if wanted.iter().sum::<usize>() > limit
-            || wanted[QueryKind::Interactive as usize] > limit / 2
-        {
+        let is_full = wanted.iter().sum::<usize>() > limit
+            || (matches!(self.kind, QueryKind::Interactive)
+                && wanted[self.kind as usize] > limit / 2);
+        if is_full && bytes > self.bytes.max(limit / GUARANTEED_SHARE) {
             let message = format!(
                 "this node's memory for queries is full ({limit} bytes, at most half of them for \
                  interactive ones): end another query, or raise --sql-memory"
@@ -193,6 +225,18 @@ mod tests {
             assert_eq!(failed.unwrap_err().code(), tonic::Code::Internal);
         }
         assert_eq!(pool.run(|| 7).await.unwrap(), 7);
+    }
+
+    #[test]
+    fn a_large_query_cannot_end_a_small_one() {
+        let limits = SqlLimits { queries_max: 2, memory: 512 << 20, query_memory: 256 << 20 };
+        let pool = Pool::start(limits, Metrics::new()).unwrap();
+        let [mut large, mut small] = [(); 2].map(|()| pool.interactive(None).unwrap());
+        large.set_memory(256 << 20).unwrap();
+        small.set_memory(1 << 20).unwrap();
+        small.set_memory(2 << 20).unwrap_err();
+        large.set_memory(256 << 20).unwrap();
+        pool.persistent().set_memory(200 << 20).unwrap();
     }
 
     #[test]

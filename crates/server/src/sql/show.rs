@@ -27,18 +27,20 @@ pub(crate) fn queries(view: &View) -> Result<Vec<Part>, Status> {
     let number = |number: u64| Value::Int(i64::try_from(number).unwrap_or(i64::MAX));
     let rows = listed.queries.into_iter().map(|query| {
         let state = query.state().as_str_name().trim_start_matches("QUERY_STATE_").to_lowercase();
-        let pb::Progress { position, events, late, skipped, rows, state_bytes, .. } =
+        let pb::Progress { position, events, late, skipped, rows, state_bytes, watermark, .. } =
             query.progress.unwrap_or_default();
         let node = if query.node_id == 0 { Value::Null } else { number(query.node_id) };
         let mut row = vec![text(&query.name), text(&state), text(&query.stream), node];
         row.extend([position, events, late, skipped, rows, state_bytes].map(number));
+        let millis = watermark.map(|at| at.seconds * 1_000 + i64::from(at.nanos) / 1_000_000);
+        row.push(millis.map_or(Value::Null, Value::Int));
         row.push(text(&query.reason));
         row
     });
     let numbers = ["node", "position", "events", "late", "skipped", "rows", "state_bytes"];
     let mut columns = ["name", "state", "stream"].map(|name| (name, Type::String)).to_vec();
     columns.extend(numbers.map(|name| (name, Type::BigInt)));
-    columns.push(("reason", Type::String));
+    columns.extend([("watermark", Type::Timestamp), ("reason", Type::String)]);
     Ok(table(&columns, rows))
 }
 
@@ -75,7 +77,7 @@ fn table(columns: &[(&str, Type)], rows: impl Iterator<Item = Row>) -> Vec<Part>
     let columns: Vec<_> = columns.iter().map(column).collect();
     let encode = |row: Row| {
         let mut json = Vec::new();
-        write_row(&columns, &row, &mut json);
+        write_row(&columns, &row, &mut json, usize::MAX);
         let json = String::from_utf8(json).expect("JSON is UTF-8");
         pb::Row { kind: pb::ChangeKind::Insert.into(), json }
     };

@@ -223,7 +223,7 @@ pub(super) fn check_time(plan: &Plan, time: usize, operator: &str, span: Span) -
         "{operator} needs a time attribute: a column with a WATERMARK, window_time or PROCTIME()"
     );
     if plan.columns[time].ty == Type::Timestamp && !plan.inputs.is_empty() {
-        message += "; a computation, a regular join, GROUP BY, LEAD or PROCTIME() leaves a plain timestamp";
+        message += "; such a column becomes a plain timestamp after a computation, a regular join, GROUP BY or LEAD, and beside PROCTIME()";
     }
     fail(span, message)
 }

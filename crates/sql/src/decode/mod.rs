@@ -521,20 +521,25 @@ impl<'de> Visitor<'de> for Slot<'_> {
 ///
 /// A TIMESTAMP becomes `"2026-01-31 12:00:00.000"`, a DECIMAL a number with all its digits, and an
 /// interval a number of milliseconds.
-pub fn write_row(columns: &[Column], row: &[Value], out: &mut Vec<u8>) {
+///
+/// Field names can make the JSON far larger than the row. So it is left incomplete once `out` has more
+/// than `bytes_max` bytes; the caller checks the length.
+pub fn write_row(columns: &[Column], row: &[Value], out: &mut Vec<u8>, bytes_max: usize) {
     out.push(b'{');
     for (index, (column, value)) in columns.iter().zip(row).enumerate() {
-        if index > 0 {
+        if out.len() > bytes_max {
+            return;
+        } else if index > 0 {
             out.push(b',');
         }
         write_json(&column.name, out);
         out.push(b':');
-        write_value(value, &column.ty, out);
+        write_value(value, &column.ty, out, bytes_max);
     }
     out.push(b'}');
 }
 
-fn write_value(value: &Value, ty: &Type, out: &mut Vec<u8>) {
+fn write_value(value: &Value, ty: &Type, out: &mut Vec<u8>, bytes_max: usize) {
     match (value, ty) {
         (Value::Bool(value), _) => write_json(value, out),
         (Value::Int(_), Type::Date | Type::Timestamp) => write_json(&value.to_text(ty), out),
@@ -542,14 +547,16 @@ fn write_value(value: &Value, ty: &Type, out: &mut Vec<u8>) {
         (Value::Double(number), _) => write_json(number, out),
         (Value::Decimal(_), _) => out.extend_from_slice(value.to_text(ty).as_bytes()),
         (Value::String(text), _) => write_json(&&**text, out),
-        (Value::List(fields), Type::Row(columns)) => write_row(columns, fields, out),
+        (Value::List(fields), Type::Row(columns)) => write_row(columns, fields, out, bytes_max),
         (Value::List(elements), Type::Array(ty)) => {
             out.push(b'[');
             for (index, element) in elements.iter().enumerate() {
-                if index > 0 {
+                if out.len() > bytes_max {
+                    return;
+                } else if index > 0 {
                     out.push(b',');
                 }
-                write_value(element, ty, out);
+                write_value(element, ty, out, bytes_max);
             }
             out.push(b']');
         }

@@ -36,7 +36,7 @@ fn rewrite_event(fields: &[Field], event: &Event<'_>) -> Result<String, String> 
     assert_eq!(row, expected);
     let columns: Vec<_> = fields.iter().map(|field| field.column.clone()).collect();
     let mut out = Vec::new();
-    write_row(&columns, &row, &mut out);
+    write_row(&columns, &row, &mut out, usize::MAX);
     Ok(String::from_utf8(out).unwrap())
 }
 
@@ -166,4 +166,13 @@ fn fuzz_event_data() {
             }
         }
     });
+}
+
+#[test]
+fn json_stops_growing_at_its_limit() {
+    let column = fields(&format!("a ARRAY<ROW<{} INT>>", "x".repeat(100))).remove(0).column;
+    let rows = Value::List(vec![Value::List([Value::Null].into()); 1_000].into());
+    let mut out = Vec::new();
+    write_row(&vec![column; 100], &vec![rows; 100], &mut out, 5_000);
+    assert!((5_001..5_200).contains(&out.len()));
 }

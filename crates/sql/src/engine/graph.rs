@@ -1,6 +1,6 @@
 //! Turns the tree of a plan into a graph of running operators. Equal subtrees become one.
 
-use quorate_stream::Time;
+use quorate_stream::{Time, Weigh};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::group::{self, Grouping};
@@ -203,4 +203,25 @@ fn projection(exprs: &[Expr], input: &Plan) -> Vec<Projected> {
         _ => Projected::Computed(expr.clone()),
     };
     exprs.iter().enumerate().map(projected).collect()
+}
+
+/// An estimate of the memory of a running plan without its state.
+pub(super) fn plan_bytes(plan: &Plan) -> usize {
+    const NODE_BYTES: usize = 256;
+    /// The automata of a regular expression, with their caches.
+    const PATTERN_BYTES: usize = 512 << 10;
+    let (exprs, values) = match &plan.step {
+        Step::Project(exprs) => (&exprs[..], 0),
+        Step::Filter(expr) => (std::slice::from_ref(expr), 0),
+        Step::Join { condition, .. } => (condition.as_slice(), 0),
+        Step::Scan { source, .. } => (&source.computed[..], 0),
+        Step::Values(rows) => (&[][..], rows.weight()),
+        _ => (&[][..], 0),
+    };
+    let patterns = exprs.iter().flat_map(Expr::parts).filter(
+        |part| matches!(&part.kind, ExprKind::Call(function, _) if function.name().starts_with("REGEXP")),
+    );
+    let nodes = plan.columns.len() + exprs.iter().map(Expr::weight).sum::<usize>();
+    let inputs: usize = plan.inputs.iter().map(plan_bytes).sum();
+    values + nodes * NODE_BYTES + patterns.count() * PATTERN_BYTES + inputs
 }

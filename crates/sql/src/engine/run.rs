@@ -123,6 +123,7 @@ pub enum RunError {
 pub struct Engine {
     saved: Saved,
     layout: u64,
+    plan_bytes: usize,
     /// The nodes that are scans, and those that are stages.
     scans: Vec<usize>,
     stages: Vec<usize>,
@@ -182,6 +183,8 @@ impl fmt::Debug for Engine {
 /// The most rows of a plan that only inserts, if it has a LIMIT.
 fn limit_of(plan: &Plan) -> Option<u64> {
     match &plan.step {
+        Step::Values(rows) => Some(rows.len() as u64),
+        Step::TopN { limit: 0, .. } => Some(0),
         Step::Project(_) => limit_of(&plan.inputs[0]),
         Step::TopN { partition, limit, .. } if partition.is_empty() && !plan.updating => {
             Some(*limit)
@@ -200,6 +203,7 @@ impl Engine {
         let table = query.table.as_ref();
         Self {
             layout,
+            plan_bytes: graph::plan_bytes(&query.plan),
             scans: those(|work| matches!(work, Work::Scan(_))),
             stages: those(|work| matches!(work, Work::Stage(_))),
             limits,
@@ -358,6 +362,11 @@ impl Engine {
         self.state_bytes + self.out.bytes
     }
 
+    /// An estimate of the constant memory of expressions and patterns, which the limits do not include.
+    pub const fn plan_bytes(&self) -> usize {
+        self.plan_bytes
+    }
+
     /// A generous estimate of the size of `checkpoint(false)`.
     pub const fn changed_bytes(&self) -> usize {
         self.changed_bytes
@@ -507,8 +516,8 @@ impl Engine {
             let time = match &nodes[index].work {
                 _ if ended => END,
                 Work::Scan(scan) => scan
-                    .watermark(self.saved.log_time)
-                    .unwrap_or_else(|| least_watermark(nodes, self.saved.log_time)),
+                    .idle_watermark(self.saved.log_time)
+                    .map_or(scan.last.0, |own| own.max(pace(nodes, self.saved.log_time))),
                 Work::LogTime => self.saved.log_time - 1,
                 _ => nodes[index].clocks.iter().map(|&at| nodes[at].watermark).min().unwrap_or(END),
             };
@@ -534,15 +543,17 @@ impl Engine {
     }
 }
 
-/// The least watermark of the sources that have had an event.
-fn least_watermark(nodes: &[Node], log_time: Time) -> Time {
-    let known = nodes.iter().filter_map(|node| match &node.work {
-        Work::Scan(scan) if scan.last.0 > Time::MIN => {
-            Some(scan.watermark(log_time)?.max(node.watermark))
+/// The watermark that idle sources keep up with: the least of the active sources, or else the greatest.
+fn pace(nodes: &[Node], log_time: Time) -> Time {
+    let sources = nodes.iter().filter_map(|node| match &node.work {
+        Work::Scan(scan) if scan.source.watermark.is_some() => {
+            Some((scan.last.0.max(node.watermark), scan.idle_watermark(log_time)))
         }
         _ => None,
     });
-    known.min().unwrap_or(Time::MIN)
+    let active = sources.clone().filter(|(_, idle)| idle.is_none()).map(|(reached, _)| reached);
+    let idle = sources.filter_map(|(reached, idle)| Some(reached.max(idle?)));
+    active.min().or_else(|| idle.max()).unwrap_or(Time::MIN)
 }
 
 fn project(values: &[Projected], mut input: Row, out: &mut Out) -> Result<Row, Stop> {

@@ -91,17 +91,13 @@ impl Scan {
         Ok(row)
     }
 
-    /// Between two events this only grows with log time, so it does not matter how often it is asked.
-    /// The next event can lower it; the engine keeps the largest. None if the source is idle before its
-    /// first event, and so has no time of its own to continue.
-    pub(super) fn watermark(&self, log_time: Time) -> Option<Time> {
+    /// If the source is idle: its last watermark, continued by log time. Between two events this only
+    /// grows, so it does not matter how often it is asked.
+    pub(super) fn idle_watermark(&self, log_time: Time) -> Option<Time> {
         let (watermark, since) = self.last;
         let idle = log_time.saturating_sub(since);
-        match self.source.watermark.and_then(|rule| rule.idle_timeout) {
-            Some(timeout) if idle >= timeout => {
-                (watermark > Time::MIN).then(|| watermark.saturating_add(idle))
-            }
-            _ => Some(watermark),
-        }
+        let continued =
+            if watermark > Time::MIN { watermark.saturating_add(idle) } else { watermark };
+        (idle >= self.source.watermark?.idle_timeout?).then_some(continued)
     }
 }

@@ -125,6 +125,20 @@ fn a_source_without_any_event_holds_the_others_back_only_until_its_idle_timeout(
 }
 
 #[test]
+fn an_idle_table_with_an_old_timestamp_does_not_delay_a_join() {
+    let sql = "SELECT t.k FROM t JOIN silent FOR SYSTEM_TIME AS OF t.ts ON t.k = silent.k";
+    let mut engine = start(sql, Limits::default());
+    let data = br#"{"k":0,"ts":0}"#;
+    engine
+        .push(&Event { stream: "silent", record_time: 60_000, data, ..Event::default() })
+        .unwrap();
+    let rows = [61_000, 64_000, 66_000].map(|time| push(&mut engine, 0, time).unwrap().len());
+    assert_eq!(rows, [0, 0, 2]);
+    engine.advance(71_000).unwrap();
+    assert_eq!(engine.counts().rows, 3, "when both are idle");
+}
+
+#[test]
 fn as_of_log_time_a_row_meets_its_predecessor_whatever_is_selected() {
     for columns in ["b.ts", "b.ts, a.*", "b.ts, b.*"] {
         let sql = format!(

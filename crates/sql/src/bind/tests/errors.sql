@@ -119,7 +119,7 @@ SELECT * FROM TUMBLE(TABLE a, DESCRIPTOR(ts), INTERVAL '0' DAY);
 SELECT * FROM TUMBLE(TABLE newest, DESCRIPTOR(ts), INTERVAL '1' DAY);
 --| line 1, column 47: a window needs an input that only inserts, but this one updates
 SELECT * FROM TUMBLE((SELECT a.ts FROM a, b), DESCRIPTOR(ts), INTERVAL '1' DAY);
---| line 1, column 58: a window needs a time attribute: a column with a WATERMARK, window_time or PROCTIME(); a computation, a regular join, GROUP BY, LEAD or PROCTIME() leaves a plain timestamp
+--| line 1, column 58: a window needs a time attribute: a column with a WATERMARK, window_time or PROCTIME(); such a column becomes a plain timestamp after a computation, a regular join, GROUP BY or LEAD, and beside PROCTIME()
 SELECT TUMBLE_END(ts, INTERVAL '2' DAY) FROM a GROUP BY TUMBLE(ts, INTERVAL '1' DAY);
 --| line 1, column 8: expected the same window in GROUP BY
 SELECT * FROM b JOIN a FOR SYSTEM_TIME AS OF b.ts USING (k);
