@@ -172,6 +172,11 @@ async fn a_query_pauses_with_its_reason_and_continues_after_resume() {
 
     client.sql("PAUSE QUERY q").await.expect("paused");
     append(&client, 900..901).await;
+    // More than the feed holds, so that the query cannot get the deleted event from there.
+    for _ in 0..10 {
+        let filler = Append::to("other").event("E", "x".repeat(1_000_000));
+        client.events().append(filler).await.expect("appended");
+    }
     let delete = DeleteStreamRequest { stream: "in".to_owned(), ..Default::default() };
     client.events().delete_stream(delete).await.expect("deleted");
     append(&client, 400..600).await;

@@ -10,7 +10,7 @@ use crate::{
     conditions::{check_expectation, check_expected},
     duration, labels,
     outcome::{Decision, invalid},
-    sql::roster,
+    sql::inputs,
     store::StoreError,
     stream::{
         StreamRow, VersionRow, check_stream, event_key, first_owing, id_key, load_version,
@@ -287,7 +287,7 @@ fn trim_to(
         let last = load_version(buffer, name, version)?;
         row.bytes_trimmed = last.bytes_end;
         row.trimmed = version;
-        roster::trimmed(buffer, name, last.position)?;
+        inputs::trimmed(buffer, name, last.position)?;
     }
     Ok(())
 }

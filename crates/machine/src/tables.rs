@@ -85,7 +85,7 @@ pub(crate) enum Table {
     Definition = 0xa0,
     /// One row: the persistent queries and their owners (`sql/roster.rs`).
     QueryRoster = 0xa1,
-    /// `query` -> the last position that was removed from its input (`sql/roster.rs`).
+    /// `query` -> the last position that was removed from its input (`sql/inputs.rs`).
     QueryTrimmed = 0xa2,
     /// `query` -> what it has committed (`sql/commit.rs`).
     Query = 0xa3,
@@ -93,6 +93,10 @@ pub(crate) enum Table {
     QueryState = 0xa4,
     /// `query, sequence` -> output that is not appended yet.
     QueryOutput = 0xa5,
+    /// `is prefix, name` -> the queries that read it (`sql/inputs.rs`).
+    QueryInput = 0xa6,
+    /// One row while there are queries: the lengths of the prefixes that they read.
+    QueryPrefixes = 0xa7,
 }
 
 /// A key that is being built.

@@ -344,6 +344,9 @@ pub struct QueryOptions {
     /// 'skip-position': the query skips the event at this position.
     #[prost(uint64, optional, tag = "4")]
     pub skip_position: ::core::option::Option<u64>,
+    /// 'on-error': whether events that do not fit a source are skipped. If unset, each source decides.
+    #[prost(bool, optional, tag = "5")]
+    pub skip_invalid: ::core::option::Option<bool>,
 }
 impl ::prost::Name for QueryOptions {
     const NAME: &'static str = "QueryOptions";

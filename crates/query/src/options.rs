@@ -28,7 +28,8 @@ pub(crate) fn parse(
             ("max-state", _) => options.max_state_bytes = Some(size(STATE_BYTES_MAX)?),
             ("max-memory", _) => options.max_memory_bytes = Some(size(MEMORY_BYTES_MAX)?),
             ("on-trimmed", "skip" | "fail") => options.skip_trimmed = Some(value == "skip"),
-            ("on-trimmed", _) => return Err(wrong("'fail' or 'skip'")),
+            ("on-error", "skip" | "fail") => options.skip_invalid = Some(value == "skip"),
+            ("on-trimmed" | "on-error", _) => return Err(wrong("'fail' or 'skip'")),
             ("skip-position", _) => {
                 let position = value.parse().map_err(|_| wrong("the position of an event"))?;
                 options.skip_position = Some(position);
@@ -41,11 +42,15 @@ pub(crate) fn parse(
             _ => {
                 let message = format!(
                     "unknown option '{key}'; expected 'max-state', 'max-memory', 'late-stream', \
-                     'on-trimmed' or 'skip-position'"
+                     'on-error', 'on-trimmed' or 'skip-position'"
                 );
                 return Err(error_at(sql, key, message));
             }
         }
+    }
+    if options.max_memory_bytes.is_some_and(|memory| memory < options.max_state_bytes()) {
+        let message = "'max-memory' includes the state; expected at least 'max-state'";
+        return Err(error_at(sql, "max-memory", message.into()));
     }
     Ok(options)
 }

@@ -30,12 +30,18 @@ impl Default for EntrySize {
 /// The events and the checkpoint that are not proposed yet.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
-    pub(crate) state: Bytes,
+    state: Bytes,
+    /// The size of the checkpoint's allocation, which its parts share.
+    state_bytes: usize,
     events: VecDeque<Event>,
     event_bytes: usize,
 }
 
 impl Outbox {
+    pub(crate) fn set_state(&mut self, checkpoint: Vec<u8>) {
+        (self.state_bytes, self.state) = (checkpoint.len(), checkpoint.into_boxed_slice().into());
+    }
+
     /// Adds a change of the result, and returns the size of its data.
     pub(crate) fn add_result(&mut self, columns: &[Column], change: &Change<Row>) -> usize {
         let mut data = Vec::new();
@@ -82,7 +88,7 @@ impl Outbox {
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.state.len() + self.event_bytes + self.events.len() * size_of::<Event>()
+        self.state_bytes + self.event_bytes + self.events.len() * size_of::<Event>()
     }
 
     /// Whether it fills half an entry, together with a checkpoint of this size. The other half is

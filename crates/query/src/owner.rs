@@ -35,6 +35,9 @@ pub enum Step {
         after: u64,
         /// When the next step is due even without events.
         until: Option<Instant>,
+        /// Whether they may come from the feed. Otherwise it could have events after this position
+        /// that were deleted before the query was created.
+        from_feed: bool,
     },
     /// Proposes a command, and waits until this node has applied it or some time has passed.
     Propose(Op),
@@ -119,14 +122,18 @@ impl Owner {
             self.committing = Some(run.checkpoint(&row, self.size));
             self.committed_at = Some(now);
         } else if run.batch.is_none() {
-            return Ok(Step::Read { after: run.position, until });
+            let from_feed = run.position >= row.created_after;
+            return Ok(Step::Read { after: run.position, until, from_feed });
         }
         Ok(Step::Continue)
     }
 
     /// Takes the events that [`Step::Read`] has asked for.
     pub fn deliver(&mut self, batch: Batch) {
-        if let Some(Err(failure)) = self.run.as_mut().map(|run| run.accept(batch)) {
+        if let Some(Err(mut failure)) = self.run.as_mut().map(|run| run.accept(batch)) {
+            if let Some(first) = &self.failure {
+                failure.reason = format!("{}; also, {}", first.reason, failure.reason);
+            }
             self.failure = Some(failure);
         }
     }

@@ -59,7 +59,7 @@ pub(crate) struct Run {
     pub(crate) loading: Option<u64>,
     /// How many checkpoints a new owner would load.
     checkpoints: usize,
-    /// Whether it has read its first batch, which starts with the oldest retained event.
+    /// Until then, it starts with the oldest retained event, and misses nothing.
     has_started: bool,
     options: QueryOptions,
     of: Assignment,
@@ -68,7 +68,8 @@ pub(crate) struct Run {
 impl Run {
     pub(crate) fn new(of: Assignment, query: Query, row: &QueryRow) -> Self {
         Self {
-            engine: Engine::new(&query, limits(&row.options)),
+            engine: Engine::new(&query, limits(&row.options))
+                .skipping(row.options.skip_invalid, row.options.skip_position),
             query,
             outbox: Outbox::default(),
             position: row.progress.position,
@@ -76,7 +77,7 @@ impl Run {
             batch: None,
             loading: Some(0),
             checkpoints: 0,
-            has_started: row.chain_bytes > 0,
+            has_started: row.has_started,
             options: row.options,
             of,
         }
@@ -101,7 +102,8 @@ impl Run {
 
     /// Takes the next batch, unless events before it are missing. The run stays usable.
     pub(crate) fn accept(&mut self, batch: Batch) -> Result<(), Failure> {
-        if self.has_started && batch.trimmed > self.position && !self.options.skip_trimmed() {
+        let needs_all = self.has_started && !self.options.skip_trimmed() && !self.engine.is_done();
+        if needs_all && batch.trimmed > self.position {
             let reason = format!(
                 "input events up to position {} were deleted, but the query has read only to {}; to \
                  continue without them, run {} ('on-trimmed' = 'skip')",
@@ -123,7 +125,7 @@ impl Run {
         for _ in 0..EVENTS_PER_STEP {
             let Some(event) = batch.events.pop_front().filter(|next| next.position <= last) else {
                 (self.position, self.caught_up) = (batch.position.min(last), batch.caught_up);
-                if until.is_some() {
+                if until.is_some() || self.engine.is_done() {
                     return Ok(());
                 }
                 let advanced = self.engine.advance(batch.log_time.unwrap_or(i64::MIN));
@@ -143,7 +145,7 @@ impl Run {
 
     fn push(&mut self, event: RecordedEvent) -> Result<(), RunError> {
         let (position, late) = (event.position, &self.of.streams.late);
-        if self.options.skip_position == Some(position) {
+        if self.engine.is_done() {
             return Ok(());
         }
         if self.engine.push(&convert::event(&event))? == Pushed::Late && !late.is_empty() {
@@ -162,7 +164,7 @@ impl Run {
                 let reason = format!(
                     "a result has more than the {DATA_BYTES_MAX} bytes that an event holds"
                 );
-                return Err(RunError::Evaluation { position, reason });
+                return Err(RunError::Evaluation { position, reason, by_watermark: false });
             }
             if self.memory_bytes() - before > limit {
                 return Err(RunError::MemoryLimit { limit });
@@ -187,7 +189,7 @@ impl Run {
         let cost = row.chain_bytes + (self.checkpoints * size.bytes / CHECKPOINTS_PER_ENTRY) as u64;
         let full = cost > (2 * self.engine.state_bytes() + size.bytes) as u64;
         self.checkpoints = if full { 1 } else { self.checkpoints + 1 };
-        self.outbox.state = self.engine.checkpoint(full).into();
+        self.outbox.set_state(self.engine.checkpoint(full));
         (convert::progress(&self.engine, self.position, self.caught_up), full)
     }
 
@@ -198,6 +200,15 @@ impl Run {
         let advice = match (error, position) {
             (RunError::StateLimit { .. }, _) => raise("max-state"),
             (RunError::MemoryLimit { .. } | RunError::WorkLimit { .. }, _) => raise("max-memory"),
+            (RunError::Evaluation { by_watermark: true, .. }, _) => {
+                "this is a result of earlier events, so skipping does not help: drop the query, \
+                 and create a corrected one"
+                    .to_owned()
+            }
+            (RunError::InvalidEvent { position, .. }, _) => format!(
+                "to skip all such events, resume with ('on-error' = 'skip'); to skip this one, run \
+                 {resume} ('skip-position' = '{position}')"
+            ),
             (_, Some(at)) => format!("to skip the event, run {resume} ('skip-position' = '{at}')"),
             (_, None) => "drop the query, and create a corrected one".to_owned(),
         };

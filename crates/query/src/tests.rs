@@ -109,6 +109,16 @@ impl Node {
         Some(())
     }
 
+    /// Steps the owner until it asks for events. Returns whether they may come from the feed.
+    fn until_read(&mut self) -> bool {
+        loop {
+            match self.owner.as_mut().unwrap().step(Instant::ZERO, &self.h.view()).unwrap() {
+                Step::Read { from_feed, .. } => return from_feed,
+                step => assert!(matches!(step, Step::Continue), "{step:?}"),
+            }
+        }
+    }
+
     fn run(&mut self, after_ms: u64) {
         self.h.now_ms += after_ms;
         while self.step().is_some() {}
@@ -290,6 +300,8 @@ fn a_wrong_option_is_refused_with_its_place() {
         ("'max-state' = '2GiB'", "'max-state' is '2GiB'; expected a size from '1KiB' to '1GiB'"),
         ("'on-trimmed' = 'yes'", "'on-trimmed' is 'yes'; expected 'fail' or 'skip'"),
         ("'skip-position' = '-1'", "'skip-position' is '-1'; expected the position"),
+        ("'on-error' = 'yes'", "'on-error' is 'yes'; expected 'fail' or 'skip'"),
+        ("'max-memory' = '1MiB', 'max-state' = '2MiB'", "'max-memory' includes the state"),
         ("'late-stream' = 'x'", "only CREATE QUERY"),
     ] {
         let refusal = node.sql(&format!("RESUME QUERY q\nWITH ({option})")).unwrap_err();
@@ -297,5 +309,108 @@ fn a_wrong_option_is_refused_with_its_place() {
             refusal.message.starts_with(&format!("line 2, column 7: {message}")),
             "{refusal:?}"
         );
+    }
+}
+
+#[test]
+fn a_query_that_pauses_before_its_first_commit_misses_only_what_is_deleted_later() {
+    for deletes in [false, true] {
+        let mut node = Node::new("", "SELECT 12 / n AS n FROM t");
+        node.append("in", [1]);
+        node.delete("in");
+        node.append("in", [0, 2]);
+        assert!(node.output().is_empty() && node.commits.is_empty());
+        if deletes {
+            node.delete("in");
+        }
+        node.follow_advice("division by zero");
+        assert_eq!(node.output().len(), usize::from(!deletes));
+        assert_eq!(node.status().reason.contains("were deleted"), deletes);
+    }
+}
+
+#[test]
+fn a_replay_may_read_the_feed_and_keeps_its_reason_if_the_input_is_gone() {
+    let mut node = Node::new("", "SELECT n FROM t");
+    node.sql("DROP QUERY q").unwrap();
+    node.append("in", [1]);
+    node.sql("INSERT INTO STREAM 'out' SELECT 12 / n AS n FROM t").unwrap();
+    assert!(!node.until_read());
+    assert_eq!(node.output(), [12]);
+    node.append("in", [2, 0]);
+    let events =
+        node.h.view().merged_page(&["in"], &[], 1, usize::MAX).unwrap().unwrap().events.into();
+    node.owner.as_mut().unwrap().deliver(Batch { events, position: 4, ..Batch::default() });
+    node.delete("in");
+    assert!(node.until_read());
+    assert_eq!(node.output(), [12]);
+    let reason = node.status().reason;
+    assert!(reason.contains("division by zero") && reason.contains("were deleted"), "{reason}");
+}
+
+#[test]
+fn a_paused_query_appends_what_it_has_committed_and_nothing_more() {
+    let mut node = Node::new("", &windows("ts"));
+    for keys in [2_100, 1, 1] {
+        node.append("in", 0..keys);
+        node.h.now_ms += 60_000;
+    }
+    while node.status().progress.unwrap().rows == 0 {
+        node.step().unwrap();
+    }
+    node.sql("PAUSE QUERY q").unwrap();
+    assert_eq!(node.output().len(), 2_100);
+    assert_eq!((node.status().state(), node.status().node_id), (QueryState::Paused, 0));
+    node.sql("RESUME QUERY q").unwrap();
+    assert_eq!(node.output().len(), 2_101);
+}
+
+#[test]
+fn an_error_in_the_result_of_a_window_does_not_blame_the_event_that_closes_it() {
+    for time in ["ts", "arrived"] {
+        let mut node = Node::new("", &windows(time).replace("SELECT n", "SELECT 1 / SUM(n) AS x"));
+        node.append("in", [0]);
+        node.h.now_ms += 60_000;
+        node.append("in", [1]);
+        assert!(node.output().is_empty());
+        assert!(node.status().reason.contains("skipping does not help"), "{:?}", node.status());
+    }
+}
+
+#[test]
+fn a_query_at_its_limit_ignores_bad_and_deleted_input() {
+    let mut node = Node::new("", "SELECT n FROM t LIMIT 2");
+    node.append("in", [1, 2, 1 << 40]);
+    assert_eq!(node.output(), [1, 2]);
+    node.append("in", [3]);
+    node.delete("in");
+    node.restart();
+    assert_eq!((node.output(), node.status().state()), (vec![1, 2], QueryState::Running));
+}
+
+#[test]
+fn on_error_of_a_query_overrides_its_source_and_all_skipped_events_are_counted() {
+    let mut node = Node::new("WITH ('skip-position' = '1')", "SELECT n FROM t");
+    node.append("in", [1, 1 << 40, 1 << 40, 2]);
+    assert!(node.output().is_empty() && node.status().reason.contains("'on-error' = 'skip'"));
+    node.sql("RESUME QUERY q WITH ('on-error' = 'skip')").unwrap();
+    assert_eq!(node.output(), [2]);
+    assert_eq!(node.status().progress.map(|of| (of.events, of.skipped)), Some((4, 3)));
+
+    node.sql("DROP QUERY q").unwrap();
+    node.sql("CREATE SOURCE u (n INT) FROM STREAM 'in' WITH ('on-error' = 'skip')").unwrap();
+    let strict = "WITH ('on-error' = 'fail') AS INSERT INTO STREAM 'out' SELECT n FROM u";
+    node.sql(&format!("CREATE QUERY q {strict}")).unwrap();
+    node.run(1_000);
+    node.follow_advice("position 2 does not fit");
+}
+
+#[test]
+fn a_checkpoint_counts_as_memory_until_its_last_part_is_taken() {
+    let mut outbox = outbox::Outbox::default();
+    outbox.set_state(vec![0; 30]);
+    for bytes in [30, 30, 0] {
+        outbox.take_part(EntrySize { bytes: 10, events: 1 });
+        assert_eq!(outbox.memory_bytes(), bytes);
     }
 }

@@ -7,6 +7,7 @@ use prost::Message as _;
 
 use super::{
     commit::{self, QueryRow, query_key},
+    inputs,
     roster::{Assignment, Roster},
 };
 use crate::{
@@ -147,8 +148,10 @@ impl Command for CreateDefinition {
             }
             let at = roster.queries.partition_point(|other| other.name < query.name);
             roster.queries.insert(at, query);
+            inputs::index(buffer, &roster, &roster.queries[at])?;
             roster.save(buffer)?;
-            buffer.save(query_key(new.id), &QueryRow::new(self.options.unwrap_or_default()));
+            let row = QueryRow::new(self.options.unwrap_or_default(), buffer.head.position.value());
+            buffer.save(query_key(new.id), &row);
         }
         buffer.save(key(&new.name), &new);
         done(CatalogChanged { changed: true })
@@ -230,7 +233,10 @@ impl Command for DropDefinition {
         }
         if old.kind() == ObjectKind::Query {
             let mut roster = Roster::load(buffer)?;
-            roster.queries.retain(|query| query.id != old.id);
+            if let Some(at) = roster.queries.iter().position(|query| query.id == old.id) {
+                let query = roster.queries.remove(at);
+                inputs::index(buffer, &roster, &query)?;
+            }
             roster.save(buffer)?;
             commit::remove(buffer, old.id)?;
         }

@@ -9,7 +9,7 @@ use core::ops::Range;
 
 use bytes::Bytes;
 
-use super::roster::{Roster, trimmed_key};
+use super::{inputs::trimmed_key, roster::Roster};
 use crate::{
     command::{Command, Properties, done},
     outcome::{Decision, invalid},
@@ -63,6 +63,12 @@ pub struct QueryRow {
     pub(super) reason: String,
     #[prost(message, optional, tag = "10")]
     pub(super) commit_time: Option<prost_types::Timestamp>,
+    /// Whether it has ever committed or paused. From then on, removed input is missing input.
+    #[prost(bool, tag = "11")]
+    pub has_started: bool,
+    /// The last position of the log when it was created.
+    #[prost(uint64, tag = "12")]
+    pub created_after: u64,
 }
 
 /// A commit whose last part is missing.
@@ -100,8 +106,8 @@ impl QueryRow {
         self.output_from < self.output_to
     }
 
-    pub(super) fn new(options: QueryOptions) -> Self {
-        Self { options, ..Self::default() }
+    pub(super) fn new(options: QueryOptions, created_after: u64) -> Self {
+        Self { options, created_after, ..Self::default() }
     }
 
     /// The row of a query that is in the roster.
@@ -136,8 +142,8 @@ impl Command for CommitQuery {
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, call: &Origin) -> Decision<Option<Outcome>> {
-        let (id, roster) = (self.query_id, Roster::load(buffer)?);
-        let Some(query) = roster.queries.iter().find(|query| query.id == id) else {
+        let (id, mut roster) = (self.query_id, Roster::load(buffer)?);
+        let Some(query) = roster.queries.iter_mut().find(|query| query.id == id) else {
             return done(Done {});
         };
         let mut row = QueryRow::load(buffer, id)?;
@@ -156,6 +162,11 @@ impl Command for CommitQuery {
         };
         if let Some(append) = append {
             append.apply(buffer, call)?.expect("an append without ids and conditions succeeds");
+        }
+        if query.draining && !row.owes_output() {
+            query.draining = false;
+            query.disown();
+            roster.save(buffer)?;
         }
         row.sequence += 1;
         buffer.save(query_key(id), &row);
@@ -201,7 +212,7 @@ fn store(
     }
     row.chain_bytes += staged.bytes;
     (row.output_from, row.output_to) = (staged.from, staged.output_to);
-    row.progress = progress;
+    (row.progress, row.has_started) = (progress, true);
     row.commit_time = Some(buffer.time_of_day().to_timestamp());
     append
 }

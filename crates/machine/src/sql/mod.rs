@@ -2,10 +2,11 @@
 //!
 //! Nothing here parses SQL or runs a query: statements are texts, and checkpoints are bytes.
 //! `catalog.rs` has the definitions, `roster.rs` the node that owns each query, and `commit.rs` what
-//! owners store.
+//! owners store. `inputs.rs` records what was removed from their input.
 
 mod catalog;
 mod commit;
+pub(crate) mod inputs;
 pub(crate) mod roster;
 mod status;
 #[cfg(test)]

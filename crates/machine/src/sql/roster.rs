@@ -2,7 +2,7 @@
 //!
 //! A node offers itself with a session, whose renewals need no log entries. Each assignment has a
 //! new epoch, so a former owner cannot commit. The list is one row that changes rarely, because
-//! every node polls it and every trim of a stream reads it.
+//! every node polls it.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,6 @@ use crate::{
     outcome::{Decision, invalid},
     session::{self, Kind},
     store::{Reader, StoreError},
-    stream::read_number,
     tables::{Key, Table},
     view::View,
     write_buffer::{self, WriteBuffer},
@@ -21,7 +20,7 @@ use quorate_proto::{
     command::v1::{AssignQueries, Origin, Outcome, QueryStreams, Refusal},
     session::v1::OpenSessionResponse,
 };
-use quorate_types::{Duration, NodeId, Position, SessionId};
+use quorate_types::{Duration, NodeId, SessionId};
 
 /// How long a crashed node keeps its queries.
 pub const OFFER_TTL: Duration = Duration::from_secs(3);
@@ -46,9 +45,16 @@ pub struct Assignment {
     pub(super) node: u64,
     #[prost(bool, tag = "6")]
     pub(super) paused: bool,
+    /// Whether it is paused, but still needs an owner to append its committed output.
+    #[prost(bool, tag = "7")]
+    pub(super) draining: bool,
 }
 
 impl Assignment {
+    const fn needs_owner(&self) -> bool {
+        !self.paused || self.draining
+    }
+
     pub(super) const fn disown(&mut self) {
         (self.node, self.epoch) = (0, 0);
     }
@@ -78,7 +84,7 @@ impl Roster {
         Ok(write_buffer::load(reader, &Key::of(Table::QueryRoster))?.unwrap_or_default())
     }
 
-    /// Gives each query that is not paused an owner, and stores the row.
+    /// Gives an owner to each query that needs one, and stores the row.
     pub(super) fn save(mut self, buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
         self.remove_expired(buffer)?;
         while self.assign_one(buffer.entry_number()).is_some() {}
@@ -112,7 +118,8 @@ impl Roster {
         let count = |node| self.queries.iter().filter(|query| query.node == node).count();
         let counts = self.offers.keys().map(|&node| (count(node), node));
         let ((fewest, idlest), (most, busiest)) = (counts.clone().min()?, counts.max()?);
-        let of = |node| self.queries.iter().position(|query| query.node == node && !query.paused);
+        let of =
+            |node| self.queries.iter().position(|query| query.node == node && query.needs_owner());
         let at = of(0).or_else(|| of(busiest).filter(|_| most > fewest + 1))?;
         (self.queries[at].node, self.queries[at].epoch) = (idlest, epoch);
         Some(())
@@ -155,31 +162,10 @@ pub(crate) fn disown(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
     roster.save(buffer)
 }
 
-pub(super) fn trimmed_key(query: u64) -> Key {
-    Key::of(Table::QueryTrimmed).u64(query)
-}
-
-fn load_trimmed(reader: &dyn Reader, query: u64) -> Result<u64, StoreError> {
-    reader.get(&trimmed_key(query))?.as_deref().map_or(Ok(0), read_number)
-}
-
-/// Records for the queries that read a stream that its events up to `position` were removed.
-pub(crate) fn trimmed(
-    buffer: &mut WriteBuffer<'_>,
-    stream: &str,
-    position: Position,
-) -> Result<(), StoreError> {
-    for query in Roster::load(buffer)?.queries.iter().filter(|query| query.reads(stream)) {
-        let last = load_trimmed(buffer, query.id)?.max(position.value());
-        buffer.put(trimmed_key(query.id), last.to_be_bytes().to_vec());
-    }
-    Ok(())
-}
-
 /// What one node has to do for persistent queries.
 #[derive(Clone, Debug, Default)]
 pub struct Share {
-    /// Whether any query is not paused, so that the node has to renew its session.
+    /// Whether any query needs an owner, so that the node has to renew its session.
     pub is_needed: bool,
     /// How many queries of the cluster are paused.
     pub paused: usize,
@@ -199,7 +185,7 @@ impl View {
         let (node_id, session_id) = (node.value(), session.value());
         let mut roster = Roster::load(self.reader().as_ref())?;
         let paused = roster.queries.iter().filter(|query| query.paused).count();
-        if paused == roster.queries.len() {
+        if !roster.queries.iter().any(Assignment::needs_owner) {
             return Ok(Share { paused, ..Share::default() });
         }
         let expired = roster.remove_expired(self.reader().as_ref())?;
@@ -208,13 +194,5 @@ impl View {
         let assign =
             (expired || !offered).then_some(AssignQueries { node_id, session_id, leaves: false });
         Ok(Share { is_needed: true, paused, assign, queries: roster.queries })
-    }
-
-    /// The highest position that was removed from a query's input streams since it was created.
-    ///
-    /// # Errors
-    /// If the store cannot be read.
-    pub fn query_trimmed(&self, query: u64) -> Result<u64, StoreError> {
-        load_trimmed(self.reader().as_ref(), query)
     }
 }

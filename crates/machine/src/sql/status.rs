@@ -3,6 +3,7 @@
 use super::{
     catalog::{check_name, not_found},
     commit::{QueryRow, query_key},
+    inputs::trimmed_key,
     roster::Roster,
 };
 use crate::{
@@ -40,9 +41,14 @@ impl Command for PauseQuery {
         let changed = !query.paused && (self.epoch == 0 || self.epoch == query.epoch);
         if changed {
             let mut row = QueryRow::load(buffer, query.id)?;
+            if !row.has_started {
+                // It starts with the oldest event that is retained now.
+                row.has_started = true;
+                buffer.delete(trimmed_key(query.id));
+            }
             row.reason.clone_from(&self.reason);
             buffer.save(query_key(query.id), &row);
-            query.paused = true;
+            (query.paused, query.draining) = (true, row.owes_output());
             query.disown();
             roster.save(buffer)?;
         }
@@ -69,6 +75,7 @@ impl Command for ResumeQuery {
             max_memory_bytes: new.max_memory_bytes.or(old.max_memory_bytes),
             skip_trimmed: new.skip_trimmed.or(old.skip_trimmed),
             skip_position: new.skip_position.or(old.skip_position),
+            skip_invalid: new.skip_invalid.or(old.skip_invalid),
         };
         let changed = query.paused || row.options != old;
         if changed {
@@ -77,7 +84,7 @@ impl Command for ResumeQuery {
             }
             row.reason.clear();
             buffer.save(query_key(query.id), &row);
-            query.paused = false;
+            (query.paused, query.draining) = (false, false);
             // An owner reads the options once, so they need a new epoch.
             query.disown();
             roster.save(buffer)?;

@@ -9,7 +9,7 @@ use quorate_proto::{
         AdvanceTime, AssignQueries, CatalogChanged, CommitQuery, CreateDefinition, DropDefinition,
         ExpireSessions, ExpiredSession, PauseQuery, QueryStreams, Reason, ResumeQuery, command::Op,
     },
-    event::v1::Event,
+    event::v1::{AppendRequest, DeleteStreamRequest, Event},
     sql::v1::{Definition, ListDefinitionsRequest, ListQueriesRequest, ObjectKind, Progress},
 };
 use quorate_types::{NodeId, SessionId};
@@ -100,7 +100,8 @@ fn committed(h: &Harness) -> [String; 2] {
 fn sweep(h: &mut Harness) -> usize {
     h.now_ms += 10;
     h.apply(Op::AdvanceTime(AdvanceTime {}));
-    h.state().keys().filter(|key| key[0] >= Table::QueryState as u8).count()
+    let chunks = [Table::QueryState as u8, Table::QueryOutput as u8];
+    h.state().keys().filter(|key| chunks.contains(&key[0])).count()
 }
 
 #[test]
@@ -265,4 +266,37 @@ fn fuzz_commits_of_an_owner_leave_nothing_after_a_drop() {
         change(&mut h, remove(ObjectKind::Query, "q"));
         assert_eq!(sweep(&mut h), 0);
     });
+}
+
+#[test]
+fn a_trim_reaches_exactly_the_queries_that_read_the_stream() {
+    let mut h = Harness::new();
+    let inputs = [
+        ("in", true),
+        ("in", true),
+        ("in-a", true),
+        ("in-a", false),
+        ("in", false),
+        ("in-ab", true),
+    ];
+    let mut ids = Vec::new();
+    for (n, (input, is_prefix)) in inputs.into_iter().enumerate() {
+        let mut op = query(input, &format!("q{n}"));
+        if !is_prefix
+            && let Op::CreateDefinition(CreateDefinition { streams: Some(of), .. }) = &mut op
+        {
+            of.inputs.append(&mut of.input_prefixes);
+        }
+        ids.push(change(&mut h, op));
+    }
+    change(&mut h, remove(ObjectKind::Query, "q0"));
+    let events = vec![Event { r#type: "E".into(), ..Event::default() }];
+    h.apply(Op::Append(AppendRequest { stream: "in-a".into(), events, ..Default::default() }));
+    h.apply(Op::DeleteStream(DeleteStreamRequest { stream: "in-a".into(), ..Default::default() }));
+    let trimmed = Vec::from_iter(ids.iter().map(|&id| h.view().query_trimmed(id).unwrap()));
+    assert_eq!(trimmed, [0, 1, 1, 1, 0, 0]);
+    for n in 1..ids.len() {
+        change(&mut h, remove(ObjectKind::Query, &format!("q{n}")));
+    }
+    assert!(h.state().keys().all(|key| key[0] < Table::Definition as u8));
 }

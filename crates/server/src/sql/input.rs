@@ -77,8 +77,9 @@ impl Input {
     }
 
     /// For a persistent query: removed events are reported in [`Batch::trimmed`], not as an error.
-    pub(crate) fn of(self, query: u64) -> Self {
-        Self { query: Some(query), ..self }
+    /// With `reads_feed`, even the first batch comes from the feed if that still has it.
+    pub(crate) fn of(self, query: u64, reads_feed: bool) -> Self {
+        Self { query: Some(query), reads_feed, ..self }
     }
 
     /// For a query that ends with the events that exist now: later ones may be removed unread.

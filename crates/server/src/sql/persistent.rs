@@ -152,11 +152,12 @@ impl Persistent {
                 Step::Continue => {}
                 Step::Stop => return Ok(()),
                 Step::Propose(op) => drop(self.propose(op).await?),
-                Step::Read { after, until } => {
+                Step::Read { after, until, from_feed } => {
                     input.take_if(|input: &mut Input| input.position() != after);
                     let input = input.get_or_insert_with(|| {
                         let (of, timed) = (owner.selections(), owner.follows_log_time());
-                        Input::new(self.node.clone(), &self.pool, of, after, timed).of(query.id)
+                        Input::new(self.node.clone(), &self.pool, of, after, timed)
+                            .of(query.id, from_feed)
                     });
                     sleep_until(next_read).await;
                     let read = match until.map(|at| started + Duration::from_nanos(at.as_nanos())) {
@@ -207,9 +208,10 @@ impl Persistent {
         *turn = Instant::now() + rest;
         match (outcome.map(|outcome| outcome.result), pause) {
             (Ok(Some(outcome::Result::Refusal(refusal))), _) => return Err(from_refusal(refusal)),
-            (Ok(_), Some(of)) => {
+            (Ok(Some(outcome::Result::CatalogChanged(done))), Some(of)) if done.changed => {
                 tracing::warn!(query = of.name, reason = of.reason, "query paused")
             }
+            (Ok(_), Some(_)) => {}
             (Ok(_), None) => self.node.metrics().record_sql_commit(bytes),
             (Err(refusal), _) => {
                 tracing::debug!(error = refusal.message, "a query cannot commit yet");

@@ -6,6 +6,7 @@
 mod calls;
 mod graph;
 mod group;
+mod interface;
 mod join;
 mod key;
 mod over;
@@ -16,4 +17,5 @@ mod stage;
 mod tests;
 mod top;
 
-pub use run::{Counts, Engine, Limits, Pushed, RunError};
+pub use interface::{Counts, Limits, Pushed, RunError};
+pub use run::Engine;

@@ -8,6 +8,7 @@ use std::{collections::VecDeque, fmt, mem::take};
 use quorate_stream::{Change, END, Part, Stateful, Time, Weigh};
 
 use super::graph::{self, Node, Projected, Work};
+use super::interface::{Counts, Limits, Pushed, RunError};
 use super::scan::Unread;
 use super::stage::{Out, Port, Stop};
 use crate::decode::Event;
@@ -19,90 +20,6 @@ const MEASURE_STEPS: u64 = 64;
 
 /// Empty queues keep at most this many slots.
 const IDLE_SLOTS: usize = 1_024;
-
-/// What a query may use. The defaults are 64 MiB and 128 MiB.
-#[derive(Clone, Copy, Debug)]
-pub struct Limits {
-    /// The bytes of the operators' state in memory.
-    pub state_bytes: usize,
-    /// The bytes of the state, of rows in flight, and of output that was not taken. It also limits the
-    /// work on one event, to a step for every 8 bytes and at least 2²⁰. A step handles one small row.
-    pub memory_bytes: usize,
-}
-
-impl Default for Limits {
-    fn default() -> Self {
-        Self { state_bytes: 64 << 20, memory_bytes: 128 << 20 }
-    }
-}
-
-/// What a query has done since its first event. Checkpoints include it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counts {
-    /// The events that a source selected, including late and skipped ones.
-    pub events: u64,
-    /// The events that an operator dropped as late.
-    pub late: u64,
-    /// The events that did not fit a source.
-    pub skipped: u64,
-    /// The changes of the result.
-    pub rows: u64,
-}
-
-/// What a query did with an event.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Pushed {
-    /// No source selects the event.
-    Ignored,
-    /// It was processed.
-    Accepted,
-    /// An operator dropped it as late. The caller sends it to the output for late events.
-    Late,
-    /// It does not fit a source, for this reason.
-    Skipped(String),
-}
-
-/// Why a query cannot continue. The engine is then unusable; start again from a checkpoint.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum RunError {
-    /// The state is too large.
-    #[error("the state of the query exceeds its limit of {limit} bytes")]
-    StateLimit {
-        /// [`Limits::state_bytes`].
-        limit: usize,
-    },
-    /// The state and the results together are too large.
-    #[error("the memory of the query exceeds its limit of {limit} bytes")]
-    MemoryLimit {
-        /// [`Limits::memory_bytes`].
-        limit: usize,
-    },
-    /// One event caused too much work, usually in a join.
-    #[error("one event causes more than {limit} steps of work")]
-    WorkLimit {
-        /// The steps that [`Limits::memory_bytes`] allows.
-        limit: u64,
-    },
-    /// An event does not fit a source that skips nothing.
-    #[error("the event at position {position} does not fit {reason}")]
-    InvalidEvent {
-        /// The event's position.
-        position: u64,
-        /// The source, and what is wrong.
-        reason: String,
-    },
-    /// An expression has no value, as in a division by zero.
-    #[error("at position {position}: {reason}")]
-    Evaluation {
-        /// The position of the last event; 0 if there was none.
-        position: u64,
-        /// What is wrong.
-        reason: String,
-    },
-    /// A checkpoint cannot be loaded.
-    #[error("cannot load the checkpoint: {0}")]
-    Checkpoint(String),
-}
 
 /// A running query: a state machine from events to changes of the result.
 ///
@@ -140,6 +57,10 @@ pub struct Engine {
     changed_bytes: usize,
     /// The value of `out.work` when the state was measured.
     measured: u64,
+    /// Whether watermarks are advancing.
+    propagating: bool,
+    skip_invalid: Option<bool>,
+    skip_position: Option<u64>,
 }
 
 /// What a checkpoint contains.
@@ -227,6 +148,9 @@ impl Engine {
             state_bytes: 0,
             changed_bytes: 0,
             measured: 0,
+            propagating: false,
+            skip_invalid: None,
+            skip_position: None,
             saved: Saved {
                 nodes,
                 counts: Counts::default(),
@@ -235,6 +159,12 @@ impl Engine {
                 offset: table.map_or(0, |table| table.offset),
             },
         }
+    }
+
+    /// Skips the event at `position`. If `invalid` is set, it replaces 'on-error' of all sources.
+    #[must_use]
+    pub fn skipping(self, invalid: Option<bool>, position: Option<u64>) -> Self {
+        Self { skip_invalid: invalid, skip_position: position, ..self }
     }
 
     /// Processes the next event of the log. Events that no source selects may be left out.
@@ -261,15 +191,18 @@ impl Engine {
             }
             let node = &mut self.saved.nodes[index];
             let Work::Scan(scan) = &mut node.work else { continue };
+            if self.skip_position == Some(event.position) {
+                pushed = Pushed::Skipped("it is at 'skip-position'".to_owned());
+                break;
+            }
+            let skips = self.skip_invalid.unwrap_or(scan.source.skip_invalid);
             match scan.read(event, self.saved.log_time, &mut self.out) {
                 Ok(row) => {
                     advanced |= scan.last.0 > node.watermark;
                     self.emit(index, Change::insert(row)).map_err(|stop| self.error(stop))?;
                 }
                 Err(Unread::Stopped(stop)) => return Err(self.error(stop)),
-                Err(Unread::Invalid(reason)) if scan.source.skip_invalid => {
-                    pushed = Pushed::Skipped(reason)
-                }
+                Err(Unread::Invalid(reason)) if skips => pushed = Pushed::Skipped(reason),
                 Err(Unread::Invalid(reason)) => {
                     let reason = format!("source `{}`: {reason}", scan.source.name);
                     return Err(RunError::InvalidEvent { position: event.position, reason });
@@ -400,9 +333,11 @@ impl Engine {
             Stop::State => RunError::StateLimit { limit: self.limits.state_bytes },
             Stop::Memory => RunError::MemoryLimit { limit: self.limits.memory_bytes },
             Stop::Work => RunError::WorkLimit { limit: self.out.work_max },
-            Stop::Evaluation(error) => {
-                RunError::Evaluation { position: self.saved.position, reason: error.to_string() }
-            }
+            Stop::Evaluation(error) => RunError::Evaluation {
+                position: self.saved.position,
+                reason: error.to_string(),
+                by_watermark: self.propagating,
+            },
         }
     }
 
@@ -511,6 +446,7 @@ impl Engine {
 
     /// Advances the watermarks of all nodes, and emits what is due.
     fn propagate(&mut self, ended: bool) -> Result<(), Stop> {
+        self.propagating = true;
         for index in 0..self.saved.nodes.len() {
             let nodes = &mut self.saved.nodes;
             let time = match &nodes[index].work {
@@ -538,6 +474,7 @@ impl Engine {
                 }
             };
         }
+        self.propagating = false;
         self.settle();
         self.measure()
     }

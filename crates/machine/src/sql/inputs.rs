@@ -1,0 +1,92 @@
+//! Records which input of persistent queries was removed.
+//!
+//! Every append to a full stream trims it, so an index finds the stream's readers: with one lookup
+//! for its name, and one for each length that prefixes have.
+
+use std::collections::BTreeSet;
+
+use super::roster::{Assignment, Roster};
+use crate::{
+    store::{Reader, StoreError},
+    stream::read_number,
+    tables::{Key, Table},
+    view::View,
+    write_buffer::WriteBuffer,
+};
+use quorate_types::Position;
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct Numbers {
+    #[prost(uint64, repeated, tag = "1")]
+    all: Vec<u64>,
+}
+
+fn input_key(is_prefix: bool, name: &[u8]) -> Key {
+    Key::of(Table::QueryInput).u8(is_prefix.into()).raw(name)
+}
+
+/// Updates the index after a query was added to the roster, or removed from it.
+pub(super) fn index(
+    buffer: &mut WriteBuffer<'_>,
+    roster: &Roster,
+    query: &Assignment,
+) -> Result<(), StoreError> {
+    let added = roster.queries.contains(query).then_some(query.id);
+    for (is_prefix, names) in
+        [(false, &query.streams.inputs), (true, &query.streams.input_prefixes)]
+    {
+        for key in names.iter().map(|name| input_key(is_prefix, name.as_bytes())) {
+            let mut readers: Numbers = buffer.load(&key)?.unwrap_or_default();
+            readers.all.retain(|&id| id != query.id);
+            readers.all.extend(added);
+            if readers.all.is_empty() { buffer.delete(key) } else { buffer.save(key, &readers) }
+        }
+    }
+    let prefixes = roster.queries.iter().flat_map(|query| &query.streams.input_prefixes);
+    let lengths: BTreeSet<_> = prefixes.map(|prefix| prefix.len() as u64).collect();
+    if roster.queries.is_empty() {
+        buffer.delete(Key::of(Table::QueryPrefixes));
+    } else {
+        buffer.save(Key::of(Table::QueryPrefixes), &Numbers { all: Vec::from_iter(lengths) });
+    }
+    Ok(())
+}
+
+pub(super) fn trimmed_key(query: u64) -> Key {
+    Key::of(Table::QueryTrimmed).u64(query)
+}
+
+fn load_trimmed(reader: &dyn Reader, query: u64) -> Result<u64, StoreError> {
+    reader.get(&trimmed_key(query))?.as_deref().map_or(Ok(0), read_number)
+}
+
+/// Records for the queries that read a stream that its events up to `position` were removed.
+pub(crate) fn trimmed(
+    buffer: &mut WriteBuffer<'_>,
+    stream: &str,
+    position: Position,
+) -> Result<(), StoreError> {
+    let Some(lengths) = buffer.load::<Numbers>(&Key::of(Table::QueryPrefixes))? else {
+        return Ok(());
+    };
+    let name = stream.as_bytes();
+    let prefixes = lengths.all.iter().map_while(|&length| name.get(..length as usize));
+    for key in prefixes.map(|prefix| input_key(true, prefix)).chain([input_key(false, name)]) {
+        for query in buffer.load::<Numbers>(&key)?.unwrap_or_default().all {
+            let last = load_trimmed(buffer, query)?.max(position.value());
+            buffer.put(trimmed_key(query), last.to_be_bytes().to_vec());
+        }
+    }
+    Ok(())
+}
+
+impl View {
+    /// The highest position that was removed from a query's input streams since it was created,
+    /// or since a pause that came before its first commit.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn query_trimmed(&self, query: u64) -> Result<u64, StoreError> {
+        load_trimmed(self.reader().as_ref(), query)
+    }
+}

@@ -1,0 +1,87 @@
+//! What the caller of an engine sets and learns: limits, counts, outcomes and errors.
+
+/// What a query may use. The defaults are 64 MiB and 128 MiB.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// The bytes of the operators' state in memory.
+    pub state_bytes: usize,
+    /// The bytes of the state, of rows in flight, and of output that was not taken. It also limits the
+    /// work on one event, to a step for every 8 bytes and at least 2²⁰. A step handles one small row.
+    pub memory_bytes: usize,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self { state_bytes: 64 << 20, memory_bytes: 128 << 20 }
+    }
+}
+
+/// What a query has done since its first event. Checkpoints include it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Counts {
+    /// The events that a source selected, including late and skipped ones.
+    pub events: u64,
+    /// The events that an operator dropped as late.
+    pub late: u64,
+    /// The events that did not fit a source, or were skipped by position.
+    pub skipped: u64,
+    /// The changes of the result.
+    pub rows: u64,
+}
+
+/// What a query did with an event.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Pushed {
+    /// No source selects the event.
+    Ignored,
+    /// It was processed.
+    Accepted,
+    /// An operator dropped it as late. The caller sends it to the output for late events.
+    Late,
+    /// It does not fit a source, for this reason.
+    Skipped(String),
+}
+
+/// Why a query cannot continue. The engine is then unusable; start again from a checkpoint.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum RunError {
+    /// The state is too large.
+    #[error("the state of the query exceeds its limit of {limit} bytes")]
+    StateLimit {
+        /// [`Limits::state_bytes`].
+        limit: usize,
+    },
+    /// The state and the results together are too large.
+    #[error("the memory of the query exceeds its limit of {limit} bytes")]
+    MemoryLimit {
+        /// [`Limits::memory_bytes`].
+        limit: usize,
+    },
+    /// One event caused too much work, usually in a join.
+    #[error("one event causes more than {limit} steps of work")]
+    WorkLimit {
+        /// The steps that [`Limits::memory_bytes`] allows.
+        limit: u64,
+    },
+    /// An event does not fit a source that skips nothing.
+    #[error("the event at position {position} does not fit {reason}")]
+    InvalidEvent {
+        /// The event's position.
+        position: u64,
+        /// The source, and what is wrong.
+        reason: String,
+    },
+    /// An expression has no value, as in a division by zero.
+    #[error("at position {position}: {reason}")]
+    Evaluation {
+        /// The position of the last event; 0 if there was none.
+        position: u64,
+        /// What is wrong.
+        reason: String,
+        /// Whether a watermark released the row, so that it stems from earlier events.
+        by_watermark: bool,
+    },
+    /// A checkpoint cannot be loaded.
+    #[error("cannot load the checkpoint: {0}")]
+    Checkpoint(String),
+}
