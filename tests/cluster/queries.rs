@@ -82,7 +82,13 @@ async fn a_query_survives_ten_kills_of_its_owner_under_load_with_each_result_onc
     }));
     let mut committed = 0;
     for kill in 0..10 {
-        let owner = processed(&client, committed + 1).await.node_id;
+        // Under load, events can be waiting at every commit, so the query need not be caught up.
+        let advanced = |query: &QueryStatus| {
+            query.node_id > 0 && query.progress.as_ref().is_some_and(|of| of.events > committed)
+        };
+        let owner = eventually("a commit", async || statuses(&client).await.pop().filter(advanced))
+            .await
+            .node_id;
         cluster.kill(owner).await;
         let query = eventually("the status", async || statuses(&client).await.pop()).await;
         committed = query.progress.expect("it has committed").events;
