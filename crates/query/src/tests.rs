@@ -219,7 +219,7 @@ fn a_result_that_no_event_can_hold_pauses_the_query() {
     let mut node = Node::new("", "SELECT n, REPEAT('x', n) AS x, REPEAT('y', n) AS y FROM t");
     node.append("in", [500_000, 600_000, 1]);
     assert_eq!(node.output(), [500_000]);
-    node.follow_advice("an event holds 1048576 at most");
+    node.follow_advice("more than the 1048576 bytes");
     assert_eq!(node.output(), [500_000, 1]);
 }
 
