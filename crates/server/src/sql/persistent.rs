@@ -1,8 +1,8 @@
 //! Runs this node's share of the persistent queries (decision 22).
 //!
 //! The decisions are those of `quorate_query::Owner`; this file gives each owner its threads, its
-//! input and its proposals. The node has one commit in flight, and rests after it for as long as it
-//! took, so that the writes of clients come first.
+//! input and its proposals. The node has one commit in flight, and rests after it,
+//! so that the writes of clients come first.
 
 use std::{
     collections::BTreeMap,
@@ -40,7 +40,13 @@ const ATTEMPT: Duration = Duration::from_secs(5);
 /// The pause after a proposal has failed, as without a leader or with a full disk.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// The longest rest after a commit.
-const REST_MAX: Duration = Duration::from_millis(100);
+const REST_MAX: Duration = Duration::from_millis(250);
+/// The rest after a commit is as long as the commit; after a large one in a busy log, so many times that.
+const BUSY_REST_FACTOR: u32 = 9;
+/// The size from which a commit is large, in bytes.
+const LARGE_BYTES: usize = 16 << 10;
+/// The log is busy if it grows by more entries than this during a commit and the rest before it.
+const BUSY_ENTRIES: u64 = 8;
 
 /// The persistent queries of a node.
 #[derive(Debug)]
@@ -200,11 +206,17 @@ impl Persistent {
     /// state machine refuses it.
     async fn propose(&self, op: Op) -> Result<bool, Status> {
         let mut turn = self.turn.lock().await;
+        let index = || self.node.feed().head().index.value();
+        let before = index();
         sleep_until(*turn).await;
         let (began, bytes) = (Instant::now(), op.encoded_len());
         let pause = if let Op::PauseQuery(pause) = &op { Some(pause.clone()) } else { None };
+        // A command without progress is a part of a larger commit, or appends its output.
+        let is_part = matches!(&op, Op::CommitQuery(commit) if commit.progress.is_none());
         let outcome = self.node.propose(op, Some(began + ATTEMPT)).await;
-        let rest = if outcome.is_ok() { began.elapsed().min(REST_MAX) } else { RETRY_INTERVAL };
+        let yields = (is_part || bytes >= LARGE_BYTES) && index() > before + BUSY_ENTRIES;
+        let rest = began.elapsed() * if yields { BUSY_REST_FACTOR } else { 1 };
+        let rest = if outcome.is_ok() { rest.min(REST_MAX) } else { RETRY_INTERVAL };
         *turn = Instant::now() + rest;
         match (outcome.map(|outcome| outcome.result), pause) {
             (Ok(Some(outcome::Result::Refusal(refusal))), _) => return Err(from_refusal(refusal)),
