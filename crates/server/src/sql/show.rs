@@ -64,8 +64,7 @@ pub(crate) fn describe(definitions: &Definitions, name: &str) -> Result<Vec<Part
 }
 
 fn find<'a>(definitions: &'a Definitions, name: &str) -> Result<&'a pb::Definition, Status> {
-    let found = definitions.all().iter().find(|found| found.name == name);
-    found.ok_or_else(|| from_refusal(definition_not_found(name)))
+    definitions.get(name).ok_or_else(|| from_refusal(definition_not_found(name)))
 }
 
 fn text(text: &str) -> Value {

@@ -101,11 +101,10 @@ impl fmt::Debug for Engine {
     }
 }
 
-/// The most rows of a plan that only inserts, if it has a LIMIT.
+/// The most rows of a plan that only inserts, if it has a LIMIT or is constant.
 fn limit_of(plan: &Plan) -> Option<u64> {
     match &plan.step {
         Step::Values(rows) => Some(rows.len() as u64),
-        Step::TopN { limit: 0, .. } => Some(0),
         Step::Project(_) => limit_of(&plan.inputs[0]),
         Step::TopN { partition, limit, .. } if partition.is_empty() && !plan.updating => {
             Some(*limit)
