@@ -4,6 +4,7 @@
 mod checks;
 mod disk;
 mod lag;
+mod members;
 mod network;
 mod paper;
 mod random;

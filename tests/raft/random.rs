@@ -1,5 +1,6 @@
 //! Random schedules over many seeds: delays, losses, reordering, partitions, slow disks, crashes,
-//! restarts and purges; then peace, in which one leader must emerge and all must agree.
+//! restarts, purges and changes of members; then peace, in which one leader must emerge and all must
+//! agree.
 
 use quorate_raft::{Config, Input, Membership, Restored};
 use quorate_types::Rng;
@@ -40,6 +41,10 @@ fn run(seed: u64) -> String {
     let mut network = cluster(seed, size, &mut rng);
     for _ in 0..ACTIONS {
         act(&mut network, size, &mut rng);
+        if seed % 2 == 1 && rng.below(10) == 0 {
+            let (voters, learners) = (1..=size).map(n).partition(|_| rng.below(3) > 0);
+            network.step(network.leader().unwrap_or(1), Input::ChangeMembers { voters, learners });
+        }
     }
     calm_down(&mut network, size);
     check_log_matching(&network.nodes);
@@ -153,8 +158,8 @@ fn calm_down(network: &mut Network, size: u64) {
             network.step(id, Input::Connected { peer: n(other) });
         }
     }
-    let leader = network.await_leader();
+    network.await_leader();
     network.run(ms(2_000));
-    network.propose(leader, "last");
+    network.propose(network.leader().expect("the leader or its successor"), "last");
     network.run(ms(2_000));
 }

@@ -3,8 +3,8 @@
 //! rules' numbers; rule 6 is tested beside `quorum.rs`.
 
 use quorate_raft::{
-    AppendResult, Config, Diverged, Entry, HardState, Input, LogStart, Membership, Message,
-    Payload, Restored, RoleKind, TransferOutcome,
+    AppendResult, Diverged, Entry, HardState, Input, LogStart, Membership, Message, Payload,
+    Restored, RoleKind, TransferOutcome,
 };
 use quorate_types::LogTime;
 
@@ -176,22 +176,12 @@ fn rule_04_a_vote_request_is_evidence_that_one_is_a_voter() {
 }
 
 #[test]
-fn rule_04_a_stranger_is_refused_and_changes_nothing() {
-    let mut network = Network::new(3);
-    let before = (network.raft(1).status(), network.raft(1).hard_state());
-    for request in [vote(9, 99, 9), pre_vote(9, 99, 9)] {
-        network.inject(7, 1, Message::VoteRequest(request));
-    }
-    assert_eq!((network.raft(1).status(), network.raft(1).hard_state()), before);
-    let mut stranger = Config::new(n(7));
-    stranger.seed = 7;
+fn rule_04_a_candidate_that_is_not_known_as_a_member_gets_a_vote() {
     let restored = Restored { membership: voters(3), ..Restored::default() };
-    let members = (1..=3).map(|id| (Config::new(n(id)), restored.clone()));
-    let mut network = Network::restored(members.chain([(stranger, restored.clone())]));
-    network.inject(7, 1, Message::VoteRequest(vote(9, 99, 9)));
-    let response = vote_response(&mut network, 1);
-    let said = (response.granted, response.reason, response.term);
-    assert_eq!(said, (false, "not a member", t(0)));
+    let mut network = Network::of(4, &restored, |_| {});
+    network.inject(4, 1, Message::VoteRequest(vote(9, 99, 9)));
+    network.persist(1);
+    assert!(vote_response(&mut network, 1).granted);
 }
 
 #[test]

@@ -44,6 +44,19 @@ scenarios! { "raft":
     joint_membership
 }
 
+mod members {
+    use super::{Player, script};
+
+    scenarios! { "members":
+        two_majorities
+        catching_up_first
+        removing_the_leader
+        removed_member
+        one_change_at_a_time
+        all_voters_replaced
+    }
+}
+
 struct Player {
     network: Network,
     /// How far members' wall clocks are ahead, in milliseconds.
@@ -130,6 +143,18 @@ impl Player {
             }
             "read" => drop(network.read(words.id(0))),
             "transfer" => drop(network.transfer(words.id(0), Some(words.id(1)))),
+            "change" => {
+                let ids = |key| words.ids(key).into_iter().flatten().collect();
+                let (voters, learners) = (ids("voters"), ids("learners"));
+                network.step(words.id(0), Input::ChangeMembers { voters, learners });
+            }
+            "apply" => while network.apply_one(words.id(0)) {},
+            "split" => {
+                let inside = |id| (0..words.1.len()).any(|at| n(words.id(at)) == id);
+                let ids = || network.nodes.keys().copied();
+                let links = ids().flat_map(|from| ids().map(move |to| (from, to)));
+                network.cut = links.filter(|&(from, to)| inside(from) != inside(to)).collect();
+            }
             "lose" => network.packets.clear(),
             "cut" => drop(network.cut.insert((n(words.id(0)), n(words.id(1))))),
             "isolate" => network.isolate(words.id(0)),
@@ -329,7 +354,7 @@ fn told(packet: &Packet) -> String {
 #[test]
 fn the_index_is_complete() {
     let index = std::fs::read_to_string(script::root().join("README.md")).expect("it is there");
-    let rows = index.lines().filter(|line| line.starts_with("| ") && line.contains("](r"));
+    let rows = index.lines().filter(|line| line.starts_with("| ") && line.contains(".txt)"));
     let listed: Vec<String> = rows
         .map(|row| {
             let cells: Vec<&str> = row.trim_matches('|').split('|').map(str::trim).collect();
@@ -338,7 +363,7 @@ fn the_index_is_complete() {
             format!("{} {}", cells[0], cells[1])
         })
         .collect();
-    let files = ["raft", "replica"].into_iter().flat_map(|folder| {
+    let files = ["raft", "replica", "members"].into_iter().flat_map(|folder| {
         script::files(folder).into_iter().map(move |file| format!("{folder}/{file}"))
     });
     let expected: Vec<String> = files

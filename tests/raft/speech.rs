@@ -12,6 +12,7 @@ use crate::network::{i, t};
 
 pub(crate) fn vote(term: u64, last_index: u64, last_term: u64) -> VoteRequest {
     VoteRequest {
+        committed: Default::default(),
         term: t(term),
         last_index: i(last_index),
         last_term: t(last_term),
@@ -45,6 +46,7 @@ pub(crate) fn pre_refused(term: u64) -> Message {
 fn answer(term: u64, granted: bool, pre_vote: bool) -> Message {
     let reason = if granted { "" } else { "a test says so" };
     Message::VoteResponse(VoteResponse {
+        committed: Default::default(),
         term: t(term),
         granted,
         pre_vote,

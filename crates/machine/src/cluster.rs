@@ -13,6 +13,7 @@ use crate::{
     head::STATE_FORMAT,
     keyspace, labels,
     outcome::{Decision, invalid},
+    roster::{Roster, roster_key},
     store::{Reader, StoreError},
     tables::{Key, Table},
     view::View,
@@ -24,9 +25,9 @@ use quorate_proto::{
     },
     refusal,
 };
-use quorate_types::{ClusterId, Incarnation, KeyRange, SessionId};
+use quorate_types::{ClusterId, Incarnation, KeyRange, NodeId, SessionId};
 
-fn id_key() -> Key {
+pub(crate) fn id_key() -> Key {
     Key::of(Table::Cluster).raw(b"id")
 }
 
@@ -43,6 +44,7 @@ fn restored_from_key() -> Key {
 /// and members. The source of the state stays on record.
 pub(crate) fn disown(buffer: &mut WriteBuffer<'_>, restored_from: &str) -> Result<(), StoreError> {
     buffer.delete(id_key());
+    buffer.delete(roster_key());
     buffer.put(restored_from_key(), restored_from.as_bytes().to_vec());
     let range = KeyRange::prefix(&keyspace::current_key(Keyspace::Members, b""));
     let keys: Vec<_> = buffer
@@ -116,6 +118,9 @@ impl Command for RegisterMember {
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        if Roster::of(buffer)?.is_removed(NodeId::new(self.node_id)) {
+            return done(Done {});
+        }
         let known: Option<Self> = buffer
             .row(Keyspace::Members, &self.node_id.to_be_bytes())?
             .map(|row| write_buffer::decode(row.value))
@@ -154,6 +159,7 @@ fn check_member(member: &RegisterMember, has_incarnation: bool) -> Result<(), Re
 }
 
 fn save(buffer: &mut WriteBuffer<'_>, member: &RegisterMember) -> Result<(), StoreError> {
+    buffer.applied.members_changed = true;
     let value = member.encode_to_vec().into();
     buffer.write_row(Keyspace::Members, &member.node_id.to_be_bytes(), value, SessionId::ZERO)?;
     Ok(())

@@ -349,7 +349,7 @@ fn is_selected(request: &ResolveRequest, instance: &Instance) -> bool {
         && request.metadata.iter().all(|(key, value)| instance.metadata.get(key) == Some(value))
 }
 
-fn check_address(field: &str, address: &str) -> Result<(), Refusal> {
+pub(crate) fn check_address(field: &str, address: &str) -> Result<(), Refusal> {
     let good = address.len() <= ADDRESS_BYTES_MAX
         && address.rsplit_once(':').is_some_and(|(host, port)| {
             let bracketed = host.starts_with('[') && host.ends_with(']') && host.len() > 2;

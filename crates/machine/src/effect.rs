@@ -143,6 +143,8 @@ pub struct Applied {
     /// Whether the revision leapt: this is the first entry after a restore, and history that a
     /// reader may wait for will not come.
     pub leapt: bool,
+    /// Whether the roster or a member's registration was written.
+    pub members_changed: bool,
 }
 
 impl From<Change> for KvEvent {

@@ -217,7 +217,13 @@ fn read_everything(view: &View, rng: &mut Rng) -> Result<(), StoreError> {
         let _ = view.instance(name, "a")?;
     }
     let _ = view.session(SessionId::new(rng.below(9)))?;
-    let _ = (view.sessions()?, view.members()?, view.cluster_id()?, view.restored_from()?);
+    let _ = (
+        view.sessions()?,
+        view.members()?,
+        view.roster()?,
+        view.cluster_id()?,
+        view.restored_from()?,
+    );
     let _ = (view.services()?, view.instances()?, view.census()?);
     let _ = view.state_hash(Revision::new(edge(rng)))?;
     Ok(())

@@ -35,6 +35,7 @@ mod kv;
 mod labels;
 mod limits;
 mod lock;
+mod members;
 mod outcome;
 mod page;
 mod put_stream;
@@ -42,6 +43,7 @@ mod read;
 mod request_id;
 mod restore;
 mod retention;
+mod roster;
 mod session;
 mod snapshot;
 mod sql;
@@ -78,6 +80,7 @@ pub use read::validate_range;
 pub use request_id::RequestId;
 pub use restore::restore;
 pub use retention::StreamBounds;
+pub use roster::Roster;
 pub use snapshot::{SnapshotError, SnapshotLoader, SnapshotWriter};
 pub use sql::{
     Assignment, OFFER_TTL, QueryRow, REASON_BYTES_MAX, SQL_BYTES_MAX, Share, definition_not_found,

@@ -12,7 +12,7 @@ use crate::{
     replica::Event,
     shared::{ApplierJob, DriverInput, Prepared, Shared},
 };
-use quorate_machine::{Keyspace, Machine, MachineConfig, View, store::StoreError};
+use quorate_machine::{Machine, MachineConfig, View, store::StoreError};
 use quorate_proto::command::v1::Outcome;
 use quorate_raft::{Entry, SendSnapshot};
 use quorate_storage::{LOST_MEMBER, Step, reached};
@@ -88,12 +88,13 @@ impl Applier {
         let settled = self.shared.clock.now();
         self.shared.metrics.record_applied(entries.len(), settled.since(committed));
         let marks = Marks { committed, settled, ..Marks::default() };
-        let members = applied.changes.iter().any(|change| change.keyspace == Keyspace::Members);
+        let members = applied.members_changed || applied.head.membership != before.membership;
         let (me, boot) = (self.shared.directory.node_id, self.shared.boot);
         let mut callers = Waiting { shared: &self.shared, marks };
         let mut report = complete(applied, &before, &self.shared.feed, (me, boot), &mut callers);
         if members {
             (report.founded, report.registered) = self.learn_members()?;
+            report.roster = Some(self.shared.directory.roster());
         }
         // The driver only disappears when the node stops.
         let _ = self.shared.driver.send(DriverInput::Event(Event::Applied(report)));
@@ -139,6 +140,7 @@ impl Applier {
             last_term: head.term,
             time: head.time,
             membership: head.membership,
+            roster: self.shared.directory.roster(),
             sessions: view.sessions()?,
             waiting: view.waiting_calls(self.shared.directory.node_id, self.shared.boot)?,
             founded,

@@ -125,6 +125,7 @@ pub fn learn(view: &View, directory: &Directory) -> Result<Learned, StoreError> 
     };
     let members = view.members()?;
     directory.registered(&members);
+    directory.follow(view.roster()?);
     // A node that moved to other addresses registers again.
     let current = members.iter().any(|member| {
         member.node_id == directory.node_id.value()

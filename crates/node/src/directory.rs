@@ -6,7 +6,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
-        Arc, Mutex, OnceLock, PoisonError,
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
         atomic::{AtomicBool, Ordering},
     },
 };
@@ -15,9 +15,20 @@ use arc_swap::ArcSwap;
 use tokio::sync::watch;
 
 use crate::founding::names;
-use quorate_proto::{command::v1::RegisterMember, raft::v1::Identity};
+use quorate_machine::Roster;
+use quorate_proto::{cluster::v1::MemberState, command::v1::RegisterMember, raft::v1::Identity};
 use quorate_storage::{Disks, LOST_MEMBER};
 use quorate_types::{ClusterId, Incarnation, NodeId, Planted, planted};
+
+/// The most peers, including those that have joined after the entries that this node has applied.
+const PEERS_MAX: usize = 128;
+
+/// Where the address of a peer comes from, if not from the state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Source {
+    CommandLine,
+    Handshake,
+}
 
 /// A member as this node knows it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -43,7 +54,10 @@ pub struct Directory {
     pub peer_address: String,
     cluster_id: ArcSwap<Option<ClusterId>>,
     restored_from: OnceLock<String>,
+    /// The founding members.
     voters: OnceLock<BTreeSet<NodeId>>,
+    roster: ArcSwap<Roster>,
+    sources: Mutex<BTreeMap<NodeId, Source>>,
     peers: ArcSwap<BTreeMap<NodeId, Peer>>,
     registered: AtomicBool,
     /// Whether enough other members remember this node's disk (decision 5).
@@ -63,8 +77,12 @@ impl Directory {
         cluster_id: Option<ClusterId>,
         peers: BTreeMap<NodeId, Peer>,
     ) -> Self {
+        let listed = peers.iter().filter(|(_, peer)| !peer.peer_address.is_empty());
+        let sources = Mutex::new(listed.map(|(&node, _)| (node, Source::CommandLine)).collect());
         Self {
             node_id,
+            sources,
+            roster: ArcSwap::default(),
             incarnation,
             client_address,
             peer_address,
@@ -104,7 +122,7 @@ impl Directory {
             return;
         }
         let from = NodeId::new(identity.from_node);
-        if self.peers.load().get(&from).is_none_or(|peer| peer.incarnation.is_some()) {
+        if self.peers.load().get(&from).is_some_and(|peer| peer.incarnation.is_some()) {
             return;
         }
         let disk = Incarnation::parse(&identity.incarnation);
@@ -117,7 +135,7 @@ impl Directory {
     /// More than half of the other members must remember it. A wiped disk would need as many, and
     /// one of them would be the same member, which refuses it.
     pub fn accepted_by(&self, peer: NodeId) -> bool {
-        if self.may_vote() {
+        if self.may_vote() || self.voters.get().is_some_and(|voters| !voters.contains(&peer)) {
             return false;
         }
         let others = self.voters.get().map_or(0, |voters| voters.len().saturating_sub(1));
@@ -130,11 +148,14 @@ impl Directory {
     }
 
     /// Whether this node may ask for votes and give its own: enough other members remember its
-    /// disk, or it has no peers.
+    /// disk, it founded the cluster alone, or it has joined, so that the log names its disk.
     #[must_use]
     pub fn may_vote(&self) -> bool {
         self.accepted.load(Ordering::Acquire)
-            || self.voters.get().is_some_and(|voters| voters.len() <= 1)
+            || self
+                .voters
+                .get()
+                .is_some_and(|voters| voters.len() <= 1 || !voters.contains(&self.node_id))
             || planted(Planted::DiskUnknownUntilRegistered)
     }
 
@@ -176,10 +197,101 @@ impl Directory {
         let _ = self.restored_from.set(digest);
     }
 
-    /// Sets the voters that this node starts with. Must be called before any message is sent.
+    /// Sets the founding members, unless the state has named them. Must be called before any message
+    /// is sent. A node that has just joined knows none.
     pub fn start_with(&self, voters: BTreeSet<NodeId>) {
-        // A process starts only once.
-        let _ = self.voters.set(voters);
+        if voters.is_empty() {
+            self.accepted.store(true, Ordering::Release);
+        } else {
+            self.voters.get_or_init(|| voters);
+        }
+    }
+
+    /// The roster in this node's state; empty before the cluster is founded.
+    #[must_use]
+    pub fn roster(&self) -> Arc<Roster> {
+        self.roster.load_full()
+    }
+
+    /// Whether a node was removed from the cluster, and must stop.
+    #[must_use]
+    pub fn is_removed(&self, node: NodeId) -> bool {
+        self.roster.load().is_removed(node)
+    }
+
+    /// Whether a node was removed, and its time to finish its calls has ended.
+    fn has_left(&self, node: NodeId) -> bool {
+        let roster = self.roster.load();
+        roster.is_removed(node) && !roster.membership().contains(node)
+    }
+
+    fn sources(&self) -> MutexGuard<'_, BTreeMap<NodeId, Source>> {
+        // Each change leaves it valid.
+        self.sources.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Updates the peers from the roster in this node's state.
+    pub fn follow(&self, roster: Roster) {
+        if **self.roster.load() == roster {
+            return;
+        }
+        if !roster.founders().is_empty() {
+            self.start_with(roster.founders().clone());
+        }
+        let (roster, mut sources) = (Arc::new(roster), self.sources());
+        self.roster.store(Arc::clone(&roster));
+        sources.retain(|&node, _| !self.has_left(node));
+        self.peers.rcu(|before| {
+            let mut peers = BTreeMap::clone(before);
+            peers.retain(|&node, _| {
+                let heard = sources.get(&node) == Some(&Source::Handshake);
+                node == self.node_id || heard || roster.membership().contains(node)
+            });
+            for member in roster.members().filter(|member| member.state() != MemberState::Reserved)
+            {
+                let node = NodeId::new(member.node_id);
+                let peer = peers
+                    .entry(node)
+                    .or_insert_with(|| before.get(&node).cloned().unwrap_or_default());
+                peer.incarnation = Incarnation::parse(&member.incarnation).or(peer.incarnation);
+                let is_newest = !sources.contains_key(&node) && !member.peer_address.is_empty();
+                if is_newest || peer.peer_address.is_empty() {
+                    peer.peer_address.clone_from(&member.peer_address);
+                }
+                if peer.client_address.is_empty() {
+                    peer.client_address.clone_from(&member.client_address);
+                }
+            }
+            peers
+        });
+        self.changes.send_replace(());
+    }
+
+    /// Records the address that a peer has named in a handshake. An address from the command line
+    /// stays, unless the peer has moved since it registered.
+    pub fn heard_at(&self, node: NodeId, address: &str) {
+        let mut sources = self.sources();
+        let (roster, peers) = (self.roster.load(), self.peers.load());
+        let registered = roster.get(node).map_or("", |member| &member.peer_address);
+        let known = peers.get(&node).map_or("", |peer| &peer.peer_address);
+        let listed = sources.get(&node) == Some(&Source::CommandLine) && !known.is_empty();
+        let moved = !registered.is_empty() && registered != address;
+        if address.is_empty() || self.has_left(node) || (listed && !moved) {
+            return;
+        }
+        sources.insert(node, Source::Handshake);
+        if known != address {
+            self.learn(node, |peer| address.clone_into(&mut peer.peer_address));
+        }
+    }
+
+    /// Records the address of a peer for the time until this node's state names its members.
+    pub fn hint(&self, node: NodeId, address: &str) {
+        self.learn(node, |peer| {
+            if peer.peer_address.is_empty() {
+                address.clone_into(&mut peer.peer_address);
+            }
+        });
     }
 
     /// The members, this node included.
@@ -283,13 +395,22 @@ impl Directory {
             }
         }
         let peers = self.peers.load();
-        let Some(peer) = peers.get(&from) else {
+        if self.has_left(from) {
+            return Err(format!(
+                "node {from} was removed from this cluster: delete its data directory; with an \
+                 empty one it can join as a new member"
+            ));
+        }
+        // A node that knows the cluster's id may have joined after the entries that are applied here.
+        let may_be_new = theirs.is_some() && !from.is_zero() && peers.len() < PEERS_MAX;
+        let peer = peers.get(&from);
+        if peer.is_none() && !may_be_new {
             return Err(format!("node {from} is not a member of this cluster"));
-        };
+        }
         let Some(incarnation) = Incarnation::parse(&identity.incarnation) else {
             return Err(format!("the incarnation of node {from}'s disk is not a UUID"));
         };
-        match peer.incarnation {
+        match peer.and_then(|peer| peer.incarnation) {
             Some(known) if known != incarnation => Err(format!(
                 "node {from} is registered with disk {known} and came back with disk {incarnation}: \
                  its data directory was wiped or replaced; if the old one is whole, start the node \
@@ -337,156 +458,4 @@ impl Directory {
 }
 
 #[cfg(test)]
-mod tests {
-    use uuid::Uuid;
-
-    use super::*;
-
-    fn directory(cluster: Option<u128>) -> Directory {
-        let known = |disk: Option<u128>| Peer {
-            incarnation: disk.map(|disk| Incarnation::new(Uuid::from_u128(disk))),
-            ..Peer::default()
-        };
-        let peers = BTreeMap::from([
-            (NodeId::new(1), known(Some(11))),
-            (NodeId::new(2), known(Some(12))),
-            (NodeId::new(3), known(None)),
-        ]);
-        let cluster = cluster.map(|id| ClusterId::new(Uuid::from_u128(id)));
-        let disk = Incarnation::new(Uuid::from_u128(11));
-        Directory::new(NodeId::new(1), disk, String::new(), String::new(), cluster, peers)
-    }
-
-    fn identity(from: u64, disk: u128, cluster: &str) -> Identity {
-        Identity {
-            cluster_id: cluster.into(),
-            from_node: from,
-            to_node: 1,
-            incarnation: Uuid::from_u128(disk).to_string(),
-            ..Identity::default()
-        }
-    }
-
-    #[test]
-    fn nodes_that_were_restored_from_different_files_do_not_found_a_cluster_together() {
-        let restored = |cluster: Option<u128>, from: &str| {
-            let directory = directory(cluster);
-            directory.restore_from(from.to_owned());
-            directory
-        };
-        let asks = |directory: &Directory, cluster: &str, from: &str| {
-            let restored_from = from.to_owned();
-            directory.check(Some(&Identity { restored_from, ..identity(3, 13, cluster) }))
-        };
-        assert!(asks(&restored(None, "aa"), "", "aa").is_ok());
-        let message = asks(&restored(None, "aa"), "", "bb").expect_err("another file");
-        assert!(message.contains("backup bb") && message.contains("another one, aa"), "{message}");
-        let message = asks(&restored(None, "aa"), "", "").expect_err("not restored");
-        assert!(
-            message.contains("node 1 was restored") && message.contains("node 3 was not"),
-            "{message}"
-        );
-        let message = asks(&directory(None), "", "bb").expect_err("not restored here");
-        assert!(
-            message.contains("node 3 was restored") && message.contains("node 1 was not"),
-            "{message}"
-        );
-
-        let ours = Uuid::from_u128(7).to_string();
-        assert!(asks(&restored(None, "aa"), &ours, "").is_err(), "the old cluster, still alive");
-        assert!(asks(&directory(Some(7)), "", "aa").is_err(), "a stray founder");
-        assert!(asks(&restored(Some(7), "aa"), "", "aa").is_ok(), "a founder that comes late");
-        assert!(asks(&restored(Some(7), "aa"), &ours, "").is_ok(), "ids agree: that is enough");
-    }
-
-    #[test]
-    fn nodes_that_were_founded_with_different_lists_refuse_each_other() {
-        let founded = |cluster: Option<u128>| {
-            let directory = directory(cluster);
-            directory.start_with([1, 2, 3].map(NodeId::new).into());
-            directory
-        };
-        let asks = |directory: &Directory, cluster: &str, voters: &[u64]| {
-            let voters = voters.to_vec();
-            directory.check(Some(&Identity { voters, ..identity(3, 13, cluster) }))
-        };
-        assert!(asks(&founded(None), "", &[1, 2, 3]).is_ok());
-        assert!(asks(&founded(Some(7)), "", &[1, 2, 3]).is_ok(), "a founder that comes late");
-        for directory in [founded(None), founded(Some(7))] {
-            let message = asks(&directory, "", &[3]).expect_err("another list");
-            assert!(
-                message.contains("node 3 alone") && message.contains("nodes 1, 2, 3"),
-                "{message}"
-            );
-        }
-        let ours = Uuid::from_u128(7).to_string();
-        assert!(asks(&founded(Some(7)), &ours, &[3]).is_ok(), "ids agree: that is enough");
-    }
-
-    #[test]
-    fn rule_20_a_wiped_disk_is_not_taken_for_the_one_before_it() {
-        let directory = directory(Some(7));
-        assert!(directory.check(Some(&identity(2, 12, ""))).is_ok());
-        let message = directory.check(Some(&identity(2, 99, ""))).expect_err("another disk");
-        assert!(message.contains("wiped or replaced"), "{message}");
-        assert!(directory.check(Some(&identity(3, 99, ""))).is_ok(), "not registered yet");
-    }
-
-    #[test]
-    fn rule_20_a_member_remembers_the_disk_that_introduced_itself() {
-        let (old, new) = (identity(3, 13, ""), identity(3, 99, ""));
-        let member = directory(None);
-        member.meet(&old);
-        member.meet(&new);
-        assert!(member.check(Some(&old)).is_ok() && member.check(Some(&new)).is_err());
-        let restarted = directory(None);
-        restarted.remember(member.disks());
-        assert!(restarted.check(Some(&old)).is_ok() && restarted.check(Some(&new)).is_err());
-    }
-
-    #[test]
-    fn rule_20_a_member_votes_once_more_than_half_of_the_others_remember_its_disk() {
-        for (voters, needed) in [(1, 0), (2, 1), (3, 2), (4, 2), (5, 3)] {
-            let member = directory(None);
-            member.start_with((1..=voters).map(NodeId::new).collect());
-            member.remember(Disks::new());
-            for other in 2..2 + needed {
-                assert!(!member.may_vote(), "{other} of {voters}");
-                member.accepted_by(NodeId::new(other));
-            }
-            assert!(member.may_vote(), "{needed} of {voters}");
-        }
-    }
-
-    #[test]
-    fn a_node_is_registered_once_the_log_names_its_disk() {
-        let directory = directory(None);
-        assert!(!directory.is_registered(), "its own word is not enough");
-        let member = |node_id, disk: u128| RegisterMember {
-            node_id,
-            incarnation: Uuid::from_u128(disk).to_string(),
-            ..RegisterMember::default()
-        };
-        directory.registered(&[member(2, 12)]);
-        assert!(!directory.is_registered());
-        directory.registered(&[member(1, 99), member(2, 12)]);
-        assert!(!directory.is_registered(), "another disk");
-        directory.registered(&[member(1, 11), member(2, 12)]);
-        assert!(directory.is_registered());
-    }
-
-    #[test]
-    fn strangers_and_foreign_clusters_are_refused() {
-        let directory = directory(Some(7));
-        let ours = Uuid::from_u128(7).to_string();
-        assert!(directory.check(Some(&identity(2, 12, &ours))).is_ok());
-        assert!(directory.check(None).is_err());
-        assert!(directory.check(Some(&identity(9, 1, &ours))).is_err());
-        assert!(directory.check(Some(&identity(1, 11, &ours))).is_err(), "itself");
-        let foreign = Uuid::from_u128(8).to_string();
-        assert!(directory.check(Some(&identity(2, 12, &foreign))).is_err());
-        assert!(directory.check(Some(&identity(2, 12, "nonsense"))).is_err());
-        let astray = Identity { to_node: 2, ..identity(2, 12, &ours) };
-        assert!(directory.check(Some(&astray)).is_err());
-    }
-}
+mod tests;

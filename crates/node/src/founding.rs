@@ -1,4 +1,4 @@
-//! Determines the voters. The log defines them, and the command line must agree
+//! Determines the voters. The log defines them, whatever the command line says
 //! (docs/decisions/0015).
 //!
 //! Every founding member starts its log with the same entry, which lists the voters of
@@ -11,33 +11,9 @@ use quorate_machine::Head;
 use quorate_raft::{Entry, LogStart, Membership, Payload};
 use quorate_types::{NodeId, Planted, Term, planted};
 
-/// Why the members on the command line do not match the data directory.
+/// Why the voters are unknown.
 #[derive(Debug, thiserror::Error)]
 pub enum MembersError {
-    /// They differ from those in the log.
-    #[error(
-        "--initial-cluster names {}, but the members of this node's cluster are {}: name these, each \
-         with its peer address; the flag never changes who votes",
-        names(listed),
-        names(members)
-    )]
-    Contradicted {
-        /// The members on the command line.
-        listed: BTreeSet<NodeId>,
-        /// The members in the log.
-        members: BTreeSet<NodeId>,
-    },
-    /// The command line lists no members, although there are peers.
-    #[error(
-        "--initial-cluster is missing: the members of this node's cluster are {}; name each \
-         with its peer address, as in --initial-cluster {}",
-        names(members),
-        example(members)
-    )]
-    Unnamed {
-        /// The members in the log.
-        members: BTreeSet<NodeId>,
-    },
     /// A new cluster without founding members.
     #[error("--initial-cluster is missing: name the members that found the cluster")]
     Unfounded,
@@ -60,16 +36,18 @@ pub(crate) enum Founding {
 }
 
 /// Determines the voters at the position of the state. `entries` are those of the log, `fresh`
-/// tells that it never had any, and `listed` are the members on the command line.
+/// tells that it never had any, and `listed` are the members on the command line; `None` for a
+/// node that has joined, which learns the voters from its leader.
 ///
 /// # Errors
-/// If the command line contradicts the log, or neither contains members.
+/// If neither the log nor the command line contains members.
 pub(crate) fn find(
     head: &Head,
     entries: &[Entry],
     fresh: bool,
-    listed: &BTreeSet<NodeId>,
+    listed: Option<&BTreeSet<NodeId>>,
 ) -> Result<Founding, MembersError> {
+    let Some(listed) = listed else { return Ok(Founding::Known(head.membership.clone())) };
     let founders = || Membership::of(listed.iter().copied());
     let Some(known) = known(head, entries) else {
         return match (fresh, listed.is_empty()) {
@@ -81,14 +59,7 @@ pub(crate) fn find(
     if planted(Planted::VotersFromCommandLine) {
         return Ok(Founding::Known(founders()));
     }
-    let members = known.members();
-    match listed.is_empty() {
-        true if members.len() > 1 => Err(MembersError::Unnamed { members }),
-        false if members != *listed => {
-            Err(MembersError::Contradicted { listed: listed.clone(), members })
-        }
-        _ => Ok(Founding::Known(known)),
-    }
+    Ok(Founding::Known(known))
 }
 
 /// The membership in the state. A state from before the founding entry, empty or from a backup, has
@@ -123,11 +94,6 @@ pub(crate) fn names(nodes: &BTreeSet<NodeId>) -> String {
         [one] => format!("node {one} alone"),
         more => format!("nodes {}", more.join(", ")),
     }
-}
-
-fn example(members: &BTreeSet<NodeId>) -> String {
-    let each: Vec<String> = members.iter().map(|member| format!("{member}=HOST:PORT")).collect();
-    each.join(",")
 }
 
 #[cfg(test)]

@@ -35,6 +35,7 @@ fn replica() -> Replica {
     };
     let membership = Membership::of((1..=3).map(NodeId::new));
     let recovered = Recovered {
+        roster: Default::default(),
         raft: Restored { membership, ..Restored::default() },
         sessions: Vec::new(),
         founded: true,

@@ -28,6 +28,7 @@ mod log_clock;
 mod overflow;
 mod pending;
 mod proposal;
+mod reconcile;
 pub mod replica;
 mod restore;
 mod shared;

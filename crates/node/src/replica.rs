@@ -9,6 +9,7 @@ mod duties;
 mod interface;
 mod leaving;
 mod log_keeper;
+mod members;
 mod routing;
 mod state;
 #[cfg(test)]
@@ -29,7 +30,10 @@ pub use self::{
     interface::{AppliedReport, Event, Installed, Jobs, Recovered, ReplicaConfig, WalJob},
     state::Replica,
 };
-use self::{log_keeper::LogKeeper, state::Leaving};
+use self::{
+    log_keeper::LogKeeper,
+    state::{Leaving, Members},
+};
 
 impl Replica {
     /// Starts a replica with the state that the disk returned.
@@ -71,6 +75,7 @@ impl Replica {
             retry_at: Instant::FAR,
             shortages: Shortages::default(),
             leaving: Leaving::default(),
+            members: Members { roster: recovered.roster, ..Members::default() },
             applier_moved_at: now,
             woken_at: now,
             config,
@@ -294,6 +299,9 @@ impl Replica {
         self.log_clock.set_offset(report.time_offset);
         self.founded |= report.founded;
         self.registered |= report.registered;
+        if let Some(roster) = report.roster {
+            self.on_roster(roster);
+        }
         self.step(now, Input::Applied { index: report.index }, jobs);
         self.begin_leading(now);
         self.renew_confirmed(now, jobs);
@@ -318,6 +326,7 @@ impl Replica {
         self.log_clock.set_offset(installed.time_offset);
         self.founded |= installed.founded;
         self.registered |= installed.registered;
+        self.on_roster(installed.roster);
         self.applied = self.applied.max(installed.index);
         self.keeper.reset(installed.index);
         let received = Input::SnapshotReceived {

@@ -55,8 +55,9 @@ pub struct NodeOptions {
     /// Its data directory, locked.
     pub data: DataDir,
     /// The members on the command line. If the data directory is empty, they found the cluster.
-    /// Otherwise they must equal those in the log, and may be omitted if this node is the only one.
     pub listed: BTreeSet<NodeId>,
+    /// Whether the data directory was created by joining a cluster, so that it founds none.
+    pub joined: bool,
     /// A backup to restore if the data directory is empty.
     pub restore: Option<PathBuf>,
     /// The connections to its peers.
@@ -132,8 +133,16 @@ impl Running {
 /// # Errors
 /// If the directory cannot be read, is damaged, or is inconsistent.
 pub fn start(options: NodeOptions) -> Result<Running, Error> {
-    let NodeOptions { directory, data, listed, restore: backup, transport, tuning, metrics } =
-        options;
+    let NodeOptions {
+        directory,
+        data,
+        listed,
+        joined,
+        restore: backup,
+        transport,
+        tuning,
+        metrics,
+    } = options;
     // The state first, because a backup may only be restored if there is no log.
     let store = open_state(&data, backup.as_deref())?;
     let wal_options = WalOptions { segment_bytes: tuning.segment_bytes, ..WalOptions::default() };
@@ -142,8 +151,7 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
     let config =
         MachineConfig { retained_revisions: tuning.retained_revisions, ..MachineConfig::default() };
     let machine = Machine::open(store, config.clone())?;
-    let restored = restore(&mut wal, recovered, machine.head(), &listed)?;
-    directory.start_with(restored.membership.voters.clone());
+    let restored = restore(&mut wal, recovered, machine.head(), (!joined).then_some(&listed))?;
 
     let (driver, inputs) = mpsc::sync_channel(DRIVER_QUEUE);
     let (applier, applier_jobs) = mpsc::channel();
@@ -189,7 +197,9 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
         shared.directory.restore_from(digest);
     }
     let (founded, registered) = learn_members(&view, &shared)?;
+    shared.directory.start_with(restored.membership.voters.clone());
     let recovered = Recovered {
+        roster: shared.directory.roster(),
         raft: restored,
         sessions: view.sessions()?,
         founded,
@@ -251,12 +261,12 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
 
 /// Combines the log with the state. If the state is ahead of the log or contradicts it, a snapshot
 /// was installed just before a crash, and the log starts again after it. At the first start, the
-/// log gets the founding members, durably.
+/// log gets the founding members `listed`, durably; a node that has joined passes `None`.
 pub fn restore(
     wal: &mut Wal,
     recovered: RecoveredGroup,
     head: &Head,
-    listed: &BTreeSet<NodeId>,
+    listed: Option<&BTreeSet<NodeId>>,
 ) -> Result<Restored, Error> {
     let RecoveredGroup { mut hard, mut entries, .. } = recovered;
     let mut start = LogStart {

@@ -120,6 +120,284 @@ impl ::prost::Name for StatusResponse {
         "/quorate.cluster.v1.StatusResponse".into()
     }
 }
+/// A member of the cluster.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Member {
+    /// Its id.
+    #[prost(uint64, tag = "1")]
+    pub node_id: u64,
+    /// Its state.
+    #[prost(enumeration = "MemberState", tag = "2")]
+    pub state: i32,
+    /// Its address for peers; empty for a founding member that never ran.
+    #[prost(string, tag = "3")]
+    pub peer_address: ::prost::alloc::string::String,
+    /// Its address for clients; empty until it has run.
+    #[prost(string, tag = "4")]
+    pub client_address: ::prost::alloc::string::String,
+    /// The UUID of its data directory; empty until it has run.
+    #[prost(string, tag = "5")]
+    pub incarnation: ::prost::alloc::string::String,
+    /// Whether it stays without a vote until it is promoted.
+    #[prost(bool, tag = "6")]
+    pub learner: bool,
+    /// A healthy voter takes over from a leader with a lower priority. The default is 0.
+    #[prost(uint32, tag = "7")]
+    pub priority: u32,
+    /// The member whose vote it takes; 0 if none.
+    #[prost(uint64, tag = "8")]
+    pub replaces: u64,
+}
+impl ::prost::Name for Member {
+    const NAME: &'static str = "Member";
+    const PACKAGE: &'static str = "quorate.cluster.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.cluster.v1.Member".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.cluster.v1.Member".into()
+    }
+}
+/// Requests the members.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListMembersRequest {
+    /// Reads the local state of the node without asking a quorum.
+    #[prost(bool, tag = "1")]
+    pub stale: bool,
+}
+impl ::prost::Name for ListMembersRequest {
+    const NAME: &'static str = "ListMembersRequest";
+    const PACKAGE: &'static str = "quorate.cluster.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.cluster.v1.ListMembersRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.cluster.v1.ListMembersRequest".into()
+    }
+}
+/// The response to a ListMembersRequest.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListMembersResponse {
+    /// At most 32 members, ordered by id, without removed ones.
+    #[prost(message, repeated, tag = "1")]
+    pub members: ::prost::alloc::vec::Vec<Member>,
+    /// The leader known to the answering node; 0 is none.
+    #[prost(uint64, tag = "2")]
+    pub leader_id: u64,
+}
+impl ::prost::Name for ListMembersResponse {
+    const NAME: &'static str = "ListMembersResponse";
+    const PACKAGE: &'static str = "quorate.cluster.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.cluster.v1.ListMembersResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.cluster.v1.ListMembersResponse".into()
+    }
+}
+/// Reserves an id for a new member.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AddMemberRequest {
+    /// Its id, below 2^32; 0 for the smallest one that was never used.
+    #[prost(uint64, tag = "1")]
+    pub node_id: u64,
+    /// The address at which peers will reach it: `host:port`, at most 512 bytes.
+    #[prost(string, tag = "2")]
+    pub peer_address: ::prost::alloc::string::String,
+    /// Whether it stays without a vote until it is promoted.
+    #[prost(bool, tag = "3")]
+    pub learner: bool,
+    /// Its priority for leadership.
+    #[prost(uint32, tag = "4")]
+    pub priority: u32,
+    /// Makes retries safe: a UUID.
+    #[prost(string, tag = "14")]
+    pub request_id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for AddMemberRequest {
+    const NAME: &'static str = "AddMemberRequest";
+    const PACKAGE: &'static str = "quorate.cluster.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.cluster.v1.AddMemberRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.cluster.v1.AddMemberRequest".into()
+    }
+}
+/// The response to an AddMemberRequest.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AddMemberResponse {
+    /// The new member.
+    #[prost(message, optional, tag = "1")]
+    pub member: ::core::option::Option<Member>,
+}
+impl ::prost::Name for AddMemberResponse {
+    const NAME: &'static str = "AddMemberResponse";
+    const PACKAGE: &'static str = "quorate.cluster.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.cluster.v1.AddMemberResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.cluster.v1.AddMemberResponse".into()
+    }
+}
+/// Removes a member.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveMemberRequest {
+    /// The member.
+    #[prost(uint64, tag = "1")]
+    pub node_id: u64,
+    /// Makes retries safe: a UUID.
+    #[prost(string, tag = "14")]
+    pub request_id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for RemoveMemberRequest {
+    const NAME: &'static str = "RemoveMemberRequest";
+    const PACKAGE: &'static str = "quorate.cluster.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.cluster.v1.RemoveMemberRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.cluster.v1.RemoveMemberRequest".into()
+    }
+}
+/// The response to a RemoveMemberRequest.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveMemberResponse {
+    /// The member: leaving, or removed.
+    #[prost(message, optional, tag = "1")]
+    pub member: ::core::option::Option<Member>,
+}
+impl ::prost::Name for RemoveMemberResponse {
+    const NAME: &'static str = "RemoveMemberResponse";
+    const PACKAGE: &'static str = "quorate.cluster.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.cluster.v1.RemoveMemberResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.cluster.v1.RemoveMemberResponse".into()
+    }
+}
+/// Replaces a member by one with a new id and an empty disk. Role and priority carry over.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplaceMemberRequest {
+    /// The member.
+    #[prost(uint64, tag = "1")]
+    pub node_id: u64,
+    /// The successor's address for peers; empty for that of the member.
+    #[prost(string, tag = "2")]
+    pub peer_address: ::prost::alloc::string::String,
+    /// The successor's id, below 2^32; 0 for the smallest one that was never used.
+    #[prost(uint64, tag = "3")]
+    pub new_node_id: u64,
+    /// Makes retries safe: a UUID.
+    #[prost(string, tag = "14")]
+    pub request_id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for ReplaceMemberRequest {
+    const NAME: &'static str = "ReplaceMemberRequest";
+    const PACKAGE: &'static str = "quorate.cluster.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.cluster.v1.ReplaceMemberRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.cluster.v1.ReplaceMemberRequest".into()
+    }
+}
+/// The response to a ReplaceMemberRequest.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplaceMemberResponse {
+    /// The successor.
+    #[prost(message, optional, tag = "1")]
+    pub member: ::core::option::Option<Member>,
+}
+impl ::prost::Name for ReplaceMemberResponse {
+    const NAME: &'static str = "ReplaceMemberResponse";
+    const PACKAGE: &'static str = "quorate.cluster.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.cluster.v1.ReplaceMemberResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.cluster.v1.ReplaceMemberResponse".into()
+    }
+}
+/// Lets a learner become a voter.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PromoteMemberRequest {
+    /// The member.
+    #[prost(uint64, tag = "1")]
+    pub node_id: u64,
+    /// Makes retries safe: a UUID.
+    #[prost(string, tag = "14")]
+    pub request_id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for PromoteMemberRequest {
+    const NAME: &'static str = "PromoteMemberRequest";
+    const PACKAGE: &'static str = "quorate.cluster.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.cluster.v1.PromoteMemberRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.cluster.v1.PromoteMemberRequest".into()
+    }
+}
+/// The response to a PromoteMemberRequest.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PromoteMemberResponse {
+    /// The member.
+    #[prost(message, optional, tag = "1")]
+    pub member: ::core::option::Option<Member>,
+}
+impl ::prost::Name for PromoteMemberResponse {
+    const NAME: &'static str = "PromoteMemberResponse";
+    const PACKAGE: &'static str = "quorate.cluster.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.cluster.v1.PromoteMemberResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.cluster.v1.PromoteMemberResponse".into()
+    }
+}
+/// Sets a member's priority for leadership.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetPriorityRequest {
+    /// The member.
+    #[prost(uint64, tag = "1")]
+    pub node_id: u64,
+    /// The priority; higher ones are preferred.
+    #[prost(uint32, tag = "2")]
+    pub priority: u32,
+    /// Makes retries safe: a UUID.
+    #[prost(string, tag = "14")]
+    pub request_id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for SetPriorityRequest {
+    const NAME: &'static str = "SetPriorityRequest";
+    const PACKAGE: &'static str = "quorate.cluster.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.cluster.v1.SetPriorityRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.cluster.v1.SetPriorityRequest".into()
+    }
+}
+/// The response to a SetPriorityRequest.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetPriorityResponse {
+    /// The member.
+    #[prost(message, optional, tag = "1")]
+    pub member: ::core::option::Option<Member>,
+}
+impl ::prost::Name for SetPriorityResponse {
+    const NAME: &'static str = "SetPriorityResponse";
+    const PACKAGE: &'static str = "quorate.cluster.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.cluster.v1.SetPriorityResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.cluster.v1.SetPriorityResponse".into()
+    }
+}
 /// Requests a hash of the state.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StateHashRequest {
@@ -480,6 +758,55 @@ impl Alarm {
         }
     }
 }
+/// Where a member is in its life.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum MemberState {
+    /// Never used.
+    Unspecified = 0,
+    /// Its id is reserved, and no node has joined with it yet.
+    Reserved = 1,
+    /// It receives the state, and becomes a voter once it has caught up.
+    CatchingUp = 2,
+    /// It replicates the log without a vote until it is promoted.
+    Learner = 3,
+    /// It votes.
+    Voter = 4,
+    /// It is being removed. A quorum may still need it.
+    Leaving = 5,
+    /// No quorum needs it any more, and it stops. Its id is never used again.
+    Removed = 6,
+}
+impl MemberState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "MEMBER_STATE_UNSPECIFIED",
+            Self::Reserved => "MEMBER_STATE_RESERVED",
+            Self::CatchingUp => "MEMBER_STATE_CATCHING_UP",
+            Self::Learner => "MEMBER_STATE_LEARNER",
+            Self::Voter => "MEMBER_STATE_VOTER",
+            Self::Leaving => "MEMBER_STATE_LEAVING",
+            Self::Removed => "MEMBER_STATE_REMOVED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "MEMBER_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "MEMBER_STATE_RESERVED" => Some(Self::Reserved),
+            "MEMBER_STATE_CATCHING_UP" => Some(Self::CatchingUp),
+            "MEMBER_STATE_LEARNER" => Some(Self::Learner),
+            "MEMBER_STATE_VOTER" => Some(Self::Voter),
+            "MEMBER_STATE_LEAVING" => Some(Self::Leaving),
+            "MEMBER_STATE_REMOVED" => Some(Self::Removed),
+            _ => None,
+        }
+    }
+}
 /// Generated client implementations.
 pub mod cluster_service_client {
     #![allow(
@@ -592,6 +919,174 @@ pub mod cluster_service_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.cluster.v1.ClusterService", "Status"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists the members. The five calls below return once the request is committed; the leader then
+        /// carries it out, and this list shows the progress.
+        pub async fn list_members(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListMembersRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListMembersResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.cluster.v1.ClusterService/ListMembers",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("quorate.cluster.v1.ClusterService", "ListMembers"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Reserves an id for a node that will join. Quorums do not change until the node has caught up.
+        /// ALREADY_EXISTS if the id was ever used or a member has the address; FAILED_PRECONDITION above
+        /// 9 voters or 32 members.
+        pub async fn add_member(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AddMemberRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AddMemberResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.cluster.v1.ClusterService/AddMember",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("quorate.cluster.v1.ClusterService", "AddMember"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Removes a member for good; a leader first hands over. Safe to repeat. NOT_FOUND for an id that
+        /// was never used; FAILED_PRECONDITION if the other voters have no majority that responds.
+        pub async fn remove_member(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RemoveMemberRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveMemberResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.cluster.v1.ClusterService/RemoveMember",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("quorate.cluster.v1.ClusterService", "RemoveMember"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Reserves a new id for the successor of a member. Once the successor has joined and caught up,
+        /// it takes the member's vote and the member is removed. NOT_FOUND for an unknown member.
+        pub async fn replace_member(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReplaceMemberRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReplaceMemberResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.cluster.v1.ClusterService/ReplaceMember",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("quorate.cluster.v1.ClusterService", "ReplaceMember"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lets a learner become a voter once it has caught up. Safe to repeat. NOT_FOUND for an unknown
+        /// member; FAILED_PRECONDITION above 9 voters.
+        pub async fn promote_member(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PromoteMemberRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PromoteMemberResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.cluster.v1.ClusterService/PromoteMember",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("quorate.cluster.v1.ClusterService", "PromoteMember"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Sets a member's priority for leadership. NOT_FOUND for an unknown member.
+        pub async fn set_priority(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetPriorityRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetPriorityResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.cluster.v1.ClusterService/SetPriority",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("quorate.cluster.v1.ClusterService", "SetPriority"),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Returns a hash of the answering node's state at a revision, for comparison with other nodes.
@@ -733,6 +1228,60 @@ pub mod cluster_service_server {
             &self,
             request: tonic::Request<super::StatusRequest>,
         ) -> std::result::Result<tonic::Response<super::StatusResponse>, tonic::Status>;
+        /// Lists the members. The five calls below return once the request is committed; the leader then
+        /// carries it out, and this list shows the progress.
+        async fn list_members(
+            &self,
+            request: tonic::Request<super::ListMembersRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListMembersResponse>,
+            tonic::Status,
+        >;
+        /// Reserves an id for a node that will join. Quorums do not change until the node has caught up.
+        /// ALREADY_EXISTS if the id was ever used or a member has the address; FAILED_PRECONDITION above
+        /// 9 voters or 32 members.
+        async fn add_member(
+            &self,
+            request: tonic::Request<super::AddMemberRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AddMemberResponse>,
+            tonic::Status,
+        >;
+        /// Removes a member for good; a leader first hands over. Safe to repeat. NOT_FOUND for an id that
+        /// was never used; FAILED_PRECONDITION if the other voters have no majority that responds.
+        async fn remove_member(
+            &self,
+            request: tonic::Request<super::RemoveMemberRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveMemberResponse>,
+            tonic::Status,
+        >;
+        /// Reserves a new id for the successor of a member. Once the successor has joined and caught up,
+        /// it takes the member's vote and the member is removed. NOT_FOUND for an unknown member.
+        async fn replace_member(
+            &self,
+            request: tonic::Request<super::ReplaceMemberRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReplaceMemberResponse>,
+            tonic::Status,
+        >;
+        /// Lets a learner become a voter once it has caught up. Safe to repeat. NOT_FOUND for an unknown
+        /// member; FAILED_PRECONDITION above 9 voters.
+        async fn promote_member(
+            &self,
+            request: tonic::Request<super::PromoteMemberRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PromoteMemberResponse>,
+            tonic::Status,
+        >;
+        /// Sets a member's priority for leadership. NOT_FOUND for an unknown member.
+        async fn set_priority(
+            &self,
+            request: tonic::Request<super::SetPriorityRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetPriorityResponse>,
+            tonic::Status,
+        >;
         /// Returns a hash of the answering node's state at a revision, for comparison with other nodes.
         /// OUT_OF_RANGE if the revision was compacted or is not applied yet.
         async fn state_hash(
@@ -887,6 +1436,276 @@ pub mod cluster_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = StatusSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.cluster.v1.ClusterService/ListMembers" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListMembersSvc<T: ClusterService>(pub Arc<T>);
+                    impl<
+                        T: ClusterService,
+                    > tonic::server::UnaryService<super::ListMembersRequest>
+                    for ListMembersSvc<T> {
+                        type Response = super::ListMembersResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListMembersRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ClusterService>::list_members(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListMembersSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.cluster.v1.ClusterService/AddMember" => {
+                    #[allow(non_camel_case_types)]
+                    struct AddMemberSvc<T: ClusterService>(pub Arc<T>);
+                    impl<
+                        T: ClusterService,
+                    > tonic::server::UnaryService<super::AddMemberRequest>
+                    for AddMemberSvc<T> {
+                        type Response = super::AddMemberResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AddMemberRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ClusterService>::add_member(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AddMemberSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.cluster.v1.ClusterService/RemoveMember" => {
+                    #[allow(non_camel_case_types)]
+                    struct RemoveMemberSvc<T: ClusterService>(pub Arc<T>);
+                    impl<
+                        T: ClusterService,
+                    > tonic::server::UnaryService<super::RemoveMemberRequest>
+                    for RemoveMemberSvc<T> {
+                        type Response = super::RemoveMemberResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RemoveMemberRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ClusterService>::remove_member(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RemoveMemberSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.cluster.v1.ClusterService/ReplaceMember" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReplaceMemberSvc<T: ClusterService>(pub Arc<T>);
+                    impl<
+                        T: ClusterService,
+                    > tonic::server::UnaryService<super::ReplaceMemberRequest>
+                    for ReplaceMemberSvc<T> {
+                        type Response = super::ReplaceMemberResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReplaceMemberRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ClusterService>::replace_member(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReplaceMemberSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.cluster.v1.ClusterService/PromoteMember" => {
+                    #[allow(non_camel_case_types)]
+                    struct PromoteMemberSvc<T: ClusterService>(pub Arc<T>);
+                    impl<
+                        T: ClusterService,
+                    > tonic::server::UnaryService<super::PromoteMemberRequest>
+                    for PromoteMemberSvc<T> {
+                        type Response = super::PromoteMemberResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PromoteMemberRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ClusterService>::promote_member(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PromoteMemberSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.cluster.v1.ClusterService/SetPriority" => {
+                    #[allow(non_camel_case_types)]
+                    struct SetPrioritySvc<T: ClusterService>(pub Arc<T>);
+                    impl<
+                        T: ClusterService,
+                    > tonic::server::UnaryService<super::SetPriorityRequest>
+                    for SetPrioritySvc<T> {
+                        type Response = super::SetPriorityResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SetPriorityRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ClusterService>::set_priority(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SetPrioritySvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

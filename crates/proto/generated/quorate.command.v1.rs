@@ -12,7 +12,7 @@ pub struct Command {
     /// The operation.
     #[prost(
         oneof = "command::Op",
-        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 30, 31, 32, 33, 34, 60, 61, 35, 36, 37, 38, 39, 50, 51, 52, 40, 41, 42, 43, 70, 71, 72, 73, 74, 75"
+        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 30, 31, 32, 33, 34, 60, 61, 35, 36, 37, 38, 39, 50, 51, 52, 40, 41, 42, 43, 70, 71, 72, 73, 74, 75, 80, 81, 82, 83, 84, 85, 86"
     )]
     pub op: ::core::option::Option<command::Op>,
 }
@@ -147,6 +147,27 @@ pub mod command {
         /// Stores the work of a query's owner.
         #[prost(message, tag = "75")]
         CommitQuery(super::CommitQuery),
+        /// Reserves an id for a new member.
+        #[prost(message, tag = "80")]
+        AddMember(super::super::super::cluster::v1::AddMemberRequest),
+        /// Starts to remove a member.
+        #[prost(message, tag = "81")]
+        RemoveMember(super::super::super::cluster::v1::RemoveMemberRequest),
+        /// Reserves an id for a member's successor.
+        #[prost(message, tag = "82")]
+        ReplaceMember(super::super::super::cluster::v1::ReplaceMemberRequest),
+        /// Lets a learner become a voter.
+        #[prost(message, tag = "83")]
+        PromoteMember(super::super::super::cluster::v1::PromoteMemberRequest),
+        /// Sets a member's priority.
+        #[prost(message, tag = "84")]
+        SetPriority(super::super::super::cluster::v1::SetPriorityRequest),
+        /// Binds a disk to a member's id.
+        #[prost(message, tag = "85")]
+        Join(super::super::super::raft::v1::JoinRequest),
+        /// Ends the removal of members.
+        #[prost(message, tag = "86")]
+        RetireMembers(super::RetireMembers),
     }
 }
 impl ::prost::Name for Command {
@@ -157,6 +178,24 @@ impl ::prost::Name for Command {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/quorate.command.v1.Command".into()
+    }
+}
+/// Ends the removal of members. The leader proposes it after it has applied the membership in which
+/// they have no vote, so a quorum that stores this entry also stores that commit.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RetireMembers {
+    /// The members. One that is not leaving, or still votes, stays as it is.
+    #[prost(uint64, repeated, tag = "1")]
+    pub node_ids: ::prost::alloc::vec::Vec<u64>,
+}
+impl ::prost::Name for RetireMembers {
+    const NAME: &'static str = "RetireMembers";
+    const PACKAGE: &'static str = "quorate.command.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.command.v1.RetireMembers".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.command.v1.RetireMembers".into()
     }
 }
 /// Consecutive puts of one put stream. Each gets its own revision, and the revisions are
@@ -806,7 +845,7 @@ pub struct Outcome {
     /// The result.
     #[prost(
         oneof = "outcome::Result",
-        tags = "1, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 32, 33, 34, 60, 50, 51, 52, 35, 36, 37, 38, 39, 42, 43, 70"
+        tags = "1, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 32, 33, 34, 60, 50, 51, 52, 35, 36, 37, 38, 39, 42, 43, 70, 80, 81, 82, 83, 84, 85"
     )]
     pub result: ::core::option::Option<outcome::Result>,
 }
@@ -905,6 +944,24 @@ pub mod outcome {
         /// Of a change of the SQL catalog.
         #[prost(message, tag = "70")]
         CatalogChanged(super::CatalogChanged),
+        /// Of AddMember.
+        #[prost(message, tag = "80")]
+        AddMember(super::super::super::cluster::v1::AddMemberResponse),
+        /// Of RemoveMember.
+        #[prost(message, tag = "81")]
+        RemoveMember(super::super::super::cluster::v1::RemoveMemberResponse),
+        /// Of ReplaceMember.
+        #[prost(message, tag = "82")]
+        ReplaceMember(super::super::super::cluster::v1::ReplaceMemberResponse),
+        /// Of PromoteMember.
+        #[prost(message, tag = "83")]
+        PromoteMember(super::super::super::cluster::v1::PromoteMemberResponse),
+        /// Of SetPriority.
+        #[prost(message, tag = "84")]
+        SetPriority(super::super::super::cluster::v1::SetPriorityResponse),
+        /// Of Join.
+        #[prost(message, tag = "85")]
+        Join(super::super::super::raft::v1::JoinResponse),
     }
 }
 impl ::prost::Name for Outcome {
@@ -1030,6 +1087,12 @@ pub enum Reason {
     QueryFailed = 56,
     /// The query exceeds its limit of state, memory or work: FAILED_PRECONDITION.
     QueryLimit = 57,
+    /// No member has this id: NOT_FOUND.
+    MemberNotFound = 60,
+    /// The id was used before, or a member has the address: ALREADY_EXISTS.
+    MemberExists = 61,
+    /// The change of members is not possible now: FAILED_PRECONDITION.
+    MembershipConflict = 62,
 }
 impl Reason {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1086,6 +1149,9 @@ impl Reason {
             Self::CatalogFull => "REASON_CATALOG_FULL",
             Self::QueryFailed => "REASON_QUERY_FAILED",
             Self::QueryLimit => "REASON_QUERY_LIMIT",
+            Self::MemberNotFound => "REASON_MEMBER_NOT_FOUND",
+            Self::MemberExists => "REASON_MEMBER_EXISTS",
+            Self::MembershipConflict => "REASON_MEMBERSHIP_CONFLICT",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1139,6 +1205,9 @@ impl Reason {
             "REASON_CATALOG_FULL" => Some(Self::CatalogFull),
             "REASON_QUERY_FAILED" => Some(Self::QueryFailed),
             "REASON_QUERY_LIMIT" => Some(Self::QueryLimit),
+            "REASON_MEMBER_NOT_FOUND" => Some(Self::MemberNotFound),
+            "REASON_MEMBER_EXISTS" => Some(Self::MemberExists),
+            "REASON_MEMBERSHIP_CONFLICT" => Some(Self::MembershipConflict),
             _ => None,
         }
     }

@@ -64,6 +64,12 @@ pub struct RequestVoteRequest {
     /// Whether the leader itself requested this election.
     #[prost(bool, tag = "9")]
     pub transfer: bool,
+    /// The sender's commit index, so that the receiver learns of a committed membership.
+    #[prost(uint64, tag = "10")]
+    pub commit_index: u64,
+    /// The term of that entry.
+    #[prost(uint64, tag = "11")]
+    pub commit_term: u64,
 }
 impl ::prost::Name for RequestVoteRequest {
     const NAME: &'static str = "RequestVoteRequest";
@@ -96,6 +102,12 @@ pub struct RequestVoteResponse {
     /// The voter's wall clock in milliseconds since the Unix epoch; 0 if unknown.
     #[prost(uint64, tag = "6")]
     pub clock_ms: u64,
+    /// The sender's commit index, so that the receiver learns of a committed membership.
+    #[prost(uint64, tag = "7")]
+    pub commit_index: u64,
+    /// The term of that entry.
+    #[prost(uint64, tag = "8")]
+    pub commit_term: u64,
 }
 impl ::prost::Name for RequestVoteResponse {
     const NAME: &'static str = "RequestVoteResponse";
@@ -450,6 +462,58 @@ impl ::prost::Name for HandshakeResponse {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/quorate.raft.v1.HandshakeResponse".into()
+    }
+}
+/// Asks to become a member.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JoinRequest {
+    /// The id; 0 for the one that is reserved for `peer_address`, or else an unused one.
+    #[prost(uint64, tag = "1")]
+    pub node_id: u64,
+    /// The UUID of the caller's data directory.
+    #[prost(string, tag = "2")]
+    pub incarnation: ::prost::alloc::string::String,
+    /// The caller's address for peers: `host:port`, at most 512 bytes.
+    #[prost(string, tag = "3")]
+    pub peer_address: ::prost::alloc::string::String,
+    /// The caller's address for clients, likewise.
+    #[prost(string, tag = "4")]
+    pub client_address: ::prost::alloc::string::String,
+    /// The highest feature level that the caller supports.
+    #[prost(uint32, tag = "5")]
+    pub feature_level: u32,
+}
+impl ::prost::Name for JoinRequest {
+    const NAME: &'static str = "JoinRequest";
+    const PACKAGE: &'static str = "quorate.raft.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.raft.v1.JoinRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.raft.v1.JoinRequest".into()
+    }
+}
+/// The response to a JoinRequest.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct JoinResponse {
+    /// The cluster's id.
+    #[prost(string, tag = "1")]
+    pub cluster_id: ::prost::alloc::string::String,
+    /// The caller's id.
+    #[prost(uint64, tag = "2")]
+    pub node_id: u64,
+    /// All members, including the caller.
+    #[prost(message, repeated, tag = "3")]
+    pub members: ::prost::alloc::vec::Vec<super::super::cluster::v1::Member>,
+}
+impl ::prost::Name for JoinResponse {
+    const NAME: &'static str = "JoinResponse";
+    const PACKAGE: &'static str = "quorate.raft.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.raft.v1.JoinResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.raft.v1.JoinResponse".into()
     }
 }
 /// Requests that a follower forwards to the leader.
@@ -1009,6 +1073,29 @@ pub mod raft_service_client {
                 .insert(GrpcMethod::new("quorate.raft.v1.RaftService", "Handshake"));
             self.inner.unary(req, path, codec).await
         }
+        /// Binds an empty disk to a member's id, through the log. Safe to repeat with the same disk.
+        /// ALREADY_EXISTS if the id or the address belongs to a member with another disk.
+        pub async fn join(
+            &mut self,
+            request: impl tonic::IntoRequest<super::JoinRequest>,
+        ) -> std::result::Result<tonic::Response<super::JoinResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.raft.v1.RaftService/Join",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.raft.v1.RaftService", "Join"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Forwards requests from a follower to the leader, in batches.
         pub async fn forward(
             &mut self,
@@ -1160,6 +1247,12 @@ pub mod raft_service_server {
             tonic::Response<super::HandshakeResponse>,
             tonic::Status,
         >;
+        /// Binds an empty disk to a member's id, through the log. Safe to repeat with the same disk.
+        /// ALREADY_EXISTS if the id or the address belongs to a member with another disk.
+        async fn join(
+            &self,
+            request: tonic::Request<super::JoinRequest>,
+        ) -> std::result::Result<tonic::Response<super::JoinResponse>, tonic::Status>;
         /// Server streaming response type for the Forward method.
         type ForwardStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::ForwardResponse, tonic::Status>,
@@ -1483,6 +1576,49 @@ pub mod raft_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = HandshakeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.raft.v1.RaftService/Join" => {
+                    #[allow(non_camel_case_types)]
+                    struct JoinSvc<T: RaftService>(pub Arc<T>);
+                    impl<T: RaftService> tonic::server::UnaryService<super::JoinRequest>
+                    for JoinSvc<T> {
+                        type Response = super::JoinResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::JoinRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as RaftService>::join(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = JoinSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -4,6 +4,42 @@ impl Unary for crate::cluster::v1::StatusRequest {
         service: "quorate.cluster.v1.ClusterService", name: "Status", path: "/quorate.cluster.v1.ClusterService/Status",
     };
 }
+impl Unary for crate::cluster::v1::ListMembersRequest {
+    type Response = crate::cluster::v1::ListMembersResponse;
+    const METHOD: Method = Method {
+        service: "quorate.cluster.v1.ClusterService", name: "ListMembers", path: "/quorate.cluster.v1.ClusterService/ListMembers",
+    };
+}
+impl Unary for crate::cluster::v1::AddMemberRequest {
+    type Response = crate::cluster::v1::AddMemberResponse;
+    const METHOD: Method = Method {
+        service: "quorate.cluster.v1.ClusterService", name: "AddMember", path: "/quorate.cluster.v1.ClusterService/AddMember",
+    };
+}
+impl Unary for crate::cluster::v1::RemoveMemberRequest {
+    type Response = crate::cluster::v1::RemoveMemberResponse;
+    const METHOD: Method = Method {
+        service: "quorate.cluster.v1.ClusterService", name: "RemoveMember", path: "/quorate.cluster.v1.ClusterService/RemoveMember",
+    };
+}
+impl Unary for crate::cluster::v1::ReplaceMemberRequest {
+    type Response = crate::cluster::v1::ReplaceMemberResponse;
+    const METHOD: Method = Method {
+        service: "quorate.cluster.v1.ClusterService", name: "ReplaceMember", path: "/quorate.cluster.v1.ClusterService/ReplaceMember",
+    };
+}
+impl Unary for crate::cluster::v1::PromoteMemberRequest {
+    type Response = crate::cluster::v1::PromoteMemberResponse;
+    const METHOD: Method = Method {
+        service: "quorate.cluster.v1.ClusterService", name: "PromoteMember", path: "/quorate.cluster.v1.ClusterService/PromoteMember",
+    };
+}
+impl Unary for crate::cluster::v1::SetPriorityRequest {
+    type Response = crate::cluster::v1::SetPriorityResponse;
+    const METHOD: Method = Method {
+        service: "quorate.cluster.v1.ClusterService", name: "SetPriority", path: "/quorate.cluster.v1.ClusterService/SetPriority",
+    };
+}
 impl Unary for crate::cluster::v1::StateHashRequest {
     type Response = crate::cluster::v1::StateHashResponse;
     const METHOD: Method = Method {
@@ -280,6 +316,42 @@ impl Unary for crate::lock::v1::ListRequest {
         service: "quorate.lock.v1.LockService", name: "List", path: "/quorate.lock.v1.LockService/List",
     };
 }
+impl Unary for crate::raft::v1::RequestVoteRequest {
+    type Response = crate::raft::v1::RequestVoteResponse;
+    const METHOD: Method = Method {
+        service: "quorate.raft.v1.RaftService", name: "RequestVote", path: "/quorate.raft.v1.RaftService/RequestVote",
+    };
+}
+impl Unary for crate::raft::v1::TimeoutNowRequest {
+    type Response = crate::raft::v1::TimeoutNowResponse;
+    const METHOD: Method = Method {
+        service: "quorate.raft.v1.RaftService", name: "TimeoutNow", path: "/quorate.raft.v1.RaftService/TimeoutNow",
+    };
+}
+impl Unary for crate::raft::v1::HandshakeRequest {
+    type Response = crate::raft::v1::HandshakeResponse;
+    const METHOD: Method = Method {
+        service: "quorate.raft.v1.RaftService", name: "Handshake", path: "/quorate.raft.v1.RaftService/Handshake",
+    };
+}
+impl Unary for crate::raft::v1::JoinRequest {
+    type Response = crate::raft::v1::JoinResponse;
+    const METHOD: Method = Method {
+        service: "quorate.raft.v1.RaftService", name: "Join", path: "/quorate.raft.v1.RaftService/Join",
+    };
+}
+impl Unary for crate::raft::v1::NodeStatusRequest {
+    type Response = crate::raft::v1::NodeStatusResponse;
+    const METHOD: Method = Method {
+        service: "quorate.raft.v1.RaftService", name: "NodeStatus", path: "/quorate.raft.v1.RaftService/NodeStatus",
+    };
+}
+impl Unary for crate::raft::v1::ServeReadRequest {
+    type Response = crate::raft::v1::ServeReadResponse;
+    const METHOD: Method = Method {
+        service: "quorate.raft.v1.RaftService", name: "ServeRead", path: "/quorate.raft.v1.RaftService/ServeRead",
+    };
+}
 impl Unary for crate::session::v1::OpenSessionRequest {
     type Response = crate::session::v1::OpenSessionResponse;
     const METHOD: Method = Method {
@@ -332,35 +404,5 @@ impl Unary for crate::lab::v1::ClearLinkFaultsRequest {
     type Response = crate::lab::v1::ClearLinkFaultsResponse;
     const METHOD: Method = Method {
         service: "quorate.lab.v1.LabService", name: "ClearLinkFaults", path: "/quorate.lab.v1.LabService/ClearLinkFaults",
-    };
-}
-impl Unary for crate::raft::v1::RequestVoteRequest {
-    type Response = crate::raft::v1::RequestVoteResponse;
-    const METHOD: Method = Method {
-        service: "quorate.raft.v1.RaftService", name: "RequestVote", path: "/quorate.raft.v1.RaftService/RequestVote",
-    };
-}
-impl Unary for crate::raft::v1::TimeoutNowRequest {
-    type Response = crate::raft::v1::TimeoutNowResponse;
-    const METHOD: Method = Method {
-        service: "quorate.raft.v1.RaftService", name: "TimeoutNow", path: "/quorate.raft.v1.RaftService/TimeoutNow",
-    };
-}
-impl Unary for crate::raft::v1::HandshakeRequest {
-    type Response = crate::raft::v1::HandshakeResponse;
-    const METHOD: Method = Method {
-        service: "quorate.raft.v1.RaftService", name: "Handshake", path: "/quorate.raft.v1.RaftService/Handshake",
-    };
-}
-impl Unary for crate::raft::v1::NodeStatusRequest {
-    type Response = crate::raft::v1::NodeStatusResponse;
-    const METHOD: Method = Method {
-        service: "quorate.raft.v1.RaftService", name: "NodeStatus", path: "/quorate.raft.v1.RaftService/NodeStatus",
-    };
-}
-impl Unary for crate::raft::v1::ServeReadRequest {
-    type Response = crate::raft::v1::ServeReadResponse;
-    const METHOD: Method = Method {
-        service: "quorate.raft.v1.RaftService", name: "ServeRead", path: "/quorate.raft.v1.RaftService/ServeRead",
     };
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::{
+    cluster::v1 as cluster,
     command::v1::{
         CatalogChanged, Deliveries, Done, Outcome, PutBatchDone, Reason, Refusal, outcome,
     },
@@ -19,6 +20,7 @@ use crate::{
     },
     kv::v1::{CompactResponse, DeleteRangeResponse, PutResponse, TxnResponse},
     lock::v1::{AcquireResponse, BreakResponse, ReleaseResponse},
+    raft::v1 as raft,
     session::v1::{CloseSessionResponse, OpenSessionResponse},
 };
 
@@ -104,6 +106,12 @@ outcomes! {
     config::DeleteResponse => DeleteConfig,
     AppendResponse => Append,
     Done => Done,
+    cluster::AddMemberResponse => AddMember,
+    cluster::RemoveMemberResponse => RemoveMember,
+    cluster::ReplaceMemberResponse => ReplaceMember,
+    cluster::PromoteMemberResponse => PromoteMember,
+    cluster::SetPriorityResponse => SetPriority,
+    raft::JoinResponse => Join,
     CatalogChanged => CatalogChanged,
     PutBatchDone => PutBatch,
     SetStreamLimitsResponse => SetStreamLimits,

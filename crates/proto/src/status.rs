@@ -39,6 +39,7 @@ pub const fn code(reason: Reason) -> Code {
         | Reason::InstanceNotFound
         | Reason::ConfigNotFound
         | Reason::DefinitionNotFound
+        | Reason::MemberNotFound
         | Reason::StreamNotFound
         | Reason::GroupNotFound => Code::NotFound,
         Reason::LockHeld
@@ -55,6 +56,7 @@ pub const fn code(reason: Reason) -> Code {
         | Reason::CatalogFull
         | Reason::QueryFailed
         | Reason::QueryLimit
+        | Reason::MembershipConflict
         | Reason::ClocksDiffer => Code::FailedPrecondition,
         Reason::WaitCancelled => Code::Cancelled,
         Reason::WrongExpectedVersion
@@ -66,6 +68,7 @@ pub const fn code(reason: Reason) -> Code {
         Reason::EventIdExists
         | Reason::GroupExists
         | Reason::DefinitionExists
+        | Reason::MemberExists
         | Reason::ResultNotKept => Code::AlreadyExists,
         Reason::NotLeader | Reason::NoQuorum | Reason::Draining => Code::Unavailable,
         Reason::Overloaded | Reason::NoSpace => Code::ResourceExhausted,

@@ -1,6 +1,6 @@
 //! The commit index: when a leader may advance it, and how a follower does (Raft §5.3, §5.4.2).
 
-use crate::{Raft, Ready, log::cost_bytes, quorum, state::Role};
+use crate::{Membership, Raft, Ready, log::cost_bytes, quorum, state::Role};
 use quorate_types::{LogIndex, Planted, planted};
 
 impl Raft {
@@ -18,7 +18,11 @@ impl Raft {
             let other = || leading.progress.get(&id).map_or(LogIndex::ZERO, |p| p.matched);
             if id == me { durable } else { other() }
         };
-        let Some(reached) = quorum::reached(&self.membership, matched) else { return };
+        let mut reached = quorum::reached(&self.membership, matched);
+        if planted(Planted::LearnerVotes) && !self.membership.is_joint() {
+            reached = quorum::reached(&Membership::of(self.membership.members()), matched);
+        }
+        let Some(reached) = reached else { return };
         let mut own_term = self.log.term(reached) == Some(self.hard.term);
         if planted(Planted::OldTermCommittedByCount) {
             own_term = true;
@@ -36,6 +40,9 @@ impl Raft {
         }
         assert!(index <= self.log.last_index(), "only what is in the log is committed");
         self.hard.commit = index;
+        // Even in an idle group, a restart must not bring back the need for the outgoing voters.
+        self.write.mark |=
+            self.membership.is_joint() && self.log.memberships(before, index).next().is_some();
         let Role::Leader(leading) = &mut self.role else { return };
         let mut next = before.next();
         while next <= index {

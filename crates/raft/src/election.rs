@@ -5,7 +5,7 @@
 //! and lost its term would otherwise collect answers to a campaign that it does not remember.
 
 use crate::{
-    Held, LogMark, Membership, Message, Raft, Ready, TimeoutNow, VoteRequest, VoteResponse,
+    Held, LogMark, Message, Raft, Ready, TimeoutNow, VoteRequest, VoteResponse,
     quorum::{self, VoteResult},
     state::{Campaign, Role},
 };
@@ -61,7 +61,8 @@ impl Raft {
         request: &VoteRequest,
         ready: &mut Ready,
     ) {
-        if let Err(reason) = self.judge_before_term(from, request) {
+        self.hear_commit(request.committed, ready);
+        if let Err(reason) = self.judge_before_term(request) {
             self.answer_vote(from, request, Err(reason), ready);
             return;
         }
@@ -95,6 +96,7 @@ impl Raft {
             return;
         }
         self.clocks.report(from, response.clock, self.now);
+        self.hear_commit(response.committed, ready);
         let echo = response.pre_vote && response.granted;
         if response.term > self.hard.term && !echo {
             // A rejection carries the voter's term, even that of a pre-vote (rule 7).
@@ -204,13 +206,10 @@ impl Raft {
         }
     }
 
-    /// Reasons to reject a request before its term is considered. Such a request changes nothing.
-    fn judge_before_term(&self, from: NodeId, request: &VoteRequest) -> Result<(), &'static str> {
-        // A node without a membership is asked because others know it as a member (rule 4).
-        let joined = self.membership != Membership::default();
-        let stranger = joined && !self.membership.contains(from);
+    /// Reasons to reject a request before its term is considered. Such a request changes no term.
+    /// The membership is no reason: the candidate may know a later one (rule 4, thesis §4.1).
+    fn judge_before_term(&self, request: &VoteRequest) -> Result<(), &'static str> {
         let refused = [
-            (stranger, "not a member"),
             (request.term < self.hard.term, "the term is old"),
             (request.pre_vote && request.term <= self.hard.term, "the term is old"),
             (self.now < self.vote_from && !request.transfer, "just restarted"),
@@ -273,6 +272,7 @@ impl Raft {
             pre_vote: request.pre_vote,
             reason: verdict.err().unwrap_or_default(),
             call: request.call,
+            committed: self.last_committed(),
             clock: self.clocks.of(self.config.id, self.now),
         });
         let mut binds = granted && !request.pre_vote;
@@ -310,7 +310,16 @@ impl Raft {
         transfer: bool,
     ) -> VoteRequest {
         let (last_index, last_term) = (self.log.last_index(), self.log.last_term());
-        VoteRequest { term, last_index, last_term, pre_vote, leader_lost, transfer, call: 0 }
+        VoteRequest {
+            term,
+            last_index,
+            last_term,
+            pre_vote,
+            leader_lost,
+            transfer,
+            committed: self.last_committed(),
+            call: 0,
+        }
     }
 
     fn other_voters(&self) -> Vec<NodeId> {

@@ -61,7 +61,7 @@ pub struct Membership {
     pub voters: BTreeSet<NodeId>,
     /// The voters of the old configuration; empty unless the membership is joint.
     pub outgoing: BTreeSet<NodeId>,
-    /// Members that replicate the log and have no vote.
+    /// Members that replicate the log and have no vote in the new configuration.
     pub learners: BTreeSet<NodeId>,
 }
 

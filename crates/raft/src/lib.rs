@@ -14,7 +14,6 @@ mod invariants;
 mod log;
 mod membership;
 mod message;
-#[cfg(feature = "simulated")]
 mod peers;
 mod progress;
 pub mod quorum;
@@ -35,7 +34,6 @@ pub use message::{
     AppendRequest, AppendResponse, AppendResult, Heartbeat, HeartbeatResponse, Message, TimeoutNow,
     VoteRequest, VoteResponse,
 };
-#[cfg(feature = "simulated")]
 pub use peers::Peer;
 pub use ready::{
     Append, Apply, CampaignReason, Campaigned, Diverged, Held, Input, ProposeOutcome, ReadOutcome,

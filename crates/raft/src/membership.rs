@@ -1,13 +1,65 @@
 //! Membership changes, which take effect when their entry is applied (Raft §6).
 //!
 //! The paper lets them take effect when they are appended. Applying them later keeps truncated
-//! entries from ever having changed a membership. This file proposes only one thing: the end of a
-//! joint membership that a predecessor left open.
+//! entries from ever having changed a membership. The driver says which members it wants;
+//! the core enters the joint membership and leaves it.
+
+use std::collections::BTreeSet;
 
 use crate::{Membership, Payload, Raft, Ready, progress::Progress, state::Role};
-use quorate_types::LogIndex;
+use quorate_types::{LogIndex, NodeId, Planted, Term, planted};
 
 impl Raft {
+    /// Whether this member may append a membership: it leads, an entry of its own term is committed
+    /// (rule 1), it is not handing over, and every membership in its log is applied.
+    #[must_use]
+    pub fn may_change_members(&self) -> bool {
+        let Role::Leader(leading) = &self.role else { return false };
+        let pending = self.log.memberships(self.applied, self.log.last_index()).next().is_some();
+        leading.transfer.is_none() && self.leader_ready() && !pending
+    }
+
+    pub(crate) fn on_change_members(
+        &mut self,
+        voters: BTreeSet<NodeId>,
+        learners: &BTreeSet<NodeId>,
+    ) {
+        if !self.may_change_members() || self.membership.is_joint() || voters.is_empty() {
+            return;
+        }
+        let learners = learners - &voters;
+        let mut next = Membership { voters, learners, outgoing: BTreeSet::new() };
+        if next.voters != self.membership.voters {
+            next.outgoing.clone_from(&self.membership.voters);
+        }
+        if planted(Planted::OneStepChange) {
+            next.outgoing.clear();
+        }
+        if next != self.membership {
+            self.append_own([(Payload::Membership(next), self.log.last_time())]);
+        }
+    }
+
+    /// The last committed entry, for the messages of an election.
+    pub(crate) fn last_committed(&self) -> (LogIndex, Term) {
+        (self.hard.commit, self.log.term(self.hard.commit).unwrap_or_default())
+    }
+
+    /// Learns in an election that a membership is committed (rule 31). Without this, the member with
+    /// the longest log may believe that it has no vote, while the others wait for its vote.
+    pub(crate) fn hear_commit(&mut self, (index, term): (LogIndex, Term), ready: &mut Ready) {
+        if self.is_leader() || index <= self.hard.commit || self.log.term(index) != Some(term) {
+            return;
+        }
+        let changes = self.log.memberships(self.hard.commit, index).any(|at| {
+            let payload = self.log.get(at).map(|entry| &entry.payload);
+            matches!(payload, Some(Payload::Membership(next)) if *next != self.membership)
+        });
+        if changes {
+            self.commit_through(index, ready);
+        }
+    }
+
     /// The state machine has applied up to `applied`: the last membership after `before` takes
     /// effect.
     pub(crate) fn apply_memberships(&mut self, before: LogIndex, ready: &mut Ready) {
@@ -18,7 +70,6 @@ impl Raft {
             ready.role_changed = true;
             self.follow_membership(ready);
         }
-        self.finish_joint();
     }
 
     /// A leader starts to replicate to members that joined and drops those that left. It hands over
@@ -26,6 +77,10 @@ impl Raft {
     fn follow_membership(&mut self, ready: &mut Ready) {
         let me = self.config.id;
         let next = self.log.last_index().next();
+        let campaigns = matches!(self.role, Role::PreCandidate(_) | Role::Candidate(_));
+        if campaigns && !self.membership.is_voter(me) {
+            self.become_follower(self.hard.term, None, ready);
+        }
         let Role::Leader(leading) = &mut self.role else { return };
         leading.progress.retain(|&id, _| self.membership.contains(id));
         for member in self.membership.members().into_iter().filter(|&member| member != me) {
@@ -40,14 +95,9 @@ impl Raft {
         self.confirm_rounds(ready);
     }
 
-    /// Ends a joint membership, whichever leader began it (rule 5), once an entry of this leader's
-    /// own term is committed (rule 1) and no other change is pending.
-    fn finish_joint(&mut self) {
-        let last = self.log.last_index();
-        let pending = self.log.memberships(self.applied, last).next().is_some();
-        let Role::Leader(leading) = &self.role else { return };
-        let free = leading.transfer.is_none() && self.leader_ready();
-        if free && self.membership.is_joint() && !pending {
+    /// Ends a joint membership, whichever leader began it (rule 5).
+    pub(crate) fn finish_joint(&mut self) {
+        if self.membership.is_joint() && self.may_change_members() {
             let voters = self.membership.voters.clone();
             let learners = self.membership.learners.clone();
             let left = Membership { voters, learners, ..Membership::default() };

@@ -40,6 +40,8 @@ pub struct VoteRequest {
     pub transfer: bool,
     /// The transport's number for this call; the answer repeats it.
     pub call: u64,
+    /// The index and term of the sender's last committed entry (rule 31); zero if unknown.
+    pub committed: (LogIndex, Term),
 }
 
 /// Answers a [`VoteRequest`].
@@ -57,6 +59,8 @@ pub struct VoteResponse {
     pub call: u64,
     /// The voter's wall clock; zero if unknown.
     pub clock: LogTime,
+    /// The index and term of the sender's last committed entry (rule 31); zero if unknown.
+    pub committed: (LogIndex, Term),
 }
 
 /// Raft figure 2, AppendEntries; without entries it is a probe.

@@ -1,4 +1,4 @@
-//! A leader's view of the other members, for tests.
+//! A leader's view of the other members.
 
 use crate::{Raft, progress::ProgressState, state::Role};
 use quorate_types::{LogIndex, NodeId};

@@ -1,5 +1,7 @@
 //! The interface of the core: inputs, and the outputs that they produce.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
 use crate::{Entry, HardMark, HardState, LogMark, LogStart, Membership, Message};
@@ -41,6 +43,15 @@ pub enum Input {
         ticket: Ticket,
         /// The new leader; `None` lets this leader choose.
         target: Option<NodeId>,
+    },
+    /// Change to these members; through a joint membership if the voters differ (Raft §6). Ignored
+    /// during another change, or unless [`Raft::may_change_members`](crate::Raft::may_change_members).
+    /// [`Status::membership`] shows the result.
+    ChangeMembers {
+        /// The voters; at least one.
+        voters: BTreeSet<NodeId>,
+        /// The members without a vote.
+        learners: BTreeSet<NodeId>,
     },
     /// The disk is durable up to these marks.
     Persisted {

@@ -224,6 +224,7 @@ impl Raft {
         if ready.diverged.is_some() {
             return;
         }
+        self.lags = true;
         let Some(last) = self.accept(prev_index, prev_term, entries) else {
             let result = self.conflict_at(prev_index);
             ready.messages.push((from, answer(term, result)));
@@ -234,6 +235,7 @@ impl Raft {
         let match_index = last.max(self.hard.commit);
         self.accept_mark(LogMark { leader_term: term, index: match_index });
         self.commit_through(commit.min(last), ready);
+        self.lags = commit > last;
         // While committed entries exceed the limit, the ones after them are kept but not
         // acknowledged yet. Uncommitted entries do not count: a new leader commits nothing before
         // its own first entry, which may be behind many of them.

@@ -34,6 +34,8 @@ pub struct Raft {
     pub(crate) lost: BTreeMap<NodeId, Instant>,
     /// Whether the local disk makes no durable progress.
     pub(crate) stalled: bool,
+    /// Whether the commit index in the last append was beyond its entries.
+    pub(crate) lags: bool,
     /// How long syncs of the disk take.
     pub(crate) syncs: SyncTimes,
     /// The members' wall clocks.

@@ -55,6 +55,7 @@ impl Raft {
             deadline: now.after(timeout),
             lost: BTreeMap::new(),
             stalled: false,
+            lags: false,
             syncs: SyncTimes::default(),
             clocks: Clocks::default(),
             campaign_floor: commit,
@@ -79,6 +80,7 @@ impl Raft {
             }
             Input::Read { ticket } => self.on_read(ticket, ready),
             Input::Transfer { ticket, target } => self.on_transfer(ticket, target, ready),
+            Input::ChangeMembers { voters, learners } => self.on_change_members(voters, &learners),
             Input::Persisted { hard, log } => self.on_persisted(hard, log, ready),
             Input::Applied { index } => self.on_applied(index, ready),
             Input::Purge { through } => self.on_purge(through, ready),
@@ -95,6 +97,7 @@ impl Raft {
         // Timeouts come after the input: a process that was paused handles the messages that
         // arrived in the meantime before it decides that the leader is silent.
         self.on_time(ready);
+        self.finish_joint();
         self.replicate(ready);
         self.hand_over_write(ready);
         self.hand_out_committed(ready);

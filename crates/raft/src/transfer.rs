@@ -13,6 +13,12 @@ use crate::{
 use quorate_types::NodeId;
 
 impl Raft {
+    /// Whether this follower's disk works, and it has all that its leader has reported as committed.
+    #[must_use]
+    pub fn is_fit_to_lead(&self) -> bool {
+        !self.stalled && !self.lags && self.accepted.leader_term == self.hard.term
+    }
+
     pub(crate) fn on_transfer(
         &mut self,
         ticket: Ticket,
@@ -152,13 +158,13 @@ impl Raft {
         }
     }
 
-    /// The voter with the longest matching log; of equals, the one that answered last, then the one
-    /// with the smallest id.
+    /// The remaining voter with the longest matching log; of equals, the one that answered last,
+    /// then the one with the smallest id.
     fn best_target(&self, recent_only: bool) -> Option<NodeId> {
         let Role::Leader(leading) = &self.role else { return None };
         let voters = leading.progress.iter().filter(|(id, progress)| {
             let recent = progress.heard && self.is_recent(progress.contact);
-            self.membership.is_voter(**id) && (recent || !recent_only)
+            self.membership.voters.contains(*id) && (recent || !recent_only)
         });
         voters
             .max_by_key(|(id, progress)| (progress.matched, progress.contact, Reverse(**id)))

@@ -347,6 +347,7 @@ fn open(
     let metrics = options.metrics.clone();
     let transport = PeerTransport::new(Arc::clone(&directory), options);
     let running = node::start(NodeOptions {
+        joined: false,
         directory,
         data,
         listed: config.initial_cluster.keys().copied().collect(),

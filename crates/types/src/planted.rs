@@ -99,6 +99,16 @@ pub enum Planted {
     BudgetNotCounted,
     /// The voters are those of the current command line, whatever the log contains.
     VotersFromCommandLine,
+    /// The voters change in one step, without a joint membership (Raft §6).
+    OneStepChange,
+    /// Learners count in quorums.
+    LearnerVotes,
+    /// A member keeps its membership when it installs a snapshot (rule 3).
+    SnapshotKeepsMembers,
+    /// A member is told to stop while it still votes (rule 32).
+    VoterRetired,
+    /// An empty disk joins under the id of the disk that it replaces (rule 20).
+    NewDiskKeepsId,
     /// Members know each other's disks only from the log, and vote before that (rule 20).
     DiskUnknownUntilRegistered,
     /// A client resumes a watch after a revision of which it received only a part.

@@ -14,7 +14,7 @@ fn nodes(ids: &[u64]) -> BTreeSet<NodeId> {
 fn start(files: &MemoryFiles, head: &Head, listed: &[u64]) -> Result<Restored, Error> {
     let (mut wal, mut groups) = Wal::open(files.clone(), WalOptions::default())?;
     let recovered = groups.remove(&GroupId::SYSTEM).unwrap_or_default();
-    let restored = restore(&mut wal, recovered, head, &nodes(listed));
+    let restored = restore(&mut wal, recovered, head, Some(&nodes(listed)));
     drop(wal);
     files.crash(&mut Rng::new(1));
     restored
@@ -41,21 +41,15 @@ fn every_founder_has_the_members_in_its_log_before_it_speaks() {
 }
 
 #[test]
-fn later_starts_take_the_voters_from_the_log_and_refuse_another_list() {
+fn later_starts_take_the_voters_from_the_log_whatever_is_listed() {
     let files = MemoryFiles::new();
     let founded = start(&files, &Head::default(), &[1, 2, 3]).expect("it founds");
     let applied = Head { membership: founded.membership, ..Head::default() };
     for head in [Head::default(), applied] {
-        let message = refusal(&files, &head, &[1]);
-        assert!(
-            message.contains("names node 1 alone") && message.contains("nodes 1, 2, 3"),
-            "{message}"
-        );
-        let message = refusal(&files, &head, &[1, 2, 3, 4]);
-        assert!(message.contains("names nodes 1, 2, 3, 4, but"), "{message}");
-        let message = refusal(&files, &head, &[]);
-        assert!(message.contains("1=HOST:PORT,2=HOST:PORT,3=HOST:PORT"), "{message}");
-        start(&files, &head, &[1, 2, 3]).expect("the same list");
+        for listed in [&[1][..], &[1, 2, 3, 4], &[]] {
+            let restored = start(&files, &head, listed).expect("the list only has addresses");
+            assert_eq!(restored.membership.voters, nodes(&[1, 2, 3]));
+        }
     }
     let alone = MemoryFiles::new();
     assert!(refusal(&alone, &Head::default(), &[]).contains("found the cluster"));
@@ -84,7 +78,6 @@ fn a_cluster_out_of_a_backup_is_founded_behind_it() {
         );
         assert_eq!(restored.membership.voters, nodes(&[1, 2]));
     }
-    assert!(refusal(&files, &head, &[1]).contains("are nodes 1, 2"));
 }
 
 #[test]

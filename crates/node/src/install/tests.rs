@@ -136,6 +136,7 @@ fn start(dir: &Path) -> Running {
     let (client, peer) = ("127.0.0.1:1".to_owned(), "127.0.0.1:2".to_owned());
     let directory = Directory::new(ME, disk, client, peer, None, Default::default());
     node::start(NodeOptions {
+        joined: false,
         directory: Arc::new(directory),
         data,
         listed: (1..=3).map(NodeId::new).collect(),

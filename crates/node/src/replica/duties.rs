@@ -41,6 +41,7 @@ impl Replica {
         }
         self.introduce(now, time, jobs);
         self.watch_applier(now, jobs);
+        self.follow_roster(now, time, jobs);
         self.shortages.forget_silent(now);
         if self.lessor.leading() {
             self.advance_time(now, time, jobs);
@@ -136,7 +137,13 @@ impl Replica {
     }
 
     /// Proposes a command as the leader; if it is lost, the task is repeated.
-    fn propose_own(&mut self, now: Instant, time: LogTime, op: command::Op, jobs: &mut Jobs) {
+    pub(super) fn propose_own(
+        &mut self,
+        now: Instant,
+        time: LogTime,
+        op: command::Op,
+        jobs: &mut Jobs,
+    ) {
         let command = Command { version: 1, origin: None, op: Some(op) };
         let ticket = self.ticket(Route::Nobody);
         let commands = vec![(ticket, command.encode_to_vec().into())];

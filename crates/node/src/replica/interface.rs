@@ -1,14 +1,14 @@
 //! The interface of a replica: its settings, the events that it handles, and the jobs that it
 //! returns.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{
     calls::{Call, Cancellation, Reply},
     disk_space::Shortage,
     stamps::Sent,
 };
-use quorate_machine::{SessionEffect, SessionInfo};
+use quorate_machine::{Roster, SessionEffect, SessionInfo};
 use quorate_proto::{
     command::v1::{Refusal, command},
     raft::v1::{ForwardRequest, ForwardResponse},
@@ -135,6 +135,8 @@ pub struct Installed {
     pub time: LogTime,
     /// The membership in it.
     pub membership: Membership,
+    /// The roster in it.
+    pub roster: Arc<Roster>,
     /// The sessions in it.
     pub sessions: Vec<SessionInfo>,
     /// The calls of this process that wait in a lock's queue in the new state.
@@ -167,6 +169,8 @@ pub struct AppliedReport {
     pub(crate) timers_left: bool,
     /// How far log time is ahead of the clocks since a repair.
     pub(crate) time_offset: Duration,
+    /// The roster, if it may have changed.
+    pub roster: Option<Arc<Roster>>,
     /// Whether the cluster is founded.
     pub founded: bool,
     /// Whether this node's disk is registered.
@@ -221,6 +225,8 @@ pub enum WalJob {
 pub struct Recovered {
     /// The log, and what is durable beside it.
     pub raft: Restored,
+    /// The roster in the state.
+    pub roster: Arc<Roster>,
     /// The sessions in the state.
     pub sessions: Vec<SessionInfo>,
     /// Whether the cluster is founded.

@@ -1,6 +1,9 @@
 //! The state of a replica. The other files contain the functions that change it.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    sync::Arc,
+};
 
 use super::{interface::ReplicaConfig, log_keeper::LogKeeper};
 use crate::{
@@ -8,7 +11,9 @@ use crate::{
     disk_space::Shortages,
     lessor::Lessor,
     log_clock::LogClock,
+    reconcile::Reconciler,
 };
+use quorate_machine::Roster;
 use quorate_raft::{HardMark, Held, LogMark, Raft, Status, Ticket};
 use quorate_types::{Instant, LogIndex, LogTime, NodeId, SessionId, Term};
 
@@ -42,6 +47,7 @@ pub struct Replica {
     pub(super) retry_at: Instant,
     pub(super) shortages: Shortages,
     pub(super) leaving: Leaving,
+    pub(super) members: Members,
     /// When the applier last reported progress or had nothing to do.
     pub(super) applier_moved_at: Instant,
     pub(super) woken_at: Instant,
@@ -69,6 +75,23 @@ impl Route {
             Self::Nobody => false,
         }
     }
+}
+
+/// The roster, and what this replica has done about it.
+#[derive(Debug, Default)]
+pub(super) struct Members {
+    pub(super) roster: Arc<Roster>,
+    pub(super) reconciler: Reconciler,
+    /// When the roster is next compared with the membership.
+    pub(super) due: Instant,
+    /// The last entry with which this node retired members.
+    pub(super) proposed: (Term, LogIndex),
+    /// Since when in this term the node leads, or is preferred and fit to lead.
+    pub(super) steady: (Term, Instant),
+    /// A commit index that is not known to be applied yet, and when it was seen.
+    pub(super) to_apply: (Instant, LogIndex),
+    /// How often the node has asked to lead without leading for long.
+    pub(super) attempts: u32,
 }
 
 /// The waiters that a stopping node has sent to other nodes.

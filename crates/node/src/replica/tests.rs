@@ -143,6 +143,7 @@ fn rule_18_requests_that_a_snapshot_overtakes_get_an_answer() {
     // The follower is given the others' state; what came of its call went by unseen.
     let head = world.nodes[&other].machine.head().clone();
     let installed = Event::Installed(Installed {
+        roster: Default::default(),
         from: leader,
         term: head.term,
         index: head.index,

@@ -37,6 +37,8 @@ pub fn vote_request_to_pb(
         pre_vote: request.pre_vote,
         leader_lost: request.leader_lost,
         transfer: request.transfer,
+        commit_index: request.committed.0.value(),
+        commit_term: request.committed.1.value(),
     }
 }
 
@@ -57,6 +59,7 @@ pub fn vote_request_from_pb(
         pre_vote: request.pre_vote,
         leader_lost: request.leader_lost,
         transfer: request.transfer,
+        committed: (LogIndex::new(request.commit_index), Term::new(request.commit_term)),
         call,
     };
     Ok((group, request))
@@ -74,6 +77,8 @@ pub fn vote_response_to_pb(
         vote_granted: response.granted,
         pre_vote: response.pre_vote,
         reason: response.reason.to_owned(),
+        commit_index: response.committed.0.value(),
+        commit_term: response.committed.1.value(),
         clock_ms: response.clock.as_millis(),
     }
 }
@@ -87,6 +92,7 @@ pub fn vote_response_from_pb(response: &pb::RequestVoteResponse, call: u64) -> V
         granted: response.vote_granted,
         pre_vote: response.pre_vote,
         reason: if response.vote_granted { "" } else { "refused by the peer" },
+        committed: (LogIndex::new(response.commit_index), Term::new(response.commit_term)),
         call,
         clock: LogTime::from_millis(response.clock_ms),
     }
@@ -425,6 +431,7 @@ mod tests {
         assert_eq!(read, Ok((GROUP, Message::Heartbeat(beat))));
 
         let vote = VoteRequest {
+            committed: (LogIndex::new(3), Term::new(2)),
             term: Term::new(4),
             last_index: LogIndex::new(10),
             last_term: Term::new(3),
@@ -467,6 +474,7 @@ mod tests {
         assert_eq!(append_response_from_pb(&refused), Err("another cluster".to_owned()));
 
         let vote = VoteResponse {
+            committed: (LogIndex::new(3), Term::new(2)),
             term: Term::new(4),
             granted: true,
             pre_vote: true,

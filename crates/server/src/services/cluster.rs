@@ -93,6 +93,48 @@ impl<P: Peers> ClusterService for Cluster<P> {
         Ok(Response::new(StatusResponse { cluster_id, node_id, leader_id, term, nodes }))
     }
 
+    async fn list_members(
+        &self,
+        _: Request<quorate_proto::cluster::v1::ListMembersRequest>,
+    ) -> Result<Response<quorate_proto::cluster::v1::ListMembersResponse>, Status> {
+        Err(Status::unimplemented("members cannot change yet"))
+    }
+
+    async fn add_member(
+        &self,
+        _: Request<quorate_proto::cluster::v1::AddMemberRequest>,
+    ) -> Result<Response<quorate_proto::cluster::v1::AddMemberResponse>, Status> {
+        Err(Status::unimplemented("members cannot change yet"))
+    }
+
+    async fn remove_member(
+        &self,
+        _: Request<quorate_proto::cluster::v1::RemoveMemberRequest>,
+    ) -> Result<Response<quorate_proto::cluster::v1::RemoveMemberResponse>, Status> {
+        Err(Status::unimplemented("members cannot change yet"))
+    }
+
+    async fn replace_member(
+        &self,
+        _: Request<quorate_proto::cluster::v1::ReplaceMemberRequest>,
+    ) -> Result<Response<quorate_proto::cluster::v1::ReplaceMemberResponse>, Status> {
+        Err(Status::unimplemented("members cannot change yet"))
+    }
+
+    async fn promote_member(
+        &self,
+        _: Request<quorate_proto::cluster::v1::PromoteMemberRequest>,
+    ) -> Result<Response<quorate_proto::cluster::v1::PromoteMemberResponse>, Status> {
+        Err(Status::unimplemented("members cannot change yet"))
+    }
+
+    async fn set_priority(
+        &self,
+        _: Request<quorate_proto::cluster::v1::SetPriorityRequest>,
+    ) -> Result<Response<quorate_proto::cluster::v1::SetPriorityResponse>, Status> {
+        Err(Status::unimplemented("members cannot change yet"))
+    }
+
     async fn state_hash(
         &self,
         request: Request<StateHashRequest>,

@@ -10,6 +10,7 @@ mod groups;
 mod locks;
 mod log_time;
 mod matching;
+mod members;
 mod probes;
 pub(crate) mod queries;
 mod raft;
@@ -53,8 +54,10 @@ impl fmt::Display for Broken {
 /// The observations so far.
 #[derive(Debug, Default)]
 pub(crate) struct Checks {
-    /// The actual voters, whatever a node believes.
-    voters: Membership,
+    /// The committed memberships, whatever a node believes.
+    memberships: BTreeMap<LogIndex, Membership>,
+    /// The disk of each member.
+    disks: BTreeMap<u64, String>,
     leaders: BTreeMap<Term, NodeId>,
     /// Every committed entry: its term, and a hash of its content.
     committed: BTreeMap<LogIndex, (Term, u64)>,
@@ -72,6 +75,7 @@ pub(crate) struct Checks {
 impl Checks {
     /// For a cluster of nodes 1 to `nodes`.
     pub(crate) fn new(nodes: u64) -> Self {
-        Self { voters: Membership::of((1..=nodes).map(NodeId::new)), ..Self::default() }
+        let founders = Membership::of((1..=nodes).map(NodeId::new));
+        Self { memberships: [(LogIndex::ZERO, founders)].into(), ..Self::default() }
     }
 }

@@ -49,11 +49,12 @@ impl Checks {
             return Err(Broken::new("applied-grows", message));
         }
         if status.commit > grown.checked {
-            self.committed_by(id, raft, status, grown.checked, durable)?;
+            self.committed_by(id, raft, status, grown, durable)?;
         }
+        self.goes_by_the_log(id, status)?;
         let leads = (status.role == RoleKind::Leader).then_some(status.term);
         if leads.is_some() {
-            self.leads(id, raft, status, durable)?;
+            self.leads(id, raft, status, grown, durable)?;
         }
         // Raft 5.4.2: a node that was the leader before this step and still is can only have
         // committed by counting.
@@ -70,6 +71,17 @@ impl Checks {
         Ok(Grown { hard, applied: status.applied, checked: status.commit, leads })
     }
 
+    /// Whether a quorum agrees, of the membership that a node had before or after its step.
+    fn is_quorum(
+        &self,
+        before: &Grown,
+        after: &Status,
+        agrees: impl Fn(NodeId) -> Option<bool>,
+    ) -> bool {
+        let result = |applied| quorum::vote_result(self.membership_at(applied), &agrees);
+        result(after.applied) == VoteResult::Won || result(before.applied) == VoteResult::Won
+    }
+
     /// The last entry that is known to be committed, with its term.
     pub(crate) fn last_committed(&self) -> (LogIndex, Term) {
         let last = self.committed.last_key_value();
@@ -83,10 +95,10 @@ impl Checks {
         id: NodeId,
         raft: &Raft,
         status: &Status,
-        checked: LogIndex,
+        grown: &Grown,
         durable: &[&DurableLog],
     ) -> Result<(), Broken> {
-        let new = |entry: &&Entry| entry.index > checked && entry.index <= status.commit;
+        let new = |entry: &&Entry| entry.index > grown.checked && entry.index <= status.commit;
         for entry in raft.entries().filter(new) {
             let value = (entry.term, content(entry));
             let Some(known) = self.committed.get(&entry.index) else {
@@ -94,7 +106,7 @@ impl Checks {
                     let place = usize::try_from(node.value()).ok()?.checked_sub(1)?;
                     Some(durable.get(place)?.has(entry.index, entry.term))
                 };
-                if quorum::vote_result(&self.voters, has) != VoteResult::Won {
+                if !self.is_quorum(grown, status, has) {
                     let message = format!(
                         "n{id} considers {:?} of {:?} committed, but it is not on a quorum's disks",
                         entry.index, entry.term
@@ -102,6 +114,9 @@ impl Checks {
                     return Err(Broken::new("committed-is-durable", message));
                 }
                 self.committed.insert(entry.index, value);
+                if let Payload::Membership(membership) = &entry.payload {
+                    self.membership_committed(entry.index, membership)?;
+                }
                 continue;
             };
             if *known != value {
@@ -122,6 +137,7 @@ impl Checks {
         id: NodeId,
         raft: &Raft,
         status: &Status,
+        grown: &Grown,
         durable: &[&DurableLog],
     ) -> Result<(), Broken> {
         let first = !self.leaders.contains_key(&status.term);
@@ -137,7 +153,7 @@ impl Checks {
             let hard = durable.get(usize::try_from(node.value()).ok()?.checked_sub(1)?)?.hard;
             Some(hard.term > status.term || (hard.term, hard.vote) == (status.term, Some(id)))
         };
-        if quorum::vote_result(&self.voters, voted) != VoteResult::Won {
+        if !self.is_quorum(grown, status, voted) {
             let message =
                 format!("n{id} leads {:?} without a quorum of durable votes", status.term);
             return Err(Broken::new("votes-are-durable", message));

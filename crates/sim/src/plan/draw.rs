@@ -25,6 +25,8 @@ pub(crate) const DOCUMENTS_FROM: u64 = 2_000;
 const PUBLICATIONS: u64 = 40;
 /// From this seed on, some plans have persistent queries.
 pub(crate) const QUERIES_FROM: u64 = 3_000;
+/// From this seed on, some plans change the members.
+pub(crate) const MEMBERS_FROM: u64 = 4_000;
 /// The start of the faults: the cluster exists by then.
 const FAULTS_FROM_MS: u64 = 1_500;
 /// The number of intents if each write takes a second.
@@ -35,6 +37,9 @@ const INTENTS_OF_SLOW_DISKS: usize = 120;
 pub fn draw(seed: u64) -> Plan {
     let root = Rng::new(seed);
     let mut settings = settings(seed, &mut root.stream("settings"));
+    if seed >= MEMBERS_FROM && matches!(seed % 5, 0 | 3) {
+        (settings.founders, settings.nodes) = (settings.nodes, super::file::NODES_MAX);
+    }
     let slow = slow_disks(&mut settings, &mut root.stream("slow disks"));
     let families = families(&mut root.stream("families"));
     let mut faults = Vec::new();
@@ -53,6 +58,11 @@ pub fn draw(seed: u64) -> Plan {
     faults.extend(misled(&settings, &mut root.stream("misled")));
     spare_a_majority(&settings, &mut faults);
     faults.extend(wrong_clocks(&mut settings, &mut root.stream("wrong clocks")));
+    if settings.founders > 0 {
+        // Any node may come to be a majority. The operator destroys disks when one can be spared.
+        (settings.skew_ms, settings.drift_ppm) = (Vec::new(), Vec::new());
+        faults.retain(|it| !it.fault.loses_disk() && !matches!(it.fault, Fault::Jump { .. }));
+    }
     // After a repair of log time, requests with ids from the wrong clocks may be applied again.
     let is_repaired = faults.iter().any(|timed| matches!(timed.fault, Fault::RepairTime { .. }));
     let forgets = &mut root.stream("forgets");
@@ -115,6 +125,7 @@ fn settings(seed: u64, rng: &mut Rng) -> Settings {
         quorate_plan: VERSION,
         seed,
         nodes,
+        founders: 0,
         readers: rng.below(3),
         faults_until_ms: 29_500 + rng.below(5_000),
         heartbeat_ms,

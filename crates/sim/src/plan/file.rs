@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// The maximum number of nodes.
-const NODES_MAX: u64 = 7;
+pub(super) const NODES_MAX: u64 = 9;
 
 /// The maximum duration in a plan, in milliseconds.
 pub(crate) const SPAN_MS_MAX: u64 = 3_600_000;

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use contenders::CONTENDERS_FROM;
 pub use draw::draw;
 #[cfg(test)]
-pub(crate) use draw::{DOCUMENTS_FROM, PROBES_FROM, QUERIES_FROM, SMALL_LIMITS_FROM};
+pub(crate) use draw::{DOCUMENTS_FROM, MEMBERS_FROM, PROBES_FROM, QUERIES_FROM, SMALL_LIMITS_FROM};
 pub use fault::{DiskFault, Fault, FaultFamily, LEADER};
 pub use file::PlanError;
 pub(crate) use file::SPAN_MS_MAX;
@@ -47,8 +47,12 @@ pub struct Settings {
     pub quorate_plan: u32,
     /// The seed for all details that the plan does not specify.
     pub seed: u64,
-    /// The number of initial nodes, from 1 to 7.
+    /// The number of nodes, from 1 to 9.
     pub nodes: u64,
+    /// If not 0, only this many nodes found the cluster. An operator then lets the others join,
+    /// removes members, destroys and replaces disks, and sets priorities.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub founders: u64,
     /// The number of watches, and the number of subscriptions.
     pub readers: u64,
     /// When faults stop, in simulated milliseconds.
@@ -103,6 +107,11 @@ const fn is_zero(number: &u64) -> bool {
 }
 
 impl Settings {
+    /// How many nodes found the cluster.
+    pub(crate) fn founding_nodes(&self) -> u64 {
+        if self.founders == 0 { self.nodes } else { self.founders.min(self.nodes) }
+    }
+
     /// The configuration of the nodes' state machines.
     pub(crate) fn machine(&self) -> MachineConfig {
         MachineConfig {

@@ -6,7 +6,10 @@
 
 use crate::{
     Broken,
-    plan::{CONTENDERS_FROM, DOCUMENTS_FROM, PROBES_FROM, QUERIES_FROM, SMALL_LIMITS_FROM, draw},
+    plan::{
+        CONTENDERS_FROM, DOCUMENTS_FROM, MEMBERS_FROM, PROBES_FROM, QUERIES_FROM,
+        SMALL_LIMITS_FROM, draw,
+    },
     run,
 };
 use quorate_types::{Planted, Planting};
@@ -88,8 +91,33 @@ planted! {
     a_position_ahead_of_its_view: PositionAheadOfView within 12 by ["projection-replay"];
     a_batch_that_drops_a_report: BatchDropsSpace within 80 by ["forwards-are-whole"];
     an_expiry_that_overtakes_a_renewal: ExpiryOvertakesRenewal within 30 by ["renewed-in-time", "session-lives", "session-lost", "session-ended"];
-    voters_that_the_command_line_names: VotersFromCommandLine within 12 by ["votes-are-durable", "committed-is-durable"];
+    voters_that_the_command_line_names: VotersFromCommandLine within 12 by ["members-from-the-log", "votes-are-durable", "committed-is-durable"];
     a_snapshot_that_keeps_the_old_suffix: SnapshotKeepsSuffix within 80 by ["panic, terms never go back along the log", "log-matching", "committed-never-changes"];
+}
+
+#[test]
+fn a_change_of_voters_in_one_step() {
+    finds(Planted::OneStepChange, MEMBERS_FROM, 30, &["quorums-overlap"]);
+}
+
+#[test]
+fn a_learner_that_votes() {
+    finds(Planted::LearnerVotes, MEMBERS_FROM, 30, &["committed-is-durable"]);
+}
+
+#[test]
+fn a_snapshot_that_keeps_the_old_members() {
+    finds(Planted::SnapshotKeepsMembers, MEMBERS_FROM, 30, &["members-from-the-log"]);
+}
+
+#[test]
+fn a_voter_that_is_told_to_stop() {
+    finds(Planted::VoterRetired, MEMBERS_FROM, 30, &["voters-stay"]);
+}
+
+#[test]
+fn a_new_disk_under_an_old_id() {
+    finds(Planted::NewDiskKeepsId, MEMBERS_FROM, 30, &["one-disk-an-id"]);
 }
 
 #[test]

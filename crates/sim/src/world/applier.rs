@@ -104,6 +104,8 @@ impl World {
         let view = View::new(process.store.snapshot());
         self.checks.changed(entries, &applied, &view)?;
         crate::invariants::check_documents(&applied, &view)?;
+        self.checks.members_changed(&applied, &view)?;
+        let members = applied.members_changed || head.membership != before.membership;
         self.checks.appended_once(&applied)?;
         self.readers.replay.add(&applied.events);
         self.checks.distributed(&before, entries, &applied, &view)?;
@@ -114,8 +116,10 @@ impl World {
         let report = complete(applied, &before, &process.feed, own, &mut told);
         let (report, learned) = {
             let mut report = report;
-            let learned = learn(&view, &process.directory).expect("memory is readable");
-            if let Learned::Members { registered, .. } = learned {
+            let learned =
+                members.then(|| learn(&view, &process.directory).expect("memory is readable"));
+            if let Some(Learned::Members { registered, .. }) = learned {
+                report.roster = Some(process.directory.roster());
                 (report.founded, report.registered) = (true, registered);
             }
             (report, learned)
@@ -129,7 +133,7 @@ impl World {
             }
         }
         self.nodes[node].cluster = cluster;
-        if let Learned::Foreign(message) = learned {
+        if let Some(Learned::Foreign(message)) = learned {
             return Err(Broken::new("one-cluster", message));
         }
         self.tell(|| format!("n{}: applied through {:?}", node + 1, head.index));
@@ -224,6 +228,7 @@ impl World {
             last_term: head.term,
             time: head.time,
             membership: head.membership.clone(),
+            roster: process.directory.roster(),
             sessions: view.sessions().expect("memory is readable"),
             waiting: view.waiting_calls(id, process.name).expect("memory is readable"),
             founded,

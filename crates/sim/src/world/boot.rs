@@ -60,11 +60,6 @@ impl World {
                 self.wake(node, Duration::ZERO);
                 Ok(())
             }
-            Err(node::Error::Members(error)) if self.nodes[node].listed.is_some() => {
-                self.note(Some(node), &format!("refuses to start: {error}"));
-                self.counts.count("wrong members refused");
-                Ok(())
-            }
             Err(error) => self.cannot_start(node, &error),
         }
     }
@@ -108,10 +103,11 @@ impl World {
         let settings = &self.plan.settings;
         let segment_bytes = settings.segment_bytes;
         let options = WalOptions { segment_bytes, salt: 0x5eed, ..WalOptions::default() };
-        let peers = (1..=settings.nodes).map(|id| (NodeId::new(id), Peer::default())).collect();
+        let founders = settings.founding_nodes();
+        let peers = (1..=founders).map(|id| (NodeId::new(id), Peer::default())).collect();
         let config = settings.machine();
         let me = &mut self.nodes[node];
-        let members = || (1..=settings.nodes).map(NodeId::new).collect();
+        let members = || (1..=founders).map(NodeId::new).collect();
         let listed = me.listed.clone().unwrap_or_else(members);
         me.boots += 1;
         me.paused_until = None;
@@ -121,13 +117,17 @@ impl World {
         me.store = Arc::clone(&store);
         let shared: Arc<dyn Store> = Arc::clone(&store) as Arc<dyn Store>;
         let machine = Machine::open(shared, config)?;
-        let restored = restore(&mut wal, recovered, machine.head(), &listed)?;
+        let restored = restore(
+            &mut wal,
+            recovered,
+            machine.head(),
+            ((node as u64) < founders).then_some(&listed),
+        )?;
         me.durable.restored(&restored);
         let id = NodeId::new(node as u64 + 1);
         let incarnation = Incarnation::new(me.incarnation);
         let directory =
             Directory::new(id, incarnation, String::new(), String::new(), me.cluster, peers);
-        directory.start_with(restored.membership.voters.clone());
         directory.remember(me.disks.clone());
         let view = View::new(machine.store().snapshot());
         let (founded, registered) = match learn(&view, &directory)? {
@@ -135,9 +135,11 @@ impl World {
             Learned::Nothing => (false, false),
             Learned::Foreign(message) => return Err(node::Error::Fatal(message)),
         };
+        directory.start_with(restored.membership.voters.clone());
         me.cluster = directory.cluster_id();
         let recovered = Recovered {
             raft: restored,
+            roster: directory.roster(),
             sessions: view.sessions()?,
             founded,
             registered,

@@ -47,11 +47,14 @@ impl World {
                 if waited > LATE {
                     self.clients.hurry();
                 }
-                if self.clients.all_done() && self.analyst.is_none() && self.leader().is_some() {
+                let done = self.clients.all_done() && self.analyst.is_none();
+                if done && self.leader().is_some() && self.members_are_settled() {
                     self.begin_audit();
                     self.phase = Phase::Audit { since: self.now };
                 } else if waited > HEALS {
-                    return Err(self.does_not_heal("a leader, and all answers and results"));
+                    return Err(self.does_not_heal(
+                        "a leader, and all answers, results and changes of members",
+                    ));
                 }
             }
             Phase::Audit { since } => {
@@ -100,7 +103,7 @@ impl World {
                     process.feed.head().index
                 )
             }
-            None if node.lost => format!("n{} lost its disk", at + 1),
+            None if node.lost => format!("n{} is gone", at + 1),
             None => format!("n{} is not running", at + 1),
         };
         let nodes: Vec<String> = self.nodes.iter().enumerate().map(stand).collect();
@@ -238,7 +241,7 @@ impl World {
             |fault: &Fault| matches!(fault, Fault::Wipe { .. } | Fault::BitFlip { .. });
         let lost = self.nodes.iter().any(|node| node.lost);
         let may = self.plan.faults.iter().any(|timed| asked_away(&timed.fault));
-        if lost && !may {
+        if lost && !may && self.plan.settings.founders == 0 {
             return Err(Broken::new("disk-opens", "a node lost its disk that no fault took"));
         }
         Ok(())

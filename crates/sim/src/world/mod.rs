@@ -15,6 +15,7 @@ mod faults;
 mod links;
 mod net;
 mod node;
+mod operator;
 mod owners;
 mod probes;
 mod projections;
@@ -65,7 +66,7 @@ impl World {
             readers: Readers::new(&plan.settings, &rng),
             recorder: Recorder::new(format!("simulation of seed {}", plan.settings.seed))
                 .compacting(),
-            checks: Checks::new(plan.settings.nodes),
+            checks: Checks::new(plan.settings.founding_nodes()),
             speeds: Speeds::of(&plan.settings.drift_ppm),
             promises: Promises::new(&plan.settings),
             analyst: plan.settings.queries.then(|| Analyst {
@@ -101,6 +102,7 @@ impl World {
         if world.analyst.is_some() {
             world.after(Duration::ZERO, WorldEvent::QueriesDue);
         }
+        world.begin_operator(rng.stream("operator"));
         world.begin_clients();
         world.begin_readers();
         let until = Duration::from_millis(world.plan.settings.faults_until_ms);
@@ -143,6 +145,7 @@ impl World {
             WorldEvent::Connects { a, b, epoch } => self.connects(a, b, epoch),
             WorldEvent::Client { client, due } => self.client_due(client, due)?,
             WorldEvent::InstanceDue(rng) => self.instance_due(rng),
+            WorldEvent::OperatorDue(operator) => self.operator_due(operator)?,
             WorldEvent::QueriesDue => self.queries_due()?,
             WorldEvent::Proposes { node, op } => self.propose_late(node, *op),
             WorldEvent::GivesUp { boot, sequence } => self.gives_up(boot, sequence),

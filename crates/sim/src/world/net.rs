@@ -206,10 +206,11 @@ impl World {
         true
     }
 
-    /// Whether the receiver accepts the sender's identity (rule 20). Only a wiped disk can be
-    /// rejected.
+    /// Whether the receiver accepts the sender's identity (rule 20). Only a wiped disk or a removed
+    /// member can be rejected.
     fn is_known(&mut self, from: usize, to: usize) -> bool {
-        if !self.nodes[from].wiped && !self.nodes[to].wiped {
+        let wiped = self.nodes[from].wiped || self.nodes[to].wiped;
+        if !wiped && self.plan.settings.founders == 0 {
             return true;
         }
         let (Some(sender), Some(receiver)) = (&self.nodes[from].process, &self.nodes[to].process)
@@ -219,6 +220,9 @@ impl World {
         let identity = sender.directory.identity(NodeId::new(to as u64 + 1));
         let Err(message) = receiver.directory.check(Some(&identity)) else { return true };
         self.tell(|| format!("n{} refuses n{}: {message}", to + 1, from + 1));
+        if !wiped {
+            return false;
+        }
         self.counts.count("wiped disk refused");
         self.nodes[from].refused_by.insert(to);
         // A node that is rejected by a majority ends.

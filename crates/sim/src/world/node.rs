@@ -53,7 +53,7 @@ pub(super) struct Node {
     /// The number of process starts.
     pub(super) boots: u64,
     pub(super) process: Option<Box<Process>>,
-    /// Its disk is permanently lost, so it is not started again.
+    /// It is not started: its disk is lost for good, it was removed, or it has not joined yet.
     pub(super) lost: bool,
     /// Its disk was damaged by a fault.
     pub(super) damaged: bool,
@@ -147,7 +147,7 @@ impl Node {
             in_flight: Vec::new(),
             boots: 0,
             process: None,
-            lost: false,
+            lost: id > settings.founding_nodes(),
             damaged: false,
             wiped: false,
             refused_by: BTreeSet::new(),

@@ -1,6 +1,9 @@
 //! The state of a simulation, and the events that change it.
 
-use std::{cmp::Reverse, collections::BinaryHeap};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeSet, BinaryHeap},
+};
 
 use crate::{
     Counts,
@@ -9,7 +12,7 @@ use crate::{
     plan::Plan,
 };
 use quorate_proto::command::v1::command::Op;
-use quorate_types::{Instant, Rng};
+use quorate_types::{Instant, NodeId, Rng};
 
 use super::{
     actors::{Clients, Due},
@@ -55,12 +58,26 @@ pub(super) enum WorldEvent {
     InstanceDue(Rng),
     /// The persistent queries and their user take a turn.
     QueriesDue,
+    /// The operator looks at the members, and may change them.
+    OperatorDue(Box<Operator>),
     /// A node proposes a command that was delayed.
     Proposes { node: usize, op: Box<Op> },
     /// A reader polls for changes.
     Reader { reader: usize },
     /// The next check whether the current phase is complete.
     Phase,
+}
+
+/// Someone who changes the members.
+#[derive(Debug)]
+pub(super) struct Operator {
+    pub(super) rng: Rng,
+    /// The nodes that have asked to join, or are about to.
+    pub(super) invited: BTreeSet<NodeId>,
+    /// The members whose removal or replacement was requested, with whatever outcome.
+    pub(super) dismissed: BTreeSet<NodeId>,
+    /// The member whose disk was destroyed, until it is removed.
+    pub(super) broken: Option<NodeId>,
 }
 
 #[derive(Debug)]

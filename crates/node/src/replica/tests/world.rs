@@ -402,6 +402,7 @@ impl Node {
         configure(&mut config);
         let recovered = Recovered {
             raft: Restored { membership: founders(), ..Restored::default() },
+            roster: Arc::default(),
             sessions: Vec::new(),
             founded: false,
             registered: false,
@@ -440,6 +441,7 @@ impl Node {
         };
         Recovered {
             raft,
+            roster: Arc::default(),
             sessions: view.sessions().expect("the store works"),
             founded: self.is_founded(),
             registered: self.is_registered(),
@@ -460,6 +462,7 @@ impl Node {
             last_term: head.term,
             time: head.time,
             membership: founders(),
+            roster: Arc::default(),
             sessions: view.sessions().expect("the store works"),
             waiting: view.waiting_calls(own, self.boot).expect("the store works"),
             founded: self.is_founded(),

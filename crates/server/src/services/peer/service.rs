@@ -90,7 +90,7 @@ impl PeerService {
                     vote_granted: false,
                     pre_vote,
                     reason,
-                    clock_ms: 0,
+                    ..RequestVoteResponse::default()
                 });
             }
         };
@@ -220,6 +220,13 @@ impl RaftService for PeerService {
         let client_address = directory.client_address.clone();
         let identity = Some(directory.identity(from));
         Ok(Response::new(HandshakeResponse { identity, client_address }))
+    }
+
+    async fn join(
+        &self,
+        _: Request<quorate_proto::raft::v1::JoinRequest>,
+    ) -> Result<Response<quorate_proto::raft::v1::JoinResponse>, Status> {
+        Err(Status::unimplemented("nodes cannot join yet"))
     }
 
     async fn forward(

@@ -358,6 +358,7 @@ async fn a_killed_peer_is_reported_at_once_and_found_again() {
 async fn a_vote_is_answered_when_the_voter_answers() {
     let (mut one, mut two) = pair().await;
     let request = VoteRequest {
+        committed: Default::default(),
         term: TERM,
         last_index: LogIndex::new(9),
         last_term: Term::new(6),
@@ -372,6 +373,7 @@ async fn a_vote_is_answered_when_the_voter_answers() {
     assert_eq!((from, VoteRequest { call: 41, ..arrived.clone() }), (ONE, request));
 
     let vote = VoteResponse {
+        committed: Default::default(),
         term: TERM,
         granted: true,
         pre_vote: true,

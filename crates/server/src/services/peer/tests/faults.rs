@@ -147,6 +147,7 @@ async fn messages_of_raft_overtake_each_other_and_none_is_lost() {
 async fn votes_are_lost_at_either_end() {
     let (one, mut two) = lab_pair().await;
     let request = VoteRequest {
+        committed: Default::default(),
         term: TERM,
         last_index: LogIndex::ZERO,
         last_term: Term::ZERO,

@@ -295,6 +295,7 @@ fn votes_and_what_is_forwarded_are_answered_and_a_lost_vote_is_no_refusal() {
         one.connected().await;
         let request = |call| {
             Message::VoteRequest(VoteRequest {
+                committed: Default::default(),
                 term: TERM,
                 last_index: LogIndex::new(9),
                 last_term: Term::new(6),
@@ -307,8 +308,15 @@ fn votes_and_what_is_forwarded_are_answered_and_a_lost_vote_is_no_refusal() {
         one.send(request(41));
         let Message::VoteRequest(asked) = two.message().await else { panic!("not a vote") };
         let (term, call) = (TERM, asked.call);
-        let vote =
-            VoteResponse { term, granted: true, pre_vote: true, reason: "", call, clock: CLOCK };
+        let vote = VoteResponse {
+            term,
+            committed: Default::default(),
+            granted: true,
+            pre_vote: true,
+            reason: "",
+            call,
+            clock: CLOCK,
+        };
         two.send(Message::VoteResponse(vote.clone()));
         let answer = Message::VoteResponse(VoteResponse { call: 41, ..vote.clone() });
         assert_eq!(one.message().await, answer);
