@@ -101,3 +101,6 @@ impl Reconciler {
         heirs.max_by_key(rank).map(|peer| Step::HandOver(peer.id))
     }
 }
+
+#[cfg(test)]
+mod tests;
