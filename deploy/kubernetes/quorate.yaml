@@ -5,9 +5,9 @@ kind: StatefulSet
 metadata:
   name: quorate
 spec:
-  # The members cannot change after the first start. Do not scale.
+  # Read docs/operations.md before you scale.
   replicas: 3
-  # A pod's index is its node id, which is at least 1.
+  # A founding pod's index is its node id, which is at least 1.
   ordinals:
     start: 1
   serviceName: quorate-nodes
@@ -60,12 +60,16 @@ spec:
               value: quorate-nodes.$(NAMESPACE).svc
           args:
             - node
-            - --id=$(INDEX)
             # The root of a volume may contain lost+found.
             - --data-dir=/var/lib/quorate/data
+            # After the first start, exchange the next three arguments for
+            #   --join=quorate-1.$(DOMAIN):7411,quorate-2.$(DOMAIN):7411,quorate-3.$(DOMAIN):7411
+            # A pod whose volume is lost then returns after `quorate cluster replace ID`.
+            - --id=$(INDEX)
             - --bootstrap
             - --initial-cluster=1=quorate-1.$(DOMAIN):7411,2=quorate-2.$(DOMAIN):7411,3=quorate-3.$(DOMAIN):7411
             - --advertise=quorate-$(INDEX).$(DOMAIN):7401
+            - --peer-advertise=quorate-$(INDEX).$(DOMAIN):7411
             - --listen=0.0.0.0:7401
             - --peer-listen=0.0.0.0:7411
             - --admin-listen=0.0.0.0:7421

@@ -1,4 +1,4 @@
-//! `quorate cluster`: leadership, comparison of the nodes' state, backups, log time.
+//! `quorate cluster`: members, leadership, comparison of the nodes' state, backups, log time.
 
 use clap::{Args, Subcommand};
 
@@ -6,6 +6,7 @@ use crate::cli::{
     Error, OutputFormat,
     context::Context,
     json,
+    members::MembersCommand,
     snapshot::SnapshotCommand,
     table::{self, Cell, Paint, Table},
 };
@@ -17,6 +18,9 @@ use quorate_proto::cluster::v1::{
 /// `quorate cluster`.
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
+    /// The commands that list and change the members.
+    #[command(flatten)]
+    Members(MembersCommand),
     /// Transfer leadership to another node
     #[command(
         after_help = "Examples:\n  quorate cluster transfer\n  quorate cluster transfer --to 2"
@@ -54,6 +58,7 @@ pub struct HashArgs {
 impl ClusterCommand {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Error> {
         match self {
+            Self::Members(command) => command.run(context).await,
             Self::Transfer(args) => transfer(context, args).await,
             Self::Hash(args) => hash(context, args).await,
             Self::Snapshot(command) => command.run(context).await,

@@ -42,6 +42,8 @@ pub(crate) struct Context {
     /// The CA that is trusted because it was found beside the endpoints file, not because of a
     /// flag.
     pub(crate) found_ca: Option<PathBuf>,
+    /// The directory of `up`, if the endpoints come from there.
+    pub(crate) up_dir: Option<PathBuf>,
     tls: Option<Tls>,
 }
 
@@ -83,16 +85,25 @@ impl Context {
         let found_ca = beside.filter(|_| !named);
         let tls = tls(globals, &file, found_ca.as_ref())?;
         let timeout = globals.timeout.or(file.timeout).unwrap_or(TIMEOUT_DEFAULT);
-        let client = dial(&endpoints, timeout, tls.as_ref());
+        let up_dir =
+            written.parent().filter(|_| given.is_none() && written.exists()).map(Path::to_owned);
+        // Endpoints that the user gives are the only ones: registered addresses may be unreachable
+        // from this machine.
+        let client = dial(&endpoints, timeout, tls.as_ref(), up_dir.is_some());
         let client = client.map_err(|error| Error::Usage(error.to_string()))?;
         let show = Show::new(globals.output.or(file.output).unwrap_or_default());
-        Ok(Self { client, show, endpoints, found_ca, tls })
+        Ok(Self { client, show, endpoints, found_ca, up_dir, tls })
     }
 
     /// A client with other endpoints, or another order of them, and the same certificates and
     /// timeout.
     pub(crate) fn client_of(&self, endpoints: &[String]) -> Result<Client, Error> {
-        Ok(dial(endpoints, self.client.timeout(), self.tls.as_ref())?)
+        Ok(dial(endpoints, self.client.timeout(), self.tls.as_ref(), false)?)
+    }
+
+    /// The same for a client that also finds the other nodes, so that it outlives its endpoints.
+    pub(crate) fn following(&self, endpoints: &[String]) -> Result<Client, Error> {
+        Ok(dial(endpoints, self.client.timeout(), self.tls.as_ref(), true)?)
     }
 }
 
@@ -100,9 +111,9 @@ fn dial(
     endpoints: &[String],
     timeout: Duration,
     tls: Option<&Tls>,
+    discover: bool,
 ) -> Result<Client, client::Error> {
-    // Use only the endpoints given: registered addresses may be unreachable from this machine.
-    let builder = Client::builder().endpoints(endpoints).timeout(timeout).discover(false);
+    let builder = Client::builder().endpoints(endpoints).timeout(timeout).discover(discover);
     match tls {
         Some(tls) => builder.tls(tls.clone()).build(),
         None => builder.build(),

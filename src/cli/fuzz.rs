@@ -84,6 +84,7 @@ fn fuzz_answers_shown() {
             event::DescribeStreamResponse event::SetStreamLimitsResponse event::TrimStreamResponse
             event::DeleteStreamResponse cluster::StatusResponse cluster::StateHashResponse
             cluster::TransferLeadershipResponse cluster::RepairTimeResponse
+            cluster::ListMembersResponse cluster::AddMemberResponse
             cluster::SnapshotSummary);
     });
 }

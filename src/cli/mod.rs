@@ -26,6 +26,7 @@ mod json;
 mod kv;
 mod lab;
 mod lock;
+mod members;
 mod node;
 mod run;
 mod service;

@@ -21,10 +21,11 @@ const TLS: &str = "TLS options; files are reloaded when they change and on SIGHU
 /// Flags of `node`.
 #[derive(Clone, Debug, Args)]
 #[command(
-    after_help = "Example: the first of three nodes of a new cluster; all get the same --initial-cluster\n  quorate node --id 1 --data-dir n1 --listen 127.0.0.1:7401 --peer-listen 127.0.0.1:7411 \\\n    --admin-listen 127.0.0.1:7421 --bootstrap \\\n    --initial-cluster 1=127.0.0.1:7411,2=127.0.0.1:7412,3=127.0.0.1:7413\n\nThe list creates the cluster at the first start. Later starts read the peers' addresses from it; a list\nwith other members is rejected.\n\nA --config file has the flags' names with underscores, in the table [node]:\n  [node]\n  data_dir = \"n1\"\n\n  [client]\n  endpoints = [\"127.0.0.1:7401\"]"
+    after_help = "Example: the first of three nodes of a new cluster; all get the same --initial-cluster\n  quorate node --id 1 --data-dir n1 --listen 127.0.0.1:7401 --peer-listen 127.0.0.1:7411 \\\n    --admin-listen 127.0.0.1:7421 --bootstrap \\\n    --initial-cluster 1=127.0.0.1:7411,2=127.0.0.1:7412,3=127.0.0.1:7413\n\nThe list creates the cluster at the first start. Later starts do not need it.\n\nExample: a fourth node for that cluster\n  quorate node --data-dir n4 --listen 127.0.0.1:7404 --peer-listen 127.0.0.1:7414 \\\n    --admin-listen 127.0.0.1:7424 --join 127.0.0.1:7411\n\nA --config file has the flags' names with underscores, in the table [node]:\n  [node]\n  data_dir = \"n1\"\n\n  [client]\n  endpoints = [\"127.0.0.1:7401\"]"
 )]
 pub struct NodeArgs {
-    /// Node id: 1 or more, unique in the cluster, never changed
+    /// Node id, unique in the cluster; required with --bootstrap. 0 is the id in the data directory,
+    /// or with --join one that the cluster assigns [default: 0]
     #[arg(long, env = "QUORATE_ID", hide_env_values = true)]
     id: Option<u64>,
     /// Directory for the node's data
@@ -64,10 +65,13 @@ pub struct NodeArgs {
     /// Create a new cluster if the data directory is empty
     #[arg(long, env = "QUORATE_BOOTSTRAP", hide_env_values = true)]
     bootstrap: bool,
-    /// All members and their peer addresses; the same on every node and at every start
+    /// The founding members and their peer addresses; the same on each of them
     #[arg(long, value_name = "ID=HOST:PORT,...", env = "QUORATE_INITIAL_CLUSTER")]
     #[arg(hide_env_values = true)]
     initial_cluster: Option<String>,
+    /// Join the cluster of these members (peer addresses) if the data directory is empty
+    #[arg(long, value_name = "HOST:PORT,...", env = "QUORATE_JOIN", hide_env_values = true)]
+    join: Option<String>,
     /// Create the cluster from a backup; needs --bootstrap and the same file on every initial node
     #[arg(long, value_name = "FILE", env = "QUORATE_RESTORE", hide_env_values = true)]
     restore: Option<PathBuf>,
@@ -253,6 +257,7 @@ impl NodeArgs {
             dns_domain: self.dns_domain,
             bootstrap: self.bootstrap.then_some(true),
             initial_cluster: self.initial_cluster,
+            join: self.join,
             restore: self.restore,
             insecure_listen: self.insecure_listen.then_some(true),
             log_format: self.log_format.map(|format| match format {

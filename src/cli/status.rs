@@ -6,10 +6,13 @@ use tokio::time::{Instant, interval_at};
 use crate::cli::{
     Error, OutputFormat,
     context::Context,
+    members::state_name,
     show::say,
     table::{Cell, Paint, Table, id, optional},
 };
-use quorate_proto::cluster::v1::{Alarm, NodeStatus, Role, StatusRequest, StatusResponse};
+use quorate_proto::cluster::v1::{
+    Alarm, ListMembersRequest, Member, MemberState, NodeStatus, Role, StatusRequest, StatusResponse,
+};
 use quorate_types::Duration;
 
 /// The refresh interval of `--watch`.
@@ -33,22 +36,35 @@ impl StatusArgs {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Error> {
         if !self.watch {
             let answer = context.client.cluster().status(StatusRequest::default()).await?;
-            context.show.answer(&answer, |answer| table(answer).into())?;
+            let members = members(context).await;
+            context.show.answer(&answer, |answer| table(answer, &members).into())?;
             return trouble(&answer).map_or(Ok(()), |what| Err(Error::failed(what)));
         }
         let mut turns = interval_at(Instant::now(), WATCH_INTERVAL);
         loop {
             turns.tick().await;
             let answer = context.client.cluster().status(StatusRequest::default()).await;
+            let members = if answer.is_ok() { members(context).await } else { Vec::new() };
             if context.show.terminal && context.show.format == OutputFormat::Table {
                 context.show.bytes(CLEAR)?;
             }
             match answer {
-                Ok(answer) => context.show.message(&answer, |answer| table(answer).into())?,
+                Ok(answer) => {
+                    context.show.message(&answer, |answer| table(answer, &members).into())?
+                }
                 Err(error) => say(&format!("error: {error}")),
             }
         }
     }
+}
+
+/// The members for the table; none if the node is too old to list them.
+async fn members(context: &Context) -> Vec<Member> {
+    if context.show.format != OutputFormat::Table {
+        return Vec::new();
+    }
+    let list = context.client.cluster().members(ListMembersRequest { stale: true }).await;
+    list.unwrap_or_default().members
 }
 
 /// The problems that make the exit code 1: no leader, or nodes that do not answer.
@@ -63,7 +79,7 @@ fn trouble(answer: &StatusResponse) -> Option<String> {
     (!all.is_empty()).then(|| all.join(", "))
 }
 
-fn table(answer: &StatusResponse) -> Table {
+fn table(answer: &StatusResponse, members: &[Member]) -> Table {
     let mut table = Table::new(&[
         "ID", "ROLE", "TERM", "CLIENT", "PEER", "COMMIT", "APPLIED", "REVISION", "POSITION",
         "VERSION",
@@ -88,7 +104,7 @@ fn table(answer: &StatusResponse) -> Table {
         }
         table.row([
             node.node_id.into(),
-            role(node),
+            role(node, members),
             node.term.into(),
             optional(&node.client_address).into(),
             optional(&node.peer_address).into(),
@@ -102,10 +118,12 @@ fn table(answer: &StatusResponse) -> Table {
     table
 }
 
-fn role(node: &NodeStatus) -> Cell {
+fn role(node: &NodeStatus, members: &[Member]) -> Cell {
+    let state = members.iter().find(|member| member.node_id == node.node_id).map(Member::state);
+    let special = state.filter(|state| *state != MemberState::Voter);
     let (text, paint) = match node.role() {
         Role::Leader => ("leader", Paint::Good),
-        Role::Follower => ("follower", Paint::Plain),
+        Role::Follower => (special.map_or("follower", state_name), Paint::Plain),
         Role::PreCandidate => ("pre-candidate", Paint::Bad),
         Role::Candidate => ("candidate", Paint::Bad),
         Role::Unspecified => ("unknown", Paint::Bad),
@@ -136,7 +154,7 @@ mod tests {
         let gone =
             NodeStatus { node_id: 2, error: "connection refused".to_owned(), ..Default::default() };
         let answer = StatusResponse { nodes: vec![leader, gone], ..Default::default() };
-        let text = table(&answer).render(false);
+        let text = table(&answer, &[]).render(false);
         let lines: Vec<_> = text.lines().collect();
         assert!(lines[1].starts_with("1   leader       3     127.0.0.1:7401"), "{text}");
         assert!(lines[2].contains("unreachable") && lines[2].ends_with("connection refused"));

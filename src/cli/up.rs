@@ -15,9 +15,9 @@ use crate::{
     after_help = "Examples:\n  quorate up\n  quorate up --tls\n  quorate up --nodes 5 --ephemeral -- --log-level debug\n\nThe table [node] of a --config file applies to every node, for example log_level = \"debug\"."
 )]
 pub struct UpArgs {
-    /// Number of nodes
-    #[arg(long, env = "QUORATE_NODES", default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=9))]
-    nodes: u8,
+    /// Number of nodes of a new cluster [default: 3]
+    #[arg(long, env = "QUORATE_NODES", value_parser = clap::value_parser!(u8).range(1..=9))]
+    nodes: Option<u8>,
     /// First port: clients use PORT+1 and up, peers PORT+11 and up, admin HTTP PORT+21 and up
     #[arg(long, env = "QUORATE_BASE_PORT", default_value_t = 7400, value_name = "PORT")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=65_506))]
@@ -62,8 +62,9 @@ impl UpArgs {
         let program = std::env::current_exe()
             .map_err(|error| Error::failed(format!("cannot find this program: {error}")))?;
         let typed_as = std::env::args().next().unwrap_or_else(|| "quorate".to_owned());
+        let existing = up::founders(&self.data_dir).filter(|_| !self.ephemeral);
         let options = UpOptions {
-            nodes: self.nodes,
+            nodes: self.nodes.or(existing).unwrap_or(3),
             base_port: self.base_port,
             data_dir: self.data_dir,
             ephemeral: self.ephemeral,

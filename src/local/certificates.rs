@@ -41,6 +41,7 @@ const FOLDER: &str = "tls";
 pub(crate) struct Certificates {
     dir: PathBuf,
     names: Vec<String>,
+    nodes: u8,
 }
 
 /// The files of one node.
@@ -51,12 +52,31 @@ pub(crate) struct NodeFiles {
     pub(crate) ca: PathBuf,
 }
 
+impl NodeFiles {
+    /// The files for a node that joins the cluster in `dir`.
+    pub(crate) fn for_joining(dir: &Path) -> Self {
+        Certificates { dir: dir.join(FOLDER), names: Vec::new(), nodes: 1 }.of_node(1)
+    }
+
+    /// The flags of `quorate node` that name the files.
+    pub(crate) fn flags(&self) -> [(&'static str, &Path); 5] {
+        let Self { cert, key, ca } = self;
+        [
+            ("--tls-cert", cert),
+            ("--tls-key", key),
+            ("--peer-tls-cert", cert),
+            ("--peer-tls-key", key),
+            ("--peer-tls-ca", ca),
+        ]
+    }
+}
+
 impl Certificates {
     /// Loads them from a cluster's directory, or creates them. Creates all of them if one is
     /// missing, corrupt, about to expire or not valid for all `names`.
     pub(crate) fn in_dir(dir: &Path, nodes: u8, names: &[&str]) -> io::Result<Self> {
         let names = names.iter().map(|name| (*name).to_owned()).collect();
-        let certificates = Self { dir: dir.join(FOLDER), names };
+        let certificates = Self { dir: dir.join(FOLDER), names, nodes };
         if !(1..=nodes).all(|id| certificates.are_good(id)) {
             certificates.make(nodes)?;
         }
@@ -69,7 +89,9 @@ impl Certificates {
     }
 
     /// The files of a node, which uses the same certificate for clients and for peers.
+    /// Nodes that join later share that of node 1: all certificates have the same names.
     pub(crate) fn of_node(&self, id: u64) -> NodeFiles {
+        let id = if id > u64::from(self.nodes) { 1 } else { id };
         let file = |what: &str| self.dir.join(format!("node-{id}{what}.pem"));
         NodeFiles { cert: file(""), key: file("-key"), ca: self.ca() }
     }

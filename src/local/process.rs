@@ -21,7 +21,7 @@ use quorate_types::Duration;
 /// Variables with settings of a single node. They are removed from the child's environment,
 /// because flags set these values, and the user may have set the variables for a node of another
 /// cluster.
-const OF_ONE_NODE: [&str; 20] = [
+const OF_ONE_NODE: [&str; 21] = [
     "QUORATE_ID",
     "QUORATE_DATA_DIR",
     "QUORATE_LISTEN",
@@ -34,6 +34,7 @@ const OF_ONE_NODE: [&str; 20] = [
     "QUORATE_WEIGHT",
     "QUORATE_BOOTSTRAP",
     "QUORATE_INITIAL_CLUSTER",
+    "QUORATE_JOIN",
     "QUORATE_RESTORE",
     "QUORATE_TLS_CERT",
     "QUORATE_TLS_KEY",
@@ -56,6 +57,8 @@ pub(crate) struct NodeSpec {
     pub(crate) addresses: Addresses,
     /// The peer addresses of all members.
     pub(crate) members: Vec<(u64, SocketAddr)>,
+    /// The peer addresses through which it joins if its data directory is empty.
+    pub(crate) join: Vec<String>,
     /// Whether it may create a cluster if its data directory is empty.
     pub(crate) bootstrap: bool,
     /// The backup to create the cluster from; only used together with `bootstrap`.
@@ -83,9 +86,12 @@ impl NodeSpec {
             self.addresses.peer.to_string().into(),
             "--admin-listen".into(),
             self.addresses.admin.to_string().into(),
-            "--initial-cluster".into(),
-            members.join(",").into(),
         ];
+        for (flag, list) in [("--initial-cluster", &members), ("--join", &self.join)] {
+            if !list.is_empty() {
+                args.extend([flag.into(), list.join(",").into()]);
+            }
+        }
         if let Some(dns) = self.addresses.dns {
             args.extend(["--dns-listen".into(), dns.to_string().into()]);
         }
@@ -95,16 +101,8 @@ impl NodeSpec {
                 args.extend(["--restore".into(), file.clone().into()]);
             }
         }
-        if let Some(NodeFiles { cert, key, ca }) = &self.tls {
-            for (flag, file) in [
-                ("--tls-cert", cert),
-                ("--tls-key", key),
-                ("--peer-tls-cert", cert),
-                ("--peer-tls-key", key),
-                ("--peer-tls-ca", ca),
-            ] {
-                args.extend([flag.into(), file.clone().into()]);
-            }
+        for (flag, file) in self.tls.iter().flat_map(NodeFiles::flags) {
+            args.extend([flag.into(), file.into()]);
         }
         args.extend(self.flags.iter().map(OsString::from));
         args
@@ -242,6 +240,7 @@ mod tests {
                 dns: None,
             },
             members: vec![(1, local(7411)), (2, local(7412))],
+            join: Vec::new(),
             bootstrap: false,
             restore: Some("backup".into()),
             tls: None,

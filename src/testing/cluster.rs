@@ -1,5 +1,7 @@
 //! A cluster for tests, with methods to break and inspect it.
 
+mod members;
+
 use std::{
     collections::BTreeMap,
     env, fs, io,
@@ -110,8 +112,17 @@ impl Cluster {
             let (members, flags) = (members.clone(), flags.clone());
             let restore = builder.restore.clone();
             let tls = tls.as_ref().map(|tls| tls.of_node(id));
-            let spec =
-                NodeSpec { id, dir, addresses, members, bootstrap: true, restore, tls, flags };
+            let spec = NodeSpec {
+                id,
+                dir,
+                addresses,
+                members,
+                join: Vec::new(),
+                bootstrap: true,
+                restore,
+                tls,
+                flags,
+            };
             (id, Member { spec, state: State::Down })
         });
         let mut cluster =
@@ -480,6 +491,7 @@ fn in_process_config(spec: &NodeSpec, settings: &Settings) -> Config {
         bootstrap: spec.bootstrap,
         restore: spec.restore.clone().filter(|_| spec.bootstrap).unwrap_or_default(),
         initial_cluster: members.join(","),
+        join: spec.join.join(","),
         ..tls.over(settings.clone()).over_defaults()
     }
 }

@@ -151,6 +151,7 @@ async fn every_service_speaks_to_grpcurl_as_the_command_line_prints() {
     sessions(&grpcurl).await;
     sql(&grpcurl, &cli).await;
     operation(&grpcurl, &cli, follower).await;
+    members(&grpcurl, &cli).await;
     refusals(&grpcurl).await;
 }
 
@@ -444,6 +445,25 @@ async fn operation(grpcurl: &Grpcurl, cli: &Cli, target: u64) {
     assert_eq!(moved["leaderId"], target.to_string());
     let typed = cli.ok_at_last(&["-o", "json", "cluster", "transfer"]).await;
     assert_eq!(form(&moved), form(&one(&typed)));
+}
+
+async fn members(grpcurl: &Grpcurl, cli: &Cli) {
+    let call = async |method: &str, request| {
+        grpcurl.call(&format!("quorate.cluster.v1.ClusterService/{method}"), request).await
+    };
+    let added = call("AddMember", json!({"peerAddress": "127.0.0.1:1", "learner": true})).await;
+    assert_eq!(added["member"]["state"], "MEMBER_STATE_RESERVED");
+    let set = call("SetPriority", json!({"nodeId": 4, "priority": 7})).await;
+    assert_eq!(set, cli.json(&["cluster", "priority", "4", "7"]).await);
+    let promoted = call("PromoteMember", json!({"nodeId": 4})).await;
+    assert_eq!(promoted, cli.json(&["cluster", "promote", "4", "--no-wait"]).await);
+    let replaced = call("ReplaceMember", json!({"nodeId": 3})).await;
+    assert_eq!(replaced, cli.json(&["cluster", "replace", "3"]).await);
+    let listed = call("ListMembers", json!({})).await;
+    assert_eq!(listed["members"][4], replaced["member"]);
+    assert_eq!(listed["members"], cli.json(&["cluster", "members"]).await["members"]);
+    let removed = call("RemoveMember", json!({"nodeId": 5})).await;
+    assert_eq!(removed["member"]["state"], "MEMBER_STATE_LEAVING");
 }
 
 async fn refusals(grpcurl: &Grpcurl) {

@@ -38,11 +38,11 @@ async fn a_partly_emptied_directory_is_refused() {
     cluster.kill(2).await;
     fs::remove_file(cluster.data_dir(1).join("identity")).expect("it was there");
     let words = refused(&cluster, 1, cluster.data_dir(1), &["--bootstrap"]).await;
-    assert!(words.contains("no identity file") && words.contains("snapshot save"), "{words}");
+    assert!(words.contains("no identity file") && words.contains("cluster replace"), "{words}");
 
     fs::remove_dir_all(cluster.data_dir(2).join("wal")).expect("it was there");
     let words = refused(&cluster, 2, cluster.data_dir(2), &[]).await;
-    assert!(words.contains("missing: the log") && words.contains("snapshot save"), "{words}");
+    assert!(words.contains("missing: the log") && words.contains("cluster replace"), "{words}");
 }
 
 #[tokio::test]

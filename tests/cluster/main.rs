@@ -7,6 +7,7 @@ mod backup;
 mod bank;
 mod basics;
 mod catch_up;
+mod changes;
 mod circuits;
 mod commands;
 mod deploy;
@@ -29,6 +30,7 @@ mod reads;
 mod registry;
 mod restarts;
 mod room;
+mod runbook;
 mod slow_requests;
 #[cfg(feature = "otel")]
 mod spans;

@@ -1,14 +1,14 @@
 //! Tests of membership: it is in the log, so the command line founds a cluster but never changes
 //! it.
 
-use std::{fs, path::Path};
+use std::{fs, path::Path, process::Stdio, time::Duration};
 
 use quorate::{pb::cluster::v1::TransferLeadershipRequest, testing::Cluster};
 use tokio::time::timeout;
 
 use crate::{
     LIMIT, PROGRAM,
-    directories::{node_among, refused, wipe},
+    directories::{node_among, wipe},
     eventually, page,
 };
 
@@ -21,26 +21,21 @@ async fn refusal(cluster: &Cluster, id: u64, listed: &[u64], flags: &[&str]) -> 
 }
 
 #[tokio::test]
-async fn a_member_of_three_does_not_start_on_a_list_of_one() {
+async fn a_member_of_three_is_no_majority_on_a_list_of_one() {
     let mut cluster = Cluster::processes(PROGRAM, 3).await;
     cluster.client().kv().set("a", "1").await.expect("written");
-    for id in [1, 2, 3] {
-        cluster.kill(id).await;
-    }
-    for flags in [Vec::new(), vec!["--bootstrap"]] {
-        let (code, words) = refusal(&cluster, 1, &[1], &flags).await;
-        assert_eq!(code, 2, "{words}");
-        assert!(words.contains("names node 1 alone"), "{words}");
-        assert!(words.contains("are nodes 1, 2, 3"), "{words}");
-    }
-    let (code, words) = refusal(&cluster, 1, &[], &[]).await;
-    assert_eq!(code, 2, "{words}");
-    assert!(words.contains("--initial-cluster 1=HOST:PORT,2=HOST:PORT,3=HOST:PORT"), "{words}");
+    cluster.stop_all().await;
+    let start = |id, listed: &[u64], flags: &[&str]| {
+        let mut node = node_among(&cluster, listed, id, id, cluster.data_dir(id), flags);
+        node.stderr(Stdio::null()).spawn().expect("it starts")
+    };
+    let _one = start(1, &[1], &["--bootstrap"]);
+    eventually("node 1 to run", async || page(cluster.admin_address(1), "/readyz")).await;
+    let alone = cluster.client_at(1).with_timeout(Duration::from_secs(2));
+    alone.kv().set("b", "2").await.expect_err("one of three is no majority");
 
-    for id in [1, 2, 3] {
-        cluster.restart(id).await;
-    }
-    cluster.wait_until_ready().await;
+    let _two = start(2, &[], &[]);
+    cluster.wait_for_leader().await;
     let kept = cluster.client().kv().get("a").await.expect("read").expect("it is there");
     assert_eq!(&kept.value[..], b"1");
 }
@@ -66,9 +61,6 @@ async fn a_founder_with_another_list_is_refused_by_the_others() {
     let (_, words) = refusal(&cluster, 3, &[1, 3], &["--bootstrap"]).await;
     assert!(words.contains("was founded with --initial-cluster of nodes 1, 3"), "{words}");
     assert!(words.contains("nodes 1, 2, 3"), "{words}");
-    // Its own log contains its members.
-    let words = refused(&cluster, 3, cluster.data_dir(3), &["--bootstrap"]).await;
-    assert!(words.contains("the members of this node's cluster are nodes 1, 3"), "{words}");
     cluster.client().kv().set("a", "2").await.expect("two of three continue");
 }
 
@@ -108,7 +100,7 @@ async fn a_node_whose_committed_log_is_not_the_leaders_stops() {
     eventually("node 1 to stop", ended).await;
     let log = cluster.log(1);
     assert!(log.contains("is committed on this node with term"), "{log}");
-    assert!(log.contains("quorate cluster hash") && log.contains("snapshot save"), "{log}");
+    assert!(log.contains("quorate cluster hash") && log.contains("cluster replace"), "{log}");
 }
 
 fn copy(from: &Path, to: &Path) {

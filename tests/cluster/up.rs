@@ -125,7 +125,7 @@ async fn refused(dir: &Path, base_port: u16, more: &[&str]) -> String {
 }
 
 /// A base port whose ports are free and outside the range that the system assigns.
-fn free_base_port() -> u16 {
+pub(crate) fn free_base_port() -> u16 {
     let process = u16::try_from(std::process::id() % 100).expect("below 100");
     for _ in 0..200 {
         let place = (process * 7 + NEXT.fetch_add(1, Ordering::Relaxed)) % 400;
@@ -205,6 +205,14 @@ async fn up_makes_certificates_that_the_command_line_finds() {
     assert_eq!(put.0, Some(0), "{put:?}");
     let healed = run(up.dir.path(), &["lab", "heal"]).await;
     assert_eq!((healed.0, healed.1.lines().count()), (Some(0), 3), "{healed:?}");
+    let peer = format!("127.0.0.1:{}", up.base_port + 14);
+    let start = format!("exec {}", run(up.dir.path(), &["cluster", "add", &peer]).await.1);
+    let mut shell = Command::new("sh");
+    shell.args(["-c", &start]).current_dir(&up.dir).stderr(Stdio::null()).kill_on_drop(true);
+    let mut fourth = shell.spawn().expect("a shell");
+    let members = run(up.dir.path(), &["cluster", "members", "--wait"]).await;
+    assert!(members.1.contains("4   voter"), "the printed command has certificates: {members:?}");
+    fourth.kill().await.expect("it ran");
     let endpoint = format!("127.0.0.1:{}", up.base_port + 2);
     let blind = run(up.dir.path(), &["--endpoints", &endpoint, "kv", "get", "a"]).await;
     assert_eq!(blind.0, Some(78), "{blind:?}");

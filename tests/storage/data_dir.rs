@@ -147,3 +147,22 @@ fn a_new_state_takes_over_whole_and_an_unused_one_is_removed() {
     let keys: Vec<_> = state.scan(b"", None).map(|row| row.expect("reads").0).collect();
     assert_eq!(keys, ["later", "new"]);
 }
+
+#[test]
+fn an_interrupted_join_keeps_its_disk_and_a_finished_one_its_answer() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let open = |bootstrap| DataDir::open(directory.path(), NodeId::ZERO, bootstrap);
+    let first = open(Bootstrap::Join).expect("it is free").identity();
+    assert!(matches!(open(Bootstrap::No), Err(Error::Empty { .. })), "it has no id yet");
+    let data = open(Bootstrap::Join).expect("it is free");
+    assert_eq!((data.identity(), data.joined().expect("read")), (first, None));
+
+    let (four, peers) = (NodeId::new(4), [(ONE, "[::1]:7411".to_owned())].into());
+    data.join(four, ClusterId::parse(CLUSTER).expect("a UUID"), &peers).expect("written");
+    drop(data);
+    let data = open(Bootstrap::No).expect("it is the node's");
+    assert_eq!((data.identity().node_id, data.identity().incarnation), (four, first.incarnation));
+    assert_eq!(data.joined().expect("read"), Some(peers));
+    let written = fs::read_to_string(directory.path().join("joined")).expect("it is there");
+    assert_eq!(written, include_str!("../golden/joined-v1.toml"));
+}

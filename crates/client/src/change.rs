@@ -3,7 +3,7 @@
 use tokio::time::Instant;
 
 use crate::{Client, Error, call::Limit, router::Effect};
-use quorate_proto::{Unary, config, discovery, election, event, group, kv, lock, session};
+use quorate_proto::{Unary, cluster, config, discovery, election, event, group, kv, lock, session};
 
 /// A request with an id.
 pub(crate) trait Identified: Unary {
@@ -57,6 +57,11 @@ macro_rules! identified {
 }
 
 identified!(
+    cluster::v1::AddMemberRequest,
+    cluster::v1::RemoveMemberRequest,
+    cluster::v1::ReplaceMemberRequest,
+    cluster::v1::PromoteMemberRequest,
+    cluster::v1::SetPriorityRequest,
     config::v1::PublishRequest,
     config::v1::RollbackRequest,
     config::v1::DeleteRequest,

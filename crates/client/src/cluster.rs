@@ -2,7 +2,10 @@
 
 use crate::{Client, Error, SnapshotParts, call::Limit, router::Effect};
 use quorate_proto::cluster::v1::{
-    RepairTimeRequest, RepairTimeResponse, SaveSnapshotRequest, StateHashRequest,
+    AddMemberRequest, AddMemberResponse, ListMembersRequest, ListMembersResponse,
+    PromoteMemberRequest, PromoteMemberResponse, RemoveMemberRequest, RemoveMemberResponse,
+    RepairTimeRequest, RepairTimeResponse, ReplaceMemberRequest, ReplaceMemberResponse,
+    SaveSnapshotRequest, SetPriorityRequest, SetPriorityResponse, StateHashRequest,
     StateHashResponse, StatusRequest, StatusResponse, TransferLeadershipRequest,
     TransferLeadershipResponse,
 };
@@ -30,6 +33,81 @@ impl ClusterAdmin {
     /// UNAVAILABLE or DEADLINE_EXCEEDED if no node responded.
     pub async fn status(&self, request: StatusRequest) -> Result<StatusResponse, Error> {
         self.client.read(request).await
+    }
+
+    /// Lists the members, with the progress of their changes.
+    ///
+    /// Cancel-safe.
+    ///
+    /// # Errors
+    /// UNAVAILABLE or DEADLINE_EXCEEDED without a quorum, unless the request is `stale`.
+    pub async fn members(&self, request: ListMembersRequest) -> Result<ListMembersResponse, Error> {
+        self.client.read(request).await
+    }
+
+    /// Reserves an id for a node that will join. Quorums do not change until it has caught up.
+    ///
+    /// Not cancel-safe: if dropped, the request may or may not take effect.
+    ///
+    /// # Errors
+    /// ALREADY_EXISTS if the id was ever used or a member has the address; FAILED_PRECONDITION above
+    /// 9 voters or 32 members.
+    pub async fn add_member(&self, request: AddMemberRequest) -> Result<AddMemberResponse, Error> {
+        self.client.change(request).await
+    }
+
+    /// Starts to remove a member permanently. It is removed once [`Self::members`] omits it.
+    ///
+    /// Not cancel-safe: if dropped, the request may or may not take effect.
+    ///
+    /// # Errors
+    /// NOT_FOUND for an id that was never used; FAILED_PRECONDITION if the other voters have no
+    /// majority that responds.
+    pub async fn remove_member(
+        &self,
+        request: RemoveMemberRequest,
+    ) -> Result<RemoveMemberResponse, Error> {
+        self.client.change(request).await
+    }
+
+    /// Reserves an id for the successor of a member, which takes the member's vote once it has joined
+    /// and caught up.
+    ///
+    /// Not cancel-safe: if dropped, the request may or may not take effect.
+    ///
+    /// # Errors
+    /// NOT_FOUND for an unknown member; FAILED_PRECONDITION if it has another successor.
+    pub async fn replace_member(
+        &self,
+        request: ReplaceMemberRequest,
+    ) -> Result<ReplaceMemberResponse, Error> {
+        self.client.change(request).await
+    }
+
+    /// Lets a learner become a voter once it has caught up.
+    ///
+    /// Not cancel-safe: if dropped, the request may or may not take effect.
+    ///
+    /// # Errors
+    /// NOT_FOUND for an unknown member; FAILED_PRECONDITION above 9 voters.
+    pub async fn promote_member(
+        &self,
+        request: PromoteMemberRequest,
+    ) -> Result<PromoteMemberResponse, Error> {
+        self.client.change(request).await
+    }
+
+    /// Sets a member's priority: a healthy voter takes over from a leader with a lower one.
+    ///
+    /// Not cancel-safe: if dropped, the request may or may not take effect.
+    ///
+    /// # Errors
+    /// NOT_FOUND for an unknown member.
+    pub async fn set_priority(
+        &self,
+        request: SetPriorityRequest,
+    ) -> Result<SetPriorityResponse, Error> {
+        self.client.change(request).await
     }
 
     /// Returns a hash of the state of the node that answers. To choose the node, build a client

@@ -11,6 +11,7 @@ use tonic::service::Routes;
 use crate::{
     Addresses, Boxed, Error, ValidConfig, admin,
     discovery::{DnsSockets, ProbeTargets, probe_share},
+    join::{advertised, join},
     listeners,
     registration::Registration,
     requests::{Ending, RequestLayer},
@@ -18,6 +19,7 @@ use crate::{
     services::{
         self,
         health::NodeHealth,
+        joining::once_caught_up,
         peer::{LinkLab, PeerOptions, PeerTransport},
     },
     spans::Spans,
@@ -100,6 +102,7 @@ struct Limits {
 
 impl Server {
     /// Starts a node. It serves requests when this returns; `/readyz` reports whether it is ready.
+    /// A node that joins waits until the cluster has answered.
     ///
     /// # Errors
     /// If an address is in use, certificates are invalid, or the data directory is in use, belongs
@@ -108,13 +111,21 @@ impl Server {
         Box::pin(Self::assemble(config))
     }
 
-    async fn assemble(config: ValidConfig) -> Result<Self, Error> {
+    async fn assemble(mut config: ValidConfig) -> Result<Self, Error> {
         let certificates = Certificates::read(&config)?;
         // Lock the directory before binding ports: if a node is started twice, that error is more
         // specific.
-        let bootstrap = if config.bootstrap { Bootstrap::Yes } else { Bootstrap::No };
+        let bootstrap = match (config.bootstrap, config.join.is_empty()) {
+            (true, _) => Bootstrap::Yes,
+            (false, false) => Bootstrap::Join,
+            (false, true) => Bootstrap::No,
+        };
         let data = DataDir::open(&config.data_dir, config.id, bootstrap)?;
         let bound = bind(&config).await?;
+        if data.identity().node_id.is_zero() {
+            join(&config, &data, bound.addresses, certificates.peer.as_ref()).await?;
+        }
+        config.id = data.identity().node_id;
         let spans = Spans::open(&config)?;
         let addresses = bound.addresses;
         let metrics = Metrics::new();
@@ -212,11 +223,11 @@ impl Server {
         let (status, directory) = (handle.watch_status(), Arc::clone(handle.directory()));
         tasks.spawn("leader hint", side.leader.follow(status, directory));
         leaving.spawn_with("health", move |task| side.health.follow(task));
-        leaving.spawn("registration", registration.clone().keep());
+        leaving.spawn("registration", once_caught_up(&handle, registration.clone().keep()));
         let share = probe_share(handle.clone(), registration.instance_id(), limits.probe_targets);
         leaving.spawn("probes", share);
         let queries = Persistent::new(handle.clone(), limits.pool);
-        leaving.spawn("queries", Arc::clone(&queries).run());
+        leaving.spawn("queries", once_caught_up(&handle, Arc::clone(&queries).run()));
         if let Some(dns) = bound.dns {
             dns.serve(handle.clone(), &tasks);
         }
@@ -344,10 +355,14 @@ fn open(
     options: PeerOptions,
 ) -> Result<(Running, Arc<PeerTransport>), Error> {
     let directory = Arc::new(directory(config, &data, addresses));
+    let joined = data.joined()?;
+    for (node, address) in joined.iter().flatten() {
+        directory.hint(*node, address);
+    }
     let metrics = options.metrics.clone();
     let transport = PeerTransport::new(Arc::clone(&directory), options);
     let running = node::start(NodeOptions {
-        joined: false,
+        joined: joined.is_some(),
         directory,
         data,
         listed: config.initial_cluster.keys().copied().collect(),
@@ -371,11 +386,7 @@ fn open(
 /// The node's own identity and its initial peers.
 fn directory(config: &ValidConfig, data: &DataDir, addresses: Addresses) -> Directory {
     let identity = data.identity();
-    let told = |said: &Option<String>, bound: std::net::SocketAddr| {
-        said.clone().unwrap_or_else(|| bound.to_string())
-    };
-    let client_address = told(&config.advertise, addresses.client);
-    let peer_address = told(&config.peer_advertise, addresses.peer);
+    let (client_address, peer_address) = advertised(config, addresses);
     let mut peers: BTreeMap<_, _> = config
         .initial_cluster
         .iter()

@@ -30,7 +30,8 @@ pub enum LogFormat {
 /// All settings of a node. See [`Config::validate`] for the limits.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Config {
-    /// Node id: at least 1, unique in the cluster, never changed. Required.
+    /// Node id: unique in the cluster, never changed or used again. Required with `bootstrap`;
+    /// otherwise 0 stands for the id in the data directory, or for one that the cluster assigns.
     pub id: u64,
     /// Directory for the node's data. Required.
     pub data_dir: PathBuf,
@@ -60,9 +61,11 @@ pub struct Config {
     /// Creates a new cluster if the data directory is empty.
     pub bootstrap: bool,
     /// All members and their peer addresses: `1=HOST:PORT,2=HOST:PORT`. A node with an empty data
-    /// directory creates the cluster with them. Later the list must have the same members; it can
-    /// be empty if this node is the only one.
+    /// directory creates the cluster with them. Later the list is optional and only gives addresses.
     pub initial_cluster: String,
+    /// Peer addresses of members, `HOST:PORT,...`, through which a node with an empty data directory
+    /// joins their cluster. No effect later.
+    pub join: String,
     /// Backup to create the cluster from, together with `bootstrap`; empty is none.
     pub restore: PathBuf,
     /// Allows plaintext on addresses other than loopback.
@@ -164,6 +167,7 @@ impl Default for Config {
             dns_domain: "quorate".to_owned(),
             bootstrap: false,
             initial_cluster: String::new(),
+            join: String::new(),
             restore: PathBuf::new(),
             insecure_listen: false,
             tls_cert: PathBuf::new(),
@@ -219,6 +223,7 @@ pub struct ValidConfig {
     pub(crate) discovery: DiscoverySettings,
     pub(crate) bootstrap: bool,
     pub(crate) initial_cluster: BTreeMap<NodeId, String>,
+    pub(crate) join: Vec<String>,
     pub(crate) restore: Option<PathBuf>,
     pub(crate) stop_on_stdin_close: bool,
     pub(crate) heartbeat_interval: Duration,
@@ -238,7 +243,7 @@ pub struct ValidConfig {
 }
 
 impl ValidConfig {
-    /// The node's id.
+    /// The node's id; 0 if it is not configured.
     pub const fn id(&self) -> NodeId {
         self.id
     }
@@ -270,8 +275,8 @@ impl Config {
     /// # Errors
     /// The first invalid setting.
     pub fn validate(self) -> Result<ValidConfig, ConfigError> {
-        if self.id == 0 {
-            return refuse("--id", "is required, and at least 1");
+        if self.id == 0 && self.bootstrap {
+            return refuse("--id", "is required with --bootstrap, and at least 1");
         }
         if self.data_dir.as_os_str().is_empty() {
             return refuse("--data-dir", "is required");
@@ -298,18 +303,25 @@ impl Config {
         if self.bootstrap && initial_cluster.is_empty() {
             return refuse("--bootstrap", "also needs --initial-cluster 1=HOST:PORT,...");
         }
+        let join = self.join_addresses()?;
         let restore = (!self.restore.as_os_str().is_empty()).then_some(self.restore);
         if restore.is_some() && !self.bootstrap {
             let why = "a backup creates a new cluster: also pass --bootstrap and \
                        --initial-cluster";
             return refuse("--restore", why);
         }
-        if !initial_cluster.is_empty() && !initial_cluster.contains_key(&id) {
+        if self.bootstrap && !initial_cluster.contains_key(&id) {
             let why = format!("does not contain this node, {id}");
             return refuse("--initial-cluster", why);
         }
         let peer_advertise = advertised("--peer-advertise", &self.peer_advertise)?
             .or_else(|| initial_cluster.get(&id).cloned());
+        if peer_advertise.is_none() && peer_listen.ip().is_unspecified() {
+            return refuse(
+                "--peer-advertise",
+                format!("is required: peers cannot connect to {peer_listen}"),
+            );
+        }
         Ok(ValidConfig {
             id,
             data_dir: self.data_dir,
@@ -323,6 +335,7 @@ impl Config {
             discovery,
             bootstrap: self.bootstrap,
             initial_cluster,
+            join,
             restore,
             stop_on_stdin_close: self.stop_on_stdin_close,
             heartbeat_interval: self.heartbeat_interval,
@@ -340,6 +353,16 @@ impl Config {
             connections,
             lab: self.lab,
         })
+    }
+
+    fn join_addresses(&self) -> Result<Vec<String>, ConfigError> {
+        if self.bootstrap && !self.join.is_empty() {
+            return refuse("--join", "a node joins a cluster or creates one: remove --bootstrap");
+        }
+        self.join
+            .split(',')
+            .filter_map(|part| advertised("--join", part.trim()).transpose())
+            .collect()
     }
 
     fn check_times(&self) -> Result<(), ConfigError> {

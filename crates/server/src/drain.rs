@@ -2,7 +2,7 @@
 //! leadership, ends streams with a status that refers to other nodes, completes requests, and
 //! finally removes the registration. Each step has a time limit; what is left after it is aborted.
 
-use std::mem;
+use std::{mem, sync::Arc};
 
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -36,11 +36,26 @@ const CLOSE_LIMIT: Duration = Duration::from_millis(500);
 pub enum Scope {
     /// Only this node stops: leadership is transferred first.
     Node,
-    /// The whole cluster stops: a leadership transfer would be useless.
+    /// The whole cluster stops, or no longer talks to this node: a leadership transfer would be useless.
     Cluster,
 }
 
 impl Server {
+    /// Waits until the node is removed from its cluster, and returns how to [stop](Self::stop) it.
+    #[must_use]
+    pub fn removed(&self) -> Boxed<'static, Scope> {
+        let (directory, refused) =
+            (Arc::clone(self.handle().directory()), self.transport.removed());
+        Box::pin(async move {
+            let mut changes = directory.watch();
+            tokio::select! {
+                // The leader still serves this node for a while, so its calls can finish.
+                _ = changes.wait_for(|()| directory.is_removed(directory.node_id)) => Scope::Node,
+                () = refused.cancelled() => Scope::Cluster,
+            }
+        })
+    }
+
     /// Drains and stops the node, within 10 seconds. Returns whether everything completed; if not,
     /// the rest was aborted, as in a crash.
     pub fn stop(self, scope: Scope) -> Boxed<'static, bool> {

@@ -51,8 +51,8 @@ pub enum Error {
 }
 
 impl Error {
-    /// Whether the configuration must change before a node can start: an invalid value, or a list
-    /// of members that contradicts the log.
+    /// Whether the configuration must change before a node can start: an invalid value, or a
+    /// missing list of members.
     #[must_use]
     pub const fn is_usage(&self) -> bool {
         matches!(self, Self::Config(_) | Self::Node(node::Error::Members(_)))

@@ -13,6 +13,7 @@ mod drain;
 mod error;
 #[cfg(test)]
 mod fuzz;
+mod join;
 mod listeners;
 mod registration;
 mod reload;

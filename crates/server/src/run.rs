@@ -15,7 +15,8 @@ use crate::{
 /// probes and DNS.
 const FILES_BESIDE: u64 = 256 + 256 + 128;
 
-/// Runs a node until it is stopped or fails. SIGTERM and SIGINT drain it; a second one ends the
+/// Runs a node until it is stopped, removed from its cluster, or fails.
+/// SIGTERM and SIGINT drain it; a second one ends the
 /// process immediately, as does a drain that takes too long. Settings and certificates are
 /// reloaded when their files change, and on SIGHUP.
 ///
@@ -36,17 +37,20 @@ async fn run_until_stopped(sources: Sources) -> Result<(), Error> {
         started = Server::start(config) => started?,
         _ = signals.stop() => return Ok(()),
     };
+    let (node, mut removal) = (server.handle().directory().node_id, server.removed());
     let _watchdog = supervisor::started(&server.health.registry);
-    let stop = loop {
+    let (scope, removed) = loop {
         settings.apply(&server);
         tokio::select! {
             error = server.failed() => {
                 tracing::error!(%error, "fatal error");
                 return Err(error);
             }
+            scope = &mut removal => break (scope, true),
             () = settings.changed() => {}
             told = signals.next() => match told {
-                Told::Stop(stop) => break stop,
+                Told::Stop(Stop::Signal) => break (Scope::Node, false),
+                Told::Stop(Stop::StdinClosed) => break (Scope::Cluster, false),
                 Told::Reload => {
                     server.reload();
                     settings.read();
@@ -55,14 +59,13 @@ async fn run_until_stopped(sources: Sources) -> Result<(), Error> {
         }
     };
     supervisor::stopping();
-    let scope = match stop {
-        Stop::Signal => Scope::Node,
-        Stop::StdinClosed => Scope::Cluster,
-    };
     let whole = tokio::select! {
         whole = server.stop(scope) => whole,
         _ = signals.stop() => false,
     };
+    if removed {
+        tracing::warn!(%node, "this node was removed from its cluster; its data directory can be deleted");
+    }
     if !whole {
         tracing::warn!("stopped before draining completed");
         // Threads that are blocked on the disk would delay the exit.

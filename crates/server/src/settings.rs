@@ -45,6 +45,8 @@ pub struct Settings {
     pub bootstrap: Option<bool>,
     /// [`Config::initial_cluster`].
     pub initial_cluster: Option<String>,
+    /// [`Config::join`].
+    pub join: Option<String>,
     /// [`Config::restore`].
     pub restore: Option<PathBuf>,
     /// [`Config::insecure_listen`].
@@ -156,7 +158,7 @@ impl Settings {
     pub fn over(self, lower: Self) -> Self {
         let upper = self;
         first!(upper, lower; id, data_dir, listen, peer_listen, admin_listen, advertise,
-            peer_advertise, zone, weight, bootstrap, initial_cluster, restore, insecure_listen, log_format,
+            peer_advertise, zone, weight, bootstrap, initial_cluster, join, restore, insecure_listen, log_format,
             log_level, stop_on_stdin_close, heartbeat_interval, election_timeout_min,
             election_timeout_max, retained_log_bytes, min_free_disk, snapshot_rate, slow_request,
             otlp_endpoint, calls_max, overload_control, waits_max, streams_max, tls_cert, tls_key, tls_client_ca,
@@ -171,7 +173,7 @@ impl Settings {
     pub fn over_defaults(self) -> Config {
         let (settings, defaults) = (self, Config::default());
         fill!(settings, defaults; id, data_dir, listen, peer_listen, admin_listen, advertise,
-            peer_advertise, zone, weight, bootstrap, initial_cluster, restore, insecure_listen, log_format,
+            peer_advertise, zone, weight, bootstrap, initial_cluster, join, restore, insecure_listen, log_format,
             log_level, stop_on_stdin_close, heartbeat_interval, election_timeout_min,
             election_timeout_max, retained_log_bytes, min_free_disk, snapshot_rate, slow_request,
             otlp_endpoint, calls_max, overload_control, waits_max, streams_max, tls_cert, tls_key, tls_client_ca,

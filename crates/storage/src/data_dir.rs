@@ -4,12 +4,14 @@
 //! lock        held while a process works here; says which
 //! identity    node, disk incarnation, cluster
 //! disks       the disks of other members that this node has met
+//! joined      the members when this node joined; founders do not have it
 //! wal/        the log of all groups
 //! state/      the state store: rows.redb, and incoming.redb while a snapshot is installed
 //! snapshots/  snapshots on their way in
 //! ```
 
 use std::{
+    collections::BTreeMap,
     fs::{self, File, OpenOptions},
     io::{self, Read as _, Write as _},
     path::{Path, PathBuf},
@@ -21,6 +23,7 @@ use rustix::fs::{FlockOperation, flock};
 use crate::{
     Disks, Error, Identity, RecoveredGroup, Step, Wal, WalOptions,
     files::{DiskFiles, sync_directory},
+    joined::{self, JOINED_FILE},
     reached,
     store::RedbStore,
 };
@@ -42,6 +45,8 @@ pub enum Bootstrap {
     No,
     /// Yes: the operator states that this node belongs to a cluster that is being founded.
     Yes,
+    /// Yes, for a node that joins a cluster. Its id is 0 until [`DataDir::join`].
+    Join,
 }
 
 /// A data directory that this process has locked. Clones refer to the same directory and can be
@@ -103,6 +108,7 @@ impl Drop for PendingState {
 
 impl DataDir {
     /// Locks and opens a node's directory. An empty one is initialised if `bootstrap` permits it.
+    /// The `node_id` 0 stands for the node to which the directory belongs.
     ///
     /// # Errors
     /// If another process has locked it, it belongs to another node, it is empty without a
@@ -113,7 +119,12 @@ impl DataDir {
         let lock = lock(path)?;
         let known = Identity::read(path)?;
         let identity = match known {
-            Some(identity) if identity.node_id == node_id => identity,
+            // The cluster may have bound this disk already, so a repeated join keeps it.
+            Some(identity) if identity.node_id.is_zero() => match bootstrap {
+                Bootstrap::Join => identity,
+                Bootstrap::No | Bootstrap::Yes => begin(path, node_id, bootstrap)?,
+            },
+            Some(identity) if identity.node_id == node_id || node_id.is_zero() => identity,
             Some(Identity { node_id: found, .. }) => {
                 return Err(Error::OtherNode { path: path.into(), found, wanted: node_id });
             }
@@ -185,6 +196,38 @@ impl DataDir {
         })
     }
 
+    /// Records durably what the cluster answered to a join: the ids, and the members' peer addresses.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn join(
+        &self,
+        node_id: NodeId,
+        cluster_id: ClusterId,
+        peers: &BTreeMap<NodeId, String>,
+    ) -> Result<(), Error> {
+        // The identity comes last: after a crash before it, the node joins again.
+        joined::write(&self.inner.path, peers)?;
+        self.inner.change_identity(|identity| {
+            (identity.node_id, identity.cluster_id) = (node_id, Some(cluster_id));
+            Ok(())
+        })
+    }
+
+    /// The addresses that [`DataDir::join`] recorded; `None` for a founding member.
+    ///
+    /// # Errors
+    /// If they cannot be read or are damaged.
+    pub fn joined(&self) -> Result<Option<BTreeMap<NodeId, String>>, Error> {
+        joined::read(&self.inner.path)
+    }
+
+    /// Whether a process holds the directory at `path`.
+    #[must_use]
+    pub fn is_in_use(path: &Path) -> bool {
+        matches!(lock(path), Err(Error::InUse { .. }))
+    }
+
     /// Opens the log.
     ///
     /// # Errors
@@ -192,7 +235,7 @@ impl DataDir {
     pub fn open_wal(
         &self,
         options: WalOptions,
-    ) -> Result<(Wal, std::collections::BTreeMap<GroupId, RecoveredGroup>), Error> {
+    ) -> Result<(Wal, BTreeMap<GroupId, RecoveredGroup>), Error> {
         let path = self.inner.path.join(WAL_DIRECTORY);
         let shown = path.display().to_string();
         let files =
@@ -331,6 +374,9 @@ fn begin(path: &Path, node_id: NodeId, bootstrap: Bootstrap) -> Result<Identity,
     if bootstrap == Bootstrap::No {
         return Err(Error::Empty { path: path.into() });
     }
+    let joined = path.join(JOINED_FILE);
+    remove(&joined).map_err(|error| Error::io("remove", joined.display().to_string(), error))?;
+    let node_id = if bootstrap == Bootstrap::Join { NodeId::ZERO } else { node_id };
     let incarnation = Incarnation::new(host::random());
     let identity = Identity { node_id, incarnation, cluster_id: None, log_begun: false };
     // Before the identity: a directory without this file may vote.

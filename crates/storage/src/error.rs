@@ -9,9 +9,9 @@ use quorate_types::NodeId;
 
 /// Advice for a member whose data is missing or corrupt.
 pub const LOST_MEMBER: &str = "never start a node on a copy of a member's directory: it may \
-     lack writes that were acknowledged; a member cannot be replaced yet, so keep the majority \
-     running, save a backup with `quorate cluster snapshot save`, and found a new cluster from it \
-     (docs/backup.md)";
+     lack writes that were acknowledged; run `quorate cluster replace ID` and start the node \
+     that it prints with an empty directory; without a majority, found a new cluster from a backup \
+     (docs/operations.md)";
 
 /// An error of this crate. None may be retried: the node stops.
 #[derive(Debug, thiserror::Error)]
@@ -86,10 +86,11 @@ pub enum Error {
         /// The node that was started.
         wanted: NodeId,
     },
-    /// The directory is empty, and `--bootstrap` was not given.
+    /// The directory is empty, and neither `--bootstrap` nor `--join` was given.
     #[error(
         "the data directory {path} is empty: to found a new cluster, start every node of it with \
-         --bootstrap; if this node had data, mount its disk; if that was wiped, the node must not \
+         --bootstrap; to add it to a cluster, pass --join; \
+         if this node had data, mount its disk; if that was wiped, the node must not \
          vote under its old id; {}",
         LOST_MEMBER
     )]
@@ -145,7 +146,7 @@ mod tests {
         ];
         for error in lost.map(|error| error.to_string()) {
             let (what, advice) = error.split_once("never start a node on a copy").expect("warned");
-            assert!(advice.contains("quorate cluster snapshot save"), "{error}");
+            assert!(advice.contains("quorate cluster replace"), "{error}");
             assert!(!what.contains("copy") && !what.contains("restore"), "{error}");
         }
     }

@@ -20,7 +20,7 @@ const FORMAT_VERSION: u64 = 1;
 /// The owner of a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// The node.
+    /// The node; 0 until a node that joins has received its id.
     pub node_id: NodeId,
     /// The disk's incarnation.
     pub incarnation: Incarnation,
@@ -77,7 +77,10 @@ impl Identity {
     }
 
     /// Reads the identity of a directory; `None` if there is none.
-    pub(crate) fn read(directory: &Path) -> Result<Option<Self>, Error> {
+    ///
+    /// # Errors
+    /// If the file cannot be read or is damaged.
+    pub fn read(directory: &Path) -> Result<Option<Self>, Error> {
         sealed::read(directory, IDENTITY_FILE, Self::decode)
     }
 

@@ -12,6 +12,7 @@ pub mod files;
 #[cfg(test)]
 mod fuzz;
 mod identity;
+mod joined;
 mod sealed;
 mod steps;
 pub mod store;

@@ -35,7 +35,7 @@ pub enum BenchCommand {
 pub enum OneCommand {
     /// Write keys
     #[command(
-        after_help = "Examples:\n  quorate bench put --clients 64 --duration 30s\n  quorate bench put --verify\n\nWith --verify, each write uses a new key, and all acknowledged writes are read back at the end.\nThe exit code is 1 if one is missing or was applied twice."
+        after_help = "Examples:\n  quorate bench put --clients 64 --duration 30s\n  quorate bench put --verify\n\nWith --verify, each write uses a new key, and all acknowledged writes are read back at the end.\nThe exit code is 1 if one is missing or was applied twice. The clients then also use nodes beyond\nthe endpoints, so that the run outlives changes of the members."
     )]
     Put(PutArgs),
     /// Write keys over streams, without waiting for each write
@@ -80,7 +80,13 @@ impl BenchCommand {
 
 impl OneCommand {
     async fn run(self, context: &Context) -> Result<(), Error> {
-        let run = Run { name: run_name(), clients: clients(context, self.load())? };
+        let verifies = matches!(
+            self,
+            Self::Put(PutArgs { verify: true, .. })
+                | Self::PutStream(PutStreamArgs { verify: true, .. })
+        );
+        let follows = verifies || context.up_dir.is_some();
+        let run = Run { name: run_name(), clients: clients(context, self.load(), follows)? };
         let load = self.load().clone();
         let drive = Drive::new(&load);
         drive.stop_at_interrupt();
@@ -130,7 +136,7 @@ fn run_name() -> String {
 }
 
 /// One client per connection, each with a different endpoint first.
-fn clients(context: &Context, load: &Load) -> Result<Vec<Client>, Error> {
+fn clients(context: &Context, load: &Load, follows: bool) -> Result<Vec<Client>, Error> {
     let endpoints = &context.endpoints;
     let one_each = u64::try_from(endpoints.len()).unwrap_or(1).min(load.clients);
     (0..load.connections.unwrap_or(one_each))
@@ -138,7 +144,7 @@ fn clients(context: &Context, load: &Load) -> Result<Vec<Client>, Error> {
             let first = usize::try_from(number).unwrap_or_default() % endpoints.len();
             let mut rotated = endpoints.clone();
             rotated.rotate_left(first);
-            context.client_of(&rotated)
+            if follows { context.following(&rotated) } else { context.client_of(&rotated) }
         })
         .collect()
 }

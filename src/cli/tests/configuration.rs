@@ -89,7 +89,7 @@ fn the_page_has_the_defaults_of_nodes() {
             _ => file.push_str(&format!("{key} = \"{value}\"\n")),
         }
     }
-    assert_eq!(required, ["id", "data_dir"]);
+    assert_eq!(required, ["data_dir"]);
     let settings = Settings::from_toml(&file).expect("defaults are valid values");
     assert_eq!(settings.over_defaults(), Config::default());
 }

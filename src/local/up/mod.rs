@@ -4,6 +4,7 @@
 //! everything at the end. It never restarts a node and never modifies a node's data.
 
 mod error;
+mod members;
 mod place;
 mod screen;
 mod supervise;
@@ -17,6 +18,7 @@ use crate::{
 use quorate_storage::backup;
 
 pub use error::Error;
+pub(crate) use place::founders;
 pub use supervise::run;
 
 /// The maximum number of nodes: with more, the port ranges would overlap.
@@ -32,7 +34,7 @@ const DNS_OFFSET: u16 = 30;
 /// The options of `up`.
 #[derive(Clone, Debug)]
 pub struct UpOptions {
-    /// The number of nodes; 1 to 9.
+    /// The number of founding nodes; 1 to 9.
     pub nodes: u8,
     /// The first port: clients use this + 1 and up, peers + 11 and up, admin HTTP + 21 and up.
     pub base_port: u16,
@@ -75,7 +77,7 @@ impl UpOptions {
         Ok(())
     }
 
-    /// The nodes, ordered by id.
+    /// The founding nodes, ordered by id.
     fn specs(
         &self,
         dir: &std::path::Path,
@@ -98,6 +100,7 @@ impl UpOptions {
                 dns: self.dns.then(|| local(DNS_OFFSET, id)),
             },
             members: members.clone(),
+            join: Vec::new(),
             bootstrap,
             restore: self.restore.clone(),
             tls: tls.map(|tls| tls.of_node(u64::from(id))),

@@ -138,7 +138,7 @@ impl Place {
         specs: &[NodeSpec],
         tls: Option<&Certificates>,
     ) -> Result<(), Error> {
-        let (file, ca) = (self.dir.join(ENDPOINTS_FILE), self.ca_file());
+        let ca = self.ca_file();
         match tls {
             Some(tls) => {
                 let text = fs::read_to_string(tls.ca());
@@ -147,7 +147,12 @@ impl Place {
             // An `up` that was killed may have left the file behind.
             None => remove(&ca)?,
         }
-        replace(&file, &(endpoints(specs) + "\n"))
+        self.update_endpoints(&endpoints(specs))
+    }
+
+    /// Replaces the endpoints: client addresses, separated by commas.
+    pub(super) fn update_endpoints(&self, endpoints: &str) -> Result<(), Error> {
+        replace(&self.dir.join(ENDPOINTS_FILE), &format!("{endpoints}\n"))
     }
 
     /// The path of the CA for clients while the nodes use TLS.
@@ -175,6 +180,11 @@ impl Place {
         );
         replace(&self.dir.join(CLUSTER_FILE), &text)
     }
+}
+
+/// The number of nodes with which the cluster in a directory was founded; `None` if there is none.
+pub(crate) fn founders(dir: &Path) -> Option<u8> {
+    read_cluster(dir).ok()?.filter(|cluster| cluster.founded).map(|cluster| cluster.nodes)
 }
 
 /// The client addresses, separated by commas.
@@ -300,7 +310,7 @@ fn refuse_foreign(dir: &Path) -> Result<(), Error> {
 }
 
 /// Replaces a file atomically.
-fn replace(file: &Path, text: &str) -> Result<(), Error> {
+pub(super) fn replace(file: &Path, text: &str) -> Result<(), Error> {
     let fresh = file.with_extension("new");
     fs::write(&fresh, text)
         .and_then(|()| fs::rename(&fresh, file))

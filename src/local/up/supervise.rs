@@ -8,7 +8,7 @@ use std::{future::poll_fn, io, path::Path, pin::pin, process::ExitStatus, task::
 use rustix::process::Signal as Kill;
 use tokio::{
     signal::unix::{Signal, SignalKind, signal},
-    time::{Instant, interval, timeout_at},
+    time::{Instant, interval, sleep_until, timeout_at},
 };
 
 use crate::local::{
@@ -17,10 +17,12 @@ use crate::local::{
     process::{NodeProcess, NodeSpec},
     up::{
         Error, UpOptions,
+        members::{self, Members},
         place::{self, Place},
         screen::{self, Hints, Progress, say},
     },
 };
+use quorate_storage::DataDir;
 use quorate_types::Duration;
 
 /// The time limit for electing the first leader.
@@ -31,6 +33,9 @@ const FOLLOWERS_LIMIT: Duration = Duration::from_secs(5);
 
 /// The polling interval while the cluster starts.
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How often the members are listed while the cluster runs.
+const MEMBERS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The time limit for stopping; a little more than the limit of each node.
 const STOP_LIMIT: Duration = Duration::from_secs(13);
@@ -46,7 +51,9 @@ const DEFAULT_BASE_PORT: u16 = 7400;
 pub async fn run(options: UpOptions) -> Result<(), Error> {
     options.check()?;
     let mut interrupts = Interrupts::take()?;
-    place::check_ports(&options.specs(&options.data_dir, false, None))?;
+    if options.ephemeral || place::founders(&options.data_dir).is_none() {
+        place::check_ports(&options.specs(&options.data_dir, false, None))?;
+    }
     let mut place = Place::take(&options)?;
     let ended = run_in(&mut place, &options, &mut interrupts).await;
     place.leave();
@@ -59,9 +66,20 @@ async fn run_in(
     interrupts: &mut Interrupts,
 ) -> Result<(), Error> {
     let tls = options.tls.then(|| place.certificates()).transpose()?;
-    let specs = options.specs(place.dir(), !place.is_founded(), tls.as_ref());
+    let mut specs = options.specs(place.dir(), !place.is_founded(), tls.as_ref());
+    if place.is_founded() {
+        specs = members::current(place.dir(), &specs)?;
+        let stopped: Vec<_> =
+            specs.iter().filter(|it| !runs_by_hand(it, options)).cloned().collect();
+        place::check_ports(&stopped)?;
+    }
     let mut supervisor = Supervisor::start(specs, tls, options)?;
     supervisor.run(options, place, interrupts).await
+}
+
+/// Whether a node that the user started with `--join` is still running.
+fn runs_by_hand(spec: &NodeSpec, options: &UpOptions) -> bool {
+    spec.id > u64::from(options.nodes) && DataDir::is_in_use(&spec.dir)
 }
 
 /// The signals that stop `up`.
@@ -108,6 +126,11 @@ impl Supervisor {
     ) -> Result<Self, Error> {
         let mut nodes = Vec::new();
         for spec in specs {
+            if runs_by_hand(&spec, options) {
+                say(format_args!("node {} is already running", spec.id));
+                nodes.push((spec, None));
+                continue;
+            }
             let process = spec.spawn(&options.program).map_err(|error| {
                 Error::new(
                     format!("cannot start node {}: {error}", spec.id),
@@ -135,10 +158,13 @@ impl Supervisor {
         let ready = leader.and_then(|leader| {
             place.found()?;
             place.write_endpoints(&self.specs(), self.tls.as_ref())?;
-            Ok(leader)
+            Ok((
+                leader,
+                Members::new(place.dir(), options.nodes, &self.specs(), self.tls.as_ref())?,
+            ))
         });
-        let leader = match ready {
-            Ok(leader) => leader,
+        let (leader, members) = match ready {
+            Ok(ready) => ready,
             Err(error) => {
                 self.stop(interrupts).await;
                 return Err(error);
@@ -149,14 +175,14 @@ impl Supervisor {
         let endpoints = needs_endpoints(options);
         let hints = Hints { typed_as: &options.typed_as, endpoints, ca: ca.as_deref() };
         screen::welcome(&specs, leader, hints, place.dir());
-        self.watch(options, interrupts).await
+        self.watch(options, place, members, interrupts).await
     }
 
     fn specs(&self) -> Vec<NodeSpec> {
         self.nodes.iter().map(|(spec, _)| spec.clone()).collect()
     }
 
-    /// Waits until there is a leader with followers. Returns an error if a node exits.
+    /// Waits until there is a leader with followers. Returns an error if a node fails.
     async fn wait_for_leader(&mut self, dir: &Path) -> Result<u64, Error> {
         let specs = self.specs();
         let mut progress = Progress::new();
@@ -165,7 +191,7 @@ impl Supervisor {
                 pin!(timeout_at(Instant::now() + LEADER_LIMIT, elected(&specs, &mut progress)));
             tokio::select! {
                 led = &mut elected => led.map_err(|_| None),
-                died = first_end(&mut self.nodes) => Err(Some(died)),
+                died = first_failure(&mut self.nodes) => Err(Some(died)),
             }
         };
         progress.clear();
@@ -184,20 +210,38 @@ impl Supervisor {
     async fn watch(
         &mut self,
         options: &UpOptions,
+        place: &Place,
+        mut members: Members,
         interrupts: &mut Interrupts,
     ) -> Result<(), Error> {
+        let own: Vec<u64> =
+            self.nodes.iter().filter(|it| it.1.is_some()).map(|it| it.0.id).collect();
         loop {
+            let follow = async {
+                members.refresh(place).await;
+                sleep_until(Instant::now() + MEMBERS_INTERVAL).await;
+            };
             let (id, how) = tokio::select! {
+                () = follow => continue,
                 died = first_end(&mut self.nodes) => died,
                 () = interrupts.next() => {
                     self.stop(interrupts).await;
+                    for id in members.ids().filter(|id| !own.contains(id)) {
+                        say(format_args!("node {id} was started by hand, so `up` does not stop it"));
+                    }
                     return Ok(());
                 }
             };
+            let ended = matches!(&how, Ok(status) if status.success());
+            if ended {
+                members.refresh(place).await;
+            }
+            if members.is_removed(id) {
+                continue;
+            }
             for (spec, _) in self.nodes.iter_mut().filter(|(spec, _)| spec.id == id) {
                 // If its data is lost, it must not create a second cluster.
                 spec.bootstrap = false;
-                let ended = matches!(&how, Ok(status) if status.success());
                 let what = if ended { "stopped" } else { "died" };
                 say(format_args!(
                     "node {id} {what} ({}); its log: {}\nto restart it:\n  {}",
@@ -206,7 +250,9 @@ impl Supervisor {
                     spec.shell_command(&options.typed_as)
                 ));
             }
-            if self.nodes.iter().all(|(_, process)| process.is_none()) {
+            if self.nodes.iter().all(|(_, process)| process.is_none())
+                && members.ids().all(|id| own.contains(&id))
+            {
                 return Err(Error::new(
                     "all nodes have stopped",
                     "run `up` again; the data is kept",
@@ -258,7 +304,8 @@ async fn elected(specs: &[NodeSpec], progress: &mut Progress) -> u64 {
         let answers = probe::all(specs.iter().map(|spec| spec.addresses.admin)).await;
         for readiness in answers.into_iter().flatten() {
             ready += usize::from(readiness.ready);
-            leader = leader.or(readiness.leads.then_some(readiness.node_id));
+            let elsewhere = readiness.ready && specs.iter().all(|it| it.id != readiness.leader_id);
+            leader = leader.or((readiness.leads || elsewhere).then_some(readiness.leader_id));
         }
         let (of, who) = (specs.len(), if leader.is_some() { "" } else { ", no leader yet" });
         progress.show(format!("starting: {ready} of {of} nodes are ready{who}"));
@@ -291,6 +338,18 @@ async fn first_end(nodes: &mut [(NodeSpec, Option<NodeProcess>)]) -> (u64, io::R
     };
     nodes[at].1 = None;
     (nodes[at].0.id, how)
+}
+
+/// The same, but ignores nodes that exit with success, as removed ones do.
+async fn first_failure(
+    nodes: &mut [(NodeSpec, Option<NodeProcess>)],
+) -> (u64, io::Result<ExitStatus>) {
+    loop {
+        let (id, how) = first_end(nodes).await;
+        if !how.as_ref().is_ok_and(ExitStatus::success) {
+            return (id, how);
+        }
+    }
 }
 
 /// How a process ended, as text: `exit status: 1`, `signal: 9 (SIGKILL)`.

@@ -122,3 +122,13 @@ fn timeouts_leave_room_for_heartbeats() {
     assert!(refusal(|c| c.streams_max = 0).starts_with("--streams-max"));
     assert!(refusal(|c| c.message_bytes_max = 1).starts_with("--message-bytes-max"));
 }
+
+#[test]
+fn a_node_that_joins_needs_no_id_but_an_address_for_its_peers() {
+    let joining = || Config { data_dir: "d".into(), join: "a:1, b:2".into(), ..Config::default() };
+    assert_eq!(joining().validate().expect("valid").join, ["a:1", "b:2"]);
+    assert!(refusal(|c| c.join = "a:1".into()).contains("remove --bootstrap"));
+    assert!(refusal(|c| *c = Config { join: "a".into(), ..joining() }).starts_with("--join: `a`"));
+    let open = Config { peer_listen: "0.0.0.0:1".into(), insecure_listen: true, ..joining() };
+    assert!(refusal(|c| *c = open).starts_with("--peer-advertise"));
+}

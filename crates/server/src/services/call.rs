@@ -9,6 +9,7 @@ use tonic::Status;
 
 use crate::services::{
     gate::Call,
+    joining,
     peer_reads::{self, PeerReads, ReadSource},
     reads::Reads,
 };
@@ -43,6 +44,7 @@ impl Context {
         call: &Call,
     ) -> Result<outcome::Result, Status> {
         machine::validate(&op).map_err(from_refusal)?;
+        joining::admit(&self.node).map_err(|refusal| self.refused(refusal))?;
         about(machine::properties(&op).subject);
         let outcome =
             self.node.propose(op, call.deadline).await.map_err(|refusal| self.refused(refusal))?;

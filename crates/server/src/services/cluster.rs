@@ -5,13 +5,21 @@ use std::sync::Arc;
 use tokio::{task::JoinSet, time::Instant};
 use tonic::{Request, Response, Status};
 
-use crate::services::{backup::Saves, call::Context, gate::Call, peer::PeerTransport};
+use crate::services::{
+    backup::Saves,
+    call::{Context, expect_result, view_here},
+    gate::Call,
+    peer::PeerTransport,
+};
 use quorate_machine as machine;
 use quorate_node::{Peer, from_store_error, streaming::Updates};
 use quorate_proto::{
     cluster::v1::{
-        NodeStatus, RepairTimeRequest, RepairTimeResponse, SaveSnapshotRequest,
-        SaveSnapshotResponse, StateHashRequest, StateHashResponse, StatusRequest, StatusResponse,
+        AddMemberRequest, AddMemberResponse, ListMembersRequest, ListMembersResponse, MemberState,
+        NodeStatus, PromoteMemberRequest, PromoteMemberResponse, RemoveMemberRequest,
+        RemoveMemberResponse, RepairTimeRequest, RepairTimeResponse, ReplaceMemberRequest,
+        ReplaceMemberResponse, SaveSnapshotRequest, SaveSnapshotResponse, SetPriorityRequest,
+        SetPriorityResponse, StateHashRequest, StateHashResponse, StatusRequest, StatusResponse,
         TransferLeadershipRequest, TransferLeadershipResponse,
         cluster_service_server::ClusterService,
     },
@@ -65,15 +73,45 @@ impl<P: Peers> Cluster<P> {
     /// The status of every node, ordered by id.
     async fn nodes(&self, deadline: Option<Instant>) -> Vec<NodeStatus> {
         let local = self.context.node.status();
-        let known = self.context.node.directory().peers();
+        let directory = self.context.node.directory();
+        let known = directory.peers();
         let others = known
             .iter()
-            .filter(|(id, _)| id.value() != local.node_id)
+            .filter(|(id, _)| id.value() != local.node_id && !directory.is_removed(**id))
             .map(|(id, peer)| (*id, peer.clone()));
         let mut nodes = ask(&self.peers, others, deadline).await;
         nodes.push(local);
         nodes.sort_by_key(|node| node.node_id);
         nodes
+    }
+
+    /// Refuses to remove a voter if the others could not continue without it.
+    async fn check_majority_without(&self, node_id: u64, call: &Call) -> Result<(), Status> {
+        let view = self.context.view(false, call).await?;
+        let roster = view.roster().map_err(|error| from_store_error(&error))?;
+        let voters = roster.members().filter(|member| member.state() == MemberState::Voter);
+        let (leaving, rest): (Vec<u64>, Vec<u64>) =
+            voters.map(|member| member.node_id).partition(|id| *id == node_id);
+        // The command itself refuses to remove the last voter.
+        if leaving.is_empty() || rest.is_empty() {
+            return Ok(());
+        }
+        let me = self.context.node.directory().node_id;
+        let others = rest.iter().copied().map(NodeId::new).filter(|id| *id != me);
+        let others: Vec<_> = others.map(|id| (id, Peer::default())).collect();
+        let answers = ask(&self.peers, others.into_iter(), call.deadline).await;
+        let silent: Vec<u64> =
+            answers.iter().filter(|it| !it.reachable).map(|it| it.node_id).collect();
+        let Some(first) = silent.iter().min().filter(|_| silent.len() * 2 >= rest.len()) else {
+            return Ok(());
+        };
+        let message = format!(
+            "without node {node_id}, only {} of {} voters would respond: start, replace or remove \
+             node {first} first",
+            rest.len() - silent.len(),
+            rest.len()
+        );
+        Err(from_refusal(refusal(Reason::MembershipConflict, message).with("node_id", node_id)))
     }
 }
 
@@ -93,48 +131,6 @@ impl<P: Peers> ClusterService for Cluster<P> {
         Ok(Response::new(StatusResponse { cluster_id, node_id, leader_id, term, nodes }))
     }
 
-    async fn list_members(
-        &self,
-        _: Request<quorate_proto::cluster::v1::ListMembersRequest>,
-    ) -> Result<Response<quorate_proto::cluster::v1::ListMembersResponse>, Status> {
-        Err(Status::unimplemented("members cannot change yet"))
-    }
-
-    async fn add_member(
-        &self,
-        _: Request<quorate_proto::cluster::v1::AddMemberRequest>,
-    ) -> Result<Response<quorate_proto::cluster::v1::AddMemberResponse>, Status> {
-        Err(Status::unimplemented("members cannot change yet"))
-    }
-
-    async fn remove_member(
-        &self,
-        _: Request<quorate_proto::cluster::v1::RemoveMemberRequest>,
-    ) -> Result<Response<quorate_proto::cluster::v1::RemoveMemberResponse>, Status> {
-        Err(Status::unimplemented("members cannot change yet"))
-    }
-
-    async fn replace_member(
-        &self,
-        _: Request<quorate_proto::cluster::v1::ReplaceMemberRequest>,
-    ) -> Result<Response<quorate_proto::cluster::v1::ReplaceMemberResponse>, Status> {
-        Err(Status::unimplemented("members cannot change yet"))
-    }
-
-    async fn promote_member(
-        &self,
-        _: Request<quorate_proto::cluster::v1::PromoteMemberRequest>,
-    ) -> Result<Response<quorate_proto::cluster::v1::PromoteMemberResponse>, Status> {
-        Err(Status::unimplemented("members cannot change yet"))
-    }
-
-    async fn set_priority(
-        &self,
-        _: Request<quorate_proto::cluster::v1::SetPriorityRequest>,
-    ) -> Result<Response<quorate_proto::cluster::v1::SetPriorityResponse>, Status> {
-        Err(Status::unimplemented("members cannot change yet"))
-    }
-
     async fn state_hash(
         &self,
         request: Request<StateHashRequest>,
@@ -147,6 +143,64 @@ impl<P: Peers> ClusterService for Cluster<P> {
         });
         let node_id = self.context.node.directory().node_id.value();
         Ok(Response::new(StateHashResponse { node_id, ..hash.await? }))
+    }
+
+    async fn list_members(
+        &self,
+        mut request: Request<ListMembersRequest>,
+    ) -> Result<Response<ListMembersResponse>, Status> {
+        let call = Call::of(&mut request);
+        let view = view_here!(self.context, request.get_ref(), &call);
+        let roster = view.roster().map_err(|error| from_store_error(&error))?;
+        let (members, leader_id) =
+            (roster.members().cloned().collect(), self.context.node.status().leader_id);
+        Ok(Response::new(ListMembersResponse { members, leader_id }))
+    }
+
+    async fn add_member(
+        &self,
+        mut request: Request<AddMemberRequest>,
+    ) -> Result<Response<AddMemberResponse>, Status> {
+        let call = Call::of(&mut request);
+        let op = Op::AddMember(request.into_inner());
+        expect_result!(self.context.change(op, &call).await?, AddMember)
+    }
+
+    async fn remove_member(
+        &self,
+        mut request: Request<RemoveMemberRequest>,
+    ) -> Result<Response<RemoveMemberResponse>, Status> {
+        let call = Call::of(&mut request);
+        self.check_majority_without(request.get_ref().node_id, &call).await?;
+        let op = Op::RemoveMember(request.into_inner());
+        expect_result!(self.context.change(op, &call).await?, RemoveMember)
+    }
+
+    async fn replace_member(
+        &self,
+        mut request: Request<ReplaceMemberRequest>,
+    ) -> Result<Response<ReplaceMemberResponse>, Status> {
+        let call = Call::of(&mut request);
+        let op = Op::ReplaceMember(request.into_inner());
+        expect_result!(self.context.change(op, &call).await?, ReplaceMember)
+    }
+
+    async fn promote_member(
+        &self,
+        mut request: Request<PromoteMemberRequest>,
+    ) -> Result<Response<PromoteMemberResponse>, Status> {
+        let call = Call::of(&mut request);
+        let op = Op::PromoteMember(request.into_inner());
+        expect_result!(self.context.change(op, &call).await?, PromoteMember)
+    }
+
+    async fn set_priority(
+        &self,
+        mut request: Request<SetPriorityRequest>,
+    ) -> Result<Response<SetPriorityResponse>, Status> {
+        let call = Call::of(&mut request);
+        let op = Op::SetPriority(request.into_inner());
+        expect_result!(self.context.change(op, &call).await?, SetPriority)
     }
 
     type SaveSnapshotStream = Updates<SaveSnapshotResponse>;

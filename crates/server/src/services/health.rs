@@ -4,7 +4,7 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use crate::services::methods;
+use crate::services::{joining::is_catching_up, methods};
 use quorate_health::{Health, Options, Outcome, Probe, Report, Reporter, Thresholds};
 use quorate_node::{Handle, LAG_ENTRIES_MAX};
 use quorate_proto::cluster::v1::NodeStatus;
@@ -22,8 +22,11 @@ fn outcomes(status: &NodeStatus, registered: bool) -> [Outcome; CHECKS.len()] {
     let short = (1..status.disk_min_free_bytes).contains(&status.disk_free_bytes);
     [
         (status.leader_id == 0).then(|| Outcome::failing("no leader is known")),
-        (!registered)
-            .then(|| Outcome::failing("this node's disk is not registered with the cluster yet")),
+        (!registered).then(|| {
+            Outcome::failing(
+                "this node is not registered with the cluster, or has not caught up yet",
+            )
+        }),
         (lag > LAG_ENTRIES_MAX)
             .then(|| Outcome::failing(format!("{lag} committed log entries are not applied yet"))),
         // Clients must still reach the node, to read and to delete.
@@ -48,7 +51,8 @@ impl NodeHealth {
         let reporters = CHECKS.map(|name| registry.reporter(name, options).expect("it is new"));
         // The empty name means the server as a whole.
         for service in methods::services().chain([""]) {
-            let needs: &[&str] = if service == OPERATOR_SERVICE { &[] } else { &["leader"] };
+            let needs: &[&str] =
+                if service == OPERATOR_SERVICE { &[] } else { &["leader", "member"] };
             registry.service(service, needs).expect("the check exists");
         }
         Self { registry, handle, reporters: Arc::new(Mutex::new(reporters)) }
@@ -59,7 +63,8 @@ impl NodeHealth {
         // Locked first, so that an older status never replaces a newer one.
         let mut reporters = self.reporters.lock().unwrap_or_else(PoisonError::into_inner);
         let status = self.handle.status();
-        let outcomes = outcomes(&status, self.handle.directory().is_registered());
+        let directory = self.handle.directory();
+        let outcomes = outcomes(&status, directory.is_registered() && !is_catching_up(directory));
         for (reporter, outcome) in reporters.iter_mut().zip(outcomes) {
             reporter.report(outcome);
         }
@@ -73,11 +78,13 @@ impl NodeHealth {
         let registry = self.registry.clone();
         task.cleanup("report not serving", async move { registry.drain() });
         let mut status = self.handle.watch_status();
+        let mut members = self.handle.directory().watch();
         loop {
             self.refresh();
             tokio::select! {
                 biased;
                 () = task.cancelled() => return,
+                _ = members.changed() => {}
                 changed = status.changed() => if changed.is_err() { return },
             }
         }

@@ -125,6 +125,12 @@ const fn foreign_stream(path: &'static str, kind: Kind) -> Rpc {
 /// All RPCs, ordered by service.
 pub(crate) static METHODS: &[Rpc] = &[
     read_here("/quorate.cluster.v1.ClusterService/Status", Class::Locks),
+    read("/quorate.cluster.v1.ClusterService/ListMembers", Class::Locks),
+    change("/quorate.cluster.v1.ClusterService/AddMember", Class::Sessions),
+    change("/quorate.cluster.v1.ClusterService/RemoveMember", Class::Sessions),
+    change("/quorate.cluster.v1.ClusterService/ReplaceMember", Class::Sessions),
+    change("/quorate.cluster.v1.ClusterService/PromoteMember", Class::Sessions),
+    change("/quorate.cluster.v1.ClusterService/SetPriority", Class::Sessions),
     read_here("/quorate.cluster.v1.ClusterService/StateHash", Class::Lists),
     change("/quorate.cluster.v1.ClusterService/TransferLeadership", Class::Sessions),
     change("/quorate.cluster.v1.ClusterService/RepairTime", Class::Sessions),

@@ -15,6 +15,7 @@ mod event;
 mod gate;
 mod group;
 pub(crate) mod health;
+pub(crate) mod joining;
 mod kv;
 mod lab;
 pub(crate) mod leader;

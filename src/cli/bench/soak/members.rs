@@ -60,6 +60,7 @@ impl Members {
                 dir,
                 addresses,
                 members,
+                join: Vec::new(),
                 bootstrap: true,
                 restore: None,
                 tls: None,

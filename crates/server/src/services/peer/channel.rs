@@ -34,7 +34,7 @@ const KEEP_ALIVE: Duration = Duration::from_secs(3);
 ///
 /// # Errors
 /// What failed.
-pub(super) async fn connect(address: &str, tls: Option<&Arc<Tls>>) -> Result<Channel, String> {
+pub(crate) async fn connect(address: &str, tls: Option<&Arc<Tls>>) -> Result<Channel, String> {
     let mut endpoint = Endpoint::from_shared(format!("http://{address}"))
         .map_err(|error| format!("{address:?} is not an address: {error}"))?
         .connect_timeout(CONNECT_TIMEOUT)

@@ -1,12 +1,19 @@
 //! The receiver of the transport's messages: the node, or a recorder in tests.
 
+use tokio::time::Instant;
+
 use quorate_node::{Handle, Mailbox, SnapshotOffer};
 use quorate_proto::{
     cluster::v1::NodeStatus,
-    raft::v1::{ForwardRequest, ForwardResponse},
+    command::v1::{Reason, Refusal, command::Op, outcome},
+    raft::v1::{ForwardRequest, ForwardResponse, JoinRequest, JoinResponse},
+    refusal,
 };
 use quorate_raft::Message;
-use quorate_types::{GroupId, LogIndex, NodeId};
+use quorate_types::{Duration, GroupId, LogIndex, NodeId};
+
+/// The time limit for committing a join; the caller then asks again.
+const JOIN_WAIT: Duration = Duration::from_secs(3);
 
 /// The interface of a node to the transport: [`Mailbox`] and the node's status.
 #[tonic::async_trait]
@@ -32,6 +39,13 @@ pub(super) trait Inbox: Send + Sync + 'static {
     fn forward_broken(&self, leader: NodeId);
     /// As [`Handle::status`].
     fn status(&self) -> NodeStatus;
+    /// Binds a new disk to a member's id, through the log.
+    ///
+    /// # Errors
+    /// The refusal.
+    async fn join(&self, _request: JoinRequest) -> Result<JoinResponse, Refusal> {
+        Err(refusal(Reason::NoQuorum, "this node has no log"))
+    }
 }
 
 /// A node's inbox.
@@ -83,5 +97,15 @@ impl Inbox for NodeInbox {
 
     fn status(&self) -> NodeStatus {
         self.handle.status()
+    }
+
+    async fn join(&self, request: JoinRequest) -> Result<JoinResponse, Refusal> {
+        let op = Op::Join(request);
+        quorate_machine::validate(&op)?;
+        match self.handle.propose(op, Some(Instant::now() + JOIN_WAIT)).await?.result {
+            Some(outcome::Result::Join(answer)) => Ok(answer),
+            Some(outcome::Result::Refusal(refused)) => Err(refused),
+            _ => Err(refusal(Reason::OutcomeUnknown, "unexpected result of a join")),
+        }
     }
 }

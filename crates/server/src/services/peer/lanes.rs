@@ -40,7 +40,7 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 /// A connection that was open this long was good: the next attempt follows soon.
 const STEADY: Duration = Duration::from_secs(1);
 
-/// The metadata key in which a node with a lab names itself when it opens a stream.
+/// The metadata key in which a node names itself when it opens a stream.
 pub(super) const NODE_METADATA: &str = "quorate-node";
 
 /// The error of a lane that the lab cut.
@@ -75,13 +75,13 @@ impl LaneTask {
         Self { shared, inbox, link, lane }
     }
 
-    /// Keeps the lane connected until the transport stops.
+    /// Keeps the lane connected until the link ends.
     pub(super) async fn run(self, mut rng: Rng) {
         let mut backoff = backoff();
         loop {
             let (mut up, began) = (false, Instant::now());
             let ended = select! {
-                () = self.shared.stop.cancelled() => None,
+                () = self.link.stop.cancelled() => None,
                 () = self.shared.cut(self.link.peer, Way::To) => Some(Err(CUT.to_owned())),
                 ended = self.attempt(&mut up) => Some(ended),
             };
@@ -92,7 +92,7 @@ impl LaneTask {
                 backoff.reset();
             }
             select! {
-                () = self.shared.stop.cancelled() => return,
+                () = self.link.stop.cancelled() => return,
                 _ = timeout(backoff.next_pause(&mut rng), self.link.nudge.notified()) => {}
             }
         }
@@ -184,17 +184,15 @@ impl LaneTask {
         Ok(())
     }
 
-    /// The request that opens a stream of appends. It names this node, because a lab on the other
-    /// side must know the sender even if the stream is idle.
+    /// The request that opens a stream of appends. It names this node, because the other side must
+    /// know the sender to end an idle stream.
     fn named(
         &self,
         queue: mpsc::Receiver<(GroupId, Message)>,
     ) -> Request<impl Stream<Item = AppendEntriesRequest> + use<>> {
         let mut request = Request::new(self.requests(queue));
-        if self.shared.options.lab.is_some() {
-            let me = self.shared.directory.node_id.value().into();
-            request.metadata_mut().insert(NODE_METADATA, me);
-        }
+        let me = self.shared.directory.node_id.value().into();
+        request.metadata_mut().insert(NODE_METADATA, me);
         request
     }
 
@@ -284,7 +282,7 @@ pub(super) fn learn_client_address(shared: &Shared, peer: NodeId, address: &str)
 }
 
 /// A status as text.
-pub(super) fn text(status: &Status) -> String {
+pub(crate) fn text(status: &Status) -> String {
     match Fault::behind(status) {
         Some(fault) => fault.told().to_owned(),
         None => format!("{:?}: {}", status.code(), status.message()),

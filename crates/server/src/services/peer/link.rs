@@ -10,6 +10,7 @@ use std::{
 };
 
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 
 use quorate_proto::raft::v1::ForwardRequest;
@@ -29,6 +30,8 @@ const CALLS_MAX: usize = 16;
 #[derive(Debug)]
 pub(super) struct Link {
     pub(super) peer: NodeId,
+    /// Ends the lanes: the peer has left, or the transport stops.
+    pub(super) stop: CancellationToken,
     pub(super) heartbeats: Slot<(GroupId, Message)>,
     pub(super) appends: Slot<(GroupId, Message)>,
     pub(super) forwards: Slot<ForwardRequest>,
@@ -43,9 +46,10 @@ pub(super) struct Link {
 }
 
 impl Link {
-    pub(super) fn new(peer: NodeId) -> Self {
+    pub(super) fn new(peer: NodeId, stop: CancellationToken) -> Self {
         Self {
             peer,
+            stop,
             heartbeats: Slot::default(),
             appends: Slot::default(),
             forwards: Slot::default(),

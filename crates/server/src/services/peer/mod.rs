@@ -16,6 +16,7 @@ mod inbox;
 mod lab;
 mod lanes;
 mod link;
+mod members;
 mod serve_read;
 mod service;
 mod snapshot_in;
@@ -26,6 +27,7 @@ mod transport;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use channel::server_builder;
+pub(crate) use channel::{connect, server_builder};
 pub(crate) use lab::LinkLab;
+pub(crate) use lanes::text;
 pub(crate) use transport::{PeerOptions, PeerTransport};

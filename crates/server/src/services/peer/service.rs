@@ -15,11 +15,12 @@ use tracing::{debug, warn};
 use quorate_node::wire::raft as wire;
 use quorate_proto::raft::v1::{
     AppendEntriesRequest, AppendEntriesResponse, ForwardRequest, ForwardResponse, HandshakeRequest,
-    HandshakeResponse, Identity, InstallSnapshotRequest, InstallSnapshotResponse,
-    NodeStatusRequest, NodeStatusResponse, RequestVoteRequest, RequestVoteResponse,
+    HandshakeResponse, Identity, InstallSnapshotRequest, InstallSnapshotResponse, JoinRequest,
+    JoinResponse, NodeStatusRequest, NodeStatusResponse, RequestVoteRequest, RequestVoteResponse,
     ServeReadRequest, ServeReadResponse, TimeoutNowRequest, TimeoutNowResponse,
     raft_service_server::RaftService,
 };
+use quorate_proto::status::from_refusal;
 use quorate_raft::Message;
 use quorate_types::{Duration, NodeId};
 
@@ -29,7 +30,7 @@ use super::{
     inbound::{self, ANSWERS_MAX},
     inbox::Inbox,
     lanes::{NODE_METADATA, learn_client_address},
-    serve_read, snapshot_in,
+    members, serve_read, snapshot_in,
     transport::{CLUSTER_ID_METADATA, Shared},
 };
 
@@ -139,7 +140,9 @@ impl RaftService for PeerService {
         let named = request.metadata().get(NODE_METADATA);
         let named = named.and_then(|id| id.to_str().ok()?.parse().ok()).map(NodeId::new);
         let requests = request.into_inner();
-        self.shared.tasks.spawn(inbound::appends(shared, inbox, named, requests, sender));
+        let directory = Arc::clone(&shared.directory);
+        let reader = inbound::appends(shared, inbox, named, requests, sender.clone());
+        self.shared.tasks.spawn(members::until_left(directory, named, sender, reader));
         Ok(Response::new(ReceiverStream::new(answers)))
     }
 
@@ -153,6 +156,10 @@ impl RaftService for PeerService {
         let chunks = request.into_inner();
         self.shared.tasks.spawn(snapshot_in::receive(shared, inbox, chunks, sender));
         Ok(Response::new(ReceiverStream::new(answers)))
+    }
+
+    async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
+        self.inbox()?.join(request.into_inner()).await.map(Response::new).map_err(from_refusal)
     }
 
     async fn timeout_now(
@@ -188,6 +195,7 @@ impl RaftService for PeerService {
         let directory = &self.shared.directory;
         let request = request.into_inner();
         let (me, identity) = (directory.node_id, request.identity.unwrap_or_default());
+        members::refuse_removed(directory, &identity)?;
         if identity.to_node != me.value() {
             // The caller has a wrong address, which says nothing about the caller's disk.
             let message = format!("this is node {me}, not node {}", identity.to_node);
@@ -212,6 +220,7 @@ impl RaftService for PeerService {
         if !kept || self.shared.turns_away(from, Way::From) {
             return Err(cut());
         }
+        directory.heard_at(from, &request.peer_address);
         self.shared.meet(&identity).map_err(Status::unavailable)?;
         learn_client_address(&self.shared, from, &request.client_address);
         if let Some(link) = self.shared.link(from) {
@@ -220,13 +229,6 @@ impl RaftService for PeerService {
         let client_address = directory.client_address.clone();
         let identity = Some(directory.identity(from));
         Ok(Response::new(HandshakeResponse { identity, client_address }))
-    }
-
-    async fn join(
-        &self,
-        _: Request<quorate_proto::raft::v1::JoinRequest>,
-    ) -> Result<Response<quorate_proto::raft::v1::JoinResponse>, Status> {
-        Err(Status::unimplemented("nodes cannot join yet"))
     }
 
     async fn forward(

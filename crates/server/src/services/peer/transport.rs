@@ -42,6 +42,7 @@ use super::{
     lab::{LinkLab, kind_of},
     lanes::{Lane, LaneTask},
     link::{Link, lock},
+    members,
     service::PeerService,
     snapshot_in, snapshot_out,
     snapshot_pace::SnapshotPace,
@@ -99,6 +100,7 @@ impl PeerTransport {
             refusals: Mutex::default(),
             logged: Mutex::default(),
             refused: watch::Sender::new(None),
+            removed: CancellationToken::new(),
             reads: OnceLock::new(),
             stop: CancellationToken::new(),
             tasks: TaskTracker::new(),
@@ -111,7 +113,7 @@ impl PeerTransport {
         self.shared.snapshot_pace.store(Arc::new(SnapshotPace::new(rate)));
     }
 
-    /// Connects to the peers in the directory, and delivers received messages to the node. Must be
+    /// Follows the peers in the directory, and delivers received messages to the node. Must be
     /// called in a tokio runtime, on which all tasks of this transport will run.
     pub(crate) fn start(&self, handle: &Handle) {
         self.start_into(Arc::new(NodeInbox::new(handle)));
@@ -120,30 +122,21 @@ impl PeerTransport {
     pub(super) fn start_into(&self, inbox: Arc<dyn Inbox>) {
         let shared = &self.shared;
         snapshot_in::remove_leftovers(&shared.options.incoming_dir);
-        let me = shared.directory.node_id;
-        let peers = shared.directory.peers();
-        let links: BTreeMap<NodeId, Arc<Link>> = peers
-            .keys()
-            .filter(|peer| **peer != me)
-            .map(|peer| (*peer, Arc::new(Link::new(*peer))))
-            .collect();
-
-        // Connections are not replayed, so their jitter may use a random seed.
-        let rng = Rng::new(host::seed());
-        for link in links.values() {
-            for lane in [Lane::Control, Lane::Append, Lane::Forward] {
-                let task =
-                    LaneTask::new(Arc::clone(shared), Arc::clone(&inbox), Arc::clone(link), lane);
-                let rng = rng.stream(&format!("{lane:?} {}", link.peer));
-                shared.tasks.spawn(task.run(rng));
-            }
-        }
         if let Some(lab) = &shared.options.lab {
             shared.tasks.spawn(Arc::clone(lab).run(shared.stop.clone()));
         }
         shared.tasks.spawn(report_strangers(Arc::clone(shared)));
-        let started = Started { links, inbox, runtime: runtime::Handle::current() };
-        shared.started.store(Some(Arc::new(started)));
+        let runtime = runtime::Handle::current();
+        let started = Arc::new(Started { links: ArcSwap::default(), inbox, runtime });
+        let mut changes = shared.directory.watch();
+        shared.started.store(Some(Arc::clone(&started)));
+        shared.update_links(&started);
+        let context = Arc::clone(shared);
+        shared.tasks.spawn(shared.stop.clone().run_until_cancelled_owned(async move {
+            while changes.changed().await.is_ok() {
+                context.update_links(&started);
+            }
+        }));
     }
 
     /// The `raft.v1.RaftService` of this node, for the peer listener; serve it with
@@ -186,6 +179,11 @@ impl PeerTransport {
         let mut refused = self.shared.refused.subscribe();
         let reason = refused.wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone());
         reason.expect("the sender lives as long as the transport, and the value was waited for")
+    }
+
+    /// Cancelled once a peer reports that this node was removed from the cluster.
+    pub(crate) fn removed(&self) -> CancellationToken {
+        self.shared.removed.clone()
     }
 
     /// Requests a peer's status.
@@ -267,6 +265,7 @@ pub(super) struct Shared {
     pub(super) refusals: Mutex<BTreeSet<NodeId>>,
     logged: Mutex<BTreeSet<(u64, String)>>,
     pub(super) refused: watch::Sender<Option<String>>,
+    removed: CancellationToken,
     /// The routes of this node's clients, for forwarded reads. Weak, because they refer to the
     /// node, which refers to this transport.
     pub(super) reads: OnceLock<Weak<Routes>>,
@@ -276,7 +275,7 @@ pub(super) struct Shared {
 
 /// The state between start and shutdown.
 pub(super) struct Started {
-    links: BTreeMap<NodeId, Arc<Link>>,
+    links: ArcSwap<BTreeMap<NodeId, Arc<Link>>>,
     pub(super) inbox: Arc<dyn Inbox>,
     /// The runtime for tasks, because the node sends from its own threads.
     pub(super) runtime: runtime::Handle,
@@ -290,7 +289,35 @@ impl fmt::Debug for Started {
 
 impl Shared {
     pub(super) fn link(&self, peer: NodeId) -> Option<Arc<Link>> {
-        self.started.load().as_ref()?.links.get(&peer).cloned()
+        self.started.load().as_ref()?.links.load().get(&peer).cloned()
+    }
+
+    /// Opens links to new peers, and closes those to nodes that have left. A lane looks its peer's
+    /// address up at each attempt, so a move needs no new link.
+    fn update_links(self: &Arc<Self>, started: &Started) {
+        let (peers, before) = (self.directory.peers(), started.links.load_full());
+        let others = peers.keys().copied().filter(|peer| *peer != self.directory.node_id);
+        let open = |peer| Arc::new(Link::new(peer, self.stop.child_token()));
+        let links =
+            others.map(|peer| (peer, before.get(&peer).cloned().unwrap_or_else(|| open(peer))));
+        let links = Arc::new(links.collect::<BTreeMap<_, _>>());
+        started.links.store(Arc::clone(&links));
+        for link in before.values().filter(|link| !links.contains_key(&link.peer)) {
+            link.stop.cancel();
+            lock(&self.refusals).remove(&link.peer);
+        }
+        for link in links.values().filter(|link| !before.contains_key(&link.peer)) {
+            for lane in [Lane::Control, Lane::Append, Lane::Forward] {
+                let task = LaneTask::new(
+                    Arc::clone(self),
+                    Arc::clone(&started.inbox),
+                    Arc::clone(link),
+                    lane,
+                );
+                // Connections are not replayed, so their jitter may use a random seed.
+                self.tasks.spawn(task.run(Rng::new(host::seed())));
+            }
+        }
     }
 
     /// Sends a message on the lane for its kind. Returns `false` if it is lost.
@@ -408,6 +435,10 @@ impl Shared {
 
     /// Records that a peer rejects this node's identity with FAILED_PRECONDITION.
     pub(super) fn identity_refused(&self, peer: NodeId, refusal: &Status) {
+        if members::is_removal(&self.directory, refusal) {
+            self.removed.cancel();
+            return;
+        }
         let reason = refusal.message();
         let refusing = {
             let mut refusals = lock(&self.refusals);
