@@ -126,8 +126,10 @@ pub struct NodeArgs {
     #[arg(long, value_name = "DURATION", env = "QUORATE_ELECTION_TIMEOUT_MAX")]
     #[arg(hide_env_values = true, value_parser = parse_duration)]
     election_timeout_max: Option<Duration>,
-    /// Bytes of applied log to keep for followers that lag behind [default: 25165824]
+    /// Bytes of applied log to keep for followers that lag behind; beyond 24MiB on disk, and only
+    /// while one needs it [default: 1GiB]
     #[arg(long, value_name = "BYTES", env = "QUORATE_RETAINED_LOG_BYTES", hide_env_values = true)]
+    #[arg(value_parser = parse_bytes)]
     retained_log_bytes: Option<u64>,
     /// Log requests that take at least this long, with the time of each stage; 0 disables it
     /// [default: 500ms]

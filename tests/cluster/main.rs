@@ -34,6 +34,7 @@ mod runbook;
 mod slow_requests;
 #[cfg(feature = "otel")]
 mod spans;
+mod stored_log;
 mod up;
 mod watches;
 

@@ -13,4 +13,5 @@ mod rules_serving;
 mod scenarios;
 mod slow_disks;
 mod speech;
+mod stored;
 mod trace;

@@ -175,6 +175,7 @@ impl Network {
             purged_index: disk.start.index,
             purged_term: disk.start.term,
             last_time: disk.start.time,
+            stored: quorate_raft::Stored::default(),
             entries: disk.entries.clone(),
             applied: disk.applied.index,
             membership: disk.membership.clone(),

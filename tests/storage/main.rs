@@ -6,3 +6,4 @@ mod power_loss;
 mod store;
 mod wal;
 mod wal_faults;
+mod wal_reads;

@@ -20,6 +20,9 @@ use quorate_types::Duration;
 /// The interval between checks.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Old entries are removed from the disk when less than this is free beyond the required space.
+const LOG_MARGIN_BYTES: u64 = 256 << 20;
+
 /// Checks until the other end of `stop` is dropped.
 pub(crate) fn run(shared: &Arc<Shared>, stop: &Receiver<()>) {
     let mut guard = Guard::new(shared.directory.node_id, 0);
@@ -27,6 +30,9 @@ pub(crate) fn run(shared: &Arc<Shared>, stop: &Receiver<()>) {
         guard.needed = shared.min_free_disk.load(Relaxed);
         match free_bytes(shared.data.path()) {
             Ok(free) => {
+                let signed = |bytes| i64::try_from(bytes).unwrap_or(i64::MAX);
+                let reserved = guard.needed.saturating_add(LOG_MARGIN_BYTES);
+                shared.try_send(Event::LogHeadroom(signed(free) - signed(reserved)));
                 let ask = || reusable(shared);
                 let shortage = guard.look(shared.clock.now(), free, ask);
                 tell(shared, free, shortage);

@@ -25,7 +25,7 @@ use crate::{
     wal_writer::WalJobs,
 };
 use quorate_observe::{Queue, ReadStage, Stage};
-use quorate_raft::{Diverged, Entry, Payload, RoleKind};
+use quorate_raft::{Diverged, Entry, Payload, ReadLog, RoleKind};
 use quorate_storage::LOST_MEMBER;
 use quorate_types::{GroupId, Instant, LogIndex, NodeId};
 
@@ -48,6 +48,7 @@ pub(crate) struct Driver {
     pub(crate) shared: Arc<Shared>,
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) wal: Sender<WalJobs>,
+    pub(crate) log_reader: Sender<ReadLog>,
     pub(crate) applier: Sender<ApplierJob>,
     pub(crate) disk: Disk,
     pub(crate) clocks: ClockWatch,
@@ -163,6 +164,9 @@ impl Driver {
         for send in jobs.snapshots {
             let _ = self.applier.send(ApplierJob::Send(send));
         }
+        for read in jobs.log_reads {
+            let _ = self.log_reader.send(read);
+        }
         if !jobs.apply.is_empty() {
             let _ = self.applier.send(ApplierJob::Apply(jobs.apply, now));
         }
@@ -231,6 +235,7 @@ impl Driver {
         }
         let waiting = if self.proposed.is_empty() { 0 } else { status.last.since(status.commit) };
         metrics.set_queue(Queue::Replicate, waiting);
+        metrics.set_stored_log(self.replica.stored_log_bytes());
         metrics.set_queue(Queue::Wal, self.disk.waiting() as u64);
         metrics.set_queue(Queue::Calls, self.replica.open_calls() as u64);
     }

@@ -30,6 +30,7 @@ fn replica() -> Replica {
         boot: 1,
         patience: Duration::from_secs(2),
         retained_log_bytes: 1 << 20,
+        stored_log_bytes: None,
         new_cluster_id: String::new(),
         member: RegisterMember { node_id: 1, ..RegisterMember::default() },
     };

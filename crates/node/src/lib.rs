@@ -25,6 +25,7 @@ mod handle;
 mod install;
 mod lessor;
 mod log_clock;
+mod log_reader;
 mod overflow;
 mod pending;
 mod proposal;

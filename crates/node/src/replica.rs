@@ -12,6 +12,7 @@ mod log_keeper;
 mod members;
 mod routing;
 mod state;
+mod stored_log;
 #[cfg(test)]
 mod tests;
 
@@ -33,6 +34,7 @@ pub use self::{
 use self::{
     log_keeper::LogKeeper,
     state::{Leaving, Members},
+    stored_log::StoredLog,
 };
 
 impl Replica {
@@ -41,6 +43,7 @@ impl Replica {
     pub fn new(config: ReplicaConfig, recovered: Recovered, now: Instant) -> Self {
         let applied = recovered.raft.applied;
         let keeper = LogKeeper::new(config.retained_log_bytes, &recovered.raft);
+        let stored = config.stored_log_bytes.map(|bytes| StoredLog::new(bytes, &recovered.raft));
         let persisted = (
             HardMark { term: recovered.raft.hard.term, vote: recovered.raft.hard.vote },
             LogMark::default(),
@@ -66,6 +69,7 @@ impl Replica {
             lead_from: None,
             applied,
             keeper,
+            stored,
             log_clock,
             next_timer: recovered.next_timer,
             advanced_at: Instant::ZERO,
@@ -90,6 +94,11 @@ impl Replica {
     /// The consensus core, for checks.
     pub const fn raft(&self) -> &Raft {
         &self.raft
+    }
+
+    /// The approximate size of the entries that are only on disk, in bytes.
+    pub(crate) fn stored_log_bytes(&self) -> u64 {
+        self.stored.as_ref().map_or(0, StoredLog::bytes)
     }
 
     /// The number of this node's open calls.
@@ -190,6 +199,8 @@ impl Replica {
             Event::Persisted { hard, log } => self.on_persisted(now, hard, log, jobs),
             Event::Applied(report) => self.on_applied(now, report, jobs),
             Event::StatePersisted { index } => self.on_state_persisted(now, index, jobs),
+            Event::LogRead(read, entries) => self.step(now, Input::LogRead { read, entries }, jobs),
+            Event::LogHeadroom(bytes) => self.trim_stored(now, Some(bytes), jobs),
             Event::DiskStalled(stalled) => self.step(now, Input::DiskStalled(stalled), jobs),
             Event::Space(own) => self.on_disk_space(own, jobs),
             Event::Leaving => self.on_leaving(jobs),
@@ -202,6 +213,9 @@ impl Replica {
         self.raft.step(now, input, &mut ready);
         for append in ready.appends {
             self.keeper.appended(&append);
+            if let Some(stored) = &mut self.stored {
+                stored.appended(&append);
+            }
             jobs.wal.push(WalJob::Append(append));
         }
         jobs.wal.extend(ready.purged.map(WalJob::Purge));
@@ -214,6 +228,7 @@ impl Replica {
             }
         }
         jobs.snapshots.extend(ready.snapshots);
+        jobs.log_reads.extend(ready.log_reads);
         if let Some(apply) = ready.apply {
             jobs.apply.extend(apply.entries);
         }
@@ -343,6 +358,19 @@ impl Replica {
 
     fn on_state_persisted(&mut self, now: Instant, index: LogIndex, jobs: &mut Jobs) {
         if let Some(through) = self.keeper.state_persisted(index, self.raft.wanted_after()) {
+            let input = if self.stored.is_some() {
+                Input::Evict { through }
+            } else {
+                Input::Purge { through }
+            };
+            self.step(now, input, jobs);
+            self.trim_stored(now, None, jobs);
+        }
+    }
+
+    fn trim_stored(&mut self, now: Instant, headroom: Option<i64>, jobs: &mut Jobs) {
+        if let Some(stored) = &mut self.stored {
+            let through = stored.cut(self.raft.stored(), &self.raft.needs(), headroom);
             self.step(now, Input::Purge { through }, jobs);
         }
     }

@@ -25,6 +25,7 @@ use crate::{
     disk_guard, disk_space,
     driver::Driver,
     founding::{self, Founding},
+    log_reader,
     overflow::{Intake, Overflow},
     pending::Pending,
     replica::{Recovered, Replica, ReplicaConfig},
@@ -41,7 +42,7 @@ use quorate_proto::{cluster::v1::NodeStatus, command::v1::RegisterMember};
 use quorate_raft::{
     Append, Config, HardMark, LogMark, LogStart, Membership, Restored, RoleKind, Status,
 };
-use quorate_storage::{DataDir, RecoveredGroup, Wal, WalOptions};
+use quorate_storage::{DataDir, Loaded, RecoveredGroup, Wal, WalOptions};
 use quorate_types::{GroupId, LogIndex, NodeId, Term};
 
 /// The capacity of the driver's queue.
@@ -145,17 +146,19 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
     } = options;
     // The state first, because a backup may only be restored if there is no log.
     let store = open_state(&data, backup.as_deref())?;
-    let wal_options = WalOptions { segment_bytes: tuning.segment_bytes, ..WalOptions::default() };
-    let (mut wal, mut groups) = data.open_wal(wal_options)?;
-    let recovered = groups.remove(&GroupId::SYSTEM).unwrap_or_default();
     let config =
         MachineConfig { retained_revisions: tuning.retained_revisions, ..MachineConfig::default() };
     let machine = Machine::open(store, config.clone())?;
+    let wal_options = WalOptions { segment_bytes: tuning.segment_bytes, ..WalOptions::default() };
+    let loaded = Loaded { from: machine.head().index, bytes: tuning.memory_log_bytes() };
+    let (mut wal, mut groups) = data.open_wal_loading(wal_options, loaded)?;
+    let recovered = groups.remove(&GroupId::SYSTEM).unwrap_or_default();
     let restored = restore(&mut wal, recovered, machine.head(), (!joined).then_some(&listed))?;
 
     let (driver, inputs) = mpsc::sync_channel(DRIVER_QUEUE);
     let (applier, applier_jobs) = mpsc::channel();
     let (wal_jobs, wal_inputs) = mpsc::channel::<WalJobs>();
+    let (log_reader, log_reads) = mpsc::channel();
     let head = machine.head();
     let feed = Feed::new(FeedHead {
         index: head.index,
@@ -213,6 +216,7 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
         shared: Arc::clone(&shared),
         transport: Arc::clone(&transport),
         wal: wal_jobs,
+        log_reader,
         applier,
         disk: Disk::default(),
         clocks: ClockWatch::default(),
@@ -231,6 +235,7 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
             inputs,
             wal,
             wal_inputs,
+            log_reads,
             applier,
             applier_jobs,
             shared: Arc::clone(&shared),
@@ -242,9 +247,12 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
     let id = shared.directory.node_id;
     let (writer, watched) = (Arc::clone(&shared), Arc::clone(&shared));
     let (guard, stop) = mpsc::channel();
+    let (reader, reading) = (wal.reader(), Arc::clone(&shared));
+    let read = move |read| log_reader::carry_out(&reader, read, &reading);
     let threads = vec![
         thread(&shared, format!("driver-{id}"), move || driver.run(&inputs))?,
         thread(&shared, format!("wal-{id}"), move || wal_writer::run(wal, &wal_inputs, &writer))?,
+        thread(&shared, format!("log-reader-{id}"), move || log_reads.iter().for_each(read))?,
         thread(&shared, format!("applier-{id}"), move || applier.run(&applier_jobs))?,
         thread(&shared, format!("space-{id}"), move || disk_guard::run(&watched, &stop))?,
     ];
@@ -315,6 +323,8 @@ pub fn restore(
         purged_index: start.index,
         purged_term: start.term,
         last_time: start.time,
+        stored: wal
+            .stored(GroupId::SYSTEM, entries.first().map_or(start.index, |first| first.index)),
         entries,
         applied: head.index,
         membership,
@@ -334,7 +344,8 @@ fn replica_config(shared: &Shared) -> ReplicaConfig {
         },
         boot: shared.boot,
         patience: tuning.leader_patience,
-        retained_log_bytes: tuning.retained_log_bytes,
+        retained_log_bytes: tuning.memory_log_bytes(),
+        stored_log_bytes: Some(tuning.retained_log_bytes - tuning.memory_log_bytes()),
         new_cluster_id: host::random().to_string(),
         member: RegisterMember {
             node_id: directory.node_id.value(),

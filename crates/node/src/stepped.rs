@@ -29,6 +29,7 @@ pub(super) struct Parts {
     pub(super) inputs: Receiver<DriverInput>,
     pub(super) wal: Wal,
     pub(super) wal_inputs: Receiver<WalJobs>,
+    pub(super) log_reads: Receiver<quorate_raft::ReadLog>,
     pub(super) applier: Applier,
     pub(super) applier_jobs: Receiver<ApplierJob>,
     pub(super) shared: Arc<Shared>,
@@ -74,6 +75,9 @@ impl Parts {
                 if !wal_writer::carry_out(&mut self.wal, first, &self.wal_inputs, &self.shared) {
                     return false;
                 }
+            }
+            for read in self.log_reads.try_iter() {
+                crate::log_reader::carry_out(&self.wal.reader(), read, &self.shared);
             }
             let mut next = self.applier_jobs.try_recv().ok();
             while let Some(job) = next.take() {

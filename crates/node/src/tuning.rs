@@ -11,7 +11,8 @@ pub struct Tuning {
     pub election_timeout_min: Duration,
     /// The longest such time.
     pub election_timeout_max: Duration,
-    /// How many bytes of applied log are kept for followers that lag.
+    /// How many bytes of applied log are kept for followers that lag. The newest 24 MiB are in
+    /// memory; the rest is on disk, and only while a member needs it.
     pub retained_log_bytes: u64,
     /// The most open calls on this node, without those that wait in the state machine; more are
     /// rejected as overload.
@@ -31,13 +32,22 @@ pub struct Tuning {
     pub min_free_disk: u64,
 }
 
+/// The most bytes of the retained log that are in memory.
+const MEMORY_LOG_BYTES_MAX: u64 = 24 << 20;
+
+impl Tuning {
+    pub(crate) fn memory_log_bytes(&self) -> u64 {
+        self.retained_log_bytes.min(MEMORY_LOG_BYTES_MAX)
+    }
+}
+
 impl Default for Tuning {
     fn default() -> Self {
         Self {
             heartbeat_interval: Duration::from_millis(50),
             election_timeout_min: Duration::from_millis(300),
             election_timeout_max: Duration::from_millis(600),
-            retained_log_bytes: 24 << 20,
+            retained_log_bytes: 1 << 30,
             calls_max: 4_096,
             waiters_max: 16_384,
             leader_patience: Duration::from_secs(2),

@@ -33,13 +33,17 @@ const PROVE_AFTER: Duration = Duration::from_millis(500);
 /// Runs until the driver stops or the disk fails.
 pub(crate) fn run(mut wal: Wal, jobs: &Receiver<WalJobs>, shared: &Arc<Shared>) {
     loop {
-        let next = if wal.is_proven() {
+        let frees = wal.has_unused_segments();
+        let next = if frees {
+            jobs.recv_timeout(Duration::ZERO)
+        } else if wal.is_proven() {
             jobs.recv().map_err(RecvTimeoutError::from)
         } else {
             jobs.recv_timeout(PROVE_AFTER)
         };
         let written = match next {
             Ok(first) => carry_out(&mut wal, first, jobs, shared),
+            Err(RecvTimeoutError::Timeout) if frees => or_fail(wal.free_segments(), shared),
             Err(RecvTimeoutError::Timeout) => or_fail(wal.prove(), shared),
             Err(RecvTimeoutError::Disconnected) => break,
         };

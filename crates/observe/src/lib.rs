@@ -18,6 +18,7 @@ mod settings;
 mod snapshots;
 mod sql;
 mod stages;
+mod stored_log;
 
 pub use methods::MethodMetrics;
 pub use metrics::{CONTENT_TYPE, Metrics, Queue};

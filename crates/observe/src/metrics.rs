@@ -33,6 +33,7 @@ use crate::{
     snapshots::Snapshots,
     sql::Sql,
     stages::{Staged, WalBatches},
+    stored_log::StoredLog,
 };
 use quorate_raft::{CampaignReason, RoleKind};
 use quorate_types::{Position, Revision};
@@ -85,6 +86,7 @@ pub(super) struct Inner {
     pub(super) reads_for_others: Counter,
     pub(super) snapshots: Snapshots,
     pub(super) discovery: Discovery,
+    pub(super) stored_log: StoredLog,
     /// Free, required, short.
     pub(super) disk: [Gauge; 3],
     pub(super) clocks: Clocks,
@@ -199,6 +201,7 @@ impl Metrics {
             reads_for_others: Counter::default(),
             snapshots: Snapshots::default(),
             discovery: Discovery::default(),
+            stored_log: StoredLog::default(),
             disk: Default::default(),
             clocks: Clocks::default(),
             connections: Connections::default(),
@@ -220,6 +223,7 @@ impl Metrics {
         inner.register_streams();
         inner.process.register_collector(Box::new(Process));
         inner.snapshots.register(&mut inner.registry);
+        inner.stored_log.register(&mut inner.registry);
         inner.discovery.register(&mut inner.registry);
         inner.clocks.register(&mut inner.registry);
         inner.settings.register(&mut inner.registry);

@@ -190,6 +190,22 @@ impl Metrics {
         self.inner.fell_behind.inc();
     }
 
+    /// Sets the size of the entries that are only on disk.
+    pub fn set_stored_log(&self, bytes: u64) {
+        self.inner.stored_log.held.set(bytes.cast_signed());
+    }
+
+    /// Counts entries that were read from disk for a member.
+    pub fn record_log_read(&self, entries: usize, bytes: usize) {
+        self.inner.stored_log.entries.inc_by(entries as u64);
+        self.inner.stored_log.bytes.inc_by(bytes as u64);
+    }
+
+    /// Counts a read of old entries that failed.
+    pub fn record_log_read_failure(&self) {
+        self.inner.stored_log.failures.inc();
+    }
+
     /// Counts requests that this node forwarded to the leader.
     pub fn record_forwards(&self, requests: usize) {
         self.inner.forwards.inc_by(requests as u64);

@@ -125,12 +125,23 @@ pub struct Restored {
     pub purged_term: Term,
     /// That entry's log time.
     pub last_time: LogTime,
+    /// The entries between `purged_index` and `entries`, which were not loaded. All are applied.
+    pub stored: Stored,
     /// The entries, with consecutive indexes.
     pub entries: Vec<Entry>,
     /// How far the state machine had applied; at least `purged_index`.
     pub applied: LogIndex,
     /// The membership in force at `applied`.
     pub membership: Membership,
+}
+
+/// A summary of entries that are only on disk.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Stored {
+    /// The first index of each term, ascending.
+    pub terms: Vec<(LogIndex, Term)>,
+    /// Consecutive runs of the entries: the last index of each, and its bytes on disk.
+    pub sizes: Vec<(LogIndex, u64)>,
 }
 
 #[cfg(test)]

@@ -24,11 +24,12 @@ mod role;
 mod snapshot;
 mod state;
 mod step;
+mod stored;
 mod sync_times;
 mod timeouts;
 mod transfer;
 
-pub use config::{Config, ConfigError, Restored};
+pub use config::{Config, ConfigError, Restored, Stored};
 pub use entry::{Entry, HardMark, HardState, LogMark, LogStart, Membership, Payload};
 pub use message::{
     AppendRequest, AppendResponse, AppendResult, Heartbeat, HeartbeatResponse, Message, TimeoutNow,
@@ -36,7 +37,8 @@ pub use message::{
 };
 pub use peers::Peer;
 pub use ready::{
-    Append, Apply, CampaignReason, Campaigned, Diverged, Held, Input, ProposeOutcome, ReadOutcome,
-    Ready, RoleKind, SendSnapshot, Status, Ticket, TransferOutcome,
+    Append, Apply, CampaignReason, Campaigned, Diverged, Held, Input, ProposeOutcome, ReadLog,
+    ReadOutcome, Ready, RoleKind, SendSnapshot, Status, Ticket, TransferOutcome,
 };
 pub use state::Raft;
+pub use stored::Need;

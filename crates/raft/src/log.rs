@@ -1,8 +1,7 @@
-//! The part of the log that is kept in memory: the entries after the point where it was cut.
+//! The log: its newest entries, and the terms of older ones that are only on disk.
 //!
-//! Finding the term of an index takes constant time; finding where a term begins or ends is
-//! logarithmic in the number of terms. No lookup walks the whole log. Other files decide what may
-//! be cut or replaced.
+//! Finding an entry takes constant time; finding where a term begins or ends is logarithmic in the
+//! number of terms. No lookup walks the whole log. Other files decide what may be cut or replaced.
 
 use std::collections::VecDeque;
 
@@ -17,9 +16,10 @@ pub(crate) fn cost_bytes(entry: &Entry) -> usize {
     entry.payload.len() + ENTRY_OVERHEAD_BYTES
 }
 
-/// The log after `start`.
+/// The log after `origin`. The entries up to `start` are only on disk.
 #[derive(Debug)]
 pub(crate) struct Log {
+    origin: LogStart,
     start: LogStart,
     entries: VecDeque<Entry>,
     /// The first kept index of each term, ascending.
@@ -38,6 +38,7 @@ impl Log {
             time: restored.last_time,
         };
         let mut log = Self {
+            origin: start,
             start,
             entries: VecDeque::new(),
             terms: VecDeque::new(),
@@ -48,20 +49,30 @@ impl Log {
         if at_start.is_some_and(|entry| entry.term != start.term) {
             return log;
         }
+        if let (Some(&(_, term)), Some(first)) = (restored.stored.terms.last(), entries.first()) {
+            log.terms.extend(&restored.stored.terms);
+            log.start = LogStart { index: first.index.previous(), term, ..start };
+        }
         for entry in entries.into_iter().filter(|entry| entry.index > start.index) {
             log.append(entry);
         }
         log
     }
 
-    /// The last entry that was removed; the log starts after it.
+    /// The last entry that was removed from the disk too. If committed entries follow it, its time
+    /// may be that of an earlier entry.
+    pub(crate) const fn origin(&self) -> LogStart {
+        self.origin
+    }
+
+    /// The last entry that is not in memory.
     pub(crate) const fn start(&self) -> LogStart {
         self.start
     }
 
-    /// The first index after the start, whether or not it has an entry yet.
+    /// The first index after the origin, whether or not it has an entry yet.
     pub(crate) const fn first_index(&self) -> LogIndex {
-        self.start.index.next()
+        self.origin.index.next()
     }
 
     pub(crate) fn last_index(&self) -> LogIndex {
@@ -78,10 +89,14 @@ impl Log {
 
     /// The term at an index; `None` if the entry was removed or does not exist yet.
     pub(crate) fn term(&self, index: LogIndex) -> Option<Term> {
-        if index == self.start.index {
-            return Some(self.start.term);
+        if index > self.start.index {
+            return self.get(index).map(|entry| entry.term);
         }
-        self.get(index).map(|entry| entry.term)
+        if index == self.origin.index {
+            return Some(self.origin.term);
+        }
+        let runs = self.terms.partition_point(|&(first, _)| first <= index);
+        runs.checked_sub(1).map(|run| self.terms[run].1)
     }
 
     pub(crate) fn get(&self, index: LogIndex) -> Option<&Entry> {
@@ -122,7 +137,7 @@ impl Log {
     pub(crate) fn append(&mut self, entry: Entry) {
         assert_eq!(entry.index, self.last_index().next(), "entries are consecutive");
         assert!(entry.term >= self.last_term(), "terms never go back along the log");
-        if self.entries.is_empty() || entry.term > self.last_term() {
+        if self.terms.is_empty() || entry.term > self.last_term() {
             self.terms.push_back((entry.index, entry.term));
         }
         if matches!(entry.payload, Payload::Membership(_)) {
@@ -139,21 +154,26 @@ impl Log {
         self.memberships.truncate(self.memberships.partition_point(|&at| at < index));
     }
 
-    /// Removes the entries up to `index`, which must be in the log.
-    pub(crate) fn purge(&mut self, index: LogIndex) {
+    /// Removes the entries up to `index` from memory. Their terms stay known.
+    pub(crate) fn evict(&mut self, index: LogIndex) {
         let Some(last) = self.get(index) else { return };
         let start = LogStart { index, term: last.term, time: last.time };
         self.entries.drain(..=self.offset(index));
         self.start = start;
-        let runs = self.terms.partition_point(|&(first, _)| first <= index);
-        let open = runs.checked_sub(1).map(|run| self.terms[run].1);
-        self.terms.drain(..runs);
-        if let (Some(term), Some(first)) = (open, self.entries.front())
-            && first.term == term
-        {
-            self.terms.push_front((first.index, term));
-        }
         self.memberships.drain(..self.memberships.partition_point(|&at| at <= index));
+    }
+
+    /// Removes the entries up to `index`, which must be in the log.
+    pub(crate) fn purge(&mut self, index: LogIndex) {
+        let Some(term) = self.term(index) else { return };
+        self.evict(index);
+        let next = self.term(index.next());
+        self.terms.drain(..self.terms.partition_point(|&(first, _)| first <= index.next()));
+        if let Some(next) = next {
+            self.terms.push_front((index.next(), next));
+        }
+        let time = if index == self.start.index { self.start.time } else { self.origin.time };
+        self.origin = LogStart { index, term, time };
     }
 
     /// Starts again after a snapshot. Later entries are kept only if the log holds the snapshot's
@@ -171,7 +191,7 @@ impl Log {
             self.terms.clear();
             self.memberships.clear();
         }
-        self.start = start;
+        (self.origin, self.start) = (start, start);
         kept
     }
 
@@ -181,11 +201,11 @@ impl Log {
         runs.checked_sub(1).map_or(index, |run| self.terms[run].0)
     }
 
-    /// The last index up to `index` whose term is at most `term`, or the start if there is none.
+    /// The last index up to `index` whose term is at most `term`, or the origin if there is none.
     pub(crate) fn last_at_most(&self, term: Term, index: LogIndex) -> LogIndex {
         let runs = self.terms.partition_point(|&(_, t)| t <= term);
         let end = self.terms.get(runs).map_or(self.last_index(), |&(first, _)| first.previous());
-        end.min(index).max(self.start.index)
+        end.min(index).max(self.origin.index)
     }
 
     /// The indexes of membership entries after `after` and up to `through`.

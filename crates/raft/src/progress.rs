@@ -3,17 +3,16 @@
 //!
 //! There are three states. `Probe` searches for the last matching entry with one message at a time.
 //! `Replicate` sends a window of messages without waiting for answers. `Snapshot` waits until a
-//! snapshot is installed. Each state ends after a time if no answer arrives (rule 22).
+//! snapshot is installed. Each state repeats its request if no answer arrives (rule 22).
 
 use std::collections::VecDeque;
 
 use crate::{Config, log::Log};
 use quorate_types::{Duration, Instant, LogIndex, Term};
 
-/// How long a snapshot may be in flight without a report. The transport reports the end of every
-/// transfer; this limit applies if the report is lost. It is longer than any transfer takes,
-/// because starting another one aborts the current one.
-pub(crate) const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
+/// How often a snapshot in flight is requested again, in case the report of its end was lost. The
+/// transport ignores the request while a transfer runs, so a snapshot may take any time.
+pub(crate) const SNAPSHOT_REMINDER: Duration = Duration::from_secs(600);
 
 #[derive(Debug)]
 pub(crate) struct Progress {
@@ -29,6 +28,12 @@ pub(crate) struct Progress {
     pub(crate) contact: Instant,
     /// Whether it has answered in this term.
     pub(crate) heard: bool,
+    /// The last index of the snapshot that it installed last.
+    pub(crate) installed: LogIndex,
+    /// When it last acknowledged more entries or installed a snapshot.
+    pub(crate) advanced: Option<Instant>,
+    /// The first index of the read from disk that is in flight for it.
+    pub(crate) reading: Option<LogIndex>,
     /// What the leader currently sends.
     pub(crate) state: ProgressState,
 }
@@ -40,7 +45,7 @@ pub(crate) enum ProgressState {
     /// Sending entries without waiting for answers.
     Replicate(Inflight),
     /// Waiting for a snapshot in flight, which covers the log at least up to `through`. After a
-    /// failure, waiting for the next attempt. Ends at `until`.
+    /// failure, waiting for the next attempt. Asks again at `until`.
     Snapshot { until: Instant, failed: bool, through: LogIndex },
 }
 
@@ -63,6 +68,9 @@ impl Progress {
             round: 0,
             contact: now,
             heard: false,
+            installed: LogIndex::ZERO,
+            advanced: None,
+            reading: None,
             state: ProgressState::Probe { sent: None },
         }
     }
@@ -104,13 +112,15 @@ impl Progress {
 
     /// The member's log matches up to `index`.
     pub(crate) fn on_matched(&mut self, index: LogIndex, log: &Log, now: Instant) {
-        self.matched = self.matched.max(index);
+        if index > self.matched {
+            (self.matched, self.advanced) = (index, Some(now));
+        }
         self.next = self.next.max(self.matched.next());
         match &mut self.state {
             ProgressState::Replicate(inflight) => inflight.free(index, now),
             // A late answer that leaves a gap changes nothing.
             ProgressState::Probe { .. } | ProgressState::Snapshot { .. }
-                if self.matched < log.start().index => {}
+                if self.matched < log.origin().index => {}
             ProgressState::Probe { .. } | ProgressState::Snapshot { .. } => {
                 self.become_replicate(now);
             }
@@ -166,8 +176,8 @@ impl Progress {
         }
     }
 
-    /// Ends a pause that took too long. Returns whether to send an empty append: it costs no
-    /// entries, and its answer shows whether the member misses some.
+    /// Ends a pause that took too long. Returns whether to request the snapshot again, or to send an
+    /// empty append: it costs no entries, and its answer shows whether the member misses some.
     pub(crate) fn on_timer(&mut self, now: Instant, config: &Config) -> bool {
         let patience = config.heartbeat_interval.saturating_mul(2);
         match &mut self.state {
@@ -184,6 +194,10 @@ impl Progress {
                 }
                 ask
             }
+            ProgressState::Snapshot { until, failed: false, .. } if now >= *until => {
+                *until = now.after(SNAPSHOT_REMINDER);
+                true
+            }
             ProgressState::Snapshot { until, .. } => {
                 if now >= *until {
                     let next = self.next;
@@ -196,6 +210,13 @@ impl Progress {
 }
 
 impl Inflight {
+    /// How many bytes to read from disk; `None` until half of the window is free, so that reads are
+    /// few and large.
+    pub(crate) fn read_bytes(&self, config: &Config) -> Option<usize> {
+        let half = config.inflight_bytes_max / 2;
+        (self.bytes <= half).then_some(half)
+    }
+
     pub(crate) fn is_full(&self, config: &Config) -> bool {
         self.messages.len() >= config.inflight_messages_max
             || self.bytes >= config.inflight_bytes_max

@@ -70,6 +70,18 @@ pub enum Input {
         /// The last index to remove.
         through: LogIndex,
     },
+    /// Remove applied entries from memory only. A leader reads them with [`Ready::log_reads`].
+    Evict {
+        /// The last index to remove.
+        through: LogIndex,
+    },
+    /// A read from the log on disk has ended. It may be reported at any later time.
+    LogRead {
+        /// The request.
+        read: ReadLog,
+        /// The first of its entries; none if it failed.
+        entries: Vec<Entry>,
+    },
     /// The connection to a member broke.
     Disconnected {
         /// The member.
@@ -126,6 +138,8 @@ pub struct Ready {
     pub held: Vec<Held>,
     /// Snapshots of the durable state to send.
     pub snapshots: Vec<SendSnapshot>,
+    /// Entries to read from the log on disk; report each read with [`Input::LogRead`].
+    pub log_reads: Vec<ReadLog>,
     /// Committed entries to apply, in order; then report [`Input::Applied`]. More entries may be
     /// handed out before that report.
     pub apply: Option<Apply>,
@@ -222,6 +236,19 @@ pub struct SendSnapshot {
     pub term: Term,
 }
 
+/// Committed entries that a member needs and that are only on disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReadLog {
+    /// The member.
+    pub peer: NodeId,
+    /// The first index.
+    pub from: LogIndex,
+    /// The last index that may be returned.
+    pub through: LogIndex,
+    /// The read ends with the entry that reaches this many bytes.
+    pub bytes_max: usize,
+}
+
 /// Committed entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Apply {
@@ -313,7 +340,7 @@ pub struct Status {
     pub leader: Option<NodeId>,
     /// Whether this leader has committed an entry of its own term.
     pub leader_ready: bool,
-    /// The first index that the log still holds.
+    /// The first index that the log still holds, in memory or on disk.
     pub first: LogIndex,
     /// The last index.
     pub last: LogIndex,

@@ -10,10 +10,10 @@ use bytes::Bytes;
 
 use crate::{
     AppendRequest, AppendResponse, AppendResult, Config, Diverged, Entry, Heartbeat,
-    HeartbeatResponse, LogMark, Message, Payload, ProposeOutcome, Raft, Ready, SendSnapshot,
-    Ticket,
+    HeartbeatResponse, LogMark, Message, Payload, ProposeOutcome, Raft, ReadLog, Ready,
+    SendSnapshot, Ticket,
     log::{Log, cost_bytes},
-    progress::{Progress, ProgressState, SNAPSHOT_TIMEOUT},
+    progress::{Progress, ProgressState, SNAPSHOT_REMINDER},
     quorum::{self, VoteResult},
     state::Role,
 };
@@ -95,9 +95,9 @@ impl Raft {
         self.accepted.index = self.log.last_index();
     }
 
-    /// Sends every member the entries that its window allows.
-    pub(crate) fn replicate(&mut self, ready: &mut Ready) {
-        let Role::Leader(leading) = &mut self.role else { return };
+    /// The sender and the members of a leader.
+    fn sender(&mut self) -> Option<(Sender<'_>, &mut BTreeMap<NodeId, Progress>)> {
+        let Role::Leader(leading) = &mut self.role else { return None };
         let sender = Sender {
             config: &self.config,
             log: &self.log,
@@ -108,8 +108,35 @@ impl Raft {
             applied: self.applied,
             round: self.round,
         };
-        for (&to, progress) in &mut leading.progress {
+        Some((sender, &mut leading.progress))
+    }
+
+    /// Sends every member the entries that its window allows.
+    pub(crate) fn replicate(&mut self, ready: &mut Ready) {
+        let Some((sender, members)) = self.sender() else { return };
+        for (&to, progress) in members {
             sender.send(to, progress, ready);
+        }
+    }
+
+    /// Sends the entries that were read from disk, if the member still needs them next.
+    pub(crate) fn send_stored(&mut self, read: ReadLog, mut entries: &[Entry], ready: &mut Ready) {
+        let Some((sender, members)) = self.sender() else { return };
+        let Some(progress) = members.get_mut(&read.peer) else { return };
+        progress.reading.take_if(|from| *from == read.from);
+        let config = sender.config;
+        while let ProgressState::Replicate(inflight) = &progress.state
+            && !inflight.is_full(config)
+            && entries.first().is_some_and(|first| first.index == progress.next)
+        {
+            let mut bytes = 0;
+            let fitting = entries.iter().take(config.append_entries_max).take_while(|entry| {
+                bytes += cost_bytes(entry);
+                bytes <= config.append_bytes_max
+            });
+            let (message, rest) = entries.split_at(fitting.count().max(1));
+            sender.push(read.peer, progress, message.to_vec(), ready);
+            entries = rest;
         }
     }
 
@@ -394,19 +421,14 @@ impl Raft {
     }
 
     fn ask_again(&mut self, ready: &mut Ready) {
-        let Role::Leader(leading) = &mut self.role else { return };
-        let sender = Sender {
-            config: &self.config,
-            log: &self.log,
-            lost: &self.lost,
-            now: self.now,
-            term: self.hard.term,
-            commit: self.hard.commit,
-            applied: self.applied,
-            round: self.round,
-        };
-        for (&to, progress) in &mut leading.progress {
-            if progress.on_timer(self.now, &self.config) {
+        let Some((sender, members)) = self.sender() else { return };
+        for (&to, progress) in members {
+            if !progress.on_timer(sender.now, sender.config) {
+                continue;
+            }
+            if matches!(progress.state, ProgressState::Snapshot { .. }) {
+                ready.snapshots.push(SendSnapshot { to, term: sender.term });
+            } else {
                 sender.push(to, progress, Vec::new(), ready);
             }
         }
@@ -424,7 +446,20 @@ impl Sender<'_> {
                 return;
             }
             let more = progress.next <= self.log.last_index();
+            let is_stored = progress.next <= self.log.start().index;
             let limit = match &progress.state {
+                ProgressState::Probe { sent: None } if is_stored => 0,
+                ProgressState::Replicate(inflight) if is_stored => {
+                    if progress.reading.is_none()
+                        && !inflight.is_full(self.config)
+                        && let Some(bytes_max) = inflight.read_bytes(self.config)
+                    {
+                        let (from, through) = (progress.next, self.log.start().index);
+                        progress.reading = Some(from);
+                        ready.log_reads.push(ReadLog { peer: to, from, through, bytes_max });
+                    }
+                    return;
+                }
                 ProgressState::Probe { sent: None } => PROBE_BYTES_MAX,
                 ProgressState::Replicate(inflight) if more && !inflight.is_full(self.config) => {
                     self.config.append_bytes_max
@@ -492,7 +527,7 @@ impl Sender<'_> {
         let silence = self.now.since(progress.contact);
         let reachable = progress.heard && !self.lost.contains_key(&to);
         if reachable && silence < self.config.election_timeout_max {
-            progress.become_snapshot(self.now.after(SNAPSHOT_TIMEOUT), self.applied);
+            progress.become_snapshot(self.now.after(SNAPSHOT_REMINDER), self.applied);
             ready.snapshots.push(SendSnapshot { to, term: self.term });
         }
     }

@@ -28,7 +28,10 @@ impl Raft {
         }
         match installed {
             // The answer to the probe, not this report, shows how far the member matches.
-            Some(index) => progress.become_probe(index.min(last).next()),
+            Some(index) => {
+                (progress.installed, progress.advanced) = (index, Some(self.now));
+                progress.become_probe(index.min(last).next());
+            }
             None => progress.fail_snapshot(retry),
         }
     }

@@ -84,6 +84,8 @@ impl Raft {
             Input::Persisted { hard, log } => self.on_persisted(hard, log, ready),
             Input::Applied { index } => self.on_applied(index, ready),
             Input::Purge { through } => self.on_purge(through, ready),
+            Input::Evict { through } => self.log.evict(through.min(self.applied)),
+            Input::LogRead { read, entries } => self.on_log_read(read, &entries, ready),
             Input::Disconnected { peer } => self.on_disconnected(peer),
             Input::Connected { peer } => self.on_connected(peer),
             Input::SnapshotSent { peer, installed } => self.on_snapshot_sent(peer, installed),
@@ -139,7 +141,7 @@ impl Raft {
         self.hard
     }
 
-    /// The entries that the log still holds, in order.
+    /// The entries that are in memory, in order.
     pub fn entries(&self) -> impl Iterator<Item = &Entry> {
         self.log.iter()
     }
@@ -258,17 +260,6 @@ impl Raft {
         // This must run before the applied entries are removed from the log.
         self.fits_through();
         self.apply_memberships(before, ready);
-    }
-
-    fn on_purge(&mut self, through: LogIndex, ready: &mut Ready) {
-        let through = through.min(self.applied);
-        if through >= self.log.first_index() {
-            self.log.purge(through);
-            if let Role::Leader(leading) = &mut self.role {
-                leading.progress.values_mut().for_each(|progress| progress.on_purged(&self.log));
-            }
-            ready.purged = Some(self.log.start());
-        }
     }
 
     /// Hands out at most one write in each step. A changed term or vote is in the same write as the

@@ -99,7 +99,8 @@ pub struct Config {
     pub election_timeout_min: Duration,
     /// Maximum of that time; more than the minimum.
     pub election_timeout_max: Duration,
-    /// Bytes of applied log to keep for followers that lag behind; at least 1 MiB.
+    /// Bytes of applied log to keep for followers that lag behind; at least 1 MiB. Beyond 24 MiB
+    /// it is kept on disk, and only while a member needs it.
     pub retained_log_bytes: u64,
     /// Requests that take at least this long are logged with the time of each stage; zero disables
     /// it.
@@ -183,7 +184,7 @@ impl Default for Config {
             heartbeat_interval: Duration::from_millis(50),
             election_timeout_min: Duration::from_millis(300),
             election_timeout_max: Duration::from_millis(600),
-            retained_log_bytes: 24 << 20,
+            retained_log_bytes: 1 << 30,
             slow_request: Duration::from_millis(500),
             otlp_endpoint: String::new(),
             snapshot_rate: 64 << 20,

@@ -81,7 +81,8 @@ pub struct Settings {
     /// [`Config::election_timeout_max`], such as `600ms`.
     #[serde(deserialize_with = "duration_text")]
     pub election_timeout_max: Option<Duration>,
-    /// [`Config::retained_log_bytes`].
+    /// [`Config::retained_log_bytes`]: a number of bytes, or a text such as `1GiB`.
+    #[serde(deserialize_with = "bytes_text")]
     pub retained_log_bytes: Option<u64>,
     /// [`Config::slow_request`], such as `500ms`; `0` is off.
     #[serde(deserialize_with = "duration_text")]

@@ -236,6 +236,18 @@ impl DataDir {
         &self,
         options: WalOptions,
     ) -> Result<(Wal, BTreeMap<GroupId, RecoveredGroup>), Error> {
+        self.open_wal_loading(options, crate::Loaded::default())
+    }
+
+    /// Like [`DataDir::open_wal`], but leaves old entries on the disk.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn open_wal_loading(
+        &self,
+        options: WalOptions,
+        loaded: crate::Loaded,
+    ) -> Result<(Wal, BTreeMap<GroupId, RecoveredGroup>), Error> {
         let path = self.inner.path.join(WAL_DIRECTORY);
         let shown = path.display().to_string();
         let files =
@@ -245,7 +257,7 @@ impl DataDir {
             return Err(Error::Missing { what: format!("the log {shown}") });
         }
         let options = WalOptions { salt: salt(), begun, ..options };
-        let opened = Wal::open(files, options)?;
+        let opened = Wal::open_loading(files, options, loaded)?;
         self.inner.change_identity(|identity| {
             identity.log_begun = true;
             Ok(())

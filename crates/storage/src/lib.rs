@@ -26,4 +26,4 @@ pub use identity::Identity;
 #[cfg(any(test, feature = "simulated"))]
 pub use steps::DIES_AT;
 pub use steps::{Step, reached};
-pub use wal::{RecoveredGroup, Wal, WalOptions};
+pub use wal::{Loaded, LogReader, RecoveredGroup, Wal, WalOptions};

@@ -40,6 +40,8 @@ pub enum Planted {
     AppendTruncatesAlways,
     /// A snapshot that conflicts with the log does not remove the later entries (rule 3).
     SnapshotKeepsSuffix,
+    /// A read from the log on disk returns an entry that a later leader replaced.
+    ReplacedEntryRead,
     /// Revisions, and with them fencing tokens, start again with a snapshot (rule L2).
     TokenRestartsAtSnapshot,
     /// A snapshot is loaded without the remembered requests.

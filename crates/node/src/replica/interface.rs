@@ -15,7 +15,7 @@ use quorate_proto::{
 };
 use quorate_raft::{
     Append, Campaigned, Config, Diverged, Entry, HardMark, LogMark, LogStart, Membership, Message,
-    Restored, SendSnapshot,
+    ReadLog, Restored, SendSnapshot,
 };
 use quorate_types::{Duration, LogIndex, LogTime, NodeId, SessionId, Term};
 
@@ -28,8 +28,11 @@ pub struct ReplicaConfig {
     pub boot: u64,
     /// How long a call waits for a leader before it is rejected.
     pub patience: Duration,
-    /// How many bytes of log are kept behind the durable state, for followers that lag.
+    /// How many bytes of log are kept in memory behind the durable state, for followers that lag.
     pub retained_log_bytes: u64,
+    /// How many more are kept on disk for an absent member. `None` keeps nothing there even during
+    /// a snapshot, for a driver that does not carry out [`Jobs::log_reads`].
+    pub stored_log_bytes: Option<u64>,
     /// The cluster's id if this node founds it.
     pub new_cluster_id: String,
     /// This node's registration.
@@ -112,6 +115,10 @@ pub enum Event {
         /// The last durable entry.
         index: LogIndex,
     },
+    /// A read from the log on disk has ended, with no entries if it failed.
+    LogRead(ReadLog, Vec<Entry>),
+    /// By how many bytes the log on disk may grow, or must shrink if negative; sent every second.
+    LogHeadroom(i64),
     /// Whether the disk makes no progress.
     DiskStalled(bool),
     /// Whether this node's disk has too little free space; repeated every second while it has.
@@ -190,6 +197,8 @@ pub struct Jobs {
     pub answers: BTreeMap<NodeId, ForwardResponse>,
     /// Snapshots to send.
     pub snapshots: Vec<SendSnapshot>,
+    /// Reads from the log on disk; completed with [`Event::LogRead`].
+    pub log_reads: Vec<ReadLog>,
     /// Entries to apply, in order; completed with [`Event::Applied`].
     pub apply: Vec<Entry>,
     /// Answers to calls.

@@ -1,4 +1,4 @@
-//! Decides when to make the state durable, and where to cut the log behind it.
+//! Decides when to make the state durable, and where to cut the log in memory behind it.
 
 use std::collections::VecDeque;
 
@@ -9,7 +9,7 @@ use quorate_types::{Duration, Instant, LogIndex};
 const PERSIST_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The log may grow to this many times its normal size for a member that is catching up.
-const HELD_FACTOR: u64 = 4;
+pub(super) const HELD_FACTOR: u64 = 4;
 
 /// The end of a run of applied entries, and its size in bytes.
 #[derive(Clone, Copy, Debug)]
@@ -79,8 +79,8 @@ impl LogKeeper {
     }
 
     /// The state is durable up to `index`. Returns where the log can be cut now. Entries after
-    /// `wanted` are kept for a member that is catching up, up to [`HELD_FACTOR`]. Otherwise, under
-    /// steady writes, each snapshot would be followed by another one.
+    /// `wanted` are kept for a member that is catching up, up to [`HELD_FACTOR`]. Beyond that it
+    /// gets them from the disk.
     pub(super) fn state_persisted(
         &mut self,
         index: LogIndex,
@@ -114,22 +114,13 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use quorate_raft::{Entry, HardMark, HardState, LogMark, Membership, Payload};
+    use quorate_raft::{Entry, HardMark, HardState, LogMark, Payload};
     use quorate_types::{LogTime, Term};
 
     const RETAINED: u64 = 1_000;
 
     fn keeper() -> LogKeeper {
-        let restored = Restored {
-            hard: HardState::default(),
-            purged_index: LogIndex::ZERO,
-            purged_term: Term::ZERO,
-            last_time: LogTime::ZERO,
-            entries: Vec::new(),
-            applied: LogIndex::ZERO,
-            membership: Membership::default(),
-        };
-        LogKeeper::new(RETAINED, &restored)
+        LogKeeper::new(RETAINED, &Restored::default())
     }
 
     /// Appends and applies an entry of 100 bytes at each index.

@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use super::{interface::ReplicaConfig, log_keeper::LogKeeper};
+use super::{interface::ReplicaConfig, log_keeper::LogKeeper, stored_log::StoredLog};
 use crate::{
     calls::{Calls, is_internal},
     disk_space::Shortages,
@@ -35,6 +35,7 @@ pub struct Replica {
     pub(super) lead_from: Option<LogIndex>,
     pub(super) applied: LogIndex,
     pub(super) keeper: LogKeeper,
+    pub(super) stored: Option<StoredLog>,
     pub(super) log_clock: LogClock,
     pub(super) next_timer: Option<LogTime>,
     /// When an entry that advances log time was last proposed.

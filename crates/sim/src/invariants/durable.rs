@@ -80,6 +80,11 @@ impl DurableLog {
         self.start = restored.purged_index;
         let entries = restored.entries.iter().map(|entry| (entry.index, entry.term));
         self.entries = entries.filter(|(index, _)| *index > restored.purged_index).collect();
+        let mut end = restored.entries.first().map_or(0, |entry| entry.index.value());
+        for &(first, term) in restored.stored.terms.iter().rev() {
+            self.entries.extend((first.value()..end).map(|index| (LogIndex::new(index), term)));
+            end = first.value();
+        }
     }
 
     /// Marks the disk as lost; it keeps its last content.

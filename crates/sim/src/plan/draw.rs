@@ -19,6 +19,8 @@ const HOARDINGS: u64 = 80;
 pub(crate) const PROBES_FROM: u64 = 2_000;
 /// The number of steps of a client that consumes events.
 const CONSUMPTIONS: u64 = 60;
+/// From this seed on, the leaders of most plans read old entries from their disks.
+pub(crate) const STORED_LOG_FROM: u64 = 9_000;
 /// From this seed on, some plans change configuration documents.
 pub(crate) const DOCUMENTS_FROM: u64 = 2_000;
 /// The number of steps of a client that changes documents.
@@ -39,6 +41,9 @@ pub fn draw(seed: u64) -> Plan {
     let mut settings = settings(seed, &mut root.stream("settings"));
     if seed >= MEMBERS_FROM && matches!(seed % 5, 0 | 3) {
         (settings.founders, settings.nodes) = (settings.nodes, super::file::NODES_MAX);
+    }
+    if settings.stored_log_bytes > Some(0) {
+        settings.retained_log_bytes = settings.retained_log_bytes.min(1_000);
     }
     let slow = slow_disks(&mut settings, &mut root.stream("slow disks"));
     let families = families(&mut root.stream("families"));
@@ -131,6 +136,8 @@ fn settings(seed: u64, rng: &mut Rng) -> Settings {
         heartbeat_ms,
         election_ms: (heartbeat_ms * 6, heartbeat_ms * 12),
         retained_log_bytes: one_of(rng, &[10, 10, 1_000, 64_000, 1 << 20]),
+        stored_log_bytes: (seed >= STORED_LOG_FROM && seed % 5 != 2)
+            .then(|| one_of(&mut Rng::new(seed).stream("stored log"), &[0, 0, 100_000, 1 << 30])),
         segment_bytes: one_of(rng, &[4_096, 8_192, 32_768, 262_144]),
         retained_revisions: one_of(rng, &[10, 50, 100_000]),
         command_keys: Limits::default().keys,

@@ -17,7 +17,9 @@ use serde::{Deserialize, Serialize};
 pub(crate) use contenders::CONTENDERS_FROM;
 pub use draw::draw;
 #[cfg(test)]
-pub(crate) use draw::{DOCUMENTS_FROM, MEMBERS_FROM, PROBES_FROM, QUERIES_FROM, SMALL_LIMITS_FROM};
+pub(crate) use draw::{
+    DOCUMENTS_FROM, MEMBERS_FROM, PROBES_FROM, QUERIES_FROM, SMALL_LIMITS_FROM, STORED_LOG_FROM,
+};
 pub use fault::{DiskFault, Fault, FaultFamily, LEADER};
 pub use file::PlanError;
 pub(crate) use file::SPAN_MS_MAX;
@@ -63,6 +65,9 @@ pub struct Settings {
     pub election_ms: (u64, u64),
     /// How many bytes of applied log a node keeps.
     pub retained_log_bytes: u64,
+    /// How many more it keeps on disk for an absent member; without it, the disk is never read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stored_log_bytes: Option<u64>,
     /// The size of a segment of the log on disk.
     pub segment_bytes: u64,
     /// How many revisions automatic compaction keeps.

@@ -8,7 +8,7 @@ use crate::{
     Broken,
     plan::{
         CONTENDERS_FROM, DOCUMENTS_FROM, MEMBERS_FROM, PROBES_FROM, QUERIES_FROM,
-        SMALL_LIMITS_FROM, draw,
+        SMALL_LIMITS_FROM, STORED_LOG_FROM, draw,
     },
     run,
 };
@@ -118,6 +118,11 @@ fn a_voter_that_is_told_to_stop() {
 #[test]
 fn a_new_disk_under_an_old_id() {
     finds(Planted::NewDiskKeepsId, MEMBERS_FROM, 30, &["one-disk-an-id"]);
+}
+
+#[test]
+fn a_replaced_entry_that_is_read_from_disk() {
+    finds(Planted::ReplacedEntryRead, STORED_LOG_FROM, 30, &["log-is-readable"]);
 }
 
 #[test]
@@ -293,4 +298,15 @@ fn the_same_seeds_hold_where_nothing_is_planted() {
 fn all_workloads_hold_where_nothing_is_planted() {
     let found = sweep(CONTENDERS_FROM..CONTENDERS_FROM + 30);
     assert!(found.is_none(), "{found:?}");
+}
+
+#[test]
+fn reads_from_disk_hold_where_nothing_is_planted() {
+    let mut read = 0;
+    for seed in STORED_LOG_FROM..STORED_LOG_FROM + 12 {
+        let report = run(&draw(seed), false);
+        assert_eq!(report.broken, None, "seed {seed}");
+        read += report.counts.events.get("entries read from disk").unwrap_or(&0);
+    }
+    assert!(read > 0);
 }

@@ -20,7 +20,7 @@ use quorate_node::{
 use quorate_proto::command::v1::RegisterMember;
 use quorate_raft::Config;
 use quorate_storage as storage;
-use quorate_storage::{Wal, WalOptions, files::Fault};
+use quorate_storage::{Loaded, Wal, WalOptions, files::Fault};
 use quorate_types::{Duration, GroupId, Incarnation, Instant, NodeId};
 
 use super::{
@@ -111,7 +111,9 @@ impl World {
         let listed = me.listed.clone().unwrap_or_else(members);
         me.boots += 1;
         me.paused_until = None;
-        let (mut wal, mut groups) = Wal::open(me.files.clone(), options)?;
+        // The state is opened later, and has at least what its node removed from memory.
+        let loaded = Loaded { from: me.evicted, bytes: settings.retained_log_bytes };
+        let (mut wal, mut groups) = Wal::open_loading(me.files.clone(), options, loaded)?;
         let recovered = groups.remove(&GroupId::SYSTEM).unwrap_or_default();
         let store = Arc::new(me.store.reopened(&mut me.rng));
         me.store = Arc::clone(&store);
@@ -183,6 +185,9 @@ impl World {
         let Some(process) = self.nodes[node].process.take() else { return false };
         self.cut_off(node);
         self.nodes[node].paused_until = None;
+        if self.plan.settings.stored_log_bytes.is_some() {
+            self.nodes[node].evicted = process.replica.raft().stored().1;
+        }
         // Its buffers are lost: the log is dropped without a final sync.
         let Process { pending, reads, wal, .. } = *process;
         drop(wal);
@@ -274,6 +279,7 @@ fn replica_config(
         boot: me.rng.next_u64(),
         patience: PATIENCE,
         retained_log_bytes: settings.retained_log_bytes,
+        stored_log_bytes: settings.stored_log_bytes,
         new_cluster_id: uuid(&mut me.rng).to_string(),
         member: RegisterMember {
             node_id: id.value(),

@@ -1,4 +1,4 @@
-//! Simulates the threads of a node's disk: the log writer, and the thread that persists the state.
+//! Simulates the threads of a node's disk: those that write and read the log and persist the state.
 //!
 //! All queued data is written and synced together when a sync has ended; only then it is
 //! acknowledged.
@@ -8,7 +8,8 @@ use quorate_node::{
     replica::{Event, WalJob},
     wal_writer::{self, Written},
 };
-use quorate_types::Duration;
+use quorate_raft::{Entry, ReadLog};
+use quorate_types::{Duration, GroupId};
 
 use super::{
     World, WorldEvent,
@@ -52,6 +53,7 @@ impl World {
         let wal = process.wal.as_mut().expect("a process has its log");
         let mut durable = Vec::with_capacity(jobs.len());
         durable.extend(jobs.iter().map(crate::invariants::DurableChange::of));
+        let replaces = jobs.iter().any(|job| matches!(job, WalJob::Append(append) if append.truncate_from.is_some() || append.reset_to.is_some()));
         let mut written = Written::default();
         let done = wal_writer::write(wal, jobs, &mut written).and_then(|()| wal.sync());
         if let Err(error) = done {
@@ -67,10 +69,67 @@ impl World {
         for change in durable {
             me.durable.change(change);
         }
+        if replaces && self.plan.settings.stored_log_bytes.is_some() {
+            self.read_back(node)?;
+        }
         self.counts.at_least("segments used again", segments);
         self.tell(|| format!("n{}: is durable to {hard:?} {log:?}", node + 1));
         self.give(node, Event::Persisted { hard, log });
         self.write_log(node);
+        Ok(())
+    }
+
+    /// Checks that the whole log reads as it was last written; members rarely ask for replaced entries.
+    fn read_back(&self, node: usize) -> Result<(), Broken> {
+        let me = &self.nodes[node];
+        let wal = me.process.as_ref().and_then(|process| process.wal.as_ref());
+        let (Some(wal), Some(&last)) = (wal, me.durable.entries.keys().next_back()) else {
+            return Ok(());
+        };
+        let read = wal.reader().read(GroupId::SYSTEM, me.durable.start.next()..=last, usize::MAX);
+        let is_right =
+            read.iter().flatten().map(|entry| (&entry.index, &entry.term)).eq(&me.durable.entries);
+        if is_right || me.damaged || me.durable.is_lost() {
+            return Ok(());
+        }
+        Err(Broken::new(
+            "log-is-readable",
+            format!("n{} reads other entries than it wrote", node + 1),
+        ))
+    }
+
+    /// Starts a read of old entries. Some take longer than an election.
+    pub(super) fn read_log(&mut self, node: usize, read: ReadLog) {
+        let me = &mut self.nodes[node];
+        let boot = Boot { node, count: me.boots };
+        let longest = if me.sync_rng.below(10) == 0 { 1_000_000 } else { 5_000 };
+        let span = Duration::from_micros(50 + me.sync_rng.below(longest));
+        let at = self.now.after(span).max(me.stalled_until);
+        self.at(at, WorldEvent::LogRead { boot, read });
+    }
+
+    /// Ends a read. An intact disk must return the entries that the core counts on. The core then
+    /// gets only some of them, or none as after an error.
+    pub(super) fn log_read(&mut self, boot: Boot, read: ReadLog) -> Result<(), Broken> {
+        let me = &mut self.nodes[boot.node];
+        let (is_damaged, returned) = (me.damaged, 4 * me.sync_rng.below(30) as usize);
+        let Some(process) = me.running(boot.count) else { return Ok(()) };
+        let reader = process.wal.as_ref().expect("a process has its log").reader();
+        let result = reader.read(GroupId::SYSTEM, read.from..=read.through, read.bytes_max);
+        let raft = process.replica.raft();
+        let is_ours = |entry: &Entry| raft.term_at(entry.index) == Some(entry.term);
+        let is_right = result.as_ref().map_or(is_damaged, |entries| entries.iter().all(is_ours));
+        if !is_right && read.from > raft.stored().0 {
+            let what = result.map_or_else(|error| error.to_string(), |_| "other entries".into());
+            return Err(Broken::new(
+                "log-is-readable",
+                format!("n{}: {read:?}: {what}", boot.node + 1),
+            ));
+        }
+        let mut entries = result.unwrap_or_default();
+        entries.truncate(returned);
+        self.counts.add_events("entries read from disk", entries.len() as u64);
+        self.give(boot.node, Event::LogRead(read, entries));
         Ok(())
     }
 

@@ -139,6 +139,7 @@ impl World {
             WorldEvent::Synced { boot } => self.log_synced(boot)?,
             WorldEvent::Applied { boot } => self.applier_done(boot)?,
             WorldEvent::Persisted { boot, job } => self.state_persisted(boot, job),
+            WorldEvent::LogRead { boot, read } => self.log_read(boot, read)?,
             WorldEvent::Arrives(packet) => self.arrives(*packet)?,
             WorldEvent::ForwardsLeave { from, to } => self.forwards_leave(from, to),
             WorldEvent::ConnectionBreaks { a, b, epoch } => self.connection_breaks(a, b, epoch),

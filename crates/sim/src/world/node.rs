@@ -50,6 +50,8 @@ pub(super) struct Node {
     pub(super) durable: DurableLog,
     /// The data that was being written when its process ended, durable or not.
     pub(super) in_flight: Vec<DurableChange>,
+    /// The last entry that its previous process had removed from memory.
+    pub(super) evicted: LogIndex,
     /// The number of process starts.
     pub(super) boots: u64,
     pub(super) process: Option<Box<Process>>,
@@ -145,6 +147,7 @@ impl Node {
             disks: Disks::new(),
             durable: DurableLog::default(),
             in_flight: Vec::new(),
+            evicted: LogIndex::ZERO,
             boots: 0,
             process: None,
             lost: id > settings.founding_nodes(),

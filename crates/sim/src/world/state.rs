@@ -42,6 +42,8 @@ pub(super) enum WorldEvent {
     Applied { boot: Boot },
     /// A node's state was made durable.
     Persisted { boot: Boot, job: Persist },
+    /// A read of old entries ends.
+    LogRead { boot: Boot, read: quorate_raft::ReadLog },
     /// A packet arrives.
     Arrives(Box<Packet>),
     /// A stream to a leader sends the queued forwards.

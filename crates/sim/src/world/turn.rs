@@ -129,6 +129,9 @@ impl World {
             self.check_renewals(node, place(to), &response);
             self.send(node, place(to), Cargo::Answer(response));
         }
+        for read in jobs.log_reads {
+            self.read_log(node, read);
+        }
         self.write_log(node);
         self.work(node);
         for (sequence, reply) in jobs.replies {
@@ -157,6 +160,9 @@ impl World {
             needed: 2,
         });
         self.give(node, Event::Space(shortage));
+        if self.plan.settings.stored_log_bytes.is_some() {
+            self.give(node, Event::LogHeadroom(if short { i64::MIN } else { i64::MAX }));
+        }
     }
 
     pub(super) const fn look_interval() -> Duration {

@@ -13,7 +13,7 @@ pub(crate) use disk::sync_directory;
 pub use memory::{Fault, MemoryFiles};
 
 /// A directory of files.
-pub trait Files: fmt::Debug + Send {
+pub trait Files: fmt::Debug + Send + Sync {
     /// Creates a file of `len` zero bytes. Its content and length are durable when this returns,
     /// its name after [`Files::sync_dir`].
     ///

@@ -132,8 +132,12 @@ pub(super) struct BatchHeader {
 impl BatchHeader {
     /// Decodes the batch at an offset of a segment; `None` if this segment has none there.
     pub(super) fn decode(segment: &[u8], id: SegmentId, offset: u64) -> Option<Self> {
-        let start = usize::try_from(offset).ok()?;
-        let bytes = segment.get(start..start.checked_add(BATCH_HEADER)?)?;
+        Self::decode_first(segment.get(usize::try_from(offset).ok()?..)?, id, offset)
+    }
+
+    /// The same for bytes that begin at the offset.
+    pub(super) fn decode_first(bytes: &[u8], id: SegmentId, offset: u64) -> Option<Self> {
+        let bytes = bytes.get(..BATCH_HEADER)?;
         let mut rest = Cursor(bytes);
         let (length, crc, kind) = (rest.u32()?, rest.u32()?, rest.u32()?);
         let (chain, place) = (rest.u32()?, rest.u64()?);

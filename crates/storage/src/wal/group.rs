@@ -6,6 +6,20 @@ use std::collections::VecDeque;
 use quorate_raft::{Entry, HardMark, HardState, LogMark, LogStart};
 use quorate_types::{LogIndex, LogTime, Planted, Term, planted};
 
+/// Which entries of the system group a start loads into memory. The default loads all.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Loaded {
+    /// The entries from this index on are always loaded.
+    pub from: LogIndex,
+    /// Older ones are loaded as far as all fit in this many bytes.
+    pub bytes: u64,
+}
+
+/// The approximate size of an entry in memory.
+pub(super) fn memory_bytes(entry: &Entry) -> u64 {
+    entry.payload.len() as u64 + 64
+}
+
 /// The content of a group's log after a start.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RecoveredGroup {
@@ -19,7 +33,7 @@ pub struct RecoveredGroup {
     pub purged_term: Term,
     /// Its log time.
     pub purged_time: LogTime,
-    /// The entries after it, without gaps.
+    /// The entries after it, without gaps, except for the oldest ones that are not [`Loaded`].
     pub entries: Vec<Entry>,
 }
 
@@ -95,13 +109,14 @@ impl GroupState {
 pub(super) struct Group {
     pub(super) state: GroupState,
     /// The first kept index of each term, with the term.
-    terms: VecDeque<(LogIndex, Term)>,
+    pub(super) terms: VecDeque<(LogIndex, Term)>,
 }
 
 impl Group {
     pub(super) fn recovered(log: &GroupLog) -> Self {
-        let mut group = Self { state: log.state, terms: VecDeque::new() };
+        let mut group = Self { state: log.state, terms: log.unloaded.clone() };
         log.entries.iter().for_each(|entry| group.note_term(entry));
+        group.purge(log.state.start);
         group
     }
 
@@ -165,12 +180,16 @@ pub(super) struct GroupLog {
     /// here.
     absent: LogIndex,
     entries: VecDeque<Entry>,
+    /// The size of `entries`.
+    bytes: u64,
+    /// The first index of each term among the entries before `entries`.
+    unloaded: VecDeque<(LogIndex, Term)>,
 }
 
 impl GroupLog {
     /// A group with the state at the start of the oldest segment.
     pub(super) fn opened(state: GroupState) -> Self {
-        Self { state, absent: state.last, entries: VecDeque::new() }
+        Self { state, absent: state.last, ..Self::default() }
     }
 
     /// Repeats an append; `false` if it does not follow the log.
@@ -188,13 +207,17 @@ impl GroupLog {
         if let Some(start) = reset_to {
             self.absent = start.index;
             self.entries.clear();
+            self.unloaded.clear();
+            self.bytes = 0;
         }
         if let Some(from) = truncate_from {
             self.absent = self.absent.min(from.previous());
             while self.entries.back().is_some_and(|entry| entry.index >= from) {
-                self.entries.pop_back();
+                self.bytes -= self.entries.pop_back().as_ref().map_or(0, memory_bytes);
             }
+            self.unloaded.retain(|&(first, _)| first < from);
         }
+        self.bytes += entries.iter().map(memory_bytes).sum::<u64>();
         self.entries.extend(entries);
         self.state = state;
         true
@@ -203,7 +226,21 @@ impl GroupLog {
     pub(super) fn purge(&mut self, start: LogStart) {
         self.state.purge(start);
         while self.entries.front().is_some_and(|entry| entry.index <= start.index) {
-            self.entries.pop_front();
+            self.bytes -= self.entries.pop_front().as_ref().map_or(0, memory_bytes);
+        }
+    }
+
+    /// Drops the oldest entries from memory, but never the last one.
+    pub(super) fn unload(&mut self, loaded: Loaded) {
+        while self.bytes > loaded.bytes
+            && self.entries.len() > 1
+            && self.entries[0].index < loaded.from
+        {
+            let entry = self.entries.pop_front().expect("there are several");
+            self.bytes -= memory_bytes(&entry);
+            if self.unloaded.back().is_none_or(|&(_, term)| term != entry.term) {
+                self.unloaded.push_back((entry.index, entry.term));
+            }
         }
     }
 

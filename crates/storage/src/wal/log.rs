@@ -3,23 +3,30 @@
 //! It never reads and never retries. After a failed write or sync the content of the disk is
 //! unknown, so the log accepts nothing more (rule 26) and the process must end.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+};
 
 use crate::{
     Error,
     files::{File, Files},
     wal::{
         format::{self, BATCH_HEADER, SECTOR, SegmentHeader, SegmentId, SegmentOffset},
-        group::{Group, GroupState, RecoveredGroup},
+        group::{Group, GroupState, Loaded, RecoveredGroup},
+        reader::{LogReader, Span},
         recover,
         segment::{Segment, Spare, Tail, segment_name, spare_name},
     },
 };
-use quorate_raft::{Append, LogStart};
+use quorate_raft::{Append, LogStart, Stored};
 use quorate_types::{GroupId, LogIndex, LogTime, Planted, Term, planted};
 
 /// A buffer larger than this is freed after the sync.
 const BUFFER_BYTES_KEPT: usize = 4 << 20;
+
+/// The most bytes of segments that are freed at once, so that the end of a long log delays no sync.
+const FREED_BYTES_MAX: u64 = 32 << 20;
 
 /// Settings of the log.
 #[derive(Clone, Copy, Debug)]
@@ -45,7 +52,8 @@ impl Default for WalOptions {
 /// The log of all groups of a node. One thread writes it.
 #[derive(Debug)]
 pub struct Wal {
-    files: Box<dyn Files>,
+    files: Arc<dyn Files>,
+    reader: LogReader,
     options: WalOptions,
     groups: BTreeMap<GroupId, Group>,
     /// The states of the groups at the last sync, which the next segment starts with.
@@ -58,6 +66,8 @@ pub struct Wal {
     buffer: Vec<u8>,
     /// The last index of each group with entries in the buffer.
     buffered: BTreeMap<GroupId, LogIndex>,
+    /// The group and first index of each append in the buffer.
+    firsts: Vec<(GroupId, LogIndex)>,
     /// The groups with records in the buffer.
     touched: Vec<GroupId>,
     durable: SegmentOffset,
@@ -88,8 +98,20 @@ impl Wal {
         files: impl Files + 'static,
         options: WalOptions,
     ) -> Result<(Self, BTreeMap<GroupId, RecoveredGroup>), Error> {
-        let files: Box<dyn Files> = Box::new(files);
-        let recovered = recover::read(files.as_ref(), options.begun)?;
+        Self::open_loading(files, options, Loaded::default())
+    }
+
+    /// Like [`Wal::open`], but leaves old entries on the disk. They are still verified.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn open_loading(
+        files: impl Files + 'static,
+        options: WalOptions,
+        loaded: Loaded,
+    ) -> Result<(Self, BTreeMap<GroupId, RecoveredGroup>), Error> {
+        let files: Arc<dyn Files> = Arc::new(files);
+        let recovered = recover::read(files.as_ref(), options.begun, loaded)?;
         let groups: BTreeMap<_, _> =
             recovered.groups.iter().map(|(&id, log)| (id, Group::recovered(log))).collect();
         let logs = recovered.groups.into_iter().map(|(id, log)| (id, log.finish())).collect();
@@ -98,6 +120,8 @@ impl Wal {
             None => first_segment(files.as_ref(), options)?,
         };
         let mut wal = Self {
+            reader: LogReader::new(Arc::clone(&files), recovered.extents),
+            firsts: Vec::new(),
             files,
             options,
             synced: groups.iter().map(|(&id, group)| (id, group.state)).collect(),
@@ -116,6 +140,25 @@ impl Wal {
         };
         wal.free_segments()?;
         Ok((wal, logs))
+    }
+
+    /// A reader of the synced entries, for another thread.
+    #[must_use]
+    pub fn reader(&self) -> LogReader {
+        self.reader.clone()
+    }
+
+    /// A summary of a group's entries before an index.
+    #[must_use]
+    pub fn stored(&self, id: GroupId, before: LogIndex) -> Stored {
+        let Some(group) = self.groups.get(&id) else { return Stored::default() };
+        let kept = group.state.start.index.next();
+        if before <= kept {
+            return Stored::default();
+        }
+        let terms = group.terms.iter().filter(|&&(first, _)| first < before);
+        let terms = terms.map(|&(first, term)| (first.max(kept), term)).collect();
+        Stored { terms, sizes: self.reader.extents().sizes(id, before) }
     }
 
     /// Adds a write to the buffer; [`Wal::sync`] makes it durable.
@@ -155,6 +198,7 @@ impl Wal {
         }
         if let Some(entry) = append.entries.last() {
             self.buffered.insert(group, entry.index);
+            self.firsts.push((group, append.entries[0].index));
         }
         self.touch(group);
         Ok(())
@@ -278,6 +322,10 @@ impl Wal {
         for (group, last) in std::mem::take(&mut self.buffered) {
             tail.segment.note(group, last);
         }
+        let span = Span { id, start: place.offset, end: tail.offset };
+        for (group, first) in self.firsts.drain(..) {
+            self.reader.extents().note(group, first, span);
+        }
         for group in self.touched.drain(..) {
             self.synced.insert(group, self.groups[&group].state);
         }
@@ -323,16 +371,25 @@ impl Wal {
         Ok((file, spare.bytes))
     }
 
-    /// Frees the oldest segments as long as no group has live entries in them. Each change is
-    /// synced separately, so that a crash never leaves a gap.
-    fn free_segments(&mut self) -> Result<(), Error> {
-        while let Some(oldest) = self.full.front() {
-            let needed = oldest.last.iter().any(|(group, &last)| {
-                self.synced.get(group).is_none_or(|state| last > state.start.index)
-            });
-            if needed {
-                return Ok(());
-            }
+    /// Whether no group has live entries in the oldest full segment.
+    #[must_use]
+    pub fn has_unused_segments(&self) -> bool {
+        self.full.front().is_some_and(|oldest| {
+            oldest.last.iter().all(|(group, &last)| {
+                self.synced.get(group).is_some_and(|state| last <= state.start.index)
+            })
+        })
+    }
+
+    /// Frees some unused segments, as each sync does. Each change is synced separately, so that a
+    /// crash never leaves a gap.
+    ///
+    /// # Errors
+    /// If the disk fails; the process must end.
+    pub fn free_segments(&mut self) -> Result<(), Error> {
+        let mut freed_bytes = 0;
+        while freed_bytes < FREED_BYTES_MAX && self.has_unused_segments() {
+            let oldest = &self.full[0];
             let (name, spare) = (segment_name(oldest.sequence), spare_name(oldest.sequence));
             let standard = oldest.bytes <= self.options.segment_bytes.next_multiple_of(SECTOR);
             let known = self.spares.iter().any(|kept| kept.name == spare);
@@ -345,6 +402,8 @@ impl Wal {
             if keep {
                 self.spares.push(Spare { name: spare, bytes: oldest.bytes });
             }
+            freed_bytes += oldest.bytes;
+            self.reader.extents().forget(oldest.sequence);
             self.full.pop_front();
         }
         Ok(())

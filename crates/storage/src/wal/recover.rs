@@ -15,7 +15,8 @@ use crate::{
             BATCH_HEADER, BatchHeader, HeaderRead, Record, SECTOR, SegmentHeader, SegmentId,
             SegmentOffset, check_record,
         },
-        group::GroupLog,
+        group::{GroupLog, Loaded},
+        reader::{Extents, Span},
         segment::{Segment, Spare, Tail, segment_name},
     },
 };
@@ -29,20 +30,21 @@ pub(super) struct Recovered {
     /// The segment to continue in; `None` if there is no log yet.
     pub(super) tail: Option<Tail>,
     pub(super) spares: Vec<Spare>,
+    pub(super) extents: Extents,
 }
 
 /// Reads all segments, cuts a torn tail and makes the rest durable.
 ///
 /// If the log is known to have begun, its first segment must be complete. Otherwise an unfinished
 /// first segment means that there is no log yet.
-pub(super) fn read(files: &dyn Files, begun: bool) -> Result<Recovered, Error> {
+pub(super) fn read(files: &dyn Files, begun: bool, loaded: Loaded) -> Result<Recovered, Error> {
     let names = files.list().map_err(|error| Error::io("list", files.path_of(""), error))?;
     let sequences = sequences(&names);
     if let Some(gap) = sequences.windows(2).find(|pair| pair[0] + 1 != pair[1]) {
         let file = files.path_of(&segment_name(gap[0] + 1));
         return Err(Error::Missing { what: format!("the log segment {file}") });
     }
-    let mut reader = Reader { files, begun, out: Recovered::default() };
+    let mut reader = Reader { files, begun, loaded, out: Recovered::default() };
     let spares = names.into_iter().filter(|name| name.ends_with(".spare"));
     reader.out.spares = spares.map(|name| reader.spare(name)).collect::<Result<_, _>>()?;
 
@@ -110,6 +112,7 @@ struct Batch {
 struct Reader<'a> {
     files: &'a dyn Files,
     begun: bool,
+    loaded: Loaded,
     out: Recovered,
 }
 
@@ -223,9 +226,10 @@ impl Reader<'_> {
                         let what = "a batch claims that later data is durable";
                         return Err(self.corrupt(sequence, reached.offset, what));
                     }
+                    let span = Span { id: header.id, start: reached.offset, end: batch.end };
                     for range in batch.records {
                         let offset = range.start as u64;
-                        self.apply(&bytes[range], &mut reached.segment)
+                        self.apply(&bytes[range], &mut reached.segment, span)
                             .map_err(|what| self.corrupt(sequence, offset, what))?;
                     }
                     (reached.offset, reached.chain) = (batch.end, batch.chain);
@@ -235,7 +239,12 @@ impl Reader<'_> {
         }
     }
 
-    fn apply(&mut self, record: &[u8], segment: &mut Segment) -> Result<(), &'static str> {
+    fn apply(
+        &mut self,
+        record: &[u8],
+        segment: &mut Segment,
+        span: Span,
+    ) -> Result<(), &'static str> {
         match Record::decode(record).ok_or("the record is whole but unknown")? {
             Record::Append { group, hard, leader_term, truncate_from, reset_to, entries } => {
                 let void_from = reset_to.map(|_| LogIndex::ZERO).or(truncate_from);
@@ -245,10 +254,14 @@ impl Reader<'_> {
                 }
                 if let Some(entry) = entries.last() {
                     segment.note(group, entry.index);
+                    self.out.extents.note(group, entries[0].index, span);
                 }
                 let log = self.out.groups.entry(group).or_default();
                 if !log.append((hard, leader_term), truncate_from, reset_to, entries) {
                     return Err("the entries do not follow those before them");
+                }
+                if group == GroupId::SYSTEM {
+                    log.unload(self.loaded);
                 }
             }
             Record::Purge { group, start } => {

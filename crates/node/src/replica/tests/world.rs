@@ -392,6 +392,7 @@ impl Node {
             boot: id,
             patience: Duration::from_secs(2),
             retained_log_bytes: 1 << 20,
+            stored_log_bytes: None,
             new_cluster_id: uuid::Uuid::from_u128(u128::from(id)).to_string(),
             member: RegisterMember {
                 node_id: id,
@@ -435,6 +436,7 @@ impl Node {
             purged_index: start.index,
             purged_term: start.term,
             last_time: start.time,
+            stored: quorate_raft::Stored::default(),
             entries,
             applied: self.machine.head().index,
             membership: founders(),

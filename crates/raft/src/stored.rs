@@ -1,0 +1,83 @@
+//! The old part of the log, which is only on disk: which members need it, and its removal.
+//!
+//! These entries are committed, so the result of a read is valid however late it arrives. The core
+//! never waits for one (decision 24).
+
+use crate::{
+    Entry, Raft, ReadLog, Ready,
+    progress::{Progress, ProgressState},
+    state::Role,
+};
+use quorate_types::{Duration, LogIndex};
+
+/// A member counts as catching up for this long after it last made progress.
+const PROGRESS_PATIENCE: Duration = Duration::from_secs(60);
+
+/// Why a member needs old entries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Need {
+    /// It makes no progress, and may return.
+    Absent,
+    /// It acknowledges entries.
+    CatchingUp,
+    /// It will continue with them after the snapshot in flight.
+    Snapshot,
+}
+
+impl Raft {
+    /// For each member that can continue from this log, the index after which it needs the entries.
+    #[must_use]
+    pub fn needs(&self) -> Vec<(LogIndex, Need)> {
+        let origin = self.log.origin().index;
+        let Role::Leader(leading) = &self.role else {
+            // A follower may lead by the time that a disconnected member returns.
+            let absent = self.lost.keys().any(|&peer| self.membership.contains(peer));
+            return Vec::from_iter(
+                (absent || self.leader().is_none()).then_some((origin, Need::Absent)),
+            );
+        };
+        let need = |member: &Progress| {
+            let has = member.matched.max(member.installed);
+            match (&member.state, member.advanced) {
+                (&ProgressState::Snapshot { failed: false, through, .. }, _) => {
+                    (through, Need::Snapshot)
+                }
+                (_, Some(at)) if self.now.since(at) < PROGRESS_PATIENCE => (has, Need::CatchingUp),
+                (_, Some(_)) => (has, Need::Absent),
+                (_, None) => (origin, Need::Absent),
+            }
+        };
+        leading.progress.values().map(need).filter(|&(after, _)| after >= origin).collect()
+    }
+
+    /// The last index that was removed from the disk, and the last one that is not in memory.
+    #[must_use]
+    pub const fn stored(&self) -> (LogIndex, LogIndex) {
+        (self.log.origin().index, self.log.start().index)
+    }
+
+    pub(crate) fn on_log_read(&mut self, read: ReadLog, entries: &[Entry], ready: &mut Ready) {
+        let is_ours = |(entry, place): (&Entry, u64)| {
+            entry.index == read.from.forward(place)
+                && self.log.term(entry.index) == Some(entry.term)
+        };
+        let is_kept = read.from >= self.log.first_index();
+        let is_valid = is_kept && !entries.is_empty() && entries.iter().zip(0..).all(is_ours);
+        if is_kept && !is_valid {
+            // Without the unreadable part, the member gets a snapshot.
+            self.on_purge(read.through, ready);
+        }
+        self.send_stored(read, if is_valid { entries } else { &[] }, ready);
+    }
+
+    pub(crate) fn on_purge(&mut self, through: LogIndex, ready: &mut Ready) {
+        let through = through.min(self.applied);
+        if through >= self.log.first_index() {
+            self.log.purge(through);
+            if let Role::Leader(leading) = &mut self.role {
+                leading.progress.values_mut().for_each(|progress| progress.on_purged(&self.log));
+            }
+            ready.purged = Some(self.log.origin());
+        }
+    }
+}

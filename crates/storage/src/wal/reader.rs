@@ -1,0 +1,160 @@
+//! Reads old entries while the log is written, with a sparse index in memory.
+//!
+//! The writer shares only the index, whose lock is never held during I/O. A segment may be freed or
+//! recycled during a read; the checksums, which cover its sequence number, then fail the read.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    ops::RangeInclusive,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use crate::{
+    Error,
+    files::Files,
+    wal::{
+        format::{BATCH_HEADER, BatchHeader, Record, SegmentId, check_record},
+        group::memory_bytes,
+        segment::segment_name,
+    },
+};
+use quorate_raft::Entry;
+use quorate_types::{GroupId, LogIndex, Planted, planted};
+
+/// Batches share a row of the index up to this size.
+const EXTENT_BYTES: u64 = 256 << 10;
+
+/// Consecutive batches of a segment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Span {
+    pub(super) id: SegmentId,
+    pub(super) start: u64,
+    pub(super) end: u64,
+}
+
+/// The index. Each span has the entries from its index up to that of the next one. It may also have
+/// entries that were replaced: the last write of an index is the valid one.
+#[derive(Debug, Default)]
+pub(super) struct Extents(BTreeMap<GroupId, VecDeque<(LogIndex, Span)>>);
+
+impl Extents {
+    /// Records that a batch has written or replaced the entries from `first` on.
+    pub(super) fn note(&mut self, group: GroupId, first: LogIndex, batch: Span) {
+        let extents = self.0.entry(group).or_default();
+        while extents.back().is_some_and(|&(from, _)| from >= first) {
+            extents.pop_back();
+        }
+        match extents.back_mut() {
+            Some((_, last)) if *last == batch => {}
+            Some((_, last)) if last.id == batch.id && batch.end - last.start <= EXTENT_BYTES => {
+                last.end = batch.end;
+            }
+            _ => extents.push_back((first, batch)),
+        }
+    }
+
+    /// Forgets the segments up to this one.
+    pub(super) fn forget(&mut self, sequence: u64) {
+        for extents in self.0.values_mut() {
+            extents.drain(..extents.partition_point(|(_, span)| span.id.sequence <= sequence));
+        }
+    }
+
+    /// The last index and the bytes of each span with entries before an index.
+    pub(super) fn sizes(&self, group: GroupId, before: LogIndex) -> Vec<(LogIndex, u64)> {
+        let extents =
+            self.0.get(&group).into_iter().flatten().take_while(|(first, _)| *first < before);
+        let ends = extents.clone().skip(1).map(|&(first, _)| first).chain([before]);
+        extents.zip(ends).map(|((_, span), end)| (end.previous(), span.end - span.start)).collect()
+    }
+
+    /// The span with an entry, and the first index of the next one.
+    fn find(&self, group: GroupId, index: LogIndex) -> Option<(Span, Option<LogIndex>)> {
+        let extents = self.0.get(&group)?;
+        let next = extents.partition_point(|&(first, _)| first <= index);
+        Some((extents[next.checked_sub(1)?].1, extents.get(next).map(|&(first, _)| first)))
+    }
+}
+
+/// Reads the synced entries of a log. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct LogReader {
+    files: Arc<dyn Files>,
+    extents: Arc<Mutex<Extents>>,
+}
+
+impl LogReader {
+    pub(super) fn new(files: Arc<dyn Files>, extents: Extents) -> Self {
+        Self { files, extents: Arc::new(Mutex::new(extents)) }
+    }
+
+    pub(super) fn extents(&self) -> MutexGuard<'_, Extents> {
+        self.extents.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The first entries of a range, up to the one that reaches `bytes_max`. The range must be synced
+    /// and must not be replaced meanwhile. Needs memory for one batch of the log, twice.
+    ///
+    /// # Errors
+    /// If the entries were removed, a checksum is wrong, or the disk fails.
+    pub fn read(
+        &self,
+        group: GroupId,
+        range: RangeInclusive<LogIndex>,
+        bytes_max: usize,
+    ) -> Result<Vec<Entry>, Error> {
+        let (mut index, through) = range.into_inner();
+        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let missing = |index| Error::Missing { what: format!("entry {index} of the log") };
+        while index <= through {
+            let (span, next) = self.extents().find(group, index).ok_or_else(|| missing(index))?;
+            let mut found = self.load(group, span)?;
+            while index <= through && next != Some(index) {
+                let entry = found.remove(&index).ok_or_else(|| missing(index))?;
+                bytes += memory_bytes(&entry);
+                entries.push(entry);
+                if bytes >= bytes_max as u64 {
+                    return Ok(entries);
+                }
+                index = index.next();
+            }
+        }
+        Ok(entries)
+    }
+
+    fn load(&self, group: GroupId, span: Span) -> Result<BTreeMap<LogIndex, Entry>, Error> {
+        let name = segment_name(span.id.sequence);
+        let place = |offset| usize::try_from(offset - span.start).expect("a batch fits in memory");
+        let mut bytes = vec![0; place(span.end)];
+        let read = self.files.open(&name).and_then(|file| file.read_at(&mut bytes, span.start));
+        read.map_err(|error| Error::io("read", self.files.path_of(&name), error))?;
+        let (mut found, mut offset) = (BTreeMap::new(), span.start);
+        while offset < span.end {
+            let corrupt = || Error::Corrupt {
+                file: self.files.path_of(&name),
+                offset,
+                what: "a batch is damaged".into(),
+            };
+            let batch = &bytes[place(offset)..];
+            let header = BatchHeader::decode_first(batch, span.id, offset).ok_or_else(corrupt)?;
+            let mut records =
+                batch[BATCH_HEADER..].get(..header.records_bytes).ok_or_else(corrupt)?;
+            let mut chain = header.crc;
+            while !records.is_empty() {
+                let (length, crc) = check_record(records, chain).ok_or_else(corrupt)?;
+                let record = Record::decode(&records[..length]).ok_or_else(corrupt)?;
+                if let Record::Append { group: of, mut entries, .. } = record
+                    && of == group
+                {
+                    if planted(Planted::ReplacedEntryRead) {
+                        entries.retain(|entry| !found.contains_key(&entry.index));
+                    }
+                    found.extend(entries.into_iter().map(|entry| (entry.index, entry)));
+                }
+                (records, chain) = (&records[length..], crc);
+            }
+            offset = header.end(offset);
+        }
+        Ok(found)
+    }
+}
