@@ -131,6 +131,10 @@ fn role(node: &NodeStatus, members: &[Member]) -> Cell {
     let draining = if node.draining { ", draining" } else { "" };
     let short = node.alarms.contains(&Alarm::NoSpace.into());
     let (space, paint) = if short { (", no space", Paint::Bad) } else { ("", paint) };
+    let (space, paint) = match node.catch_up_needs_bytes.div_ceil(1 << 20) {
+        0 => (space.to_owned(), paint),
+        mib => (format!(", needs {mib} MiB free to catch up"), Paint::Bad),
+    };
     let ahead = node.alarms.contains(&Alarm::LogTimeAhead.into());
     let (ahead, paint) = if ahead { (", log time ahead", Paint::Bad) } else { ("", paint) };
     Cell::painted(format!("{text}{draining}{space}{ahead}"), paint)

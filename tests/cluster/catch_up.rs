@@ -1,14 +1,16 @@
 //! Tests that a follower that is behind the retained log gets a snapshot while others write.
 
+use std::{fs, process::Stdio};
+
 use quorate::{
     client::Client,
     pb::{
-        cluster::v1::TransferLeadershipRequest,
+        cluster::v1::{StatusRequest, TransferLeadershipRequest},
         lock::v1::{AcquireRequest, DescribeRequest, ReleaseRequest},
     },
     testing::Cluster,
 };
-use tokio::time::timeout;
+use tokio::{process::Command, time::timeout};
 
 use crate::{
     LIMIT, PROGRAM,
@@ -184,6 +186,106 @@ async fn a_snapshot_goes_on_after_its_receiver_stood_still() {
     written.check(&cluster.client_at(away)).await;
     assert_eq!(range(&cluster.client_at(away), b"bulk/").await.len(), VALUES);
     same_state(&cluster).await;
+}
+
+#[tokio::test]
+async fn a_snapshot_contains_only_what_the_follower_lacks() {
+    let mut cluster = Cluster::builder(3).program(PROGRAM).settings(SETTINGS).start().await;
+    let away = a_follower(&mut cluster).await;
+    write_bulk(&cluster.client(), VALUES_PAUSED).await;
+    same_state(&cluster).await;
+    cluster.stop(away).await;
+    write_bulk(&cluster.client(), VALUES).await;
+    let mut load = Load::start(&cluster, 2);
+    cluster.restart(away).await;
+    snapshot_installed(&cluster, away).await;
+    load.progress(20).await;
+    load.stop().await.check(&cluster.client_at(away)).await;
+    same_state(&cluster).await;
+    assert!(count(&cluster, away, "snapshot_incremental") >= Some(1));
+    let bytes = count(&cluster, away, "snapshot_received_bytes").expect("a metric");
+    assert!(bytes < (2 * VALUES * VALUE_BYTES) as u64, "{bytes} bytes");
+}
+
+#[tokio::test]
+async fn a_follower_without_space_for_a_snapshot_waits_and_stops_no_write() {
+    let (cluster, away) = with_a_follower_behind(SETTINGS).await;
+    let needs = catch_up_with_a_short_disk(&cluster, away, 3 * VALUES * VALUE_BYTES).await;
+    assert!(needs < 4 * VALUES * VALUE_BYTES, "{needs} bytes");
+}
+
+#[tokio::test]
+async fn a_follower_without_space_for_the_log_waits_and_stops_no_write() {
+    let (cluster, away) = with_a_follower_behind("").await;
+    catch_up_with_a_short_disk(&cluster, away, 1).await;
+}
+
+#[tokio::test]
+async fn a_learner_without_space_stops_no_write_even_if_it_lacks_nothing() {
+    let mut cluster = Cluster::processes(PROGRAM, 1).await;
+    let learner = cluster.add_learner().await;
+    cluster.stop(learner).await;
+    catch_up_with_a_short_disk(&cluster, learner, 1).await;
+}
+
+async fn with_a_follower_behind(settings: &str) -> (Cluster, u64) {
+    let mut cluster = Cluster::builder(3).program(PROGRAM).settings(settings).start().await;
+    let away = a_follower(&mut cluster).await;
+    same_state(&cluster).await;
+    cluster.stop(away).await;
+    write_bulk(&cluster.client(), VALUES).await;
+    (cluster, away)
+}
+
+/// Returns how many bytes above its reserve the stopped node needed, which must reach `least`.
+async fn catch_up_with_a_short_disk(cluster: &Cluster, away: u64, least: usize) -> usize {
+    const RESERVE: u64 = 1 << 60;
+    // Started by hand, because it alone gets these settings.
+    let dir = cluster.data_dir(away);
+    let (config, log) = (dir.with_extension("toml"), dir.with_extension("log"));
+    fs::write(&config, format!("[node]\nmin_free_disk = {RESERVE}")).expect("written");
+    let mut node = Command::new(PROGRAM)
+        .args(["node", "--id", &away.to_string(), "--listen", &cluster.endpoint(away)])
+        .arg(format!("--peer-listen={}", cluster.peer_address(away)))
+        .arg(format!("--admin-listen={}", cluster.admin_address(away)))
+        .arg(format!("--data-dir={}", dir.display()))
+        .arg(format!("--config={}", config.display()))
+        .stdout(Stdio::null())
+        .stderr(fs::File::create(&log).expect("created"))
+        .kill_on_drop(true)
+        .spawn()
+        .expect("it starts");
+    let there = cluster.client_at(away).cluster();
+    let status = async || there.status(StatusRequest { local: true }).await.ok()?.nodes.pop();
+    // Only connected nodes report a shortage.
+    eventually("a leader", async || status().await.filter(|node| node.leader_id != 0)).await;
+    let needs = eventually("the need to be reported", async || {
+        let needs = status().await?.catch_up_needs_bytes;
+        let logged = fs::read_to_string(&log).ok()?.contains(&format!("needed={needs}"));
+        (logged && needs >= RESERVE + least as u64).then_some(needs)
+    })
+    .await;
+
+    // The writes span the node's next reports, and their client tries that node first.
+    let mut endpoints = cluster.endpoints();
+    endpoints.rotate_left(away as usize - 1);
+    let client = Client::builder().endpoints(endpoints).build().expect("well formed");
+    let mut writes = 0;
+    eventually("100 writes", async || {
+        client.kv().set("key", "value").await.expect("no write is refused");
+        writes += 1;
+        (writes == 100).then_some(())
+    })
+    .await;
+    assert!(status().await.expect("it runs").revision < VALUES as u64, "it spares its disk");
+    assert_eq!(count(cluster, away, "snapshot_received_bytes"), Some(0));
+    assert_eq!(page(cluster.admin_address(away), "/readyz").expect("a page").0, 503);
+
+    fs::write(&config, "[node]\nmin_free_disk = 1").expect("written");
+    same_state(cluster).await;
+    assert_eq!(status().await.expect("it runs").catch_up_needs_bytes, 0);
+    node.kill().await.expect("it runs");
+    (needs - RESERVE) as usize
 }
 
 /// A counter of a node.

@@ -55,6 +55,12 @@ pub enum SnapshotError {
     /// The snapshot's format is unknown to this program.
     #[error("the snapshot has format {0}, this program knows format {VERSION}")]
     Version(u32),
+    /// An incremental snapshot is malformed or does not fit.
+    #[error("invalid incremental snapshot: {0}")]
+    Delta(&'static str),
+    /// The receiver applied entries while an incremental snapshot was made for it.
+    #[error("the receiver's state changed during the incremental snapshot")]
+    BaseChanged,
 }
 
 /// Writes a snapshot of a view in chunks. It keeps the view until it is dropped.

@@ -206,7 +206,8 @@ impl View {
     }
 }
 
-fn update(hash: &mut Xxh3, key: &[u8], value: &[u8]) {
+/// Adds a row to the hash of a state.
+pub(crate) fn update(hash: &mut Xxh3, key: &[u8], value: &[u8]) {
     for part in [key, value] {
         hash.update(&(part.len() as u64).to_be_bytes());
         hash.update(part);

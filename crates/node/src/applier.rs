@@ -1,7 +1,7 @@
 //! The thread that owns the state machine. It applies committed entries, completes the calls of
 //! this node and publishes the changes.
 
-use std::sync::{Arc, mpsc::Receiver};
+use std::sync::{Arc, PoisonError, atomic::Ordering::Relaxed, mpsc::Receiver};
 
 use tokio::sync::oneshot;
 
@@ -10,9 +10,9 @@ use crate::{
     complete::{Callers, Learned, complete, feed_head, learn},
     pending::{Marks, Settled},
     replica::Event,
-    shared::{ApplierJob, DriverInput, Prepared, Shared},
+    shared::{ApplierJob, DriverInput, NewState, Prepared, Shared},
 };
-use quorate_machine::{Machine, MachineConfig, View, store::StoreError};
+use quorate_machine::{Head, Machine, MachineConfig, SnapshotError, View, store::StoreError};
 use quorate_proto::command::v1::Outcome;
 use quorate_raft::{Entry, SendSnapshot};
 use quorate_storage::{LOST_MEMBER, Step, reached};
@@ -120,17 +120,19 @@ impl Applier {
             let _ = reply.send(Ok(()));
             return Ok(());
         }
-        if let Err(error) = self.shared.data.switch_state(prepared.pending) {
-            return Err(StoreError(error.to_string()));
+        let head = prepared.head;
+        let incremental = matches!(prepared.state, NewState::Changes(..));
+        if let NewState::Changes(delta, _) = &prepared.state
+            && delta.base() != self.machine.head().index
+        {
+            let _ = reply.send(Err(SnapshotError::BaseChanged.to_string()));
+            return Ok(());
         }
-        self.machine = Machine::open(prepared.store, self.config.clone())?;
+        self.switch(prepared.state, &head)?;
         reached(Step::Opened);
-        let store = Arc::clone(self.machine.store());
-        self.shared.store.store(Arc::new(store));
-        let head = self.machine.head().clone();
-        self.shared.feed.installed(feed_head(&head));
-        self.shared.metrics.record_snapshot_installed();
-        tracing::info!(index = head.index.value(), "installed a snapshot");
+        self.shared.wants_full_snapshot.store(false, Relaxed);
+        self.shared.metrics.record_snapshot_installed(incremental);
+        tracing::info!(index = head.index.value(), incremental, "installed a snapshot");
         let view = View::new(self.machine.store().snapshot());
         let (founded, registered) = learn_members(&view, &self.shared)?;
         let installed = crate::replica::Installed {
@@ -153,6 +155,33 @@ impl Applier {
         Ok(())
     }
 
+    /// Replaces the state on disk, for readers and for the machine.
+    fn switch(&mut self, state: NewState, head: &Head) -> Result<(), StoreError> {
+        let shared = &self.shared;
+        let failed = |error: quorate_storage::Error| StoreError(error.to_string());
+        let store = match state {
+            NewState::Whole(store, pending) => {
+                shared.data.switch_state(pending).map_err(failed)?;
+                shared.store.store(Arc::new(Arc::clone(&store)));
+                shared.feed.installed(feed_head(head));
+                store
+            }
+            NewState::Changes(delta, file) => {
+                let merging = || shared.merging.write().unwrap_or_else(PoisonError::into_inner);
+                let switched = || {
+                    *merging() = Some(delta.clone());
+                    shared.feed.installed(feed_head(head));
+                };
+                let store = Arc::clone(self.machine.store());
+                shared.data.install_delta(&*store, (&delta, &file), switched).map_err(failed)?;
+                *merging() = None;
+                store
+            }
+        };
+        self.machine = Machine::open(store, self.config.clone())?;
+        Ok(())
+    }
+
     fn send_snapshot(&self, send: SendSnapshot) -> Result<(), StoreError> {
         let reader = self.machine.store().snapshot();
         let head = View::new(Arc::clone(&reader)).head()?;
@@ -160,6 +189,7 @@ impl Applier {
             term: send.term,
             index: head.index,
             last_term: head.term,
+            state: Some(Arc::clone(&reader)),
             chunks: Box::new(move || {
                 Box::new(quorate_machine::SnapshotWriter::new(Arc::clone(&reader)))
             }),

@@ -4,7 +4,7 @@
 //! which rejects commands at once.
 
 use std::sync::{
-    Arc,
+    Arc, PoisonError,
     atomic::Ordering::Relaxed,
     mpsc::{Receiver, RecvTimeoutError},
 };
@@ -26,6 +26,7 @@ const LOG_MARGIN_BYTES: u64 = 256 << 20;
 /// Checks until the other end of `stop` is dropped.
 pub(crate) fn run(shared: &Arc<Shared>, stop: &Receiver<()>) {
     let mut guard = Guard::new(shared.directory.node_id, 0);
+    let mut needs = 0;
     loop {
         guard.needed = shared.min_free_disk.load(Relaxed);
         match free_bytes(shared.data.path()) {
@@ -36,6 +37,7 @@ pub(crate) fn run(shared: &Arc<Shared>, stop: &Receiver<()>) {
                 let ask = || reusable(shared);
                 let shortage = guard.look(shared.clock.now(), free, ask);
                 tell(shared, free, shortage);
+                needs = report_catch_up(shared, free, needs);
             }
             Err(error) => tracing::warn!(%error, "cannot read the free disk space"),
         }
@@ -44,6 +46,19 @@ pub(crate) fn run(shared: &Arc<Shared>, stop: &Receiver<()>) {
             Ok(()) | Err(RecvTimeoutError::Disconnected) => return,
         }
     }
+}
+
+/// Returns the free space that the node waits for, and logs a change.
+fn report_catch_up(shared: &Shared, free: u64, before: u64) -> u64 {
+    let space = shared.snapshot_space.lock().unwrap_or_else(PoisonError::into_inner);
+    shared.space.snapshot_needs.store(space.needed(shared.clock.now()), Relaxed);
+    drop(space);
+    let needed = shared.space.catch_up_needs();
+    shared.metrics.set_catch_up_needs(needed);
+    if needed != before && needed > 0 {
+        tracing::warn!(free, needed, "waiting for disk space to catch up");
+    }
+    needed
 }
 
 fn reusable(shared: &Shared) -> u64 {

@@ -8,7 +8,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
@@ -70,6 +70,10 @@ pub(crate) struct Shortages {
     pub(crate) own: Option<Shortage>,
     /// The reports of other nodes, and when they arrived.
     pub(crate) heard: BTreeMap<NodeId, (Shortage, Instant)>,
+    /// Whether this node had all committed entries after the leader's last append.
+    pub(crate) is_level: bool,
+    /// The bytes of entries that it has accepted while it was short and behind.
+    pub(crate) caught_up_bytes: usize,
 }
 
 impl Shortages {
@@ -97,6 +101,10 @@ impl Shortages {
 pub(crate) struct Seen {
     free: AtomicU64,
     shortage: ArcSwapOption<Shortage>,
+    /// Whether the node is catching up or has no vote.
+    catching_up: AtomicBool,
+    /// The free space that a refused snapshot needs, in bytes; 0 if there is none.
+    pub(crate) snapshot_needs: AtomicU64,
 }
 
 impl Seen {
@@ -105,16 +113,32 @@ impl Seen {
         self.free.load(Ordering::Relaxed)
     }
 
+    pub(crate) fn set_catching_up(&self, catching_up: bool) {
+        self.catching_up.store(catching_up, Ordering::Relaxed);
+    }
+
     /// The shortage, if there is one.
     pub(crate) fn shortage(&self) -> Option<Shortage> {
         self.shortage.load().as_deref().copied()
     }
 
-    /// Rejects a command that needs space during a shortage.
+    /// The free space that the node waits for in order to catch up, in bytes; 0 if it does not wait.
+    pub(crate) fn catch_up_needs(&self) -> u64 {
+        let shortage = self.shortage().filter(|_| self.catching_up.load(Ordering::Relaxed));
+        let log = shortage.map_or(0, |short| short.needed.saturating_add(spare(short.needed)));
+        log.max(self.snapshot_needs.load(Ordering::Relaxed))
+    }
+
+    /// Rejects a command that needs space during a shortage. A node that waits for space would
+    /// never apply a command, so it sends all callers to other nodes.
     ///
     /// # Errors
     /// The refusal.
     pub(crate) fn admit(&self, op: &command::Op) -> Result<(), Refusal> {
+        if self.catch_up_needs() > 0 {
+            let message = "this node is behind and waits for disk space: use another node";
+            return Err(refusal(Reason::NoQuorum, message));
+        }
         match &*self.shortage.load() {
             Some(shortage) if properties(op).needs_space => Err(shortage.refusal()),
             _ => Ok(()),
@@ -126,6 +150,11 @@ impl Seen {
         self.free.store(free, Ordering::Relaxed);
         self.shortage.swap(shortage.map(Arc::new)).as_deref().copied()
     }
+}
+
+/// The additional free space that ends a shortage, in bytes.
+fn spare(needed: u64) -> u64 {
+    (needed / 8).min(CLEAR_BYTES_MAX)
 }
 
 /// The state of the guard.
@@ -153,7 +182,7 @@ impl Guard {
         ask: impl FnOnce() -> u64,
     ) -> Option<Shortage> {
         let needed = self.needed;
-        let spare = if self.short { (needed / 8).min(CLEAR_BYTES_MAX) } else { 0 };
+        let spare = if self.short { spare(needed) } else { 0 };
         let wanted = needed.saturating_add(spare);
         if needed == 0 || free >= wanted {
             (self.short, self.reusable) = (false, None);

@@ -187,6 +187,7 @@ impl Driver {
         for campaign in jobs.campaigns {
             self.shared.metrics.record_campaign(campaign);
         }
+        self.shared.space.set_catching_up(self.replica.is_catching_up());
         if jobs.persist_state {
             self.persist_state();
         }

@@ -1,23 +1,19 @@
-//! Loads a received snapshot into a new store, next to the one in use, before anything changes.
+//! Prepares a received snapshot before anything changes: a full one is loaded into a new store, and
+//! an incremental one is verified against the state in use.
 
-use std::{
-    fs::File,
-    io::{BufReader, Read},
-    sync::Arc,
-};
+use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use tokio::sync::oneshot;
 
 use crate::{
     SnapshotOffer,
-    shared::{ApplierJob, Prepared, Shared},
+    shared::{ApplierJob, NewState, Prepared, Shared},
 };
 use quorate_host as host;
-use quorate_machine::{Head, SnapshotLoader, store::Store};
-use quorate_storage::{Step, reached};
+use quorate_machine::{Chunks as _, Delta, Head, SnapshotError, SnapshotLoader, is_delta};
+use quorate_storage::{ChunkFile, Step, free_bytes, reached};
 
-/// The largest chunk that is accepted.
-const CHUNK_BYTES_MAX: usize = 16 << 20;
+type Failure = Box<dyn std::error::Error>;
 
 /// Loads the snapshot, passes it to the applier, and waits until it is installed.
 pub(crate) async fn receive(shared: &Arc<Shared>, offer: SnapshotOffer) -> Result<(), String> {
@@ -41,12 +37,15 @@ pub(crate) async fn receive(shared: &Arc<Shared>, offer: SnapshotOffer) -> Resul
 }
 
 fn prepare(shared: &Shared, offer: &SnapshotOffer) -> Result<Prepared, String> {
-    let (store, pending) = shared.data.begin_state().map_err(|error| error.to_string())?;
-    reached(Step::Begun);
-    let head = load(store.as_ref(), offer)?;
-    reached(Step::Loaded);
-    store.persist().map_err(|error| error.to_string())?;
-    reached(Step::Durable);
+    let read = || {
+        let chunks = ChunkFile::open(&offer.file)?;
+        if chunks.count() > 0 && is_delta(&chunks.read(0)?) {
+            verify(shared, chunks, offer)
+        } else {
+            load(shared, &chunks)
+        }
+    };
+    let (head, state) = read().map_err(|error| error.to_string())?;
     if head.index != offer.index || head.term != offer.last_term {
         return Err(format!(
             "the snapshot's header states {:?} of {:?}, but it contains {:?} of {:?}",
@@ -56,32 +55,42 @@ fn prepare(shared: &Shared, offer: &SnapshotOffer) -> Result<Prepared, String> {
     if head.membership.voters.is_empty() {
         return Err("the snapshot names no members".to_owned());
     }
-    Ok(Prepared { from: offer.from, term: offer.term, head, store, pending })
+    Ok(Prepared { from: offer.from, term: offer.term, head, state })
 }
 
-fn load(store: &dyn Store, offer: &SnapshotOffer) -> Result<Head, String> {
-    let file =
-        File::open(&offer.file).map_err(|error| format!("{}: {error}", offer.file.display()))?;
-    let mut file = BufReader::with_capacity(1 << 20, file);
-    let mut loader = SnapshotLoader::new(store);
-    let mut chunk = Vec::new();
-    loop {
-        let mut length = [0; 4];
-        match file.read_exact(&mut length) {
-            Ok(()) => {}
-            Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => break,
-            Err(error) => return Err(error.to_string()),
+fn verify(
+    shared: &Shared,
+    chunks: ChunkFile,
+    offer: &SnapshotOffer,
+) -> Result<(Head, NewState), Failure> {
+    let verified = Delta::open(chunks).and_then(|delta| {
+        let head = delta.verify(Arc::clone(shared.view().reader()))?;
+        Ok((head, NewState::Changes(delta, offer.file.clone())))
+    });
+    if !matches!(verified, Ok(_) | Err(SnapshotError::BaseChanged)) {
+        shared.wants_full_snapshot.store(true, Relaxed);
+    }
+    Ok(verified?)
+}
+
+fn load(shared: &Shared, chunks: &ChunkFile) -> Result<(Head, NewState), Failure> {
+    let (store, pending) = shared.data.begin_state()?;
+    reached(Step::Begun);
+    let mut loader = SnapshotLoader::new(store.as_ref());
+    for number in 0..chunks.count() {
+        // The space was only estimated, and other programs use the disk too.
+        let reserve = shared.min_free_disk.load(Relaxed) / 2;
+        if free_bytes(shared.data.path()).is_ok_and(|free| free < reserve) {
+            return Err(format!("less than {reserve} bytes of disk space are left").into());
         }
-        let length = u32::from_le_bytes(length) as usize;
-        if length > CHUNK_BYTES_MAX {
-            return Err(format!("a chunk of {length} bytes is too large"));
-        }
-        chunk.resize(length, 0);
-        file.read_exact(&mut chunk).map_err(|error| error.to_string())?;
-        loader.feed(&chunk).map_err(|error| error.to_string())?;
+        loader.feed(&chunks.read(number)?)?;
         reached(Step::Loading);
     }
-    loader.finish().map_err(|error| error.to_string())
+    let head = loader.finish()?;
+    reached(Step::Loaded);
+    store.persist()?;
+    reached(Step::Durable);
+    Ok((head, NewState::Whole(store, pending)))
 }
 
 #[cfg(test)]

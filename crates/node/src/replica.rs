@@ -173,8 +173,10 @@ impl Replica {
 
     fn on_event(&mut self, now: Instant, event: Event, jobs: &mut Jobs) {
         match event {
-            Event::Message { from, message } => {
-                self.step(now, Input::Message { from, message }, jobs);
+            Event::Message { from, mut message } => {
+                if self.has_space_for(&mut message) {
+                    self.step(now, Input::Message { from, message }, jobs);
+                }
             }
             Event::Call(call) => self.calls.insert(now, call),
             Event::Abandoned { sequence, cancellation } => {
@@ -252,6 +254,7 @@ impl Replica {
         let before = core::mem::replace(&mut self.status, self.raft.status());
         jobs.role_changed = true;
         let leads = self.status.role == RoleKind::Leader;
+        self.shortages.is_level |= leads;
         if !leads || before.term != self.status.term {
             self.lessor.follow();
             self.lead_from = None;

@@ -1,10 +1,13 @@
 //! State that the threads of a node and its handles share.
 
 use core::fmt;
-use std::sync::{
-    Arc, Mutex, PoisonError,
-    atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
-    mpsc::{Sender, SyncSender},
+use std::{
+    path::PathBuf,
+    sync::{
+        Arc, Mutex, PoisonError, RwLock,
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
+        mpsc::{Sender, SyncSender},
+    },
 };
 
 use arc_swap::ArcSwap;
@@ -12,10 +15,11 @@ use tokio::sync::{oneshot, watch};
 
 use crate::{
     Directory, Feed, Tuning, capacity::Capacity, confirm::Confirmations, disk_space::Seen,
-    overflow::Overflow, pending::Pending, replica::Event, stamps::Stamps,
+    overflow::Overflow, pending::Pending, replica::Event, snapshot_space::SnapshotSpace,
+    stamps::Stamps,
 };
 use quorate_host::Clock;
-use quorate_machine::{Head, View, store::Store};
+use quorate_machine::{Delta, Head, View, store::Store};
 use quorate_observe::Metrics;
 use quorate_proto::cluster::v1::{Alarm, NodeStatus, Role};
 use quorate_raft::{Entry, HardMark, LogMark, RoleKind, SendSnapshot, Status};
@@ -49,14 +53,22 @@ pub(crate) enum ApplierJob {
     Stop,
 }
 
-/// A snapshot that is verified and durable in a new store.
+/// A snapshot that is verified.
 #[derive(Debug)]
 pub(crate) struct Prepared {
     pub(crate) from: NodeId,
     pub(crate) term: Term,
     pub(crate) head: Head,
-    pub(crate) store: Arc<dyn Store>,
-    pub(crate) pending: PendingState,
+    pub(crate) state: NewState,
+}
+
+/// The content of a snapshot.
+#[derive(Debug)]
+pub(crate) enum NewState {
+    /// A new, durable store.
+    Whole(Arc<dyn Store>, PendingState),
+    /// Changes of the store in use, and their file.
+    Changes(Delta, PathBuf),
 }
 
 /// Shared by the threads of a node, its handles and its mailbox.
@@ -71,7 +83,13 @@ pub(crate) struct Shared {
     pub(crate) stamps: Stamps,
     pub(crate) clock: Clock,
     pub(crate) boot: u64,
+    /// Its rows must be read through [`Shared::view`].
     pub(crate) store: ArcSwap<Arc<dyn Store>>,
+    /// The incremental snapshot that is being merged into the store.
+    pub(crate) merging: RwLock<Option<Delta>>,
+    /// Set from the failure of an incremental snapshot until the next installation.
+    pub(crate) wants_full_snapshot: AtomicBool,
+    pub(crate) snapshot_space: Mutex<SnapshotSpace>,
     pub(crate) driver: SyncSender<DriverInput>,
     pub(crate) overflow: Overflow<DriverInput>,
     pub(crate) applier: Sender<ApplierJob>,
@@ -130,7 +148,13 @@ impl Shared {
 
     /// The current state of this node.
     pub(crate) fn view(&self) -> View {
-        View::new(self.store.load().snapshot())
+        // The lock is held, so that no merge begins or ends between the two reads.
+        let merging = self.merging.read().unwrap_or_else(PoisonError::into_inner);
+        let rows = self.store.load().snapshot();
+        View::new(match &*merging {
+            Some(delta) => delta.over(rows),
+            None => rows,
+        })
     }
 
     /// The leader that this node knows, and how many committed entries it has yet to apply.
@@ -176,6 +200,7 @@ impl Shared {
             draining: self.draining.load(Ordering::Relaxed),
             disk_free_bytes: self.space.free(),
             disk_min_free_bytes: self.min_free_disk.load(Ordering::Relaxed),
+            catch_up_needs_bytes: self.space.catch_up_needs(),
             alarms: self.alarms().map(i32::from).collect(),
             clock: Some(self.clock.wall().to_timestamp()),
         }

@@ -2,14 +2,24 @@
 //! delivers to [`Mailbox`]. Neither side waits for the other.
 
 use core::fmt;
-use std::{path::PathBuf, sync::Arc};
+use std::{
+    path::PathBuf,
+    sync::{Arc, PoisonError, atomic::Ordering::Relaxed},
+};
 
 use bytes::Bytes;
 
-use crate::{replica::Event, shared::Shared};
-use quorate_machine::store::StoreError;
-use quorate_proto::raft::v1::{ForwardRequest, ForwardResponse};
+use crate::{
+    replica::Event,
+    shared::Shared,
+    snapshot_space::{NoSpace, SnapshotSize},
+};
+use quorate_machine::store::{Reader, StoreError};
+use quorate_proto::raft::v1::{
+    ForwardRequest, ForwardResponse, SummarizeStateRequest, SummarizeStateResponse,
+};
 use quorate_raft::Message;
+use quorate_storage::free_bytes;
 use quorate_types::{GroupId, LogIndex, NodeId, Term};
 
 /// A snapshot to send: its position and its chunks.
@@ -20,7 +30,9 @@ pub struct SnapshotSource {
     pub index: LogIndex,
     /// That entry's term.
     pub last_term: Term,
-    /// Restarts the sequence of chunks, which is the same each time.
+    /// The rows for an incremental snapshot; `None` always sends a full one.
+    pub state: Option<Arc<dyn Reader>>,
+    /// Restarts the sequence of a full snapshot's chunks, which is the same each time.
     pub chunks: Box<dyn Fn() -> SnapshotChunks + Send + Sync>,
 }
 
@@ -79,6 +91,10 @@ pub struct Mailbox {
 impl Mailbox {
     /// A message from a member whose identity was checked. Dropped if the queue is full.
     pub fn deliver(&self, from: NodeId, group: GroupId, message: Message) {
+        if let Message::AppendRequest(append) = &message {
+            let bytes = append.entries.iter().map(|entry| entry.payload.len()).sum();
+            self.shared.metrics.record_log_received(bytes);
+        }
         if group == GroupId::SYSTEM {
             self.shared.try_send(Event::Message { from, message });
         }
@@ -100,6 +116,40 @@ impl Mailbox {
             self.shared.metrics.record_snapshot_sent();
         }
         self.shared.send_or_spill(Event::SnapshotSent { peer, installed });
+    }
+
+    /// Summarizes rows of the state for the sender of an incremental snapshot. Reads the disk.
+    ///
+    /// # Errors
+    /// Why this node needs a full snapshot.
+    pub fn summarize(
+        &self,
+        request: &SummarizeStateRequest,
+    ) -> Result<SummarizeStateResponse, String> {
+        let shared = &self.shared;
+        if shared.feed.head().index.is_zero() {
+            return Err("the node has no state".to_owned());
+        }
+        if shared.wants_full_snapshot.load(Relaxed) {
+            return Err("an incremental snapshot has failed".to_owned());
+        }
+        quorate_machine::summarize(shared.view().reader().as_ref(), request).map_err(|error| {
+            shared.wants_full_snapshot.store(true, Relaxed);
+            error.to_string()
+        })
+    }
+
+    /// Checks that the disk has space to store and install a snapshot.
+    ///
+    /// # Errors
+    /// How much space is needed. The node's status reports it too.
+    pub fn admit_snapshot(&self, size: SnapshotSize) -> Result<(), NoSpace> {
+        let shared = &self.shared;
+        let (now, free) = (shared.clock.now(), free_bytes(shared.data.path()).unwrap_or(u64::MAX));
+        let mut space = shared.snapshot_space.lock().unwrap_or_else(PoisonError::into_inner);
+        let admitted = space.admit(now, size, free, shared.min_free_disk.load(Relaxed));
+        shared.space.snapshot_needs.store(space.needed(now), Relaxed);
+        admitted
     }
 
     /// A snapshot was received. Waits until it is installed or not needed.

@@ -227,8 +227,24 @@ impl Metrics {
     }
 
     /// Counts a snapshot that this node installed.
-    pub fn record_snapshot_installed(&self) {
+    pub fn record_snapshot_installed(&self, incremental: bool) {
         self.inner.snapshots.installed.inc();
+        self.inner.snapshots.incremental.inc_by(incremental.into());
+    }
+
+    /// Counts the bytes of a request for a summary of this node's state, and of the response.
+    pub fn record_snapshot_compared(&self, bytes: usize) {
+        self.inner.snapshots.compared.inc_by(bytes as u64);
+    }
+
+    /// Counts the bytes of commands in an append that this node received.
+    pub fn record_log_received(&self, bytes: usize) {
+        self.inner.snapshots.log_received.inc_by(bytes as u64);
+    }
+
+    /// Sets the free disk space that this node waits for in order to catch up, in bytes.
+    pub fn set_catch_up_needs(&self, bytes: u64) {
+        self.inner.snapshots.needs.set(i64::try_from(bytes).unwrap_or(i64::MAX));
     }
 
     /// Counts a snapshot chunk that this node sent, including retransmissions.

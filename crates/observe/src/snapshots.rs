@@ -1,7 +1,7 @@
 //! Metrics of snapshots between nodes: transfers, chunks and bytes in both directions.
 
 use prometheus_client::{
-    metrics::counter::Counter,
+    metrics::{counter::Counter, gauge::Gauge},
     registry::{Registry, Unit},
 };
 
@@ -12,6 +12,14 @@ pub(super) struct Snapshots {
     pub(super) sent: Counter,
     /// Installed by this node.
     pub(super) installed: Counter,
+    /// Those of them that were incremental.
+    pub(super) incremental: Counter,
+    /// Bytes of the comparisons for them.
+    pub(super) compared: Counter,
+    /// Bytes that arrived as log instead.
+    pub(super) log_received: Counter,
+    /// The free disk space that this node waits for.
+    pub(super) needs: Gauge,
     /// Resumed after a stream broke.
     pub(super) resumed: Counter,
     /// Sent by this node.
@@ -50,6 +58,13 @@ impl Snapshots {
                 &self.sent,
             ),
             ("snapshot_installed", "Snapshots installed by this node", &self.installed),
+            ("snapshot_incremental", "Incremental snapshots installed", &self.incremental),
+            (
+                "snapshot_compared_bytes",
+                "Bytes exchanged to find what this node lacks",
+                &self.compared,
+            ),
+            ("log_received_bytes", "Bytes of commands received from leaders", &self.log_received),
             (
                 "snapshot_resumed",
                 "Snapshot transfers resumed by this node after their stream broke",
@@ -58,6 +73,8 @@ impl Snapshots {
         ] {
             registry.register(name, help, counter.clone());
         }
+        let help = "Free disk space that this node waits for in order to catch up";
+        registry.register("catch_up_needs_bytes", help, self.needs.clone());
         self.out.register(registry, "snapshot_sent", "sent by this node");
         self.received.register(registry, "snapshot_received", "received and stored by this node");
     }

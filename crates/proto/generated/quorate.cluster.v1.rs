@@ -60,6 +60,10 @@ pub struct NodeStatus {
     /// Conditions that need an operator's attention.
     #[prost(enumeration = "Alarm", repeated, tag = "32")]
     pub alarms: ::prost::alloc::vec::Vec<i32>,
+    /// The free disk space that the node waits for in order to catch up, in bytes; 0 if it does not
+    /// wait. The cluster accepts writes without it.
+    #[prost(uint64, tag = "110")]
+    pub catch_up_needs_bytes: u64,
     /// The time of its wall clock.
     #[prost(message, optional, tag = "40")]
     pub clock: ::core::option::Option<::prost_types::Timestamp>,

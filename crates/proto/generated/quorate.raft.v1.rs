@@ -331,6 +331,9 @@ pub struct InstallSnapshotRequest {
     /// Chunks of one view belong together, even if they are sent on several streams.
     #[prost(uint64, tag = "12")]
     pub snapshot_id: u64,
+    /// In the head: the bytes of all chunks; 0 unless the receiver has set `wants_size`.
+    #[prost(uint64, tag = "110")]
+    pub size_bytes: u64,
 }
 impl ::prost::Name for InstallSnapshotRequest {
     const NAME: &'static str = "InstallSnapshotRequest";
@@ -364,6 +367,12 @@ pub struct InstallSnapshotResponse {
     /// Whether this is the last response; `installed` and `reason` then have the result.
     #[prost(bool, tag = "6")]
     pub done: bool,
+    /// Whether the snapshot was refused because the receiver has too little disk space.
+    #[prost(bool, tag = "110")]
+    pub no_space: bool,
+    /// With `no_space`: whether the receiver requests a head with `size_bytes`.
+    #[prost(bool, tag = "111")]
+    pub wants_size: bool,
 }
 impl ::prost::Name for InstallSnapshotResponse {
     const NAME: &'static str = "InstallSnapshotResponse";
@@ -373,6 +382,82 @@ impl ::prost::Name for InstallSnapshotResponse {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/quorate.raft.v1.InstallSnapshotResponse".into()
+    }
+}
+/// Requests hashes of rows of the state.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SummarizeStateRequest {
+    /// The sender and the receiver.
+    #[prost(message, optional, tag = "1")]
+    pub identity: ::core::option::Option<Identity>,
+    /// The ranges, ascending.
+    #[prost(message, repeated, tag = "2")]
+    pub ranges: ::prost::alloc::vec::Vec<summarize_state_request::Range>,
+    /// The maximum number of rows in a group, from 1 to 512. Groups of large rows have fewer.
+    #[prost(uint32, tag = "3")]
+    pub group_rows: u32,
+    /// The seed of the hashes.
+    #[prost(fixed64, tag = "4")]
+    pub seed: u64,
+}
+/// Nested message and enum types in `SummarizeStateRequest`.
+pub mod summarize_state_request {
+    /// A range of rows.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Range {
+        /// The key before the range.
+        #[prost(bytes = "bytes", tag = "1")]
+        pub after: ::prost::bytes::Bytes,
+        /// Its last key; empty if it has no end.
+        #[prost(bytes = "bytes", tag = "2")]
+        pub through: ::prost::bytes::Bytes,
+    }
+    impl ::prost::Name for Range {
+        const NAME: &'static str = "Range";
+        const PACKAGE: &'static str = "quorate.raft.v1";
+        fn full_name() -> ::prost::alloc::string::String {
+            "quorate.raft.v1.SummarizeStateRequest.Range".into()
+        }
+        fn type_url() -> ::prost::alloc::string::String {
+            "/quorate.raft.v1.SummarizeStateRequest.Range".into()
+        }
+    }
+}
+impl ::prost::Name for SummarizeStateRequest {
+    const NAME: &'static str = "SummarizeStateRequest";
+    const PACKAGE: &'static str = "quorate.raft.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.raft.v1.SummarizeStateRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.raft.v1.SummarizeStateRequest".into()
+    }
+}
+/// The rows of the ranges in consecutive groups; each list has one element per group. Of a range
+/// without an end, only the first groups are returned.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SummarizeStateResponse {
+    /// The last index that the state includes.
+    #[prost(uint64, tag = "1")]
+    pub applied_index: u64,
+    /// How many leading bytes the group's last key shares with that of the group before.
+    #[prost(uint32, repeated, tag = "2")]
+    pub shared_bytes: ::prost::alloc::vec::Vec<u32>,
+    /// The rest of that key.
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    pub suffixes: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// The hash of the group's keys and values.
+    #[prost(fixed64, repeated, tag = "4")]
+    pub hashes: ::prost::alloc::vec::Vec<u64>,
+}
+impl ::prost::Name for SummarizeStateResponse {
+    const NAME: &'static str = "SummarizeStateResponse";
+    const PACKAGE: &'static str = "quorate.raft.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.raft.v1.SummarizeStateResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.raft.v1.SummarizeStateResponse".into()
     }
 }
 /// Makes a node start an election immediately.
@@ -1021,6 +1106,34 @@ pub mod raft_service_client {
                 );
             self.inner.streaming(req, path, codec).await
         }
+        /// Returns hashes of the receiver's rows, from which the sender of a snapshot finds what to send.
+        /// FAILED_PRECONDITION if the receiver needs the whole state.
+        pub async fn summarize_state(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SummarizeStateRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SummarizeStateResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.raft.v1.RaftService/SummarizeState",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("quorate.raft.v1.RaftService", "SummarizeState"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
         /// Makes the target of a leadership transfer start an election immediately (thesis §3.10).
         pub async fn timeout_now(
             &mut self,
@@ -1227,6 +1340,15 @@ pub mod raft_service_server {
             request: tonic::Request<tonic::Streaming<super::InstallSnapshotRequest>>,
         ) -> std::result::Result<
             tonic::Response<Self::InstallSnapshotStream>,
+            tonic::Status,
+        >;
+        /// Returns hashes of the receiver's rows, from which the sender of a snapshot finds what to send.
+        /// FAILED_PRECONDITION if the receiver needs the whole state.
+        async fn summarize_state(
+            &self,
+            request: tonic::Request<super::SummarizeStateRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SummarizeStateResponse>,
             tonic::Status,
         >;
         /// Makes the target of a leadership transfer start an election immediately (thesis §3.10).
@@ -1497,6 +1619,51 @@ pub mod raft_service_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.raft.v1.RaftService/SummarizeState" => {
+                    #[allow(non_camel_case_types)]
+                    struct SummarizeStateSvc<T: RaftService>(pub Arc<T>);
+                    impl<
+                        T: RaftService,
+                    > tonic::server::UnaryService<super::SummarizeStateRequest>
+                    for SummarizeStateSvc<T> {
+                        type Response = super::SummarizeStateResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SummarizeStateRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as RaftService>::summarize_state(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SummarizeStateSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

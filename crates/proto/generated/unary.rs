@@ -322,6 +322,12 @@ impl Unary for crate::raft::v1::RequestVoteRequest {
         service: "quorate.raft.v1.RaftService", name: "RequestVote", path: "/quorate.raft.v1.RaftService/RequestVote",
     };
 }
+impl Unary for crate::raft::v1::SummarizeStateRequest {
+    type Response = crate::raft::v1::SummarizeStateResponse;
+    const METHOD: Method = Method {
+        service: "quorate.raft.v1.RaftService", name: "SummarizeState", path: "/quorate.raft.v1.RaftService/SummarizeState",
+    };
+}
 impl Unary for crate::raft::v1::TimeoutNowRequest {
     type Response = crate::raft::v1::TimeoutNowResponse;
     const METHOD: Method = Method {

@@ -19,6 +19,14 @@ pub struct Peer {
 }
 
 impl Raft {
+    /// Whether this node leads, and a member waits for a snapshot or for its next attempt.
+    #[must_use]
+    pub fn needs_snapshot(&self, member: NodeId) -> bool {
+        let Role::Leader(leading) = &self.role else { return false };
+        let progress = leading.progress.get(&member);
+        progress.is_some_and(|progress| matches!(progress.state, ProgressState::Snapshot { .. }))
+    }
+
     /// What a leader knows of the other members; empty for any other role.
     #[must_use]
     pub fn peers(&self) -> Vec<Peer> {

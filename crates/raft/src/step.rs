@@ -176,6 +176,12 @@ impl Raft {
         clocks.filter(|(_, clock)| *clock != LogTime::ZERO)
     }
 
+    /// The index of the last entry.
+    #[must_use]
+    pub fn last_index(&self) -> LogIndex {
+        self.log.last_index()
+    }
+
     /// The log time of the last entry.
     #[must_use]
     pub fn last_time(&self) -> LogTime {

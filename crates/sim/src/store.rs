@@ -53,6 +53,12 @@ impl SimStore {
         }
     }
 
+    /// Another store with the same rows, all of them durable.
+    pub(crate) fn fork(&self) -> Self {
+        let log = Log { durable: self.rows.fork(), hash: self.hash(), ..Log::default() };
+        Self { rows: self.rows.fork(), log: Mutex::new(log) }
+    }
+
     /// The store as the next process finds it.
     pub(crate) fn reopened(&self, rng: &mut Rng) -> Self {
         let kept = {

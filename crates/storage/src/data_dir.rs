@@ -6,7 +6,7 @@
 //! disks       the disks of other members that this node has met
 //! joined      the members when this node joined; founders do not have it
 //! wal/        the log of all groups
-//! state/      the state store: rows.redb, and incoming.redb while a snapshot is installed
+//! state/      the state store: rows.redb, and incoming.redb or delta during an installation
 //! snapshots/  snapshots on their way in
 //! ```
 
@@ -21,14 +21,17 @@ use std::{
 use rustix::fs::{FlockOperation, flock};
 
 use crate::{
-    Disks, Error, Identity, RecoveredGroup, Step, Wal, WalOptions,
+    ChunkFile, Disks, Error, Identity, LOST_MEMBER, RecoveredGroup, Step, Wal, WalOptions,
     files::{DiskFiles, sync_directory},
     joined::{self, JOINED_FILE},
     reached,
     store::RedbStore,
 };
 use quorate_host as host;
-use quorate_machine::store::Store;
+use quorate_machine::{
+    Delta,
+    store::{Store, StoreError},
+};
 use quorate_types::{ClusterId, GroupId, Incarnation, NodeId};
 
 const LOCK_FILE: &str = "lock";
@@ -37,6 +40,7 @@ const STATE_DIRECTORY: &str = "state";
 const SNAPSHOT_DIRECTORY: &str = "snapshots";
 const STATE_FILE: &str = "rows.redb";
 const INCOMING_FILE: &str = "incoming.redb";
+const DELTA_FILE: &str = "delta";
 
 /// Whether an empty directory may be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -267,6 +271,7 @@ impl DataDir {
 
     /// Opens the state store. It holds all batches up to some point that is not before the last
     /// persist. A missing store is created empty, so compare its head with the start of the log.
+    /// An interrupted merge of an incremental snapshot is completed.
     ///
     /// # Errors
     /// If it is corrupt or of an unknown version, or if the disk fails.
@@ -274,10 +279,58 @@ impl DataDir {
         let store = RedbStore::open(&self.inner.state(STATE_FILE))?;
         // The log is cut behind the state in this file, so the file's name must survive a power
         // loss too.
+        self.sync_state_directory()?;
+        let file = self.inner.state(DELTA_FILE);
+        if file.exists() {
+            tracing::info!("completing the installation of a snapshot");
+            let damaged = |error| StoreError(format!("{}: {error}; {LOST_MEMBER}", file.display()));
+            let delta = Delta::open(ChunkFile::open(&file)?).map_err(damaged)?;
+            // The store may have been lost or replaced since the snapshot was verified.
+            delta.verify_result(store.snapshot()).map_err(damaged)?;
+            delta.merge(&store, || {})?;
+            self.remove_delta()?;
+        }
+        Ok(Arc::new(store))
+    }
+
+    /// Makes the file of a verified incremental snapshot a part of the state, by one rename. Then
+    /// calls `switched`, and merges the changes into the store, which no other thread may write. A
+    /// crash leaves the old state, or one that [`DataDir::open_state`] completes.
+    ///
+    /// # Errors
+    /// If the disk fails. Either state may be in force then, and the node must stop.
+    pub fn install_delta(
+        &self,
+        store: &dyn Store,
+        (delta, file): (&Delta, &Path),
+        switched: impl FnOnce(),
+    ) -> Result<(), Error> {
+        let failed = |error| Error::io("switch to", file.display().to_string(), error);
+        // After a crash, the changes must find the rows that they were made for.
+        store.persist()?;
+        File::open(file).and_then(|file| file.sync_all()).map_err(failed)?;
+        reached(Step::Durable);
+        fs::rename(file, self.inner.state(DELTA_FILE)).map_err(failed)?;
+        reached(Step::Renamed);
+        self.sync_state_directory()?;
+        reached(Step::Switched);
+        switched();
+        delta.merge(store, || reached(Step::Merging))?;
+        reached(Step::Merged);
+        self.remove_delta()
+    }
+
+    /// Durably, because a repeated merge would undo later entries.
+    fn remove_delta(&self) -> Result<(), Error> {
+        let file = self.inner.state(DELTA_FILE);
+        remove(&file).map_err(|error| Error::io("remove", file.display().to_string(), error))?;
+        self.sync_state_directory()
+    }
+
+    fn sync_state_directory(&self) -> Result<(), Error> {
         let directory = self.inner.path.join(STATE_DIRECTORY);
         sync_directory(&directory)
-            .map_err(|error| Error::io("sync", directory.display().to_string(), error))?;
-        Ok(Arc::new(store))
+            .map_err(|error| Error::io("sync", directory.display().to_string(), error))
     }
 
     /// Whether a state store exists, empty or not.

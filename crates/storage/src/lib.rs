@@ -5,6 +5,7 @@
 //! unknown version is rejected. Errors name the file.
 
 pub mod backup;
+mod chunk_file;
 mod data_dir;
 mod disks;
 mod error;
@@ -18,6 +19,7 @@ mod steps;
 pub mod store;
 mod wal;
 
+pub use chunk_file::ChunkFile;
 pub use data_dir::{Bootstrap, DataDir, PendingState, WeakDataDir, free_bytes};
 pub use disks::Disks;
 pub use error::Error;

@@ -17,6 +17,10 @@ pub enum Step {
     Renamed,
     /// It is the node's state.
     Switched,
+    /// A part of an incremental snapshot is merged into the store, durably.
+    Merging,
+    /// All of it is merged; its file still exists.
+    Merged,
     /// The node uses it.
     Opened,
     /// The log was reset to it; not synced.

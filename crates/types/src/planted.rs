@@ -46,6 +46,8 @@ pub enum Planted {
     TokenRestartsAtSnapshot,
     /// A snapshot is loaded without the remembered requests.
     RequestsLostAtSnapshot,
+    /// The merge of an incremental snapshot skips its deletions.
+    DeltaKeepsDeletedRows,
     /// A request that was executed is executed again when it is retried (rule 19).
     RetryAppliedTwice,
     /// A request that was forgotten is executed again, although its UUIDv7 shows its age.

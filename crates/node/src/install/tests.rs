@@ -10,7 +10,10 @@ use tokio::time::timeout;
 use super::*;
 use crate as node;
 use crate::{Directory, NodeOptions, Running, SnapshotSource, Transport, Tuning, founding};
-use quorate_machine::{COMMAND_VERSION, Machine, MachineConfig, SnapshotWriter, View};
+use quorate_machine::{
+    COMMAND_VERSION, DeltaWriter, Machine, MachineConfig, SnapshotWriter, View,
+    store::{Batch, Store},
+};
 use quorate_observe::Metrics;
 use quorate_proto::{
     command::v1::{Command as LogCommand, command::Op},
@@ -46,6 +49,16 @@ const STEPS: [Step; 9] = [
     Step::Opened,
     Step::LogWritten,
     Step::LogSynced,
+];
+
+const DELTA_STEPS: [Step; 7] = [
+    Step::Durable,
+    Step::Renamed,
+    Step::Switched,
+    Step::Merging,
+    Step::Merged,
+    Step::Opened,
+    Step::LogWritten,
 ];
 
 #[derive(Debug)]
@@ -100,9 +113,17 @@ fn state_of(entries: &[Entry]) -> Arc<dyn Store> {
 
 /// A state's snapshot as it is kept while it arrives.
 fn received(state: &dyn Store) -> Vec<u8> {
+    file_of(SnapshotWriter::new(state.snapshot()).map(|chunk| chunk.expect("reads")))
+}
+
+/// The same for the changes from a state to the new one.
+fn changes_since(old: &dyn Store) -> Vec<u8> {
+    file_of(DeltaWriter::new(state(NEW).snapshot(), 7).chunks_for(old).expect("reads"))
+}
+
+fn file_of(chunks: impl IntoIterator<Item = Bytes>) -> Vec<u8> {
     let mut file = Vec::new();
-    for chunk in SnapshotWriter::new(state.snapshot()) {
-        let chunk = chunk.expect("reads");
+    for chunk in chunks {
         file.extend(u32::try_from(chunk.len()).expect("small").to_le_bytes());
         file.extend(chunk);
     }
@@ -163,7 +184,11 @@ fn offer(dir: &Path) -> SnapshotOffer {
 #[ignore = "run by the test of every step, which tells it where to die"]
 async fn dies_at_a_step() {
     let step = env::var(STEP).expect("the parent says where");
-    let step = STEPS.into_iter().find(|known| format!("{known:?}") == step).expect("it is one");
+    let step = STEPS
+        .into_iter()
+        .chain(DELTA_STEPS)
+        .find(|known| format!("{known:?}") == step)
+        .expect("it is one");
     let dir = env::var(DIR).expect("the parent says in which directory");
     DIES_AT.set(step).expect("it is set once");
     let node = start(Path::new(&dir));
@@ -175,10 +200,42 @@ async fn dies_at_a_step() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_crash_at_any_step_leaves_the_old_state_or_the_new_one_whole() {
+    crash_at(&STEPS, &received(&*state(NEW))).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_crash_at_any_step_of_a_merge_leaves_the_old_state_or_the_new_one_whole() {
+    crash_at(&DELTA_STEPS, &changes_since(&*state(OLD))).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn after_changes_with_a_wrong_result_the_node_requests_a_full_snapshot() {
+    let dir = tempfile::tempdir().expect("a directory");
+    prepare_dir(dir.path());
+    let node = start(dir.path());
+    let mailbox = node.handle().mailbox();
+    // As after a collision of hashes, the sender omits a row that the node lacks.
+    let (assumed, (key, value)) = (state(OLD), rows(&*state(NEW)).pop().expect("a row"));
+    assumed.commit(Batch { rows: vec![(key, Some(value))] }).expect("writes");
+    for (file, index, summarizes) in [
+        (changes_since(&*state(OLD - 1)), OLD, true),
+        (changes_since(&*assumed), OLD, false),
+        (received(&*state(NEW)), NEW, true),
+    ] {
+        fs::write(dir.path().join("snapshot"), file).expect("writes");
+        assert_eq!(mailbox.snapshot_received(offer(dir.path())).await.is_ok(), index == NEW);
+        assert_eq!(node.handle().view().head().expect("reads").index.value(), index);
+        assert_eq!(mailbox.summarize(&Default::default()).is_ok(), summarizes);
+    }
+    node.stop().await;
+}
+
+async fn crash_at(steps: &[Step], snapshot: &[u8]) {
     let (old, new) = (rows(&*state(OLD)), rows(&*state(NEW)));
-    for step in STEPS {
+    for &step in steps {
         let dir = tempfile::tempdir().expect("a directory");
         prepare_dir(dir.path());
+        fs::write(dir.path().join("snapshot"), snapshot).expect("writes");
         let child = Command::new(env::current_exe().expect("this program"))
             .args(["install::tests::dies_at_a_step", "--exact", "--ignored"])
             .env(STEP, format!("{step:?}"))

@@ -5,6 +5,9 @@
 //! too little, the leader proposes no command that needs space. The report of a node that stops
 //! answering expires: such a node stores nothing either, and reports again when it returns.
 //! Rejected commands were not proposed.
+//!
+//! A learner, or a member that is catching up, does not stop the cluster. It protects its disk by
+//! accepting no entries until it has space (decision 25).
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -19,10 +22,48 @@ use quorate_proto::{
     raft::v1::{ForwardRequest, forward_request::Space},
     refusal,
 };
-use quorate_raft::RoleKind;
+use quorate_raft::{Message, RoleKind};
 use quorate_types::{Instant, NodeId};
 
+/// How many bytes of entries a voter accepts while it is short and behind, so that it rejoins after
+/// a restart in a cluster whose disks are all short.
+const SHORT_CATCH_UP_BYTES: usize = 1 << 20;
+
 impl Replica {
+    fn votes(&self) -> bool {
+        self.status.membership.is_voter(self.config.raft.id)
+    }
+
+    /// Whether this node lacks committed entries or has no vote.
+    pub(crate) fn is_catching_up(&self) -> bool {
+        self.status.role != RoleKind::Leader && !(self.shortages.is_level && self.votes())
+    }
+
+    /// Whether a message is passed to the core. Entries for which there is no space are removed.
+    pub(super) fn has_space_for(&mut self, message: &mut Message) -> bool {
+        let Message::AppendRequest(append) = message else { return true };
+        if append.term < self.status.term {
+            return true;
+        }
+        let last = self.raft.last_index();
+        let follows = append.prev_index <= last;
+        let reaches = append.entries.last().filter(|_| follows).map_or(last, |entry| entry.index);
+        self.shortages.is_level = reaches.max(last) >= append.commit;
+        if self.shortages.own.is_none() || !self.is_catching_up() {
+            self.shortages.caught_up_bytes = 0;
+            return true;
+        }
+        if self.votes() && self.shortages.caught_up_bytes < SHORT_CATCH_UP_BYTES {
+            let new = append.entries.iter().filter(|entry| follows && entry.index > last);
+            self.shortages.caught_up_bytes += new.map(|entry| entry.payload.len()).sum::<usize>();
+            return true;
+        }
+        // A rejection would make the leader send the entries again at once. Without one, its window
+        // for this node stays full.
+        append.entries.clear();
+        follows
+    }
+
     /// The refusal for a command that needs space while a disk is nearly full or this leader's
     /// state machine is too far behind. The command is not proposed.
     pub(super) fn refuse_growth(&mut self, command: &Bytes) -> Option<Refusal> {
@@ -47,7 +88,7 @@ impl Replica {
         if self.status.role == RoleKind::Leader {
             return;
         }
-        let space = match own {
+        let space = match own.filter(|_| !self.is_catching_up()) {
             Some(Shortage { free, reusable, needed, .. }) => {
                 Space { free_bytes: free, reusable_bytes: reusable, needed_bytes: needed }
             }
@@ -63,6 +104,11 @@ impl Replica {
             if self.shortages.heard.remove(&node).is_some() {
                 tracing::info!(peer = node.value(), "node has enough disk space again");
             }
+            return;
+        }
+        // A member does not know that it needs a snapshot, because it receives no appends.
+        if !self.status.membership.is_voter(node) || self.raft.needs_snapshot(node) {
+            self.shortages.heard.remove(&node);
             return;
         }
         let shortage = Shortage {

@@ -29,8 +29,13 @@ fn outcomes(status: &NodeStatus, registered: bool) -> [Outcome; CHECKS.len()] {
         }),
         (lag > LAG_ENTRIES_MAX)
             .then(|| Outcome::failing(format!("{lag} committed log entries are not applied yet"))),
-        // Clients must still reach the node, to read and to delete.
-        short.then(|| Outcome::degraded("less disk space is free than --min-free-disk")),
+        // Clients must still reach the node, to read and to delete, unless it is behind.
+        match status.catch_up_needs_bytes {
+            0 => short.then(|| Outcome::degraded("less disk space is free than --min-free-disk")),
+            bytes => {
+                Some(Outcome::failing(format!("catching up needs {bytes} bytes of free space")))
+            }
+        },
     ]
     .map(|problem| problem.unwrap_or_else(Outcome::passing))
 }

@@ -25,6 +25,8 @@ pub(crate) const STORED_LOG_FROM: u64 = 9_000;
 pub(crate) const DOCUMENTS_FROM: u64 = 2_000;
 /// The number of steps of a client that changes documents.
 const PUBLICATIONS: u64 = 40;
+/// From this seed on, most plans have incremental snapshots.
+pub(crate) const DELTAS_FROM: u64 = 4_000;
 /// From this seed on, some plans have persistent queries.
 pub(crate) const QUERIES_FROM: u64 = 3_000;
 /// From this seed on, some plans change the members.
@@ -147,6 +149,7 @@ fn settings(seed: u64, rng: &mut Rng) -> Settings {
         apply_us: (apply, apply * 4),
         drift_ppm,
         skew_ms,
+        deltas: seed >= DELTAS_FROM && seed % 4 != 2,
         probes: seed >= PROBES_FROM && seed.is_multiple_of(5),
         queries: seed >= QUERIES_FROM && seed % 7 == QUERIES_FROM % 7,
         owner_kills: 0,

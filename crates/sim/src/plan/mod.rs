@@ -18,7 +18,8 @@ pub(crate) use contenders::CONTENDERS_FROM;
 pub use draw::draw;
 #[cfg(test)]
 pub(crate) use draw::{
-    DOCUMENTS_FROM, MEMBERS_FROM, PROBES_FROM, QUERIES_FROM, SMALL_LIMITS_FROM, STORED_LOG_FROM,
+    DELTAS_FROM, DOCUMENTS_FROM, MEMBERS_FROM, PROBES_FROM, QUERIES_FROM, SMALL_LIMITS_FROM,
+    STORED_LOG_FROM,
 };
 pub use fault::{DiskFault, Fault, FaultFamily, LEADER};
 pub use file::PlanError;
@@ -94,6 +95,9 @@ pub struct Settings {
     /// Whether instances change their health, by probes and by their own reports.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub probes: bool,
+    /// Whether a member that has a state receives incremental snapshots.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub deltas: bool,
     /// Whether persistent queries run. The history does not have their events, so such a plan must
     /// have no readers, and no intents that append or read events.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]

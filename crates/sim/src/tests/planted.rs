@@ -7,7 +7,7 @@
 use crate::{
     Broken,
     plan::{
-        CONTENDERS_FROM, DOCUMENTS_FROM, MEMBERS_FROM, PROBES_FROM, QUERIES_FROM,
+        CONTENDERS_FROM, DELTAS_FROM, DOCUMENTS_FROM, MEMBERS_FROM, PROBES_FROM, QUERIES_FROM,
         SMALL_LIMITS_FROM, STORED_LOG_FROM, draw,
     },
     run,
@@ -128,6 +128,11 @@ fn a_replaced_entry_that_is_read_from_disk() {
 #[test]
 fn a_writer_that_joins_readers() {
     finds(Planted::WriterJoinsReaders, CONTENDERS_FROM, 30, &["lock-exclusive"]);
+}
+
+#[test]
+fn an_incremental_snapshot_that_deletes_nothing() {
+    finds(Planted::DeltaKeepsDeletedRows, DELTAS_FROM, 12, &["state-machine-safety"]);
 }
 
 #[test]

@@ -7,7 +7,10 @@ use crate::{
     invariants::{Broken, Checks, Probed},
     store::SimStore,
 };
-use quorate_machine::{Machine, SnapshotWriter, View, store::Store};
+use quorate_machine::{
+    Delta, DeltaWriter, Head, Machine, SnapshotError, SnapshotLoader, SnapshotWriter, View,
+    is_delta, store::Store,
+};
 use quorate_node::{
     complete::{Callers, Learned, complete, feed_head, learn},
     replica::{Event, Installed},
@@ -154,13 +157,25 @@ impl World {
         let process = self.nodes[node].process.as_deref_mut().expect("it runs");
         let reader = process.store.snapshot();
         let head = View::new(Arc::clone(&reader)).head().expect("memory is readable");
-        let chunks = SnapshotWriter::new(reader).map(|chunk| chunk.expect("memory is readable"));
+        let receiver = self.nodes.get(place(send.to)).and_then(|node| node.process.as_deref());
+        let chunks = match receiver.filter(|_| self.plan.settings.deltas) {
+            Some(receiver)
+                if (1..head.index.value()).contains(&receiver.machine.head().index.value()) =>
+            {
+                self.counts.count("incremental snapshots sent");
+                let writer = DeltaWriter::new(reader, head.index.value());
+                writer.chunks_for(receiver.store.as_ref()).expect("memory is readable")
+            }
+            _ => SnapshotWriter::new(reader)
+                .map(|chunk| chunk.expect("memory is readable"))
+                .collect(),
+        };
         let transfer = Transfer {
             from: node,
             term: send.term,
             index: head.index,
             last_term: head.term,
-            chunks: chunks.collect(),
+            chunks,
         };
         self.counts.count("snapshots sent");
         self.transfer(place(send.to), transfer);
@@ -179,10 +194,12 @@ impl World {
             self.transfer_ends(node, &transfer, true);
             return Ok(());
         }
-        let store = Arc::new(SimStore::default());
-        let mut loader = quorate_machine::SnapshotLoader::new(store.as_ref());
-        let loaded = transfer.chunks.iter().try_for_each(|chunk| loader.feed(chunk));
-        let head = loaded.and_then(|()| loader.finish()).map_err(|error| {
+        let loaded = load(&transfer, &process.store);
+        if matches!(loaded, Err(SnapshotError::BaseChanged)) {
+            self.transfer_ends(node, &transfer, false);
+            return Ok(());
+        }
+        let (head, store) = loaded.map_err(|error| {
             Broken::new("snapshot-loads", format!("a snapshot cannot be loaded: {error}"))
         })?;
         if (head.index, head.term) != (transfer.index, transfer.last_term) {
@@ -252,4 +269,18 @@ impl World {
     pub(super) fn refuses_for_space(&self, node: usize, op: &command::Op) -> bool {
         self.now < self.nodes[node].short_until && quorate_machine::properties(op).needs_space
     }
+}
+
+/// The state that results from a snapshot at a node with the state `old`.
+fn load(transfer: &Transfer, old: &SimStore) -> Result<(Head, Arc<SimStore>), SnapshotError> {
+    if is_delta(&transfer.chunks[0]) {
+        let delta = Delta::open(transfer.chunks.clone())?;
+        let (head, store) = (delta.verify(old.snapshot())?, old.fork());
+        delta.merge(&store, || {})?;
+        return Ok((head, Arc::new(store)));
+    }
+    let store = Arc::new(SimStore::default());
+    let mut loader = SnapshotLoader::new(store.as_ref());
+    transfer.chunks.iter().try_for_each(|chunk| loader.feed(chunk))?;
+    Ok((loader.finish()?, store))
 }

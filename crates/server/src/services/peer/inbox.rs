@@ -2,11 +2,14 @@
 
 use tokio::time::Instant;
 
-use quorate_node::{Handle, Mailbox, SnapshotOffer};
+use quorate_node::{Handle, Mailbox, NoSpace, SnapshotOffer, SnapshotSize};
 use quorate_proto::{
     cluster::v1::NodeStatus,
     command::v1::{Reason, Refusal, command::Op, outcome},
-    raft::v1::{ForwardRequest, ForwardResponse, JoinRequest, JoinResponse},
+    raft::v1::{
+        ForwardRequest, ForwardResponse, JoinRequest, JoinResponse, SummarizeStateRequest,
+        SummarizeStateResponse,
+    },
     refusal,
 };
 use quorate_raft::Message;
@@ -26,6 +29,10 @@ pub(super) trait Inbox: Send + Sync + 'static {
     fn disconnected(&self, peer: NodeId);
     /// As [`Mailbox::snapshot_sent`].
     fn snapshot_sent(&self, peer: NodeId, installed: Option<LogIndex>);
+    /// As [`Mailbox::summarize`].
+    fn summarize(&self, request: &SummarizeStateRequest) -> Result<SummarizeStateResponse, String>;
+    /// As [`Mailbox::admit_snapshot`].
+    fn admit_snapshot(&self, size: SnapshotSize) -> Result<(), NoSpace>;
     /// As [`Mailbox::snapshot_received`].
     ///
     /// # Errors
@@ -77,6 +84,14 @@ impl Inbox for NodeInbox {
 
     fn snapshot_sent(&self, peer: NodeId, installed: Option<LogIndex>) {
         self.mailbox.snapshot_sent(peer, installed);
+    }
+
+    fn summarize(&self, request: &SummarizeStateRequest) -> Result<SummarizeStateResponse, String> {
+        self.mailbox.summarize(request)
+    }
+
+    fn admit_snapshot(&self, size: SnapshotSize) -> Result<(), NoSpace> {
+        self.mailbox.admit_snapshot(size)
     }
 
     async fn snapshot_received(&self, offer: SnapshotOffer) -> Result<(), String> {

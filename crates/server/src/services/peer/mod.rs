@@ -19,6 +19,7 @@ mod link;
 mod members;
 mod serve_read;
 mod service;
+mod snapshot_chunks;
 mod snapshot_in;
 mod snapshot_out;
 mod snapshot_pace;

@@ -17,8 +17,8 @@ use quorate_proto::raft::v1::{
     AppendEntriesRequest, AppendEntriesResponse, ForwardRequest, ForwardResponse, HandshakeRequest,
     HandshakeResponse, Identity, InstallSnapshotRequest, InstallSnapshotResponse, JoinRequest,
     JoinResponse, NodeStatusRequest, NodeStatusResponse, RequestVoteRequest, RequestVoteResponse,
-    ServeReadRequest, ServeReadResponse, TimeoutNowRequest, TimeoutNowResponse,
-    raft_service_server::RaftService,
+    ServeReadRequest, ServeReadResponse, SummarizeStateRequest, SummarizeStateResponse,
+    TimeoutNowRequest, TimeoutNowResponse, raft_service_server::RaftService,
 };
 use quorate_proto::status::from_refusal;
 use quorate_raft::Message;
@@ -30,7 +30,7 @@ use super::{
     inbound::{self, ANSWERS_MAX},
     inbox::Inbox,
     lanes::{NODE_METADATA, learn_client_address},
-    members, serve_read, snapshot_in,
+    members, serve_read, snapshot_chunks, snapshot_in,
     transport::{CLUSTER_ID_METADATA, Shared},
 };
 
@@ -160,6 +160,14 @@ impl RaftService for PeerService {
 
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
         self.inbox()?.join(request.into_inner()).await.map(Response::new).map_err(from_refusal)
+    }
+
+    async fn summarize_state(
+        &self,
+        request: Request<SummarizeStateRequest>,
+    ) -> Result<Response<SummarizeStateResponse>, Status> {
+        let summary = snapshot_chunks::summarize(&self.shared, self.inbox()?, request.into_inner());
+        summary.await.map(Response::new)
     }
 
     async fn timeout_now(

@@ -26,7 +26,7 @@ use tonic::{Status, Streaming};
 use tracing::{info, warn};
 
 use quorate_host as host;
-use quorate_node::SnapshotOffer;
+use quorate_node::{NoSpace, SnapshotOffer, SnapshotSize};
 use quorate_proto::raft::v1::{InstallSnapshotRequest, InstallSnapshotResponse};
 use quorate_types::{Duration, LogIndex, NodeId, Term};
 
@@ -73,6 +73,13 @@ pub(super) async fn receive(
             warn!(node = %shared.directory.node_id, peer = from, reason, "snapshot rejected");
             Ok(InstallSnapshotResponse { reason, done: true, ..back.answer(0) })
         }
+        Err(End::NoSpace(lack)) => Ok(InstallSnapshotResponse {
+            reason: lack.to_string(),
+            done: true,
+            no_space: true,
+            wants_size: lack.wants_size,
+            ..back.answer(0)
+        }),
         Err(End::Broken(status)) => Err(status),
     };
     if shared.hold(Line::to(NodeId::new(from), Kind::SnapshotAnswer)).await {
@@ -119,6 +126,8 @@ impl Back<'_> {
 enum End {
     /// The snapshot was refused permanently.
     Refused(String),
+    /// It does not fit on the disk.
+    NoSpace(NoSpace),
     /// Another stream may continue.
     Broken(Status),
 }
@@ -153,7 +162,7 @@ async fn take(
     let dir = &shared.options.incoming_dir;
     let arrival = shared.arrivals.enter(key, Term::new(head.term), dir)?;
     let (turn, ended) = arrival.next_turn();
-    let kept = keep_chunks(back, &arrival, &ended, chunks);
+    let kept = keep_chunks(back, &arrival, &ended, head.size_bytes, chunks);
     let kept = shared.stop.run_until_cancelled(kept).await;
     match kept.unwrap_or_else(|| Err(End::Broken(Status::unavailable("the node is shutting down"))))
     {
@@ -162,7 +171,7 @@ async fn take(
             forget_later(shared, &arrival, turn);
             return Err(End::Broken(status));
         }
-        refused @ Err(End::Refused(_)) => {
+        refused @ Err(End::Refused(_) | End::NoSpace(_)) => {
             shared.arrivals.leave(&arrival);
             return refused;
         }
@@ -176,13 +185,16 @@ async fn keep_chunks(
     back: &Back<'_>,
     arrival: &Arrival,
     ended: &CancellationToken,
+    total: u64,
     chunks: &mut Streaming<InstallSnapshotRequest>,
 ) -> Result<(), End> {
     let path = &arrival.file.0;
     let on_disk = |error: std::io::Error| format!("cannot write {}: {error}", path.display());
     // The previous stream releases this lock between two chunks.
     let mut spool = arrival.spool.lock().await;
+    let admit = |stored| back.inbox.admit_snapshot(SnapshotSize { stored, total });
     if spool.file.is_none() && !spool.whole {
+        admit(0).map_err(End::NoSpace)?;
         spool.file = Some(BufWriter::new(File::create(path).await.map_err(on_disk)?));
     }
     back.want(spool.next);
@@ -210,6 +222,8 @@ async fn keep_chunks(
             spool.file = None;
         }
         spool.next += 1;
+        spool.bytes += u64::from(length);
+        admit(spool.bytes).map_err(End::NoSpace)?;
         back.shared.options.metrics.record_snapshot_chunk_received(chunk.data.len());
         back.want(spool.next);
     }
@@ -340,6 +354,7 @@ struct Spool {
     file: Option<BufWriter<File>>,
     /// The next expected chunk.
     next: u64,
+    bytes: u64,
     whole: bool,
 }
 

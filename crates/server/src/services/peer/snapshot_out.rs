@@ -3,11 +3,10 @@
 //! One view of the state is kept as long as the transfer makes progress. Unacknowledged chunks are
 //! kept too, so that a transfer whose stream breaks continues on another connection at the chunk
 //! that the receiver needs. Chunks are read only as fast as the receiver and the rate limit allow;
-//! writes never wait for them.
+//! writes never wait for them. Only silence ends a transfer, so no time limit bounds its size.
 
 use std::{collections::VecDeque, sync::Arc};
 
-use bytes::Bytes;
 use tokio::{
     select,
     sync::mpsc,
@@ -18,19 +17,17 @@ use tonic::Streaming;
 use tracing::{info, warn};
 
 use quorate_host as host;
-use quorate_node::{SnapshotChunks, SnapshotSource};
+use quorate_node::SnapshotSource;
 use quorate_proto::raft::v1::{InstallSnapshotRequest, InstallSnapshotResponse};
 use quorate_types::{Duration, GroupId, NodeId, Rng};
 
 use super::{
-    channel::{backoff, client, connect},
+    channel::{backoff, client},
     faults::{Fate, Kind, Line, Way},
     lanes::text,
+    snapshot_chunks::{Chunk, Made, dial, make},
     transport::Shared,
 };
-
-/// The number of chunks that are read ahead.
-const CHUNKS_AHEAD: usize = 4;
 
 /// The maximum number of unacknowledged chunks; they are kept in memory, up to 8 MiB.
 const WINDOW: usize = 32;
@@ -42,9 +39,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// long, and with it all pages of the store that were replaced since.
 const RESUME_MAX: Duration = Duration::from_secs(60);
 
-/// The time limit for installing a complete snapshot, even if the receiver reports that it is in
-/// progress.
-const INSTALL_MAX: Duration = Duration::from_secs(600);
+/// The pause before a receiver without disk space is offered another snapshot.
+const NO_SPACE_PAUSE: Duration = Duration::from_secs(3);
 
 /// Sends a snapshot and reports the result. If one is already being sent to the same peer, the new
 /// one is dropped; the result of the first tells the Raft core how to continue.
@@ -83,17 +79,12 @@ pub(super) fn start(shared: &Arc<Shared>, to: NodeId, group: GroupId, source: Sn
     shared.tasks.spawn_on(task, &started.runtime);
 }
 
-/// A chunk, and whether it is the last one.
-#[derive(Clone, Debug)]
-struct Chunk {
-    data: Bytes,
-    last: bool,
-}
-
 /// Why an attempt ended.
 enum End {
     /// The receiver has reported the final result.
     Answered(Result<(), String>),
+    /// The receiver has too little disk space.
+    NoSpace { reason: String, wants_size: bool },
     /// The stream broke; another one may continue.
     Broken(String),
 }
@@ -106,11 +97,14 @@ impl From<String> for End {
 
 /// A snapshot that is being sent.
 struct Outgoing<'a> {
-    shared: &'a Shared,
+    shared: &'a Arc<Shared>,
     to: NodeId,
     head: InstallSnapshotRequest,
-    source: SnapshotSource,
-    made: mpsc::Receiver<Result<Chunk, String>>,
+    /// `None` once the receiver has all chunks: the installation must not hold the view.
+    source: Option<SnapshotSource>,
+    /// `None` until the first chunk is needed.
+    made: Option<Made>,
+    made_bytes: u64,
     /// The unacknowledged chunks; the first has the number `confirmed`.
     kept: VecDeque<Chunk>,
     confirmed: u64,
@@ -124,12 +118,10 @@ struct Outgoing<'a> {
     lost: bool,
     /// Since when an interrupted transfer has made no progress.
     stuck_since: Option<Instant>,
-    /// Since when the receiver has had all chunks.
-    whole_since: Option<Instant>,
 }
 
 impl<'a> Outgoing<'a> {
-    fn new(shared: &'a Shared, to: NodeId, group: GroupId, source: SnapshotSource) -> Self {
+    fn new(shared: &'a Arc<Shared>, to: NodeId, group: GroupId, source: SnapshotSource) -> Self {
         let head = InstallSnapshotRequest {
             identity: Some(shared.directory.identity(to)),
             group_id: group.value(),
@@ -144,8 +136,9 @@ impl<'a> Outgoing<'a> {
             shared,
             to,
             head,
-            made: make((source.chunks)()),
-            source,
+            made: None,
+            made_bytes: 0,
+            source: Some(source),
             kept: VecDeque::new(),
             confirmed: 0,
             next: 0,
@@ -153,7 +146,6 @@ impl<'a> Outgoing<'a> {
             due: None,
             lost: false,
             stuck_since: None,
-            whole_since: None,
         }
     }
 
@@ -167,6 +159,20 @@ impl<'a> Outgoing<'a> {
             let reason = match self.attempt().await {
                 Err(End::Answered(outcome)) => return outcome,
                 Err(End::Broken(reason)) => reason,
+                Err(End::NoSpace { wants_size: true, .. }) if self.head.size_bytes == 0 => {
+                    while !self.all_made {
+                        self.make_next().await?;
+                    }
+                    self.head.size_bytes = self.made_bytes;
+                    self.rewind();
+                    continue;
+                }
+                Err(End::NoSpace { reason, .. }) => {
+                    // The view would keep the store from reusing its pages.
+                    drop(self);
+                    sleep_until(Instant::now() + NO_SPACE_PAUSE).await;
+                    return Err(reason);
+                }
                 Ok(never) => match never {},
             };
             let since = *self.stuck_since.get_or_insert_with(Instant::now);
@@ -183,10 +189,7 @@ impl<'a> Outgoing<'a> {
 
     /// Sends on one connection until the receiver ends the transfer or the connection breaks.
     async fn attempt(&mut self) -> Result<std::convert::Infallible, End> {
-        let peers = self.shared.directory.peers();
-        let peer = peers.get(&self.to).ok_or_else(|| "its address is unknown".to_owned())?;
-        let tls = self.shared.options.tls.as_ref();
-        let channel = connect(&peer.peer_address, tls).await?;
+        let channel = dial(self.shared, self.to).await?;
         let (stream, requests) = mpsc::channel(1);
         // The queue has space for one message.
         let _ = stream.try_send(self.head.clone());
@@ -208,6 +211,22 @@ impl<'a> Outgoing<'a> {
         }
     }
 
+    /// Waits for the next new chunk. Cancel safe.
+    async fn make_next(&mut self) -> Result<Chunk, String> {
+        let source = self.source.as_ref().ok_or("it has lost the complete snapshot")?;
+        let made = self.made.get_or_insert_with(|| make(self.shared, self.to, source));
+        let chunk = made.recv().await.ok_or("cannot read the snapshot")??;
+        self.all_made = chunk.last;
+        self.made_bytes += chunk.data.len() as u64;
+        Ok(chunk)
+    }
+
+    /// Starts again at the first chunk.
+    fn rewind(&mut self) {
+        self.kept.clear();
+        (self.made, self.made_bytes, self.confirmed, self.all_made) = (None, 0, 0, false);
+    }
+
     /// Moves to the chunk that the receiver needs.
     fn resume(&mut self, answer: &InstallSnapshotResponse) -> Result<(), End> {
         ended(answer)?;
@@ -219,16 +238,14 @@ impl<'a> Outgoing<'a> {
                 return Err(End::Answered(Err(reason)));
             }
             // The receiver has restarted and lost its chunks. The view is still the same.
-            self.made = make((self.source.chunks)());
-            self.kept.clear();
-            (self.confirmed, self.all_made, self.whole_since) = (0, false, None);
+            self.rewind();
         }
         self.next = wanted;
         self.confirm(answer)?;
         if wanted > 0 {
             self.shared.options.metrics.record_snapshot_resumed();
         }
-        let (node, index) = (self.shared.directory.node_id, self.source.index);
+        let (node, index) = (self.shared.directory.node_id, self.head.last_included_index);
         info!(%node, peer = %self.to, %index, chunk = wanted, "snapshot stream opened");
         Ok(())
     }
@@ -250,11 +267,7 @@ impl<'a> Outgoing<'a> {
             self.confirmed += 1;
         }
         if self.all_made && self.kept.is_empty() {
-            let since = *self.whole_since.get_or_insert_with(Instant::now);
-            if since.elapsed() >= INSTALL_MAX {
-                let reason = format!("not installed within {INSTALL_MAX:?}");
-                return Err(End::Answered(Err(reason)));
-            }
+            self.source = None;
         }
         Ok(())
     }
@@ -272,10 +285,7 @@ impl<'a> Outgoing<'a> {
     ) -> Result<(), End> {
         let at = usize::try_from(self.next - self.confirmed).expect("a window fits");
         if at == self.kept.len() {
-            let made = self.made.recv().await;
-            let made = made.unwrap_or_else(|| Err("cannot read the snapshot".to_owned()));
-            let chunk = made.map_err(|reason| End::Answered(Err(reason)))?;
-            self.all_made = chunk.last;
+            let chunk = self.make_next().await.map_err(|reason| End::Answered(Err(reason)))?;
             self.kept.push_back(chunk);
         }
         let Chunk { data, last } = self.kept[at].clone();
@@ -322,6 +332,9 @@ fn ended(answer: &InstallSnapshotResponse) -> Result<(), End> {
     match answer {
         InstallSnapshotResponse { done: false, .. } => Ok(()),
         InstallSnapshotResponse { installed: true, .. } => Err(End::Answered(Ok(()))),
+        InstallSnapshotResponse { no_space: true, wants_size, reason, .. } => {
+            Err(End::NoSpace { reason: reason.clone(), wants_size: *wants_size })
+        }
         refused => Err(End::Answered(Err(refused.reason.clone()))),
     }
 }
@@ -354,18 +367,4 @@ async fn next_answer(
 
 async fn patient<T>(answer: impl Future<Output = Result<T, String>>) -> Result<T, String> {
     timeout(SILENCE_MAX, answer).await.unwrap_or_else(|_| Err("no response".to_owned()))
-}
-
-/// Reads chunks on a blocking thread, until the last one or until the receiver is dropped.
-fn make(chunks: SnapshotChunks) -> mpsc::Receiver<Result<Chunk, String>> {
-    let (sender, made) = mpsc::channel(CHUNKS_AHEAD);
-    let mut chunks = chunks.peekable();
-    let numbered = std::iter::from_fn(move || {
-        let chunk = chunks.next()?;
-        let last = chunks.peek().is_none();
-        let chunk = chunk.map(|data| Chunk { data, last });
-        Some(chunk.map_err(|error| format!("cannot read the snapshot: {error}")))
-    });
-    host::produce(numbered, sender);
-    made
 }

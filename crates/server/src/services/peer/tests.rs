@@ -26,13 +26,13 @@ use super::{
     channel::{client, connect, server_builder},
     inbox::Inbox,
 };
-use quorate_node::{Directory, Peer, SnapshotOffer, Transport as _};
+use quorate_node::{Directory, NoSpace, Peer, SnapshotOffer, SnapshotSize, Transport as _};
 use quorate_observe::Metrics;
 use quorate_proto::{
     cluster::v1::NodeStatus,
     raft::v1::{
         AppendEntriesRequest, ForwardRequest, ForwardResponse, HandshakeRequest, Identity,
-        RequestVoteRequest,
+        RequestVoteRequest, SummarizeStateRequest, SummarizeStateResponse,
         forward_request::{Propose, ReadIndex},
         forward_response::{Answer, answer},
     },
@@ -92,6 +92,12 @@ impl Inbox for Recorder {
     }
     fn snapshot_sent(&self, _: NodeId, installed: Option<LogIndex>) {
         self.note(Event::SnapshotSent(installed));
+    }
+    fn summarize(&self, _: &SummarizeStateRequest) -> Result<SummarizeStateResponse, String> {
+        Err("no state".to_owned())
+    }
+    fn admit_snapshot(&self, _: SnapshotSize) -> Result<(), NoSpace> {
+        Ok(())
     }
     async fn snapshot_received(&self, offer: SnapshotOffer) -> Result<(), String> {
         if offer.index.is_zero() {

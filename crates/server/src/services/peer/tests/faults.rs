@@ -206,6 +206,7 @@ async fn a_snapshot_gets_over_a_lost_chunk_and_a_late_answer() {
         term: TERM,
         index: LogIndex::new(50),
         last_term: TERM,
+        state: None,
         chunks: Box::new(move || {
             let chunks = Arc::clone(&chunks);
             Box::new(std::iter::from_fn(move || {

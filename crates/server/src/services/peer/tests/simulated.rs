@@ -362,7 +362,8 @@ fn a_snapshot_goes_on_where_cuts_and_a_restart_of_the_stream_left_it() {
             Box::new((0..CHUNKS).map(|number| Ok(vec![number; 100_000].into())))
         };
         let (index, last_term) = (LogIndex::new(50), Term::new(6));
-        let source = SnapshotSource { term: TERM, index, last_term, chunks: Box::new(chunks) };
+        let source =
+            SnapshotSource { term: TERM, index, last_term, state: None, chunks: Box::new(chunks) };
         one.transport().send_snapshot(TWO, SYSTEM, source);
         // One megabyte per second, and there are four.
         for _ in 0..2 {

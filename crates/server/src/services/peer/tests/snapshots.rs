@@ -27,7 +27,9 @@ fn source(
     chunks: impl Fn() -> quorate_node::SnapshotChunks + Send + Sync + 'static,
 ) -> SnapshotSource {
     let (index, last_term) = (LogIndex::new(index), Term::new(6));
-    SnapshotSource { term: TERM, index, last_term, chunks: Box::new(chunks) }
+    // The recorder refuses to summarize, so each test also covers the fallback to these chunks.
+    let state = Some(Arc::new(quorate_storage::store::MemoryStore::new()) as _);
+    SnapshotSource { term: TERM, index, last_term, state, chunks: Box::new(chunks) }
 }
 
 fn snapshot(index: u64, chunks: Vec<Result<Bytes, String>>) -> SnapshotSource {
