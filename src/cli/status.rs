@@ -82,7 +82,7 @@ fn trouble(answer: &StatusResponse) -> Option<String> {
 fn table(answer: &StatusResponse, members: &[Member]) -> Table {
     let mut table = Table::new(&[
         "ID", "ROLE", "TERM", "CLIENT", "PEER", "COMMIT", "APPLIED", "REVISION", "POSITION",
-        "VERSION",
+        "LEVEL", "VERSION",
     ]);
     for node in &answer.nodes {
         if !node.reachable {
@@ -94,6 +94,7 @@ fn table(answer: &StatusResponse, members: &[Member]) -> Table {
                 dash(),
                 optional(&node.client_address).into(),
                 optional(&node.peer_address).into(),
+                dash(),
                 dash(),
                 dash(),
                 dash(),
@@ -112,10 +113,22 @@ fn table(answer: &StatusResponse, members: &[Member]) -> Table {
             node.applied_index.into(),
             id(node.revision).into(),
             id(node.position).into(),
+            level(node).into(),
             optional(&node.version).into(),
         ]);
     }
     table
+}
+
+/// The feature level of a node's state, and what the node would allow beyond it.
+fn level(node: &NodeStatus) -> String {
+    let (level, supported) = (node.feature_level, node.supported_feature_level);
+    match supported {
+        0 => "-".to_owned(),
+        _ if level == supported => level.to_string(),
+        _ if node.allowed_feature_level <= level => format!("{level} of {supported}, held"),
+        _ => format!("{level} of {supported}"),
+    }
 }
 
 fn role(node: &NodeStatus, members: &[Member]) -> Cell {
@@ -143,6 +156,20 @@ fn role(node: &NodeStatus, members: &[Member]) -> Cell {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_level_shows_whether_a_node_could_follow_a_higher_one() {
+        let shown = |[feature_level, supported_feature_level, allowed_feature_level]: [u32; 3]| {
+            level(&NodeStatus {
+                feature_level,
+                supported_feature_level,
+                allowed_feature_level,
+                ..Default::default()
+            })
+        };
+        let nodes = [[0, 0, 0], [5, 6, 6], [5, 6, 5], [6, 6, 5]];
+        assert_eq!(nodes.map(shown), ["-", "5 of 6", "5 of 6, held", "6"]);
+    }
 
     #[test]
     fn a_node_that_does_not_answer_is_listed_with_the_reason() {

@@ -268,6 +268,19 @@ impl Cluster {
         self.member_mut(id).state = state;
     }
 
+    /// Like [`Cluster::restart`], but this one start runs `program` with additional flags, as in an
+    /// upgrade.
+    ///
+    /// # Panics
+    /// If it cannot be started.
+    pub async fn restart_as(&mut self, id: u64, program: impl AsRef<Path>, flags: &[&str]) {
+        self.kill(id).await;
+        let mut spec = self.member(id).spec.clone();
+        spec.flags.extend(flags.iter().map(|flag| (*flag).to_owned()));
+        let process = spec.spawn(program.as_ref()).expect("the program can be started");
+        self.member_mut(id).state = State::Process { process, paused: false };
+    }
+
     /// Starts a node with its existing data but another address for clients, and returns that
     /// address; its peer address stays the same. From now on, [`Cluster::endpoint`] and
     /// [`Cluster::endpoints`] return the new address; existing clients know the old one. A running

@@ -300,7 +300,7 @@ async fn a_follower(cluster: &mut Cluster) -> u64 {
     cluster.ids().into_iter().find(|id| *id != leader).expect("three nodes")
 }
 
-async fn write_bulk(client: &Client, values: usize) {
+pub(crate) async fn write_bulk(client: &Client, values: usize) {
     for number in 0..values {
         let value = vec![u8::try_from(number).expect("few"); VALUE_BYTES];
         client.kv().set(format!("bulk/{number:03}"), value).await.expect("written");

@@ -248,6 +248,8 @@ impl Written {
                 }
             }
         }
+        // The streams of a query that runs beside the load.
+        by_id.retain(|_, event| !["in", "out"].contains(&event.stream.as_str()));
         assert!(by_id.is_empty(), "no client appended these: {by_id:?}");
     }
 }

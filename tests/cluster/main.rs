@@ -36,6 +36,7 @@ mod slow_requests;
 mod spans;
 mod stored_log;
 mod up;
+mod upgrades;
 mod watches;
 
 use std::{

@@ -103,7 +103,7 @@ async fn a_node_whose_committed_log_is_not_the_leaders_stops() {
     assert!(log.contains("quorate cluster hash") && log.contains("cluster replace"), "{log}");
 }
 
-fn copy(from: &Path, to: &Path) {
+pub(crate) fn copy(from: &Path, to: &Path) {
     fs::create_dir_all(to).expect("it can be made");
     for entry in fs::read_dir(from).expect("it is there") {
         let entry = entry.expect("it is readable");

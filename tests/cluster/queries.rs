@@ -19,7 +19,7 @@ use crate::{LIMIT, PROGRAM, eventually, failover::same_state, load::events, page
 const SOURCE: &str = "CREATE SOURCE t (n BIGINT, ts TIMESTAMP(3), WATERMARK FOR ts AS ts) \
     FROM STREAM 'in'";
 
-async fn create(cluster: &Cluster, statement: &str) -> Client {
+pub(crate) async fn create(cluster: &Cluster, statement: &str) -> Client {
     let client = cluster.client().with_timeout(LIMIT);
     client.sql(SOURCE).await.expect("created");
     client.sql(statement).await.expect("created");
@@ -27,7 +27,7 @@ async fn create(cluster: &Cluster, statement: &str) -> Client {
 }
 
 /// Appends an event for each number, which is also its time in milliseconds.
-async fn append(client: &Client, numbers: Range<u64>) {
+pub(crate) async fn append(client: &Client, numbers: Range<u64>) {
     let add = |append: Append, n| append.event("E", json!({"n": n, "ts": n}).to_string());
     client.events().append(numbers.fold(Append::to("in"), add)).await.expect("appended");
 }
@@ -37,7 +37,7 @@ async fn statuses(client: &Client) -> Vec<QueryStatus> {
 }
 
 /// Waits until the only query has appended the results of so many events.
-async fn processed(client: &Client, events: u64) -> QueryStatus {
+pub(crate) async fn processed(client: &Client, events: u64) -> QueryStatus {
     eventually("the query", async || {
         let query = statuses(client).await.pop()?;
         assert_eq!(query.reason, "");
@@ -60,7 +60,7 @@ async fn results(client: &Client) -> Vec<(String, u64)> {
     all.iter().map(|event| (event.r#type.clone(), n(event.data()).expect("a number"))).collect()
 }
 
-async fn numbers(client: &Client) -> Vec<u64> {
+pub(crate) async fn numbers(client: &Client) -> Vec<u64> {
     results(client).await.into_iter().map(|(_, n)| n).collect()
 }
 

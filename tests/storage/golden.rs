@@ -112,6 +112,7 @@ fn the_log_writes_and_reads_version_1() {
 fn the_identity_writes_and_reads_version_1() {
     let identity = Identity {
         node_id: NodeId::new(3),
+        raised: false,
         incarnation: Incarnation::parse("0191d7a4-3c5e-7cc2-b1f0-6b8a5f1d2e3c").expect("a UUID"),
         cluster_id: ClusterId::parse("6f1c2b9e-8f2d-4e0a-9a56-0c4d5e6f7a8b"),
         log_begun: true,

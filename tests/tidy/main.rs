@@ -31,6 +31,7 @@ const DETERMINISTIC: &[&str] = &[
     "crates/node/src/replica/",
     "crates/node/src/calls.rs",
     "crates/node/src/lessor.rs",
+    "crates/node/src/levels.rs",
     "crates/node/src/streaming/steps.rs",
     "crates/node/src/streaming/changes.rs",
     "crates/node/src/streaming/events.rs",

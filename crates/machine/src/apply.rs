@@ -1,7 +1,7 @@
 //! Applies log entries to the state, in one atomic batch for each run of entries.
 //!
 //! The same entries give the same state, byte for byte, however they are divided into runs. An
-//! entry that cannot be decoded, or that holds an unknown command, is rejected and changes nothing.
+//! entry that no version can decode changes nothing; one with an unknown command stops the machine.
 
 use std::sync::Arc;
 
@@ -9,7 +9,6 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use crate::{
-    cluster,
     command::{self, COMMAND_VERSION, Command, validate},
     compaction,
     config::MachineConfig,
@@ -17,7 +16,9 @@ use crate::{
     effect::Applied,
     ending, group,
     head::{self, Counters, Head},
-    labels, lock,
+    labels,
+    level::{self, BASE_LEVEL},
+    lock,
     outcome::{Decision, invalid},
     request_id::Requests,
     restore, retention, sql,
@@ -27,13 +28,32 @@ use crate::{
 };
 use quorate_proto::command::v1::{self, Origin, Outcome, command::Op};
 use quorate_raft::{Entry, Payload};
-use quorate_types::{LogTime, Planted, planted};
+use quorate_types::{LogIndex, LogTime, Planted, planted};
 
 /// A run of entries ends early after about this many bytes of rows and outcomes.
 const RUN_BYTES_MAX: usize = 16 << 20;
 
 /// The most timers that one entry handles.
 const TIMERS_PER_ENTRY_MAX: usize = 64;
+
+/// Why entries were not applied. The node must stop; its stored state is that before the run.
+#[derive(Debug, thiserror::Error)]
+pub enum ApplyError {
+    /// The store failed.
+    #[error("the state cannot be stored, this node stops: {0}")]
+    Store(#[from] StoreError),
+    /// Other nodes may apply what this program would skip.
+    #[error(
+        "entry {index} has {part}, which this program does not know: start this node with a newer \
+         version of Quorate, and it continues there"
+    )]
+    Unknown {
+        /// The committed entry.
+        index: LogIndex,
+        /// What is unknown.
+        part: String,
+    },
+}
 
 /// The state machine.
 #[derive(Debug)]
@@ -44,8 +64,6 @@ pub struct Machine {
     counters: Counters,
     requests: Requests,
     next_timer: Option<LogTime>,
-    /// Whether an earlier version founded the cluster, and no entry has raised the state's format.
-    is_outdated: bool,
 }
 
 impl Machine {
@@ -55,13 +73,13 @@ impl Machine {
     /// If the store cannot be read or has an unknown format.
     pub fn open(store: Arc<dyn Store>, config: MachineConfig) -> Result<Self, StoreError> {
         let (head, counters) = head::load(store.as_ref())?;
+        if counters.format > config.supported_level {
+            return Err(StoreError(level::too_old(counters.format, config.supported_level)));
+        }
         let next_timer =
             write_buffer::first_timer(store.as_ref(), LogTime::ZERO)?.map(|timer| timer.deadline);
         let requests = dedup::load(store.as_ref())?;
-        let mut machine =
-            Self { store, config, head, counters, requests, next_timer, is_outdated: false };
-        machine.check_format()?;
-        Ok(machine)
+        Ok(Self { store, config, head, counters, requests, next_timer })
     }
 
     /// The position of the state in the log.
@@ -79,13 +97,13 @@ impl Machine {
     /// When the next timer is due, as in [`Applied::next_timer`].
     #[must_use]
     pub fn next_timer(&self) -> Option<LogTime> {
-        if self.is_outdated { Some(LogTime::ZERO) } else { self.next_timer }
+        self.next_timer
     }
 
-    fn check_format(&mut self) -> Result<(), StoreError> {
-        self.is_outdated =
-            self.counters.format < head::STATE_FORMAT && cluster::is_founded(self.store.as_ref())?;
-        Ok(())
+    /// The feature level of the state; below [`BASE_LEVEL`] before the founding.
+    #[must_use]
+    pub fn feature_level(&self) -> u32 {
+        self.counters.format
     }
 
     /// Applies consecutive entries in one atomic batch. Entries at or below the head are skipped. A
@@ -93,16 +111,21 @@ impl Machine {
     /// rest.
     ///
     /// # Errors
-    /// If the store fails: the node must stop.
+    /// If the store fails or an entry is unknown: the node must stop.
     ///
     /// # Panics
     /// If an entry is missing between the head and the run.
-    pub fn apply(&mut self, entries: &[Entry]) -> Result<Applied, StoreError> {
+    pub fn apply(&mut self, entries: &[Entry]) -> Result<Applied, ApplyError> {
         let first = entries.partition_point(|entry| entry.index <= self.head.index);
         let entries = &entries[first..];
         if entries.is_empty() {
             let (head, next_timer) = (self.head.clone(), self.next_timer());
-            return Ok(Applied { head, next_timer, ..Applied::default() });
+            return Ok(Applied {
+                head,
+                next_timer,
+                feature_level: self.feature_level(),
+                ..Applied::default()
+            });
         }
         let requests = core::mem::take(&mut self.requests);
         let head = self.head.clone();
@@ -129,14 +152,14 @@ impl Machine {
         }
         self.head = applied.head.clone();
         self.counters = counters;
-        self.check_format()?;
+        applied.feature_level = counters.format;
         applied.next_timer = self.next_timer();
         self.requests = requests;
         Ok(applied)
     }
 }
 
-fn apply_entry(buffer: &mut WriteBuffer<'_>, entry: &Entry) -> Result<(), StoreError> {
+fn apply_entry(buffer: &mut WriteBuffer<'_>, entry: &Entry) -> Result<(), ApplyError> {
     buffer.enter(entry);
     if buffer.counters.restored {
         match &entry.payload {
@@ -212,7 +235,7 @@ fn fire_timers(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
     Ok(())
 }
 
-fn apply_command(buffer: &mut WriteBuffer<'_>, data: &Bytes) -> Result<(), StoreError> {
+fn apply_command(buffer: &mut WriteBuffer<'_>, data: &Bytes) -> Result<(), ApplyError> {
     let command = match v1::Command::decode(data.clone()) {
         Ok(command) => command,
         Err(error) => {
@@ -221,7 +244,11 @@ fn apply_command(buffer: &mut WriteBuffer<'_>, data: &Bytes) -> Result<(), Store
         }
     };
     let origin = command.origin.unwrap_or_default();
-    let decision = match command.op {
+    let op = match usable(buffer, data, command.op) {
+        Err(_) if planted(Planted::UnknownCommandSkipped) => None,
+        op => op.map_err(|part| ApplyError::Unknown { index: buffer.index, part })?,
+    };
+    let decision = match op {
         _ if command.version != COMMAND_VERSION => {
             Err(invalid(format!("unknown command version {}", command.version)))
         }
@@ -237,6 +264,21 @@ fn apply_command(buffer: &mut WriteBuffer<'_>, data: &Bytes) -> Result<(), Store
         }
     }
     Ok(())
+}
+
+/// The operation, unless it is above the state's level. Fails with what this program does not know.
+fn usable(buffer: &WriteBuffer<'_>, data: &[u8], op: Option<Op>) -> Result<Option<Op>, String> {
+    let raised = op.as_ref().and_then(level::level_set_by);
+    if let Some(level) = raised.filter(|level| *level > buffer.config.supported_level) {
+        return Err(format!("feature level {level}"));
+    }
+    let current = buffer.counters.format;
+    match level::need(data) {
+        Ok(need) => Ok(op.filter(|_| current < BASE_LEVEL || need.op_level <= current)),
+        // Nodes of the base level may be applying the same entry, and they ignore what is unknown.
+        Err(_) if current <= BASE_LEVEL => Ok(op),
+        Err(part) => Err(part),
+    }
 }
 
 /// Executes a command, or repeats the answer if it was executed before. There is no outcome yet if

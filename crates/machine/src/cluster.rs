@@ -10,11 +10,10 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::{
     command::{CHECKED, Command, Properties, done},
     effect::Keyspace,
-    head::STATE_FORMAT,
     keyspace, labels,
     outcome::{Decision, invalid},
     roster::{Roster, roster_key},
-    store::{Reader, StoreError},
+    store::StoreError,
     tables::{Key, Table},
     view::View,
     write_buffer::{self, WriteBuffer},
@@ -29,11 +28,6 @@ use quorate_types::{ClusterId, Incarnation, KeyRange, NodeId, SessionId};
 
 pub(crate) fn id_key() -> Key {
     Key::of(Table::Cluster).raw(b"id")
-}
-
-/// Whether the cluster was founded.
-pub(crate) fn is_founded(reader: &dyn Reader) -> Result<bool, StoreError> {
-    Ok(reader.get(&id_key())?.is_some())
 }
 
 fn restored_from_key() -> Key {
@@ -91,7 +85,7 @@ impl Command for FoundCluster {
     }
 }
 
-/// Raises the format of a state that an earlier version has written.
+/// Raises the feature level. A node that does not support it has stopped before.
 impl Command for RaiseStateFormat {
     fn properties(&self) -> Properties<'_> {
         Properties::INTERNAL
@@ -203,7 +197,7 @@ impl View {
 }
 
 fn raise_format(buffer: &mut WriteBuffer<'_>, format: u32) {
-    buffer.counters.format = buffer.counters.format.max(format.min(STATE_FORMAT));
+    buffer.counters.format = buffer.counters.format.max(format);
     labels::begin(buffer, format);
 }
 

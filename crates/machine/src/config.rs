@@ -1,5 +1,11 @@
-//! Settings of the state machine. They influence the result of entries, so they must be the same on
-//! every node of a cluster.
+//! Settings of the state machine. They influence the result of entries, so only tests and the
+//! simulator change them: every real node uses the defaults, which belong to a feature level.
+
+use crate::level::FEATURE_LEVEL;
+
+const RETAINED_REVISIONS: u64 = 100_000;
+const REMEMBERED_REQUESTS: u64 = 500_000;
+const LIMITS: Limits = Limits { keys: 20_000, bytes: 4 << 20, released: 512 };
 
 /// The settings of the state machine.
 #[derive(Clone, Debug)]
@@ -10,12 +16,18 @@ pub struct MachineConfig {
     pub limits: Limits,
     /// How many requests with a UUID are remembered at most.
     pub remembered_requests: u64,
+    /// The highest feature level that the machine follows; lower to simulate an older program.
+    pub supported_level: u32,
 }
 
 impl Default for MachineConfig {
     fn default() -> Self {
-        let remembered_requests = 500_000;
-        Self { retained_revisions: 100_000, limits: Limits::default(), remembered_requests }
+        Self {
+            retained_revisions: RETAINED_REVISIONS,
+            limits: LIMITS,
+            remembered_requests: REMEMBERED_REQUESTS,
+            supported_level: FEATURE_LEVEL,
+        }
     }
 }
 
@@ -33,7 +45,7 @@ pub struct Limits {
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { keys: 20_000, bytes: 4 << 20, released: 512 }
+        LIMITS
     }
 }
 

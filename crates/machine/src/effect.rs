@@ -124,6 +124,8 @@ pub enum SessionEffect {
 pub struct Applied {
     /// The position of the state after it.
     pub head: Head,
+    /// The feature level after it.
+    pub feature_level: u32,
     /// The outcomes of calls: those of the entries, and parked ones that completed. Origins with
     /// sequence 0 are omitted.
     pub outcomes: Vec<(Origin, Outcome)>,
@@ -137,8 +139,7 @@ pub struct Applied {
     /// The changes of sessions, in order.
     pub sessions: Vec<SessionEffect>,
     /// The earliest log time at which something is due: the end of a wait, or leftover work. The
-    /// end of a request id's window is *not* included; it waits for the next entry. Zero if a leader
-    /// must first raise the format of the state, with `RaiseStateFormat`.
+    /// end of a request id's window is *not* included; it waits for the next entry.
     pub next_timer: Option<LogTime>,
     /// Whether the revision leapt: this is the first entry after a restore, and history that a
     /// reader may wait for will not come.

@@ -1,5 +1,5 @@
 //! Compares the stored rows of the typed commands with a golden file: disks and snapshots must stay
-//! readable. A change here needs a new format version in `head.rs`.
+//! readable. A change here needs a new feature level in `level.rs`.
 
 use core::fmt::Write as _;
 
@@ -28,7 +28,7 @@ fn filled() -> Harness {
     h.apply(Op::FoundCluster(FoundCluster {
         cluster_id: UUID.into(),
         members: vec![member],
-        state_format: crate::STATE_FORMAT,
+        state_format: crate::FEATURE_LEVEL,
     }));
     h.apply(Op::OpenSession(OpenSessionRequest { owner: "me".into(), ..Default::default() }));
     let acquire = AcquireRequest { name: "l".into(), owner: "o".into(), ..Default::default() };

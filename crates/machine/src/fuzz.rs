@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::{
     Applied, ChangeFilter, ChangePlace, Keyspace, Limits, Machine, MachineConfig, RequestId,
-    SnapshotLoader, SnapshotWriter, View, restore,
+    SnapshotLoader, SnapshotWriter, View, level, restore,
     store::{Batch, Store as _, StoreError},
     testing::{Harness, MapStore},
     validate, validate_range, validate_streamed_put,
@@ -30,6 +30,9 @@ use quorate_types::{KeyRange, LogIndex, LogTime, NodeId, Revision, Rng, SessionI
 
 const MIB: u64 = 1 << 20;
 
+/// A command that raises the feature level to the newest.
+const RAISE: &[u8] = &[0x08, 1, 0xca, 0x02, 2, 0x08, level::FEATURE_LEVEL as u8];
+
 /// A command with arbitrary values, mostly of the current version.
 fn command(rng: &mut Rng) -> Vec<u8> {
     let bytes = fuzz::message("quorate.command.v1.Command", rng);
@@ -38,6 +41,14 @@ fn command(rng: &mut Rng) -> Vec<u8> {
         command.version = 1;
     }
     command.encode_to_vec()
+}
+
+/// What a leader would append. Nothing that it admits may stop a machine.
+fn admitted(data: Bytes) -> Payload {
+    let op = Command::decode(data.clone()).ok().and_then(|command| command.op);
+    let is_supported = op.as_ref().and_then(level::level_set_by) <= Some(level::FEATURE_LEVEL);
+    let is_admitted = level::need(&data).is_ok_and(|need| !need.sets_level || is_supported);
+    if is_admitted { Payload::Command(data) } else { Payload::Noop }
 }
 
 /// Several commands, some of them damaged, each after its length.
@@ -71,7 +82,8 @@ fn entries(input: &[u8], rng: &mut Rng) -> Vec<Entry> {
         let payload = match rng.below(24) {
             0 => Payload::Noop,
             1 => Payload::Membership(Membership::of((1..=rng.below(5)).map(NodeId::new))),
-            _ => Payload::Command(data),
+            2 => admitted(Bytes::from_static(RAISE)),
+            _ => admitted(data),
         };
         let index = LogIndex::new(index);
         Entry { index, term: Term::new(term), time: LogTime::from_millis(time), payload }
@@ -123,7 +135,7 @@ fn fuzz_commands() {
             index: last.next(),
             term: Term::new(99),
             time: LogTime::from_millis(u64::MAX - rng.below(2)),
-            payload: Payload::Command(command(rng).into()),
+            payload: admitted(command(rng).into()),
         };
         let same = [one.apply(core::slice::from_ref(&next)), reopened.apply(&[next])];
         let [one, reopened] = same.map(|applied| applied.expect("the store works").outcomes);
@@ -158,7 +170,8 @@ fn state() -> Harness {
     let mut harness = Harness::new();
     for _ in 0..400 {
         let command = Command::decode(command(&mut rng).as_slice()).expect("it was just written");
-        let Some(op) = command.op else { continue };
+        let is_admitted = admitted(command.encode_to_vec().into()) != Payload::Noop;
+        let Some(op) = command.op.filter(|_| is_admitted) else { continue };
         // These end or remove what others created.
         let shrinks = matches!(
             op,

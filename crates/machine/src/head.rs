@@ -8,16 +8,13 @@ use prost::Message as _;
 
 use crate::{
     duration,
+    level::{FEATURE_LEVEL, too_old},
     store::{Reader, StoreError},
     tables::{Key, Table},
 };
 use quorate_raft::Membership;
 use quorate_types::{Duration, LogIndex, LogTime, NodeId, Position, Revision, Term};
 
-/// The newest format of the state. A store with a newer one is rejected, and an older one is raised
-/// by an entry of the log. Format 4 may have shared locks, lock delays, probes and documents,
-/// format 5 a SQL catalog.
-pub const STATE_FORMAT: u32 = 5;
 /// The first format with an index of events by type and tag.
 pub(crate) const FORMAT_WITH_INDEX: u32 = 3;
 /// The format without that index.
@@ -47,7 +44,7 @@ pub struct Head {
 /// Internal counters, replicated like everything else.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Counters {
-    /// The format of the state; 0 before the first entry.
+    /// The feature level, which is the format of the state; 0 before the first entry.
     pub(crate) format: u32,
     /// All changes up to and including this revision were swept.
     pub(crate) swept_revision: u64,
@@ -145,11 +142,11 @@ pub(crate) fn load(reader: &dyn Reader) -> Result<(Head, Counters), StoreError> 
 pub(crate) fn decode(row: &[u8]) -> Result<(Head, Counters), StoreError> {
     let row = HeadRow::decode(row)
         .map_err(|error| StoreError(format!("the head row is malformed: {error}")))?;
-    if !(FORMAT_WITHOUT_INDEX..=STATE_FORMAT).contains(&row.format) {
-        return Err(StoreError(format!(
-            "the state has format {}, this program knows format {STATE_FORMAT}",
-            row.format
-        )));
+    if row.format > FEATURE_LEVEL {
+        return Err(StoreError(too_old(row.format, FEATURE_LEVEL)));
+    }
+    if row.format < FORMAT_WITHOUT_INDEX {
+        return Err(StoreError(format!("the state has the obsolete format {}", row.format)));
     }
     let nodes = |ids: Vec<u64>| ids.into_iter().map(NodeId::new).collect();
     let head = Head {
@@ -256,6 +253,6 @@ mod tests {
         };
         assert_eq!(decode(&encode(&head, &counters)).unwrap(), (head, counters));
         let error = decode(&HeadRow { format: 99, ..HeadRow::default() }.encode_to_vec());
-        assert!(error.unwrap_err().0.contains("format 99"));
+        assert!(error.unwrap_err().0.contains("feature level 99"));
     }
 }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use crate::{
-    Applied, COMMAND_VERSION, ChangeFilter, ChangeList, ChangePlace, Keyspace, Machine,
+    Applied, ApplyError, COMMAND_VERSION, ChangeFilter, ChangeList, ChangePlace, Keyspace, Machine,
     MachineConfig, View,
     store::{Batch, Reader, Row, Rows, Store, StoreError},
 };
@@ -170,7 +170,7 @@ impl Harness {
     }
 
     /// The same, with a state that may be damaged.
-    pub fn try_apply(&mut self, payload: Payload) -> Result<Applied, StoreError> {
+    pub fn try_apply(&mut self, payload: Payload) -> Result<Applied, ApplyError> {
         let entry = Entry {
             index: self.machine.head().index.next(),
             term: Term::new(self.term),

@@ -12,7 +12,9 @@ use crate::{
     replica::Event,
     shared::{ApplierJob, DriverInput, NewState, Prepared, Shared},
 };
-use quorate_machine::{Head, Machine, MachineConfig, SnapshotError, View, store::StoreError};
+use quorate_machine::{
+    ApplyError, Head, Machine, MachineConfig, SnapshotError, View, store::StoreError,
+};
 use quorate_proto::command::v1::Outcome;
 use quorate_raft::{Entry, SendSnapshot};
 use quorate_storage::{LOST_MEMBER, Step, reached};
@@ -56,18 +58,20 @@ impl Applier {
                 *next = gather(&mut entries, jobs);
                 self.apply(&entries, committed)
             }
-            ApplierJob::Install(prepared, reply) => self.install(*prepared, reply),
-            ApplierJob::Send(send) => self.send_snapshot(send),
+            ApplierJob::Install(prepared, reply) => {
+                self.install(*prepared, reply).map_err(Into::into)
+            }
+            ApplierJob::Send(send) => self.send_snapshot(send).map_err(Into::into),
             ApplierJob::Stop => return false,
         };
         if let Err(error) = done {
-            self.shared.fail(format!("the state cannot be stored, this node stops: {error}"));
+            self.shared.fail(error.to_string());
             return false;
         }
         true
     }
 
-    fn apply(&mut self, mut entries: &[Entry], committed: Instant) -> Result<(), StoreError> {
+    fn apply(&mut self, mut entries: &[Entry], committed: Instant) -> Result<(), ApplyError> {
         while !entries.is_empty() {
             entries = self.apply_run(entries, committed)?;
         }
@@ -79,9 +83,10 @@ impl Applier {
         &mut self,
         entries: &'e [Entry],
         committed: Instant,
-    ) -> Result<&'e [Entry], StoreError> {
+    ) -> Result<&'e [Entry], ApplyError> {
         let before = self.machine.head().clone();
         let applied = self.machine.apply(entries)?;
+        self.shared.reached_level(applied.feature_level);
         let through = applied.head.index;
         let (entries, rest) =
             entries.split_at(entries.partition_point(|entry| entry.index <= through));
@@ -132,6 +137,7 @@ impl Applier {
         reached(Step::Opened);
         self.shared.wants_full_snapshot.store(false, Relaxed);
         self.shared.metrics.record_snapshot_installed(incremental);
+        self.shared.reached_level(self.machine.feature_level());
         tracing::info!(index = head.index.value(), incremental, "installed a snapshot");
         let view = View::new(self.machine.store().snapshot());
         let (founded, registered) = learn_members(&view, &self.shared)?;
@@ -148,6 +154,7 @@ impl Applier {
             founded,
             registered,
             next_timer: self.machine.next_timer(),
+            feature_level: self.machine.feature_level(),
             time_offset: head.time_offset,
         };
         let _ = self.shared.driver.send(DriverInput::Event(Event::Installed(installed)));

@@ -49,6 +49,7 @@ pub fn complete(
         term: head.term,
         sessions: applied.sessions,
         next_timer: applied.next_timer,
+        feature_level: applied.feature_level,
         timers_left: applied.next_timer.is_some_and(|timer| timer <= head.time),
         time_offset: head.time_offset,
         ..AppliedReport::default()

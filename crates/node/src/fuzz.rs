@@ -28,6 +28,7 @@ fn replica() -> Replica {
     let config = ReplicaConfig {
         raft: Config::new(NodeId::new(1)),
         boot: 1,
+        support: crate::Support::held_at(0),
         patience: Duration::from_secs(2),
         retained_log_bytes: 1 << 20,
         stored_log_bytes: None,
@@ -42,6 +43,7 @@ fn replica() -> Replica {
         founded: true,
         registered: true,
         next_timer: None,
+        feature_level: 0,
         time_offset: Duration::ZERO,
     };
     Replica::new(config, recovered, Instant::from_nanos(1))

@@ -9,7 +9,7 @@ use prost::Message as _;
 use tokio::{sync::watch, time::Instant as Deadline};
 
 use crate::{
-    Directory, Feed, FeedHead, Mailbox,
+    Directory, Feed, FeedHead, Mailbox, Support,
     calls::{Call, CallKind, Cancellation, Reply},
     pending::{Marks, Settled},
     replica::Event,
@@ -232,6 +232,7 @@ impl Handle {
         let head = self.shared.feed.head();
         metrics.measure_readers(head.revision, head.position);
         metrics.measure_overload();
+        metrics.set_feature_levels(status.feature_level, status.supported_feature_level);
     }
 
     /// The node's metrics.
@@ -259,6 +260,13 @@ impl Handle {
     pub(super) fn encode(&self, sequence: u64, op: command::Op) -> bytes::Bytes {
         let origin = Some(self.origin(sequence));
         Command { version: 1, origin, op: Some(op) }.encode_to_vec().into()
+    }
+
+    /// Sets the feature level above which the cluster is not raised; 0 is no limit. The transport
+    /// must announce it afterwards.
+    pub fn set_feature_level_max(&self, level: u32) {
+        self.shared.feature_level_max.store(level, Ordering::Relaxed);
+        self.mailbox().announced(self.shared.directory.node_id, Support::held_at(level));
     }
 
     /// Sets the required free disk space in bytes, from the next check on; 0 disables the check.

@@ -8,6 +8,7 @@ mod disk_space;
 mod duties;
 mod interface;
 mod leaving;
+mod levels;
 mod log_keeper;
 mod members;
 mod routing;
@@ -22,6 +23,7 @@ use crate::{
     calls::{Calls, Patience},
     disk_space::Shortages,
     lessor::Lessor,
+    levels::Levels,
     log_clock::LogClock,
 };
 use quorate_raft::{HardMark, Held, Input, LogMark, Raft, Ready, RoleKind, Status};
@@ -71,6 +73,8 @@ impl Replica {
             keeper,
             stored,
             log_clock,
+            levels: Levels::new(config.raft.id, config.support, recovered.feature_level),
+            raise_at: Instant::ZERO,
             next_timer: recovered.next_timer,
             advanced_at: Instant::ZERO,
             founded: recovered.founded,
@@ -192,8 +196,15 @@ impl Replica {
                 self.calls.doubt(now, leader);
                 self.calls.leader_lost(now, |to, _| to == leader);
             }
-            Event::Connected { peer } => self.step(now, Input::Connected { peer }, jobs),
-            Event::Disconnected { peer } => self.step(now, Input::Disconnected { peer }, jobs),
+            Event::Announced { node, support } => drop(self.levels.announced.insert(node, support)),
+            Event::Connected { peer } => {
+                self.levels.connected.insert(peer);
+                self.step(now, Input::Connected { peer }, jobs);
+            }
+            Event::Disconnected { peer } => {
+                self.levels.connected.remove(&peer);
+                self.step(now, Input::Disconnected { peer }, jobs);
+            }
             Event::SnapshotSent { peer, installed } => {
                 self.step(now, Input::SnapshotSent { peer, installed }, jobs);
             }
@@ -292,6 +303,7 @@ impl Replica {
         self.applied = self.applied.max(report.index);
         self.applier_moved_at = now;
         self.keeper.applied(report.index);
+        self.levels.applied = report.feature_level;
         for effect in &report.sessions {
             self.lessor.apply(now, effect);
         }
@@ -341,6 +353,7 @@ impl Replica {
         self.end_as_unknown(now, overtaken, message, jobs);
         self.lessor.restore(installed.sessions);
         self.next_timer = installed.next_timer;
+        self.levels.applied = installed.feature_level;
         self.log_clock.set_offset(installed.time_offset);
         self.founded |= installed.founded;
         self.registered |= installed.registered;

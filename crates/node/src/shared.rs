@@ -5,7 +5,7 @@ use std::{
     path::PathBuf,
     sync::{
         Arc, Mutex, PoisonError, RwLock,
-        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering},
         mpsc::{Sender, SyncSender},
     },
 };
@@ -14,7 +14,7 @@ use arc_swap::ArcSwap;
 use tokio::sync::{oneshot, watch};
 
 use crate::{
-    Directory, Feed, Tuning, capacity::Capacity, confirm::Confirmations, disk_space::Seen,
+    Directory, Feed, Support, Tuning, capacity::Capacity, confirm::Confirmations, disk_space::Seen,
     overflow::Overflow, pending::Pending, replica::Event, snapshot_space::SnapshotSpace,
     stamps::Stamps,
 };
@@ -97,6 +97,10 @@ pub(crate) struct Shared {
     pub(crate) open_calls: AtomicUsize,
     pub(crate) waiters: AtomicUsize,
     pub(crate) draining: AtomicBool,
+    /// The level of the state.
+    pub(crate) feature_level: AtomicU32,
+    /// Starts as in the tuning, and can change.
+    pub(crate) feature_level_max: AtomicU32,
     pub(crate) space: Seen,
     /// Starts as in the tuning, and can change.
     pub(crate) min_free_disk: AtomicU64,
@@ -130,6 +134,13 @@ impl Shared {
         let peers = matches!(event, Event::Forwarded { .. } | Event::Answered { .. });
         let keeps = |_: &_, waiting| !peers || waiting < OVERFLOW_MAX;
         self.overflow.send_or_spill(&self.driver, DriverInput::Event(event), keeps);
+    }
+
+    /// Publishes the feature level of the state.
+    pub(crate) fn reached_level(&self, level: u32) {
+        if self.feature_level.swap(level, Ordering::Relaxed) != level {
+            tracing::info!(feature_level = level, "feature level raised");
+        }
     }
 
     /// Records a fatal error, which stops the node.
@@ -175,6 +186,7 @@ impl Shared {
     pub(crate) fn node_status(&self) -> NodeStatus {
         let status = self.status.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let head = self.feed.head();
+        let support = Support::held_at(self.feature_level_max.load(Ordering::Relaxed));
         let role = match status.role {
             RoleKind::Follower => Role::Follower,
             RoleKind::PreCandidate => Role::PreCandidate,
@@ -196,6 +208,9 @@ impl Shared {
             revision: head.revision.value(),
             position: head.position.value(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
+            feature_level: self.feature_level.load(Ordering::Relaxed),
+            supported_feature_level: support.supported,
+            allowed_feature_level: support.allowed,
             error: String::new(),
             draining: self.draining.load(Ordering::Relaxed),
             disk_free_bytes: self.space.free(),

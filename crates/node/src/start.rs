@@ -5,7 +5,7 @@ use std::{
     path::PathBuf,
     sync::{
         Arc, Mutex,
-        atomic::{AtomicBool, AtomicU64, AtomicUsize},
+        atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize},
         mpsc,
     },
     thread::JoinHandle,
@@ -15,7 +15,7 @@ use arc_swap::ArcSwap;
 use tokio::sync::watch;
 
 use crate::{
-    Directory, Error, Feed, FeedHead, Handle, Transport, Tuning,
+    Directory, Error, Feed, FeedHead, Handle, Support, Transport, Tuning,
     applier::{Applier, learn_members},
     calls::first_sequence,
     capacity::Capacity,
@@ -146,8 +146,7 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
     } = options;
     // The state first, because a backup may only be restored if there is no log.
     let store = open_state(&data, backup.as_deref())?;
-    let config =
-        MachineConfig { retained_revisions: tuning.retained_revisions, ..MachineConfig::default() };
+    let config = MachineConfig::default();
     let machine = Machine::open(store, config.clone())?;
     let wal_options = WalOptions { segment_bytes: tuning.segment_bytes, ..WalOptions::default() };
     let loaded = Loaded { from: machine.head().index, bytes: tuning.memory_log_bytes() };
@@ -188,6 +187,8 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
         open_calls: AtomicUsize::new(0),
         waiters: AtomicUsize::new(0),
         draining: AtomicBool::new(false),
+        feature_level: AtomicU32::new(machine.feature_level()),
+        feature_level_max: AtomicU32::new(tuning.feature_level_max),
         space: disk_space::Seen::default(),
         min_free_disk: AtomicU64::new(tuning.min_free_disk),
         log_time_ahead: AtomicBool::new(false),
@@ -211,6 +212,7 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
         founded,
         registered,
         next_timer: machine.next_timer(),
+        feature_level: machine.feature_level(),
         time_offset: machine.head().time_offset,
     };
     let replica = Replica::new(replica_config(&shared), recovered, shared.clock.now());
@@ -346,6 +348,7 @@ fn replica_config(shared: &Shared) -> ReplicaConfig {
             ..Config::default()
         },
         boot: shared.boot,
+        support: Support::held_at(tuning.feature_level_max),
         patience: tuning.leader_patience,
         retained_log_bytes: tuning.memory_log_bytes(),
         stored_log_bytes: Some(tuning.retained_log_bytes - tuning.memory_log_bytes()),

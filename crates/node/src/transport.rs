@@ -10,6 +10,7 @@ use std::{
 use bytes::Bytes;
 
 use crate::{
+    Support,
     replica::Event,
     shared::Shared,
     snapshot_space::{NoSpace, SnapshotSize},
@@ -98,6 +99,11 @@ impl Mailbox {
         if group == GroupId::SYSTEM {
             self.shared.try_send(Event::Message { from, message });
         }
+    }
+
+    /// A member has announced its feature levels; before [`Mailbox::connected`], and when they change.
+    pub fn announced(&self, node: NodeId, support: Support) {
+        self.shared.send_or_spill(Event::Announced { node, support });
     }
 
     /// The control connection to a member is established.

@@ -23,8 +23,8 @@ pub struct Tuning {
     pub leader_patience: Duration,
     /// How long a write to the log may take before this node stops leading.
     pub disk_stall_timeout: Duration,
-    /// How many revisions of history automatic compaction keeps. The same on every member.
-    pub retained_revisions: u64,
+    /// The cluster's feature level is not raised above this; 0 is no limit.
+    pub feature_level_max: u32,
     /// The size of one segment of the log on disk, in bytes.
     pub segment_bytes: u64,
     /// How many bytes must be free in the file system of the data directory for the cluster to
@@ -52,7 +52,7 @@ impl Default for Tuning {
             waiters_max: 16_384,
             leader_patience: Duration::from_secs(2),
             disk_stall_timeout: Duration::from_secs(2),
-            retained_revisions: 100_000,
+            feature_level_max: 0,
             segment_bytes: 16 << 20,
             min_free_disk: 256 << 20,
         }

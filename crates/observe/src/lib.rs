@@ -8,6 +8,7 @@ mod clocks;
 mod connections;
 mod discovery;
 mod histogram;
+mod levels;
 mod methods;
 mod metrics;
 mod overload;

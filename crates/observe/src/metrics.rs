@@ -25,6 +25,7 @@ use crate::{
     connections::Connections,
     discovery::Discovery,
     histogram::{COUNTS, Histogram, SIZES, TIMES},
+    levels::Levels,
     methods::{Durations, Ended, Methods, OpenNow},
     overload::Overload,
     process::Process,
@@ -89,6 +90,7 @@ pub(super) struct Inner {
     pub(super) stored_log: StoredLog,
     /// Free, required, short.
     pub(super) disk: [Gauge; 3],
+    pub(super) levels: Levels,
     pub(super) clocks: Clocks,
     pub(super) connections: Connections,
     pub(super) settings: Settings,
@@ -203,6 +205,7 @@ impl Metrics {
             discovery: Discovery::default(),
             stored_log: StoredLog::default(),
             disk: Default::default(),
+            levels: Levels::default(),
             clocks: Clocks::default(),
             connections: Connections::default(),
             settings: Settings::default(),
@@ -225,6 +228,7 @@ impl Metrics {
         inner.snapshots.register(&mut inner.registry);
         inner.stored_log.register(&mut inner.registry);
         inner.discovery.register(&mut inner.registry);
+        inner.levels.register(&mut inner.registry);
         inner.clocks.register(&mut inner.registry);
         inner.settings.register(&mut inner.registry);
         inner.connections.register(&mut inner.registry);

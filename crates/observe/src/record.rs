@@ -262,6 +262,12 @@ impl Metrics {
         self.inner.snapshots.resumed.inc();
     }
 
+    /// Sets the feature level of the state, and the highest that this program supports.
+    pub fn set_feature_levels(&self, current: u32, supported: u32) {
+        self.inner.levels.current.set(current.into());
+        self.inner.levels.supported.set(supported.into());
+    }
+
     /// Sets the largest deviation of a clock, and how far log time is ahead of the clocks.
     pub fn set_clocks(&self, deviation: Duration, lead: Duration) {
         self.inner.clocks.deviation.set(deviation.as_secs_f64());

@@ -41,6 +41,15 @@ pub struct NodeStatus {
     /// The program's version.
     #[prost(string, tag = "13")]
     pub version: ::prost::alloc::string::String,
+    /// The feature level of its state. Programs of level 5 report 0 here and in the next two fields.
+    #[prost(uint32, tag = "120")]
+    pub feature_level: u32,
+    /// The highest feature level that its program supports.
+    #[prost(uint32, tag = "121")]
+    pub supported_feature_level: u32,
+    /// The highest level to which it lets the cluster be raised (`--feature-level-max`).
+    #[prost(uint32, tag = "122")]
+    pub allowed_feature_level: u32,
     /// Why it did not respond; empty if it did.
     #[prost(string, tag = "14")]
     pub error: ::prost::alloc::string::String,

@@ -120,7 +120,7 @@ pub mod command {
         /// Repairs log time that is ahead of the clocks.
         #[prost(message, tag = "40")]
         SetTimeOffset(super::SetTimeOffset),
-        /// Raises the format of the state after an upgrade.
+        /// Raises the feature level after an upgrade.
         #[prost(message, tag = "41")]
         RaiseStateFormat(super::RaiseStateFormat),
         /// Takes a lock from its holders.
@@ -715,7 +715,7 @@ pub struct FoundCluster {
     /// The initial members.
     #[prost(message, repeated, tag = "2")]
     pub members: ::prost::alloc::vec::Vec<RegisterMember>,
-    /// The format of the state from here on; 0 is the one before there was a choice.
+    /// The feature level from here on; 0 is the one before there was a choice.
     #[prost(uint32, tag = "3")]
     pub state_format: u32,
 }
@@ -729,11 +729,11 @@ impl ::prost::Name for FoundCluster {
         "/quorate.command.v1.FoundCluster".into()
     }
 }
-/// Raises the format of the state. Nodes apply the same entries at different times, before and after
+/// Raises the feature level. Nodes apply the same entries at different times, before and after
 /// an upgrade, so an entry of the log decides from where on they write the new format.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RaiseStateFormat {
-    /// The new format.
+    /// The new level, which is also the format of the state.
     #[prost(uint32, tag = "1")]
     pub state_format: u32,
 }
@@ -1071,6 +1071,8 @@ pub enum Reason {
     GroupExists = 34,
     /// The lock is in use with another number of permits: FAILED_PRECONDITION.
     PermitsDiffer = 35,
+    /// The request needs a higher feature level than the cluster has: FAILED_PRECONDITION.
+    FeatureLevelTooLow = 80,
     /// The SQL statement is wrong: INVALID_ARGUMENT.
     InvalidSql = 50,
     /// A source, view or query with this name exists: ALREADY_EXISTS.
@@ -1141,6 +1143,7 @@ impl Reason {
             Self::GroupNotFound => "REASON_GROUP_NOT_FOUND",
             Self::GroupExists => "REASON_GROUP_EXISTS",
             Self::PermitsDiffer => "REASON_PERMITS_DIFFER",
+            Self::FeatureLevelTooLow => "REASON_FEATURE_LEVEL_TOO_LOW",
             Self::InvalidSql => "REASON_INVALID_SQL",
             Self::DefinitionExists => "REASON_DEFINITION_EXISTS",
             Self::DefinitionNotFound => "REASON_DEFINITION_NOT_FOUND",
@@ -1197,6 +1200,7 @@ impl Reason {
             "REASON_GROUP_NOT_FOUND" => Some(Self::GroupNotFound),
             "REASON_GROUP_EXISTS" => Some(Self::GroupExists),
             "REASON_PERMITS_DIFFER" => Some(Self::PermitsDiffer),
+            "REASON_FEATURE_LEVEL_TOO_LOW" => Some(Self::FeatureLevelTooLow),
             "REASON_INVALID_SQL" => Some(Self::InvalidSql),
             "REASON_DEFINITION_EXISTS" => Some(Self::DefinitionExists),
             "REASON_DEFINITION_NOT_FOUND" => Some(Self::DefinitionNotFound),

@@ -160,6 +160,9 @@ pub mod entry {
         Command = 2,
         /// A membership.
         Membership = 3,
+        /// A command that sets a feature level above 5. Programs of level 5 would skip it as a command,
+        /// but refuse this kind.
+        FeatureLevel = 120,
     }
     impl Kind {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -172,6 +175,7 @@ pub mod entry {
                 Self::Noop => "KIND_NOOP",
                 Self::Command => "KIND_COMMAND",
                 Self::Membership => "KIND_MEMBERSHIP",
+                Self::FeatureLevel => "KIND_FEATURE_LEVEL",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -181,6 +185,7 @@ pub mod entry {
                 "KIND_NOOP" => Some(Self::Noop),
                 "KIND_COMMAND" => Some(Self::Command),
                 "KIND_MEMBERSHIP" => Some(Self::Membership),
+                "KIND_FEATURE_LEVEL" => Some(Self::FeatureLevel),
                 _ => None,
             }
         }
@@ -506,6 +511,26 @@ impl ::prost::Name for TimeoutNowResponse {
         "/quorate.raft.v1.TimeoutNowResponse".into()
     }
 }
+/// The feature levels of a node; both are 5 if it announces none.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FeatureLevels {
+    /// The highest level that its program can follow.
+    #[prost(uint32, tag = "1")]
+    pub supported: u32,
+    /// The highest level to which the cluster may be raised.
+    #[prost(uint32, tag = "2")]
+    pub allowed: u32,
+}
+impl ::prost::Name for FeatureLevels {
+    const NAME: &'static str = "FeatureLevels";
+    const PACKAGE: &'static str = "quorate.raft.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.raft.v1.FeatureLevels".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.raft.v1.FeatureLevels".into()
+    }
+}
 /// Introduces a node.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HandshakeRequest {
@@ -518,6 +543,10 @@ pub struct HandshakeRequest {
     /// The caller's address for peers.
     #[prost(string, tag = "3")]
     pub peer_address: ::prost::alloc::string::String,
+    /// The caller's levels; the handshake is repeated when they change. A caller that does not support
+    /// the cluster's level gets FAILED_PRECONDITION.
+    #[prost(message, optional, tag = "120")]
+    pub levels: ::core::option::Option<FeatureLevels>,
 }
 impl ::prost::Name for HandshakeRequest {
     const NAME: &'static str = "HandshakeRequest";
@@ -538,6 +567,9 @@ pub struct HandshakeResponse {
     /// The answering node's address for clients.
     #[prost(string, tag = "2")]
     pub client_address: ::prost::alloc::string::String,
+    /// The answering node's levels.
+    #[prost(message, optional, tag = "120")]
+    pub levels: ::core::option::Option<FeatureLevels>,
 }
 impl ::prost::Name for HandshakeResponse {
     const NAME: &'static str = "HandshakeResponse";

@@ -2,9 +2,10 @@
 //!
 //! The protos are written as facts, one per line, so that a compatible change only adds lines.
 //! `tests/golden/protos.txt` has the facts of the last release, and each of them must still hold:
-//! released clients, nodes of the previous version and stored data rely on them.
+//! released clients, nodes of the previous version and stored data rely on them. Renewing the
+//! file only adds facts, and CI also takes them from the release's own descriptors.
 
-use std::{collections::BTreeSet, fs};
+use std::{collections::BTreeSet, env, fs, path::PathBuf};
 
 use prost::Message as _;
 use prost_types::{
@@ -16,9 +17,12 @@ use crate::DESCRIPTORS;
 
 const BASELINE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/golden/protos.txt");
 
-const UPDATE: &str = "UPDATE_EXPECT=1 cargo test -p quorate-proto compatibility";
+/// The sources of the previous release, if `.ci/previous` has provided them.
+pub(crate) fn previous_release() -> Option<PathBuf> {
+    env::var_os("QUORATE_PREVIOUS_SOURCE").map(PathBuf::from)
+}
 
-fn today() -> FileDescriptorSet {
+pub(crate) fn today() -> FileDescriptorSet {
     FileDescriptorSet::decode(DESCRIPTORS).expect("they were encoded by the same library")
 }
 
@@ -94,18 +98,23 @@ fn broken(baseline: &str, protos: &FileDescriptorSet) -> Vec<String> {
 
 #[test]
 fn the_protos_are_compatible_with_the_last_release() {
-    if std::env::var_os("UPDATE_EXPECT").is_some() {
-        let facts: Vec<String> = facts(&today()).into_iter().collect();
-        fs::write(BASELINE, facts.join("\n") + "\n").expect("the baseline is writable");
+    let text = |protos| facts(&protos).into_iter().map(|fact| fact + "\n").collect::<String>();
+    let mut baseline = fs::read_to_string(BASELINE).expect("the baseline exists");
+    if let Some(root) = previous_release() {
+        let bytes =
+            fs::read(root.join("crates/proto/generated/descriptors.bin")).expect("it exists");
+        baseline += &text(FileDescriptorSet::decode(&bytes[..]).expect("they are descriptors"));
     }
-    let baseline = fs::read_to_string(BASELINE).expect("the baseline exists");
     let broken = broken(&baseline, &today());
     assert!(
         broken.is_empty(),
         "incompatible change: the last release has these, and they must not be removed or changed:\
-         \n{}\nAdd new fields, values and RPCs instead. Only for a release: {UPDATE}",
+         \n{}\nAdd new fields, values and RPCs instead.",
         broken.join("\n")
     );
+    if env::var_os("UPDATE_EXPECT").is_some() {
+        fs::write(BASELINE, text(today())).expect("the baseline is writable");
+    }
 }
 
 #[test]

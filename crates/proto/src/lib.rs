@@ -3,6 +3,8 @@
 
 #[cfg(test)]
 mod compatibility;
+#[cfg(test)]
+mod levels;
 mod outcome;
 mod probe;
 pub mod status;

@@ -54,6 +54,7 @@ pub const fn code(reason: Reason) -> Code {
         | Reason::PutStreamGap
         | Reason::DefinitionInUse
         | Reason::CatalogFull
+        | Reason::FeatureLevelTooLow
         | Reason::QueryFailed
         | Reason::QueryLimit
         | Reason::MembershipConflict

@@ -374,6 +374,7 @@ fn open(
             election_timeout_max: config.election_timeout_max,
             retained_log_bytes: config.retained_log_bytes,
             min_free_disk: config.min_free_disk,
+            feature_level_max: config.feature_level_max,
             calls_max: config.limits.calls_max,
             waiters_max: config.limits.waits_max,
             ..Tuning::default()

@@ -114,6 +114,9 @@ pub struct Config {
     /// Minimum free space in the file system of the data directory, in bytes. Below it, the
     /// cluster rejects requests that need space; 0 disables the check.
     pub min_free_disk: u64,
+    /// The cluster's feature level is not raised above this, so that its nodes can go back to an
+    /// earlier version. At least 5; 0 is no limit.
+    pub feature_level_max: u32,
     /// Maximum number of concurrent reads and writes; more are rejected as overload. At least 1,
     /// like the next two limits.
     pub calls_max: usize,
@@ -189,6 +192,7 @@ impl Default for Config {
             otlp_endpoint: String::new(),
             snapshot_rate: 64 << 20,
             min_free_disk: 256 << 20,
+            feature_level_max: 0,
             calls_max: 4_096,
             overload_control: OverloadControl::Adaptive,
             waits_max: 16_384,
@@ -235,6 +239,7 @@ pub struct ValidConfig {
     pub(crate) otlp_endpoint: String,
     pub(crate) snapshot_rate: u64,
     pub(crate) min_free_disk: u64,
+    pub(crate) feature_level_max: u32,
     pub(crate) limits: Limits,
     pub(crate) sql: SqlLimits,
     pub(crate) tls: Option<TlsFiles>,
@@ -281,6 +286,9 @@ impl Config {
         }
         if self.data_dir.as_os_str().is_empty() {
             return refuse("--data-dir", "is required");
+        }
+        if (1..quorate_machine::BASE_LEVEL).contains(&self.feature_level_max) {
+            return refuse("--feature-level-max", "must be at least 5, or 0 for no limit");
         }
         self.check_times()?;
         self.check_registration()?;
@@ -347,6 +355,7 @@ impl Config {
             otlp_endpoint: self.otlp_endpoint,
             snapshot_rate: self.snapshot_rate,
             min_free_disk: self.min_free_disk,
+            feature_level_max: self.feature_level_max,
             limits,
             sql,
             tls,

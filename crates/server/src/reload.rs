@@ -18,6 +18,10 @@ use quorate_proto::config::v1::{EffectiveResponse, Setting};
 /// How a setting takes effect at run time; `None` if it needs a restart.
 fn setter(name: &str) -> Option<fn(&Server, &Config)> {
     Some(match name {
+        "feature_level_max" => |server, new| {
+            server.handle().set_feature_level_max(new.feature_level_max);
+            server.transport.announce_levels();
+        },
         "log_level" => |_, new| telemetry::set_level(&new.log_level),
         "min_free_disk" => |server, new| server.handle().set_min_free_disk(new.min_free_disk),
         "slow_request" => |server, new| server.requests.set_slow(new.slow_request),

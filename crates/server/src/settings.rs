@@ -94,6 +94,8 @@ pub struct Settings {
     /// [`Config::min_free_disk`]: a number of bytes, or a text such as `256MiB`.
     #[serde(deserialize_with = "bytes_text")]
     pub min_free_disk: Option<u64>,
+    /// [`Config::feature_level_max`].
+    pub feature_level_max: Option<u32>,
     /// [`Config::calls_max`].
     pub calls_max: Option<usize>,
     /// [`Config::overload_control`]: `adaptive` or `fixed`.
@@ -163,7 +165,7 @@ impl Settings {
             log_level, stop_on_stdin_close, heartbeat_interval, election_timeout_min,
             election_timeout_max, retained_log_bytes, min_free_disk, snapshot_rate, slow_request,
             otlp_endpoint, calls_max, overload_control, waits_max, streams_max, tls_cert, tls_key, tls_client_ca,
-            peer_tls_cert, peer_tls_key, peer_tls_ca, peer_tls_name, connections_max,
+            peer_tls_cert, peer_tls_key, peer_tls_ca, peer_tls_name, connections_max, feature_level_max,
             peer_connections_max, streams_per_connection_max, message_bytes_max, header_bytes_max,
             handshake_timeout, keepalive_interval, keepalive_timeout, lab, probe_targets, dns_listen, dns_domain,
             sql_queries_max, sql_memory, sql_query_memory)
@@ -178,7 +180,7 @@ impl Settings {
             log_level, stop_on_stdin_close, heartbeat_interval, election_timeout_min,
             election_timeout_max, retained_log_bytes, min_free_disk, snapshot_rate, slow_request,
             otlp_endpoint, calls_max, overload_control, waits_max, streams_max, tls_cert, tls_key, tls_client_ca,
-            peer_tls_cert, peer_tls_key, peer_tls_ca, peer_tls_name, connections_max,
+            peer_tls_cert, peer_tls_key, peer_tls_ca, peer_tls_name, connections_max, feature_level_max,
             peer_connections_max, streams_per_connection_max, message_bytes_max, header_bytes_max,
             handshake_timeout, keepalive_interval, keepalive_timeout, lab, probe_targets, dns_listen, dns_domain,
             sql_queries_max, sql_memory, sql_query_memory)

@@ -218,6 +218,18 @@ impl DataDir {
         })
     }
 
+    /// Makes programs of feature level 5 refuse this directory. Call it before the log gets an entry
+    /// that raises the level, because they would skip that entry.
+    ///
+    /// # Errors
+    /// If the identity cannot be written.
+    pub fn mark_raised(&self) -> Result<(), Error> {
+        self.inner.change_identity(|identity| {
+            identity.raised = true;
+            Ok(())
+        })
+    }
+
     /// The addresses that [`DataDir::join`] recorded; `None` for a founding member.
     ///
     /// # Errors
@@ -443,7 +455,8 @@ fn begin(path: &Path, node_id: NodeId, bootstrap: Bootstrap) -> Result<Identity,
     remove(&joined).map_err(|error| Error::io("remove", joined.display().to_string(), error))?;
     let node_id = if bootstrap == Bootstrap::Join { NodeId::ZERO } else { node_id };
     let incarnation = Incarnation::new(host::random());
-    let identity = Identity { node_id, incarnation, cluster_id: None, log_begun: false };
+    let identity =
+        Identity { node_id, incarnation, raised: false, cluster_id: None, log_begun: false };
     // Before the identity: a directory without this file may vote.
     Disks::new().write(path)?;
     identity.write(path)?;

@@ -16,6 +16,8 @@ use quorate_types::{ClusterId, Incarnation, NodeId};
 
 pub(crate) const IDENTITY_FILE: &str = "identity";
 const FORMAT_VERSION: u64 = 1;
+/// The same fields, in a directory that programs of feature level 5 must refuse.
+const FORMAT_RAISED: u64 = 2;
 
 /// The owner of a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,6 +26,8 @@ pub struct Identity {
     pub node_id: NodeId,
     /// The disk's incarnation.
     pub incarnation: Incarnation,
+    /// Whether the log may have an entry that sets a feature level above 5.
+    pub raised: bool,
     /// The cluster, if known.
     pub cluster_id: Option<ClusterId>,
     /// Whether the log was created; from then on a missing log is an error.
@@ -43,9 +47,10 @@ impl Identity {
     /// Encodes the file.
     #[must_use]
     pub fn encode(&self) -> String {
+        let format = if self.raised { FORMAT_RAISED } else { FORMAT_VERSION };
         let mut text = format!(
             "# Whose data this is. Written by quorate; not to be edited.\n\
-             format = {FORMAT_VERSION}\n\
+             format = {format}\n\
              node_id = {}\n\
              incarnation = \"{}\"\n",
             self.node_id, self.incarnation
@@ -63,12 +68,16 @@ impl Identity {
     /// If the version is unknown or the content is damaged.
     pub fn decode(text: &str, file: &str) -> Result<Self, Error> {
         let corrupt = |what: String| Error::Corrupt { file: file.into(), offset: 0, what };
-        let fields: Fields = sealed::open(text, file, FORMAT_VERSION)?;
+        let (fields, raised): (Fields, _) = match sealed::open(text, file, FORMAT_VERSION) {
+            Err(Error::UnknownVersion { .. }) => (sealed::open(text, file, FORMAT_RAISED)?, true),
+            fields => (fields?, false),
+        };
         let cluster_id = fields.cluster_id.map(|id| {
             ClusterId::parse(&id).ok_or_else(|| corrupt("the cluster id is not a UUID".into()))
         });
         Ok(Self {
             node_id: NodeId::new(fields.node_id),
+            raised,
             incarnation: Incarnation::parse(&fields.incarnation)
                 .ok_or_else(|| corrupt("the incarnation is not a UUID".into()))?,
             cluster_id: cluster_id.transpose()?,

@@ -125,6 +125,12 @@ pub enum Planted {
     BatchDropsSpace,
     /// A projection saves the position of a batch although it has applied only a part of it.
     PositionAheadOfView,
+    /// A node skips a committed command that it does not know.
+    UnknownCommandSkipped,
+    /// The leader raises the feature level without the members that do not answer.
+    LevelRaisedTooEarly,
+    /// A command is proposed although the cluster's feature level is too low for it.
+    CommandAboveLevelProposed,
     /// A session expires although a timely renewal is waiting for the state machine.
     ExpiryOvertakesRenewal,
     /// A commit of a persistent query is applied whatever its epoch is.

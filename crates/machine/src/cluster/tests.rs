@@ -21,7 +21,7 @@ fn found(h: &mut Harness, cluster_id: &str) -> Option<Refusal> {
     let command = FoundCluster {
         cluster_id: cluster_id.to_owned(),
         members,
-        state_format: crate::STATE_FORMAT,
+        state_format: crate::FEATURE_LEVEL,
     };
     match h.outcome(Op::FoundCluster(command)).result {
         Some(quorate_proto::command::v1::outcome::Result::Refusal(refusal)) => Some(refusal),

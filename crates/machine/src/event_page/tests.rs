@@ -70,7 +70,7 @@ fn run(h: &mut Harness, steps: &[Step]) {
 
 /// Begins the index, as an entry does that founds a cluster or follows an upgrade.
 fn begin_index(h: &mut Harness) {
-    let state_format = crate::STATE_FORMAT;
+    let state_format = crate::FEATURE_LEVEL;
     h.apply(Op::RaiseStateFormat(RaiseStateFormat { state_format }));
 }
 

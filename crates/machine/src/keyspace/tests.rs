@@ -312,5 +312,5 @@ fn a_row_that_is_newer_than_the_state_is_damage() {
     let (version, origin) = (COMMAND_VERSION, Some(harness.next_origin()));
     let command = Command { version, origin, op: Some(delete("a", "")) };
     let applied = harness.try_apply(Payload::Command(command.encode_to_vec().into()));
-    assert_eq!(applied.unwrap_err().0, "revision 2 replaces revision 9");
+    assert!(applied.unwrap_err().to_string().ends_with("revision 2 replaces revision 9"));
 }

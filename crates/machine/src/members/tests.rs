@@ -28,7 +28,7 @@ fn founded(voters: &[u64]) -> Harness {
     h.apply(Op::FoundCluster(FoundCluster {
         cluster_id: disk(0),
         members,
-        state_format: crate::STATE_FORMAT,
+        state_format: crate::FEATURE_LEVEL,
     }));
     h
 }

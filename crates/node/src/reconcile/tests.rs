@@ -30,7 +30,7 @@ impl Leader {
     fn after(ops: impl IntoIterator<Item = Op>) -> Self {
         let mut state = Harness::new();
         state.apply_payload(Payload::Membership(Membership::of(nodes(&[1, 2, 3]))));
-        let state_format = quorate_machine::STATE_FORMAT;
+        let state_format = quorate_machine::FEATURE_LEVEL;
         state.apply(Op::FoundCluster(FoundCluster {
             cluster_id: UUID.into(),
             state_format,

@@ -8,10 +8,9 @@ use crate::{
     replica::{Jobs, Replica, state::Route},
     stamps::SlotId,
 };
-use quorate_machine::STATE_FORMAT;
 use quorate_proto::command::v1::{
     AdvanceTime, CheckpointSessions, Command, ExpireSessions, ExpiredSession, FoundCluster,
-    RaiseStateFormat, SessionCheckpoint, command,
+    SessionCheckpoint, command,
 };
 use quorate_raft::{Input, RoleKind};
 use quorate_types::{Duration, Instant, LogTime};
@@ -44,6 +43,7 @@ impl Replica {
         self.follow_roster(now, time, jobs);
         self.shortages.forget_silent(now);
         if self.lessor.leading() {
+            self.raise_level(now, time, jobs);
             self.advance_time(now, time, jobs);
         }
         if self.keeper.wants_persist(now) {
@@ -76,7 +76,7 @@ impl Replica {
                 self.introduced_at = now;
                 let cluster_id = self.config.new_cluster_id.clone();
                 let members = vec![self.config.member.clone()];
-                let state_format = STATE_FORMAT;
+                let state_format = self.levels.of_founders();
                 let op =
                     command::Op::FoundCluster(FoundCluster { cluster_id, members, state_format });
                 self.propose_own(now, time, op, jobs);
@@ -127,11 +127,7 @@ impl Replica {
         let due = self.next_timer.is_some_and(|timer| timer <= time);
         if due && self.advanced_at.after(ADVANCE_RETRY) <= now {
             self.advanced_at = now;
-            let op = if self.next_timer == Some(LogTime::ZERO) {
-                command::Op::RaiseStateFormat(RaiseStateFormat { state_format: STATE_FORMAT })
-            } else {
-                command::Op::AdvanceTime(AdvanceTime {})
-            };
+            let op = command::Op::AdvanceTime(AdvanceTime {});
             self.propose_own(now, time, op, jobs);
         }
     }

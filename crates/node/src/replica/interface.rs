@@ -4,6 +4,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{
+    Support,
     calls::{Call, Cancellation, Reply},
     disk_space::Shortage,
     stamps::Sent,
@@ -26,6 +27,8 @@ pub struct ReplicaConfig {
     pub raft: Config,
     /// Identifies this start of the process, so that outcomes never reach a later one.
     pub boot: u64,
+    /// The feature levels with which it starts.
+    pub support: Support,
     /// How long a call waits for a leader before it is rejected.
     pub patience: Duration,
     /// How many bytes of log are kept in memory behind the durable state, for followers that lag.
@@ -81,6 +84,13 @@ pub enum Event {
     ForwardBroken {
         /// The leader to which they were sent.
         leader: NodeId,
+    },
+    /// A member, which may be this node, has announced its feature levels.
+    Announced {
+        /// The member.
+        node: NodeId,
+        /// Its levels.
+        support: Support,
     },
     /// The connection to a member is established.
     Connected {
@@ -154,6 +164,8 @@ pub struct Installed {
     pub registered: bool,
     /// When the next timer of the state machine is due.
     pub next_timer: Option<LogTime>,
+    /// The feature level of the state.
+    pub feature_level: u32,
     /// How far log time is ahead of the clocks since a repair.
     pub time_offset: Duration,
 }
@@ -172,6 +184,7 @@ pub struct AppliedReport {
     pub(crate) parked: Vec<(u64, SessionId)>,
     pub(crate) sessions: Vec<SessionEffect>,
     pub(crate) next_timer: Option<LogTime>,
+    pub(crate) feature_level: u32,
     /// Whether more timers were due at the last entry's time than one entry handles.
     pub(crate) timers_left: bool,
     /// How far log time is ahead of the clocks since a repair.
@@ -244,6 +257,8 @@ pub struct Recovered {
     pub registered: bool,
     /// When the next timer of the state machine is due.
     pub next_timer: Option<LogTime>,
+    /// The feature level of the state.
+    pub feature_level: u32,
     /// How far log time is ahead of the clocks since a repair.
     pub time_offset: Duration,
 }

@@ -5,7 +5,7 @@ use prost::Message as _;
 
 use crate::{
     calls::{Call, CallKind, Cancellation, Reply, is_internal},
-    replica::{Jobs, Replica, state::Route},
+    replica::{Jobs, Replica, levels::Admission, state::Route},
     stamps::{Sent, SlotId},
 };
 use quorate_machine::session_not_found;
@@ -61,16 +61,10 @@ impl Replica {
         let (me, term) = (self.config.raft.id, self.status.term);
         let mut commands = Vec::new();
         let (mut inputs, mut renewals) = (Vec::new(), Vec::new());
-        for sequence in self.calls.queued() {
+        for sequence in self.admitted(me, jobs) {
             let Some(call) = self.calls.call(sequence) else { continue };
             let kind = call.kind.clone();
             let sent = Sent { slot: call.slot, leader: me, kind: kind.sent() };
-            if let CallKind::Propose { command, .. } = &kind
-                && let Some(refusal) = self.refuse_growth(command)
-            {
-                self.reply(sequence, Reply::Refused(refusal), jobs);
-                continue;
-            }
             jobs.sent.push(sent);
             self.calls.sent(sequence, me, term);
             let route = Route::Local { sequence };
@@ -110,7 +104,7 @@ impl Replica {
         let term = self.status.term;
         let mut batch = ForwardRequest::default();
         let mut bytes = 0;
-        for sequence in self.calls.queued() {
+        for sequence in self.admitted(leader, jobs) {
             let Some(call) = self.calls.call(sequence) else { continue };
             bytes += call.bytes();
             if bytes > FORWARD_BYTES_MAX {
@@ -138,7 +132,9 @@ impl Replica {
             }
             self.calls.sent(sequence, leader, term);
         }
-        jobs.forwards.push((leader, batch));
+        if batch != ForwardRequest::default() {
+            jobs.forwards.push((leader, batch));
+        }
     }
 
     /// Handles requests that a follower forwarded.
@@ -159,9 +155,16 @@ impl Replica {
             let route = Route::Remote { from, sequence, term };
             // If this node does not lead in this term, the core rejects the request below.
             let leads = self.status.role == RoleKind::Leader && self.status.term == term;
-            if leads && let Some(refusal) = self.refuse_growth(&command) {
-                self.refuse(route, refusal, jobs);
-                continue;
+            match leads.then(|| self.admit(&command, self.config.raft.id)) {
+                None | Some(Admission::Now) => {}
+                Some(Admission::Later) => {
+                    self.reroute_after_leader_loss(now, route, jobs);
+                    continue;
+                }
+                Some(Admission::Refused(refusal)) => {
+                    self.refuse(route, refusal, jobs);
+                    continue;
+                }
             }
             let ticket = self.ticket(route);
             match by_term.last_mut() {
@@ -393,7 +396,7 @@ impl Replica {
         }
     }
 
-    fn reply(&mut self, sequence: u64, reply: Reply, jobs: &mut Jobs) {
+    pub(super) fn reply(&mut self, sequence: u64, reply: Reply, jobs: &mut Jobs) {
         if is_internal(sequence) && matches!(reply, Reply::Refused(_)) && self.is_own(sequence) {
             // The node's own commands are proposed until they are applied.
             self.calls.queue_again(sequence);

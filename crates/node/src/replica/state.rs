@@ -10,6 +10,7 @@ use crate::{
     calls::{Calls, is_internal},
     disk_space::Shortages,
     lessor::Lessor,
+    levels::Levels,
     log_clock::LogClock,
     reconcile::Reconciler,
 };
@@ -37,6 +38,9 @@ pub struct Replica {
     pub(super) keeper: LogKeeper,
     pub(super) stored: Option<StoredLog>,
     pub(super) log_clock: LogClock,
+    pub(super) levels: Levels,
+    /// From when on a higher feature level may be proposed again.
+    pub(super) raise_at: Instant,
     pub(super) next_timer: Option<LogTime>,
     /// When an entry that advances log time was last proposed.
     pub(super) advanced_at: Instant,

@@ -5,6 +5,7 @@
 mod script;
 mod clocks;
 mod lag;
+mod levels;
 mod scenarios;
 mod story;
 mod world;
@@ -155,6 +156,7 @@ fn rule_18_requests_that_a_snapshot_overtakes_get_an_answer() {
         founded: true,
         registered: true,
         next_timer: None,
+        feature_level: 0,
         time_offset: head.time_offset,
     });
     world.nodes.get_mut(&follower).expect("three nodes").inbox.push_back(installed);

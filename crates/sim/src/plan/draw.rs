@@ -17,6 +17,8 @@ pub(crate) const SMALL_LIMITS_FROM: u64 = 1_000;
 const HOARDINGS: u64 = 80;
 /// From this seed on, some plans have probes.
 pub(crate) const PROBES_FROM: u64 = 2_000;
+/// From this seed on, some plans have mixed versions.
+pub(crate) const UPGRADES_FROM: u64 = 4_000;
 /// The number of steps of a client that consumes events.
 const CONSUMPTIONS: u64 = 60;
 /// From this seed on, the leaders of most plans read old entries from their disks.
@@ -150,6 +152,7 @@ fn settings(seed: u64, rng: &mut Rng) -> Settings {
         drift_ppm,
         skew_ms,
         deltas: seed >= DELTAS_FROM && seed % 4 != 2,
+        upgrades: seed >= UPGRADES_FROM && seed % 5 == 1,
         probes: seed >= PROBES_FROM && seed.is_multiple_of(5),
         queries: seed >= QUERIES_FROM && seed % 7 == QUERIES_FROM % 7,
         owner_kills: 0,

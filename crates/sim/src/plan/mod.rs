@@ -19,7 +19,7 @@ pub use draw::draw;
 #[cfg(test)]
 pub(crate) use draw::{
     DELTAS_FROM, DOCUMENTS_FROM, MEMBERS_FROM, PROBES_FROM, QUERIES_FROM, SMALL_LIMITS_FROM,
-    STORED_LOG_FROM,
+    STORED_LOG_FROM, UPGRADES_FROM,
 };
 pub use fault::{DiskFault, Fault, FaultFamily, LEADER};
 pub use file::PlanError;
@@ -92,6 +92,9 @@ pub struct Settings {
     /// Whether clients prefer the leader that their node knows.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub near_leader: bool,
+    /// Whether nodes run programs of different feature levels, and change them.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub upgrades: bool,
     /// Whether instances change their health, by probes and by their own reports.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub probes: bool,
@@ -134,6 +137,7 @@ impl Settings {
                 0 => MachineConfig::default().remembered_requests,
                 few => few,
             },
+            ..MachineConfig::default()
         }
     }
 }

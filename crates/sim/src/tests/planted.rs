@@ -8,7 +8,7 @@ use crate::{
     Broken,
     plan::{
         CONTENDERS_FROM, DELTAS_FROM, DOCUMENTS_FROM, MEMBERS_FROM, PROBES_FROM, QUERIES_FROM,
-        SMALL_LIMITS_FROM, STORED_LOG_FROM, draw,
+        SMALL_LIMITS_FROM, STORED_LOG_FROM, UPGRADES_FROM, draw,
     },
     run,
 };
@@ -31,10 +31,13 @@ fn has_queries(seed: u64) -> bool {
 /// Checks that a planted bug is found within this many seeds after the first, by one of these
 /// rules, as documented in the table.
 fn finds(bug: Planted, first: u64, seeds: u64, rules: &[&str]) {
-    let planting = Planting::of(bug);
     // Bugs of queries cannot show in other plans, so these are left out to save time.
-    let found =
-        sweep((first..first + seeds).filter(|&seed| first != QUERIES_FROM || has_queries(seed)));
+    finds_among(bug, first, seeds, rules, |seed| first != QUERIES_FROM || has_queries(seed));
+}
+
+fn finds_among(bug: Planted, first: u64, seeds: u64, rules: &[&str], runs: impl Fn(u64) -> bool) {
+    let planting = Planting::of(bug);
+    let found = sweep((first..first + seeds).filter(|&seed| runs(seed)));
     drop(planting);
     let Some((seed, broken)) = found else {
         panic!("{bug:?} was not found within {seeds} seeds");
@@ -93,6 +96,34 @@ planted! {
     an_expiry_that_overtakes_a_renewal: ExpiryOvertakesRenewal within 30 by ["renewed-in-time", "session-lives", "session-lost", "session-ended"];
     voters_that_the_command_line_names: VotersFromCommandLine within 12 by ["members-from-the-log", "votes-are-durable", "committed-is-durable"];
     a_snapshot_that_keeps_the_old_suffix: SnapshotKeepsSuffix within 80 by ["panic, terms never go back along the log", "log-matching", "committed-never-changes"];
+}
+
+fn has_upgrades(seed: u64) -> bool {
+    draw(seed).settings.upgrades
+}
+
+#[test]
+fn an_unknown_command_that_is_skipped() {
+    let rules = ["state-machine-safety"];
+    finds_among(Planted::UnknownCommandSkipped, UPGRADES_FROM, 80, &rules, has_upgrades);
+}
+
+#[test]
+fn a_level_that_is_raised_too_early() {
+    let rules = ["level-allowed-by-all"];
+    finds_among(Planted::LevelRaisedTooEarly, UPGRADES_FROM, 80, &rules, has_upgrades);
+}
+
+#[test]
+fn a_command_above_the_level() {
+    let rules = ["command-within-level"];
+    finds_among(Planted::CommandAboveLevelProposed, UPGRADES_FROM, 80, &rules, has_upgrades);
+}
+
+#[test]
+fn mixed_versions_hold_if_nothing_is_planted() {
+    let found = sweep((UPGRADES_FROM..UPGRADES_FROM + SWEEP).filter(|&seed| has_upgrades(seed)));
+    assert!(found.is_none(), "{found:?}");
 }
 
 #[test]

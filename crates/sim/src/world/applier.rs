@@ -8,8 +8,8 @@ use crate::{
     store::SimStore,
 };
 use quorate_machine::{
-    Delta, DeltaWriter, Head, Machine, SnapshotError, SnapshotLoader, SnapshotWriter, View,
-    is_delta, store::Store,
+    ApplyError, Delta, DeltaWriter, Head, Machine, SnapshotError, SnapshotLoader, SnapshotWriter,
+    View, is_delta, store::Store,
 };
 use quorate_node::{
     complete::{Callers, Learned, complete, feed_head, learn},
@@ -97,9 +97,14 @@ impl World {
         let before = process.machine.head().clone();
         let probed =
             self.plan.settings.probes.then(|| Probed::of(&View::new(process.store.snapshot())));
-        let applied = process.machine.apply(entries).map_err(|error| {
-            Broken::new("state-store", format!("node {} cannot apply: {error}", node + 1))
-        })?;
+        let applied = match process.machine.apply(entries) {
+            Err(error @ ApplyError::Unknown { .. }) => {
+                return self.too_old(node, &error.to_string());
+            }
+            applied => applied.map_err(|error| {
+                Broken::new("state-store", format!("node {} cannot apply: {error}", node + 1))
+            })?,
+        };
         probed.map_or(Ok(()), |probed| probed.check(&before, entries, &applied))?;
         Checks::within_limits(entries, &applied, self.plan.settings.machine().limits)?;
         let (head, hash) = (applied.head.clone(), process.store.hash());
@@ -218,7 +223,7 @@ impl World {
         transfer: Transfer,
         store: Arc<SimStore>,
     ) -> Result<(), Broken> {
-        let config = self.plan.settings.machine();
+        let config = self.nodes[node].machine(&self.plan.settings);
         let process = self.nodes[node].process.as_deref_mut().expect("it runs");
         if transfer.index <= process.machine.head().index {
             self.transfer_ends(node, &transfer, true);
@@ -228,7 +233,10 @@ impl World {
         process.store = Arc::clone(&store);
         *process.current.lock().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&store);
         let shared: Arc<dyn Store> = Arc::clone(&store) as Arc<dyn Store>;
-        process.machine = Machine::open(shared, config).expect("memory is readable");
+        process.machine = match Machine::open(shared, config) {
+            Ok(machine) => machine,
+            Err(error) => return self.too_old(node, &error.0),
+        };
         let head = process.machine.head().clone();
         process.feed.installed(feed_head(&head));
         let view = View::new(store.snapshot());
@@ -251,6 +259,7 @@ impl World {
             founded,
             registered,
             next_timer: process.machine.next_timer(),
+            feature_level: process.machine.feature_level(),
             time_offset: head.time_offset,
         };
         let cluster = process.directory.cluster_id();

@@ -75,6 +75,9 @@ impl World {
     }
 
     fn cannot_start(&mut self, node: usize, error: &node::Error) -> Result<(), Broken> {
+        if let node::Error::Store(error) = error {
+            return self.too_old(node, &error.0);
+        }
         let failed = matches!(error, node::Error::Storage(storage::Error::Io { .. }));
         if failed {
             // The disk failed once; the supervisor tries again.
@@ -105,7 +108,7 @@ impl World {
         let options = WalOptions { segment_bytes, salt: 0x5eed, ..WalOptions::default() };
         let founders = settings.founding_nodes();
         let peers = (1..=founders).map(|id| (NodeId::new(id), Peer::default())).collect();
-        let config = settings.machine();
+        let config = self.nodes[node].machine(settings);
         let me = &mut self.nodes[node];
         let members = || (1..=founders).map(NodeId::new).collect();
         let listed = me.listed.clone().unwrap_or_else(members);
@@ -146,6 +149,7 @@ impl World {
             founded,
             registered,
             next_timer: machine.next_timer(),
+            feature_level: machine.feature_level(),
             time_offset: machine.head().time_offset,
         };
         let config = replica_config(&self.plan.settings, id, me, incarnation);
@@ -277,6 +281,7 @@ fn replica_config(
             ..Config::default()
         },
         boot: me.rng.next_u64(),
+        support: me.support,
         patience: PATIENCE,
         retained_log_bytes: settings.retained_log_bytes,
         stored_log_bytes: settings.stored_log_bytes,

@@ -33,6 +33,7 @@ impl World {
         match self.phase {
             Phase::Faults => {
                 self.note(None, "faults stop");
+                self.complete_upgrades();
                 self.end_faults();
                 self.phase = Phase::Healing { since: self.now, led: self.now };
             }
@@ -73,6 +74,7 @@ impl World {
                 let bound = if agree { self.bound_to_ended_sessions() } else { Vec::new() };
                 if agree && self.readers_caught_up() && open.is_empty() && bound.is_empty() {
                     self.check_end()?;
+                    self.check_final_level()?;
                     self.phase = Phase::Over;
                 } else if !bound.is_empty() && self.now.since(since) > ENDS {
                     let message = format!("{bound:?} have ended, but keys are still bound to them");

@@ -26,6 +26,7 @@ mod requests;
 mod state;
 mod streams;
 mod turn;
+mod upgrades;
 
 use std::{cmp::Reverse, collections::BinaryHeap};
 
@@ -96,6 +97,9 @@ impl World {
             world.queue.push(Reverse(scheduled));
         }
         world.order = world.plan.faults.len() as u64;
+        if world.plan.settings.upgrades {
+            world.begin_upgrades(rng.stream("upgrades"));
+        }
         if world.plan.settings.probes {
             world.instance_due(rng.stream("probes"));
         }
@@ -145,6 +149,7 @@ impl World {
             WorldEvent::ConnectionBreaks { a, b, epoch } => self.connection_breaks(a, b, epoch),
             WorldEvent::Connects { a, b, epoch } => self.connects(a, b, epoch),
             WorldEvent::Client { client, due } => self.client_due(client, due)?,
+            WorldEvent::UpgradeDue(rng) => self.upgrade_due(rng),
             WorldEvent::InstanceDue(rng) => self.instance_due(rng),
             WorldEvent::OperatorDue(operator) => self.operator_due(operator)?,
             WorldEvent::QueriesDue => self.queries_due()?,

@@ -328,6 +328,7 @@ impl World {
         self.introduce(b, a);
         self.net.pairs.insert(pair(a, b), Pair { up: true, ..link });
         for (node, other) in [(a, b), (b, a)] {
+            self.announce(other, node);
             self.give(node, Event::Connected { peer: NodeId::new(other as u64 + 1) });
         }
     }

@@ -13,9 +13,9 @@ use crate::{
     plan::Settings,
     store::SimStore,
 };
-use quorate_machine::Machine;
+use quorate_machine::{Machine, MachineConfig};
 use quorate_node::{
-    Directory, Feed,
+    Directory, Feed, Support,
     replica::{Event, Replica, WalJob},
 };
 use quorate_raft::{Entry, SendSnapshot};
@@ -35,6 +35,10 @@ pub(super) struct Boot {
 #[derive(Debug)]
 pub(super) struct Node {
     pub(super) clock: Clock,
+    /// The feature levels of its program.
+    pub(super) support: Support,
+    /// The highest level that it has ever allowed in a handshake.
+    pub(super) has_allowed: u32,
     /// Random numbers for crashes, starts, thread wake-ups, the disk and the applier.
     pub(super) rng: Rng,
     pub(super) wake_rng: Rng,
@@ -140,6 +144,8 @@ impl Node {
         let mut rng = rng.stream(&format!("node {id}"));
         Self {
             clock: Clock::new(of(&settings.drift_ppm), of(&settings.skew_ms)),
+            support: Support::held_at(0),
+            has_allowed: 0,
             files: MemoryFiles::new(),
             store: Arc::default(),
             incarnation: uuid(&mut rng),
@@ -164,6 +170,11 @@ impl Node {
             apply_rng: rng.stream("apply"),
             rng,
         }
+    }
+
+    /// The configuration of its state machine.
+    pub(super) fn machine(&self, settings: &Settings) -> MachineConfig {
+        MachineConfig { supported_level: self.support.supported, ..settings.machine() }
     }
 
     /// The process, if this start of it is still running.

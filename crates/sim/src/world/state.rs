@@ -56,6 +56,8 @@ pub(super) enum WorldEvent {
     Client { client: usize, due: Due },
     /// The caller of a call at a node stops waiting for it.
     GivesUp { boot: Boot, sequence: u64 },
+    /// A node changes its program, or receives a command of another version.
+    UpgradeDue(Rng),
     /// An instance is changed or probed; the generator decides how.
     InstanceDue(Rng),
     /// The persistent queries and their user take a turn.

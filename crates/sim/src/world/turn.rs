@@ -81,6 +81,7 @@ impl World {
             return Err(Broken::new("committed-agrees", message));
         }
         self.check_turn(node, &jobs)?;
+        self.check_levels(node, &jobs)?;
         if let Some(term) = led_in {
             self.promises.led(now, (node, term), &renewed, &appends(&jobs))?;
         }

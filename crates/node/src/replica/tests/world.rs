@@ -390,6 +390,7 @@ impl Node {
         let mut config = ReplicaConfig {
             raft: Config { id: n(id), seed: id, ..Config::default() },
             boot: id,
+            support: crate::Support::held_at(0),
             patience: Duration::from_secs(2),
             retained_log_bytes: 1 << 20,
             stored_log_bytes: None,
@@ -408,6 +409,7 @@ impl Node {
             founded: false,
             registered: false,
             next_timer: None,
+            feature_level: 0,
             time_offset: Duration::ZERO,
         };
         let store = Arc::new(MapStore::default());
@@ -448,6 +450,7 @@ impl Node {
             founded: self.is_founded(),
             registered: self.is_registered(),
             next_timer: self.machine.next_timer(),
+            feature_level: self.machine.feature_level(),
             time_offset: self.machine.head().time_offset,
         }
     }
@@ -470,6 +473,7 @@ impl Node {
             founded: self.is_founded(),
             registered: self.is_registered(),
             next_timer: self.machine.next_timer(),
+            feature_level: self.machine.feature_level(),
             time_offset: self.machine.head().time_offset,
         }
     }
@@ -496,6 +500,7 @@ impl Node {
             term: applied.head.term,
             sessions: applied.sessions,
             next_timer: applied.next_timer,
+            feature_level: applied.feature_level,
             timers_left: applied.next_timer.is_some_and(|timer| timer <= applied.head.time),
             time_offset: applied.head.time_offset,
             founded: self.is_founded(),

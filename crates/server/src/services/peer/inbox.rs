@@ -2,13 +2,13 @@
 
 use tokio::time::Instant;
 
-use quorate_node::{Handle, Mailbox, NoSpace, SnapshotOffer, SnapshotSize};
+use quorate_node::{Handle, Mailbox, NoSpace, SnapshotOffer, SnapshotSize, Support};
 use quorate_proto::{
     cluster::v1::NodeStatus,
     command::v1::{Reason, Refusal, command::Op, outcome},
     raft::v1::{
-        ForwardRequest, ForwardResponse, JoinRequest, JoinResponse, SummarizeStateRequest,
-        SummarizeStateResponse,
+        FeatureLevels, ForwardRequest, ForwardResponse, JoinRequest, JoinResponse,
+        SummarizeStateRequest, SummarizeStateResponse,
     },
     refusal,
 };
@@ -23,6 +23,16 @@ const JOIN_WAIT: Duration = Duration::from_secs(3);
 pub(super) trait Inbox: Send + Sync + 'static {
     /// As [`Mailbox::deliver`].
     fn deliver(&self, from: NodeId, group: GroupId, message: Message);
+    /// As [`Mailbox::announced`].
+    fn announced(&self, _peer: NodeId, _support: Support) {}
+    /// The levels that this node announces.
+    fn levels(&self) -> FeatureLevels {
+        let status = self.status();
+        FeatureLevels {
+            supported: status.supported_feature_level,
+            allowed: status.allowed_feature_level,
+        }
+    }
     /// As [`Mailbox::connected`].
     fn connected(&self, peer: NodeId);
     /// As [`Mailbox::disconnected`].
@@ -72,6 +82,10 @@ impl NodeInbox {
 impl Inbox for NodeInbox {
     fn deliver(&self, from: NodeId, group: GroupId, message: Message) {
         self.mailbox.deliver(from, group, message);
+    }
+
+    fn announced(&self, peer: NodeId, support: Support) {
+        self.mailbox.announced(peer, support);
     }
 
     fn connected(&self, peer: NodeId) {

@@ -114,6 +114,7 @@ impl LaneTask {
 
     async fn control(&self, channel: Channel, up: &mut bool) -> Result<(), String> {
         let mut client = client(channel.clone());
+        let mut levels = self.shared.levels_changed.subscribe();
         self.handshake(&mut client).await?;
         let (sender, queue) = mpsc::channel(HEARTBEATS_MAX);
         self.link.heartbeats.open(sender);
@@ -122,7 +123,17 @@ impl LaneTask {
         *up = true;
         info!(node = %self.shared.directory.node_id, peer = %self.link.peer, "peer connected");
         self.inbox.connected(self.link.peer);
-        self.deliver(answers).await
+        let announce = async {
+            while levels.changed().await.is_ok() {
+                self.handshake(&mut client).await?;
+            }
+            Ok(())
+        };
+        select! {
+            biased;
+            ended = announce => ended,
+            ended = self.deliver(answers) => ended,
+        }
     }
 
     async fn append(&self, channel: Channel, up: &mut bool) -> Result<(), String> {
@@ -159,6 +170,7 @@ impl LaneTask {
             identity: Some(directory.identity(peer)),
             client_address: directory.client_address.clone(),
             peer_address: directory.peer_address.clone(),
+            levels: Some(self.inbox.levels()),
         };
         if !self.shared.hold(Line::to(peer, Kind::Control)).await {
             return Err("the lab dropped the handshake".to_owned());
@@ -179,6 +191,7 @@ impl LaneTask {
             }
             return Err(reason);
         }
+        self.inbox.announced(peer, answer.levels.into());
         self.shared.identity_accepted(peer);
         learn_client_address(&self.shared, peer, &answer.client_address);
         Ok(())

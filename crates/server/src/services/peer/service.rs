@@ -209,7 +209,15 @@ impl RaftService for PeerService {
             let message = format!("this is node {me}, not node {}", identity.to_node);
             return Err(Status::not_found(message));
         }
+        let inbox = self.inbox()?;
+        let (level, support) =
+            (inbox.status().feature_level, quorate_node::Support::from(request.levels));
         let checked = match directory.check(Some(&identity)) {
+            Ok(from) if support.supported < level => Err(format!(
+                "the cluster has feature level {level}, but node {from} supports only levels up to \
+                 {}: start it with a newer version of Quorate",
+                support.supported
+            )),
             Ok(from) if from == me => Err(format!("node id {me} is already used by this node")),
             checked => checked,
         };
@@ -229,6 +237,7 @@ impl RaftService for PeerService {
             return Err(cut());
         }
         directory.heard_at(from, &request.peer_address);
+        inbox.announced(from, support);
         self.shared.meet(&identity).map_err(Status::unavailable)?;
         learn_client_address(&self.shared, from, &request.client_address);
         if let Some(link) = self.shared.link(from) {
@@ -236,7 +245,11 @@ impl RaftService for PeerService {
         }
         let client_address = directory.client_address.clone();
         let identity = Some(directory.identity(from));
-        Ok(Response::new(HandshakeResponse { identity, client_address }))
+        Ok(Response::new(HandshakeResponse {
+            identity,
+            client_address,
+            levels: Some(inbox.levels()),
+        }))
     }
 
     async fn forward(

@@ -97,6 +97,7 @@ impl PeerTransport {
             started: ArcSwapOption::empty(),
             answers: Answers::default(),
             votes: Votes::default(),
+            levels_changed: watch::Sender::new(()),
             refusals: Mutex::default(),
             logged: Mutex::default(),
             refused: watch::Sender::new(None),
@@ -106,6 +107,11 @@ impl PeerTransport {
             tasks: TaskTracker::new(),
         };
         Arc::new(Self { shared: Arc::new(shared) })
+    }
+
+    /// Repeats the handshakes, because this node's feature levels have changed.
+    pub(crate) fn announce_levels(&self) {
+        self.shared.levels_changed.send_replace(());
     }
 
     /// Changes the bytes per second for snapshots, also for those in flight; 0 for no limit.
@@ -261,6 +267,7 @@ pub(super) struct Shared {
     pub(super) started: ArcSwapOption<Started>,
     pub(super) answers: Answers,
     pub(super) votes: Votes,
+    pub(super) levels_changed: watch::Sender<()>,
     /// The peers that reject this node's identity.
     pub(super) refusals: Mutex<BTreeSet<NodeId>>,
     logged: Mutex<BTreeSet<(u64, String)>>,

@@ -1,0 +1,187 @@
+//! Rolling upgrades and feature levels. Tests with the previous release need its program in
+//! `QUORATE_PREVIOUS_PROGRAM`, which `.ci/previous` builds; without it they are skipped.
+
+use std::{env, fs};
+
+use quorate::{
+    pb::cluster::v1::{NodeStatus, RemoveMemberRequest, StatusRequest, TransferLeadershipRequest},
+    testing::Cluster,
+};
+use quorate_machine::{BASE_LEVEL, FEATURE_LEVEL};
+
+use crate::{
+    CALM, PROGRAM, catch_up::write_bulk, eventually, failover::same_state, load::Load,
+    members::copy, page, queries,
+};
+
+/// With so little log, a node that was stopped needs a snapshot.
+const SHORT_LOG: [&str; 2] = ["--retained-log-bytes", "1048576"];
+
+fn previous() -> Option<String> {
+    let program = env::var("QUORATE_PREVIOUS_PROGRAM").ok();
+    if program.is_none() {
+        eprintln!("skipped: QUORATE_PREVIOUS_PROGRAM is not set");
+    }
+    program
+}
+
+async fn status(cluster: &Cluster, id: u64) -> NodeStatus {
+    let nodes = cluster.client_at(id).cluster();
+    let ask = async || nodes.status(StatusRequest { local: true }).await.ok()?.nodes.pop();
+    eventually("the status", ask).await
+}
+
+async fn raised(cluster: &Cluster) {
+    for id in cluster.ids().into_iter().filter(|id| cluster.is_running(*id)) {
+        let is_raised = async || status(cluster, id).await.feature_level == FEATURE_LEVEL;
+        eventually("the raise", async || is_raised().await.then_some(())).await;
+    }
+}
+
+async fn lead(cluster: &Cluster, target_id: u64) {
+    let nodes = cluster.client().cluster();
+    let moved =
+        async || nodes.transfer_leadership(TransferLeadershipRequest { target_id }).await.ok();
+    eventually("the transfer", moved).await;
+}
+
+async fn switch(cluster: &mut Cluster, id: u64, program: &str, flags: &[&str]) {
+    cluster.stop(id).await;
+    cluster.restart_as(id, program, &[&SHORT_LOG, flags].concat()).await;
+    cluster.wait_until_ready().await;
+}
+
+/// Restarts a node after the leader has dropped the entries that it needs.
+async fn catch_up(cluster: &mut Cluster, id: u64, program: &str, leader: u64) {
+    lead(cluster, leader).await;
+    cluster.kill(id).await;
+    let last = status(cluster, leader).await.last_index;
+    eventually("the log to be cut", async || {
+        write_bulk(&cluster.client_at(leader), 4).await;
+        (status(cluster, leader).await.first_index > last + 1).then_some(())
+    })
+    .await;
+    let from = cluster.log(id).len();
+    switch(cluster, id, program, &[]).await;
+    logged(cluster, id, from, "installed a snapshot").await;
+}
+
+async fn logged(cluster: &Cluster, id: u64, from: usize, text: &str) {
+    eventually(text, async || cluster.log(id)[from..].contains(text).then_some(())).await;
+}
+
+#[tokio::test]
+async fn a_cluster_of_the_previous_release_is_upgraded_under_load() {
+    let Some(old) = previous() else { return };
+    let settings = "retained_log_bytes = 1048576\n";
+    let mut cluster = Cluster::builder(3).program(&old).settings(settings).start().await;
+    let level = status(&cluster, 1).await.feature_level.max(BASE_LEVEL);
+    let hold = format!("--feature-level-max={level}");
+    let sums = "INSERT INTO STREAM 'out' SELECT SUM(n) AS n FROM t GROUP BY MOD(n, 1)";
+    let client = queries::create(&cluster, sums).await;
+    let count = async |n| {
+        queries::append(&client, n..n + 1).await;
+        queries::processed(&client, n).await;
+    };
+    count(1).await;
+
+    // Each version leads, and sends a snapshot to the other.
+    let mut load = Load::start(&cluster, 2);
+    catch_up(&mut cluster, 1, PROGRAM, 2).await;
+    load.progress(20).await;
+    catch_up(&mut cluster, 2, &old, 1).await;
+    load.progress(20).await;
+    count(2).await;
+
+    // One held node keeps the way back open for all.
+    switch(&mut cluster, 2, PROGRAM, &[&hold]).await;
+    switch(&mut cluster, 3, PROGRAM, &[]).await;
+    lead(&cluster, 1).await;
+    load.progress(20).await;
+    count(3).await;
+    for id in cluster.ids() {
+        switch(&mut cluster, id, &old, &[]).await;
+    }
+    count(4).await;
+
+    for id in cluster.ids() {
+        switch(&mut cluster, id, PROGRAM, &[]).await;
+        load.progress(20).await;
+    }
+    raised(&cluster).await;
+    count(5).await;
+    load.stop().await.check(&client).await;
+    assert_eq!(queries::numbers(&client).await.last(), Some(&15), "checkpoints were carried over");
+    same_state(&cluster).await;
+}
+
+#[tokio::test]
+async fn the_previous_release_has_the_same_state_before_the_raise_and_is_refused_after_it() {
+    let Some(old) = previous() else { return };
+    let mut cluster = Cluster::processes(&old, 3).await;
+    let level = status(&cluster, 1).await.feature_level.max(BASE_LEVEL);
+    let mut load = Load::start(&cluster, 2);
+    for id in [1, 2] {
+        switch(&mut cluster, id, PROGRAM, &[]).await;
+        lead(&cluster, 1).await;
+        load.progress(20).await;
+    }
+    if level == BASE_LEVEL {
+        for leader in [1, 3] {
+            lead(&cluster, leader).await;
+            let remove = RemoveMemberRequest { node_id: 2, ..Default::default() };
+            let error =
+                cluster.client_at(2).cluster().remove_member(remove).await.expect_err("too new");
+            assert!(error.to_string().contains("upgrade node 3"), "{error}");
+        }
+    }
+    load.stop().await.check(&cluster.client_at(3)).await;
+    same_state(&cluster).await;
+    if level == FEATURE_LEVEL {
+        return;
+    }
+    cluster.stop(3).await;
+    let dir = cluster.data_dir(3).to_owned();
+    copy(&dir, &dir.with_extension("before"));
+    switch(&mut cluster, 3, PROGRAM, &[]).await;
+    raised(&cluster).await;
+
+    // After a kill, the raise may be only in the log.
+    let from = cluster.log(3).len();
+    cluster.restart_as(3, &old, &[]).await;
+    let refusal = if level == BASE_LEVEL { "version 2" } else { "newer version of Quorate" };
+    logged(&cluster, 3, from, refusal).await;
+
+    // A node that went back just before the raise reached it.
+    cluster.kill(3).await;
+    fs::remove_dir_all(&dir).expect("it is there");
+    fs::rename(dir.with_extension("before"), &dir).expect("it was copied");
+    lead(&cluster, 2).await;
+    let from = cluster.log(3).len();
+    cluster.restart_as(3, &old, &[]).await;
+    logged(&cluster, 3, from, "newer version of Quorate").await;
+    let ended = async || page(cluster.admin_address(3), "/readyz").is_none().then_some(());
+    eventually("the old node to stop", ended).await;
+    switch(&mut cluster, 3, PROGRAM, &[]).await;
+    same_state(&cluster).await;
+}
+
+#[tokio::test]
+async fn a_new_cluster_has_the_newest_level_although_a_founder_stops() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.kill(3).await;
+    raised(&cluster).await;
+    let (_, metrics) = page(cluster.admin_address(1), "/metrics").expect("it answers");
+    assert!(metrics.contains(&format!("\nquorate_feature_level {FEATURE_LEVEL}\n")), "{metrics}");
+}
+
+#[tokio::test]
+async fn a_held_level_is_released_without_a_restart() {
+    let settings = format!("{CALM}feature_level_max = {BASE_LEVEL}\n");
+    let cluster = Cluster::builder(3).program(PROGRAM).settings(&settings).start().await;
+    cluster.client_at(1).kv().set("a", "1").await.expect("written");
+    assert_eq!(status(&cluster, 1).await.feature_level, BASE_LEVEL);
+    let file = cluster.data_dir(1).with_file_name("settings.toml");
+    fs::write(file, format!("[node]\n{CALM}")).expect("it is writable");
+    raised(&cluster).await;
+}
