@@ -183,7 +183,11 @@ async fn refuse(
     answers: &mpsc::Sender<AppendAnswer>,
 ) {
     let from = NodeId::new(identity.map_or(0, |identity| identity.from_node));
-    if shared.is_news(from.value(), &reason) {
+    // A successor listens at its predecessor's address, to which the leader still sends for a while.
+    let (directory, peers) = (&shared.directory, shared.directory.peers());
+    let meant = identity.map(|it| NodeId::new(it.to_node)).filter(|to| *to != directory.node_id);
+    let was_here = |to| peers.get(&to).is_none_or(|it| it.peer_address == directory.peer_address);
+    if !meant.is_some_and(was_here) && shared.is_news(from.value(), &reason) {
         warn!(node = %shared.directory.node_id, peer = %from, reason, "append rejected");
     }
     let mut answer = wire::append_refusal_to_pb(shared.directory.identity(from), reason);
