@@ -991,7 +991,7 @@ pub mod cluster_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Removes a member for good; a leader first hands over. Safe to repeat. NOT_FOUND for an id that
+        /// Removes a member permanently; a leader first hands over. Safe to repeat. NOT_FOUND for an id that
         /// was never used; FAILED_PRECONDITION if the other voters have no majority that responds.
         pub async fn remove_member(
             &mut self,
@@ -1260,7 +1260,7 @@ pub mod cluster_service_server {
             tonic::Response<super::AddMemberResponse>,
             tonic::Status,
         >;
-        /// Removes a member for good; a leader first hands over. Safe to repeat. NOT_FOUND for an id that
+        /// Removes a member permanently; a leader first hands over. Safe to repeat. NOT_FOUND for an id that
         /// was never used; FAILED_PRECONDITION if the other voters have no majority that responds.
         async fn remove_member(
             &self,

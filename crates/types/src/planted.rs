@@ -109,7 +109,7 @@ pub enum Planted {
     LearnerVotes,
     /// A member keeps its membership when it installs a snapshot (rule 3).
     SnapshotKeepsMembers,
-    /// A member is told to stop while it still votes (rule 32).
+    /// A member is retired while it still votes (rule 32).
     VoterRetired,
     /// An empty disk joins under the id of the disk that it replaces (rule 20).
     NewDiskKeepsId,

@@ -74,7 +74,7 @@ fn a_successor_takes_the_vote_only_once_it_has_caught_up() {
     let request =
         ReplaceMemberRequest { node_id: 3, peer_address: "new:1".into(), ..Default::default() };
     let mut leader = Leader::after([Op::ReplaceMember(request)]);
-    assert_eq!(leader.step(&[2]), None, "nobody has joined");
+    assert_eq!(leader.step(&[2]), None, "no node has joined");
     leader.state.apply(Op::Join(JoinRequest {
         node_id: 4,
         incarnation: UUID.into(),

@@ -62,7 +62,7 @@ impl Checks {
         let roster = view.roster().expect("memory is readable");
         let voters = roster.membership().voters.union(&roster.membership().outgoing);
         if let Some(voter) = voters.copied().find(|&voter| roster.is_removed(voter)) {
-            return Err(Broken::new("voters-stay", format!("n{voter} votes, but is told to stop")));
+            return Err(Broken::new("voters-stay", format!("n{voter} votes, but is retired")));
         }
         let answers = applied.outcomes.iter().flat_map(|(_, outcome)| match &outcome.result {
             Some(outcome::Result::Join(joined)) => &joined.members[..],

@@ -144,7 +144,7 @@ impl World {
         }
     }
 
-    /// Whether the `others` can go on without a member's disk, even after a power loss.
+    /// Whether the `others` can continue without a member's disk, even after a power loss.
     fn can_spare(&self, member: NodeId, others: &BTreeSet<NodeId>, roster: &Roster) -> bool {
         let (index, membership) = self.checks.newest_membership();
         let knows = |&id: &NodeId| {
