@@ -30,7 +30,7 @@ use super::{
     inbound::{self, ANSWERS_MAX},
     inbox::Inbox,
     lanes::{NODE_METADATA, learn_client_address},
-    members, serve_read, snapshot_chunks, snapshot_in,
+    members, serve_read, snapshot_in,
     transport::{CLUSTER_ID_METADATA, Shared},
 };
 
@@ -166,7 +166,7 @@ impl RaftService for PeerService {
         &self,
         request: Request<SummarizeStateRequest>,
     ) -> Result<Response<SummarizeStateResponse>, Status> {
-        let summary = snapshot_chunks::summarize(&self.shared, self.inbox()?, request.into_inner());
+        let summary = snapshot_in::summarize(&self.shared, self.inbox()?, request.into_inner());
         summary.await.map(Response::new)
     }
 

@@ -14,6 +14,7 @@ use std::{
     },
 };
 
+use prost::Message as _;
 use tokio::{
     fs::File,
     io::{AsyncWriteExt as _, BufWriter},
@@ -27,7 +28,9 @@ use tracing::{info, warn};
 
 use quorate_host as host;
 use quorate_node::{NoSpace, SnapshotOffer, SnapshotSize};
-use quorate_proto::raft::v1::{InstallSnapshotRequest, InstallSnapshotResponse};
+use quorate_proto::raft::v1::{
+    InstallSnapshotRequest, InstallSnapshotResponse, SummarizeStateRequest, SummarizeStateResponse,
+};
 use quorate_types::{Duration, LogIndex, NodeId, Term};
 
 use super::{
@@ -463,4 +466,23 @@ pub(super) fn remove_leftovers(dir: &Path) {
             let _ = fs::remove_file(path);
         }
     }
+}
+
+/// Answers `SummarizeState`.
+pub(super) async fn summarize(
+    shared: &Shared,
+    inbox: Arc<dyn Inbox>,
+    request: SummarizeStateRequest,
+) -> Result<SummarizeStateResponse, Status> {
+    let from = shared.directory.check(request.identity.as_ref());
+    let from = from.map_err(Status::failed_precondition)?;
+    if !shared.hold(Line::from(from, Kind::Control)).await {
+        return Err(Status::unavailable("the lab dropped the request"));
+    }
+    let asked = request.encoded_len();
+    let summary = host::blocking(move || inbox.summarize(&request)).await;
+    let summary = summary.map_err(|_| Status::unavailable("the node is shutting down"))?;
+    let summary = summary.map_err(Status::failed_precondition)?;
+    shared.options.metrics.record_snapshot_compared(asked + summary.encoded_len());
+    Ok(summary)
 }

@@ -13,19 +13,21 @@ use tokio::{
     time::{Instant, sleep_until, timeout},
 };
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Streaming;
+use tonic::{Code, Streaming, transport::Channel};
 use tracing::{info, warn};
 
 use quorate_host as host;
 use quorate_node::SnapshotSource;
-use quorate_proto::raft::v1::{InstallSnapshotRequest, InstallSnapshotResponse};
+use quorate_proto::raft::v1::{
+    InstallSnapshotRequest, InstallSnapshotResponse, SummarizeStateRequest, SummarizeStateResponse,
+};
 use quorate_types::{Duration, GroupId, NodeId, Rng};
 
 use super::{
-    channel::{backoff, client},
+    channel::{backoff, client, connect},
     faults::{Fate, Kind, Line, Way},
     lanes::text,
-    snapshot_chunks::{Chunk, Made, dial, make},
+    snapshot_chunks::{Chunk, Made, Summaries, make},
     transport::Shared,
 };
 
@@ -214,7 +216,10 @@ impl<'a> Outgoing<'a> {
     /// Waits for the next new chunk. Cancel safe.
     async fn make_next(&mut self) -> Result<Chunk, String> {
         let source = self.source.as_ref().ok_or("it has lost the complete snapshot")?;
-        let made = self.made.get_or_insert_with(|| make(self.shared, self.to, source));
+        let made = self.made.get_or_insert_with(|| {
+            let receiver = Receiver { shared: Arc::clone(self.shared), id: self.to, channel: None };
+            make(&self.shared.tasks, receiver, source)
+        });
         let chunk = made.recv().await.ok_or("cannot read the snapshot")??;
         self.all_made = chunk.last;
         self.made_bytes += chunk.data.len() as u64;
@@ -367,4 +372,47 @@ async fn next_answer(
 
 async fn patient<T>(answer: impl Future<Output = Result<T, String>>) -> Result<T, String> {
     timeout(SILENCE_MAX, answer).await.unwrap_or_else(|_| Err("no response".to_owned()))
+}
+
+/// Opens a connection to a peer for a snapshot.
+async fn dial(shared: &Shared, to: NodeId) -> Result<Channel, String> {
+    let peers = shared.directory.peers();
+    let peer = peers.get(&to).ok_or_else(|| "its address is unknown".to_owned())?;
+    connect(&peer.peer_address, shared.options.tls.as_ref()).await
+}
+
+/// The member whose state is compared.
+struct Receiver {
+    shared: Arc<Shared>,
+    id: NodeId,
+    channel: Option<Channel>,
+}
+
+impl Summaries for Receiver {
+    async fn ask(
+        &mut self,
+        mut request: SummarizeStateRequest,
+    ) -> Result<SummarizeStateResponse, String> {
+        request.identity = Some(self.shared.directory.identity(self.id));
+        let (mut backoff, mut rng) = (backoff(), Rng::new(request.seed));
+        loop {
+            if self.channel.is_none() {
+                self.channel = dial(&self.shared, self.id).await.ok();
+            }
+            if let Some(channel) = self.channel.clone()
+                && self.shared.hold(Line::to(self.id, Kind::Control)).await
+            {
+                match client(channel).summarize_state(request.clone()).await {
+                    Ok(summary) => return Ok(summary.into_inner()),
+                    Err(status) => match status.code() {
+                        Code::Unimplemented | Code::FailedPrecondition => {
+                            return Err(text(&status));
+                        }
+                        _ => self.channel = None,
+                    },
+                }
+            }
+            sleep_until(Instant::now() + backoff.next_pause(&mut rng)).await;
+        }
+    }
 }
