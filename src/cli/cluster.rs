@@ -11,7 +11,7 @@ use crate::cli::{
     table::{self, Cell, Paint, Table},
 };
 use quorate_proto::cluster::v1::{
-    RepairTimeRequest, StateHashRequest, StateHashResponse, StatusRequest,
+    RepairTimeRequest, ScrubRequest, StateHashRequest, StateHashResponse, StatusRequest,
     TransferLeadershipRequest,
 };
 
@@ -29,6 +29,11 @@ pub enum ClusterCommand {
     /// Compare the hashes of all nodes' state; exits with 1 if two differ
     #[command(after_help = "Example:\n  quorate cluster hash")]
     Hash(HashArgs),
+    /// Compare all members' state row by row; exits with 1 if one differs or was not compared
+    #[command(
+        after_help = "Example:\n  quorate cluster scrub\n\nWrites continue meanwhile. It takes at least a minute per GiB of state."
+    )]
+    Scrub,
     /// Save a backup, or verify a backup file
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
@@ -61,6 +66,7 @@ impl ClusterCommand {
             Self::Members(command) => command.run(context).await,
             Self::Transfer(args) => transfer(context, args).await,
             Self::Hash(args) => hash(context, args).await,
+            Self::Scrub => scrub(context).await,
             Self::Snapshot(command) => command.run(context).await,
             Self::RepairTime => repair_time(context).await,
         }
@@ -88,6 +94,25 @@ async fn repair_time(context: &Context) -> Result<(), Error> {
         }
         .into()
     })
+}
+
+async fn scrub(context: &Context) -> Result<(), Error> {
+    let answer = context.client.cluster().scrub(ScrubRequest {}).await?;
+    context.show.answer(&answer, |answer| {
+        let equal: Vec<_> = answer.equal_node_ids.iter().map(u64::to_string).collect();
+        if equal.is_empty() {
+            return "fewer than two members could be compared to the end".to_owned().into();
+        }
+        let (nodes, rows, revision) = (equal.join(", "), answer.rows, answer.revision);
+        format!("nodes {nodes} have the same state: {rows} rows, revision {revision}").into()
+    })?;
+    let skipped = answer
+        .skipped
+        .iter()
+        .map(|node| format!("node {} was not compared: {}", node.node_id, node.reason));
+    let all: Vec<_> =
+        answer.differences.into_iter().map(|found| found.message).chain(skipped).collect();
+    if all.is_empty() { Ok(()) } else { Err(Error::failed(all.join("; "))) }
 }
 
 async fn hash(context: &Context, args: HashArgs) -> Result<(), Error> {

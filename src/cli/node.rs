@@ -131,6 +131,10 @@ pub struct NodeArgs {
     #[arg(long, value_name = "BYTES", env = "QUORATE_RETAINED_LOG_BYTES", hide_env_values = true)]
     #[arg(value_parser = parse_bytes)]
     retained_log_bytes: Option<u64>,
+    /// How often the members' states are compared in the background; 0 disables it [default: 24h]
+    #[arg(long, value_name = "DURATION", env = "QUORATE_SCRUB_INTERVAL")]
+    #[arg(hide_env_values = true, value_parser = parse_duration)]
+    scrub_interval: Option<Duration>,
     /// Log requests that take at least this long, with the time of each stage; 0 disables it
     /// [default: 500ms]
     #[arg(long, value_name = "DURATION", env = "QUORATE_SLOW_REQUEST")]
@@ -276,6 +280,7 @@ impl NodeArgs {
             election_timeout_min: self.election_timeout_min,
             election_timeout_max: self.election_timeout_max,
             retained_log_bytes: self.retained_log_bytes,
+            scrub_interval: self.scrub_interval,
             slow_request: self.slow_request,
             otlp_endpoint: self.otlp_endpoint,
             snapshot_rate: self.snapshot_rate,

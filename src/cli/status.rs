@@ -67,7 +67,7 @@ async fn members(context: &Context) -> Vec<Member> {
     list.unwrap_or_default().members
 }
 
-/// The problems that make the exit code 1: no leader, or nodes that do not answer.
+/// The problems that make the exit code 1: no leader, or nodes that do not answer or are damaged.
 fn trouble(answer: &StatusResponse) -> Option<String> {
     let answering = || answer.nodes.iter().filter(|node| node.reachable);
     let term = answering().map(|node| node.term).max();
@@ -75,7 +75,9 @@ fn trouble(answer: &StatusResponse) -> Option<String> {
     let silent = answer.nodes.iter().filter(|node| !node.reachable);
     let silent = silent.map(|node| format!("node {} does not answer", node.node_id));
     let leaderless = (!is_led).then(|| "the cluster has no leader".to_owned());
-    let all: Vec<_> = leaderless.into_iter().chain(silent).collect();
+    let damaged =
+        answering().map(|node| node.state_difference.clone()).filter(|text| !text.is_empty());
+    let all: Vec<_> = leaderless.into_iter().chain(silent).chain(damaged).collect();
     (!all.is_empty()).then(|| all.join(", "))
 }
 
@@ -150,7 +152,9 @@ fn role(node: &NodeStatus, members: &[Member]) -> Cell {
     };
     let ahead = node.alarms.contains(&Alarm::LogTimeAhead.into());
     let (ahead, paint) = if ahead { (", log time ahead", Paint::Bad) } else { ("", paint) };
-    Cell::painted(format!("{text}{draining}{space}{ahead}"), paint)
+    let differs = node.alarms.contains(&Alarm::StateDiffers.into());
+    let (differs, paint) = if differs { (", state differs", Paint::Bad) } else { ("", paint) };
+    Cell::painted(format!("{text}{draining}{space}{ahead}{differs}"), paint)
 }
 
 #[cfg(test)]

@@ -432,6 +432,8 @@ async fn operation(grpcurl: &Grpcurl, cli: &Cli, target: u64) {
     .await;
     let hash = grpcurl.call(&format!("{service}/StateHash"), json!({})).await;
     assert!(hash["hash"].is_string() && hash["fullHash"].is_string(), "{hash}");
+    let scrub = grpcurl.call(&format!("{service}/Scrub"), json!({})).await;
+    assert!(scrub["rows"].is_string() && scrub["differences"].is_null(), "{scrub}");
     // All nodes have the same clock.
     let repaired = grpcurl.call(&format!("{service}/RepairTime"), json!({})).await;
     assert_eq!(repaired, json!({"lead": "0s"}));

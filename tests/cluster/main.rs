@@ -31,6 +31,7 @@ mod registry;
 mod restarts;
 mod room;
 mod runbook;
+mod scrub;
 mod slow_requests;
 #[cfg(feature = "otel")]
 mod spans;

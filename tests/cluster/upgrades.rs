@@ -127,6 +127,13 @@ async fn the_previous_release_has_the_same_state_before_the_raise_and_is_refused
         load.progress(20).await;
     }
     if level == BASE_LEVEL {
+        eventually("a scrub without the previous release", async || {
+            let report = cluster.client_at(1).cluster().scrub(Default::default()).await.ok()?;
+            assert_eq!(report.differences, []);
+            (report.equal_node_ids == [1, 2] && report.skipped[0].reason.contains("version"))
+                .then_some(())
+        })
+        .await;
         for leader in [1, 3] {
             lead(&cluster, leader).await;
             let remove = RemoveMemberRequest { node_id: 2, ..Default::default() };

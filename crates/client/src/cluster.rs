@@ -5,8 +5,8 @@ use quorate_proto::cluster::v1::{
     AddMemberRequest, AddMemberResponse, ListMembersRequest, ListMembersResponse,
     PromoteMemberRequest, PromoteMemberResponse, RemoveMemberRequest, RemoveMemberResponse,
     RepairTimeRequest, RepairTimeResponse, ReplaceMemberRequest, ReplaceMemberResponse,
-    SaveSnapshotRequest, SetPriorityRequest, SetPriorityResponse, StateHashRequest,
-    StateHashResponse, StatusRequest, StatusResponse, TransferLeadershipRequest,
+    SaveSnapshotRequest, ScrubRequest, ScrubResponse, SetPriorityRequest, SetPriorityResponse,
+    StateHashRequest, StateHashResponse, StatusRequest, StatusResponse, TransferLeadershipRequest,
     TransferLeadershipResponse,
 };
 
@@ -119,6 +119,19 @@ impl ClusterAdmin {
     /// OUT_OF_RANGE for a revision that was compacted or is not applied yet.
     pub async fn state_hash(&self, request: StateHashRequest) -> Result<StateHashResponse, Error> {
         self.client.read(request).await
+    }
+
+    /// Compares the states of all members and returns the differences. Takes at least a minute per
+    /// GiB of state; the client's timeout limits only the search for a node.
+    ///
+    /// Cancel-safe: if dropped, the scrub ends.
+    ///
+    /// # Errors
+    /// UNAVAILABLE if there is no quorum.
+    pub async fn scrub(&self, request: ScrubRequest) -> Result<ScrubResponse, Error> {
+        let limit =
+            Limit::Outage { first: self.client.timeout(), established: self.client.timeout() };
+        self.client.call(Effect::Write, limit, &request).await
     }
 
     /// Streams a snapshot of the state of the node that answers. Not retried after it has begun;

@@ -46,6 +46,7 @@ mod request_id;
 mod restore;
 mod retention;
 mod roster;
+mod scrub;
 mod session;
 mod snapshot;
 mod sql;
@@ -85,6 +86,7 @@ pub use request_id::RequestId;
 pub use restore::restore;
 pub use retention::StreamBounds;
 pub use roster::Roster;
+pub use scrub::skip_newer_rows;
 pub use snapshot::{SnapshotError, SnapshotLoader, SnapshotWriter};
 pub use sql::{
     Assignment, OFFER_TTL, QueryRow, REASON_BYTES_MAX, SQL_BYTES_MAX, Share, definition_not_found,

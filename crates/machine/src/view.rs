@@ -214,7 +214,7 @@ pub(crate) fn update(hash: &mut Xxh3, key: &[u8], value: &[u8]) {
     }
 }
 
-fn hex(hash: &Xxh3) -> String {
+pub(crate) fn hex(hash: &Xxh3) -> String {
     let mut text = String::with_capacity(32);
     write!(text, "{:032x}", hash.digest128()).expect("a string takes everything");
     text

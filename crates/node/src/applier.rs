@@ -85,12 +85,13 @@ impl Applier {
         committed: Instant,
     ) -> Result<&'e [Entry], ApplyError> {
         let before = self.machine.head().clone();
-        let applied = self.machine.apply(entries)?;
+        let applied = self.machine.apply(self.shared.scrub.until_marker(entries))?;
         self.shared.reached_level(applied.feature_level);
         let through = applied.head.index;
         let (entries, rest) =
             entries.split_at(entries.partition_point(|entry| entry.index <= through));
         let settled = self.shared.clock.now();
+        self.shared.scrub.applied(settled, entries, &self.machine);
         self.shared.metrics.record_applied(entries.len(), settled.since(committed));
         let marks = Marks { committed, settled, ..Marks::default() };
         let members = applied.members_changed || applied.head.membership != before.membership;

@@ -68,6 +68,23 @@ impl Handle {
         }
     }
 
+    /// A unique command without an effect, and a future that proposes it and waits until it is applied.
+    pub(crate) fn marker(
+        &self,
+        patience: Duration,
+    ) -> Result<(bytes::Bytes, impl Future<Output = Result<(), Refusal>>), Refusal> {
+        let open =
+            Open::begin(&self.shared, &self.shared.open_calls, self.shared.tuning.calls_max)?;
+        let command = self.encode(open.sequence, command::Op::AdvanceTime(Default::default()));
+        let kind = CallKind::Propose { command: command.clone(), cancellation: None };
+        Ok((command, async move {
+            match open.call(kind, Some(Deadline::now() + patience)).await? {
+                Settled::Outcome(_) => Ok(()),
+                Settled::Reply(reply) => Err(refused(reply)),
+            }
+        }))
+    }
+
     /// Waits until this node's state contains everything acknowledged before the call (ReadIndex).
     ///
     /// # Errors

@@ -15,8 +15,8 @@ use tokio::sync::{oneshot, watch};
 
 use crate::{
     Directory, Feed, Support, Tuning, capacity::Capacity, confirm::Confirmations, disk_space::Seen,
-    overflow::Overflow, pending::Pending, replica::Event, snapshot_space::SnapshotSpace,
-    stamps::Stamps,
+    overflow::Overflow, pending::Pending, replica::Event, scrub_state::ScrubState,
+    snapshot_space::SnapshotSpace, stamps::Stamps,
 };
 use quorate_host::Clock;
 use quorate_machine::{Delta, Head, View, store::Store};
@@ -81,6 +81,7 @@ pub(crate) struct Shared {
     pub(crate) pending: Pending,
     pub(crate) streamed: Capacity,
     pub(crate) stamps: Stamps,
+    pub(crate) scrub: ScrubState,
     pub(crate) clock: Clock,
     pub(crate) boot: u64,
     /// Its rows must be read through [`Shared::view`].
@@ -179,7 +180,8 @@ impl Shared {
     fn alarms(&self) -> impl Iterator<Item = Alarm> {
         let short = self.space.shortage().map(|_| Alarm::NoSpace);
         let ahead = self.log_time_ahead.load(Ordering::Relaxed).then_some(Alarm::LogTimeAhead);
-        short.into_iter().chain(ahead)
+        let differs = self.scrub.difference.load().is_some().then_some(Alarm::StateDiffers);
+        short.into_iter().chain(ahead).chain(differs)
     }
 
     /// The status of this node.
@@ -216,6 +218,7 @@ impl Shared {
             disk_free_bytes: self.space.free(),
             disk_min_free_bytes: self.min_free_disk.load(Ordering::Relaxed),
             catch_up_needs_bytes: self.space.catch_up_needs(),
+            state_difference: self.scrub.difference.load().as_deref().cloned().unwrap_or_default(),
             alarms: self.alarms().map(i32::from).collect(),
             clock: Some(self.clock.wall().to_timestamp()),
         }

@@ -15,6 +15,7 @@ mod overload;
 mod process;
 mod readers;
 mod record;
+mod scrub;
 mod settings;
 mod snapshots;
 mod sql;

@@ -30,6 +30,7 @@ use crate::{
     overload::Overload,
     process::Process,
     readers::Readers,
+    scrub::Scrub,
     settings::Settings,
     snapshots::Snapshots,
     sql::Sql,
@@ -87,6 +88,7 @@ pub(super) struct Inner {
     pub(super) reads_for_others: Counter,
     pub(super) snapshots: Snapshots,
     pub(super) discovery: Discovery,
+    pub(super) scrub: Scrub,
     pub(super) stored_log: StoredLog,
     /// Free, required, short.
     pub(super) disk: [Gauge; 3],
@@ -203,6 +205,7 @@ impl Metrics {
             reads_for_others: Counter::default(),
             snapshots: Snapshots::default(),
             discovery: Discovery::default(),
+            scrub: Scrub::default(),
             stored_log: StoredLog::default(),
             disk: Default::default(),
             levels: Levels::default(),
@@ -227,6 +230,7 @@ impl Metrics {
         inner.process.register_collector(Box::new(Process));
         inner.snapshots.register(&mut inner.registry);
         inner.stored_log.register(&mut inner.registry);
+        inner.scrub.register(&mut inner.registry);
         inner.discovery.register(&mut inner.registry);
         inner.levels.register(&mut inner.registry);
         inner.clocks.register(&mut inner.registry);

@@ -206,6 +206,12 @@ impl Metrics {
         self.inner.stored_log.failures.inc();
     }
 
+    /// Records the verdict of a scrub on this node's state.
+    pub fn record_scrub(&self, differs: bool) {
+        self.inner.scrub.verdicts.inc();
+        self.inner.scrub.differs.set(differs.into());
+    }
+
     /// Counts requests that this node forwarded to the leader.
     pub fn record_forwards(&self, requests: usize) {
         self.inner.forwards.inc_by(requests as u64);

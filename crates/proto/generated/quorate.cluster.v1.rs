@@ -73,6 +73,9 @@ pub struct NodeStatus {
     /// wait. The cluster accepts writes without it.
     #[prost(uint64, tag = "110")]
     pub catch_up_needs_bytes: u64,
+    /// With ALARM_STATE_DIFFERS: the difference and the next step, as text.
+    #[prost(string, tag = "100")]
+    pub state_difference: ::prost::alloc::string::String,
     /// The time of its wall clock.
     #[prost(message, optional, tag = "40")]
     pub clock: ::core::option::Option<::prost_types::Timestamp>,
@@ -461,6 +464,103 @@ impl ::prost::Name for StateHashResponse {
         "/quorate.cluster.v1.StateHashResponse".into()
     }
 }
+/// Compares the states of the members.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ScrubRequest {}
+impl ::prost::Name for ScrubRequest {
+    const NAME: &'static str = "ScrubRequest";
+    const PACKAGE: &'static str = "quorate.cluster.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.cluster.v1.ScrubRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.cluster.v1.ScrubRequest".into()
+    }
+}
+/// The response to a ScrubRequest.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ScrubResponse {
+    /// The revision at which the scrub began.
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+    /// The number of rows that were compared.
+    #[prost(uint64, tag = "2")]
+    pub rows: u64,
+    /// The members whose whole states are equal; empty if fewer than two could be compared to the end.
+    #[prost(uint64, repeated, tag = "3")]
+    pub equal_node_ids: ::prost::alloc::vec::Vec<u64>,
+    /// The first difference of each member that has one.
+    #[prost(message, repeated, tag = "4")]
+    pub differences: ::prost::alloc::vec::Vec<StateDifference>,
+    /// The members that were not compared to the end, which says nothing about their states.
+    #[prost(message, repeated, tag = "5")]
+    pub skipped: ::prost::alloc::vec::Vec<SkippedNode>,
+}
+impl ::prost::Name for ScrubResponse {
+    const NAME: &'static str = "ScrubResponse";
+    const PACKAGE: &'static str = "quorate.cluster.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.cluster.v1.ScrubResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.cluster.v1.ScrubResponse".into()
+    }
+}
+/// A row that is changed, missing or surplus on a member.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StateDifference {
+    /// The member.
+    #[prost(uint64, tag = "1")]
+    pub node_id: u64,
+    /// Whether a majority of the compared members agrees on another row. If not, all are reported.
+    #[prost(bool, tag = "2")]
+    pub outvoted: bool,
+    /// The revision that wrote the row; if the row has none, that at which the states were compared.
+    #[prost(uint64, tag = "3")]
+    pub revision: u64,
+    /// The user's key that the row belongs to, if any.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub key: ::prost::bytes::Bytes,
+    /// The position of the event that the row holds, if any.
+    #[prost(uint64, tag = "5")]
+    pub position: u64,
+    /// The key of the row in the store. Its format is internal.
+    #[prost(bytes = "bytes", tag = "6")]
+    pub row: ::prost::bytes::Bytes,
+    /// The difference and the next step, as text.
+    #[prost(string, tag = "7")]
+    pub message: ::prost::alloc::string::String,
+}
+impl ::prost::Name for StateDifference {
+    const NAME: &'static str = "StateDifference";
+    const PACKAGE: &'static str = "quorate.cluster.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.cluster.v1.StateDifference".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.cluster.v1.StateDifference".into()
+    }
+}
+/// A member that a scrub could not compare.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SkippedNode {
+    /// The member.
+    #[prost(uint64, tag = "1")]
+    pub node_id: u64,
+    /// The reason, as text.
+    #[prost(string, tag = "2")]
+    pub reason: ::prost::alloc::string::String,
+}
+impl ::prost::Name for SkippedNode {
+    const NAME: &'static str = "SkippedNode";
+    const PACKAGE: &'static str = "quorate.cluster.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.cluster.v1.SkippedNode".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.cluster.v1.SkippedNode".into()
+    }
+}
 /// Transfers leadership.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TransferLeadershipRequest {
@@ -748,6 +848,8 @@ pub enum Alarm {
     /// The node is the leader, and log time is more than 5 s ahead of the clocks of a quorum: it runs
     /// at half speed until the clocks have caught up, or until RepairTime.
     LogTimeAhead = 2,
+    /// A scrub found that the node's state differs from that of other members.
+    StateDiffers = 100,
 }
 impl Alarm {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -759,6 +861,7 @@ impl Alarm {
             Self::Unspecified => "ALARM_UNSPECIFIED",
             Self::NoSpace => "ALARM_NO_SPACE",
             Self::LogTimeAhead => "ALARM_LOG_TIME_AHEAD",
+            Self::StateDiffers => "ALARM_STATE_DIFFERS",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -767,6 +870,7 @@ impl Alarm {
             "ALARM_UNSPECIFIED" => Some(Self::Unspecified),
             "ALARM_NO_SPACE" => Some(Self::NoSpace),
             "ALARM_LOG_TIME_AHEAD" => Some(Self::LogTimeAhead),
+            "ALARM_STATE_DIFFERS" => Some(Self::StateDiffers),
             _ => None,
         }
     }
@@ -1130,6 +1234,30 @@ pub mod cluster_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
+        /// Compares the whole state of all members now, while writes continue, and sets or clears their
+        /// ALARM_STATE_DIFFERS. Reads at most 16 MiB/s and has no default deadline. A difference is part
+        /// of the response, not an error. Needs a quorum. Safe to repeat.
+        pub async fn scrub(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ScrubRequest>,
+        ) -> std::result::Result<tonic::Response<super::ScrubResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.cluster.v1.ClusterService/Scrub",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.cluster.v1.ClusterService", "Scrub"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Transfers leadership to another node and returns once that node is the leader.
         /// FAILED_PRECONDITION if the target is not a voter; ABORTED if it did not take over.
         pub async fn transfer_leadership(
@@ -1304,6 +1432,13 @@ pub mod cluster_service_server {
             tonic::Response<super::StateHashResponse>,
             tonic::Status,
         >;
+        /// Compares the whole state of all members now, while writes continue, and sets or clears their
+        /// ALARM_STATE_DIFFERS. Reads at most 16 MiB/s and has no default deadline. A difference is part
+        /// of the response, not an error. Needs a quorum. Safe to repeat.
+        async fn scrub(
+            &self,
+            request: tonic::Request<super::ScrubRequest>,
+        ) -> std::result::Result<tonic::Response<super::ScrubResponse>, tonic::Status>;
         /// Transfers leadership to another node and returns once that node is the leader.
         /// FAILED_PRECONDITION if the target is not a voter; ABORTED if it did not take over.
         async fn transfer_leadership(
@@ -1764,6 +1899,50 @@ pub mod cluster_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = StateHashSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.cluster.v1.ClusterService/Scrub" => {
+                    #[allow(non_camel_case_types)]
+                    struct ScrubSvc<T: ClusterService>(pub Arc<T>);
+                    impl<
+                        T: ClusterService,
+                    > tonic::server::UnaryService<super::ScrubRequest> for ScrubSvc<T> {
+                        type Response = super::ScrubResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ScrubRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ClusterService>::scrub(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ScrubSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -33,6 +33,106 @@ impl ::prost::Name for Identity {
         "/quorate.raft.v1.Identity".into()
     }
 }
+/// A step of the sender's scrub.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ScrubStepRequest {
+    /// The sender and the receiver.
+    #[prost(message, optional, tag = "1")]
+    pub identity: ::core::option::Option<Identity>,
+    /// The step; without one, the receiver releases the view that it keeps for the sender.
+    #[prost(oneof = "scrub_step_request::Step", tags = "2, 3, 4, 5")]
+    pub step: ::core::option::Option<scrub_step_request::Step>,
+}
+/// Nested message and enum types in `ScrubStepRequest`.
+pub mod scrub_step_request {
+    /// The step; without one, the receiver releases the view that it keeps for the sender.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Step {
+        /// Keep a view of the state right after the entry with this command, which is proposed next.
+        #[prost(bytes, tag = "2")]
+        Expect(::prost::bytes::Bytes),
+        /// Hash a block of that view's rows from this key on; empty for the first block.
+        #[prost(bytes, tag = "3")]
+        Hash(::prost::bytes::Bytes),
+        /// The same, and list the rows.
+        #[prost(bytes, tag = "4")]
+        List(::prost::bytes::Bytes),
+        /// Raise the alarm with this text, or clear it if the text is empty.
+        #[prost(string, tag = "5")]
+        Verdict(::prost::alloc::string::String),
+    }
+}
+impl ::prost::Name for ScrubStepRequest {
+    const NAME: &'static str = "ScrubStepRequest";
+    const PACKAGE: &'static str = "quorate.raft.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.raft.v1.ScrubStepRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.raft.v1.ScrubStepRequest".into()
+    }
+}
+/// A block of rows; empty for other steps.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ScrubStepResponse {
+    /// The log index of the view.
+    #[prost(uint64, tag = "1")]
+    pub index: u64,
+    /// The hash of the rows.
+    #[prost(string, tag = "2")]
+    pub hash: ::prost::alloc::string::String,
+    /// Where the next block begins; empty after the last one.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub next: ::prost::bytes::Bytes,
+    /// The number of rows.
+    #[prost(uint64, tag = "4")]
+    pub count: u64,
+    /// Their size in bytes, with an overhead for each.
+    #[prost(uint64, tag = "5")]
+    pub size_bytes: u64,
+    /// The rows, if they were requested.
+    #[prost(message, repeated, tag = "6")]
+    pub rows: ::prost::alloc::vec::Vec<ScrubbedRow>,
+}
+impl ::prost::Name for ScrubStepResponse {
+    const NAME: &'static str = "ScrubStepResponse";
+    const PACKAGE: &'static str = "quorate.raft.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.raft.v1.ScrubStepResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.raft.v1.ScrubStepResponse".into()
+    }
+}
+/// A row of the state.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ScrubbedRow {
+    /// Its key in the store.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub row: ::prost::bytes::Bytes,
+    /// The hash of its value.
+    #[prost(fixed64, tag = "2")]
+    pub hash: u64,
+    /// The revision that wrote it, or else that of the view.
+    #[prost(uint64, tag = "3")]
+    pub revision: u64,
+    /// The user's key that it belongs to, if any.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub key: ::prost::bytes::Bytes,
+    /// The position of the event that it holds, if any.
+    #[prost(uint64, tag = "5")]
+    pub position: u64,
+}
+impl ::prost::Name for ScrubbedRow {
+    const NAME: &'static str = "ScrubbedRow";
+    const PACKAGE: &'static str = "quorate.raft.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.raft.v1.ScrubbedRow".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.raft.v1.ScrubbedRow".into()
+    }
+}
 /// Requests a vote.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RequestVoteRequest {
@@ -1266,6 +1366,31 @@ pub mod raft_service_client {
                 .insert(GrpcMethod::new("quorate.raft.v1.RaftService", "Forward"));
             self.inner.streaming(req, path, codec).await
         }
+        /// Carries out one step of a scrub. Members that answer UNIMPLEMENTED are left out of it.
+        pub async fn scrub_step(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ScrubStepRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ScrubStepResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.raft.v1.RaftService/ScrubStep",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.raft.v1.RaftService", "ScrubStep"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Describes the answering node.
         pub async fn node_status(
             &mut self,
@@ -1418,6 +1543,14 @@ pub mod raft_service_server {
             &self,
             request: tonic::Request<tonic::Streaming<super::ForwardRequest>>,
         ) -> std::result::Result<tonic::Response<Self::ForwardStream>, tonic::Status>;
+        /// Carries out one step of a scrub. Members that answer UNIMPLEMENTED are left out of it.
+        async fn scrub_step(
+            &self,
+            request: tonic::Request<super::ScrubStepRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ScrubStepResponse>,
+            tonic::Status,
+        >;
         /// Describes the answering node.
         async fn node_status(
             &self,
@@ -1877,6 +2010,51 @@ pub mod raft_service_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.raft.v1.RaftService/ScrubStep" => {
+                    #[allow(non_camel_case_types)]
+                    struct ScrubStepSvc<T: RaftService>(pub Arc<T>);
+                    impl<
+                        T: RaftService,
+                    > tonic::server::UnaryService<super::ScrubStepRequest>
+                    for ScrubStepSvc<T> {
+                        type Response = super::ScrubStepResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ScrubStepRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as RaftService>::scrub_step(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ScrubStepSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

@@ -46,6 +46,12 @@ impl Unary for crate::cluster::v1::StateHashRequest {
         service: "quorate.cluster.v1.ClusterService", name: "StateHash", path: "/quorate.cluster.v1.ClusterService/StateHash",
     };
 }
+impl Unary for crate::cluster::v1::ScrubRequest {
+    type Response = crate::cluster::v1::ScrubResponse;
+    const METHOD: Method = Method {
+        service: "quorate.cluster.v1.ClusterService", name: "Scrub", path: "/quorate.cluster.v1.ClusterService/Scrub",
+    };
+}
 impl Unary for crate::cluster::v1::TransferLeadershipRequest {
     type Response = crate::cluster::v1::TransferLeadershipResponse;
     const METHOD: Method = Method {
@@ -344,6 +350,12 @@ impl Unary for crate::raft::v1::JoinRequest {
     type Response = crate::raft::v1::JoinResponse;
     const METHOD: Method = Method {
         service: "quorate.raft.v1.RaftService", name: "Join", path: "/quorate.raft.v1.RaftService/Join",
+    };
+}
+impl Unary for crate::raft::v1::ScrubStepRequest {
+    type Response = crate::raft::v1::ScrubStepResponse;
+    const METHOD: Method = Method {
+        service: "quorate.raft.v1.RaftService", name: "ScrubStep", path: "/quorate.raft.v1.RaftService/ScrubStep",
     };
 }
 impl Unary for crate::raft::v1::NodeStatusRequest {

@@ -172,7 +172,12 @@ impl Server {
             probe_targets: config.discovery.probe_targets,
             pool,
         };
-        Ok(Self::serve(bound, node, limits, config.slow_request))
+        let server = Self::serve(bound, node, limits, config.slow_request);
+        server.leaving.spawn(
+            "scrub",
+            handle.scrub_regularly(Arc::clone(&server.transport), config.scrub_interval),
+        );
+        Ok(server)
     }
 
     fn serve(bound: Bound, node: Opened, limits: Limits, slow_request: Duration) -> Self {

@@ -102,6 +102,8 @@ pub struct Config {
     /// Bytes of applied log to keep for followers that lag behind; at least 1 MiB. Beyond 24 MiB
     /// it is kept on disk, and only while a member needs it.
     pub retained_log_bytes: u64,
+    /// How often the members' states are compared; at least 1 s, or zero if this node starts no scrub.
+    pub scrub_interval: Duration,
     /// Requests that take at least this long are logged with the time of each stage; zero disables
     /// it.
     pub slow_request: Duration,
@@ -188,6 +190,7 @@ impl Default for Config {
             election_timeout_min: Duration::from_millis(300),
             election_timeout_max: Duration::from_millis(600),
             retained_log_bytes: 1 << 30,
+            scrub_interval: Duration::from_secs(24 * 3_600),
             slow_request: Duration::from_millis(500),
             otlp_endpoint: String::new(),
             snapshot_rate: 64 << 20,
@@ -235,6 +238,7 @@ pub struct ValidConfig {
     pub(crate) election_timeout_min: Duration,
     pub(crate) election_timeout_max: Duration,
     pub(crate) retained_log_bytes: u64,
+    pub(crate) scrub_interval: Duration,
     pub(crate) slow_request: Duration,
     pub(crate) otlp_endpoint: String,
     pub(crate) snapshot_rate: u64,
@@ -351,6 +355,7 @@ impl Config {
             election_timeout_min: self.election_timeout_min,
             election_timeout_max: self.election_timeout_max,
             retained_log_bytes: self.retained_log_bytes,
+            scrub_interval: self.scrub_interval,
             slow_request: self.slow_request,
             otlp_endpoint: self.otlp_endpoint,
             snapshot_rate: self.snapshot_rate,
@@ -385,6 +390,9 @@ impl Config {
         }
         if self.election_timeout_max <= self.election_timeout_min {
             return refuse("--election-timeout-max", "must be longer than --election-timeout-min");
+        }
+        if !self.scrub_interval.is_zero() && self.scrub_interval < Duration::from_secs(1) {
+            return refuse("--scrub-interval", "must be at least 1s, or 0 to disable it");
         }
         if self.retained_log_bytes < 1 << 20 {
             return refuse("--retained-log-bytes", "must be at least 1 MiB (1048576)");

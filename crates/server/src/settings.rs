@@ -84,6 +84,9 @@ pub struct Settings {
     /// [`Config::retained_log_bytes`]: a number of bytes, or a text such as `1GiB`.
     #[serde(deserialize_with = "bytes_text")]
     pub retained_log_bytes: Option<u64>,
+    /// [`Config::scrub_interval`], such as `24h`; `0` is off.
+    #[serde(deserialize_with = "duration_text")]
+    pub scrub_interval: Option<Duration>,
     /// [`Config::slow_request`], such as `500ms`; `0` is off.
     #[serde(deserialize_with = "duration_text")]
     pub slow_request: Option<Duration>,
@@ -163,7 +166,7 @@ impl Settings {
         first!(upper, lower; id, data_dir, listen, peer_listen, admin_listen, advertise,
             peer_advertise, zone, weight, bootstrap, initial_cluster, join, restore, insecure_listen, log_format,
             log_level, stop_on_stdin_close, heartbeat_interval, election_timeout_min,
-            election_timeout_max, retained_log_bytes, min_free_disk, snapshot_rate, slow_request,
+            election_timeout_max, retained_log_bytes, min_free_disk, snapshot_rate, slow_request, scrub_interval,
             otlp_endpoint, calls_max, overload_control, waits_max, streams_max, tls_cert, tls_key, tls_client_ca,
             peer_tls_cert, peer_tls_key, peer_tls_ca, peer_tls_name, connections_max, feature_level_max,
             peer_connections_max, streams_per_connection_max, message_bytes_max, header_bytes_max,
@@ -178,7 +181,7 @@ impl Settings {
         fill!(settings, defaults; id, data_dir, listen, peer_listen, admin_listen, advertise,
             peer_advertise, zone, weight, bootstrap, initial_cluster, join, restore, insecure_listen, log_format,
             log_level, stop_on_stdin_close, heartbeat_interval, election_timeout_min,
-            election_timeout_max, retained_log_bytes, min_free_disk, snapshot_rate, slow_request,
+            election_timeout_max, retained_log_bytes, min_free_disk, snapshot_rate, slow_request, scrub_interval,
             otlp_endpoint, calls_max, overload_control, waits_max, streams_max, tls_cert, tls_key, tls_client_ca,
             peer_tls_cert, peer_tls_key, peer_tls_ca, peer_tls_name, connections_max, feature_level_max,
             peer_connections_max, streams_per_connection_max, message_bytes_max, header_bytes_max,

@@ -112,6 +112,7 @@ fn timeouts_leave_room_for_heartbeats() {
     assert!(refusal(|c| c.heartbeat_interval = ms(1)).starts_with("--heartbeat-interval"));
     assert!(refusal(|c| c.heartbeat_interval = ms(101)).starts_with("--election-timeout-min"));
     assert!(refusal(|c| c.election_timeout_max = ms(300)).starts_with("--election-timeout-max"));
+    assert!(refusal(|c| c.scrub_interval = ms(1)).starts_with("--scrub-interval"));
     assert!(refusal(|c| c.retained_log_bytes = 0).starts_with("--retained-log-bytes"));
     assert!(refusal(|c| c.snapshot_rate = 1_000).starts_with("--snapshot-rate"));
     assert!(refusal(|c| c.zone = "z".repeat(257)).starts_with("--zone"));

@@ -12,16 +12,16 @@ use crate::services::{
     peer::PeerTransport,
 };
 use quorate_machine as machine;
-use quorate_node::{Peer, from_store_error, streaming::Updates};
+use quorate_node::{Peer, ScrubPeers, from_store_error, streaming::Updates};
 use quorate_proto::{
     cluster::v1::{
         AddMemberRequest, AddMemberResponse, ListMembersRequest, ListMembersResponse, MemberState,
         NodeStatus, PromoteMemberRequest, PromoteMemberResponse, RemoveMemberRequest,
         RemoveMemberResponse, RepairTimeRequest, RepairTimeResponse, ReplaceMemberRequest,
-        ReplaceMemberResponse, SaveSnapshotRequest, SaveSnapshotResponse, SetPriorityRequest,
-        SetPriorityResponse, StateHashRequest, StateHashResponse, StatusRequest, StatusResponse,
-        TransferLeadershipRequest, TransferLeadershipResponse,
-        cluster_service_server::ClusterService,
+        ReplaceMemberResponse, SaveSnapshotRequest, SaveSnapshotResponse, ScrubRequest,
+        ScrubResponse, SetPriorityRequest, SetPriorityResponse, StateHashRequest,
+        StateHashResponse, StatusRequest, StatusResponse, TransferLeadershipRequest,
+        TransferLeadershipResponse, cluster_service_server::ClusterService,
     },
     command::v1::{AdvanceTime, Reason, Refusal, command::Op},
     refusal,
@@ -116,7 +116,7 @@ impl<P: Peers> Cluster<P> {
 }
 
 #[tonic::async_trait]
-impl<P: Peers> ClusterService for Cluster<P> {
+impl<P: Peers + ScrubPeers> ClusterService for Cluster<P> {
     async fn status(
         &self,
         mut request: Request<StatusRequest>,
@@ -201,6 +201,11 @@ impl<P: Peers> ClusterService for Cluster<P> {
         let call = Call::of(&mut request);
         let op = Op::SetPriority(request.into_inner());
         expect_result!(self.context.change(op, &call).await?, SetPriority)
+    }
+
+    async fn scrub(&self, _: Request<ScrubRequest>) -> Result<Response<ScrubResponse>, Status> {
+        let report = self.context.node.scrub(&self.peers).await;
+        report.map(Response::new).map_err(|refusal| self.context.refused(refusal))
     }
 
     type SaveSnapshotStream = Updates<SaveSnapshotResponse>;

@@ -132,6 +132,7 @@ pub(crate) static METHODS: &[Rpc] = &[
     change("/quorate.cluster.v1.ClusterService/PromoteMember", Class::Sessions),
     change("/quorate.cluster.v1.ClusterService/SetPriority", Class::Sessions),
     read_here("/quorate.cluster.v1.ClusterService/StateHash", Class::Lists),
+    Rpc { completes: false, ..wait("/quorate.cluster.v1.ClusterService/Scrub", Class::Lists) },
     change("/quorate.cluster.v1.ClusterService/TransferLeadership", Class::Sessions),
     change("/quorate.cluster.v1.ClusterService/RepairTime", Class::Sessions),
     stream("/quorate.cluster.v1.ClusterService/SaveSnapshot", Class::Lists),

@@ -31,7 +31,7 @@ use crate::services::{
     sql::Sql,
 };
 use crate::sql::pool::Pool;
-use quorate_node::Handle;
+use quorate_node::{Handle, ScrubPeers};
 use quorate_proto::{
     cluster::v1::cluster_service_server::ClusterServiceServer,
     config::v1::config_service_server::ConfigServiceServer,
@@ -77,7 +77,7 @@ pub(crate) struct ServiceLimits {
 /// new calls; calls in flight complete. The lab service exists only if `lab` is set. Reads that
 /// this node cannot serve are forwarded to `peer_reads`, if set.
 #[must_use]
-pub(crate) fn client_side<P: Peers>(
+pub(crate) fn client_side<P: Peers + ScrubPeers>(
     node: Handle,
     peers: Arc<P>,
     drain: CancellationToken,

@@ -56,6 +56,10 @@ pub(super) trait Inbox: Send + Sync + 'static {
     fn forward_broken(&self, leader: NodeId);
     /// As [`Handle::status`].
     fn status(&self) -> NodeStatus;
+    /// The node, unless this is a recorder.
+    fn node(&self) -> Option<&Handle> {
+        None
+    }
     /// Binds a new disk to a member's id, through the log.
     ///
     /// # Errors
@@ -122,6 +126,10 @@ impl Inbox for NodeInbox {
 
     fn forward_broken(&self, leader: NodeId) {
         self.mailbox.forward_broken(leader);
+    }
+
+    fn node(&self) -> Option<&Handle> {
+        Some(&self.handle)
     }
 
     fn status(&self) -> NodeStatus {

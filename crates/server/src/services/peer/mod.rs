@@ -17,6 +17,7 @@ mod lab;
 mod lanes;
 mod link;
 mod members;
+mod scrub;
 mod serve_read;
 mod service;
 mod snapshot_chunks;

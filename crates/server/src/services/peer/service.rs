@@ -17,8 +17,9 @@ use quorate_proto::raft::v1::{
     AppendEntriesRequest, AppendEntriesResponse, ForwardRequest, ForwardResponse, HandshakeRequest,
     HandshakeResponse, Identity, InstallSnapshotRequest, InstallSnapshotResponse, JoinRequest,
     JoinResponse, NodeStatusRequest, NodeStatusResponse, RequestVoteRequest, RequestVoteResponse,
-    ServeReadRequest, ServeReadResponse, SummarizeStateRequest, SummarizeStateResponse,
-    TimeoutNowRequest, TimeoutNowResponse, raft_service_server::RaftService,
+    ScrubStepRequest, ScrubStepResponse, ServeReadRequest, ServeReadResponse,
+    SummarizeStateRequest, SummarizeStateResponse, TimeoutNowRequest, TimeoutNowResponse,
+    raft_service_server::RaftService,
 };
 use quorate_proto::status::from_refusal;
 use quorate_raft::Message;
@@ -272,6 +273,21 @@ impl RaftService for PeerService {
         let reader = inbound::forwards(shared, inbox, from, first, requests, sender);
         self.shared.tasks.spawn(reader);
         Ok(Response::new(Box::pin(Batches::new(answers).map(Ok))))
+    }
+
+    async fn scrub_step(
+        &self,
+        request: Request<ScrubStepRequest>,
+    ) -> Result<Response<ScrubStepResponse>, Status> {
+        let ScrubStepRequest { identity, step } = request.into_inner();
+        let from =
+            self.shared.directory.check(identity.as_ref()).map_err(Status::failed_precondition)?;
+        if self.shared.turns_away(from, Way::From) {
+            return Err(cut());
+        }
+        let inbox = self.inbox()?;
+        let node = inbox.node().ok_or_else(|| Status::unavailable("the node is not running"))?;
+        node.scrub_step(from, step).await.map(Response::new).map_err(Status::unavailable)
     }
 
     async fn node_status(
