@@ -74,7 +74,10 @@ async fn a_member_gets_a_snapshot_if_the_log_on_disk_is_damaged() {
     cluster.wait_until_ready().await;
     same_state(&cluster).await;
     assert_eq!(metric(&cluster, leader, "wal_read_failures_total"), 1);
-    assert_eq!(metric(&cluster, away, "snapshot_installed_total"), 1);
+    eventually("the snapshot to be counted", async || {
+        (metric(&cluster, away, "snapshot_installed_total") == 1).then_some(())
+    })
+    .await;
 }
 
 /// More is written during the snapshot than the log retains, so that without the log on disk each
