@@ -1,10 +1,10 @@
-//! Changes of members in the consensus core. `tests/scenarios/members/` has more, step by step.
+//! Who votes and who leads in the consensus core. `tests/scenarios/members/` has more.
 
 use quorate_raft::{Config, Entry, HardState, Membership, Payload, Restored};
 
 use crate::{
     disk::entry,
-    network::{Network, i, n, t},
+    network::{Network, i, ms, n, t},
 };
 
 #[test]
@@ -21,4 +21,24 @@ fn rule_31_a_promoted_learner_with_the_longest_log_learns_that_it_votes() {
     }));
     network.crash(1);
     assert_eq!(network.await_leader(), 4);
+}
+
+#[test]
+fn a_leader_with_a_slow_disk_hands_over_unless_the_others_are_as_slow() {
+    for (slow, stays) in [(1..=1, false), (1..=3, true)] {
+        let mut network = Network::new(3);
+        network.elect(1);
+        for _ in 0..3 {
+            assert_eq!(network.leader(), Some(1));
+            network.disk_stands.extend(slow.clone().map(n));
+            network.propose(1, "x");
+            network.run(ms(900));
+            // The leader's disk is always the last.
+            network.disk_stands.retain(|&id| id == n(1));
+            network.settle();
+            network.disk_stands.clear();
+            network.settle();
+        }
+        assert_eq!(network.leader() == Some(1), stays);
+    }
 }

@@ -162,6 +162,15 @@ impl Roster {
         }
         // A member without a vote has nothing to pass on but the vote that it was waiting for.
         let votes = old.state() == MemberState::Voter;
+        let voters = self.members().filter(|member| member.state() == MemberState::Voter).count();
+        if votes && voters <= 2 && *address == old.peer_address {
+            let message = format!(
+                "the quorum needs node {} until its successor has caught up: keep it running, and \
+                 give the successor another peer address",
+                old.node_id
+            );
+            return Err(conflict(old.node_id, message));
+        }
         if !votes {
             self.remove(old.node_id)?;
         }
@@ -195,6 +204,17 @@ impl Roster {
             ..known.unwrap_or_else(|| Member { node_id: request.node_id, ..Member::default() })
         };
         if is_new {
+            self.check_address_is_free(&member)?;
+            // The reserved address may be another name of the same host.
+            let reserved = self.members().find(|member| member.state() == MemberState::Reserved);
+            if let (Some(Member { node_id, peer_address, .. }), 0) = (reserved, request.node_id) {
+                let message = format!(
+                    "the id {node_id} is reserved for {peer_address}: start with --id {node_id} if that \
+                     is this node, otherwise with --id {}",
+                    self.unused_id()
+                );
+                return Err(conflict(*node_id, message));
+            }
             return self.insert(member);
         }
         let id = member.node_id;
@@ -205,6 +225,15 @@ impl Roster {
         *self.find_staying(id)? = member;
         Ok(id)
     }
+}
+
+fn check_peer_address(address: &str) -> Result<(), Refusal> {
+    check_address("peer_address", address)?;
+    let is_plain = address.chars().all(|c| c.is_ascii_alphanumeric() || ".-_:[]%".contains(c));
+    if !is_plain || address.starts_with("0.0.0.0:") || address.starts_with("[::]:") {
+        return Err(invalid(format!("`peer_address` is \"{address}\"; it must name one host")));
+    }
+    Ok(())
 }
 
 fn check_id(node_id: u64) -> Result<(), Refusal> {
@@ -223,7 +252,7 @@ impl Command for AddMemberRequest {
 
     fn check(&self) -> Result<(), Refusal> {
         check_new_id("node_id", self.node_id)?;
-        check_address("peer_address", &self.peer_address)
+        check_peer_address(&self.peer_address)
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
@@ -256,7 +285,7 @@ impl Command for ReplaceMemberRequest {
     fn check(&self) -> Result<(), Refusal> {
         check_id(self.node_id)?;
         if !self.peer_address.is_empty() {
-            check_address("peer_address", &self.peer_address)?;
+            check_peer_address(&self.peer_address)?;
         }
         check_new_id("new_node_id", self.new_node_id)
     }
@@ -309,7 +338,7 @@ impl Command for JoinRequest {
             return Err(invalid("`incarnation` must be a UUID"));
         }
         check_new_id("node_id", self.node_id)?;
-        check_address("peer_address", &self.peer_address)?;
+        check_peer_address(&self.peer_address)?;
         check_address("client_address", &self.client_address)
     }
 

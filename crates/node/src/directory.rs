@@ -220,7 +220,8 @@ impl Directory {
     }
 
     /// Whether a node was removed, and its time to finish its calls has ended.
-    fn has_left(&self, node: NodeId) -> bool {
+    #[must_use]
+    pub fn has_left(&self, node: NodeId) -> bool {
         let roster = self.roster.load();
         roster.is_removed(node) && !roster.membership().contains(node)
     }
@@ -267,20 +268,14 @@ impl Directory {
         self.changes.send_replace(());
     }
 
-    /// Records the address that a peer has named in a handshake. An address from the command line
-    /// stays, unless the peer has moved since it registered.
+    /// Records the address that a peer has named in a handshake. It replaces any other.
     pub fn heard_at(&self, node: NodeId, address: &str) {
         let mut sources = self.sources();
-        let (roster, peers) = (self.roster.load(), self.peers.load());
-        let registered = roster.get(node).map_or("", |member| &member.peer_address);
-        let known = peers.get(&node).map_or("", |peer| &peer.peer_address);
-        let listed = sources.get(&node) == Some(&Source::CommandLine) && !known.is_empty();
-        let moved = !registered.is_empty() && registered != address;
-        if address.is_empty() || self.has_left(node) || (listed && !moved) {
+        if address.is_empty() || self.has_left(node) {
             return;
         }
         sources.insert(node, Source::Handshake);
-        if known != address {
+        if self.peers.load().get(&node).is_none_or(|peer| peer.peer_address != address) {
             self.learn(node, |peer| address.clone_into(&mut peer.peer_address));
         }
     }

@@ -43,6 +43,12 @@ impl Reconciler {
         self.commits.push_back((now, commit));
     }
 
+    /// The roster has changed. From now on only members that have stored the change count as
+    /// healthy: one whose disk hangs still answers heartbeats.
+    pub(crate) fn roster_changed(&mut self) {
+        self.commits.clear();
+    }
+
     /// The next step of the leader `me`. The roster's membership must be in force and not joint.
     pub(crate) fn step(
         &mut self,

@@ -44,6 +44,7 @@ impl Raft {
         self.write.mark |=
             self.membership.is_joint() && self.log.memberships(before, index).next().is_some();
         let Role::Leader(leading) = &mut self.role else { return };
+        self.syncs.committed(index, self.now);
         let mut next = before.next();
         while next <= index {
             let bytes = self.log.get(next).map_or(0, cost_bytes);

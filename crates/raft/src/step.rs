@@ -251,6 +251,7 @@ impl Raft {
         }
         self.tally(ready);
         self.advance_commit(ready);
+        self.leave_slow_disk(ready);
     }
 
     fn on_applied(&mut self, index: LogIndex, ready: &mut Ready) {

@@ -1,10 +1,14 @@
 //! How long the disks of this member and of the others take to sync, as far as this member knows.
 
 use crate::{HardMark, LogMark};
-use quorate_types::{Duration, Instant};
+use quorate_types::{Duration, Instant, LogIndex};
 
 /// Slower syncs count as this long. At about this time the driver reports the disk as stalled.
 const SYNC_MAX: Duration = Duration::from_secs(2);
+/// A sync of this length is slow.
+const SYNC_SLOW: Duration = Duration::from_millis(250);
+/// A disk is outpaced if a quorum of the others is this many times as fast.
+const OUTPACED_BY: u32 = 4;
 /// How many syncs a vote takes at a voter: it may have to wait for the sync before it.
 pub(crate) const SYNCS_PER_VOTE: u32 = 2;
 
@@ -14,6 +18,12 @@ pub(crate) struct SyncTimes {
     /// The write that is being measured: its marks, and when it was handed out.
     timed: Option<(HardMark, LogMark, Instant)>,
     own: Duration,
+    /// How long the others took to commit the write that is being measured.
+    committed_after: Option<Duration>,
+    /// Whether the last sync was slow or has stalled.
+    pub(crate) slow: bool,
+    /// How many slow syncs in a row the others have outpaced.
+    pub(crate) outpaced: u32,
     /// When this member's vote became durable, until a leader is elected.
     pub(crate) voted: Option<Instant>,
     others: Duration,
@@ -31,12 +41,23 @@ impl SyncTimes {
         if let Some((_, _, began)) = done {
             let span = now.since(began).min(SYNC_MAX);
             self.own = span.max((span + self.own) / 2);
+            self.slow = span >= SYNC_SLOW;
+            let late =
+                self.committed_after.take().is_some_and(|others| others * OUTPACED_BY < span);
+            self.outpaced = if self.slow && late { self.outpaced + 1 } else { 0 };
+        }
+    }
+
+    /// This member leads, and has committed up to `index`.
+    pub(crate) fn committed(&mut self, index: LogIndex, now: Instant) {
+        if let Some((_, _, began)) = self.timed.filter(|(_, log, _)| log.index <= index) {
+            self.committed_after.get_or_insert(now.since(began));
         }
     }
 
     /// The disk stalled, so this measurement would not be typical.
     pub(crate) const fn stalled(&mut self) {
-        self.timed = None;
+        (self.timed, self.committed_after, self.slow) = (None, None, true);
     }
 
     /// The election in which this member voted has a winner.

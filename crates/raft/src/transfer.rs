@@ -12,7 +12,28 @@ use crate::{
 };
 use quorate_types::NodeId;
 
+/// A leader hands over after this many slow syncs in a row that the other members have outpaced.
+const OUTPACED_SYNCS_MAX: u32 = 3;
+
 impl Raft {
+    /// Whether this member's last sync took 250 ms or more.
+    #[must_use]
+    pub const fn last_sync_was_slow(&self) -> bool {
+        self.syncs.slow
+    }
+
+    /// A leader answers only after its own sync, so it hands over if its disk is much slower than
+    /// those of a quorum. If all disks are slow, it stays.
+    pub(crate) fn leave_slow_disk(&mut self, ready: &mut Ready) {
+        if self.syncs.outpaced >= OUTPACED_SYNCS_MAX
+            && let Some(target) = self.best_target(true)
+        {
+            self.syncs.outpaced = 0;
+            tracing::warn!(node = %self.config.id, "the log's disk is slow: transferring leadership");
+            self.begin_transfer(target, None, false, ready);
+        }
+    }
+
     /// Whether this follower's disk works, and it has all that its leader has reported as committed.
     #[must_use]
     pub fn is_fit_to_lead(&self) -> bool {

@@ -4,7 +4,7 @@
 //! Founders get their ports from the base port; nodes that joined keep those of their last start.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     fs,
     path::{Path, PathBuf},
 };
@@ -32,8 +32,9 @@ const REMOVED_FILE: &str = "removed";
 /// The time limit for listing the members.
 const LIST_LIMIT: Duration = Duration::from_secs(1);
 
-/// The data directories in a cluster's directory, by the ids of their nodes.
-fn directories(dir: &Path) -> BTreeMap<u64, PathBuf> {
+/// The data directories in a cluster's directory, with the ids of their nodes, in the order of
+/// their last starts.
+fn directories(dir: &Path) -> Vec<(u64, PathBuf)> {
     let names = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.file_name());
     let nodes = names.filter_map(|name| {
         // A copy such as `node-2.old` must never start.
@@ -41,7 +42,11 @@ fn directories(dir: &Path) -> BTreeMap<u64, PathBuf> {
         let path = dir.join(name);
         Some((Identity::read(&path).ok()??.node_id.value(), path))
     });
-    nodes.filter(|(id, _)| *id != 0).collect()
+    let mut nodes: Vec<_> = nodes.filter(|(id, _)| *id != 0).collect();
+    nodes.sort_by_cached_key(|(id, dir)| {
+        (fs::metadata(dir.join("addresses")).and_then(|it| it.modified()).ok(), *id)
+    });
+    nodes
 }
 
 fn removed(dir: &Path) -> BTreeSet<u64> {
@@ -52,7 +57,14 @@ fn removed(dir: &Path) -> BTreeSet<u64> {
 /// The nodes in the directory of an existing cluster, ordered by id.
 pub(super) fn current(dir: &Path, founders: &[NodeSpec]) -> Result<Vec<NodeSpec>, Error> {
     let (removed, mut specs) = (removed(dir), Vec::<NodeSpec>::new());
-    for (id, dir) in directories(dir).into_iter().filter(|(id, _)| !removed.contains(id)) {
+    let directories = directories(dir);
+    for (id, dir) in directories.iter().filter(|(id, _)| !removed.contains(id)).cloned() {
+        if let Some((_, copy)) = directories.iter().find(|other| other.0 == id && other.1 != dir) {
+            return Err(Error::new(
+                format!("{} and {} both have the data of node {id}", dir.display(), copy.display()),
+                "move the copy away: it may lack writes that the node has acknowledged",
+            ));
+        }
         let joined = || {
             Some(NodeSpec {
                 id,
@@ -68,6 +80,7 @@ pub(super) fn current(dir: &Path, founders: &[NodeSpec]) -> Result<Vec<NodeSpec>
         specs.retain(|earlier| earlier.addresses.peer != spec.addresses.peer);
         specs.push(spec);
     }
+    specs.sort_by_key(|spec| spec.id);
     if specs.is_empty() {
         return Err(Error::new(
             format!("no member has its data in {}", dir.display()),
@@ -123,8 +136,11 @@ impl Members {
     /// Asks the cluster, and records what has changed. Does nothing without a quorum. Cancel-safe.
     pub(super) async fn refresh(&mut self, place: &Place) {
         // Before the question, so that a node that joins meanwhile does not look removed.
-        let mut gone: BTreeSet<u64> =
-            directories(place.dir()).into_keys().chain(1..=self.founders).collect();
+        let mut gone: BTreeSet<u64> = directories(place.dir())
+            .into_iter()
+            .map(|(id, _)| id)
+            .chain(1..=self.founders)
+            .collect();
         let Ok(answer) = self.client.cluster().members(ListMembersRequest::default()).await else {
             return;
         };

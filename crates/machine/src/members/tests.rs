@@ -80,6 +80,11 @@ fn a_node_joins_once_under_the_id_that_is_reserved_for_its_address() {
     let mut h = founded(&[1]);
     h.apply(add(7, 70, true));
     assert_eq!(states(&h), [(1, Voter), (7, Reserved)]);
+    assert!(join(&mut h, 0, 71, 7).unwrap_err().contains("--id 7"));
+    assert!(h.refused(replace(1)).message.contains("another peer address"));
+    for address in ["0.0.0.0:1", "a,b:1", "$(id):1"] {
+        assert!(check_peer_address(address).is_err(), "{address}");
+    }
     for _attempt in 0..2 {
         assert_eq!(join(&mut h, 0, 70, 7), Ok(7));
         assert_eq!(join(&mut h, 0, 20, 2), Ok(2));
@@ -138,8 +143,7 @@ fn the_roster_is_bounded_and_no_id_returns() {
     assert_eq!(h.refused(add(2, 2, false)).reason(), Reason::MemberExists);
     (2..=9).for_each(|port| drop(h.apply(add(0, port, false))));
     assert!(h.refused(add(0, 10, false)).message.contains("9 voters"));
-    h.apply(replace(1));
-    (11..=32).for_each(|port| drop(h.apply(add(0, port, true))));
+    (10..=32).for_each(|port| drop(h.apply(add(0, port, true))));
     assert!(h.refused(add(0, 33, true)).message.contains("32 members"));
     assert!(h.refused(promote(states(&h)[31].0)).message.contains("9 voters"));
 }

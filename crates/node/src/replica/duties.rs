@@ -59,7 +59,7 @@ impl Replica {
         } else if self.applier_moved_at.after(APPLIER_STALL) <= now {
             self.applier_moved_at = now;
             tracing::warn!("the state machine stalled: transferring leadership");
-            let ticket = self.ticket(Route::Nobody);
+            let ticket = self.ticket(Route::Own);
             self.step(now, Input::Transfer { ticket, target: None }, jobs);
         }
     }
@@ -141,7 +141,7 @@ impl Replica {
         jobs: &mut Jobs,
     ) {
         let command = Command { version: 1, origin: None, op: Some(op) };
-        let ticket = self.ticket(Route::Nobody);
+        let ticket = self.ticket(Route::Own);
         let commands = vec![(ticket, command.encode_to_vec().into())];
         let expected_term = Some(self.status.term);
         self.step(now, Input::Propose { time, expected_term, commands }, jobs);

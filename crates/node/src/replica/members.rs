@@ -12,7 +12,7 @@ use crate::{
 use quorate_machine::Roster;
 use quorate_proto::{
     cluster::v1::MemberState,
-    command::v1::{RetireMembers, command::Op},
+    command::v1::{AdvanceTime, RetireMembers, command::Op},
 };
 use quorate_raft::Input;
 use quorate_types::{Duration, Instant, LogTime};
@@ -32,6 +32,7 @@ impl Replica {
     pub(super) fn on_roster(&mut self, roster: Arc<Roster>) {
         if roster != self.members.roster {
             self.members.attempts = 0;
+            self.members.reconciler.roster_changed();
         }
         self.members.roster = roster;
     }
@@ -74,7 +75,7 @@ impl Replica {
                     "this node is being removed: transferring leadership"
                 );
                 members.due = now.after(HAND_OVER_RETRY);
-                let ticket = self.ticket(Route::Nobody);
+                let ticket = self.ticket(Route::Own);
                 self.step(now, Input::Transfer { ticket, target: Some(target) }, jobs);
             }
             None => {}
@@ -102,6 +103,10 @@ impl Replica {
             members.attempts = 0;
         } else if !leads && now.since(since) >= PREFERRED_AFTER * (1 << members.attempts) {
             members.steady = (term, now);
+            if self.raft.last_sync_was_slow() {
+                // In an idle cluster, only a write shows whether the disk has recovered.
+                return self.call_own(now, Op::AdvanceTime(AdvanceTime {}));
+            }
             members.attempts = DOUBLINGS_MAX.min(members.attempts + 1);
             tracing::info!("this node has a higher priority than the leader: asking to lead");
             let sequence = self.calls.internal_sequence();

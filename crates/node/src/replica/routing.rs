@@ -297,7 +297,7 @@ impl Replica {
                 self.confirmed_renewals.push_back((index, *whose, session));
                 self.renew_confirmed(now, jobs);
             }
-            (ReadOutcome::Ready { .. }, Route::Nobody) => {}
+            (ReadOutcome::Ready { .. }, Route::Own) => {}
         }
     }
 
@@ -345,7 +345,7 @@ impl Replica {
                 Route::Remote { .. } => {
                     answer_to(jobs, &route, answer::Result::TransferredTo(leader.value()));
                 }
-                Route::Renewal { .. } | Route::Nobody => {}
+                Route::Renewal { .. } | Route::Own => {}
             },
             TransferOutcome::NotLeader { .. } => self.reroute_after_leader_loss(now, route, jobs),
             TransferOutcome::NotAVoter => {
@@ -392,7 +392,7 @@ impl Replica {
                 answer_to(jobs, &route, answer::Result::Refusal(refusal));
             }
             Route::Renewal { whose, .. } => self.refuse(*whose, refusal, jobs),
-            Route::Nobody => {}
+            Route::Own => {}
         }
     }
 

@@ -68,7 +68,7 @@ pub(super) enum Route {
     /// A renewal, with its origin.
     Renewal { session: SessionId, whose: Box<Self> },
     /// One of the leader's own commands; no caller waits for it.
-    Nobody,
+    Own,
 }
 
 impl Route {
@@ -77,7 +77,7 @@ impl Route {
         match self {
             Self::Renewal { whose, .. } => whose.is_internal(),
             Self::Local { sequence } | Self::Remote { sequence, .. } => is_internal(*sequence),
-            Self::Nobody => false,
+            Self::Own => false,
         }
     }
 }

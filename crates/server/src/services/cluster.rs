@@ -96,12 +96,26 @@ impl<P: Peers> Cluster<P> {
         if leaving.is_empty() || rest.is_empty() {
             return Ok(());
         }
-        let me = self.context.node.directory().node_id;
-        let others = rest.iter().copied().map(NodeId::new).filter(|id| *id != me);
-        let others: Vec<_> = others.map(|id| (id, Peer::default())).collect();
-        let answers = ask(&self.peers, others.into_iter(), call.deadline).await;
-        let silent: Vec<u64> =
-            answers.iter().filter(|it| !it.reachable).map(|it| it.node_id).collect();
+        // A node whose disk hangs still responds, so each must apply a new entry.
+        self.context.change(Op::AdvanceTime(AdvanceTime {}), call).await?;
+        let index = self
+            .context
+            .view(true, call)
+            .await?
+            .head()
+            .map_err(|error| from_store_error(&error))?
+            .index;
+        let me = self.context.node.directory().node_id.value();
+        let mut silent: Vec<u64> = rest.iter().copied().filter(|id| *id != me).collect();
+        let until = Instant::now() + 2 * PATIENCE;
+        while silent.len() * 2 >= rest.len() && Instant::now() < until {
+            tokio::time::sleep_until(Instant::now() + PATIENCE / 20).await;
+            let others: Vec<_> =
+                silent.iter().map(|id| (NodeId::new(*id), Peer::default())).collect();
+            let answers = ask(&self.peers, others.into_iter(), call.deadline).await;
+            let behind = answers.iter().filter(|it| it.applied_index < index.value());
+            silent = behind.map(|it| it.node_id).collect();
+        }
         let Some(first) = silent.iter().min().filter(|_| silent.len() * 2 >= rest.len()) else {
             return Ok(());
         };

@@ -13,17 +13,12 @@ use quorate_types::{ClusterId, NodeId};
 /// The metadata key of the mark. Its value is the id of the cluster.
 const REMOVED_METADATA: &str = "quorate-removed-from";
 
-fn has_left(directory: &Directory, node: NodeId) -> bool {
-    let roster = directory.roster();
-    roster.is_removed(node) && !roster.membership().contains(node)
-}
-
 /// Refuses a former member, whichever node it meant to reach: it may know only outdated addresses.
 pub(super) fn refuse_removed(directory: &Directory, caller: &Identity) -> Result<(), Status> {
     let from = NodeId::new(caller.from_node);
     let cluster =
         directory.cluster_id().filter(|ours| ClusterId::parse(&caller.cluster_id) == Some(*ours));
-    let Some(cluster) = cluster.filter(|_| has_left(directory, from)) else { return Ok(()) };
+    let Some(cluster) = cluster.filter(|_| directory.has_left(from)) else { return Ok(()) };
     let mut refusal = Status::failed_precondition(format!("node {from} was removed"));
     let value = cluster.to_string().parse().expect("a UUID is plain ASCII");
     refusal.metadata_mut().insert(REMOVED_METADATA, value);
@@ -47,7 +42,7 @@ pub(super) async fn until_left<T>(
     let (mut reader, mut changes) = (pin!(reader), directory.watch());
     select! {
         () = &mut reader => return,
-        _ = changes.wait_for(|()| sender.is_some_and(|node| has_left(&directory, node))) => {}
+        _ = changes.wait_for(|()| sender.is_some_and(|node| directory.has_left(node))) => {}
     }
     // A peer that reads no answers loses its connection anyway.
     let _ = answers.try_send(Err(Status::unavailable("the sender was removed")));

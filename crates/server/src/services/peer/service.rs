@@ -237,7 +237,10 @@ impl RaftService for PeerService {
         if !kept || self.shared.turns_away(from, Way::From) {
             return Err(cut());
         }
-        directory.heard_at(from, &request.peer_address);
+        // Programs of level 5 name the address that they listen on, such as 0.0.0.0.
+        if request.levels.is_some() {
+            directory.heard_at(from, &request.peer_address);
+        }
         inbox.announced(from, support);
         self.shared.meet(&identity).map_err(Status::unavailable)?;
         learn_client_address(&self.shared, from, &request.client_address);

@@ -417,7 +417,7 @@ async fn a_stranger_is_answered_truthfully_and_changes_nothing() {
     let mut client = client(connect(&one.address.to_string(), None).await.unwrap());
     let foreign = Identity { cluster_id: cluster_id(2).to_string(), ..identity_of_two() };
     let wiped = Identity { incarnation: disk(22).to_string(), ..identity_of_two() };
-    let unknown = Identity { from_node: 9, ..identity_of_two() };
+    let unknown = Identity { from_node: 9, cluster_id: String::new(), ..identity_of_two() };
     for identity in [None, Some(foreign), Some(wiped), Some(unknown)] {
         let candidate_id = identity.as_ref().map_or(0, |identity| identity.from_node);
         let vote = RequestVoteRequest {
