@@ -57,7 +57,7 @@ pub enum Command {
     Events(events::EventsCommand),
     /// Query event streams with SQL, in a shell or from a file
     Sql(sql::SqlArgs),
-    /// Transfer leadership, compare the nodes' state, take backups
+    /// Add, remove and replace members; compare their states; take backups
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
     /// Measure a cluster's throughput and latency

@@ -204,7 +204,9 @@ fn hint_of(error: &client::Error) -> Option<String> {
             "check whether the change took effect before you retry; a longer --timeout may help"
         }
         (_, Code::DeadlineExceeded) => "see `quorate status`, or increase --timeout",
-        (_, Code::Unimplemented) => "the node runs an older or newer version than this program",
+        (_, Code::Unimplemented) => {
+            "the node runs an older or newer version than this program; choose another with --endpoints"
+        }
         _ => return None,
     };
     Some(hint.to_owned())

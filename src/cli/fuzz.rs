@@ -96,16 +96,15 @@ fn fuzz_every_message() {
     let make = |rng: &mut quorate_types::Rng| {
         let name = rng.below(names.len() as u64) as usize;
         let good = fuzz::message(&names[name], rng);
-        let mut input = vec![name as u8];
+        let mut input = (name as u16).to_be_bytes().to_vec();
         input.extend(fuzz::mutate(&[good], rng));
         input
     };
-    assert!(names.len() < 256, "{}", names.len());
     let target = Target::new("every message", 2_000).allocating(1_024, 1 << 20);
     target.made(make, |input, _| {
-        let name = &names[usize::from(input[0])];
+        let name = &names[usize::from(u16::from_be_bytes([input[0], input[1]]))];
         let descriptor = fuzz::pool().get_message_by_name(name).expect("it is listed");
-        let Ok(message) = DynamicMessage::decode(descriptor.clone(), &input[1..]) else { return };
+        let Ok(message) = DynamicMessage::decode(descriptor.clone(), &input[2..]) else { return };
         let Ok(text) = serde_json::to_string(&message) else { return };
         let mut input = serde_json::Deserializer::from_str(&text);
         let _ = DynamicMessage::deserialize(descriptor, &mut input);

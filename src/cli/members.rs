@@ -251,7 +251,7 @@ fn how_to_start(context: &Context, new: Option<&Member>, list: &ListMembersRespo
         flags.extend(files.flags().map(|(flag, file)| (flag, file.display().to_string())));
     }
     let more =
-        if context.up_dir.is_some() { "" } else { ", adding the other nodes' settings for TLS" };
+        if context.up_dir.is_some() { "" } else { " and the other nodes' settings, for example" };
     say(&format!("{}; start it with an empty directory{more}:", sentence(&new)));
     let program = std::env::args().next().unwrap_or_else(|| "quorate".to_owned());
     let flags: Vec<_> =

@@ -117,6 +117,15 @@ async fn an_altered_event_is_blamed_on_its_node_only_by_a_majority() {
         report.differences.iter().map(|one| (one.node_id, one.position, one.outvoted)).collect();
     assert_eq!((found, report.equal_node_ids), (vec![(1, 2, true)], vec![2, 3]));
     assert_eq!([1, 2, 3].map(|id| metric(&cluster, id, "scrub_state_differs")), [1, 0, 0]);
+    let file = cluster.data_dir(1).with_extension("qrb").display().to_string();
+    let (code, text) = run(&cluster, &["--timeout=1s", "cluster", "snapshot", "save", &file]);
+    assert!(code != Some(0) && text.contains("use another node"), "{text}");
+
+    // Each of two damaged nodes is a witness against the other.
+    alter(&mut cluster, 2, EVENTS, ("first", "worst")).await;
+    let report = scrub(&cluster, 3).await;
+    let found: Vec<_> = report.differences.iter().map(|one| (one.node_id, one.outvoted)).collect();
+    assert_eq!(found, [(2, true), (1, true)]);
 }
 
 #[tokio::test]

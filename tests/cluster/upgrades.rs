@@ -189,6 +189,12 @@ async fn a_held_level_is_released_without_a_restart() {
     cluster.client_at(1).kv().set("a", "1").await.expect("written");
     assert_eq!(status(&cluster, 1).await.feature_level, BASE_LEVEL);
     let file = cluster.data_dir(1).with_file_name("settings.toml");
-    fs::write(file, format!("[node]\n{CALM}")).expect("it is writable");
+    fs::write(&file, format!("[node]\n{CALM}")).expect("it is writable");
+    let ignored =
+        async || (1..=3).all(|id| cluster.log(id).contains("needs a restart")).then_some(());
+    eventually("the missing line to be noticed", ignored).await;
+    assert_eq!(status(&cluster, 1).await.feature_level, BASE_LEVEL);
+    fs::write(file, format!("[node]\n{CALM}feature_level_max = {FEATURE_LEVEL}"))
+        .expect("it is writable");
     raised(&cluster).await;
 }

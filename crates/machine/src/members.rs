@@ -204,10 +204,10 @@ impl Roster {
             ..known.unwrap_or_else(|| Member { node_id: request.node_id, ..Member::default() })
         };
         if is_new {
-            self.check_address_is_free(&member)?;
             // The reserved address may be another name of the same host.
             let reserved = self.members().find(|member| member.state() == MemberState::Reserved);
             if let (Some(Member { node_id, peer_address, .. }), 0) = (reserved, request.node_id) {
+                self.check_address_is_free(&member)?;
                 let message = format!(
                     "the id {node_id} is reserved for {peer_address}: start with --id {node_id} if that \
                      is this node, otherwise with --id {}",

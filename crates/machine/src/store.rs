@@ -66,3 +66,11 @@ pub struct Batch {
     /// Each key's new value; `None` deletes it.
     pub rows: Vec<(Bytes, Option<Bytes>)>,
 }
+
+impl StoreError {
+    /// Whether the message reports damaged data, as opposed to a failed operation.
+    #[must_use]
+    pub fn is_corruption(&self) -> bool {
+        ["corrupt: ", "DB corrupted"].iter().any(|mark| self.0.contains(mark))
+    }
+}

@@ -74,6 +74,10 @@ pub(crate) struct Shortages {
     pub(crate) is_level: bool,
     /// The bytes of entries that it has accepted while it was short and behind.
     pub(crate) caught_up_bytes: usize,
+    /// How much of its reserve it may use until the next check of the disk.
+    pub(crate) reserve_bytes: u64,
+    /// Whether it has used its reserve to catch up during this shortage.
+    pub(crate) uses_reserve: bool,
 }
 
 impl Shortages {
@@ -100,6 +104,8 @@ impl Shortages {
 #[derive(Debug, Default)]
 pub(crate) struct Seen {
     free: AtomicU64,
+    /// The free space in the state's file, if the last check measured it.
+    pub(crate) reusable: AtomicU64,
     shortage: ArcSwapOption<Shortage>,
     /// Whether the node is catching up or has no vote.
     catching_up: AtomicBool,
@@ -171,6 +177,11 @@ pub(crate) struct Guard {
 impl Guard {
     pub(crate) const fn new(node: NodeId, needed: u64) -> Self {
         Self { node, needed, short: false, reusable: None }
+    }
+
+    /// The free space in the state's file, or 0 if the last check did not need it.
+    pub(crate) fn reusable(&self) -> u64 {
+        self.reusable.map_or(0, |(_, bytes)| bytes)
     }
 
     /// Evaluates the current free space. `ask` measures the free space in the state's file; it is

@@ -70,7 +70,17 @@ fn verify(
     if !matches!(verified, Ok(_) | Err(SnapshotError::BaseChanged)) {
         shared.wants_full_snapshot.store(true, Relaxed);
     }
+    check_space(shared, std::fs::metadata(&offer.file)?.len())?;
     Ok(verified?)
+}
+
+/// Checks that `bytes` still fit. The space was only estimated, and other programs use the disk too.
+fn check_space(shared: &Shared, bytes: u64) -> Result<(), Failure> {
+    let needed = bytes + shared.min_free_disk.load(Relaxed) / 4;
+    if free_bytes(shared.data.path()).is_ok_and(|free| free < needed) {
+        return Err(format!("less than {needed} bytes of disk space are left").into());
+    }
+    Ok(())
 }
 
 fn load(shared: &Shared, chunks: &ChunkFile) -> Result<(Head, NewState), Failure> {
@@ -78,11 +88,7 @@ fn load(shared: &Shared, chunks: &ChunkFile) -> Result<(Head, NewState), Failure
     reached(Step::Begun);
     let mut loader = SnapshotLoader::new(store.as_ref());
     for number in 0..chunks.count() {
-        // The space was only estimated, and other programs use the disk too.
-        let reserve = shared.min_free_disk.load(Relaxed) / 2;
-        if free_bytes(shared.data.path()).is_ok_and(|free| free < reserve) {
-            return Err(format!("less than {reserve} bytes of disk space are left").into());
-        }
+        check_space(shared, 0)?;
         loader.feed(&chunks.read(number)?)?;
         reached(Step::Loading);
     }

@@ -86,7 +86,7 @@ impl Levels {
                 None => format!("start node {node}, which does not answer"),
                 Some(own) if own.supported < level => format!("upgrade node {node}"),
                 Some(own) if own.allowed < level => {
-                    format!("remove --feature-level-max from node {node}")
+                    format!("raise feature_level_max on node {node}")
                 }
                 Some(_) => return None,
             };

@@ -20,7 +20,7 @@ use crate::{Handle, scrub_state::Pin};
 use quorate_host as host;
 use quorate_machine::{Head, View, skip_newer_rows};
 use quorate_proto::{
-    cluster::v1::{ScrubResponse, SkippedNode},
+    cluster::v1::{ScrubResponse, SkippedNode, StateDifference},
     command::v1::{Reason, Refusal},
     raft::v1::{ScrubStepResponse, scrub_step_request::Step},
     refusal,
@@ -52,7 +52,7 @@ pub trait ScrubPeers: Send + Sync + 'static {
 }
 
 impl Handle {
-    /// Runs a scrub whenever none has read this node's state for `interval`, unless that is zero.
+    /// Runs a scrub whenever none has judged this node's state for `interval`, unless that is zero.
     pub async fn scrub_regularly(self, peers: Arc<impl ScrubPeers>, interval: Duration) {
         if interval.is_zero() {
             return;
@@ -61,12 +61,17 @@ impl Handle {
         let offset = (self.shared.boot % 1_000) as f64 / 2_000.0;
         loop {
             sleep(interval.min(CHECK_INTERVAL).mul_f64(1.0 + offset)).await;
-            let last = self.shared.scrub.read_at.load_full();
-            if last.is_none_or(|last| self.shared.clock.now().since(*last) >= interval)
+            let (state, now) = (&self.shared.scrub, self.shared.clock.now());
+            let idle = state
+                .read_at
+                .load()
+                .as_deref()
+                .is_none_or(|at| now.since(*at) >= interval.min(4 * PATIENCE));
+            if idle
+                && state.judged_at.load_full().is_none_or(|at| now.since(*at) >= interval)
                 && let Err(refusal) = self.scrub(&peers).await
             {
                 tracing::warn!(reason = refusal.message, "scrub failed");
-                self.shared.scrub.read_at.store(None);
             }
         }
     }
@@ -80,7 +85,9 @@ impl Handle {
         self.read_barrier(Some(Instant::now() + PATIENCE)).await?;
         let began = self.view().head().map_err(|error| interrupted(&error.0))?;
         let report = ScrubResponse { revision: began.revision.value(), ..Default::default() };
-        let mut scrub = Scrub { node: self, peers, members: began.membership.members(), report };
+        let mut members = began.membership.members();
+        members.retain(|&member| !self.directory().is_removed(member));
+        let mut scrub = Scrub { node: self, peers, members, witnesses: BTreeSet::new(), report };
         let result = scrub.run(&began).await;
         scrub.send(began.membership.members(), None).await;
         result.map(|()| scrub.report)
@@ -108,20 +115,34 @@ impl Handle {
                 let (index, view) = self.pinned(from).await?;
                 state.read_at.store(Some(Arc::new(now)));
                 let block = host::blocking(move || view.scrub_block(&start, list)).await;
-                let block =
-                    block.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
+                let block = block.map_err(|error| error.to_string())?.map_err(|error| {
+                    if !error.is_corruption() {
+                        return error.to_string();
+                    }
+                    // A failed checksum needs no majority.
+                    let me = self.directory().node_id;
+                    let message = format!(
+                        "the state of node {me} is damaged ({error}): stop it and run `quorate cluster replace {me}`"
+                    );
+                    self.record_verdict(message.clone());
+                    message
+                })?;
                 return Ok(ScrubStepResponse { index: index.value(), ..block });
             }
-            Some(Step::Verdict(difference)) => {
-                let differs = !difference.is_empty();
-                if differs {
-                    tracing::error!(%difference, "this node's state differs");
-                }
-                self.shared.metrics.record_scrub(differs);
-                state.difference.store(differs.then(|| Arc::new(difference)));
-            }
+            Some(Step::Verdict(difference)) => self.record_verdict(difference),
         }
         Ok(ScrubStepResponse::default())
+    }
+
+    /// Raises the alarm, or clears it if `difference` is empty.
+    fn record_verdict(&self, difference: String) {
+        let (state, differs) = (&self.shared.scrub, !difference.is_empty());
+        if differs {
+            tracing::error!(%difference, "this node's state differs");
+        }
+        self.shared.metrics.record_scrub(differs);
+        state.difference.store(differs.then(|| Arc::new(difference)));
+        state.judged_at.store(Some(Arc::new(self.shared.clock.now())));
     }
 
     async fn pinned(&self, from: NodeId) -> Result<(LogIndex, View), &'static str> {
@@ -142,6 +163,8 @@ struct Scrub<'a, P> {
     peers: &'a Arc<P>,
     /// The members that have been equal so far.
     members: BTreeSet<NodeId>,
+    /// The members that differed in an earlier row.
+    witnesses: BTreeSet<NodeId>,
     report: ScrubResponse,
 }
 
@@ -179,7 +202,7 @@ impl<P: ScrubPeers> Scrub<'_, P> {
         let me = self.node.directory().node_id;
         let (marker, propose) = self.node.marker(PATIENCE)?;
         // This node needs the index even if it is no longer compared.
-        self.send([me].into(), Some(Step::Expect(marker.clone()))).await;
+        self.send(&self.witnesses | &[me].into(), Some(Step::Expect(marker.clone()))).await;
         self.ask(Step::Expect(marker), LogIndex::ZERO).await;
         propose.await?;
         let (_, view) = self.node.pinned(me).await.map_err(interrupted)?;
@@ -195,16 +218,42 @@ impl<P: ScrubPeers> Scrub<'_, P> {
         while let found = first_difference(&blocks)
             && !found.is_empty()
         {
-            for difference in found {
+            for difference in self.break_tie(found, index).await {
                 let odd = NodeId::new(difference.node_id);
                 tracing::error!(difference = %difference.message, "scrub found a difference");
                 self.send([odd].into(), Some(Step::Verdict(difference.message.clone()))).await;
                 self.report.differences.push(difference);
                 self.members.remove(&odd);
                 blocks.remove(&odd);
+                self.witnesses.insert(odd);
             }
         }
         blocks.into_values().nth(1)
+    }
+
+    /// Without a majority for a row, members that differ in other rows vote on it too.
+    async fn break_tie(
+        &self,
+        found: Vec<StateDifference>,
+        index: LogIndex,
+    ) -> Vec<StateDifference> {
+        if found[0].outvoted || self.witnesses.is_empty() {
+            return found;
+        }
+        let (row, mut blocks) = (&found[0].row, Blocks::new());
+        for (id, answer) in
+            self.send(&self.members | &self.witnesses, Some(Step::List(row.clone()))).await
+        {
+            if let Ok(mut block) = answer
+                && block.index == index.value()
+            {
+                block.rows.retain(|listed| listed.row == row);
+                blocks.insert(id, block);
+            }
+        }
+        let mut decided = first_difference(&blocks);
+        decided.retain(|it| it.outvoted && self.members.contains(&NodeId::new(it.node_id)));
+        if decided.is_empty() { found } else { decided }
     }
 
     /// The answers of the members at an index; the other members are skipped from now on.

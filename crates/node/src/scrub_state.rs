@@ -37,6 +37,8 @@ pub(crate) struct ScrubState {
     pub(crate) difference: ArcSwapOption<String>,
     /// When a scrub last read this node's state.
     pub(crate) read_at: ArcSwapOption<Instant>,
+    /// When a scrub last found it equal or different.
+    pub(crate) judged_at: ArcSwapOption<Instant>,
     /// Held while this node runs a scrub.
     pub(crate) running: Mutex<()>,
 }

@@ -17,8 +17,8 @@ const LIST: &str = "crates/machine/levels.txt";
 const SOURCES: [&str; 3] = ["proto/src/lib.rs", "machine/src", "sql/src/engine/graph.rs"];
 
 /// Tests, and code that applying an entry never runs.
-const EXEMPT: [&str; 8] =
-    ["test", "late.rs", "fuzz", "model", "format", "snapshot", "delta", "level"];
+const EXEMPT: [&str; 9] =
+    ["scrub", "test", "late.rs", "fuzz", "model", "format", "snapshot", "delta", "level"];
 
 /// The lines of level 5, whose release had no list to compare with.
 const LEVEL_5_DIGEST: u64 = 621_383_174_294_803_519;

@@ -87,9 +87,11 @@ impl Reloader {
         // The new log level decides whether the other changes are logged.
         pairs.sort_by_key(|(_, new)| new.name != "log_level");
         for (used, new) in pairs {
+            // A raise cannot be undone, so a missing line or an empty file must not cause one.
+            let releases_level = new.name == "feature_level_max" && config.feature_level_max == 0;
             if used.value == new.value {
                 *used = new;
-            } else if let Some(set) = setter(&new.name) {
+            } else if let Some(set) = setter(&new.name).filter(|_| !releases_level) {
                 set(server, &config);
                 tracing::info!(setting = new.name, value = new.value, "setting changed");
                 *used = new;

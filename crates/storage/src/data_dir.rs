@@ -288,7 +288,7 @@ impl DataDir {
     /// # Errors
     /// If it is corrupt or of an unknown version, or if the disk fails.
     pub fn open_state(&self) -> Result<Arc<dyn Store>, Error> {
-        let store = RedbStore::open(&self.inner.state(STATE_FILE))?;
+        let store = RedbStore::open(&self.inner.state(STATE_FILE)).map_err(with_advice)?;
         // The log is cut behind the state in this file, so the file's name must survive a power
         // loss too.
         self.sync_state_directory()?;
@@ -299,7 +299,7 @@ impl DataDir {
             let delta = Delta::open(ChunkFile::open(&file)?).map_err(damaged)?;
             // The store may have been lost or replaced since the snapshot was verified.
             delta.verify_result(store.snapshot()).map_err(damaged)?;
-            delta.merge(&store, || {})?;
+            delta.merge(&store, || {}).map_err(unmerged)?;
             self.remove_delta()?;
         }
         Ok(Arc::new(store))
@@ -327,7 +327,7 @@ impl DataDir {
         self.sync_state_directory()?;
         reached(Step::Switched);
         switched();
-        delta.merge(store, || reached(Step::Merging))?;
+        delta.merge(store, || reached(Step::Merging)).map_err(unmerged)?;
         reached(Step::Merged);
         self.remove_delta()
     }
@@ -490,6 +490,17 @@ fn lock(path: &Path) -> Result<Lock, Error> {
     let pid = format!("{}\n", std::process::id());
     lock.0.set_len(0).and_then(|()| lock.0.write_all(pid.as_bytes())).map_err(io)?;
     Ok(lock)
+}
+
+fn with_advice(error: StoreError) -> StoreError {
+    if error.is_corruption() { StoreError(format!("{}; {LOST_MEMBER}", error.0)) } else { error }
+}
+
+fn unmerged(StoreError(error): StoreError) -> StoreError {
+    StoreError(format!(
+        "{error}; the next start completes the snapshot, and needs twice the size of state/delta \
+         as free space: never delete that file"
+    ))
 }
 
 fn remove(path: &Path) -> io::Result<()> {

@@ -7,7 +7,8 @@
 //! Rejected commands were not proposed.
 //!
 //! A learner, or a member that is catching up, does not stop the cluster. It protects its disk by
-//! accepting no entries until it has space (decision 25).
+//! accepting no entries until it has space. A voter first uses three quarters of its reserve, because
+//! a quorum may need it, and the entries may free space (decision 25).
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -29,14 +30,18 @@ use quorate_types::{Instant, NodeId};
 /// a restart in a cluster whose disks are all short.
 const SHORT_CATCH_UP_BYTES: usize = 1 << 20;
 
+/// The disk space that a byte of an entry may take: in the log, and in pages that are half full.
+const SPACE_FACTOR: u64 = 4;
+
 impl Replica {
     fn votes(&self) -> bool {
         self.status.membership.is_voter(self.config.raft.id)
     }
 
-    /// Whether this node lacks committed entries or has no vote.
+    /// Whether this node lacks committed entries, has no vote, or is still short after catching up.
     pub(crate) fn is_catching_up(&self) -> bool {
-        self.status.role != RoleKind::Leader && !(self.shortages.is_level && self.votes())
+        let is_level = self.shortages.is_level && !self.shortages.uses_reserve;
+        self.status.role != RoleKind::Leader && !(is_level && self.votes())
     }
 
     /// Whether a message is passed to the core. Entries for which there is no space are removed.
@@ -53,9 +58,15 @@ impl Replica {
             self.shortages.caught_up_bytes = 0;
             return true;
         }
+        let new = append.entries.iter().filter(|entry| follows && entry.index > last);
+        let bytes: usize = new.map(|entry| entry.payload.len()).sum();
         if self.votes() && self.shortages.caught_up_bytes < SHORT_CATCH_UP_BYTES {
-            let new = append.entries.iter().filter(|entry| follows && entry.index > last);
-            self.shortages.caught_up_bytes += new.map(|entry| entry.payload.len()).sum::<usize>();
+            self.shortages.caught_up_bytes += bytes;
+            return true;
+        }
+        let left = self.shortages.reserve_bytes.checked_sub(bytes as u64 * SPACE_FACTOR);
+        if let Some(left) = left.filter(|left| *left > 0 && self.votes()) {
+            (self.shortages.reserve_bytes, self.shortages.uses_reserve) = (left, true);
             return true;
         }
         // A rejection would make the leader send the entries again at once. Without one, its window
@@ -84,6 +95,8 @@ impl Replica {
     /// The disk guard has checked this node's disk.
     pub(super) fn on_disk_space(&mut self, own: Option<Shortage>, jobs: &mut Jobs) {
         self.shortages.own = own;
+        self.shortages.uses_reserve &= own.is_some();
+        self.shortages.reserve_bytes = own.map_or(0, |own| own.free.saturating_sub(own.needed / 4));
         let Some(leader) = self.status.leader else { return };
         if self.status.role == RoleKind::Leader {
             return;

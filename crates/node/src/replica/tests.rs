@@ -510,3 +510,28 @@ fn a_node_that_falls_silent_holds_up_nobody_and_a_new_leader_is_told() {
     world.pass_for(Duration::from_secs(6));
     assert!(!refused(&mut world, next), "its word has run out");
 }
+
+#[test]
+fn a_voter_catches_up_in_its_reserve_without_stopping_writes_and_keeps_the_last_quarter() {
+    for (free, catches_up) in [(200 << 20, true), (64 << 20, false)] {
+        let mut world = World::keeping(64 << 20);
+        let leader = world.wait_for_leader();
+        let [short, _] = world.others(leader);
+        let write = |world: &mut World, op| {
+            let written = world.propose(leader, op);
+            assert!(matches!(world.outcome(leader, written), outcome::Result::Put(_)));
+        };
+        world.crash(short);
+        for _ in 0..12 {
+            write(&mut world, quorate_machine::testing::put("a", &"x".repeat(500_000)));
+        }
+        world.restart(short, false);
+        let shortage = Shortage { node: short, free, reusable: 0, needed: 256 << 20 };
+        for _ in 0..3 {
+            world.tell(short, Event::Space(Some(shortage)));
+            world.pass_for(Duration::from_secs(1));
+            write(&mut world, put("b", "1"));
+        }
+        assert_eq!(world.value(short, "b").is_some(), catches_up);
+    }
+}

@@ -64,6 +64,11 @@ impl Saves {
             let words = "this node already streams two snapshots; retry later or use another node";
             from_refusal(refusal(Reason::Overloaded, words).with("limit", SAVES_MAX))
         })?;
+        let difference = context.node.status().state_difference;
+        if !difference.is_empty() && !request.stale {
+            let words = format!("use another node for the backup, because {difference}");
+            return Err(from_refusal(refusal(Reason::NoQuorum, words)));
+        }
         let view = context.view(request.stale, &call).await?;
         let header = header(&view)?;
         let produce = move |queue| stream(view, header, queue, place);

@@ -7,8 +7,8 @@
 use crate::{
     Broken,
     plan::{
-        CONTENDERS_FROM, DELTAS_FROM, DOCUMENTS_FROM, MEMBERS_FROM, PROBES_FROM, QUERIES_FROM,
-        SMALL_LIMITS_FROM, STORED_LOG_FROM, UPGRADES_FROM, draw,
+        CONTENDERS_FROM, DELTAS_FROM, DOCUMENTS_FROM, Fault, MEMBERS_FROM, PROBES_FROM,
+        QUERIES_FROM, SMALL_LIMITS_FROM, STORED_LOG_FROM, UPGRADES_FROM, draw,
     },
     run,
 };
@@ -92,7 +92,6 @@ planted! {
     a_recycled_segment_that_is_read_as_new: RecycledSegmentReadAsNew within 12 by ["disk-opens", "durable-is-kept"];
     a_renewal_without_a_quorum: RenewalWithoutQuorum within 12 by ["renewal-by-leader", "session-lives", "session-lost", "session-ended"];
     a_position_ahead_of_its_view: PositionAheadOfView within 12 by ["projection-replay"];
-    a_batch_that_drops_a_report: BatchDropsSpace within 80 by ["forwards-are-whole"];
     an_expiry_that_overtakes_a_renewal: ExpiryOvertakesRenewal within 30 by ["renewed-in-time", "session-lives", "session-lost", "session-ended"];
     voters_that_the_command_line_names: VotersFromCommandLine within 12 by ["members-from-the-log", "votes-are-durable", "committed-is-durable"];
     a_snapshot_that_keeps_the_old_suffix: SnapshotKeepsSuffix within 80 by ["panic, terms never go back along the log", "log-matching", "committed-never-changes"];
@@ -345,4 +344,11 @@ fn reads_from_disk_hold_where_nothing_is_planted() {
         read += report.counts.events.get("entries read from disk").unwrap_or(&0);
     }
     assert!(read > 0);
+}
+
+#[test]
+fn a_batch_that_drops_a_report() {
+    let is_short =
+        |seed| draw(seed).faults.iter().any(|it| matches!(it.fault, Fault::Short { .. }));
+    finds_among(Planted::BatchDropsSpace, 0, 1_000, &["forwards-are-whole"], is_short);
 }

@@ -42,7 +42,7 @@ fn the_level_rises_only_when_no_member_is_old_held_or_silent() {
     announce(&mut world, other, None.into());
     assert!(refusal_at(&mut world, one).ends_with(&format!("level 5: upgrade node {other}")));
     announce(&mut world, other, Support::held_at(BASE_LEVEL));
-    assert!(refusal_at(&mut world, leader).ends_with(&format!("-max from node {other}")));
+    assert!(refusal_at(&mut world, leader).ends_with(&format!("_max on node {other}")));
     announce(&mut world, other, Support::held_at(0));
     world.tell(leader, Event::Disconnected { peer: other });
     world.pass_for(Duration::from_secs(2));

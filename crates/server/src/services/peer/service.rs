@@ -167,7 +167,13 @@ impl RaftService for PeerService {
         &self,
         request: Request<SummarizeStateRequest>,
     ) -> Result<Response<SummarizeStateResponse>, Status> {
-        let summary = snapshot_in::summarize(&self.shared, self.inbox()?, request.into_inner());
+        let inbox = self.inbox()?;
+        // After a restart, the state changes until the log is applied. The sender asks again.
+        let status = inbox.status();
+        if status.applied_index < status.commit_index {
+            return Err(Status::unavailable("the node still applies its own log"));
+        }
+        let summary = snapshot_in::summarize(&self.shared, inbox, request.into_inner());
         summary.await.map(Response::new)
     }
 
