@@ -36,7 +36,6 @@ pub(crate) fn run(shared: &Arc<Shared>, stop: &Receiver<()>) {
                 shared.try_send(Event::LogHeadroom(signed(free) - signed(reserved)));
                 let ask = || reusable(shared);
                 let shortage = guard.look(shared.clock.now(), free, ask);
-                shared.space.reusable.store(guard.reusable(), Relaxed);
                 tell(shared, free, shortage);
                 needs = report_catch_up(shared, free, needs);
             }

@@ -104,8 +104,6 @@ impl Shortages {
 #[derive(Debug, Default)]
 pub(crate) struct Seen {
     free: AtomicU64,
-    /// The free space in the state's file, if the last check measured it.
-    pub(crate) reusable: AtomicU64,
     shortage: ArcSwapOption<Shortage>,
     /// Whether the node is catching up or has no vote.
     catching_up: AtomicBool,
@@ -177,11 +175,6 @@ pub(crate) struct Guard {
 impl Guard {
     pub(crate) const fn new(node: NodeId, needed: u64) -> Self {
         Self { node, needed, short: false, reusable: None }
-    }
-
-    /// The free space in the state's file, or 0 if the last check did not need it.
-    pub(crate) fn reusable(&self) -> u64 {
-        self.reusable.map_or(0, |(_, bytes)| bytes)
     }
 
     /// Evaluates the current free space. `ask` measures the free space in the state's file; it is

@@ -153,10 +153,7 @@ impl Mailbox {
         let shared = &self.shared;
         let (now, free) = (shared.clock.now(), free_bytes(shared.data.path()).unwrap_or(u64::MAX));
         let mut space = shared.snapshot_space.lock().unwrap_or_else(PoisonError::into_inner);
-        // As for the guard, free pages in the state's file count for three quarters of the reserve.
-        let reserve = shared.min_free_disk.load(Relaxed);
-        let reserve = reserve - shared.space.reusable.load(Relaxed).min(reserve / 4 * 3);
-        let admitted = space.admit(now, size, free, reserve);
+        let admitted = space.admit(now, size, free, shared.min_free_disk.load(Relaxed));
         shared.space.snapshot_needs.store(space.needed(now), Relaxed);
         admitted
     }
