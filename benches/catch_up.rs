@@ -143,7 +143,7 @@ async fn level(cluster: &Cluster, node: u64, other: u64) -> u64 {
         if goal.is_some() && applied(node).await >= goal {
             return peak;
         }
-        assert!(began.elapsed() < LIMIT, "node {node} did not catch up:\n{}", cluster.log(node));
+        assert!(began.elapsed() < LIMIT, "node {node} did not catch up");
     }
 }
 

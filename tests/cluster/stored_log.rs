@@ -2,7 +2,13 @@
 
 use std::{fs::OpenOptions, os::unix::fs::FileExt as _};
 
-use quorate::testing::Cluster;
+use quorate::{
+    pb::{
+        cluster::v1::TransferLeadershipRequest,
+        kv::v1::{PutRequest, kv_service_client::KvServiceClient},
+    },
+    testing::Cluster,
+};
 
 use crate::{CALM, PROGRAM, eventually, failover::same_state, page};
 
@@ -104,4 +110,43 @@ async fn one_snapshot_is_enough_under_writes_that_are_faster_than_it() {
     same_state(&cluster).await;
     assert_eq!(metric(&cluster, away, "snapshot_installed_total"), 1);
     assert!(metric(&cluster, leader, "wal_read_bytes_total") > 3 << 20);
+}
+
+#[tokio::test]
+async fn a_snapshot_outlasts_its_leader_while_the_member_sends_writers_away() {
+    let settings = "retained_log_bytes = 1048576\nsnapshot_rate = 1048576\n";
+    let (mut cluster, leader, away) = missing(48, settings).await;
+    let mut writers = tokio::task::JoinSet::new();
+    for kv in vec![cluster.client_at(leader).kv(); 11] {
+        writers.spawn(async move {
+            for _ in 0..100 {
+                kv.set("small", "x").await.expect("written");
+            }
+        });
+    }
+    writers.join_all().await;
+    cluster.restart(away).await;
+    let url = format!("http://{}", cluster.endpoint(away));
+    let mut kv =
+        eventually("it to listen", async || KvServiceClient::connect(url.clone()).await.ok()).await;
+    let put = PutRequest { key: "refused".into(), ..Default::default() };
+    let refused = kv.put(put).await.expect_err("it could answer only after the snapshot");
+    assert!(refused.message().contains("far behind"), "{refused}");
+    eventually("the snapshot to begin", async || {
+        (metric(&cluster, away, "snapshot_received_chunks_total") > 0).then_some(())
+    })
+    .await;
+    assert!(page(cluster.admin_address(away), "/readyz").unwrap().1.contains("not caught up"));
+
+    // More than the next leader would keep for itself, before and after it takes over.
+    let next = away % 3 + 1;
+    write(&cluster, leader, 20).await;
+    let transfer = TransferLeadershipRequest { target_id: next };
+    cluster.client_at(leader).cluster().transfer_leadership(transfer).await.expect("it leads");
+    write(&cluster, next, 20).await;
+    cluster.wait_until_ready().await;
+    same_state(&cluster).await;
+    assert_eq!(metric(&cluster, away, "snapshot_installed_total"), 1);
+    assert_eq!(metric(&cluster, next, "snapshot_sent_chunks_total"), 0);
+    assert!(cluster.client_at(away).kv().get("refused").await.expect("read").is_none());
 }

@@ -78,7 +78,12 @@ pub(crate) fn matched(term: u64, index: u64) -> Message {
 }
 
 pub(crate) fn heartbeat(term: u64, commit: u64) -> Message {
-    Message::Heartbeat(Heartbeat { term: t(term), commit: i(commit), round: 0 })
+    Message::Heartbeat(Heartbeat {
+        term: t(term),
+        commit: i(commit),
+        round: 0,
+        ..Default::default()
+    })
 }
 
 pub(crate) fn heartbeat_response(term: u64, round: u64) -> Message {

@@ -202,7 +202,7 @@ impl Applier {
                 Box::new(quorate_machine::SnapshotWriter::new(Arc::clone(&reader)))
             }),
         };
-        tracing::info!(peer = send.to.value(), index = head.index.value(), "sending a snapshot");
+        tracing::debug!(peer = send.to.value(), index = head.index.value(), "sending a snapshot");
         self.transport.send_snapshot(send.to, GroupId::SYSTEM, source);
         Ok(())
     }

@@ -7,6 +7,7 @@ use std::{
     collections::VecDeque,
     sync::{
         Arc, PoisonError,
+        atomic::Ordering::Relaxed,
         mpsc::{Receiver, RecvTimeoutError, Sender},
     },
 };
@@ -196,7 +197,16 @@ impl Driver {
         }
         *self.shared.status.lock().unwrap_or_else(PoisonError::into_inner) =
             self.replica.status().clone();
-        if jobs.role_changed {
+        let is_far = self.replica.is_far_behind();
+        let was_far = self.shared.is_far_behind.swap(is_far, Relaxed);
+        match (was_far, is_far) {
+            (false, true) => {
+                tracing::info!("far behind the leader: sending clients to other nodes")
+            }
+            (true, false) => tracing::info!("caught up with the leader"),
+            _ => {}
+        }
+        if jobs.role_changed || was_far != is_far {
             self.publish_status();
         }
     }

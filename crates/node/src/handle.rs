@@ -215,6 +215,13 @@ impl Handle {
         self.shared.standing()
     }
 
+    /// Whether this follower lacks more than 1,000 entries and two seconds of the log. It then
+    /// refuses commands with `NOT_LEADER`. [`Handle::watch_status`] notifies of a change.
+    #[must_use]
+    pub fn is_far_behind(&self) -> bool {
+        self.shared.is_far_behind.load(Ordering::Relaxed)
+    }
+
     /// The status of this node, with notifications when role, leader or term change.
     #[must_use]
     pub fn watch_status(&self) -> watch::Receiver<NodeStatus> {

@@ -63,7 +63,7 @@ fn verify(
     chunks: ChunkFile,
     offer: &SnapshotOffer,
 ) -> Result<(Head, NewState), Failure> {
-    let verified = Delta::open(chunks).and_then(|delta| {
+    let verified = Delta::open(chunks).and_then(|mut delta| {
         let head = delta.verify(Arc::clone(shared.view().reader()))?;
         Ok((head, NewState::Changes(delta, offer.file.clone())))
     });

@@ -23,6 +23,7 @@ pub(crate) mod founding;
 mod fuzz;
 mod handle;
 mod install;
+mod lag;
 mod lessor;
 mod levels;
 mod log_clock;
@@ -54,6 +55,7 @@ pub use error::{Error, RestoreError};
 pub use feed::{Feed, FeedHead, Published};
 pub use founding::MembersError;
 pub use handle::Handle;
+pub use lag::LAG_ENTRIES_MAX;
 pub use levels::Support;
 pub use proposal::Proposal;
 pub use scrub::ScrubPeers;
@@ -62,6 +64,3 @@ pub use start::{NodeOptions, Running, start};
 pub use store_status::from_store_error;
 pub use transport::{Mailbox, SnapshotChunks, SnapshotOffer, SnapshotSource, Transport};
 pub use tuning::Tuning;
-
-/// With more committed entries to apply than this, a node should not serve clients.
-pub const LAG_ENTRIES_MAX: u64 = 1_000;

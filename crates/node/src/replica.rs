@@ -22,6 +22,7 @@ use std::collections::{BTreeMap, VecDeque};
 use crate::{
     calls::{Calls, Patience},
     disk_space::Shortages,
+    lag::Lag,
     lessor::Lessor,
     levels::Levels,
     log_clock::LogClock,
@@ -83,6 +84,8 @@ impl Replica {
             retry_at: Instant::FAR,
             shortages: Shortages::default(),
             leaving: Leaving::default(),
+            lag: Lag::default(),
+            is_far_behind: false,
             members: Members { roster: recovered.roster, ..Members::default() },
             applier_moved_at: now,
             woken_at: now,
@@ -103,6 +106,11 @@ impl Replica {
     /// The approximate size of the entries that are only on disk, in bytes.
     pub(crate) fn stored_log_bytes(&self) -> u64 {
         self.stored.as_ref().map_or(0, StoredLog::bytes)
+    }
+
+    /// Whether this follower sends writers to other nodes until it has caught up.
+    pub(crate) const fn is_far_behind(&self) -> bool {
+        self.is_far_behind
     }
 
     /// The number of this node's open calls.

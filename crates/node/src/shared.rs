@@ -90,6 +90,8 @@ pub(crate) struct Shared {
     pub(crate) merging: RwLock<Option<Delta>>,
     /// Set from the failure of an incremental snapshot until the next installation.
     pub(crate) wants_full_snapshot: AtomicBool,
+    /// Whether this follower sends writers to other nodes until it has caught up.
+    pub(crate) is_far_behind: AtomicBool,
     pub(crate) snapshot_space: Mutex<SnapshotSpace>,
     pub(crate) driver: SyncSender<DriverInput>,
     pub(crate) overflow: Overflow<DriverInput>,

@@ -181,6 +181,7 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
         store: ArcSwap::from_pointee(Arc::clone(machine.store())),
         merging: Default::default(),
         wants_full_snapshot: AtomicBool::new(false),
+        is_far_behind: AtomicBool::new(false),
         snapshot_space: Mutex::default(),
         driver,
         overflow: Overflow::default(),

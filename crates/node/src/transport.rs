@@ -116,11 +116,9 @@ impl Mailbox {
         self.shared.send_or_spill(Event::Disconnected { peer });
     }
 
-    /// The transfer of a snapshot has ended.
+    /// The transfer of a snapshot has ended. `installed` is the index that the member has now, or
+    /// is receiving from another node.
     pub fn snapshot_sent(&self, peer: NodeId, installed: Option<LogIndex>) {
-        if installed.is_some() {
-            self.shared.metrics.record_snapshot_sent();
-        }
         self.shared.send_or_spill(Event::SnapshotSent { peer, installed });
     }
 

@@ -334,6 +334,18 @@ pub struct AppendEntriesRequest {
     /// Whether this is a heartbeat: `prev_log_index` is then not checked.
     #[prost(bool, tag = "10")]
     pub heartbeat: bool,
+    /// In a heartbeat: the leader's commit index, even if the receiver lacks that entry; 0 if unknown.
+    #[prost(uint64, tag = "11")]
+    pub group_commit: u64,
+    /// In a heartbeat: the first entry that an absent member needs; 0 if there is none.
+    #[prost(uint64, tag = "12")]
+    pub needed_by_absent: u64,
+    /// The same for a member that acknowledges entries.
+    #[prost(uint64, tag = "13")]
+    pub needed_by_catching_up: u64,
+    /// The same for a member that receives a snapshot.
+    #[prost(uint64, tag = "14")]
+    pub needed_after_snapshot: u64,
 }
 impl ::prost::Name for AppendEntriesRequest {
     const NAME: &'static str = "AppendEntriesRequest";
@@ -478,6 +490,9 @@ pub struct InstallSnapshotResponse {
     /// With `no_space`: whether the receiver requests a head with `size_bytes`.
     #[prost(bool, tag = "111")]
     pub wants_size: bool,
+    /// If it was refused because another snapshot is in progress: the last index of that one.
+    #[prost(uint64, tag = "112")]
+    pub receiving_index: u64,
 }
 impl ::prost::Name for InstallSnapshotResponse {
     const NAME: &'static str = "InstallSnapshotResponse";

@@ -4,6 +4,12 @@ use crate::{Membership, Raft, Ready, log::cost_bytes, quorum, state::Role};
 use quorate_types::{LogIndex, Planted, planted};
 
 impl Raft {
+    /// The highest index that is known to be committed, even if this member's log ends before it.
+    #[must_use]
+    pub fn group_commit(&self) -> LogIndex {
+        self.group_commit.max(self.hard.commit)
+    }
+
     /// Commits what a quorum has made durable. Only an entry of the leader's own term is committed
     /// by counting; earlier ones are committed with it (Raft §5.4.2). The leader's own disk counts
     /// like any other (rule 14).

@@ -32,8 +32,8 @@ mod transfer;
 pub use config::{Config, ConfigError, Restored, Stored};
 pub use entry::{Entry, HardMark, HardState, LogMark, LogStart, Membership, Payload};
 pub use message::{
-    AppendRequest, AppendResponse, AppendResult, Heartbeat, HeartbeatResponse, Message, TimeoutNow,
-    VoteRequest, VoteResponse,
+    AppendRequest, AppendResponse, AppendResult, Heartbeat, HeartbeatResponse, Message, Needed,
+    TimeoutNow, VoteRequest, VoteResponse,
 };
 pub use peers::Peer;
 pub use ready::{

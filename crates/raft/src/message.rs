@@ -113,7 +113,7 @@ pub enum AppendResult {
 }
 
 /// A heartbeat. It needs no log check, so it never waits for the disk.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Heartbeat {
     /// The leader's term.
     pub term: Term,
@@ -121,6 +121,21 @@ pub struct Heartbeat {
     pub commit: LogIndex,
     /// The round that the answer confirms.
     pub round: u64,
+    /// The commit index without that limit. It only shows how far the follower is behind.
+    pub group_commit: LogIndex,
+    /// The entries that the follower should keep, because it may lead next.
+    pub needed: Needed,
+}
+
+/// The first entry that any member needs, for each [`Need`](crate::Need); zero if there is none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Needed {
+    /// By members that make no progress.
+    pub by_absent: LogIndex,
+    /// By members that acknowledge entries.
+    pub by_catching_up: LogIndex,
+    /// By members that receive a snapshot.
+    pub after_snapshot: LogIndex,
 }
 
 /// Answers a [`Heartbeat`].

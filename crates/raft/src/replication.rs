@@ -202,18 +202,21 @@ impl Raft {
     /// Sends a heartbeat of the current round to every member.
     pub(crate) fn send_heartbeats(&self, ready: &mut Ready) {
         let Role::Leader(leading) = &self.role else { return };
+        let (group_commit, needed) = (self.hard.commit, self.first_needed());
         for (&to, progress) in &leading.progress {
             let mut commit = self.hard.commit.min(progress.matched);
             if planted(Planted::HeartbeatCommitsBlindly) {
                 commit = self.hard.commit;
             }
-            let heartbeat = Heartbeat { term: self.hard.term, commit, round: self.round };
+            let heartbeat =
+                Heartbeat { term: self.hard.term, commit, round: self.round, group_commit, needed };
             ready.messages.push((to, Message::Heartbeat(heartbeat)));
         }
     }
 
     pub(crate) fn on_heartbeat(&mut self, from: NodeId, heartbeat: &Heartbeat, ready: &mut Ready) {
         if self.hear_leader(from, heartbeat.term, ready) {
+            (self.group_commit, self.needed) = (heartbeat.group_commit, heartbeat.needed);
             // The leader limited the commit index to what this member has acknowledged.
             let is_known = self.accepted.leader_term == heartbeat.term;
             let mut known = if is_known { self.accepted.index } else { LogIndex::ZERO };
@@ -251,7 +254,7 @@ impl Raft {
         if ready.diverged.is_some() {
             return;
         }
-        self.lags = true;
+        (self.lags, self.group_commit) = (true, commit);
         let Some(last) = self.accept(prev_index, prev_term, entries) else {
             let result = self.conflict_at(prev_index);
             ready.messages.push((from, answer(term, result)));

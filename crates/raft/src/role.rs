@@ -58,6 +58,9 @@ impl Raft {
         leader: Option<NodeId>,
         ready: &mut Ready,
     ) {
+        if self.is_leader() {
+            self.needed = self.first_needed();
+        }
         assert!(term >= self.hard.term, "terms never go back");
         match leader {
             Some(_) => self.syncs.elected(self.now),

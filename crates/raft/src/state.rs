@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::{
-    Config, Entry, HardMark, HardState, LogMark, LogStart, Membership, Ticket, backlog::Backlog,
-    clocks::Clocks, log::Log, progress::Progress, sync_times::SyncTimes,
+    Config, Entry, HardMark, HardState, LogMark, LogStart, Membership, Needed, Ticket,
+    backlog::Backlog, clocks::Clocks, log::Log, progress::Progress, sync_times::SyncTimes,
 };
 use quorate_types::{Instant, LogIndex, NodeId, Rng};
 
@@ -36,6 +36,10 @@ pub struct Raft {
     pub(crate) stalled: bool,
     /// Whether the commit index in the last append was beyond its entries.
     pub(crate) lags: bool,
+    /// The commit index in the last message of a leader.
+    pub(crate) group_commit: LogIndex,
+    /// What the members need according to the leader; on a leader, according to the one before it.
+    pub(crate) needed: Needed,
     /// How long syncs of the disk take.
     pub(crate) syncs: SyncTimes,
     /// The members' wall clocks.

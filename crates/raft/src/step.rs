@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    Append, Apply, Config, Entry, HardMark, HardState, Input, LogMark, LogStart, Message, Raft,
-    Ready, Restored, Status,
+    Append, Apply, Config, Entry, HardMark, HardState, Input, LogMark, LogStart, Message, Needed,
+    Raft, Ready, Restored, Status,
     backlog::Backlog,
     clocks::Clocks,
     log::Log,
@@ -56,6 +56,8 @@ impl Raft {
             lost: BTreeMap::new(),
             stalled: false,
             lags: false,
+            group_commit: LogIndex::ZERO,
+            needed: Needed::default(),
             syncs: SyncTimes::default(),
             clocks: Clocks::default(),
             campaign_floor: commit,

@@ -4,9 +4,9 @@
 //! never waits for one (decision 24).
 
 use crate::{
-    Entry, Raft, ReadLog, Ready,
+    Entry, Needed, Raft, ReadLog, Ready,
     progress::{Progress, ProgressState},
-    state::Role,
+    state::{Leading, Role},
 };
 use quorate_types::{Duration, LogIndex};
 
@@ -26,28 +26,70 @@ pub enum Need {
 
 impl Raft {
     /// For each member that can continue from this log, the index after which it needs the entries.
+    /// A follower keeps what its leader keeps, because it may lead before the member has caught up.
     #[must_use]
     pub fn needs(&self) -> Vec<(LogIndex, Need)> {
         let origin = self.log.origin().index;
-        let Role::Leader(leading) = &self.role else {
-            // A follower may lead by the time that a disconnected member returns.
-            let absent = self.lost.keys().any(|&peer| self.membership.contains(peer));
-            return Vec::from_iter(
-                (absent || self.leader().is_none()).then_some((origin, Need::Absent)),
-            );
-        };
-        let need = |member: &Progress| {
+        if let Role::Leader(leading) = &self.role {
+            return self.needs_of(leading).collect();
+        }
+        // A leader of an earlier release announces nothing.
+        let absent = self.lost.keys().any(|&peer| self.membership.contains(peer));
+        let unknown = absent
+            || self.leader().is_none()
+            || (!self.needed.by_absent.is_zero() && self.needed.by_absent <= origin);
+        let announced = self.announced().filter(|&(after, _)| after >= origin);
+        announced.chain(unknown.then_some((origin, Need::Absent))).collect()
+    }
+
+    fn announced(&self) -> impl Iterator<Item = (LogIndex, Need)> {
+        let Needed { by_absent, by_catching_up, after_snapshot } = self.needed;
+        [
+            (by_absent, Need::Absent),
+            (by_catching_up, Need::CatchingUp),
+            (after_snapshot, Need::Snapshot),
+        ]
+        .into_iter()
+        .filter(|(first, _)| !first.is_zero())
+        .map(|(first, need)| (first.previous(), need))
+    }
+
+    fn needs_of(&self, leading: &Leading) -> impl Iterator<Item = (LogIndex, Need)> {
+        let origin = self.log.origin().index;
+        let is_recent = |at| self.now.since(at) < PROGRESS_PATIENCE;
+        let need = move |member: &Progress| {
             let has = member.matched.max(member.installed);
             match (&member.state, member.advanced) {
                 (&ProgressState::Snapshot { failed: false, through, .. }, _) => {
                     (through, Need::Snapshot)
                 }
-                (_, Some(at)) if self.now.since(at) < PROGRESS_PATIENCE => (has, Need::CatchingUp),
+                (_, Some(at)) if is_recent(at) => (has, Need::CatchingUp),
                 (_, Some(_)) => (has, Need::Absent),
                 (_, None) => (origin, Need::Absent),
             }
         };
-        leading.progress.values().map(need).filter(|&(after, _)| after >= origin).collect()
+        // Until a member acknowledges an entry, it may continue what the previous leader began.
+        let members = leading.progress.values();
+        let inherits = members.clone().any(|it| it.matched.is_zero() && is_recent(it.contact));
+        let inherited = self.announced().filter(move |_| inherits);
+        members.map(need).chain(inherited).filter(move |&(after, _)| after >= origin)
+    }
+
+    /// What a leader announces in its heartbeats.
+    pub(crate) fn first_needed(&self) -> Needed {
+        let mut needed = Needed::default();
+        let Role::Leader(leading) = &self.role else { return needed };
+        for (after, need) in self.needs_of(leading) {
+            let first = match need {
+                Need::Absent => &mut needed.by_absent,
+                Need::CatchingUp => &mut needed.by_catching_up,
+                Need::Snapshot => &mut needed.after_snapshot,
+            };
+            if first.is_zero() || after < *first {
+                *first = after.next();
+            }
+        }
+        needed
     }
 
     /// The last index that was removed from the disk, and the last one that is not in memory.

@@ -104,15 +104,21 @@ impl Delta {
     }
 
     /// Checks that the changes turn a state into the sender's, and returns the head of that. Reads
-    /// the whole state.
+    /// the whole state. The state may have applied late entries during the comparison: the changes
+    /// usually cover them, and its index then becomes the [base](Delta::base).
     ///
     /// # Errors
-    /// If the state is at another index, the result differs, or reading fails.
-    pub fn verify(&self, state: Arc<dyn Reader>) -> Result<Head, SnapshotError> {
-        if head::load(state.as_ref())?.0.index != self.base {
-            return Err(SnapshotError::BaseChanged);
+    /// If the result differs, or reading fails.
+    pub fn verify(&mut self, state: Arc<dyn Reader>) -> Result<Head, SnapshotError> {
+        let index = head::load(state.as_ref())?.0.index;
+        match self.verify_result(state) {
+            Ok(head) if index == self.base || index < head.index => {
+                self.base = index;
+                Ok(head)
+            }
+            Err(error) if index == self.base => Err(error),
+            _ => Err(SnapshotError::BaseChanged),
         }
-        self.verify_result(state)
     }
 
     /// Like [`Delta::verify`], for a state that may have some of the changes already.

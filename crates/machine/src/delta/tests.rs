@@ -33,7 +33,7 @@ fn chunks(old: &MapStore, new: &MapStore) -> Vec<Bytes> {
 
 /// Turns `old` into `new`, and checks what readers and a restart find during the merge.
 fn catch_up(old: &MapStore, new: &MapStore, rng: &mut Rng) {
-    let delta = Delta::open(chunks(old, new)).unwrap();
+    let mut delta = Delta::open(chunks(old, new)).unwrap();
     delta.verify(old.snapshot()).unwrap();
     let keys: Vec<Bytes> = old.rows().keys().chain(new.rows().keys()).cloned().collect();
     let check = || {
@@ -139,7 +139,7 @@ fn the_bytes_in_both_directions_follow_the_number_of_random_overwrites() {
 #[test]
 fn changes_for_another_state_are_rejected() {
     let [old, new] = states(&mut Rng::new(3));
-    let delta = Delta::open(chunks(&old, &new)).unwrap();
+    let mut delta = Delta::open(chunks(&old, &new)).unwrap();
     assert!(matches!(delta.verify(new.snapshot()), Err(SnapshotError::BaseChanged)));
     old.commit(Batch { rows: vec![("stray".into(), Some("row".into()))] }).unwrap();
     assert!(matches!(delta.verify(old.snapshot()), Err(SnapshotError::Delta(_))));
@@ -160,7 +160,7 @@ fn fuzz_deltas() {
         trailer.truncate(24);
         trailer.extend(xxh3_128(&[chunks.concat(), trailer.clone()].concat()).to_be_bytes());
         chunks.push(trailer.into());
-        if let Ok(delta) = Delta::open(chunks)
+        if let Ok(mut delta) = Delta::open(chunks)
             && delta.verify(old.snapshot()).is_ok()
         {
             let merged = copy(&old);
@@ -188,4 +188,18 @@ fn fuzz_summaries() {
             }
         }
     });
+}
+
+#[test]
+fn an_entry_that_the_receiver_applies_during_the_transfer_does_not_waste_it() {
+    let mut harness = compacting();
+    let [old, late, new] = ["a", "b", "c"].map(|key| {
+        harness.put(key, "value");
+        copy(harness.store.as_ref())
+    });
+    let mut delta = Delta::open(chunks(&old, &new)).unwrap();
+    delta.verify(late.snapshot()).unwrap();
+    assert_eq!(delta.base(), View::new(late.snapshot()).head().unwrap().index);
+    delta.merge(&late, || {}).unwrap();
+    assert!(late.rows() == new.rows());
 }

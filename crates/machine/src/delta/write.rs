@@ -111,12 +111,13 @@ impl DeltaWriter {
     /// Takes the response to [`DeltaStep::Ask`].
     ///
     /// # Errors
-    /// If it is malformed, the receiver's state has changed, or the store cannot be read.
+    /// If it is malformed, the receiver has deleted a row that is compared, or the store cannot be read.
     pub fn compare(&mut self, summary: &SummarizeStateResponse) -> Result<(), SnapshotError> {
-        if *self.base.get_or_insert(summary.applied_index) != summary.applied_index {
+        let has_moved = *self.base.get_or_insert(summary.applied_index) != summary.applied_index;
+        let groups = summary::groups(&mem::take(&mut self.request.ranges), summary);
+        if has_moved && groups.is_none() {
             return Err(SnapshotError::BaseChanged);
         }
-        let groups = summary::groups(&mem::take(&mut self.request.ranges), summary);
         let groups = groups.ok_or(SnapshotError::Delta("the receiver's summary is malformed"))?;
         if self.request.group_rows == 1 {
             self.theirs = groups.into();

@@ -40,6 +40,10 @@ impl Replica {
         }
         self.introduce(now, time, jobs);
         self.watch_applier(now, jobs);
+        if let Some(leader) = self.status.leader {
+            let is_far = self.lag.observe(now, self.applied, self.raft.group_commit());
+            self.is_far_behind = is_far && leader != self.config.raft.id;
+        }
         self.follow_roster(now, time, jobs);
         self.shortages.forget_silent(now);
         if self.lessor.leading() {

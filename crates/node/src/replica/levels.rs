@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use crate::{
-    calls::{CallKind, Reply},
+    calls::{CallKind, Reply, is_internal},
     replica::{Jobs, Replica},
 };
 use quorate_machine::need;
@@ -61,7 +61,13 @@ impl Replica {
         queued.retain(|&sequence| {
             let kind = self.calls.call(sequence).map(|call| &call.kind);
             let Some(CallKind::Propose { command, .. }) = kind else { return true };
-            match self.admit(&command.clone(), leader) {
+            let admission = if self.is_far_behind && !is_internal(sequence) {
+                let message = "this node is far behind and is catching up; use another node";
+                Admission::Refused(refusal(Reason::NotLeader, message).with("leader_id", leader))
+            } else {
+                self.admit(&command.clone(), leader)
+            };
+            match admission {
                 Admission::Now => return true,
                 Admission::Later => {}
                 Admission::Refused(refusal) => self.reply(sequence, Reply::Refused(refusal), jobs),

@@ -9,6 +9,7 @@ use super::{interface::ReplicaConfig, log_keeper::LogKeeper, stored_log::StoredL
 use crate::{
     calls::{Calls, is_internal},
     disk_space::Shortages,
+    lag::Lag,
     lessor::Lessor,
     levels::Levels,
     log_clock::LogClock,
@@ -52,6 +53,8 @@ pub struct Replica {
     pub(super) retry_at: Instant,
     pub(super) shortages: Shortages,
     pub(super) leaving: Leaving,
+    pub(super) lag: Lag,
+    pub(super) is_far_behind: bool,
     pub(super) members: Members,
     /// When the applier last reported progress or had nothing to do.
     pub(super) applier_moved_at: Instant,

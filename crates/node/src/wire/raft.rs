@@ -8,7 +8,7 @@ use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use quorate_proto::raft::v1 as pb;
 use quorate_raft::{
     AppendRequest, AppendResponse, AppendResult, Entry, Heartbeat, HeartbeatResponse, Membership,
-    Message, Payload, TimeoutNow, VoteRequest, VoteResponse,
+    Message, Needed, Payload, TimeoutNow, VoteRequest, VoteResponse,
 };
 use quorate_types::{GroupId, LogIndex, LogTime, NodeId, Term};
 
@@ -116,7 +116,7 @@ pub fn append_request_to_pb(
         entries: request.entries.iter().map(entry_to_pb).collect(),
         leader_commit: request.commit.value(),
         round: request.round,
-        heartbeat: false,
+        ..Default::default()
     }
 }
 
@@ -136,6 +136,10 @@ pub fn heartbeat_to_pb(
         leader_commit: heartbeat.commit.value(),
         round: heartbeat.round,
         heartbeat: true,
+        group_commit: heartbeat.group_commit.value(),
+        needed_by_absent: heartbeat.needed.by_absent.value(),
+        needed_by_catching_up: heartbeat.needed.by_catching_up.value(),
+        needed_after_snapshot: heartbeat.needed.after_snapshot.value(),
         ..Default::default()
     }
 }
@@ -154,7 +158,13 @@ pub fn append_request_from_pb(
         if !request.entries.is_empty() {
             return Err("a heartbeat carries no entries".to_owned());
         }
-        let heartbeat = Heartbeat { term, commit, round: request.round };
+        let needed = Needed {
+            by_absent: LogIndex::new(request.needed_by_absent),
+            by_catching_up: LogIndex::new(request.needed_by_catching_up),
+            after_snapshot: LogIndex::new(request.needed_after_snapshot),
+        };
+        let group_commit = LogIndex::new(request.group_commit);
+        let heartbeat = Heartbeat { term, commit, round: request.round, group_commit, needed };
         return Ok((group, Message::Heartbeat(heartbeat)));
     }
     let append = AppendRequest {
@@ -440,7 +450,10 @@ mod tests {
         let read = append_request_from_pb(&append_request_to_pb(identity(), GROUP, NODE, &request));
         assert_eq!(read, Ok((GROUP, Message::AppendRequest(request))));
 
-        let beat = Heartbeat { term: Term::new(3), commit: LogIndex::new(2), round: 8 };
+        let [commit, group_commit, by_absent, by_catching_up, after_snapshot] =
+            [2, 9, 4, 5, 6].map(LogIndex::new);
+        let needed = Needed { by_absent, by_catching_up, after_snapshot };
+        let beat = Heartbeat { term: Term::new(3), commit, round: 8, group_commit, needed };
         let read = append_request_from_pb(&heartbeat_to_pb(identity(), GROUP, NODE, &beat));
         assert_eq!(read, Ok((GROUP, Message::Heartbeat(beat))));
 

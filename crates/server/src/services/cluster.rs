@@ -166,8 +166,16 @@ impl<P: Peers + ScrubPeers> ClusterService for Cluster<P> {
         let call = Call::of(&mut request);
         let view = view_here!(self.context, request.get_ref(), &call);
         let roster = view.roster().map_err(|error| from_store_error(&error))?;
-        let (members, leader_id) =
-            (roster.members().cloned().collect(), self.context.node.status().leader_id);
+        let mut members: Vec<_> = roster.members().cloned().collect();
+        // While the old voters are needed too, a new one does not make up for the loss of one.
+        let membership = roster.membership();
+        for member in members.iter_mut().filter(|member| member.state() == MemberState::Voter) {
+            if membership.is_joint() && !membership.outgoing.contains(&NodeId::new(member.node_id))
+            {
+                member.set_state(MemberState::CatchingUp);
+            }
+        }
+        let leader_id = self.context.node.status().leader_id;
         Ok(Response::new(ListMembersResponse { members, leader_id }))
     }
 

@@ -69,7 +69,8 @@ impl NodeHealth {
         let mut reporters = self.reporters.lock().unwrap_or_else(PoisonError::into_inner);
         let status = self.handle.status();
         let directory = self.handle.directory();
-        let outcomes = outcomes(&status, directory.is_registered() && !is_catching_up(directory));
+        let is_behind = is_catching_up(directory) || self.handle.is_far_behind();
+        let outcomes = outcomes(&status, directory.is_registered() && !is_behind);
         for (reporter, outcome) in reporters.iter_mut().zip(outcomes) {
             reporter.report(outcome);
         }

@@ -33,6 +33,8 @@ pub(crate) const DELTAS_FROM: u64 = 4_000;
 pub(crate) const QUERIES_FROM: u64 = 3_000;
 /// From this seed on, some plans change the members.
 pub(crate) const MEMBERS_FROM: u64 = 4_000;
+/// From this seed on, free disk space may hover around its limit.
+pub(crate) const HOVERING_FROM: u64 = 15_000;
 /// The start of the faults: the cluster exists by then.
 const FAULTS_FROM_MS: u64 = 1_500;
 /// The number of intents if each write takes a second.
@@ -78,6 +80,9 @@ pub fn draw(seed: u64) -> Plan {
     if forgets.below(4) == 0 && !is_repaired {
         settings.remembered_requests = [3, 5, 10][pick(forgets, 3)];
     }
+    if seed >= HOVERING_FROM {
+        hover(&mut faults, &mut root.stream("hover"));
+    }
     faults.sort_by_key(|timed| timed.at_ms);
     let mut intents =
         generate(&shape(&settings, &mut root.stream("shape")), &mut root.stream("intents"));
@@ -106,6 +111,19 @@ pub fn draw(seed: u64) -> Plan {
         });
     }
     Plan { settings, faults, intents }
+}
+
+/// Precedes half of the shortages of disk space with brief ones, whose reports share a batch.
+fn hover(faults: &mut Vec<Timed>, rng: &mut Rng) {
+    for Timed { at_ms, fault } in faults.clone() {
+        if let Fault::Short { node, .. } = fault
+            && rng.below(2) == 0
+        {
+            let brief =
+                |n: u64| Timed { at_ms: at_ms - 12 * n, fault: Fault::Short { node, for_ms: 5 } };
+            faults.extend((1..=8).map(brief));
+        }
+    }
 }
 
 /// Makes every other append one of those of which only one may take place.

@@ -18,8 +18,8 @@ pub(crate) use contenders::CONTENDERS_FROM;
 pub use draw::draw;
 #[cfg(test)]
 pub(crate) use draw::{
-    DELTAS_FROM, DOCUMENTS_FROM, MEMBERS_FROM, PROBES_FROM, QUERIES_FROM, SMALL_LIMITS_FROM,
-    STORED_LOG_FROM, UPGRADES_FROM,
+    DELTAS_FROM, DOCUMENTS_FROM, HOVERING_FROM, MEMBERS_FROM, PROBES_FROM, QUERIES_FROM,
+    SMALL_LIMITS_FROM, STORED_LOG_FROM, UPGRADES_FROM,
 };
 pub use fault::{DiskFault, Fault, FaultFamily, LEADER};
 pub use file::PlanError;

@@ -7,8 +7,8 @@
 use crate::{
     Broken,
     plan::{
-        CONTENDERS_FROM, DELTAS_FROM, DOCUMENTS_FROM, Fault, MEMBERS_FROM, PROBES_FROM,
-        QUERIES_FROM, SMALL_LIMITS_FROM, STORED_LOG_FROM, UPGRADES_FROM, draw,
+        CONTENDERS_FROM, DELTAS_FROM, DOCUMENTS_FROM, Fault, HOVERING_FROM, MEMBERS_FROM,
+        PROBES_FROM, QUERIES_FROM, SMALL_LIMITS_FROM, STORED_LOG_FROM, UPGRADES_FROM, draw,
     },
     run,
 };
@@ -346,15 +346,9 @@ fn reads_from_disk_hold_where_nothing_is_planted() {
     assert!(read > 0);
 }
 
-/// The sweep does not find this bug, so the plan has reports in quick succession.
 #[test]
 fn a_batch_that_drops_a_report() {
-    let mut plan = (0..).map(draw).find(|plan| plan.settings.nodes == 3).expect("most have three");
-    let short = |n: u64| crate::plan::Timed {
-        at_ms: 10_000 + 4 * n,
-        fault: Fault::Short { node: 1 + n % 3, for_ms: 5 },
-    };
-    plan.faults = (0..600).map(short).collect();
-    let _planting = Planting::of(Planted::BatchDropsSpace);
-    assert_eq!(run(&plan, false).broken.expect("the bug is found").rule, "forwards-are-whole");
+    let is_short =
+        |seed| draw(seed).faults.iter().any(|it| matches!(it.fault, Fault::Short { .. }));
+    finds_among(Planted::BatchDropsSpace, HOVERING_FROM, 80, &["forwards-are-whole"], is_short);
 }

@@ -283,7 +283,7 @@ impl World {
 /// The state that results from a snapshot at a node with the state `old`.
 fn load(transfer: &Transfer, old: &SimStore) -> Result<(Head, Arc<SimStore>), SnapshotError> {
     if is_delta(&transfer.chunks[0]) {
-        let delta = Delta::open(transfer.chunks.clone())?;
+        let mut delta = Delta::open(transfer.chunks.clone())?;
         let (head, store) = (delta.verify(old.snapshot())?, old.fork());
         delta.merge(&store, || {})?;
         return Ok((head, Arc::new(store)));

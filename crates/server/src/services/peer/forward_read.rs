@@ -186,7 +186,10 @@ impl PeerReads for Reads {
             let open = |link: Arc<super::link::Link>| link.forwards.is_open();
             leader == me || self.shared.link(leader).is_some_and(open)
         });
-        !reached || lag > LAG_ENTRIES_MAX || self.shared.arrivals.is_busy()
+        !reached
+            || lag > LAG_ENTRIES_MAX
+            || self.node.is_far_behind()
+            || self.shared.arrivals.is_busy()
     }
 
     fn ask(

@@ -52,6 +52,9 @@ const KEPT_MAX: Duration = Duration::from_secs(90);
 /// The interval at which the sender is notified that the installation is in progress.
 const BEAT: Duration = Duration::from_secs(5);
 
+/// A transfer without a chunk for this long gives way to another node's.
+const STALLED_AFTER: Duration = Duration::from_secs(20);
+
 /// The file extension of incomplete snapshots.
 const EXTENSION: &str = "incoming";
 
@@ -81,6 +84,12 @@ pub(super) async fn receive(
             done: true,
             no_space: true,
             wants_size: lack.wants_size,
+            ..back.answer(0)
+        }),
+        Err(End::Busy(Key { index, from, .. })) => Ok(InstallSnapshotResponse {
+            reason: format!("already receiving a snapshot up to index {index} from node {from}"),
+            done: true,
+            receiving_index: index.value(),
             ..back.answer(0)
         }),
         Err(End::Broken(status)) => Err(status),
@@ -131,6 +140,8 @@ enum End {
     Refused(String),
     /// It does not fit on the disk.
     NoSpace(NoSpace),
+    /// Another node's snapshot is in progress.
+    Busy(Key),
     /// Another stream may continue.
     Broken(Status),
 }
@@ -174,7 +185,7 @@ async fn take(
             forget_later(shared, &arrival, turn);
             return Err(End::Broken(status));
         }
-        refused @ Err(End::Refused(_) | End::NoSpace(_)) => {
+        refused @ Err(End::Refused(_) | End::Busy(_) | End::NoSpace(_)) => {
             shared.arrivals.leave(&arrival);
             return refused;
         }
@@ -225,6 +236,7 @@ async fn keep_chunks(
             spool.file = None;
         }
         spool.next += 1;
+        *lock(&arrival.moved) = Instant::now();
         spool.bytes += u64::from(length);
         admit(spool.bytes).map_err(End::NoSpace)?;
         back.shared.options.metrics.record_snapshot_chunk_received(chunk.data.len());
@@ -279,8 +291,8 @@ fn forget_later(shared: &Arc<Shared>, arrival: &Arc<Arrival>, turn: u64) {
     shared.tasks.spawn(forget);
 }
 
-/// Identifies a snapshot; later ones are greater.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+/// Identifies a snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Key {
     index: LogIndex,
     last_term: Term,
@@ -300,18 +312,18 @@ impl Arrivals {
     }
 
     /// The transfer of this snapshot, including stored chunks; aborts a transfer that it replaces.
-    fn enter(&self, key: Key, term: Term, dir: &Path) -> Result<Arc<Arrival>, String> {
+    fn enter(&self, key: Key, term: Term, dir: &Path) -> Result<Arc<Arrival>, End> {
         let mut current = lock(&self.0);
         if let Some(arrival) = &*current {
             if arrival.key == key {
                 return Ok(Arc::clone(arrival));
             }
-            let Key { index, from, .. } = arrival.key;
-            // Between snapshots of one sender, the newest request wins.
-            if from != key.from && index >= key.index && arrival.is_busy() {
-                return Err(format!(
-                    "already receiving a snapshot up to index {index} from node {from}"
-                ));
+            // Between snapshots of one sender, the newest request wins. If that of a new leader won
+            // too, no snapshot could take longer than a term.
+            let moves = arrival.outcome.borrow().is_some()
+                || lock(&arrival.moved).elapsed() < STALLED_AFTER;
+            if arrival.key.from != key.from && arrival.is_busy() && moves {
+                return Err(End::Busy(arrival.key));
             }
             lock(&arrival.turn).cancel();
         }
@@ -323,6 +335,7 @@ impl Arrivals {
             spool: AsyncMutex::default(),
             turns: AtomicU64::new(0),
             turn: Mutex::default(),
+            moved: Mutex::new(Instant::now()),
             outcome: watch::Sender::new(None),
         });
         *current = Some(Arc::clone(&arrival));
@@ -348,6 +361,8 @@ struct Arrival {
     turns: AtomicU64,
     /// Cancels the active stream when the next one takes over.
     turn: Mutex<CancellationToken>,
+    /// When it began or last stored a chunk.
+    moved: Mutex<Instant>,
     /// The result of the installation; `Some(None)` while it is in progress.
     outcome: watch::Sender<Option<Option<Result<(), String>>>>,
 }

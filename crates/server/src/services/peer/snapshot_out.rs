@@ -21,7 +21,7 @@ use quorate_node::SnapshotSource;
 use quorate_proto::raft::v1::{
     InstallSnapshotRequest, InstallSnapshotResponse, SummarizeStateRequest, SummarizeStateResponse,
 };
-use quorate_types::{Duration, GroupId, NodeId, Rng};
+use quorate_types::{Duration, GroupId, LogIndex, NodeId, Rng};
 
 use super::{
     channel::{backoff, client, connect},
@@ -41,8 +41,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// long, and with it all pages of the store that were replaced since.
 const RESUME_MAX: Duration = Duration::from_secs(60);
 
-/// The pause before a receiver without disk space is offered another snapshot.
-const NO_SPACE_PAUSE: Duration = Duration::from_secs(3);
+/// The pause before a receiver that is busy or has no disk space is offered another snapshot.
+const OFFER_PAUSE: Duration = Duration::from_secs(3);
 
 /// Sends a snapshot and reports the result. If one is already being sent to the same peer, the new
 /// one is dropped; the result of the first tells the Raft core how to continue.
@@ -65,7 +65,9 @@ pub(super) fn start(shared: &Arc<Shared>, to: NodeId, group: GroupId, source: Sn
         // Released before the report, because the response to it may be another snapshot.
         drop(turn);
         let installed = match outcome {
-            Ok(()) => {
+            Ok(Some(other)) => Some(other),
+            Ok(None) => {
+                context.options.metrics.record_snapshot_sent();
                 info!(%node, peer = %to, %index, "snapshot installed by peer");
                 Some(index)
             }
@@ -87,6 +89,8 @@ enum End {
     Answered(Result<(), String>),
     /// The receiver has too little disk space.
     NoSpace { reason: String, wants_size: bool },
+    /// The receiver is busy with another node's snapshot up to this index.
+    Busy(LogIndex),
     /// The stream broke; another one may continue.
     Broken(String),
 }
@@ -151,15 +155,21 @@ impl<'a> Outgoing<'a> {
         }
     }
 
-    /// Sends the snapshot over as many connections as necessary.
+    /// Sends the snapshot over as many connections as necessary. Returns the index of another
+    /// node's snapshot if the member is receiving that instead.
     ///
     /// # Errors
     /// Why it was not installed.
-    async fn run(mut self) -> Result<(), String> {
+    async fn run(mut self) -> Result<Option<LogIndex>, String> {
         let (mut backoff, mut rng) = (backoff(), Rng::new(self.head.snapshot_id));
         loop {
             let reason = match self.attempt().await {
-                Err(End::Answered(outcome)) => return outcome,
+                Err(End::Answered(outcome)) => return outcome.map(|()| None),
+                Err(End::Busy(index)) => {
+                    drop(self);
+                    sleep_until(Instant::now() + OFFER_PAUSE).await;
+                    return Ok(Some(index));
+                }
                 Err(End::Broken(reason)) => reason,
                 Err(End::NoSpace { wants_size: true, .. }) if self.head.size_bytes == 0 => {
                     while !self.all_made {
@@ -172,7 +182,7 @@ impl<'a> Outgoing<'a> {
                 Err(End::NoSpace { reason, .. }) => {
                     // The view would keep the store from reusing its pages.
                     drop(self);
-                    sleep_until(Instant::now() + NO_SPACE_PAUSE).await;
+                    sleep_until(Instant::now() + OFFER_PAUSE).await;
                     return Err(reason);
                 }
                 Ok(never) => match never {},
@@ -340,6 +350,7 @@ fn ended(answer: &InstallSnapshotResponse) -> Result<(), End> {
         InstallSnapshotResponse { no_space: true, wants_size, reason, .. } => {
             Err(End::NoSpace { reason: reason.clone(), wants_size: *wants_size })
         }
+        busy if busy.receiving_index > 0 => Err(End::Busy(LogIndex::new(busy.receiving_index))),
         refused => Err(End::Answered(Err(refused.reason.clone()))),
     }
 }

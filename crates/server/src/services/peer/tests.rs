@@ -323,7 +323,7 @@ async fn each_lane_keeps_its_order_and_answers_come_back() {
     for round in 1..=200 {
         assert_eq!(two.message().await, (ONE, append(round)));
     }
-    let beat = Message::Heartbeat(Heartbeat { term: TERM, commit: LogIndex::new(3), round: 1 });
+    let beat = Message::Heartbeat(Heartbeat { term: TERM, round: 1, ..Default::default() });
     one.transport.send(TWO, SYSTEM, beat.clone());
     assert_eq!(two.message().await, (ONE, beat));
 

@@ -31,7 +31,12 @@ fn all() -> Share {
 }
 
 fn heartbeat(round: u64) -> Message {
-    Message::Heartbeat(Heartbeat { term: TERM, commit: LogIndex::new(3), round })
+    Message::Heartbeat(Heartbeat {
+        term: TERM,
+        commit: LogIndex::new(3),
+        round,
+        ..Default::default()
+    })
 }
 
 fn forward(sequence: u64) -> ForwardRequest {

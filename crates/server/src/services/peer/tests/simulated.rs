@@ -197,7 +197,8 @@ where
 fn each_lane_keeps_its_order_however_long_messages_take() {
     simulate(31, 2, async |one, mut two, _| {
         one.append_lane_stands(&mut two).await;
-        let beat = |round| Heartbeat { term: TERM, commit: LogIndex::ZERO, round };
+        let beat =
+            |round| Heartbeat { term: TERM, commit: LogIndex::ZERO, round, ..Default::default() };
         for round in 1..=150 {
             one.send(append(round));
             if round % 3 == 0 {
