@@ -197,6 +197,7 @@ impl Driver {
         }
         *self.shared.status.lock().unwrap_or_else(PoisonError::into_inner) =
             self.replica.status().clone();
+        self.shared.holds_log.store(self.replica.stored_log_bytes() > 0, Relaxed);
         let is_far = self.replica.is_far_behind();
         let was_far = self.shared.is_far_behind.swap(is_far, Relaxed);
         match (was_far, is_far) {

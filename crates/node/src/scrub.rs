@@ -7,7 +7,10 @@
 
 mod compare;
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
 
 use bytes::Bytes;
 use tokio::{
@@ -37,6 +40,8 @@ const PATIENCE: Duration = Duration::from_secs(5);
 const ATTEMPTS: usize = 3;
 /// How often a node checks whether a scrub is due; the first one is due at the first check.
 const CHECK_INTERVAL: Duration = Duration::from_secs(600);
+/// How many of these checks are skipped at most while a member lags.
+const POSTPONEMENTS_MAX: usize = 6;
 
 /// Sends the steps of a scrub to other members.
 pub trait ScrubPeers: Send + Sync + 'static {
@@ -60,7 +65,13 @@ impl Handle {
         // Members that were started together must not all begin at once.
         let offset = (self.shared.boot % 1_000) as f64 / 2_000.0;
         loop {
-            sleep(interval.min(CHECK_INTERVAL).mul_f64(1.0 + offset)).await;
+            // A member that lags would be skipped, and needs the disks to catch up.
+            for _ in 0..=POSTPONEMENTS_MAX {
+                sleep(interval.min(CHECK_INTERVAL).mul_f64(1.0 + offset)).await;
+                if !self.shared.holds_log.load(Relaxed) {
+                    break;
+                }
+            }
             let (state, now) = (&self.shared.scrub, self.shared.clock.now());
             let idle = state
                 .read_at

@@ -92,6 +92,8 @@ pub(crate) struct Shared {
     pub(crate) wants_full_snapshot: AtomicBool,
     /// Whether this follower sends writers to other nodes until it has caught up.
     pub(crate) is_far_behind: AtomicBool,
+    /// Whether entries are kept on disk for a member that lags.
+    pub(crate) holds_log: AtomicBool,
     pub(crate) snapshot_space: Mutex<SnapshotSpace>,
     pub(crate) driver: SyncSender<DriverInput>,
     pub(crate) overflow: Overflow<DriverInput>,

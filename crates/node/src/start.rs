@@ -182,6 +182,7 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
         merging: Default::default(),
         wants_full_snapshot: AtomicBool::new(false),
         is_far_behind: AtomicBool::new(false),
+        holds_log: AtomicBool::new(false),
         snapshot_space: Mutex::default(),
         driver,
         overflow: Overflow::default(),

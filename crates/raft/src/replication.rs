@@ -216,7 +216,8 @@ impl Raft {
 
     pub(crate) fn on_heartbeat(&mut self, from: NodeId, heartbeat: &Heartbeat, ready: &mut Ready) {
         if self.hear_leader(from, heartbeat.term, ready) {
-            (self.group_commit, self.needed) = (heartbeat.group_commit, heartbeat.needed);
+            self.group_commit = self.group_commit.max(heartbeat.group_commit);
+            (self.needed, self.needed_at) = (heartbeat.needed, self.now);
             // The leader limited the commit index to what this member has acknowledged.
             let is_known = self.accepted.leader_term == heartbeat.term;
             let mut known = if is_known { self.accepted.index } else { LogIndex::ZERO };
@@ -254,7 +255,7 @@ impl Raft {
         if ready.diverged.is_some() {
             return;
         }
-        (self.lags, self.group_commit) = (true, commit);
+        (self.lags, self.group_commit) = (true, self.group_commit.max(commit));
         let Some(last) = self.accept(prev_index, prev_term, entries) else {
             let result = self.conflict_at(prev_index);
             ready.messages.push((from, answer(term, result)));

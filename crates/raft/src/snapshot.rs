@@ -3,8 +3,7 @@
 //! The core decides whether a snapshot replaces the log. The driver handles its bytes.
 
 use crate::{
-    Diverged, LogMark, LogStart, Membership, Needed, Raft, Ready, progress::ProgressState,
-    state::Role,
+    Diverged, LogMark, LogStart, Membership, Raft, Ready, progress::ProgressState, state::Role,
 };
 use quorate_types::{LogIndex, NodeId, Planted, Term, planted};
 
@@ -33,11 +32,7 @@ impl Raft {
                 (progress.installed, progress.advanced) = (index, Some(self.now));
                 progress.become_probe(index.min(last).next());
             }
-            None => {
-                // So the member is not busy with a snapshot of an earlier leader.
-                self.needed = Needed::default();
-                progress.fail_snapshot(retry);
-            }
+            None => progress.fail_snapshot(retry),
         }
     }
 

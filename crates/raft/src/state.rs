@@ -36,10 +36,12 @@ pub struct Raft {
     pub(crate) stalled: bool,
     /// Whether the commit index in the last append was beyond its entries.
     pub(crate) lags: bool,
-    /// The commit index in the last message of a leader.
+    /// The highest commit index in a message of a leader.
     pub(crate) group_commit: LogIndex,
     /// What the members need according to the leader; on a leader, according to the one before it.
     pub(crate) needed: Needed,
+    /// When that was last true.
+    pub(crate) needed_at: Instant,
     /// How long syncs of the disk take.
     pub(crate) syncs: SyncTimes,
     /// The members' wall clocks.

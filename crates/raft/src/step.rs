@@ -58,6 +58,7 @@ impl Raft {
             lags: false,
             group_commit: LogIndex::ZERO,
             needed: Needed::default(),
+            needed_at: now,
             syncs: SyncTimes::default(),
             clocks: Clocks::default(),
             campaign_floor: commit,

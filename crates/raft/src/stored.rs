@@ -60,6 +60,12 @@ impl Raft {
         let need = move |member: &Progress| {
             let has = member.matched.max(member.installed);
             match (&member.state, member.advanced) {
+                // It has just reported a snapshot that an earlier leader is still sending.
+                (ProgressState::Snapshot { failed: false, .. }, Some(at))
+                    if is_recent(at) && has > member.matched && has >= origin =>
+                {
+                    (has, Need::Snapshot)
+                }
                 (&ProgressState::Snapshot { failed: false, through, .. }, _) => {
                     (through, Need::Snapshot)
                 }
@@ -68,9 +74,9 @@ impl Raft {
                 (_, None) => (origin, Need::Absent),
             }
         };
-        // Until a member acknowledges an entry, it may continue what the previous leader began.
+        // Until a member reports progress, it may continue what the previous leader began.
         let members = leading.progress.values();
-        let inherits = members.clone().any(|it| it.matched.is_zero() && is_recent(it.contact));
+        let inherits = is_recent(self.needed_at) && members.clone().any(|it| it.advanced.is_none());
         let inherited = self.announced().filter(move |_| inherits);
         members.map(need).chain(inherited).filter(move |&(after, _)| after >= origin)
     }

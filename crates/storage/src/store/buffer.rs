@@ -58,8 +58,8 @@ pub(super) struct Buffer {
 }
 
 impl Buffer {
-    /// Adds the changes of a batch; returns the size of the buffer in bytes.
-    pub(super) fn insert(&self, batch: Batch, number: u64) -> usize {
+    /// Adds the changes of a batch; returns their size and that of the buffer, in bytes.
+    pub(super) fn insert(&self, batch: Batch, number: u64) -> (usize, usize) {
         let mut bytes = 0;
         // An insertion cannot leave a map inconsistent.
         let mut changes = self.changes.write().unwrap_or_else(PoisonError::into_inner);
@@ -76,7 +76,7 @@ impl Buffer {
                 }
             }
         }
-        bytes + self.bytes.fetch_add(bytes, Ordering::Relaxed)
+        (bytes, bytes + self.bytes.fetch_add(bytes, Ordering::Relaxed))
     }
 
     pub(super) fn is_empty(&self) -> bool {

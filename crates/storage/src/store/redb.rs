@@ -13,9 +13,10 @@ use std::{
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Condvar, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU64, Ordering},
     },
+    time::{Duration, Instant},
 };
 
 use arc_swap::ArcSwap;
@@ -39,6 +40,8 @@ const CACHE_BYTES: usize = 16 << 20;
 /// If more bytes than this are committed but not in the file, the next commit writes them itself.
 /// The node persists well before that; this bounds the memory if the disk is too slow.
 const BUFFER_BYTES_MAX: usize = 64 << 20;
+/// The longest delay of a commit below that size.
+const DELAY_MAX: Duration = Duration::from_secs(1);
 /// The CRC32C of key and value, which precedes each value.
 const CHECKSUM_BYTES: usize = 4;
 
@@ -51,8 +54,10 @@ pub struct RedbStore {
     layers: ArcSwap<Layers>,
     /// The number of the last batch.
     last: AtomicU64,
-    /// Held while a batch is added or the layers change.
-    writing: Mutex<()>,
+    /// Held while a batch is added or the layers change. It has the start of the running flush.
+    writing: Mutex<Option<Instant>>,
+    /// Notified when a flush has ended.
+    flushed: Condvar,
     /// Held while a buffer is written to the file; locked before `writing`.
     flushing: Mutex<()>,
 }
@@ -93,7 +98,8 @@ impl RedbStore {
                 database,
                 layers: ArcSwap::from_pointee(layers),
                 last: AtomicU64::new(0),
-                writing: Mutex::new(()),
+                writing: Mutex::new(None),
+                flushed: Condvar::new(),
                 flushing: Mutex::new(()),
             })
         };
@@ -101,10 +107,14 @@ impl RedbStore {
     }
 
     /// Writes everything committed so far to the file, in parallel with later commits.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "it measures the real disk, only to delay commits"
+    )]
     fn flush(&self, durability: Durability) -> Result<(), redb::Error> {
         let _flushing = lock(&self.flushing);
         let frozen = {
-            let _writing = lock(&self.writing);
+            let mut writing = lock(&self.writing);
             let layers = self.layers.load();
             // If a flush failed, its layer stays frozen, and so does the store.
             if layers.frozen.is_some() {
@@ -112,6 +122,7 @@ impl RedbStore {
             }
             let frozen = Arc::clone(&layers.active);
             if !frozen.is_empty() {
+                *writing = Some(Instant::now());
                 self.layers.store(Arc::new(Layers {
                     active: Arc::default(),
                     frozen: Some(Arc::clone(&frozen)),
@@ -123,9 +134,11 @@ impl RedbStore {
         self.write(&frozen, durability)?;
         if !frozen.is_empty() {
             let file = FileView::of(&self.database)?.into();
-            let _writing = lock(&self.writing);
+            let mut writing = lock(&self.writing);
             let active = Arc::clone(&self.layers.load().active);
             self.layers.store(Arc::new(Layers { active, frozen: None, file }));
+            *writing = None;
+            self.flushed.notify_all();
         }
         Ok(())
     }
@@ -168,7 +181,16 @@ impl RedbStore {
     }
 }
 
-fn lock(mutex: &Mutex<()>) -> MutexGuard<'_, ()> {
+/// How long a commit waits for a flush that has taken `elapsed` so far. The second half of the buffer
+/// is filled at a rate at which the rest lasts as long again. So a slow disk slows commits down,
+/// instead of stopping them for two whole flushes when the buffer is full.
+fn delay(added: usize, held: usize, elapsed: Duration) -> Option<Duration> {
+    let left = BUFFER_BYTES_MAX.saturating_sub(held).max(added).max(1);
+    (held > BUFFER_BYTES_MAX / 2)
+        .then(|| elapsed.mul_f64(added as f64 / left as f64).min(DELAY_MAX))
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     // The data that it guards is replaced as a whole.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -190,10 +212,13 @@ impl Reader for RedbStore {
 impl Store for RedbStore {
     fn commit(&self, batch: Batch) -> Result<(), StoreError> {
         let held = {
-            let _writing = lock(&self.writing);
+            let writing = lock(&self.writing);
             let number = self.last.load(Ordering::Relaxed) + 1;
-            let held = self.layers.load().active.insert(batch, number);
+            let (added, held) = self.layers.load().active.insert(batch, number);
             self.last.store(number, Ordering::Release);
+            if let Some(delay) = writing.and_then(|since| delay(added, held, since.elapsed())) {
+                drop(self.flushed.wait_timeout(writing, delay));
+            }
             held
         };
         if held > BUFFER_BYTES_MAX {
@@ -353,4 +378,21 @@ fn check_format(database: &Database) -> Result<(), redb::Error> {
         }
     }
     Ok(write.commit()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn commits_slow_down_so_that_a_long_flush_does_not_fill_the_buffer() {
+        let (added, mut held, mut elapsed) = (64 << 10, 0, Duration::ZERO);
+        assert_eq!(delay(added, BUFFER_BYTES_MAX / 2, Duration::from_secs(60)), None);
+        // Without delays, these commits would fill it in ten seconds.
+        while elapsed < Duration::from_secs(60) {
+            held += added;
+            elapsed += Duration::from_millis(10) + delay(added, held, elapsed).unwrap_or_default();
+        }
+        assert!(held < BUFFER_BYTES_MAX);
+    }
 }
