@@ -29,6 +29,9 @@ impl Raft {
             self.become_follower(self.hard.term, None, ready);
             return;
         }
+        if planted(Planted::NoPreVote) {
+            return self.campaign(Campaign::default(), ready);
+        }
         let leader_lost = lost && attempts < EARLY_ATTEMPTS_MAX;
         self.deadline = if leader_lost {
             let pace = self.config.heartbeat_interval;

@@ -183,7 +183,7 @@ impl Raft {
         let Role::Leader(leading) = &mut self.role else { return };
         if self.now >= leading.heartbeat_due {
             leading.heartbeat_due = self.now.after(self.config.heartbeat_interval);
-            if !self.hears_quorum() {
+            if !self.hears_quorum() && !planted(Planted::NoCheckQuorum) {
                 self.become_follower(self.hard.term, None, ready);
                 return;
             }

@@ -15,6 +15,9 @@ const OWN_VOTE_TIMEOUTS: u32 = 10;
 impl Raft {
     /// How long a follower waits for a heartbeat.
     pub(crate) fn draw_election_timeout(&mut self) -> Duration {
+        if planted(Planted::EqualTimeouts) {
+            return self.config.election_timeout_min;
+        }
         self.rng.between(self.config.election_timeout_min, self.config.election_timeout_max)
     }
 
@@ -22,6 +25,9 @@ impl Raft {
     /// complete election between the attempts of two members. Otherwise they would keep raising
     /// each other's terms.
     pub(crate) fn draw_campaign_timeout(&mut self) -> Duration {
+        if planted(Planted::EqualTimeouts) {
+            return self.config.election_timeout_min;
+        }
         let least = self.config.election_timeout_min;
         let election = self.syncs.lately().saturating_mul(SYNCS_PER_ELECTION);
         self.rng.between(least, self.config.election_timeout_max.max(least + election))

@@ -21,6 +21,13 @@ pub struct Event {
     pub what: What,
 }
 
+/// Events as a recorded file has them: one line of JSON each.
+#[must_use]
+pub fn lines(events: &[Event]) -> String {
+    let line = |event| serde_json::to_string(event).expect("all keys are strings") + "\n";
+    events.iter().map(line).collect()
+}
+
 /// The kinds of events.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]

@@ -14,9 +14,7 @@ pub use ids::{
     ClusterId, FencingToken, GroupId, Incarnation, LogIndex, NodeId, Position, Revision, SessionId,
     Term,
 };
-#[cfg(any(test, feature = "simulated"))]
-pub use planted::Planting;
-pub use planted::{Planted, planted};
+pub use planted::{Planted, Planting, planted};
 pub use range::KeyRange;
 pub use rng::Rng;
 pub use size::parse_bytes;

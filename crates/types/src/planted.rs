@@ -1,7 +1,10 @@
 //! Bugs that tests inject on purpose, to prove that the simulator finds them. Each stands on
 //! lines of its own where the rule is implemented, so that the correct code can be read without it.
 //!
-//! Outside of tests no bug can be injected: no setting and no variable makes a node misbehave.
+//! Outside of tests, only the few bugs that the laboratory teaches are compiled. A bug affects one
+//! thread, which runs a simulation: no setting, variable or RPC plants one in a node (decision 29).
+
+use std::{cell::Cell, marker::PhantomData};
 
 /// A bug that a developer could introduce. Most name the rule that they break.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -147,48 +150,87 @@ pub enum Planted {
     OutdatedStatementCounts,
     /// A source is dropped although a view reads it.
     UsedDefinitionDropped,
+    /// A member campaigns without a pre-vote (thesis §9.6).
+    NoPreVote,
+    /// A leader stays although it hears no quorum (thesis §6.2).
+    NoCheckQuorum,
+    /// Election timeouts are not random (Raft §5.2).
+    EqualTimeouts,
+    /// Recovery accepts a record of the log whose checksum is wrong.
+    RecordChecksumIgnored,
 }
 
-/// Whether a bug is injected.
-#[cfg(not(any(test, feature = "simulated")))]
-pub const fn planted(_: Planted) -> bool {
-    false
+/// The bugs that the program contains, by their names in experiments and plans.
+const SHIPPED: &[(&str, Planted)] = &[
+    ("acknowledged-before-sync", Planted::AcknowledgedBeforeSync),
+    ("delta-keeps-deleted-rows", Planted::DeltaKeepsDeletedRows),
+    ("equal-timeouts", Planted::EqualTimeouts),
+    ("no-check-quorum", Planted::NoCheckQuorum),
+    ("no-pre-vote", Planted::NoPreVote),
+    ("old-term-committed-by-count", Planted::OldTermCommittedByCount),
+    ("one-step-change", Planted::OneStepChange),
+    ("read-joins-earlier-round", Planted::ReadJoinsEarlierRound),
+    ("read-without-quorum", Planted::ReadWithoutQuorum),
+    ("record-checksum-ignored", Planted::RecordChecksumIgnored),
+    ("retry-applied-twice", Planted::RetryAppliedTwice),
+    ("vote-not-persisted", Planted::VoteNotPersisted),
+];
+
+/// The same as a set of bits, so that the compiler removes the code of all other bugs.
+const SHIPPED_BITS: u128 = {
+    let (mut bits, mut at) = (0, 0);
+    while at < SHIPPED.len() {
+        bits |= 1 << SHIPPED[at].1 as u32;
+        at += 1;
+    }
+    bits
+};
+
+impl Planted {
+    /// The bug of this name, such as `no-pre-vote`, among those that the program contains.
+    ///
+    /// # Errors
+    /// A message with the known names.
+    pub fn named(name: &str) -> Result<Self, String> {
+        let found = SHIPPED.iter().find(|(known, _)| *known == name);
+        found.map(|&(_, bug)| bug).ok_or_else(|| {
+            let known: Vec<&str> = SHIPPED.iter().map(|&(known, _)| known).collect();
+            format!("unknown bug {name:?}; use one of {}", known.join(", "))
+        })
+    }
 }
 
-#[cfg(any(test, feature = "simulated"))]
-pub use planting::{Planting, planted};
+std::thread_local! {
+    /// The bug of this thread; other simulations run in parallel.
+    static BUG: Cell<Option<Planted>> = const { Cell::new(None) };
+}
 
-#[cfg(any(test, feature = "simulated"))]
-mod planting {
-    use std::cell::Cell;
+/// Whether a bug is injected into this thread.
+#[inline]
+pub fn planted(bug: Planted) -> bool {
+    let compiled = cfg!(feature = "simulated") || SHIPPED_BITS & (1 << bug as u32) != 0;
+    compiled && BUG.get() == Some(bug)
+}
 
-    use super::Planted;
+/// Injects a bug into this thread until it is dropped. It is not `Send`, so a spawned task cannot
+/// keep it while other tasks use the thread.
+#[derive(Debug)]
+pub struct Planting(PhantomData<*const ()>);
 
-    std::thread_local! {
-        /// The bug of this thread; other tests run in parallel.
-        static BUG: Cell<Option<Planted>> = const { Cell::new(None) };
+impl Planting {
+    /// Injects this bug.
+    ///
+    /// # Panics
+    /// If the thread already has one.
+    #[must_use]
+    pub fn of(bug: Planted) -> Self {
+        assert_eq!(BUG.replace(Some(bug)), None, "one bug at a time");
+        Self(PhantomData)
     }
+}
 
-    /// Whether a bug is injected.
-    pub fn planted(bug: Planted) -> bool {
-        BUG.get() == Some(bug)
-    }
-
-    /// Injects a bug until it is dropped.
-    #[derive(Debug)]
-    pub struct Planting(());
-
-    impl Planting {
-        /// Injects this bug.
-        pub fn of(bug: Planted) -> Self {
-            assert_eq!(BUG.replace(Some(bug)), None, "one bug at a time");
-            Self(())
-        }
-    }
-
-    impl Drop for Planting {
-        fn drop(&mut self) {
-            BUG.set(None);
-        }
+impl Drop for Planting {
+    fn drop(&mut self) {
+        BUG.set(None);
     }
 }
