@@ -1,0 +1,74 @@
+// The frame of the page: tabs, theme, and the connection to the server. The tab `#NAME` is the
+// element `<q-NAME>` of the module `NAME.js`, which is loaded on the first visit.
+
+import { follow, get } from './api.js';
+import './cluster.js';
+import { h, set, text, toast } from './dom.js';
+
+const find = (selector) => document.querySelector(selector);
+const links = [...document.querySelectorAll('#top nav a')];
+const cluster = find('main').appendChild(h('q-cluster', { hidden: true }));
+
+function route() {
+  const current = links.find((link) => !link.hidden && link.hash === location.hash.split('/')[0]) ?? links[0];
+  const name = current.hash.slice(1);
+  for (const link of links) set(link, { 'aria-current': link === current ? 'page' : null });
+  if (!find(`q-${name}`)) {
+    find('main').append(h(`q-${name}`));
+    import(`./${name}.js`).catch(() => toast('This section could not be loaded. Reload the page.'));
+  }
+  for (const pane of find('main').children) set(pane, { hidden: pane.localName !== `q-${name}` });
+  document.title = `${current.textContent} · Quorate`;
+}
+
+/** Asks what the server allows. Another one may have taken the port since the last connection. */
+async function configure() {
+  try {
+    const info = await get('/api/info');
+    for (const link of links) link.hidden = 'lab' in link.dataset && !info.simulator;
+    text(find('#version'), `Quorate ${info.version}`);
+    cluster.allowFaults(info.faults);
+  } catch (error) {
+    toast(error);
+  }
+  route();
+}
+
+function showConnection(live) {
+  set(find('#connection'), { 'data-state': live ? 'live' : 'lost', class: `badge ${live ? 'good' : 'bad'}` });
+  text(find('#connection'), live ? 'Connected' : 'Reconnecting');
+  cluster.showConnection(live);
+}
+
+let disconnect;
+
+/** A hidden page has no connection, so it costs neither the browser nor the nodes anything. */
+function connect() {
+  disconnect?.();
+  if (document.hidden) return;
+  const receive = (events) => {
+    if (find('#connection').dataset.state === 'lost') configure();
+    showConnection(true);
+    cluster.receive(events);
+  };
+  disconnect = follow(receive, () => showConnection(false));
+}
+
+/** Sets `auto`, `light` or `dark`; without an argument, the theme of the last visit. */
+function setTheme(theme) {
+  try {
+    if (theme) localStorage.setItem('theme', theme);
+    else theme = localStorage.getItem('theme');
+  } catch {
+    // The browser forbids storage, so the choice lasts for this visit.
+  }
+  theme ??= 'auto';
+  document.documentElement.dataset.theme = theme;
+  text(find('#theme'), `Theme: ${theme}`).onclick = () => setTheme({ auto: 'dark', dark: 'light' }[theme] ?? 'auto');
+}
+
+find('#show-help').onclick = () => find('#help').showModal();
+addEventListener('hashchange', route);
+document.addEventListener('visibilitychange', connect);
+setTheme();
+configure().then(connect);
