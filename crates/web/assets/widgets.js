@@ -1,0 +1,99 @@
+// What the Data, Experiments and Simulator tabs have in common.
+
+import { fill, h, list, set } from './dom.js';
+
+/**
+ * A tab. `build()` runs once. `show(...parts)` runs whenever the address becomes `#NAME/PARTS`,
+ * where NAME is that of the element without `q-`, and `hide()` when it becomes another tab's.
+ */
+export class Pane extends HTMLElement {
+  connectedCallback() {
+    const route = () => {
+      const [tab, ...parts] = location.hash.slice(1).split('/');
+      if (`q-${tab}` === this.localName) this.show?.(...parts);
+      else this.hide?.();
+    };
+    this.build();
+    addEventListener('hashchange', route);
+    route();
+  }
+}
+
+/** A button. `name` identifies it for tests. It does nothing while `enable` has turned it off. */
+export function button(name, label, action, style) {
+  const onclick = () => element.ariaDisabled !== 'true' && action();
+  const element = h('button', { type: 'button', class: style, 'data-action': name, onclick }, label);
+  return element;
+}
+
+/** Turns a button on or off. Unlike `disabled`, this lets it keep the keyboard's focus. */
+export const enable = (element, on) => set(element, { 'aria-disabled': !on });
+
+/** A form that stays on the page. */
+export function form(attributes, submit, ...children) {
+  const onsubmit = (event) => {
+    event.preventDefault();
+    submit();
+  };
+  return h('form', { ...attributes, onsubmit }, children);
+}
+
+/** A field for source text, in which Ctrl-Enter calls `run`. */
+export function sourceField(attributes, run) {
+  const onkeydown = (event) => {
+    if (event.key !== 'Enter' || !(event.ctrlKey || event.metaKey)) return;
+    event.preventDefault();
+    run();
+  };
+  return h('textarea', { class: 'source-text', spellcheck: 'false', autocapitalize: 'off', onkeydown, ...attributes });
+}
+
+/** A control with its label above it. */
+export const field = (label, control) => h('label', { class: 'labelled' }, h('span', {}, label), control);
+
+/** A word in a colour: `good`, `warn`, `bad` or none. */
+export const badge = (word, tone = '') => h('span', { class: `badge ${tone}` }, word);
+
+/** "1 key" or "2 keys". */
+export const count = (n, noun) => `${Number(n ?? 0).toLocaleString('en')} ${noun}${Number(n) === 1 ? '' : 's'}`;
+
+/** A command to type. One click selects it. */
+export const command = (line) => h('code', { class: 'shell-line' }, line);
+
+/** Says that there is nothing to show, and which command changes that. */
+export const nothing = (sentence, line) => h('div', { class: 'empty' }, h('p', {}, sentence), line && command(line));
+
+const drawn = new WeakMap();
+
+/** Like `fill`, but equal content stays in place, with its focus, selection and opened parts. */
+export function refill(element, ...children) {
+  const fresh = h('div', {}, children);
+  if (drawn.get(element)?.isEqualNode(fresh)) return;
+  drawn.set(element, fresh.cloneNode(true));
+  fill(element, [...fresh.childNodes]);
+}
+
+/** A place for a message, which screen readers announce. `say()` without arguments clears it. */
+export function statusLine() {
+  const element = h('div', { role: 'status', class: 'status-line' });
+  const say = (message, tone = '') => refill(element, message && h('p', { class: `notice ${tone}` }, message));
+  return Object.assign(element, { say });
+}
+
+/**
+ * A table. `draw(columns, rows)` changes only the cells that differ. A column is a title, or
+ * `{title, numeric}`; a row is `{id, cells}`.
+ */
+export function table(label) {
+  const [head, body] = [h('tr'), h('tbody')];
+  const attributes = { class: 'scroll records', role: 'group', 'aria-label': label, tabindex: 0, hidden: true };
+  const element = h('div', attributes, h('table', {}, h('thead', {}, head), body));
+  const style = (column) => (column.numeric ? 'num' : null);
+  element.draw = (columns, rows) => {
+    element.hidden = rows.length === 0;
+    refill(head, columns.map((column) => h('th', { scope: 'col', class: style(column) }, column.title ?? column)));
+    const create = () => h('tr', {}, columns.map((column) => h('td', { class: style(column) })));
+    list(body, rows, (row) => row.id, create, (tr, row) => row.cells.forEach((cell, at) => refill(tr.cells[at], cell)));
+  };
+  return element;
+}
