@@ -10,7 +10,7 @@ import { byId, byPosition, legend, panel, shorten, watchWidth } from './parts.js
 import { between, countAt, isAfter, momentAt } from './scene.js';
 
 const WIDTH = 320;
-const HEIGHT = 240;
+const HEIGHT = 256;
 
 /** In milliseconds: the flight of a symbol, and the least pause between two of a kind on a link. */
 const FLIGHT_MS = 800;
@@ -40,13 +40,13 @@ const darkScheme = matchMedia('(prefers-color-scheme: dark)');
 function arrange(nodes) {
   const count = nodes.length;
   const named = nodes.some((node) => node.name);
-  const radius = count > 9 ? 12 : named || count > 5 ? 17 : 24;
+  const radius = count > 9 ? 12 : count > 6 ? 14 : named || count > 3 ? 19 : 24;
   const angles = nodes.map((_, index) => (2 * Math.PI * index) / count - (count === 2 ? Math.PI / 2 : 0));
   const lowest = Math.max(...angles.map((angle) => 1 - Math.cos(angle)));
   const margin = radius + 18;
   return new Map(nodes.map(({ id }, index) => {
     const y = count < 3 ? HEIGHT / 2 : margin + ((HEIGHT - 2 * margin) * (1 - Math.cos(angles[index]))) / lowest;
-    return [id, { x: WIDTH / 2 + 114 * Math.sin(angles[index]), y, radius }];
+    return [id, { x: WIDTH / 2 + (count > 6 && !named ? 126 : 114) * Math.sin(angles[index]), y, radius }];
   }));
 }
 
@@ -145,7 +145,7 @@ export class Flow {
 
   #showResting(symbols) {
     list(this.#resting, symbols, byPosition, () => svg('path'), (path, { at, rank, shape, hollow }) => {
-      set(path, { d: SHAPES[shape], 'data-shape': shape, 'data-hollow': hollow, transform: `translate(${at(0.75 - 0.13 * (rank % 6))})` });
+      set(path, { d: SHAPES[shape], 'data-shape': shape, 'data-hollow': hollow, transform: `translate(${at([0.6, 0.75, 0.3, 0.15, 0.45][rank % 5])})` });
     });
   }
 

@@ -27,7 +27,7 @@ export class Lab {
     sizes.onkeydown = (event) => event.key === 'Escape' && set(sizes, { open: false }).firstChild.focus();
     sizes.addEventListener('focusout', ({ relatedTarget }) => relatedTarget && !sizes.contains(relatedTarget) && set(sizes, { open: false }));
     const heal = h('button', { 'data-heal': 'all', onclick: () => this.#watch(del('/api/faults')) }, 'End all faults');
-    this.element = h('div', { class: 'row lab' }, field('Load', this.#rate), field('Faults last', this.#length), sizes, heal);
+    this.element = h('div', { class: 'row lab' }, field('Load', this.#rate), field('Fault length', this.#length), sizes, heal);
   }
 
   /** Begins a fault. `target` is `{node}` or `{from, to}`. */

@@ -3,6 +3,7 @@
 import { h, list, number, set, text } from './dom.js';
 import { nameOf } from './events.js';
 import { byId, byPosition, legend, panel, watchWidth } from './parts.js';
+import { countWhile } from './scene.js';
 
 /** The least width of a column in pixels, without and with the commands. */
 const NARROW = 36;
@@ -53,17 +54,26 @@ export class Logs {
     });
     const createRow = (node) => h('div', { class: 'log-row', role: 'row' }, h('b', { role: 'rowheader' }, nameOf(node)), h('div', { class: 'log-cells' }));
     list(this.#rows, members, byId, createRow, (row, node) => {
-      list(row.lastChild, columns, byPosition, () => h('span', { role: 'cell' }), (cell, column) => showEntry(cell, node, column, wide));
+      list(row.lastChild, columns, byPosition, () => h('span', { role: 'cell' }), (cell, column) => showEntry(cell, scene, node, column, wide));
     });
   }
 }
 
-/** An entry that the node has, but not among those that it reported, is a grey box. */
-function showEntry(cell, node, { index, gap }, wide) {
-  const entry = node.log.find((found) => found[0] === index);
+/** Finds an entry in the node's last report, or else in the one in which it was first committed. */
+function findEntry(scene, node, index) {
+  const within = (report) => report?.log.find((entry) => entry[0] === index);
+  const entry = within(node);
+  if (entry || !(index <= node.commit)) return entry;
+  const track = scene.nodes.get(node.id);
+  return within(track[countWhile(track, (report) => report.seq < node.seq && report.commit < index)]);
+}
+
+/** An entry that the node has, but has never reported, is a grey box. */
+function showEntry(cell, scene, node, { index, gap }, wide) {
+  const entry = findEntry(scene, node, index);
   const [, term, command] = entry ?? [];
   const state = entry || index <= node.last ? (index <= node.commit ? 'committed' : 'uncommitted') : null;
-  const title = state && `Entry ${number(index)}, ${state}${entry ? `, term ${term}: ${command}` : ''}`;
+  const title = state && `Entry ${number(index)}, ${state}${entry ? `, term ${term}: ${command}` : ', not sampled'}`;
   set(cell, { 'data-entry': state, 'data-hue': entry && term % 6, 'data-gap': gap, title, 'aria-label': title });
   text(cell, !entry ? '' : wide ? `${term} · ${command}` : term);
 }

@@ -18,17 +18,20 @@ export const momentAt = (t) => ({ t, seq: Infinity });
 /** Whether moment `a` is later than `b`. */
 export const isAfter = (a, b) => a.t > b.t || (a.t === b.t && a.seq > b.seq);
 
-/** How many items of a track have happened at a moment. */
-export function countAt(track, moment) {
+/** The length of the first part of a track, in which alone `holds(item)`. */
+export function countWhile(track, holds) {
   let low = 0;
   let high = track.length;
   while (low < high) {
     const middle = (low + high) >>> 1;
-    if (isAfter(track[middle], moment)) high = middle;
-    else low = middle + 1;
+    if (holds(track[middle])) low = middle + 1;
+    else high = middle;
   }
   return low;
 }
+
+/** How many items of a track have happened at a moment. */
+export const countAt = (track, moment) => countWhile(track, (item) => !isAfter(item, moment));
 
 /** The last item of a track at a moment. */
 export const lastAt = (track, moment) => track[countAt(track, moment) - 1];

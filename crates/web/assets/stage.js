@@ -107,7 +107,7 @@ class Stage extends HTMLElement {
 
   /** Updates the views before the next frame. */
   refresh() {
-    if (this.#visible) this.#frame ||= requestAnimationFrame(() => this.#render());
+    if (this.#visible && this.firstChild) this.#frame ||= requestAnimationFrame(() => this.#render());
   }
 
   #render() {
