@@ -25,6 +25,7 @@ const DETERMINISTIC: &[&str] = &[
     "crates/health/src/report.rs",
     "crates/health/src/state.rs",
     "crates/sim/src/",
+    "crates/experiments/src/",
     "crates/sql/src/",
     "crates/stream/src/",
     "crates/node/src/replica.rs",
@@ -85,6 +86,19 @@ fn the_house_is_tidy() {
     problems.extend(circles::check(&sources, circles::LARGEST));
     problems.extend(rules::check(&sources));
     assert!(problems.is_empty(), "\n{}\n", problems.join("\n"));
+}
+
+#[test]
+fn no_code_of_a_node_plants_a_bug() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let mut sources = Vec::new();
+    for folder in ["bin", "src", "crates"] {
+        collect(root, &root.join(folder), &mut sources);
+    }
+    let allowed = ["crates/types/", "crates/sim/", "crates/experiments/"];
+    for Source { path, .. } in sources.iter().filter(|source| source.text.contains("Planting")) {
+        assert!(allowed.iter().any(|folder| path.starts_with(folder)), "{path} (decision 29)");
+    }
 }
 
 /// Pages and their sections with tables that name a test in the last column.

@@ -1,1 +1,37 @@
-//! The experiments of the laboratory.
+//! The experiments of the laboratory. Each is one file in `files/`: a question, a scenario, a
+//! variant with a bug and one without, and an explanation (`docs/lab/experiments.md`).
+//!
+//! A run is deterministic and yields a scene that ends in a verdict. Both variants have the same
+//! check, which sees only what was observed.
+
+mod experiment;
+mod models;
+mod raft;
+mod recorder;
+#[cfg(test)]
+mod tests;
+
+use std::sync::LazyLock;
+
+pub use experiment::{Experiment, Reference, Variant};
+
+/// The stem and the text of each file, in the order of the course.
+const FILES: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/files.rs"));
+
+/// The built-in experiments, in the order of the course.
+#[must_use]
+pub fn catalogue() -> &'static [Experiment] {
+    static ALL: LazyLock<Vec<Experiment>> = LazyLock::new(|| {
+        let parse = |&(stem, text)| {
+            Experiment::parse(stem, text).unwrap_or_else(|error| panic!("{stem}: {error}"))
+        };
+        FILES.iter().map(parse).collect()
+    });
+    &ALL
+}
+
+/// The built-in experiment of this name, such as `figure-8`.
+#[must_use]
+pub fn find(name: &str) -> Option<&'static Experiment> {
+    catalogue().iter().find(|experiment| experiment.name == name)
+}

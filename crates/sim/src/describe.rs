@@ -1,4 +1,4 @@
-//! Descriptions of the messages between nodes, for traces.
+//! Descriptions of the messages between nodes, for traces and scenes.
 
 use prost::Message as _;
 
@@ -6,8 +6,8 @@ use quorate_machine::properties;
 use quorate_proto::command::v1::{Command, command::Op};
 use quorate_raft::{AppendResult, Entry, Message, Payload};
 
-/// A Raft message.
-pub(crate) fn message(message: &Message) -> String {
+/// A Raft message. `text` describes its entries.
+pub(crate) fn message(message: &Message, text: fn(&Entry) -> String) -> String {
     match message {
         Message::VoteRequest(r) => {
             let kind = if r.pre_vote { "would you vote for me" } else { "vote for me" };
@@ -29,7 +29,7 @@ pub(crate) fn message(message: &Message) -> String {
         }
         Message::AppendRequest(r) => {
             let (index, term) = (r.prev_index, r.prev_term);
-            let entries = entries(&r.entries);
+            let entries = entries(&r.entries, text);
             format!(
                 "append in {:?} after {index:?} of {term:?}: {entries}; commit {:?}, round {}",
                 r.term, r.commit, r.round
@@ -57,13 +57,14 @@ pub(crate) fn message(message: &Message) -> String {
     }
 }
 
-fn entries(entries: &[Entry]) -> String {
+fn entries(entries: &[Entry], text: fn(&Entry) -> String) -> String {
     let Some(last) = entries.last() else { return "nothing new".to_owned() };
-    let what: Vec<String> = entries.iter().map(payload).collect();
+    let what: Vec<String> = entries.iter().map(text).collect();
     format!("{:?} to {:?} ({})", entries[0].index, last.index, what.join(", "))
 }
 
-fn payload(entry: &Entry) -> String {
+/// The content of an entry.
+pub(crate) fn payload(entry: &Entry) -> String {
     match &entry.payload {
         Payload::Noop => "the term begins".to_owned(),
         Payload::Membership(_) => "a membership".to_owned(),

@@ -4,6 +4,7 @@
 //! according to a plan. The clients record a [`history`], which the checkers verify. The same
 //! workloads and checkers are used with real processes.
 
+mod bugs;
 pub mod checker;
 mod clock;
 mod counts;
@@ -14,6 +15,7 @@ pub mod history;
 mod invariants;
 pub mod plan;
 mod run;
+mod scene;
 pub mod shrink;
 mod store;
 #[cfg(test)]
@@ -21,6 +23,8 @@ mod tests;
 pub mod workload;
 mod world;
 
+pub use bugs::{BUGS, Bug};
 pub use counts::Counts;
 pub use invariants::Broken;
-pub use run::{Report, run};
+pub use run::{Report, run, scene};
+pub use scene::{member_card, raft_message};

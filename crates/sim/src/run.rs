@@ -4,13 +4,15 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::{
     Counts,
-    checker::{Budget, Verdict, black_box, witness},
+    checker::{Budget, Finding, Verdict, black_box, witness},
     history::History,
     invariants::Broken,
     plan::Plan,
+    scene::{Film, calls},
     world::World,
 };
-use quorate_types::Duration;
+use quorate_scene::{Event, FORMAT, Start, What};
+use quorate_types::{Duration, Planted, Planting};
 
 /// The maximum number of steps of the black-box checker per history.
 const BLACK_BOX_STEPS: u64 = 50_000;
@@ -30,22 +32,55 @@ pub struct Report {
     pub simulated: Duration,
 }
 
-/// Runs a plan.
+/// Runs a plan, with its bug if it names one.
+///
+/// # Panics
+/// If that bug is unknown, which [`Plan::read`] and [`Plan::set_bug`] rule out.
 #[must_use]
 pub fn run(plan: &Plan, traced: bool) -> Report {
+    run_filmed(plan, traced, None).0
+}
+
+/// Like [`run`], and records a scene of fewer than 24,000 events that ends in the verdict. If the run
+/// has more, its older states and messages are merged, and its older operations are left out.
+#[must_use]
+pub fn scene(plan: &Plan) -> (Report, Vec<Event>) {
+    let (report, film) = run_filmed(plan, false, Some(Film::default()));
+    let bug = plan.settings.bug.as_ref().map(|bug| format!(" with the bug {bug}"));
+    let title = format!("Seed {}{}", plan.settings.seed, bug.unwrap_or_default());
+    let start = Start { format: FORMAT, source: "simulation".to_owned(), title, epoch_ms: 0 };
+    let held = Some(report.broken.is_none());
+    let Broken { rule, message, op } = report.broken.clone().unwrap_or_else(|| {
+        Broken::new("all rules", "Every invariant held, and the clients' history is legal.")
+    });
+    let end = report.simulated.as_micros() as f64 / 1_000.0;
+    let mut events = vec![Event { t: 0.0, what: What::Start(start) }];
+    events.extend(film.unwrap_or_default().into_events());
+    events.extend(calls(&report.history, op, end));
+    events.sort_by(|a, b| a.t.total_cmp(&b.t));
+    let verdict = quorate_scene::Verdict { rule, held, text: message, ops: Vec::from_iter(op) };
+    events.push(Event { t: end, what: What::Verdict(verdict) });
+    (report, events)
+}
+
+fn run_filmed(plan: &Plan, traced: bool, film: Option<Film>) -> (Report, Option<Film>) {
+    let bug = plan.settings.bug.as_deref().map(Planted::named);
+    let _planting = bug.map(|bug| Planting::of(bug.expect("the plan was validated")));
     let mut world = World::new(plan.clone(), traced);
+    world.film = film;
     let ended = catch_unwind(AssertUnwindSafe(|| world.run()));
     let simulated = world.now().since(quorate_types::Instant::ZERO);
     let mut broken = match ended {
         Ok(ended) => ended.err(),
         Err(panic) => Some(panicked(panic.as_ref())),
     };
+    let film = world.film.take();
     let (recorder, mut counts, trace) = world.into_parts();
     let history = recorder.into_history();
     if broken.is_none() {
         broken = judge(&history, &mut counts);
     }
-    Report { broken, counts, history, trace, simulated }
+    (Report { broken, counts, history, trace, simulated }, film)
 }
 
 /// Runs the checkers on the clients' history. The witness proves or refutes it; the black-box
@@ -55,7 +90,7 @@ fn judge(history: &History, counts: &mut Counts) -> Option<Broken> {
     counts.add_events("overlaps of believed holders", report.counts.overlaps);
     counts.add_events("unknown calls seen to be done", report.counts.placed);
     if let Some(finding) = report.findings.first() {
-        return Some(Broken::new(finding.rule, finding.message.clone()));
+        return Some(violation(finding));
     }
     if report.verdict != Verdict::Legal {
         let why = report.parts.iter().find_map(|part| part.why.clone()).unwrap_or_default();
@@ -63,13 +98,17 @@ fn judge(history: &History, counts: &mut Counts) -> Option<Broken> {
     }
     let report = black_box(history, &mut Budget::steps(BLACK_BOX_STEPS));
     if let Some(finding) = report.findings.first() {
-        return Some(Broken::new(finding.rule, finding.message.clone()));
+        return Some(violation(finding));
     }
     let unsure = report.parts.iter().filter(|part| part.verdict == Verdict::Unknown);
     let unsure = unsure.count() as u64;
     counts.add_events("black box out of budget", unsure);
     counts.add_events("black box proofs", report.parts.len() as u64 - unsure);
     None
+}
+
+fn violation(finding: &Finding) -> Broken {
+    Broken { op: finding.op, ..Broken::new(finding.rule, finding.message.clone()) }
 }
 
 /// The rule of a panic is its message up to the first colon or digit.
@@ -83,5 +122,5 @@ fn panicked(panic: &(dyn core::any::Any + Send)) -> Broken {
     let rule = told.split([':', '\n']).next().unwrap_or(told);
     let rule: String = rule.chars().filter(|c| !c.is_ascii_digit()).take(80).collect();
     let message: String = message.chars().take(600).collect();
-    Broken { rule: format!("panic, {}", rule.trim()), message }
+    Broken { rule: format!("panic, {}", rule.trim()), message, op: None }
 }

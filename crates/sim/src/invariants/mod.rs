@@ -37,11 +37,13 @@ pub struct Broken {
     pub rule: String,
     /// A description of the violation.
     pub message: String,
+    /// The number of the call that shows it, if one does.
+    pub op: Option<u64>,
 }
 
 impl Broken {
     pub(crate) fn new(rule: &str, message: impl Into<String>) -> Self {
-        Self { rule: rule.to_owned(), message: message.into() }
+        Self { rule: rule.to_owned(), message: message.into(), op: None }
     }
 }
 

@@ -176,6 +176,7 @@ fn settings(seed: u64, rng: &mut Rng) -> Settings {
         owner_kills: 0,
         near_leader: rng.below(2) == 0,
         remembered_requests: 0,
+        bug: None,
     }
 }
 

@@ -12,6 +12,7 @@ use crate::{
     plan::{Fault, LEADER, Plan, Settings, Timed, VERSION},
     workload::{Intent, Planned},
 };
+use quorate_types::Planted;
 
 /// The maximum number of nodes.
 pub(super) const NODES_MAX: u64 = 9;
@@ -74,6 +75,16 @@ impl Plan {
         plan.faults.sort_by_key(|timed| timed.at_ms);
         plan.check_disks().map_err(|what| PlanError::Line { line: 1, what })?;
         Ok(plan)
+    }
+
+    /// Plants the bug of this name in every run of the plan, or no bug.
+    ///
+    /// # Errors
+    /// A message with the known names.
+    pub fn set_bug(&mut self, name: Option<&str>) -> Result<(), String> {
+        name.map(Planted::named).transpose()?;
+        self.settings.bug = name.map(str::to_owned);
+        Ok(())
     }
 
     fn add(&mut self, line: &str) -> Result<(), String> {
@@ -232,6 +243,7 @@ fn names(intent: &Intent) -> Vec<&str> {
 
 fn check(settings: &Settings) -> Result<(), String> {
     let Settings { nodes, heartbeat_ms, election_ms, .. } = *settings;
+    settings.bug.as_deref().map(Planted::named).transpose()?;
     if !(1..=NODES_MAX).contains(&nodes) {
         return Err(format!("{nodes} nodes; a simulation has 1 to {NODES_MAX}"));
     }

@@ -112,6 +112,9 @@ pub struct Settings {
     /// is set, clients sometimes retry late.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub remembered_requests: u64,
+    /// The name of a bug that is planted in all simulated nodes; see [`Plan::set_bug`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bug: Option<String>,
 }
 
 const fn is_zero(number: &u64) -> bool {

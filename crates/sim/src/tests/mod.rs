@@ -1,3 +1,4 @@
 //! Tests that the simulator finds bugs.
 
 mod planted;
+mod scenes;

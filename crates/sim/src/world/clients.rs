@@ -333,7 +333,8 @@ impl World {
                 open.id,
                 open.committed.0
             );
-            self.found = Some(Broken::new("read-index-is-current", message));
+            self.found =
+                Some(Broken { op: Some(open.id), ..Broken::new("read-index-is-current", message) });
         }
     }
 

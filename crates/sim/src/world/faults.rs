@@ -29,6 +29,7 @@ impl World {
         let fired = self.carry_fault_out(&fault);
         if fired {
             self.counts.fault(&fault);
+            self.film_fault(at);
             if let Some(span) = fault.lasts_ms() {
                 self.after(Duration::from_millis(span), WorldEvent::FaultEnds(at));
             }

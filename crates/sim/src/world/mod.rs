@@ -8,6 +8,7 @@ mod answers;
 mod applier;
 mod asks;
 mod boot;
+mod camera;
 mod clients;
 mod disk;
 mod end;
@@ -81,6 +82,7 @@ impl World {
             phase: Phase::Faults,
             unserved: None,
             trace: traced.then(Vec::new),
+            film: None,
             plan,
         };
         for node in 0..world.nodes.len() {
@@ -116,6 +118,7 @@ impl World {
 
     /// Runs the simulation to its end.
     pub(crate) fn run(&mut self) -> Result<(), Broken> {
+        self.film_nodes(None);
         while let Some(Reverse(next)) = self.queue.pop() {
             if next.at > self.now {
                 (self.now, self.at_once) = (next.at, 0);
@@ -125,7 +128,13 @@ impl World {
                 let message = format!("{AT_ONCE_MAX} things happened at once: {:?}", next.what);
                 return Err(Broken::new("time-moves", message));
             }
-            self.dispatch(next.what)?;
+            let turned = match next.what {
+                WorldEvent::Turn { boot, .. } => Some(boot.node),
+                _ => None,
+            };
+            let result = self.dispatch(next.what);
+            self.film_nodes(turned);
+            result?;
             if self.phase == Phase::Over {
                 return Ok(());
             }

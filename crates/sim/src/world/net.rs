@@ -40,11 +40,11 @@ impl World {
         }
         if loose && self.net.is_cut(from, to) {
             self.counts.count("message cut off");
-            return;
+            return self.film_message(from, to, &cargo, true);
         }
         if loose && self.net.strikes(from, to, |net| &net.loss) {
             self.counts.count("message lost");
-            return;
+            return self.film_message(from, to, &cargo, true);
         }
         let span = self.net.latency(from, to) + cargo_span(&cargo);
         let mut at = self.now.after(span);
@@ -139,6 +139,7 @@ impl World {
         let stream = !matches!(packet.cargo, Cargo::Message(_));
         if !stream && self.net.is_cut(from, to) {
             self.counts.count("message cut off");
+            self.film_message(from, to, &packet.cargo, true);
             return Ok(());
         }
         let running = |world: &Self, node: usize| {
@@ -156,13 +157,15 @@ impl World {
         if !self.is_known(from, to) {
             return Ok(());
         }
+        self.film_message(from, to, &cargo, false);
         let peer = NodeId::new(from as u64 + 1);
         let votes = |node: &Node| node.process.as_ref().is_some_and(|it| it.directory.may_vote());
         match cargo {
             Cargo::Message(Message::VoteRequest(_)) if !votes(&self.nodes[to]) => {}
             Cargo::Message(message) => {
                 self.tell(|| {
-                    format!("n{} -> n{}: {}", from + 1, to + 1, describe::message(&message))
+                    let text = describe::message(&message, describe::payload);
+                    format!("n{} -> n{}: {text}", from + 1, to + 1)
                 });
                 self.give(to, Event::Message { from: peer, message });
             }

@@ -10,6 +10,7 @@ use crate::{
     history::Recorder,
     invariants::{Broken, Checks, Speeds},
     plan::Plan,
+    scene::Film,
 };
 use quorate_proto::command::v1::command::Op;
 use quorate_types::{Instant, NodeId, Rng};
@@ -139,6 +140,8 @@ pub(crate) struct World {
     pub(super) unserved: Option<String>,
     /// The trace, if requested.
     pub(super) trace: Option<Vec<String>>,
+    /// The scene, if requested.
+    pub(crate) film: Option<Film>,
 }
 
 /// The phase of a simulation.
