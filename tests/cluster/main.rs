@@ -6,6 +6,7 @@
 mod backup;
 mod bank;
 mod basics;
+mod browser;
 mod catch_up;
 mod changes;
 mod circuits;
