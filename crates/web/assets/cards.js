@@ -36,7 +36,7 @@ function showPairs(parent, pairs) {
 
 function createCard(node) {
   const header = h('header', {}, h('h3'), h('span', { class: 'badge' }, icon('leader'), h('span')), h('span', { class: 'node-term' }));
-  const parts = [h('dl', { class: 'node-figures' }), h('dl', { class: 'node-details' }), h('div', { class: 'node-faults' })];
+  const parts = [h('dl', { class: 'node-figures' }), h('div', { class: 'node-faults' }), h('dl', { class: 'node-details' })];
   return h('article', { class: 'panel node', 'data-node': node.id }, header, parts);
 }
 
@@ -51,7 +51,7 @@ export class Cards {
   update({ scene, nodes, faults }) {
     set(this.element, { hidden: !nodes.length });
     list(this.element, nodes, byId, createCard, (card, node) => {
-      const [header, numbers, details, buttons] = card.children;
+      const [header, numbers, buttons, details] = card.children;
       const [name, role, term] = header.children;
       set(card, { 'data-role': node.role, 'aria-label': nameOf(node) });
       text(name, nameOf(node));

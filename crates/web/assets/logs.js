@@ -1,6 +1,6 @@
 // The ends of the logs, side by side. As in the Raft paper, a box is an entry and shows its term.
 
-import { h, list, number, set, text } from './dom.js';
+import { h, list, set, text } from './dom.js';
 import { nameOf } from './events.js';
 import { byId, byPosition, legend, panel, watchWidth } from './parts.js';
 import { countWhile } from './scene.js';
@@ -73,7 +73,7 @@ function showEntry(cell, scene, node, { index, gap }, wide) {
   const entry = findEntry(scene, node, index);
   const [, term, command] = entry ?? [];
   const state = entry || index <= node.last ? (index <= node.commit ? 'committed' : 'uncommitted') : null;
-  const title = state && `Entry ${number(index)}, ${state}${entry ? `, term ${term}: ${command}` : ', not sampled'}`;
+  const title = state && `Entry ${index}, ${state}${entry ? `, term ${term}: ${command}` : ', not sampled'}`;
   set(cell, { 'data-entry': state, 'data-hue': entry && term % 6, 'data-gap': gap, title, 'aria-label': title });
   text(cell, !entry ? '' : wide ? `${term} · ${command}` : term);
 }

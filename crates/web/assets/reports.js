@@ -130,6 +130,7 @@ export class Clients {
 /** What has happened, the newest first. The player's steps reach the same moments by keyboard. */
 export class Journal {
   #stage;
+  #newest;
   #lines = h('ol', { tabindex: 0, 'aria-label': 'What has happened, the newest first' });
   element = panel('Events', null, this.#lines);
 
@@ -138,9 +139,14 @@ export class Journal {
   }
 
   update({ scene, moment }) {
-    list(this.#lines, between(scene.journal, momentAt(-Infinity), moment, MAX_LINES).reverse(), itself, (line) => {
-      const attributes = { 'data-line': line.kind, onclick: () => this.#stage.player.jump(line) };
-      return h('li', attributes, icon(line.kind), h('span', {}, line.text), h('span', { class: 'muted' }, scene.clock(line.t)));
+    const lines = between(scene.journal, momentAt(-Infinity), moment, MAX_LINES).reverse();
+    if (lines[0] === this.#newest) return;
+    this.#newest = lines[0];
+    list(this.#lines, lines, byPosition, () => h('li', {}, icon(), h('span'), h('span', { class: 'muted' })), (item, line) => {
+      const [mark, sentence, time] = set(item, { 'data-line': line.kind, onclick: () => this.#stage.player.jump(line) }).children;
+      set(mark.firstChild, { d: outline(line.kind) });
+      text(sentence, line.text);
+      text(time, scene.clock(line.t));
     });
   }
 }

@@ -37,6 +37,7 @@ class Stage extends HTMLElement {
     journal: new Journal(this),
   };
   #clipped = h('p', { class: 'notice warn', hidden: true });
+  #outdated = new Set();
   #frame = 0;
   #announced = momentAt(0);
   #visible = false;
@@ -105,18 +106,24 @@ class Stage extends HTMLElement {
     this.refresh();
   }
 
-  /** Updates the views before the next frame. */
+  /** Updates the views, beginning with the next frame. */
   refresh() {
+    for (const view of Object.values(this.#views)) this.#outdated.add(view);
     if (this.#visible && this.firstChild) this.#frame ||= requestAnimationFrame(() => this.#render());
   }
 
+  /** While messages fly, a frame updates only one of the large views, so that it is not late. */
   #render() {
     cancelAnimationFrame(this.#frame);
     this.#frame = 0;
-    const { moment, following } = this.player;
+    const { moment, following, running } = this.player;
+    const { cards, logs, timeline } = this.#views;
     const picture = { ...this.scene.at(moment), following };
+    const later = running ? [...this.#outdated].filter((view) => [cards, logs, timeline].includes(view)).slice(1) : [];
     this.player.update();
-    for (const view of Object.values(this.#views)) view.update(picture);
+    for (const view of this.#outdated) if (!later.includes(view)) view.update(picture);
+    this.#outdated = new Set(later);
+    if (later.length) this.#frame = requestAnimationFrame(() => this.#render());
     set(this.#clipped, { hidden: !this.scene.clipped.size });
     text(this.#clipped, `There are too many ${[...this.scene.clipped].join(' and ')} to show them all.`);
   }

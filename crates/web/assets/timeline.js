@@ -53,8 +53,7 @@ export class Timeline {
   /** Multiplies the visible range around the player's moment. */
   zoom(factor) {
     const { scene, player } = this.#stage;
-    const span = Math.max(MIN_SPAN_MS, Math.min(this.#span * factor, Math.max(scene.end - scene.begin, player.live ? LIVE_SPAN_MS : 0)));
-    this.#span = span;
+    this.#span = Math.max(MIN_SPAN_MS, Math.min(this.#span * factor, Math.max(scene.end - scene.begin, player.live ? LIVE_SPAN_MS : 0)));
     this.#centre(player.moment.t);
     this.#stage.refresh();
   }
@@ -65,6 +64,7 @@ export class Timeline {
   }
 
   #point({ offsetX, offsetY, pointerId }) {
+    if (!this.#drawing) return;
     const t = this.#drawing.timeAt(offsetX);
     if (!this.#plot.hasPointerCapture(pointerId)) set(this.#plot, { title: this.#drawing.textAt(offsetX, offsetY) ?? 'Drag to move in time' });
     else if (t >= this.#scene.end - this.#span / 1e6) this.#stage.toEnd();
