@@ -13,7 +13,10 @@ use crate::{
 use quorate_client as client;
 use quorate_proto::{
     cluster::v1::{NodeStatus, StatusRequest},
-    lab::v1::{Direction, LinkFault, ListLinkFaultsResponse, MessageKind},
+    lab::v1::{
+        ClearLinkFaultsResponse, Direction, LinkFault, ListLinkFaultsResponse, MessageKind,
+        NodeFault,
+    },
 };
 use quorate_types::Duration;
 
@@ -25,10 +28,16 @@ pub enum LabCommand {
         after_help = "Examples:\n  quorate up --lab\n  quorate lab link --from 1 --to 2 --drop 1.0 --for 10s\n  quorate lab link --from 1 --to 2 --both --cut --for 10s\n  quorate lab link --from 3 --to 1 --kind append --delay 200ms --jitter 100ms --for 1m"
     )]
     Link(LinkArgs),
+    /// Delay each sync of a node's log for a limited time
+    #[command(after_help = "Example:\n  quorate lab disk --node 1 --delay 200ms --for 30s")]
+    Disk(DiskArgs),
+    /// Set a node's wall clock ahead or back for a limited time
+    #[command(after_help = "Example:\n  quorate lab clock --node 1 --offset -5m --for 30s")]
+    Clock(ClockArgs),
     /// Show active link faults and their effects so far
     #[command(after_help = "Example:\n  quorate lab links")]
     Links(LinksArgs),
-    /// Remove all link faults from all nodes
+    /// Remove all faults of links, disks and clocks from all nodes
     #[command(after_help = "Example:\n  quorate lab heal")]
     Heal(HealArgs),
 }
@@ -74,6 +83,36 @@ pub struct LinkArgs {
     seed: u64,
 }
 
+/// Flags of `lab disk`.
+#[derive(Debug, Args)]
+pub struct DiskArgs {
+    #[command(flatten)]
+    target: Target,
+    /// Delay added to each sync, at most 60s
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    delay: Duration,
+}
+
+/// Flags of `lab clock`.
+#[derive(Debug, Args)]
+pub struct ClockArgs {
+    #[command(flatten)]
+    target: Target,
+    /// How far the clock is ahead, or behind with a minus sign; at most 24h
+    #[arg(long, value_name = "DURATION", value_parser = parse_offset, allow_hyphen_values = true)]
+    offset: i64,
+}
+
+#[derive(Debug, Args)]
+struct Target {
+    /// Node that has the fault
+    #[arg(long, value_name = "ID")]
+    node: u64,
+    /// Duration of the fault, at most 10m; it then ends by itself
+    #[arg(long = "for", value_name = "DURATION", value_parser = parse_duration)]
+    lease: Duration,
+}
+
 /// Flags of `lab links`.
 #[derive(Debug, Args)]
 pub struct LinksArgs {}
@@ -103,6 +142,15 @@ impl LabCommand {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Error> {
         match self {
             Self::Link(args) => args.run(context).await,
+            Self::Disk(DiskArgs { target, delay }) => {
+                let sync_delay_ms = delay.as_millis().try_into().unwrap_or(u64::MAX);
+                let fault = NodeFault { sync_delay_ms, ..NodeFault::default() };
+                target.inject(context, fault, &format!("sync delay {delay:?}")).await
+            }
+            Self::Clock(ClockArgs { target, offset }) => {
+                let fault = NodeFault { clock_offset_ms: offset, ..NodeFault::default() };
+                target.inject(context, fault, &format!("clock offset {offset:+}ms")).await
+            }
             Self::Links(_) => links(context).await,
             Self::Heal(_) => heal(context).await,
         }
@@ -148,6 +196,24 @@ impl LinkArgs {
             seed: self.seed,
         }
     }
+}
+
+impl Target {
+    async fn inject(self, context: &Context, fault: NodeFault, what: &str) -> Result<(), Error> {
+        let nodes = nodes(context).await?;
+        let node = find(&nodes, self.node)?;
+        let added = client_of(context, node)?.lab().add_node_fault(fault, self.lease).await;
+        context.show.answer(&added.map_err(|error| not_a_lab(error, node))?, |added| {
+            format!("node {}, fault {}: {what}", added.node_id, added.fault_id).into()
+        })
+    }
+}
+
+/// A duration with an optional sign, in milliseconds.
+fn parse_offset(text: &str) -> Result<i64, String> {
+    let span = parse_duration(text.strip_prefix(['-', '+']).unwrap_or(text))?;
+    let millis = i64::try_from(span.as_millis()).unwrap_or(i64::MAX);
+    Ok(if text.starts_with('-') { -millis } else { millis })
 }
 
 impl KindArg {
@@ -230,7 +296,7 @@ async fn links(context: &Context) -> Result<(), Error> {
 async fn heal(context: &Context) -> Result<(), Error> {
     let mut silent = None;
     for node in nodes(context).await? {
-        match client_of(context, &node)?.lab().clear_link_faults(&[]).await {
+        match clear(&client_of(context, &node)?.lab()).await {
             Ok(answer) => context.show.answer(&answer, |answer| {
                 format!("node {}: {} faults cleared", answer.node_id, answer.cleared).into()
             })?,
@@ -251,6 +317,17 @@ async fn heal(context: &Context) -> Result<(), Error> {
         )),
         None => Ok(()),
     }
+}
+
+/// Removes all faults of a node, and counts them together.
+async fn clear(lab: &client::Lab) -> Result<ClearLinkFaultsResponse, client::Error> {
+    let mut answer = lab.clear_link_faults(&[]).await?;
+    answer.cleared += match lab.clear_node_faults(&[]).await {
+        // Older releases have only faults of links.
+        Err(error) if error.code() == Code::Unimplemented => 0,
+        other => other?.cleared,
+    };
+    Ok(answer)
 }
 
 fn faults_table(answers: &[ListLinkFaultsResponse]) -> Table {

@@ -434,6 +434,8 @@ async fn operation(grpcurl: &Grpcurl, cli: &Cli, target: u64) {
     assert!(hash["hash"].is_string() && hash["fullHash"].is_string(), "{hash}");
     let scrub = grpcurl.call(&format!("{service}/Scrub"), json!({})).await;
     assert!(scrub["rows"].is_string() && scrub["differences"].is_null(), "{scrub}");
+    let seen = grpcurl.call(&format!("{service}/Observe"), json!({})).await;
+    assert!(seen["status"]["term"].is_string() && seen["lab"].is_null(), "{seen}");
     // All nodes have the same clock.
     let repaired = grpcurl.call(&format!("{service}/RepairTime"), json!({})).await;
     assert_eq!(repaired, json!({"lead": "0s"}));

@@ -11,11 +11,12 @@ use tokio_util::sync::DropGuard;
 use tonic::{metadata::MetadataMap, service::Interceptor};
 
 use crate::{
-    balance::{Balancer, BalancerView, Interceptors},
+    Error,
+    balance::{Balancer, BalancerView, Endpoint, Interceptors},
     request_ids::RequestIds,
     retries::{Retries, RetryStats},
     router::Router,
-    stack::Stack,
+    stack::{Settings, Stack},
 };
 use quorate_proto::TraceParent;
 use quorate_resilience::layers::{CircuitBreakerHandle, ConcurrencyLimitHandle};
@@ -87,6 +88,25 @@ impl Client {
         interceptor: impl Interceptor + Clone + Send + Sync + 'static,
     ) -> Self {
         Self { interceptors: self.interceptors.clone().with(interceptor), ..self.clone() }
+    }
+
+    /// A client for questions about the node at `address` (`host:port`), with the same TLS settings,
+    /// metadata and time limit. It has its own connection, and makes one attempt per call.
+    ///
+    /// # Errors
+    /// INVALID_ARGUMENT if the address is malformed.
+    pub fn at(&self, address: &str) -> Result<Self, Error> {
+        let endpoint = Endpoint::new(address)
+            .map_err(|_| Error::invalid(format!("endpoint {address:?} is not host:port")))?;
+        let settings =
+            Settings { circuit_breaker: None, concurrency_limit: None, retry: None, hedge: false };
+        Ok(Self {
+            router: Arc::new(self.router.only(endpoint)),
+            following: None,
+            retries: Arc::new(Retries::new(None)),
+            stack: Arc::new(Stack::new(settings)),
+            ..self.clone()
+        })
     }
 
     /// The same client for renewals. These are few and must not be delayed, so no budget, limit or

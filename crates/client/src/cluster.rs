@@ -2,12 +2,12 @@
 
 use crate::{Client, Error, SnapshotParts, call::Limit, router::Effect};
 use quorate_proto::cluster::v1::{
-    AddMemberRequest, AddMemberResponse, ListMembersRequest, ListMembersResponse,
-    PromoteMemberRequest, PromoteMemberResponse, RemoveMemberRequest, RemoveMemberResponse,
-    RepairTimeRequest, RepairTimeResponse, ReplaceMemberRequest, ReplaceMemberResponse,
-    SaveSnapshotRequest, ScrubRequest, ScrubResponse, SetPriorityRequest, SetPriorityResponse,
-    StateHashRequest, StateHashResponse, StatusRequest, StatusResponse, TransferLeadershipRequest,
-    TransferLeadershipResponse,
+    AddMemberRequest, AddMemberResponse, ListMembersRequest, ListMembersResponse, ObserveRequest,
+    ObserveResponse, PromoteMemberRequest, PromoteMemberResponse, RemoveMemberRequest,
+    RemoveMemberResponse, RepairTimeRequest, RepairTimeResponse, ReplaceMemberRequest,
+    ReplaceMemberResponse, SaveSnapshotRequest, ScrubRequest, ScrubResponse, SetPriorityRequest,
+    SetPriorityResponse, StateHashRequest, StateHashResponse, StatusRequest, StatusResponse,
+    TransferLeadershipRequest, TransferLeadershipResponse,
 };
 
 /// The cluster and its nodes.
@@ -32,6 +32,17 @@ impl ClusterAdmin {
     /// # Errors
     /// UNAVAILABLE or DEADLINE_EXCEEDED if no node responded.
     pub async fn status(&self, request: StatusRequest) -> Result<StatusResponse, Error> {
+        self.client.read(request).await
+    }
+
+    /// Samples the activity of the node that answers; choose it with [`Client::at`]. Works without a
+    /// quorum and under overload.
+    ///
+    /// Cancel-safe.
+    ///
+    /// # Errors
+    /// UNIMPLEMENTED from older releases; UNAVAILABLE or DEADLINE_EXCEEDED if no node responded.
+    pub async fn observe(&self, request: ObserveRequest) -> Result<ObserveResponse, Error> {
         self.client.read(request).await
     }
 

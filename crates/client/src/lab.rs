@@ -1,11 +1,12 @@
 //! Fault injection, on nodes that were started with `--lab`.
 //!
-//! Each node applies faults to its own links. To choose the node, build a client with one endpoint.
+//! Each node applies faults to its own links, disk and clock. Choose it with [`Client::at`].
 
 use crate::{Client, Error, call::Limit, router::Effect};
 use quorate_proto::lab::v1::{
-    AddLinkFaultRequest, AddLinkFaultResponse, ClearLinkFaultsRequest, ClearLinkFaultsResponse,
-    LinkFault, ListLinkFaultsRequest, ListLinkFaultsResponse,
+    AddLinkFaultRequest, AddLinkFaultResponse, AddNodeFaultRequest, AddNodeFaultResponse,
+    ClearLinkFaultsRequest, ClearLinkFaultsResponse, ClearNodeFaultsRequest,
+    ClearNodeFaultsResponse, LinkFault, ListLinkFaultsRequest, ListLinkFaultsResponse, NodeFault,
 };
 use quorate_types::Duration;
 
@@ -66,5 +67,33 @@ impl Lab {
     ) -> Result<ClearLinkFaultsResponse, Error> {
         let request = ClearLinkFaultsRequest { fault_ids: fault_ids.to_vec() };
         self.client.write(request).await
+    }
+
+    /// Slows the node's disk down or offsets its clock; otherwise as [`Self::add_link_fault`].
+    ///
+    /// Not cancel-safe: if dropped, the fault may or may not be added; it ends with its lease.
+    ///
+    /// # Errors
+    /// As [`Self::add_link_fault`].
+    pub async fn add_node_fault(
+        &self,
+        fault: NodeFault,
+        lease: Duration,
+    ) -> Result<AddNodeFaultResponse, Error> {
+        let request = AddNodeFaultRequest { fault: Some(fault), lease: lease.try_into().ok() };
+        self.client.call(Effect::Once, Limit::Within(self.client.timeout()), &request).await
+    }
+
+    /// Removes these faults of the node's disk and clock, or all if the list is empty.
+    ///
+    /// Not cancel-safe: if dropped, they may or may not be removed; repeating it is harmless.
+    ///
+    /// # Errors
+    /// UNIMPLEMENTED if the node was started without `--lab`.
+    pub async fn clear_node_faults(
+        &self,
+        fault_ids: &[u64],
+    ) -> Result<ClearNodeFaultsResponse, Error> {
+        self.client.write(ClearNodeFaultsRequest { fault_ids: fault_ids.to_vec() }).await
     }
 }

@@ -86,6 +86,11 @@ impl Router {
         }
     }
 
+    /// A router with the same kind of connections that knows only this node.
+    pub(crate) fn only(&self, endpoint: Endpoint) -> Self {
+        Self::new(vec![endpoint], self.builder.clone())
+    }
+
     pub(crate) fn addresses(&self) -> Vec<String> {
         self.list.borrow().iter().map(|endpoint| endpoint.address().to_owned()).collect()
     }

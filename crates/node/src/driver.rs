@@ -32,6 +32,8 @@ use quorate_types::{GroupId, Instant, LogIndex, NodeId};
 
 /// The most events in one turn.
 const EVENTS_PER_TURN_MAX: usize = 1_024;
+/// The number of entries that an observer gets.
+const TAIL_ENTRIES: usize = 24;
 /// How long the thread polls for more events before it sleeps. Longer than a sync of the log if few
 /// calls are open; less if many are, because the processors have other work.
 const SPIN_QUIET: std::time::Duration = std::time::Duration::from_micros(400);
@@ -88,7 +90,7 @@ impl Driver {
 
     /// Passes the events to the replica and carries out the resulting jobs.
     pub(crate) fn turn(&mut self, events: &mut Vec<Event>) {
-        let (now, wall) = (self.shared.clock.now(), self.shared.clock.wall());
+        let (now, wall) = (self.shared.clock.now(), self.shared.faults.wall());
         if let Some(change) = self.disk.check(now, self.shared.tuning.disk_stall_timeout) {
             events.push(Event::DiskStalled(change));
         }
@@ -134,6 +136,11 @@ impl Driver {
             DriverInput::Synced { hard, log, batches } => {
                 disk.synced(batches);
                 events.push(Event::Persisted { hard, log });
+            }
+            DriverInput::Tail(reply) => {
+                let newest = self.replica.raft().entries().rev().take(TAIL_ENTRIES);
+                // The observer may have given up.
+                let _ = reply.send(newest.cloned().collect());
             }
             DriverInput::Stop => stopped = true,
         });

@@ -14,9 +14,9 @@ use arc_swap::ArcSwap;
 use tokio::sync::{oneshot, watch};
 
 use crate::{
-    Directory, Feed, Support, Tuning, capacity::Capacity, confirm::Confirmations, disk_space::Seen,
-    overflow::Overflow, pending::Pending, replica::Event, scrub_state::ScrubState,
-    snapshot_space::SnapshotSpace, stamps::Stamps,
+    Directory, Feed, NodeFaults, Support, Tuning, capacity::Capacity, confirm::Confirmations,
+    disk_space::Seen, overflow::Overflow, pending::Pending, replica::Event,
+    scrub_state::ScrubState, snapshot_space::SnapshotSpace, stamps::Stamps,
 };
 use quorate_host::Clock;
 use quorate_machine::{Delta, Head, View, store::Store};
@@ -36,6 +36,8 @@ pub(crate) enum DriverInput {
     Event(Event),
     /// The disk has synced `batches` more batches.
     Synced { hard: HardMark, log: LogMark, batches: u64 },
+    /// Requests the last entries of the log, newest first.
+    Tail(oneshot::Sender<Vec<Entry>>),
     /// Ends the thread.
     Stop,
 }
@@ -84,6 +86,11 @@ pub(crate) struct Shared {
     pub(crate) scrub: ScrubState,
     pub(crate) clock: Clock,
     pub(crate) boot: u64,
+    pub(crate) faults: Arc<NodeFaults>,
+    /// When the running sync of the log began; 0 if there is none.
+    pub(crate) sync_began_ns: AtomicU64,
+    /// The duration of the last sync of the log.
+    pub(crate) last_sync_ns: AtomicU64,
     /// Its rows must be read through [`Shared::view`].
     pub(crate) store: ArcSwap<Arc<dyn Store>>,
     /// The incremental snapshot that is being merged into the store.
@@ -224,7 +231,7 @@ impl Shared {
             catch_up_needs_bytes: self.space.catch_up_needs(),
             state_difference: self.scrub.difference.load().as_deref().cloned().unwrap_or_default(),
             alarms: self.alarms().map(i32::from).collect(),
-            clock: Some(self.clock.wall().to_timestamp()),
+            clock: Some(self.faults.wall().to_timestamp()),
         }
     }
 }

@@ -111,6 +111,7 @@ impl Running {
         let shared = Arc::clone(&self.handle.shared);
         let threads = core::mem::take(&mut self.threads);
         drop(self.guard.take());
+        shared.faults.clear(&[]);
         #[cfg(any(test, feature = "simulated"))]
         if let Some(task) = self.stepped.take() {
             task.stop(&shared).await;
@@ -195,6 +196,9 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
         feature_level_max: AtomicU32::new(tuning.feature_level_max),
         space: disk_space::Seen::default(),
         min_free_disk: AtomicU64::new(tuning.min_free_disk),
+        faults: Arc::default(),
+        sync_began_ns: AtomicU64::new(0),
+        last_sync_ns: AtomicU64::new(0),
         log_time_ahead: AtomicBool::new(false),
         confirmations: Confirmations::default(),
         installing: tokio::sync::Mutex::default(),

@@ -4,6 +4,7 @@
 
 use std::sync::{
     Arc,
+    atomic::Ordering::Relaxed,
     mpsc::{Receiver, RecvTimeoutError},
 };
 
@@ -99,12 +100,16 @@ fn write_all(
         next = if batches < BATCHES_PER_SYNC_MAX { jobs.try_recv().ok() } else { None };
     }
     let (full, bytes) = (shared.clock.now(), wal.unsynced_bytes());
+    shared.sync_began_ns.store(full.as_nanos(), Relaxed);
+    shared.faults.delay_sync();
     wal.sync()?;
     let Written { hard, log, entries, reset } = written;
     if reset {
         reached(Step::LogSynced);
     }
     let fsync = shared.clock.now().since(full);
+    shared.last_sync_ns.store(fsync.as_nanos() as u64, Relaxed);
+    shared.sync_began_ns.store(0, Relaxed);
     let append = full.since(handed);
     let batch = WalBatch { handed, handed_last, append, fsync, entries, bytes };
     shared.metrics.observe_wal_batch(batch);

@@ -796,6 +796,161 @@ impl ::prost::Name for SnapshotSummary {
         "/quorate.cluster.v1.SnapshotSummary".into()
     }
 }
+/// Requests a sample of a node's activity.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ObserveRequest {}
+impl ::prost::Name for ObserveRequest {
+    const NAME: &'static str = "ObserveRequest";
+    const PACKAGE: &'static str = "quorate.cluster.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.cluster.v1.ObserveRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.cluster.v1.ObserveRequest".into()
+    }
+}
+/// The response to an ObserveRequest.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ObserveResponse {
+    /// The node's status.
+    #[prost(message, optional, tag = "1")]
+    pub status: ::core::option::Option<NodeStatus>,
+    /// Identifies this run of the node.
+    #[prost(uint64, tag = "2")]
+    pub boot: u64,
+    /// The time since the node started, in microseconds.
+    #[prost(uint64, tag = "3")]
+    pub uptime_us: u64,
+    /// The members according to the node's own state.
+    #[prost(message, repeated, tag = "4")]
+    pub members: ::prost::alloc::vec::Vec<Member>,
+    /// The last entries of its log that are in memory, oldest first; at most 24.
+    #[prost(message, repeated, tag = "5")]
+    pub log: ::prost::alloc::vec::Vec<ObservedEntry>,
+    /// Whether the node was too busy to report its log.
+    #[prost(bool, tag = "6")]
+    pub log_omitted: bool,
+    /// The duration of the last sync of the log, or of the running one if that is longer, in
+    /// microseconds; 0 before the first.
+    #[prost(uint64, tag = "7")]
+    pub sync_us: u64,
+    /// The messages that the node has received or lost. Rows for the same link and kind add up.
+    #[prost(message, repeated, tag = "8")]
+    pub messages: ::prost::alloc::vec::Vec<MessageCount>,
+    /// The requests that it has answered, including refusals such as that of a held lock.
+    #[prost(uint64, tag = "9")]
+    pub answered: u64,
+    /// The requests that failed: no quorum, overload, deadline, cancellation, internal error.
+    #[prost(uint64, tag = "10")]
+    pub failed: u64,
+    /// The numbers of requests by their duration in microseconds, rounded up by at most an eighth.
+    /// Omits streams and calls that waited for other clients.
+    #[prost(btree_map = "uint64, uint64", tag = "11")]
+    pub latencies: ::prost::alloc::collections::BTreeMap<u64, u64>,
+    /// A sample of the latest requests, oldest first; at most 16.
+    #[prost(message, repeated, tag = "12")]
+    pub requests: ::prost::alloc::vec::Vec<ObservedRequest>,
+    /// Whether the node was started with `--lab`.
+    #[prost(bool, tag = "13")]
+    pub lab: bool,
+    /// The active faults of its links.
+    #[prost(message, repeated, tag = "14")]
+    pub link_faults: ::prost::alloc::vec::Vec<super::super::lab::v1::ActiveLinkFault>,
+    /// The active faults of its disk and its clock.
+    #[prost(message, repeated, tag = "15")]
+    pub node_faults: ::prost::alloc::vec::Vec<super::super::lab::v1::ActiveNodeFault>,
+}
+impl ::prost::Name for ObserveResponse {
+    const NAME: &'static str = "ObserveResponse";
+    const PACKAGE: &'static str = "quorate.cluster.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.cluster.v1.ObserveResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.cluster.v1.ObserveResponse".into()
+    }
+}
+/// An entry of the log.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ObservedEntry {
+    /// Its index.
+    #[prost(uint64, tag = "1")]
+    pub index: u64,
+    /// Its term.
+    #[prost(uint64, tag = "2")]
+    pub term: u64,
+    /// The command, and the beginning of its key or name.
+    #[prost(string, tag = "3")]
+    pub text: ::prost::alloc::string::String,
+}
+impl ::prost::Name for ObservedEntry {
+    const NAME: &'static str = "ObservedEntry";
+    const PACKAGE: &'static str = "quorate.cluster.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.cluster.v1.ObservedEntry".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.cluster.v1.ObservedEntry".into()
+    }
+}
+/// The messages of one kind on a directed link.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MessageCount {
+    /// The sender.
+    #[prost(uint64, tag = "1")]
+    pub from_id: u64,
+    /// The receiver.
+    #[prost(uint64, tag = "2")]
+    pub to_id: u64,
+    /// The kind.
+    #[prost(enumeration = "super::super::lab::v1::MessageKind", tag = "3")]
+    pub kind: i32,
+    /// Whether they were lost: to a fault, a full queue or a missing connection.
+    #[prost(bool, tag = "4")]
+    pub lost: bool,
+    /// Their number.
+    #[prost(uint64, tag = "5")]
+    pub count: u64,
+}
+impl ::prost::Name for MessageCount {
+    const NAME: &'static str = "MessageCount";
+    const PACKAGE: &'static str = "quorate.cluster.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.cluster.v1.MessageCount".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.cluster.v1.MessageCount".into()
+    }
+}
+/// A completed request of a client.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ObservedRequest {
+    /// When it ended, like `uptime_us`.
+    #[prost(uint64, tag = "1")]
+    pub ended_us: u64,
+    /// Its duration, in microseconds.
+    #[prost(uint64, tag = "2")]
+    pub duration_us: u64,
+    /// The method, the beginning of its key or name, and the status code.
+    #[prost(string, tag = "3")]
+    pub text: ::prost::alloc::string::String,
+    /// Whether the status was OK.
+    #[prost(bool, tag = "4")]
+    pub ok: bool,
+    /// Whether it is a change that may or may not have taken effect.
+    #[prost(bool, tag = "5")]
+    pub unknown: bool,
+}
+impl ::prost::Name for ObservedRequest {
+    const NAME: &'static str = "ObservedRequest";
+    const PACKAGE: &'static str = "quorate.cluster.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.cluster.v1.ObservedRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.cluster.v1.ObservedRequest".into()
+    }
+}
 /// The Raft role of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -1036,6 +1191,33 @@ pub mod cluster_service_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.cluster.v1.ClusterService", "Status"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Describes what the answering node is doing, for the web page. Works without a quorum and under
+        /// overload. The node counts requests and messages only for 10 s after each such call, so use the
+        /// differences between responses with the same `boot`. Contains names and keys, never values.
+        pub async fn observe(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ObserveRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ObserveResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.cluster.v1.ClusterService/Observe",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.cluster.v1.ClusterService", "Observe"));
             self.inner.unary(req, path, codec).await
         }
         /// Lists the members. The five calls below return once the request is committed; the leader then
@@ -1369,6 +1551,13 @@ pub mod cluster_service_server {
             &self,
             request: tonic::Request<super::StatusRequest>,
         ) -> std::result::Result<tonic::Response<super::StatusResponse>, tonic::Status>;
+        /// Describes what the answering node is doing, for the web page. Works without a quorum and under
+        /// overload. The node counts requests and messages only for 10 s after each such call, so use the
+        /// differences between responses with the same `boot`. Contains names and keys, never values.
+        async fn observe(
+            &self,
+            request: tonic::Request<super::ObserveRequest>,
+        ) -> std::result::Result<tonic::Response<super::ObserveResponse>, tonic::Status>;
         /// Lists the members. The five calls below return once the request is committed; the leader then
         /// carries it out, and this list shows the progress.
         async fn list_members(
@@ -1584,6 +1773,51 @@ pub mod cluster_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = StatusSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.cluster.v1.ClusterService/Observe" => {
+                    #[allow(non_camel_case_types)]
+                    struct ObserveSvc<T: ClusterService>(pub Arc<T>);
+                    impl<
+                        T: ClusterService,
+                    > tonic::server::UnaryService<super::ObserveRequest>
+                    for ObserveSvc<T> {
+                        type Response = super::ObserveResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ObserveRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ClusterService>::observe(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ObserveSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

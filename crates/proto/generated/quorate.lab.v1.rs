@@ -225,6 +225,130 @@ impl ::prost::Name for ClearLinkFaultsResponse {
         "/quorate.lab.v1.ClearLinkFaultsResponse".into()
     }
 }
+/// A fault of a node's disk or clock. The effects of overlapping faults add up.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NodeFault {
+    /// The delay added to each sync of the log, in milliseconds; at most 60,000.
+    #[prost(uint64, tag = "1")]
+    pub sync_delay_ms: u64,
+    /// The offset of the wall clock, in milliseconds; at most a day in either direction. Timeouts use
+    /// the monotonic clock and are not affected.
+    #[prost(int64, tag = "2")]
+    pub clock_offset_ms: i64,
+    /// Any number by which the caller recognizes its fault.
+    #[prost(uint64, tag = "3")]
+    pub tag: u64,
+}
+impl ::prost::Name for NodeFault {
+    const NAME: &'static str = "NodeFault";
+    const PACKAGE: &'static str = "quorate.lab.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.lab.v1.NodeFault".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.lab.v1.NodeFault".into()
+    }
+}
+/// An active fault of a disk or a clock.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ActiveNodeFault {
+    /// Its number at this node; link faults are numbered separately.
+    #[prost(uint64, tag = "1")]
+    pub fault_id: u64,
+    /// The fault.
+    #[prost(message, optional, tag = "2")]
+    pub fault: ::core::option::Option<NodeFault>,
+    /// The time until it ends.
+    #[prost(message, optional, tag = "3")]
+    pub remaining: ::core::option::Option<::prost_types::Duration>,
+}
+impl ::prost::Name for ActiveNodeFault {
+    const NAME: &'static str = "ActiveNodeFault";
+    const PACKAGE: &'static str = "quorate.lab.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.lab.v1.ActiveNodeFault".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.lab.v1.ActiveNodeFault".into()
+    }
+}
+/// Requests a new fault of the disk or the clock.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AddNodeFaultRequest {
+    /// The fault.
+    #[prost(message, optional, tag = "1")]
+    pub fault: ::core::option::Option<NodeFault>,
+    /// The duration of the fault: 1 ms to 10 min.
+    #[prost(message, optional, tag = "2")]
+    pub lease: ::core::option::Option<::prost_types::Duration>,
+}
+impl ::prost::Name for AddNodeFaultRequest {
+    const NAME: &'static str = "AddNodeFaultRequest";
+    const PACKAGE: &'static str = "quorate.lab.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.lab.v1.AddNodeFaultRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.lab.v1.AddNodeFaultRequest".into()
+    }
+}
+/// The response to an AddNodeFaultRequest.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AddNodeFaultResponse {
+    /// The node that answered.
+    #[prost(uint64, tag = "1")]
+    pub node_id: u64,
+    /// The fault's number at this node.
+    #[prost(uint64, tag = "2")]
+    pub fault_id: u64,
+}
+impl ::prost::Name for AddNodeFaultResponse {
+    const NAME: &'static str = "AddNodeFaultResponse";
+    const PACKAGE: &'static str = "quorate.lab.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.lab.v1.AddNodeFaultResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.lab.v1.AddNodeFaultResponse".into()
+    }
+}
+/// Requests the removal of faults of the disk and the clock.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ClearNodeFaultsRequest {
+    /// The faults' numbers; empty for all. Unknown numbers are ignored.
+    #[prost(uint64, repeated, tag = "1")]
+    pub fault_ids: ::prost::alloc::vec::Vec<u64>,
+}
+impl ::prost::Name for ClearNodeFaultsRequest {
+    const NAME: &'static str = "ClearNodeFaultsRequest";
+    const PACKAGE: &'static str = "quorate.lab.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.lab.v1.ClearNodeFaultsRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.lab.v1.ClearNodeFaultsRequest".into()
+    }
+}
+/// The response to a ClearNodeFaultsRequest.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ClearNodeFaultsResponse {
+    /// The node that answered.
+    #[prost(uint64, tag = "1")]
+    pub node_id: u64,
+    /// The number of removed faults.
+    #[prost(uint64, tag = "2")]
+    pub cleared: u64,
+}
+impl ::prost::Name for ClearNodeFaultsResponse {
+    const NAME: &'static str = "ClearNodeFaultsResponse";
+    const PACKAGE: &'static str = "quorate.lab.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.lab.v1.ClearNodeFaultsResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.lab.v1.ClearNodeFaultsResponse".into()
+    }
+}
 /// A direction between the answering node and a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -343,7 +467,7 @@ pub mod lab_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Injects faults into the answering node's links to its peers. Every fault ends when its lease
+    /// Injects faults into the answering node's links, disk and clock. Every fault ends when its lease
     /// expires, so that nothing stays broken if the client dies. The service itself is not affected by
     /// faults or by the limits of other calls.
     #[derive(Debug, Clone)]
@@ -502,6 +626,58 @@ pub mod lab_service_client {
                 .insert(GrpcMethod::new("quorate.lab.v1.LabService", "ClearLinkFaults"));
             self.inner.unary(req, path, codec).await
         }
+        /// Slows the node's disk down or offsets its clock. INVALID_ARGUMENT if the fault has no effect or
+        /// exceeds a limit; RESOURCE_EXHAUSTED if the node already has 64 such faults.
+        /// `ClusterService.Observe` lists the active ones.
+        pub async fn add_node_fault(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AddNodeFaultRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AddNodeFaultResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.lab.v1.LabService/AddNodeFault",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.lab.v1.LabService", "AddNodeFault"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Removes faults of the disk and the clock. A delayed sync continues immediately.
+        pub async fn clear_node_faults(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ClearNodeFaultsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ClearNodeFaultsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.lab.v1.LabService/ClearNodeFaults",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.lab.v1.LabService", "ClearNodeFaults"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -542,8 +718,26 @@ pub mod lab_service_server {
             tonic::Response<super::ClearLinkFaultsResponse>,
             tonic::Status,
         >;
+        /// Slows the node's disk down or offsets its clock. INVALID_ARGUMENT if the fault has no effect or
+        /// exceeds a limit; RESOURCE_EXHAUSTED if the node already has 64 such faults.
+        /// `ClusterService.Observe` lists the active ones.
+        async fn add_node_fault(
+            &self,
+            request: tonic::Request<super::AddNodeFaultRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AddNodeFaultResponse>,
+            tonic::Status,
+        >;
+        /// Removes faults of the disk and the clock. A delayed sync continues immediately.
+        async fn clear_node_faults(
+            &self,
+            request: tonic::Request<super::ClearNodeFaultsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ClearNodeFaultsResponse>,
+            tonic::Status,
+        >;
     }
-    /// Injects faults into the answering node's links to its peers. Every fault ends when its lease
+    /// Injects faults into the answering node's links, disk and clock. Every fault ends when its lease
     /// expires, so that nothing stays broken if the client dies. The service itself is not affected by
     /// faults or by the limits of other calls.
     #[derive(Debug)]
@@ -742,6 +936,96 @@ pub mod lab_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ClearLinkFaultsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.lab.v1.LabService/AddNodeFault" => {
+                    #[allow(non_camel_case_types)]
+                    struct AddNodeFaultSvc<T: LabService>(pub Arc<T>);
+                    impl<
+                        T: LabService,
+                    > tonic::server::UnaryService<super::AddNodeFaultRequest>
+                    for AddNodeFaultSvc<T> {
+                        type Response = super::AddNodeFaultResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AddNodeFaultRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as LabService>::add_node_fault(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AddNodeFaultSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.lab.v1.LabService/ClearNodeFaults" => {
+                    #[allow(non_camel_case_types)]
+                    struct ClearNodeFaultsSvc<T: LabService>(pub Arc<T>);
+                    impl<
+                        T: LabService,
+                    > tonic::server::UnaryService<super::ClearNodeFaultsRequest>
+                    for ClearNodeFaultsSvc<T> {
+                        type Response = super::ClearNodeFaultsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ClearNodeFaultsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as LabService>::clear_node_faults(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ClearNodeFaultsSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

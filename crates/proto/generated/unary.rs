@@ -1,7 +1,43 @@
+impl Unary for crate::lab::v1::AddLinkFaultRequest {
+    type Response = crate::lab::v1::AddLinkFaultResponse;
+    const METHOD: Method = Method {
+        service: "quorate.lab.v1.LabService", name: "AddLinkFault", path: "/quorate.lab.v1.LabService/AddLinkFault",
+    };
+}
+impl Unary for crate::lab::v1::ListLinkFaultsRequest {
+    type Response = crate::lab::v1::ListLinkFaultsResponse;
+    const METHOD: Method = Method {
+        service: "quorate.lab.v1.LabService", name: "ListLinkFaults", path: "/quorate.lab.v1.LabService/ListLinkFaults",
+    };
+}
+impl Unary for crate::lab::v1::ClearLinkFaultsRequest {
+    type Response = crate::lab::v1::ClearLinkFaultsResponse;
+    const METHOD: Method = Method {
+        service: "quorate.lab.v1.LabService", name: "ClearLinkFaults", path: "/quorate.lab.v1.LabService/ClearLinkFaults",
+    };
+}
+impl Unary for crate::lab::v1::AddNodeFaultRequest {
+    type Response = crate::lab::v1::AddNodeFaultResponse;
+    const METHOD: Method = Method {
+        service: "quorate.lab.v1.LabService", name: "AddNodeFault", path: "/quorate.lab.v1.LabService/AddNodeFault",
+    };
+}
+impl Unary for crate::lab::v1::ClearNodeFaultsRequest {
+    type Response = crate::lab::v1::ClearNodeFaultsResponse;
+    const METHOD: Method = Method {
+        service: "quorate.lab.v1.LabService", name: "ClearNodeFaults", path: "/quorate.lab.v1.LabService/ClearNodeFaults",
+    };
+}
 impl Unary for crate::cluster::v1::StatusRequest {
     type Response = crate::cluster::v1::StatusResponse;
     const METHOD: Method = Method {
         service: "quorate.cluster.v1.ClusterService", name: "Status", path: "/quorate.cluster.v1.ClusterService/Status",
+    };
+}
+impl Unary for crate::cluster::v1::ObserveRequest {
+    type Response = crate::cluster::v1::ObserveResponse;
+    const METHOD: Method = Method {
+        service: "quorate.cluster.v1.ClusterService", name: "Observe", path: "/quorate.cluster.v1.ClusterService/Observe",
     };
 }
 impl Unary for crate::cluster::v1::ListMembersRequest {
@@ -404,23 +440,5 @@ impl Unary for crate::sql::v1::ListQueriesRequest {
     type Response = crate::sql::v1::ListQueriesResponse;
     const METHOD: Method = Method {
         service: "quorate.sql.v1.SqlService", name: "ListQueries", path: "/quorate.sql.v1.SqlService/ListQueries",
-    };
-}
-impl Unary for crate::lab::v1::AddLinkFaultRequest {
-    type Response = crate::lab::v1::AddLinkFaultResponse;
-    const METHOD: Method = Method {
-        service: "quorate.lab.v1.LabService", name: "AddLinkFault", path: "/quorate.lab.v1.LabService/AddLinkFault",
-    };
-}
-impl Unary for crate::lab::v1::ListLinkFaultsRequest {
-    type Response = crate::lab::v1::ListLinkFaultsResponse;
-    const METHOD: Method = Method {
-        service: "quorate.lab.v1.LabService", name: "ListLinkFaults", path: "/quorate.lab.v1.LabService/ListLinkFaults",
-    };
-}
-impl Unary for crate::lab::v1::ClearLinkFaultsRequest {
-    type Response = crate::lab::v1::ClearLinkFaultsResponse;
-    const METHOD: Method = Method {
-        service: "quorate.lab.v1.LabService", name: "ClearLinkFaults", path: "/quorate.lab.v1.LabService/ClearLinkFaults",
     };
 }

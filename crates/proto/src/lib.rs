@@ -19,6 +19,10 @@ pub use unary::{Method, Unary};
 /// answering node knows no leader.
 pub const LEADER_KEY: &str = "quorate-leader";
 
+/// The metadata key that keeps a request out of the samples of `ClusterService.Observe`. It is still
+/// counted.
+pub const UNSAMPLED_KEY: &str = "quorate-unsampled";
+
 /// The TTL of locks and sessions if a request has none.
 pub const TTL_DEFAULT: core::time::Duration = core::time::Duration::from_secs(30);
 

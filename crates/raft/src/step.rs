@@ -145,7 +145,7 @@ impl Raft {
     }
 
     /// The entries that are in memory, in order.
-    pub fn entries(&self) -> impl Iterator<Item = &Entry> {
+    pub fn entries(&self) -> impl DoubleEndedIterator<Item = &Entry> {
         self.log.iter()
     }
 

@@ -188,6 +188,9 @@ impl Server {
         let leaving = tasks.child();
         let ending = Ending::default();
 
+        if lab.is_some() {
+            tasks.spawn("log time", services::repair_log_time(handle.clone()));
+        }
         let side = services::client_side(
             handle.clone(),
             Arc::clone(&transport),
@@ -202,8 +205,15 @@ impl Server {
         );
         let reads = Arc::new(side.routes.clone());
         transport.serve_reads(&reads);
-        let layer = RequestLayer::new(metrics.clone(), ending.clone(), slow_request, spans.clone())
-            .admission(side.admission);
+        let activity = transport.activity();
+        let layer = RequestLayer::new(
+            metrics.clone(),
+            ending.clone(),
+            slow_request,
+            spans.clone(),
+            activity,
+        )
+        .admission(side.admission);
         let (client_options, peer_options) = certificates.options(limits.connections, &metrics);
         let clients = listeners::serve_clients(
             bound.client,

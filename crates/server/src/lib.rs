@@ -3,6 +3,7 @@
 //! [`run`] implements `quorate node`; [`Server`] runs the same node inside another program.
 //! Everything specific to a process (signals, exit codes) is in [`run`].
 
+mod activity;
 mod addresses;
 mod admin;
 mod assemble;

@@ -24,13 +24,17 @@ use tonic::{Code, Status, body::Body};
 use tower::{Layer, Service};
 
 use crate::{
+    activity::Activity,
     buffers::{Buffers, Outgoing},
-    services::{Admission, Arrival, METHODS, Rpc},
+    services::{Admission, Arrival, Kind, METHODS, Rpc},
     slow::{Ended, SlowLog},
     spans::Spans,
 };
 use quorate_observe::{MethodMetrics, Metrics, Stage, Trace, traced};
-use quorate_proto::{TRACEPARENT, TraceParent, command::v1::Reason, refusal, status};
+use quorate_proto::{
+    TRACEPARENT, TraceParent, UNSAMPLED_KEY, cluster::v1::ObservedRequest, command::v1::Reason,
+    refusal, status,
+};
 use quorate_types::Duration;
 
 /// The header that carries a request's outcome.
@@ -60,6 +64,7 @@ struct Reporters {
     metrics: Metrics,
     slow: SlowLog,
     spans: Spans,
+    activity: Arc<Activity>,
 }
 
 /// An RPC with its counters.
@@ -72,9 +77,15 @@ struct Measured {
 
 impl RequestLayer {
     /// Logs requests that take at least `slow` (zero disables it), and exports requests as spans.
-    pub(crate) fn new(metrics: Metrics, ending: Ending, slow: Duration, spans: Spans) -> Self {
+    pub(crate) fn new(
+        metrics: Metrics,
+        ending: Ending,
+        slow: Duration,
+        spans: Spans,
+        activity: Arc<Activity>,
+    ) -> Self {
         let methods = Arc::new(methods(&metrics));
-        let reporters = Arc::new(Reporters { metrics, slow: SlowLog::new(slow), spans });
+        let reporters = Arc::new(Reporters { metrics, slow: SlowLog::new(slow), spans, activity });
         Self { methods, reporters, ending, admission: Admission::default() }
     }
 
@@ -135,7 +146,7 @@ where
         let method = measured.method;
         let arrival = Arrival::record(&mut request, method);
         if let Some(refused) = self.layer.admission.reject(method, &mut request) {
-            Open::new(&self.layer, measured, None).note(refused.headers());
+            Open::new(&self.layer, measured, &request, None).note(refused.headers());
             return Box::pin(ready(Ok(refused)));
         }
         let quotas = self.layer.admission.quotas();
@@ -148,7 +159,7 @@ where
         };
         let parent =
             request.headers().get(TRACEPARENT).and_then(|text| text.to_str().ok()?.parse().ok());
-        let mut open = Open::new(&self.layer, measured, parent);
+        let mut open = Open::new(&self.layer, measured, &request, parent);
         let request = match &buffers {
             Some(buffers) => buffers.count_request(request),
             None => request,
@@ -199,10 +210,17 @@ struct Open {
     code: Code,
     trace: Trace,
     parent: Option<TraceParent>,
+    /// Whether it may be shown to an observer.
+    may_sample: bool,
 }
 
 impl Open {
-    fn new(layer: &RequestLayer, measured: Measured, parent: Option<TraceParent>) -> Self {
+    fn new(
+        layer: &RequestLayer,
+        measured: Measured,
+        request: &Request<Body>,
+        parent: Option<TraceParent>,
+    ) -> Self {
         if let Some(metrics) = &measured.metrics {
             metrics.opened();
         }
@@ -213,7 +231,39 @@ impl Open {
             code: Code::Cancelled,
             trace: Trace::default(),
             parent,
+            may_sample: layer.reporters.activity.is_observed()
+                && !request.headers().contains_key(UNSAMPLED_KEY),
         }
+    }
+
+    /// Records the request for an observer.
+    fn observe(&self, total: Duration) {
+        let Self { code, trace, measured: Measured { method, .. }, .. } = self;
+        let is_timed = match method.kind {
+            // Clients cancel the slower attempt of a hedged read.
+            Kind::Read if *code == Code::Cancelled => return,
+            Kind::Read | Kind::Change => true,
+            Kind::Wait => !trace.waited && trace.settled.is_some(),
+            // A cancellation is the normal end of a watch.
+            Kind::Stream if *code != Code::Cancelled => false,
+            Kind::Stream | Kind::Foreign | Kind::HealthWatch => return,
+        };
+        let is_open = matches!(code, Code::Cancelled | Code::DeadlineExceeded | Code::Unknown);
+        let failed =
+            is_open || matches!(code, Code::Unavailable | Code::ResourceExhausted | Code::Internal);
+        self.reporters.activity.request(failed, is_timed.then_some(total), || {
+            self.may_sample.then(|| {
+                let call = format!("{} {}", method.names().1, trace.subject.to_text());
+                let status = MethodMetrics::code_name(*code as usize);
+                ObservedRequest {
+                    duration_us: total.as_micros() as u64,
+                    text: format!("{}: {status}", call.trim_end()),
+                    ok: *code == Code::Ok,
+                    unknown: is_open && matches!(method.kind, Kind::Change | Kind::Wait),
+                    ..ObservedRequest::default()
+                }
+            })
+        });
     }
 
     /// Reads the outcome from headers or trailers, if they have it.
@@ -230,6 +280,7 @@ impl Drop for Open {
         let reporters = &*self.reporters;
         let total = self.started.elapsed();
         metrics.closed(self.code as usize, total);
+        self.observe(total);
         let ended = Ended {
             method: metrics,
             code: self.code,
@@ -323,7 +374,7 @@ mod tests {
     }
 
     fn layer(metrics: Metrics, ending: Ending) -> RequestLayer {
-        RequestLayer::new(metrics, ending, Duration::ZERO, Spans::default())
+        RequestLayer::new(metrics, ending, Duration::ZERO, Spans::default(), Arc::default())
     }
 
     struct Never;

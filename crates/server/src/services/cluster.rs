@@ -5,10 +5,12 @@ use std::sync::Arc;
 use tokio::{task::JoinSet, time::Instant};
 use tonic::{Request, Response, Status};
 
+use crate::activity::Activity;
 use crate::services::{
     backup::Saves,
     call::{Context, expect_result, view_here},
     gate::Call,
+    lab::Lab,
     peer::PeerTransport,
 };
 use quorate_machine as machine;
@@ -16,10 +18,10 @@ use quorate_node::{Peer, ScrubPeers, from_store_error, streaming::Updates};
 use quorate_proto::{
     cluster::v1::{
         AddMemberRequest, AddMemberResponse, ListMembersRequest, ListMembersResponse, MemberState,
-        NodeStatus, PromoteMemberRequest, PromoteMemberResponse, RemoveMemberRequest,
-        RemoveMemberResponse, RepairTimeRequest, RepairTimeResponse, ReplaceMemberRequest,
-        ReplaceMemberResponse, SaveSnapshotRequest, SaveSnapshotResponse, ScrubRequest,
-        ScrubResponse, SetPriorityRequest, SetPriorityResponse, StateHashRequest,
+        NodeStatus, ObserveRequest, ObserveResponse, PromoteMemberRequest, PromoteMemberResponse,
+        RemoveMemberRequest, RemoveMemberResponse, RepairTimeRequest, RepairTimeResponse,
+        ReplaceMemberRequest, ReplaceMemberResponse, SaveSnapshotRequest, SaveSnapshotResponse,
+        ScrubRequest, ScrubResponse, SetPriorityRequest, SetPriorityResponse, StateHashRequest,
         StateHashResponse, StatusRequest, StatusResponse, TransferLeadershipRequest,
         TransferLeadershipResponse, cluster_service_server::ClusterService,
     },
@@ -61,11 +63,18 @@ pub(crate) struct Cluster<P> {
     context: Context,
     peers: Arc<P>,
     saves: Saves,
+    activity: Arc<Activity>,
+    lab: Option<Lab>,
 }
 
 impl<P> Cluster<P> {
-    pub(crate) fn new(context: Context, peers: Arc<P>) -> Self {
-        Self { context, peers, saves: Saves::default() }
+    pub(crate) fn new(
+        context: Context,
+        peers: Arc<P>,
+        activity: Arc<Activity>,
+        lab: Option<Lab>,
+    ) -> Self {
+        Self { context, peers, saves: Saves::default(), activity, lab }
     }
 }
 
@@ -143,6 +152,18 @@ impl<P: Peers + ScrubPeers> ClusterService for Cluster<P> {
         let cluster_id = self.context.node.directory().cluster_id();
         let cluster_id = cluster_id.map(|id| id.to_string()).unwrap_or_default();
         Ok(Response::new(StatusResponse { cluster_id, node_id, leader_id, term, nodes }))
+    }
+
+    async fn observe(
+        &self,
+        _: Request<ObserveRequest>,
+    ) -> Result<Response<ObserveResponse>, Status> {
+        let mut seen = self.context.node.observe().await;
+        self.activity.report(&mut seen);
+        if let Some(lab) = &self.lab {
+            lab.report(&mut seen);
+        }
+        Ok(Response::new(seen))
     }
 
     async fn state_hash(

@@ -15,7 +15,8 @@ pub(crate) enum Kind {
     Wait,
     /// A stream that is open as long as the caller reads it.
     Stream,
-    /// Health checks, reflection and the lab, which must work even if all other calls are rejected.
+    /// Health checks, reflection, observation and the lab, which must work even if all other calls
+    /// are rejected.
     Foreign,
     /// A watch of the node's health: like `Foreign`, but open as long as the caller reads it.
     HealthWatch,
@@ -125,6 +126,7 @@ const fn foreign_stream(path: &'static str, kind: Kind) -> Rpc {
 /// All RPCs, ordered by service.
 pub(crate) static METHODS: &[Rpc] = &[
     read_here("/quorate.cluster.v1.ClusterService/Status", Class::Locks),
+    foreign("/quorate.cluster.v1.ClusterService/Observe"),
     read("/quorate.cluster.v1.ClusterService/ListMembers", Class::Locks),
     change("/quorate.cluster.v1.ClusterService/AddMember", Class::Sessions),
     change("/quorate.cluster.v1.ClusterService/RemoveMember", Class::Sessions),
@@ -198,6 +200,8 @@ pub(crate) static METHODS: &[Rpc] = &[
     foreign("/quorate.lab.v1.LabService/AddLinkFault"),
     foreign("/quorate.lab.v1.LabService/ListLinkFaults"),
     foreign("/quorate.lab.v1.LabService/ClearLinkFaults"),
+    foreign("/quorate.lab.v1.LabService/AddNodeFault"),
+    foreign("/quorate.lab.v1.LabService/ClearNodeFaults"),
     foreign("/grpc.health.v1.Health/Check"),
     foreign("/grpc.health.v1.Health/List"),
     foreign_stream("/grpc.health.v1.Health/Watch", Kind::HealthWatch),

@@ -36,6 +36,7 @@ pub(crate) use config::Effective;
 pub(crate) use deadline::{Arrival, exceeded};
 pub(crate) use gate::Admission;
 pub(crate) use gate::Limits;
+pub(crate) use lab::repair_log_time;
 pub(crate) use methods::{Class, Kind, METHODS, Rpc};
 pub use overload::OverloadControl;
 pub(crate) use peer_reads::PeerReads;

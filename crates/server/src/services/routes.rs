@@ -10,7 +10,7 @@ use tonic::service::Routes;
 use crate::discovery::ProbeTargets;
 use crate::services::{
     call::Context,
-    cluster::{Cluster, Peers},
+    cluster::Cluster,
     config::{Configs, Effective},
     discovery::Discovery,
     election::Elections,
@@ -23,7 +23,7 @@ use crate::services::{
     leader::LeaderHint,
     lock::Locks,
     methods,
-    peer::LinkLab,
+    peer::{LinkLab, PeerTransport},
     peer_reads::PeerReads,
     reads::Reads,
     reflection,
@@ -31,7 +31,7 @@ use crate::services::{
     sql::Sql,
 };
 use crate::sql::pool::Pool;
-use quorate_node::{Handle, ScrubPeers};
+use quorate_node::Handle;
 use quorate_proto::{
     cluster::v1::cluster_service_server::ClusterServiceServer,
     config::v1::config_service_server::ConfigServiceServer,
@@ -77,9 +77,9 @@ pub(crate) struct ServiceLimits {
 /// new calls; calls in flight complete. The lab service exists only if `lab` is set. Reads that
 /// this node cannot serve are forwarded to `peer_reads`, if set.
 #[must_use]
-pub(crate) fn client_side<P: Peers + ScrubPeers>(
+pub(crate) fn client_side(
     node: Handle,
-    peers: Arc<P>,
+    peers: Arc<PeerTransport>,
     drain: CancellationToken,
     limits: ServiceLimits,
     lab: Option<Arc<LinkLab>>,
@@ -100,8 +100,11 @@ pub(crate) fn client_side<P: Peers + ScrubPeers>(
                 .max_encoding_message_size(usize::MAX)
         };
     }
+    let activity = peers.activity();
     let effective = Effective::default();
-    let faults = lab.map(|lab| Lab::new(context.node.directory().node_id, lab));
+    let faults = lab.map(|lab| {
+        Lab::new(context.node.directory().node_id, lab, Arc::clone(context.node.faults()))
+    });
     let mut routes = Routes::new(server!(KvServiceServer, Kv(context.clone())))
         .add_service(server!(LockServiceServer, Locks(context.clone())))
         .add_service(server!(ElectionServiceServer, Elections(context.clone())))
@@ -111,7 +114,10 @@ pub(crate) fn client_side<P: Peers + ScrubPeers>(
         .add_service(server!(ConfigServiceServer, Configs(context.clone(), Arc::clone(&effective))))
         .add_service(server!(SessionServiceServer, Sessions(context.clone())))
         .add_service(server!(SqlServiceServer, Sql(context.clone(), pool)))
-        .add_service(server!(ClusterServiceServer, Cluster::new(context, peers)))
+        .add_service(server!(
+            ClusterServiceServer,
+            Cluster::new(context, peers, activity, faults.clone())
+        ))
         .add_service(health.registry.grpc());
     let mut services: Vec<&str> = methods::services().collect();
     if let Some(faults) = faults {

@@ -6,6 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_proto::lab::v1::MessageKind;
+use quorate_raft::Message;
 use quorate_types::{Duration, Instant, NodeId, Rng};
 
 #[cfg(test)]
@@ -54,6 +56,24 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
+    /// Its name in the API.
+    pub(crate) const fn wire(self) -> MessageKind {
+        match self {
+            Self::Control => MessageKind::Control,
+            Self::Vote => MessageKind::Vote,
+            Self::VoteAnswer => MessageKind::VoteAnswer,
+            Self::Heartbeat => MessageKind::Heartbeat,
+            Self::HeartbeatAnswer => MessageKind::HeartbeatAnswer,
+            Self::Append => MessageKind::Append,
+            Self::AppendAnswer => MessageKind::AppendAnswer,
+            Self::Transfer => MessageKind::Transfer,
+            Self::Forward => MessageKind::Forward,
+            Self::ForwardAnswer => MessageKind::ForwardAnswer,
+            Self::Snapshot => MessageKind::Snapshot,
+            Self::SnapshotAnswer => MessageKind::SnapshotAnswer,
+        }
+    }
+
     /// Whether this is a Raft message, which may arrive twice and out of order. A duplicated
     /// forward could apply a request twice, and snapshots and responses to forwards use ordered
     /// streams.
@@ -92,6 +112,14 @@ impl Line {
     /// From a peer to this node.
     pub(crate) const fn from(peer: NodeId, kind: Kind) -> Self {
         Self { peer, way: Way::From, kind }
+    }
+
+    /// Its sender and its receiver, if this node is `here`.
+    pub(crate) const fn ends(self, here: NodeId) -> (NodeId, NodeId) {
+        match self.way {
+            Way::To => (here, self.peer),
+            Way::From => (self.peer, here),
+        }
     }
 }
 
@@ -324,5 +352,18 @@ impl LinkFaults {
 
     fn expire(&mut self, now: Instant) {
         self.rules.retain(|_, active| active.until > now);
+    }
+}
+
+/// The kind of a Raft message.
+pub(super) const fn kind_of(message: &Message) -> Kind {
+    match message {
+        Message::VoteRequest(_) => Kind::Vote,
+        Message::VoteResponse(_) => Kind::VoteAnswer,
+        Message::Heartbeat(_) => Kind::Heartbeat,
+        Message::HeartbeatResponse(_) => Kind::HeartbeatAnswer,
+        Message::AppendRequest(_) => Kind::Append,
+        Message::AppendResponse(_) => Kind::AppendAnswer,
+        Message::TimeoutNow(_) => Kind::Transfer,
     }
 }

@@ -1,7 +1,11 @@
 //! The receiver of the transport's messages: the node, or a recorder in tests.
 
+use std::sync::Arc;
+
 use tokio::time::Instant;
 
+use super::faults::{Kind, kind_of};
+use crate::activity::Activity;
 use quorate_node::{Handle, Mailbox, NoSpace, SnapshotOffer, SnapshotSize, Support};
 use quorate_proto::{
     cluster::v1::NodeStatus,
@@ -74,17 +78,23 @@ pub(super) trait Inbox: Send + Sync + 'static {
 pub(super) struct NodeInbox {
     handle: Handle,
     mailbox: Mailbox,
+    activity: Arc<Activity>,
 }
 
 impl NodeInbox {
-    pub(super) fn new(handle: &Handle) -> Self {
-        Self { handle: handle.clone(), mailbox: handle.mailbox() }
+    pub(super) fn new(handle: &Handle, activity: Arc<Activity>) -> Self {
+        Self { handle: handle.clone(), mailbox: handle.mailbox(), activity }
+    }
+
+    fn count(&self, from: NodeId, kind: Kind) {
+        self.activity.message(from, self.handle.directory().node_id, kind.wire(), false);
     }
 }
 
 #[tonic::async_trait]
 impl Inbox for NodeInbox {
     fn deliver(&self, from: NodeId, group: GroupId, message: Message) {
+        self.count(from, kind_of(&message));
         self.mailbox.deliver(from, group, message);
     }
 
@@ -117,10 +127,12 @@ impl Inbox for NodeInbox {
     }
 
     fn forwarded(&self, from: NodeId, request: ForwardRequest) {
+        self.count(from, Kind::Forward);
         self.mailbox.forwarded(from, request);
     }
 
     fn answered(&self, from: NodeId, response: ForwardResponse) {
+        self.count(from, Kind::ForwardAnswer);
         self.mailbox.answered(from, response);
     }
 

@@ -21,7 +21,7 @@ use quorate_raft::Message;
 use quorate_types::{Duration, GroupId, Instant, NodeId};
 
 use super::{
-    faults::{Counts, Fate, Kind, Line, LinkFaults, Rule, Way},
+    faults::{Counts, Fate, Kind, Line, LinkFaults, Rule, Way, kind_of},
     inbox::Inbox,
     link::lock,
 };
@@ -264,18 +264,5 @@ impl State {
                 self.waiting.remove(&line);
             }
         }
-    }
-}
-
-/// The kind of a Raft message.
-pub(super) const fn kind_of(message: &Message) -> Kind {
-    match message {
-        Message::VoteRequest(_) => Kind::Vote,
-        Message::VoteResponse(_) => Kind::VoteAnswer,
-        Message::Heartbeat(_) => Kind::Heartbeat,
-        Message::HeartbeatResponse(_) => Kind::HeartbeatAnswer,
-        Message::AppendRequest(_) => Kind::Append,
-        Message::AppendResponse(_) => Kind::AppendAnswer,
-        Message::TimeoutNow(_) => Kind::Transfer,
     }
 }

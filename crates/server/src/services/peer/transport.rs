@@ -18,7 +18,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tonic::{Status, service::Routes};
 use tracing::{debug, error, warn};
 
-use crate::services::PeerReads;
+use crate::{activity::Activity, services::PeerReads};
 use quorate_host as host;
 use quorate_host::Clock;
 use quorate_net::Tls;
@@ -35,11 +35,11 @@ use quorate_types::{ClusterId, Duration, GroupId, NodeId, Rng};
 use super::{
     calls,
     channel::MESSAGE_BYTES_MAX,
-    faults::{Kind, Line, Way},
+    faults::{Kind, Line, Way, kind_of},
     forward_read,
     inbound::{Answers, Votes},
     inbox::{Inbox, NodeInbox},
-    lab::{LinkLab, kind_of},
+    lab::LinkLab,
     lanes::{Lane, LaneTask},
     link::{Link, lock},
     members,
@@ -91,6 +91,7 @@ impl PeerTransport {
         let shared = Shared {
             directory,
             clock: Clock::start(),
+            activity: Arc::default(),
             snapshot_pace: ArcSwap::from_pointee(SnapshotPace::new(options.snapshot_rate)),
             arrivals: snapshot_in::Arrivals::default(),
             options,
@@ -109,6 +110,11 @@ impl PeerTransport {
         Arc::new(Self { shared: Arc::new(shared) })
     }
 
+    /// Where the messages are counted for an observer.
+    pub(crate) fn activity(&self) -> Arc<Activity> {
+        Arc::clone(&self.shared.activity)
+    }
+
     /// Repeats the handshakes, because this node's feature levels have changed.
     pub(crate) fn announce_levels(&self) {
         self.shared.levels_changed.send_replace(());
@@ -122,7 +128,7 @@ impl PeerTransport {
     /// Follows the peers in the directory, and delivers received messages to the node. Must be
     /// called in a tokio runtime, on which all tasks of this transport will run.
     pub(crate) fn start(&self, handle: &Handle) {
-        self.start_into(Arc::new(NodeInbox::new(handle)));
+        self.start_into(Arc::new(NodeInbox::new(handle, self.activity())));
     }
 
     pub(super) fn start_into(&self, inbox: Arc<dyn Inbox>) {
@@ -211,14 +217,16 @@ impl PeerTransport {
 
 impl Transport for PeerTransport {
     fn send(&self, to: NodeId, group: GroupId, message: Message) {
+        let line = Line::to(to, kind_of(&message));
         let kept = match &self.shared.options.lab {
             None => self.shared.send(to, group, message),
             Some(lab) => {
-                let (line, shared) = (Line::to(to, kind_of(&message)), Arc::clone(&self.shared));
+                let shared = Arc::clone(&self.shared);
                 lab.carry(line, move || shared.send(to, group, message.clone()))
             }
         };
         if !kept {
+            self.shared.count(line, true);
             debug!(peer = %to, "message dropped");
         }
     }
@@ -249,6 +257,7 @@ impl Transport for PeerTransport {
             }
         };
         if !kept {
+            self.shared.count(Line::to(to, Kind::ForwardAnswer), true);
             debug!(peer = %to, "response dropped");
         }
     }
@@ -260,6 +269,7 @@ pub(super) struct Shared {
     pub(super) directory: Arc<Directory>,
     pub(super) options: PeerOptions,
     clock: Clock,
+    activity: Arc<Activity>,
     /// The rate limit of outgoing snapshots.
     snapshot_pace: ArcSwap<SnapshotPace>,
     /// The snapshot that is being received.
@@ -366,10 +376,21 @@ impl Shared {
 
     /// Waits for the delay that the lab adds to a message. Returns `false` if the lab drops it.
     pub(super) async fn hold(&self, line: Line) -> bool {
-        match &self.options.lab {
+        let kept = match &self.options.lab {
             None => true,
             Some(lab) => lab.hold(line).await,
+        };
+        // Control messages are not counted, because their sender may not be a member.
+        if kept && line.way == Way::From && line.kind != Kind::Control {
+            self.count(line, false);
         }
+        kept
+    }
+
+    /// Counts a message that has arrived or could not be sent. The lab counts those that it drops.
+    fn count(&self, line: Line, lost: bool) {
+        let (from, to) = line.ends(self.directory.node_id);
+        self.activity.message(from, to, line.kind.wire(), lost);
     }
 
     /// Whether the lab rejects connections in this direction.
