@@ -23,15 +23,13 @@ use quorate_sim::{
     workload::{self, Family, Intent, Planned, Shape, generate},
 };
 use quorate_types::Rng;
+use quorate_web::live::executor::{self, Guarded, carry_out, text};
 use tokio::{
     task::JoinSet,
     time::{Instant, sleep_until, timeout},
 };
 
-use crate::{
-    executor::{self, Guarded, carry_out, text},
-    record::Record,
-};
+use crate::record::Record;
 
 /// The number of concurrent clients.
 pub(crate) const CLIENTS: u64 = 8;

@@ -7,7 +7,6 @@
 //! `QUORATE_CHAOS_SEED` set the duration and the seed.
 
 mod driver;
-mod executor;
 mod judge;
 mod lives;
 mod load;

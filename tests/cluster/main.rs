@@ -18,6 +18,7 @@ mod events;
 mod failover;
 mod guards;
 mod leader_hint;
+mod live;
 mod load;
 mod locks;
 mod members;

@@ -17,7 +17,7 @@ use crate::{
 /// With so little log, a node that was stopped needs a snapshot.
 const SHORT_LOG: [&str; 2] = ["--retained-log-bytes", "1048576"];
 
-fn previous() -> Option<String> {
+pub(crate) fn previous() -> Option<String> {
     let program = env::var("QUORATE_PREVIOUS_PROGRAM").ok();
     if program.is_none() {
         eprintln!("skipped: QUORATE_PREVIOUS_PROGRAM is not set");

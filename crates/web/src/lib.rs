@@ -1,1 +1,3 @@
 //! The web page and its HTTP API.
+
+pub mod live;

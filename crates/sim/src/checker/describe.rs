@@ -23,8 +23,8 @@ fn at(revision: Option<u64>) -> String {
     revision.map_or_else(String::new, |revision| format!(" at revision {revision}"))
 }
 
-/// A call.
-pub(crate) fn call(call: &Call) -> String {
+/// A call as text.
+pub fn call(call: &Call) -> String {
     match call {
         Call::Get { key, stale: false } => format!("get {key}"),
         Call::Get { key, stale: true } => format!("stale get {key}"),
@@ -111,7 +111,7 @@ pub(crate) fn call(call: &Call) -> String {
 }
 
 /// An answer.
-pub(crate) fn answer(answer: &Answer) -> String {
+pub fn answer(answer: &Answer) -> String {
     match answer {
         Answer::Got { value, revision } => {
             format!("{}{}", versioned(value.as_ref()), at(*revision))

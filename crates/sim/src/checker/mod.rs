@@ -26,7 +26,7 @@ mod world;
 
 pub use black_box::black_box;
 pub use budget::Budget;
-pub(crate) use describe::{answer as describe_answer, call as describe_call};
+pub use describe::{answer as describe_answer, call as describe_call};
 pub use ops::{Malformed, check_form};
 pub use picture::picture;
 pub use report::{Counts, Finding, Part, Report, Verdict};

@@ -9,21 +9,19 @@ use std::{
     time::Duration,
 };
 
-use quorate::{
-    client::{Client, Error, SessionId},
-    pb::{
-        discovery::v1::{DeregisterRequest, RegisterRequest, ResolveRequest},
-        event::v1::{AppendRequest, Event as NewEvent, ReadRequest, RecordedEvent, append_request},
-        kv::v1::{
-            CompactRequest, Compare as PbCompare, DeleteRangeRequest, HeldLock, KeyValue,
-            PutRequest, RangeRequest, RequestOp, ResponseOp, TxnRequest, TxnResponse,
-            compare::{Operator, Target},
-            request_op::Request,
-            response_op::Response,
-        },
-        lock::v1::{AcquireRequest, DescribeRequest, ReleaseRequest, RenewRequest},
-        session::v1::{CloseSessionRequest, OpenSessionRequest},
+use quorate_client::{Client, Error, SessionId};
+use quorate_proto::{
+    discovery::v1::{DeregisterRequest, RegisterRequest, ResolveRequest},
+    event::v1::{AppendRequest, Event as NewEvent, ReadRequest, RecordedEvent, append_request},
+    kv::v1::{
+        CompactRequest, Compare as PbCompare, DeleteRangeRequest, HeldLock, KeyValue, PutRequest,
+        RangeRequest, RequestOp, ResponseOp, TxnRequest, TxnResponse,
+        compare::{Operator, Target},
+        request_op::Request,
+        response_op::Response,
     },
+    lock::v1::{AcquireRequest, DescribeRequest, ReleaseRequest, RenewRequest},
+    session::v1::{CloseSessionRequest, OpenSessionRequest},
 };
 use quorate_sim::history::{Answer, Call, Change, Compare, Event, Held, Outcome, Versioned};
 use tonic::Code;
@@ -32,7 +30,7 @@ use uuid::Uuid;
 /// The resource that locks guard, outside the cluster: it rejects tokens below the largest seen
 /// one.
 #[derive(Debug, Default)]
-pub(crate) struct Guarded(Mutex<BTreeMap<String, u64>>);
+pub struct Guarded(Mutex<BTreeMap<String, u64>>);
 
 impl Guarded {
     fn write(&self, lock: &str, token: u64) -> bool {
@@ -53,12 +51,7 @@ const fn is_read(call: &Call) -> bool {
 }
 
 /// Executes a call. Stale reads use `one`, a client with only one node.
-pub(crate) async fn carry_out(
-    client: &Client,
-    one: &Client,
-    guarded: &Guarded,
-    call: &Call,
-) -> Outcome {
+pub async fn carry_out(client: &Client, one: &Client, guarded: &Guarded, call: &Call) -> Outcome {
     let answer = match call {
         Call::Get { stale: true, .. } => read(one, call).await,
         call if is_read(call) => read(client, call).await,
@@ -108,7 +101,7 @@ async fn read(client: &Client, call: &Call) -> Result<Answer, Error> {
             let request = DescribeRequest { name: lock.clone(), ..Default::default() };
             let answer = client.locks().describe(request).await?;
             let holder = answer.lock.and_then(|lock| lock.holder);
-            let held = |holder: quorate::pb::lock::v1::Holder| Held {
+            let held = |holder: quorate_proto::lock::v1::Holder| Held {
                 owner: holder.owner,
                 fencing_token: holder.fencing_token,
             };
@@ -311,7 +304,7 @@ fn versioned(kv: KeyValue) -> Versioned {
 }
 
 /// A recorded event in the format of histories.
-pub(crate) fn event(event: RecordedEvent) -> Event {
+pub fn event(event: RecordedEvent) -> Event {
     Event {
         data: text(event.data()),
         stream: event.stream,
@@ -321,7 +314,7 @@ pub(crate) fn event(event: RecordedEvent) -> Event {
 }
 
 /// Converts bytes to text; the workload writes only text.
-pub(crate) fn text(bytes: &[u8]) -> String {
+pub fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
