@@ -70,8 +70,15 @@ fn the_verdict_follows_from_the_run_and_not_from_the_variant() {
     for (name, old, new, held) in [
         ("figure-8", "planted = ", "# ", Some(true)),
         ("figure-8", "get n5;", "", None),
-        ("lease-drift", "clock n1 50", "clock n1 90", Some(true)),
         ("split-vote", "load 100;", "", None),
+        // The changes that the explanations suggest.
+        ("figure-8", "append_entries = 1", "append_entries = 2", None),
+        ("isolated-leader", "wait 310", "wait 700", Some(true)),
+        ("paused-leader", "wait 7;", "wait 20;", Some(true)),
+        ("lease-drift", "clock n1 50", "clock n1 90", Some(true)),
+        ("pre-vote", "wait 3000", "wait 200", Some(true)),
+        ("partial-links", "cut n1 n3,n4", "cut n1 n2,n3,n4", Some(true)),
+        ("one-step-membership", "n1,n2,n3,n4,n5", "n1,n2,n3,n4", Some(true)),
     ] {
         let events = edited(name, old, new).unwrap().run(Variant::Bug);
         assert_eq!(verdict(&events).held, held, "{name} without {old}");

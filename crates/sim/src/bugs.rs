@@ -35,7 +35,7 @@ pub const BUGS: &[Bug] = &[
     Bug {
         name: "delta-keeps-deleted-rows",
         text: "An incremental snapshot skips deletions",
-        seed: 4_000,
+        seed: 4_007,
     },
 ];
 
