@@ -3,8 +3,8 @@
 use clap::{Parser, Subcommand};
 
 use crate::cli::{
-    Globals, bench, check, cluster, completions, config, elect, events, kv, lab, lock, node,
-    service, session, sim, sql, status, up,
+    Globals, bench, check, cluster, completions, config, elect, events, kv, lock, node, service,
+    session, sim, sql, status, up, web,
 };
 
 /// A coordination and event-streaming server on one Raft log, and its command line.
@@ -63,9 +63,14 @@ pub enum Command {
     /// Measure a cluster's throughput and latency
     #[command(subcommand)]
     Bench(bench::BenchCommand),
-    /// Inject faults into the links between nodes that were started with --lab
-    #[command(subcommand)]
-    Lab(lab::LabCommand),
+    /// Open the laboratory in a browser, run experiments, inject faults
+    Lab(up::LabArgs),
+    /// Serve the read-only web page of a running cluster
+    Web(web::WebArgs),
+    /// Run one simulation for the web page
+    #[command(name = quorate_web::job::COMMAND, hide = true)]
+    #[command(after_help = "Example: started by\n  quorate lab")]
+    WebJob,
     /// Check recorded histories of calls for linearizability
     Check(check::CheckArgs),
     /// Simulate faulty clusters from a seed or plan, and shrink failing plans

@@ -41,6 +41,7 @@ mod table;
 mod tests;
 mod up;
 mod watchdog;
+mod web;
 
 pub use args::{Cli, Command};
 pub use error::Error;

@@ -68,6 +68,7 @@ pub(crate) fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Cli
 fn read(arguments: impl IntoIterator<Item = OsString>) -> Result<Cli, clap::Error> {
     let matches = Cli::command().try_get_matches_from(arguments)?;
     refuse_client_tls(&matches)?;
+    refuse_lab_flags(&matches)?;
     let mut cli =
         Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut Cli::command()))?;
     if let (Command::Node(args), Some((_, node))) = (&mut cli.command, matches.subcommand()) {
@@ -133,7 +134,12 @@ async fn carry_out(cli: Cli, found_ca: &OnceCell<PathBuf>) -> Result<u8, Error> 
         Command::Sql(args) => return args.run(&context()?, &globals).await,
         Command::Cluster(command) => command.run(&context()?).await?,
         Command::Bench(command) => command.run(&context()?).await?,
-        Command::Lab(command) => command.run(&context()?).await?,
+        Command::Lab(args) => match args.command {
+            Some(command) => command.run(&context()?).await?,
+            None => args.run(globals.config.as_deref()).await?,
+        },
+        Command::Web(args) => args.run(&context()?).await?,
+        Command::WebJob => return Ok(quorate_web::job::main()),
         Command::Check(args) => return args.run(&globals),
         Command::Sim(args) => return args.run(),
         Command::Completions(args) => args.run()?,
@@ -153,6 +159,20 @@ fn refuse_client_tls(matches: &ArgMatches) -> Result<(), clap::Error> {
     ] {
         if node.value_source(id) == Some(ValueSource::CommandLine) {
             let what = format!("{flag} is for client commands; for a node use {instead}");
+            return Err(clap::Error::raw(ErrorKind::ArgumentConflict, what));
+        }
+    }
+    Ok(())
+}
+
+/// Rejects the flags of a new laboratory before a command of `lab`, which would ignore them. The
+/// setting of clap for this would reject global flags too.
+fn refuse_lab_flags(matches: &ArgMatches) -> Result<(), clap::Error> {
+    let Some(("lab", lab)) = matches.subcommand() else { return Ok(()) };
+    let Some(command) = lab.subcommand_name() else { return Ok(()) };
+    for id in ["nodes", "base_port", "rate", "no_open"] {
+        if lab.value_source(id) == Some(ValueSource::CommandLine) {
+            let what = format!("--{} cannot be used with `lab {command}`", id.replace('_', "-"));
             return Err(clap::Error::raw(ErrorKind::ArgumentConflict, what));
         }
     }
@@ -199,6 +219,12 @@ mod tests {
         for line in ["quorate --tls-ca a.pem status", "quorate node --tls-cert a.pem"] {
             read(line.split(' ').map(OsString::from)).expect(line);
         }
+    }
+
+    #[test]
+    fn only_global_flags_stand_before_a_command_of_lab() {
+        assert!(refused("quorate lab --base-port 8000 heal")[0].contains("--base-port cannot"));
+        read("quorate lab --timeout 1s heal".split(' ').map(OsString::from)).expect("global");
     }
 
     #[test]

@@ -1,27 +1,23 @@
-//! `quorate up`: the flags of a cluster on this machine. `lab` runs it.
+//! `quorate up`, and `quorate lab` without a command: the flags of a cluster on this machine.
 
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 
 use crate::{
-    cli::Error,
-    local::up::{self, UpOptions},
+    cli::{Error, lab::LabCommand},
+    local::up::{self, LabOptions, UpOptions},
 };
+use quorate_web::live::{DEFAULT_RATE, MAX_RATE};
 
 /// Flags of `up`.
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 #[command(
     after_help = "Examples:\n  quorate up\n  quorate up --tls\n  quorate up --nodes 5 --ephemeral -- --log-level debug\n\nThe table [node] of a --config file applies to every node, for example log_level = \"debug\"."
 )]
 pub struct UpArgs {
-    /// Number of nodes of a new cluster [default: 3]
-    #[arg(long, env = "QUORATE_NODES", value_parser = clap::value_parser!(u8).range(1..=9))]
-    nodes: Option<u8>,
-    /// First port: clients use PORT+1 and up, peers PORT+11 and up, admin HTTP PORT+21 and up
-    #[arg(long, env = "QUORATE_BASE_PORT", default_value_t = 7400, value_name = "PORT")]
-    #[arg(value_parser = clap::value_parser!(u16).range(1..=65_506))]
-    base_port: u16,
+    #[command(flatten)]
+    shape: Shape,
     /// Directory for the data of all nodes
     #[arg(long, env = "QUORATE_DATA_DIR", default_value = "./quorate-data", value_name = "DIR")]
     data_dir: PathBuf,
@@ -37,12 +33,50 @@ pub struct UpArgs {
     /// Answer DNS queries for the registered services, on PORT+31 and up
     #[arg(long)]
     dns: bool,
-    /// Let `quorate lab` inject faults into the links between the nodes
+    /// Allow faults, from the web page and from `quorate lab`
     #[arg(long)]
     lab: bool,
     /// More flags for each node
     #[arg(last = true, value_name = "NODE FLAGS")]
     node_flags: Vec<String>,
+}
+
+#[derive(Debug, Default, Args)]
+struct Shape {
+    /// Number of nodes of a new cluster [default: 3]
+    #[arg(long, env = "QUORATE_NODES", value_parser = clap::value_parser!(u8).range(1..=9))]
+    nodes: Option<u8>,
+    /// Port of the web page; clients use PORT+1 and up, peers PORT+11 and up, admin HTTP PORT+21 and up
+    #[arg(long, env = "QUORATE_BASE_PORT", default_value_t = 7400, value_name = "PORT")]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..=65_506))]
+    base_port: u16,
+}
+
+/// Flags of `lab`.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Without a command, starts a temporary cluster that allows faults, and opens its web page.\n\nExamples:\n  quorate lab\n  quorate lab --nodes 5 --no-open"
+)]
+pub struct LabArgs {
+    /// What to do instead of starting a cluster.
+    #[command(subcommand)]
+    pub command: Option<LabCommand>,
+    #[command(flatten)]
+    shape: Shape,
+    /// Operations per second of the checked workload
+    #[arg(long, default_value_t = DEFAULT_RATE)]
+    #[arg(value_parser = clap::value_parser!(u32).range(..=i64::from(MAX_RATE)))]
+    rate: u32,
+    /// Do not open the page in a browser
+    #[arg(long)]
+    no_open: bool,
+}
+
+impl LabArgs {
+    pub(crate) async fn run(self, config: Option<&Path>) -> Result<(), Error> {
+        let up = UpArgs { shape: self.shape, ephemeral: true, ..UpArgs::default() };
+        up.start(Some(LabOptions { rate: self.rate, open: !self.no_open }), config).await
+    }
 }
 
 /// The file's absolute path: nodes run in other directories, and the printed commands name it.
@@ -52,10 +86,12 @@ fn absolute(file: Option<PathBuf>) -> Result<Option<PathBuf>, Error> {
 }
 
 impl UpArgs {
-    pub(crate) async fn run(mut self, config: Option<&Path>) -> Result<(), Error> {
-        if self.lab {
-            self.node_flags.push("--lab".to_owned());
-        }
+    pub(crate) async fn run(self, config: Option<&Path>) -> Result<(), Error> {
+        let lab = self.lab.then(LabOptions::default);
+        self.start(lab, config).await
+    }
+
+    async fn start(mut self, lab: Option<LabOptions>, config: Option<&Path>) -> Result<(), Error> {
         if let Some(file) = config {
             self.node_flags.extend(["--config".to_owned(), file.display().to_string()]);
         }
@@ -64,13 +100,14 @@ impl UpArgs {
         let typed_as = std::env::args().next().unwrap_or_else(|| "quorate".to_owned());
         let existing = up::founders(&self.data_dir).filter(|_| !self.ephemeral);
         let options = UpOptions {
-            nodes: self.nodes.or(existing).unwrap_or(3),
-            base_port: self.base_port,
+            nodes: self.shape.nodes.or(existing).unwrap_or(3),
+            base_port: self.shape.base_port,
             data_dir: self.data_dir,
             ephemeral: self.ephemeral,
             restore: absolute(self.restore)?,
             tls: self.tls,
             dns: self.dns,
+            lab,
             node_flags: self.node_flags,
             program,
             typed_as,

@@ -41,6 +41,7 @@ mod stored_log;
 mod up;
 mod upgrades;
 mod watches;
+mod web;
 
 use std::{
     io::{Read as _, Write as _},

@@ -25,13 +25,13 @@ use crate::{LIMIT, PROGRAM, eventually};
 static NEXT: AtomicU16 = AtomicU16::new(0);
 
 /// A running `up` and its directory.
-struct Up {
+pub(crate) struct Up {
     child: Child,
-    pid: Pid,
+    pub(crate) pid: Pid,
     out: Lines<BufReader<Box<dyn AsyncRead + Unpin>>>,
-    err: Lines<BufReader<Box<dyn AsyncRead + Unpin>>>,
-    dir: TempDir,
-    base_port: u16,
+    pub(crate) err: Lines<BufReader<Box<dyn AsyncRead + Unpin>>>,
+    pub(crate) dir: TempDir,
+    pub(crate) base_port: u16,
 }
 
 impl Up {
@@ -46,7 +46,7 @@ impl Up {
     }
 
     /// The same with additional flags.
-    async fn start_with(dir: TempDir, more: &[&str]) -> Self {
+    pub(crate) async fn start_with(dir: TempDir, more: &[&str]) -> Self {
         let base_port = free_base_port();
         let mut child = command(dir.path(), base_port, more).spawn().expect("it starts");
         let lines = |pipe: Box<dyn AsyncRead + Unpin>| BufReader::new(pipe).lines();
@@ -60,22 +60,24 @@ impl Up {
     }
 
     /// The next line of standard output that contains `words`.
-    async fn say(&mut self, words: &str) -> String {
+    pub(crate) async fn say(&mut self, words: &str) -> String {
         line_with(&mut self.out, words).await
     }
 
     /// The same for standard error.
-    async fn talk(&mut self, words: &str) -> String {
+    pub(crate) async fn talk(&mut self, words: &str) -> String {
         line_with(&mut self.err, words).await
     }
 
     /// The process ids of its nodes, from the lock files in their directories.
-    fn nodes(&self) -> Vec<Pid> {
-        (1..=3).map(|id| node_pid(self.dir.path(), id)).collect()
+    pub(crate) fn nodes(&self) -> Vec<Pid> {
+        let exists =
+            |id: &u16| *id == 1 || self.dir.path().join(format!("quorate-data/node-{id}")).exists();
+        (1..=3).filter(exists).map(|id| node_pid(self.dir.path(), id)).collect()
     }
 
     /// Stops it; returns its nodes and the directory, which is removed when dropped.
-    async fn end(mut self, signal: Signal) -> (Vec<Pid>, TempDir) {
+    pub(crate) async fn end(mut self, signal: Signal) -> (Vec<Pid>, TempDir) {
         let nodes = self.nodes();
         kill_process(self.pid, signal).expect("it runs");
         timeout(LIMIT, self.child.wait()).await.expect("it ends").expect("its end is seen");
@@ -114,7 +116,7 @@ fn command(dir: &Path, base_port: u16, more: &[&str]) -> Command {
 }
 
 /// Runs an `up` that must be refused; returns its output.
-async fn refused(dir: &Path, base_port: u16, more: &[&str]) -> String {
+pub(crate) async fn refused(dir: &Path, base_port: u16, more: &[&str]) -> String {
     let output = timeout(LIMIT, command(dir, base_port, more).output()).await;
     let Output { status, stdout, stderr } = output.expect("it ends").expect("it starts");
     let words = String::from_utf8(stderr).expect("text");
@@ -130,7 +132,7 @@ pub(crate) fn free_base_port() -> u16 {
     for _ in 0..200 {
         let place = (process * 7 + NEXT.fetch_add(1, Ordering::Relaxed)) % 400;
         let base = 10_000 + place * 50;
-        if (1..40).all(|offset| TcpListener::bind(("127.0.0.1", base + offset)).is_ok()) {
+        if (0..40).all(|offset| TcpListener::bind(("127.0.0.1", base + offset)).is_ok()) {
             return base;
         }
     }
@@ -143,7 +145,7 @@ fn node_pid(dir: &Path, id: u16) -> Pid {
     Pid::from_raw(text.trim().parse().expect("a process id")).expect("not zero")
 }
 
-async fn are_gone(nodes: &[Pid]) {
+pub(crate) async fn are_gone(nodes: &[Pid]) {
     eventually("the nodes to be gone", async || {
         nodes.iter().all(|node| test_kill_process(*node).is_err()).then_some(())
     })

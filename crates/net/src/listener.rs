@@ -20,7 +20,7 @@ const LOGGED_AT_ONCE: u32 = 20;
 /// The options of a listener.
 #[derive(Clone, Debug)]
 pub struct ListenOptions {
-    /// The listener's name in logs and metrics: `client` or `peer`.
+    /// The listener's name in logs and metrics: `client`, `peer` or `web`.
     pub listener: &'static str,
     /// The maximum number of connections; more are accepted and closed immediately.
     pub connections_max: usize,

@@ -34,6 +34,9 @@ use quorate_types::Duration;
 /// The interval at which the files are checked.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The name of the listener that speaks HTTP/1.1; all others speak HTTP/2.
+const WEB: &str = "web";
+
 /// The certificates of one listener.
 #[derive(Debug)]
 pub struct Tls {
@@ -79,6 +82,14 @@ impl Tls {
         Self::new("client", files, None, false)
     }
 
+    /// Loads the certificates of a listener for HTTP/1.1.
+    ///
+    /// # Errors
+    /// As [`Tls::for_clients`].
+    pub fn for_browsers(files: TlsFiles) -> Result<Arc<Self>, Error> {
+        Self::new(WEB, files, None, false)
+    }
+
     /// Loads the certificate that peers use in both directions. With `name`, each side requires
     /// that the other's certificate is valid for that name; without it, the side that connects
     /// requires that the certificate is valid for the host in the address.
@@ -103,7 +114,7 @@ impl Tls {
         mutual: bool,
     ) -> Result<Arc<Self>, Error> {
         let stamps = stamps(&files);
-        let configs = load(&files, name.as_ref(), mutual)?;
+        let configs = load(listener, &files, name.as_ref(), mutual)?;
         Ok(Arc::new(Self {
             listener,
             files,
@@ -163,7 +174,8 @@ impl Tls {
         let mut read_at = lock(&self.read_at);
         *read_at = stamps(&self.files);
         let listener = self.listener;
-        let loaded = load(&self.files, self.name.as_ref(), self.mutual).and_then(|configs| {
+        let loaded = load(listener, &self.files, self.name.as_ref(), self.mutual);
+        let loaded = loaded.and_then(|configs| {
             match self.apart.get().and_then(|apart| apart.other.upgrade()) {
                 Some(other) if self.mutual => {
                     check_apart((self, &configs), (&other, &other.current.load()))
@@ -246,6 +258,7 @@ fn stamps(files: &TlsFiles) -> Vec<Option<Stamp>> {
 }
 
 fn load(
+    listener: &str,
     files: &TlsFiles,
     name: Option<&ServerName<'static>>,
     mutual: bool,
@@ -282,7 +295,7 @@ fn load(
     };
     let identity = own()?;
     let mut server = builder.with_single_cert(identity.chain, identity.key).map_err(unfit)?;
-    server.alpn_protocols = vec![ALPN_H2.to_vec()];
+    server.alpn_protocols = vec![if listener == WEB { b"http/1.1" } else { ALPN_H2 }.to_vec()];
     // A resumed session is not verified again, so an expired certificate would stay usable.
     server.session_storage = Arc::new(NoServerSessionStorage {});
     server.send_tls13_tickets = 0;

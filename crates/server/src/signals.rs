@@ -80,6 +80,10 @@ async fn closed(stdin: &mut Option<oneshot::Receiver<()>>) {
 
 /// Reads standard input to its end on a separate thread, because such a read cannot be cancelled.
 fn stdin_closed() -> oneshot::Receiver<()> {
+    // A paused node cannot notice that its supervisor has died. POSIX continues it only if its new
+    // parent is in another session, which is often not so in a container.
+    #[cfg(target_os = "linux")]
+    let _ = rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::CONT));
     let (tell, told) = oneshot::channel();
     let watch = move || {
         let mut buffer = [0_u8; 64];

@@ -20,7 +20,7 @@ pub use bind::{Catalog, Statement};
 pub use decode::{Event, write_row};
 pub use engine::{Counts, Engine, Limits, Pushed, RunError};
 pub use error::SqlError;
-pub use parse::statement::Object;
+pub use parse::statement::{Object, is_read_only};
 pub use parse::{Piece, split};
 pub use plan::Query;
 pub use quorate_stream::{Change, ChangeKind};

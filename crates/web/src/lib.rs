@@ -1,3 +1,19 @@
-//! The web page and its HTTP API.
+//! The web page and its HTTP API (`docs/lab/api.md`).
+//!
+//! The server is a client of the cluster and never runs in a node (decision 28). A request passes
+//! `server` (connections), `access` (who may ask) and `routes`. It ends in `assets`, in [`live`]
+//! (events and faults), in `gateway` (reads) or in `jobs` (the simulator).
 
+mod access;
+mod answer;
+mod assets;
+mod gateway;
+pub mod job;
+mod jobs;
 pub mod live;
+mod routes;
+mod server;
+
+pub use access::{Access, Login};
+pub use routes::Site;
+pub use server::{BindError, Listener, Server};

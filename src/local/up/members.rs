@@ -99,7 +99,7 @@ pub(super) fn current(dir: &Path, founders: &[NodeSpec]) -> Result<Vec<NodeSpec>
 /// Follows the members of the running cluster.
 #[derive(Debug)]
 pub(super) struct Members {
-    client: Client,
+    pub(super) client: Client,
     founders: u64,
     list: Vec<Member>,
     removed: BTreeSet<u64>,
@@ -115,7 +115,7 @@ impl Members {
         let failed =
             |why: String| Error::new(format!("cannot create a client: {why}"), "try again");
         let endpoints = specs.iter().map(|spec| spec.addresses.client.to_string());
-        let mut builder = Client::builder().endpoints(endpoints).timeout(LIST_LIMIT);
+        let mut builder = Client::builder().endpoints(endpoints);
         if let Some(tls) = tls {
             builder = builder
                 .tls(Tls::trusting(fs::read(tls.ca()).map_err(|why| failed(why.to_string()))?));
@@ -141,7 +141,8 @@ impl Members {
             .map(|(id, _)| id)
             .chain(1..=self.founders)
             .collect();
-        let Ok(answer) = self.client.cluster().members(ListMembersRequest::default()).await else {
+        let cluster = self.client.with_timeout(LIST_LIMIT).cluster();
+        let Ok(answer) = cluster.members(ListMembersRequest::default()).await else {
             return;
         };
         let mut list = answer.members;

@@ -1,10 +1,12 @@
 //! `quorate up`: a cluster of child processes on this machine.
 //!
-//! The supervisor starts the nodes, waits for a leader, reports nodes that exit, and stops
-//! everything at the end. It never restarts a node and never modifies a node's data.
+//! The supervisor starts the nodes, waits for a leader, serves the web page, reports nodes that
+//! exit, and stops everything at the end. It restarts a node only to end a fault of the laboratory,
+//! and never modifies a node's data.
 
 mod error;
 mod members;
+mod page;
 mod place;
 mod screen;
 mod supervise;
@@ -36,7 +38,7 @@ const DNS_OFFSET: u16 = 30;
 pub struct UpOptions {
     /// The number of founding nodes; 1 to 9.
     pub nodes: u8,
-    /// The first port: clients use this + 1 and up, peers + 11 and up, admin HTTP + 21 and up.
+    /// The page's port. Clients use this + 1 and up, peers + 11 and up, admin HTTP + 21 and up.
     pub base_port: u16,
     /// The directory for all data; ignored if `ephemeral`.
     pub data_dir: PathBuf,
@@ -48,12 +50,23 @@ pub struct UpOptions {
     pub tls: bool,
     /// Answers DNS queries on the base port + 31 and up.
     pub dns: bool,
+    /// Allows faults, from the web page and from `quorate lab`.
+    pub lab: Option<LabOptions>,
     /// More flags for each `quorate node`.
     pub node_flags: Vec<String>,
     /// The binary to run as `quorate node`.
     pub program: PathBuf,
     /// How the user typed the path of the binary: printed in commands to copy.
     pub typed_as: String,
+}
+
+/// The options of a cluster that allows faults.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct LabOptions {
+    /// Operations per second of the checked workload at the start; 0 for none.
+    pub rate: u32,
+    /// Opens the page in a browser.
+    pub open: bool,
 }
 
 impl UpOptions {
@@ -104,7 +117,12 @@ impl UpOptions {
             bootstrap,
             restore: self.restore.clone(),
             tls: tls.map(|tls| tls.of_node(u64::from(id))),
-            flags: self.node_flags.clone(),
+            flags: self
+                .node_flags
+                .iter()
+                .cloned()
+                .chain(self.lab.map(|_| "--lab".into()))
+                .collect(),
         })
         .collect()
     }
@@ -123,6 +141,7 @@ mod tests {
             restore: None,
             tls: false,
             dns: false,
+            lab: None,
             node_flags: Vec::new(),
             program: "quorate".into(),
             typed_as: "quorate".to_owned(),

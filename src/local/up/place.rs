@@ -43,6 +43,10 @@ const TEMPORARY_ATTEMPTS: u32 = 100;
 const LOCK_ATTEMPTS: u32 = 20;
 const LOCK_PAUSE: Duration = Duration::from_millis(10);
 
+/// What to do about a port that is in use.
+pub(super) const OTHER_PORTS: &str =
+    "stop the program that uses the port, or choose other ports with --base-port";
+
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ClusterFile {
@@ -202,7 +206,7 @@ pub(super) fn check_ports(specs: &[NodeSpec]) -> Result<(), Error> {
             check_port(address).map_err(|why| {
                 Error::new(
                     format!("{address}, for node {}'s {use_of}: {why}", spec.id),
-                    "stop the program that uses the port, or choose other ports with --base-port",
+                    OTHER_PORTS,
                 )
             })?;
         }
@@ -346,6 +350,7 @@ mod tests {
             restore: None,
             tls: false,
             dns: false,
+            lab: None,
             node_flags: Vec::new(),
             program: "quorate".into(),
             typed_as: "quorate".to_owned(),

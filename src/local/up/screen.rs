@@ -58,9 +58,9 @@ pub(super) struct Hints<'a> {
     pub(super) ca: Option<&'a Path>,
 }
 
-/// Prints the endpoints and some commands to try.
-pub(super) fn welcome(specs: &[NodeSpec], leader: u64, hints: Hints<'_>, dir: &Path) {
-    let text = table(specs, leader) + "\n" + &commands(specs, hints);
+/// Prints the endpoints, the address of the page and some commands to try.
+pub(super) fn welcome(specs: &[NodeSpec], leader: u64, hints: Hints<'_>, dir: &Path, url: &str) {
+    let text = format!("{}\nWeb page: {url}\n\n{}", table(specs, leader), commands(specs, hints));
     let mut out = io::stdout();
     let _gone = out.write_all(text.as_bytes()).and_then(|()| out.flush());
     say(format_args!("\nLogs: {}/node-N/node.log. Ctrl-C stops the cluster.", dir.display()));
@@ -122,6 +122,7 @@ mod tests {
             restore: None,
             tls: false,
             dns: false,
+            lab: None,
             node_flags: Vec::new(),
             program: "quorate".into(),
             typed_as: "quorate".to_owned(),

@@ -1,13 +1,18 @@
 //! The supervisor: starts the nodes, waits for a leader, reports nodes that exit, stops everything.
 //!
-//! A node that exits is only restarted by the user, with the printed command; the others keep
-//! running. A stop closes the nodes' standard inputs, a second one kills them.
+//! A node that exits is only restarted by the user, with the printed command or from the page of a
+//! laboratory; the others keep running. A stop closes the nodes' standard inputs, a second one kills
+//! them.
 
-use std::{future::poll_fn, io, path::Path, pin::pin, process::ExitStatus, task::Poll};
+use std::{
+    collections::BTreeSet, future::poll_fn, io, path::Path, pin::pin, process::ExitStatus,
+    task::Poll,
+};
 
 use rustix::process::Signal as Kill;
 use tokio::{
     signal::unix::{Signal, SignalKind, signal},
+    sync::mpsc,
     time::{Instant, interval, sleep_until, timeout_at},
 };
 
@@ -18,12 +23,14 @@ use crate::local::{
     up::{
         Error, UpOptions,
         members::{self, Members},
+        page::{self, Order},
         place::{self, Place},
         screen::{self, Hints, Progress, say},
     },
 };
 use quorate_storage::DataDir;
 use quorate_types::Duration;
+use quorate_web::{Listener, Server, live::Action};
 
 /// The time limit for electing the first leader.
 const LEADER_LIMIT: Duration = Duration::from_secs(30);
@@ -53,6 +60,7 @@ pub async fn run(options: UpOptions) -> Result<(), Error> {
     let mut interrupts = Interrupts::take()?;
     if options.ephemeral || place::founders(&options.data_dir).is_none() {
         place::check_ports(&options.specs(&options.data_dir, false, None))?;
+        page::bind(&options).await?;
     }
     let mut place = Place::take(&options)?;
     let ended = run_in(&mut place, &options, &mut interrupts).await;
@@ -73,8 +81,9 @@ async fn run_in(
             specs.iter().filter(|it| !runs_by_hand(it, options)).cloned().collect();
         place::check_ports(&stopped)?;
     }
+    let listener = page::bind(options).await?;
     let mut supervisor = Supervisor::start(specs, tls, options)?;
-    supervisor.run(options, place, interrupts).await
+    supervisor.run(options, place, listener, interrupts).await
 }
 
 /// Whether a node that the user started with `--join` is still running.
@@ -115,6 +124,9 @@ impl Interrupts {
 struct Supervisor {
     nodes: Vec<(NodeSpec, Option<NodeProcess>)>,
     tls: Option<Certificates>,
+    /// The nodes that the page has killed or paused, and will bring back.
+    faulted: BTreeSet<u64>,
+    page: Option<Server>,
 }
 
 impl Supervisor {
@@ -139,13 +151,14 @@ impl Supervisor {
             })?;
             nodes.push((spec, Some(process)));
         }
-        Ok(Self { nodes, tls })
+        Ok(Self { nodes, tls, faulted: BTreeSet::new(), page: None })
     }
 
     async fn run(
         &mut self,
         options: &UpOptions,
         place: &mut Place,
+        listener: Listener,
         interrupts: &mut Interrupts,
     ) -> Result<(), Error> {
         let leader = tokio::select! {
@@ -174,8 +187,10 @@ impl Supervisor {
         let ca = options.tls.then(|| place.ca_file());
         let endpoints = needs_endpoints(options);
         let hints = Hints { typed_as: &options.typed_as, endpoints, ca: ca.as_deref() };
-        screen::welcome(&specs, leader, hints, place.dir());
-        self.watch(options, place, members, interrupts).await
+        screen::welcome(&specs, leader, hints, place.dir(), listener.url());
+        let (server, orders) = page::serve(listener, members.client.clone(), options);
+        self.page = Some(server);
+        self.watch(options, place, members, orders, interrupts).await
     }
 
     fn specs(&self) -> Vec<NodeSpec> {
@@ -206,12 +221,13 @@ impl Supervisor {
         })
     }
 
-    /// Reports nodes that exit, until a signal arrives.
+    /// Reports nodes that exit and carries out the page's orders, until a signal arrives.
     async fn watch(
         &mut self,
         options: &UpOptions,
         place: &Place,
         mut members: Members,
+        mut orders: mpsc::Receiver<Order>,
         interrupts: &mut Interrupts,
     ) -> Result<(), Error> {
         let own: Vec<u64> =
@@ -224,7 +240,12 @@ impl Supervisor {
             let (id, how) = tokio::select! {
                 () = follow => continue,
                 died = first_end(&mut self.nodes) => died,
+                Some(Order { node, action, done }) = orders.recv() => {
+                    let _gone = done.send(self.obey(node, action, options, &members).await);
+                    continue;
+                }
                 () = interrupts.next() => {
+                    drop(orders);
                     self.stop(interrupts).await;
                     for id in members.ids().filter(|id| !own.contains(id)) {
                         say(format_args!("node {id} was started by hand, so `up` does not stop it"));
@@ -232,6 +253,7 @@ impl Supervisor {
                     return Ok(());
                 }
             };
+            self.faulted.remove(&id);
             let ended = matches!(&how, Ok(status) if status.success());
             if ended {
                 members.refresh(place).await;
@@ -251,6 +273,7 @@ impl Supervisor {
                 ));
             }
             if self.nodes.iter().all(|(_, process)| process.is_none())
+                && self.faulted.is_empty()
                 && members.ids().all(|id| own.contains(&id))
             {
                 return Err(Error::new(
@@ -261,9 +284,56 @@ impl Supervisor {
         }
     }
 
+    /// Begins or ends a fault of a node's process. Idempotent.
+    async fn obey(
+        &mut self,
+        id: u64,
+        action: Action,
+        options: &UpOptions,
+        members: &Members,
+    ) -> Result<(), String> {
+        let by_hand = || format!("node {id} was started by hand, so `up` cannot kill or pause it");
+        let (spec, slot) = self.nodes.iter_mut().find(|it| it.0.id == id).ok_or_else(by_hand)?;
+        match (action, slot.as_mut()) {
+            (Action::Kill, Some(process)) => {
+                process.signal(Kill::KILL);
+                let _killed = process.wait().await;
+                *slot = None;
+                say(format_args!("node {id} was killed from the web page"));
+            }
+            (Action::Pause, Some(process)) => process.freeze(),
+            (Action::Resume, Some(process)) => process.signal(Kill::CONT),
+            (Action::Kill | Action::Pause, None) if DataDir::is_in_use(&spec.dir) => {
+                return Err(by_hand());
+            }
+            (Action::Start, None) if members.is_removed(id) || DataDir::is_in_use(&spec.dir) => {}
+            (Action::Start, None) => {
+                // If its data is lost, it must not create a second cluster.
+                spec.bootstrap = false;
+                let started = spec.spawn(&options.program);
+                *slot = Some(started.map_err(|why| format!("cannot start node {id}: {why}"))?);
+                say(format_args!("node {id} was started again"));
+            }
+            (Action::Kill, None) => {}
+            (Action::Pause | Action::Resume, None) | (Action::Start, Some(_)) => return Ok(()),
+        }
+        match action {
+            Action::Kill | Action::Pause => self.faulted.insert(id),
+            Action::Resume | Action::Start => self.faulted.remove(&id),
+        };
+        Ok(())
+    }
+
     /// Stops all nodes and waits for them; kills them on a second signal or after the time limit.
     async fn stop(&mut self, interrupts: &mut Interrupts) {
         say("stopping; press Ctrl-C again to kill the nodes");
+        let faulted = self.nodes.iter_mut().filter(|(spec, _)| self.faulted.contains(&spec.id));
+        for paused in faulted.filter_map(|(_, process)| process.as_mut()) {
+            paused.signal(Kill::CONT);
+        }
+        if let Some(page) = self.page.take() {
+            page.stop().await;
+        }
         for (_, process) in &mut self.nodes {
             if let Some(process) = process {
                 process.close();

@@ -5,6 +5,7 @@ mod distance;
 mod limits;
 mod peers;
 mod pki;
+mod web;
 
 use std::net::SocketAddr;
 

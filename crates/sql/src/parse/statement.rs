@@ -92,6 +92,15 @@ pub(crate) fn parse(text: &str) -> Result<(Syntax, usize)> {
     Ok((syntax, reader.tokens))
 }
 
+/// Whether a statement changes nothing, whatever the catalog contains.
+///
+/// # Errors
+/// If the text is not exactly one statement.
+pub fn is_read_only(text: &str) -> Result<bool> {
+    use Syntax::{Describe, Select, Show, ShowCreate};
+    Ok(matches!(parse(text)?.0, Select { .. } | Show(_) | ShowCreate(_) | Describe(_)))
+}
+
 impl Reader<'_> {
     fn statement(&mut self) -> Result<Syntax> {
         Ok(if self.eat("CREATE") {

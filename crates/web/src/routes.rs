@@ -1,0 +1,211 @@
+//! The routes of the HTTP API. Those that a site does not offer do not exist.
+
+use std::{convert::Infallible, path::PathBuf, sync::Arc, time::Duration};
+
+use axum::{
+    Router,
+    body::Body,
+    extract::State,
+    http::{Method, StatusCode, Uri, header::CONTENT_TYPE},
+    response::IntoResponse as _,
+    routing::{delete, get, post},
+};
+use futures_util::stream;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use tokio_stream::StreamExt as _;
+
+use crate::{
+    answer::{Answer, Failure, JSON, Json, Slots, holding, reply},
+    assets, gateway,
+    job::{Job, PlanText},
+    jobs::Jobs,
+    live::{self, FaultRequest, Lab, Live},
+};
+use quorate_client::Client;
+use quorate_experiments::Variant;
+
+/// The maximum numbers of streams of events, of reads, and of requests about faults.
+const STREAMS_MAX: usize = 32;
+const READS_MAX: usize = 16;
+const CHANGES_MAX: usize = 16;
+
+/// The maximum size of a request with a plan.
+const PLAN_BYTES_MAX: usize = 2 << 20;
+
+/// How often an idle stream of events shows that it is alive.
+const HEARTBEAT: Duration = Duration::from_secs(5);
+
+/// What a page offers.
+#[derive(Debug)]
+pub struct Site {
+    /// The cluster to show.
+    pub client: Client,
+    /// Allows faults and the workload. Without it the page cannot change the cluster.
+    pub lab: Option<Lab>,
+    /// Offers the simulator and the experiments, which run in this program; see [`crate::job`].
+    pub simulator: Option<PathBuf>,
+}
+
+struct Cluster {
+    client: Client,
+    live: Live,
+    streams: Slots,
+    reads: Slots,
+    changes: Slots,
+}
+
+impl Site {
+    pub(crate) fn start(self) -> (Router, Live) {
+        let Self { client, lab, simulator } = self;
+        let info = json!({
+            "version": env!("CARGO_PKG_VERSION"),
+            "faults": lab.is_some(),
+            "simulator": simulator.is_some(),
+        });
+        let mut routes = Router::new()
+            .route("/api/info", get(move || async move { reply(&info) }))
+            .route("/api/events", get(events))
+            .route("/api/rpc/{*method}", post(rpc));
+        if lab.is_some() {
+            routes = routes
+                .route("/api/faults", post(inject).delete(end_all))
+                .route("/api/faults/{id}", delete(end))
+                .route("/api/load", get(load).post(set_load));
+        }
+        if let Some(program) = simulator {
+            let jobs = Router::new()
+                .route("/api/sim/bugs", get(async || reply(&quorate_sim::BUGS)))
+                .route("/api/sim/plan", post(draw))
+                .route("/api/sim/run", post(run))
+                .route("/api/sim/shrink", post(shrink))
+                .route("/api/experiments", get(async || reply(&quorate_experiments::catalogue())))
+                .route("/api/experiments/{name}", post(experiment));
+            routes = routes.merge(jobs.with_state(Arc::new(Jobs::new(program))));
+        }
+        let live = Live::start(client.clone(), lab);
+        let cluster = Arc::new(Cluster {
+            client,
+            live: live.clone(),
+            streams: Slots::new(STREAMS_MAX, "streams of events"),
+            reads: Slots::new(READS_MAX, "reads"),
+            changes: Slots::new(CHANGES_MAX, "changes of faults"),
+        });
+        (routes.method_not_allowed_fallback(wrong_method).fallback(asset).with_state(cluster), live)
+    }
+}
+
+async fn wrong_method(method: Method, uri: Uri) -> Failure {
+    Failure(StatusCode::METHOD_NOT_ALLOWED, format!("{} does not accept {method}", uri.path()))
+}
+
+fn not_found(uri: &Uri) -> Failure {
+    Failure(StatusCode::NOT_FOUND, format!("{} does not exist", uri.path()))
+}
+
+/// The part of the path after `/api/AREA/`.
+fn tail(uri: &Uri) -> &str {
+    uri.path().splitn(4, '/').last().unwrap_or_default()
+}
+
+async fn asset(method: Method, uri: Uri) -> Answer {
+    let found = assets::find(uri.path()).filter(|_| matches!(method, Method::GET | Method::HEAD));
+    let (media_type, content) = found.ok_or_else(|| not_found(&uri))?;
+    Ok(([(CONTENT_TYPE, media_type)], content).into_response())
+}
+
+async fn events(cluster: State<Arc<Cluster>>) -> Answer {
+    let reader = (cluster.streams.take()?, cluster.live.subscribe());
+    let batches = stream::unfold(reader, async |mut reader| Some((reader.1.next().await?, reader)));
+    let beats = tokio::time::interval_at(tokio::time::Instant::now() + HEARTBEAT, HEARTBEAT);
+    let messages = batches.timeout_repeating(beats).map(|batch| {
+        Ok::<_, Infallible>(format!("data: {}\n\n", batch.as_deref().unwrap_or("[]")))
+    });
+    Ok(([(CONTENT_TYPE, "text/event-stream")], Body::from_stream(messages)).into_response())
+}
+
+async fn rpc(cluster: State<Arc<Cluster>>, uri: Uri, Json(body): Json<Value>) -> Answer {
+    let slot = cluster.reads.take()?;
+    Ok(holding(slot, JSON, gateway::call(&cluster.client, tail(&uri), body).await?))
+}
+
+impl Cluster {
+    /// Changes faults in a task, so that a closed connection cannot leave one half applied.
+    async fn change<T: Send + 'static, F>(&self, work: impl FnOnce(Live) -> F) -> Result<T, Failure>
+    where
+        F: Future<Output = Result<T, live::Error>> + Send + 'static,
+    {
+        let slot = self.changes.take()?;
+        let work = work(self.live.clone());
+        let task = tokio::spawn(async move { (work.await, slot) });
+        Ok(task.await.map_err(Failure::internal)?.0?)
+    }
+}
+
+async fn inject(cluster: State<Arc<Cluster>>, Json(fault): Json<FaultRequest>) -> Answer {
+    let id = cluster.change(|live| async move { live.inject(fault).await }).await?;
+    reply(&json!({ "id": id }))
+}
+
+async fn end(cluster: State<Arc<Cluster>>, uri: Uri) -> Answer {
+    let id = tail(&uri).parse().map_err(|_| not_found(&uri))?;
+    cluster.change(|live| async move { live.end(id).await }).await?;
+    reply(&json!({}))
+}
+
+async fn end_all(cluster: State<Arc<Cluster>>) -> Answer {
+    cluster.change(|live| async move { live.end_all().await }).await?;
+    reply(&json!({}))
+}
+
+#[derive(Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+struct Load {
+    rate: u32,
+}
+
+async fn load(cluster: State<Arc<Cluster>>) -> Answer {
+    reply(&Load { rate: cluster.live.rate() })
+}
+
+async fn set_load(cluster: State<Arc<Cluster>>, Json(load): Json<Load>) -> Answer {
+    cluster.live.set_rate(load.rate)?;
+    reply(&load)
+}
+
+impl From<live::Error> for Failure {
+    fn from(error: live::Error) -> Self {
+        let status = match error {
+            live::Error::Invalid(_) => StatusCode::BAD_REQUEST,
+            live::Error::NotFound(_) => StatusCode::NOT_FOUND,
+            live::Error::Failed(_) => StatusCode::SERVICE_UNAVAILABLE,
+        };
+        Self::new(status, error)
+    }
+}
+
+async fn draw(jobs: State<Arc<Jobs>>, Json(body): Json<Value>) -> Answer {
+    // JavaScript's numbers cannot hold all seeds.
+    let seed = body["seed"].as_u64().or_else(|| body["seed"].as_str()?.parse().ok());
+    let invalid = || Failure::invalid(format!("seed must be an integer from 0 to {}", u64::MAX));
+    jobs.run(Job::Draw(seed.ok_or_else(invalid)?)).await
+}
+
+async fn run(jobs: State<Arc<Jobs>>, Json(plan): Json<PlanText, PLAN_BYTES_MAX>) -> Answer {
+    jobs.run(Job::Run(plan)).await
+}
+
+async fn shrink(jobs: State<Arc<Jobs>>, Json(plan): Json<PlanText, PLAN_BYTES_MAX>) -> Answer {
+    jobs.run(Job::Shrink(plan)).await
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Choice {
+    variant: Variant,
+}
+
+async fn experiment(jobs: State<Arc<Jobs>>, uri: Uri, Json(choice): Json<Choice>) -> Answer {
+    quorate_experiments::find(tail(&uri)).ok_or_else(|| not_found(&uri))?;
+    jobs.run(Job::Experiment(tail(&uri).to_owned(), choice.variant)).await
+}

@@ -1,0 +1,84 @@
+//! A client of the page's API. It uses HTTP/1.0, whose responses have no chunks.
+
+use serde_json::Value;
+use tokio::{
+    io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
+    net::TcpStream,
+    time::timeout,
+};
+
+use crate::LIMIT;
+
+/// The headers of the page's own requests.
+pub(super) const OWN: &str = "Host: localhost:1\r\nOrigin: http://localhost:1\r\n\
+    Sec-Fetch-Site: same-origin\r\nContent-Type: application/json";
+
+/// The page at this port.
+#[derive(Clone, Copy)]
+pub(super) struct Page(pub(super) u16);
+
+/// A response whose body was not read yet.
+pub(super) struct Response {
+    pub(super) status: u16,
+    pub(super) head: String,
+    body: BufReader<TcpStream>,
+}
+
+impl Page {
+    /// Sends a request such as `GET /`.
+    pub(super) async fn send(self, route: &str, headers: &str, body: &str) -> TcpStream {
+        let mut stream = TcpStream::connect(("127.0.0.1", self.0)).await.unwrap();
+        let length = body.len();
+        let text =
+            format!("{route} HTTP/1.0\r\n{headers}\r\nContent-Length: {length}\r\n\r\n{body}");
+        stream.write_all(text.as_bytes()).await.unwrap();
+        stream
+    }
+
+    pub(super) async fn ask(self, route: &str, headers: &str, body: &str) -> Response {
+        let mut body = BufReader::new(self.send(route, headers, body).await);
+        let mut head = String::new();
+        while timeout(4 * LIMIT, body.read_line(&mut head)).await.expect(route).expect(route) > 2 {}
+        Response { status: head[9..12].parse().unwrap(), head, body }
+    }
+
+    /// Returns the last line of a response that must have this status.
+    pub(super) async fn call(self, route: &str, body: Value, status: u16) -> Value {
+        let body = if body.is_null() { String::new() } else { body.to_string() };
+        let response = self.ask(route, OWN, &body).await;
+        let got = response.status;
+        let text = String::from_utf8(response.bytes().await).unwrap();
+        assert_eq!(got, status, "{route} {body:.200}: {text:.500}");
+        let last: Value = serde_json::from_str(text.lines().last().unwrap()).unwrap();
+        assert_eq!(last["error"].is_string(), status != 200, "{text}");
+        last
+    }
+
+    /// Waits for an event of a new stream.
+    pub(super) async fn event(self, wanted: impl Fn(&Value) -> bool) -> Value {
+        let mut lines = self.ask("GET /api/events", OWN, "").await.body.lines();
+        let mut started = false;
+        let found = async {
+            loop {
+                let line = lines.next_line().await.unwrap().expect("the stream has no end");
+                let Some(data) = line.strip_prefix("data: ") else { continue };
+                for event in serde_json::from_str::<Vec<Value>>(data).unwrap() {
+                    assert!(started || event["type"] == "start", "{event}");
+                    started = true;
+                    if wanted(&event) {
+                        return event;
+                    }
+                }
+            }
+        };
+        timeout(LIMIT, found).await.expect("the event arrives")
+    }
+}
+
+impl Response {
+    pub(super) async fn bytes(mut self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        timeout(LIMIT, self.body.read_to_end(&mut bytes)).await.unwrap().unwrap();
+        bytes
+    }
+}
