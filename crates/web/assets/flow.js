@@ -96,7 +96,7 @@ export class Flow {
     const places = arrange(nodes);
     const { running } = this.#stage.player;
     const since = (from) => between(scene.messages, from, moment, MAX_MESSAGES).filter(({ from, to }) => from !== to && places.has(from) && places.has(to));
-    const step = countAt(scene.steps, { t: moment.t, seq: moment.seq - 1 });
+    const step = Math.min(countAt(scene.steps, { t: moment.t, seq: moment.seq - 1 }), scene.steps.length - 1);
     const horizon = scene.steps.length ? (scene.steps[step - 1] ?? momentAt(-Infinity)) : momentAt(moment.t - RECENT_MS);
     const recent = since(horizon);
     const moving = running && !reducedMotion.matches;
@@ -134,7 +134,7 @@ export class Flow {
       for (const to of nodes) {
         const { state } = link(from.id, to.id);
         const idle = state === 'ok' && !used.has(`${from.id}-${to.id}`);
-        if (from === to || (idle && (nodes.length > 5 || from.name || to.name))) continue;
+        if (from === to || (idle && (nodes.length > 4 || from.name || to.name))) continue;
         const at = route(places.get(from.id), places.get(to.id));
         paths[idle ? 'idle' : state] += `M${at(0)}L${at(1)}M${at(1)}L${at(1, 4, 7)}`;
         if (state === 'cut') paths.cross += `M${at(0.4, -4, -4)}L${at(0.4, 4, 4)}M${at(0.4, 4, -4)}L${at(0.4, -4, 4)}`;

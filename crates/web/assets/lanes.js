@@ -3,7 +3,7 @@
 
 import { duration, number } from './dom.js';
 import { describe, isUp, nameOf } from './events.js';
-import { shorten } from './parts.js';
+import { byName, shorten } from './parts.js';
 import { countAt, momentAt } from './scene.js';
 
 /** In pixels: the heights of a lane and of a chart, and the width of a character. */
@@ -47,7 +47,7 @@ export class Drawing {
     this.#right = width - 10;
     for (const track of roles) this.#drawRoles(track);
     this.#drawFaults();
-    for (const [client, track] of [...scene.clients].sort(([a], [b]) => a.length - b.length || (a < b ? -1 : 1))) this.#drawOps(client, track, culprits);
+    for (const [client, track] of [...scene.clients].sort(([a], [b]) => byName(a, b))) this.#drawOps(client, track, culprits);
     this.#drawAxis();
     for (const [title, track] of scene.charts) this.#drawChart(title, track);
   }
@@ -114,9 +114,14 @@ export class Drawing {
       this.#bar(kind, box, kind === 'idle' ? 2 : 16);
       // A live election is often over between two samples, and only its winner is seen.
       const elected = !node.name && node !== track[0] && (kind === 'leader' || node.role === 'candidate');
-      if (elected && node.t >= this.#from) this.paths.election += `M${box.left} ${y - 7}l6 7-6 7-6-7z`;
+      if (elected && node.t >= this.#from && !(box.left < drawn.election + 10)) {
+        drawn.election = box.left;
+        this.paths.election += `M${box.left} ${y - 7}l6 7-6 7-6-7z`;
+      }
       const content = kind === 'leader' && !node.name ? `leader, term ${node.term}` : node.role;
-      if (kind !== 'idle') this.#label(kind, box.left + 9, y, content, box.right - box.left - 12);
+      const space = box.right - box.left - 12;
+      const fitting = content.length * CHARACTER <= space ? content : node.role;
+      if (kind !== 'idle') this.#label(kind, box.left + 9, y, fitting, space);
       this.#hints.push({ ...box, describe: () => `${nameOf(node)}: ${content}` });
     });
   }
@@ -142,7 +147,7 @@ export class Drawing {
 
   #drawOps(client, track, culprits) {
     const { ops, end, start } = this.#scene;
-    const labelled = start.source !== 'live' && track.length <= 24;
+    const labelled = (start.source === 'experiment' || (start.source !== 'live' && ops.size <= 40)) && track.length <= 24;
     const y = this.#lane(client, labelled ? 32 : 14);
     const boxes = [];
     const drawn = {};
@@ -169,7 +174,9 @@ export class Drawing {
       if (left >= limit) return;
       const x = index && !guilty ? left : Math.max(this.#left, Math.min(left, limit - (Math.min(op.text.length, 40) + 1) * CHARACTER));
       const before = this.labels.length;
-      this.#label(guilty ? 'culprit' : 'op', x, y - 15, op.text, limit - x);
+      const kind = guilty ? 'culprit' : 'op';
+      if (x < left) this.#label(`${kind} label-end`, limit - 4, y - 15, op.text, limit - x);
+      else this.#label(kind, x, y - 15, op.text, limit - x);
       if (this.labels.length > before) limit = x - 6;
     });
   }
@@ -189,7 +196,7 @@ export class Drawing {
         most = Math.max(most, value);
       }
     });
-    const names = [...lines.keys()].sort((a, b) => (b === 'ok') - (a === 'ok') || (a < b ? -1 : 1));
+    const names = [...lines.keys()].sort((a, b) => (b === 'ok') - (a === 'ok') || byName(a, b));
     this.charts.push({ title, track, names, y: this.height + 8 });
     const characters = names.reduce((sum, name) => sum + name.length + track[0].unit.length + 11, 0);
     const rows = (characters + title.length + 4) * CHARACTER < this.#right ? 1 : 1 + Math.ceil((characters * CHARACTER) / this.#right);

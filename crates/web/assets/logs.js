@@ -74,6 +74,6 @@ function showEntry(cell, scene, node, { index, gap }, wide) {
   const [, term, command] = entry ?? [];
   const state = entry || index <= node.last ? (index <= node.commit ? 'committed' : 'uncommitted') : null;
   const title = state && `Entry ${index}, ${state}${entry ? `, term ${term}: ${command}` : ', not sampled'}`;
-  set(cell, { 'data-entry': state, 'data-hue': entry && term % 6, 'data-gap': gap, title, 'aria-label': title });
+  set(cell, { 'data-entry': state, 'data-hue': entry && term % 4, 'data-gap': gap, title, 'aria-label': title });
   text(cell, !entry ? '' : wide ? `${term} · ${command}` : term);
 }

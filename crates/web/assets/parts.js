@@ -46,6 +46,9 @@ export const shorten = (value, length) => (value.length > length ? `${value.slic
 export const byId = (item) => item.id;
 export const byPosition = (_, index) => index;
 
+/** Sorts "client 2" before "client 10". */
+export const byName = new Intl.Collator('en', { numeric: true }).compare;
+
 /** Reports the width of an element whenever it changes. Asking for it would force a layout. */
 export function watchWidth(element, changed) {
   let known = 0;

@@ -163,7 +163,9 @@ export class Player {
     const action = running ? 'Pause' : 'Play';
     set(buttons.play, { 'aria-label': action, title: action, class: live || steps.length ? null : 'primary' });
     set(buttons.play.querySelector('path'), { d: outline(action.toLowerCase()) });
-    text(set(buttons.next, { class: steps.length ? 'primary' : null }).firstChild, steps.length ? 'Next step' : '');
+    const next = steps.length && this.#scene.verdicts.size && countAt(steps, moment) === steps.length ? 'Verdict' : 'Next step';
+    set(buttons.next, { 'aria-label': next, title: next, class: steps.length ? 'primary' : null });
+    text(buttons.next.firstChild, steps.length ? next : '');
     if (live) text(set(buttons.end, { 'aria-label': 'Go live', title: null, class: following ? null : 'primary' }).firstChild, 'Go live');
 
     const position = atEnd ? POSITIONS : Math.round((POSITIONS * (moment.t - begin)) / (end - begin || 1));

@@ -2,7 +2,7 @@
 
 import { duration, fill, h, list, set, text } from './dom.js';
 import { describe, isUp, nameOf } from './events.js';
-import { byId, byPosition, icon, outline, panel } from './parts.js';
+import { byId, byName, byPosition, icon, outline, panel } from './parts.js';
 import { between, eachAt, momentAt } from './scene.js';
 
 /** The most lines of the journal, and the most faults, that are listed at one moment. */
@@ -100,7 +100,7 @@ export class Verdicts {
       text(reason, verdict.text);
       const ops = verdict.ops.map((id) => scene.ops.get(id)).filter(Boolean);
       list(evidence, ops, itself, (op) => {
-        const button = h('button', { class: 'small', title: 'Go to this operation', onclick: () => this.#stage.player.jump(op) });
+        const button = h('button', { class: 'small', title: 'Go to this operation', onclick: () => this.#stage.showEvidence(op) });
         return h('li', {}, fill(button, `${op.id === verdict.ops[0] ? 'Broken by' : 'See also'} ${op.client}: ${op.text}`));
       });
     }));
@@ -115,7 +115,7 @@ export class Clients {
   element = panel('Clients', null, h('table', {}, h('thead', {}, this.#head), this.#rows));
 
   update({ scene, moment, following }) {
-    const ops = following ? [] : eachAt(scene.clients, moment);
+    const ops = following ? [] : eachAt(scene.clients, moment).sort((a, b) => byName(a.client, b.client));
     set(this.element, { hidden: !ops.length });
     list(this.#rows, ops, byPosition, () => h('tr', {}, h('td'), h('td'), h('td', {}, h('span')), h('td')), (row, op) => {
       const [client, request, outcome, took] = row.children;
@@ -145,7 +145,7 @@ export class Journal {
     list(this.#lines, lines, byPosition, () => h('li', {}, icon(), h('span'), h('span', { class: 'muted' })), (item, line) => {
       const [mark, sentence, time] = set(item, { 'data-line': line.kind, onclick: () => this.#stage.player.jump(line) }).children;
       set(mark.firstChild, { d: outline(line.kind) });
-      text(sentence, line.text);
+      text(sentence, line.text.replaceAll('`', ''));
       text(time, scene.clock(line.t));
     });
   }

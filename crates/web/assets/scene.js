@@ -12,6 +12,9 @@ const LIVE_EVENTS = 100_000;
 /** The most that a scene holds of each kind. */
 const MAX = { events: 500_000, nodes: 16, faults: 1000, charts: 8, verdicts: 40, clients: 12 };
 
+/** With more events of operations, the journal leaves them out: they would displace all else. */
+const FEW_OPS = 80;
+
 /** The moment after all events of time `t`. */
 export const momentAt = (t) => ({ t, seq: Infinity });
 
@@ -68,6 +71,7 @@ export class Scene {
   seq = 0;
   /** The faults whose end is not yet in the journal, by their ends. */
   #ending = [];
+  #listsOps = false;
 
   constructor(start = { t: 0, type: 'start', format: FORMAT }) {
     this.start = readEvent(start);
@@ -80,6 +84,7 @@ export class Scene {
     if (events.length > MAX.events) throw new Error(`it has more than ${MAX.events} events`);
     const first = Math.max(0, events.findLastIndex((event) => event?.type === 'start'));
     const scene = new Scene(events[first] ?? null);
+    scene.#listsOps = scene.start.source !== 'live' && events.filter((event) => event?.type === 'op').length <= FEW_OPS;
     scene.append(events.slice(first + 1));
     return scene;
   }
@@ -165,8 +170,7 @@ export class Scene {
   #indexOp(op) {
     this.ops.set(op.id, op);
     this.#push('clients', this.clients.has(op.client) || this.clients.size < MAX.clients ? op.client : 'others', op, MAX.clients + 1);
-    // The operations of a live workload would displace everything else.
-    if (this.start.source !== 'live' && op.outcome !== 'open') this.#write(op, op.outcome, `${op.client}: ${op.text}`);
+    if (this.#listsOps && op.outcome !== 'open') this.#write(op, op.outcome, `${op.client}: ${op.text}`);
   }
 
   /** Forgets the oldest part of a live scene, a tenth at a time, but keeps what still holds. */

@@ -38,6 +38,7 @@ class Stage extends HTMLElement {
   };
   #clipped = h('p', { class: 'notice warn', hidden: true });
   #outdated = new Set();
+  #evidence;
   #frame = 0;
   #announced = momentAt(0);
   #visible = false;
@@ -100,6 +101,12 @@ class Stage extends HTMLElement {
     this.player.toEnd();
   }
 
+  /** Goes back to an operation that a verdict names. The verdicts stay until the player moves on. */
+  showEvidence(op) {
+    this.#evidence = { scene: this.scene, op, verdicts: this.#picture().verdicts };
+    this.player.jump(op);
+  }
+
   /** Adds the controls for faults, or removes them with null. */
   setLab(lab) {
     this.lab = lab;
@@ -112,14 +119,21 @@ class Stage extends HTMLElement {
     if (this.#visible && this.firstChild) this.#frame ||= requestAnimationFrame(() => this.#render());
   }
 
+  #picture() {
+    const { moment, following } = this.player;
+    const picture = { ...this.scene.at(moment), following };
+    if (this.#evidence?.scene === this.scene && this.#evidence.op.seq === moment.seq) picture.verdicts = this.#evidence.verdicts;
+    else this.#evidence = null;
+    return picture;
+  }
+
   /** While messages fly, a frame updates only one of the large views, so that it is not late. */
   #render() {
     cancelAnimationFrame(this.#frame);
     this.#frame = 0;
-    const { moment, following, running } = this.player;
     const { cards, logs, timeline } = this.#views;
-    const picture = { ...this.scene.at(moment), following };
-    const later = running ? [...this.#outdated].filter((view) => [cards, logs, timeline].includes(view)).slice(1) : [];
+    const picture = this.#picture();
+    const later = this.player.running ? [...this.#outdated].filter((view) => [cards, logs, timeline].includes(view)).slice(1) : [];
     this.player.update();
     for (const view of this.#outdated) if (!later.includes(view)) view.update(picture);
     this.#outdated = new Set(later);
@@ -132,11 +146,11 @@ class Stage extends HTMLElement {
   #assemble(live) {
     if (this.firstChild) return;
     const view = Object.fromEntries(Object.entries(this.#views).map(([name, { element }]) => [name, element]));
-    const main = h('div', { class: 'stage-main' }, view.cards, view.logs, view.timeline, live && view.verdicts, view.clients);
+    const main = h('div', { class: 'stage-main' }, live && view.cards, view.logs, view.timeline, view.clients);
     const body = h('div', { class: 'stage-body' }, main, h('div', { class: 'stage-side' }, view.flow, view.links, view.journal));
     const head = h('div', { class: 'stage-head' }, view.headline, live ? this.actions : view.faults);
-    if (live) fill(this, head, view.faults, this.#clipped, body, this.player.element);
-    else fill(this, this.player.element, view.verdicts, this.#clipped, head, body);
+    if (live) fill(this, head, view.faults, this.#clipped, body, view.verdicts, this.player.element);
+    else fill(this, this.player.element, view.verdicts, this.#clipped, head, view.cards, body);
     set(this, { 'data-live': live });
   }
 
