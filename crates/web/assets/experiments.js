@@ -129,7 +129,7 @@ class Lesson {
     const { outcome, run } = this.variants[variant];
     if (outcome.firstChild) return;
     const [words, tone] = { true: ['guarantee held', 'good'], false: ['guarantee violated', 'bad'] }[verdict?.held] ?? ['undecided', 'warn'];
-    fill(outcome, badge(words, tone), button('why', 'Why?', () => this.#read(), 'small'));
+    fill(outcome, badge(words, tone), button('why', 'Read why', () => this.#read(), 'small'));
     run.classList.remove('primary');
     Object.values(this.variants).find((other) => !other.outcome.firstChild)?.run.classList.add('primary');
     finished.write([...finished.read(), this.experiment.name]);

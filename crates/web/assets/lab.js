@@ -24,7 +24,7 @@ export class Lab {
     const { delay, slow_disk, clock } = this.#sizes;
     const fields = h('div', { class: 'panel stack' }, field('Link delay', delay), field('Disk delay', slow_disk), field('Clock offset', clock));
     const sizes = h('details', {}, h('summary', { class: 'button' }, 'Strength…'), fields);
-    sizes.onkeydown = (event) => event.key === 'Escape' && set(sizes, { open: false }).firstChild.focus();
+    sizes.addEventListener('keydown', ({ key }) => key === 'Escape' && set(sizes, { open: false }).firstChild.focus());
     sizes.addEventListener('focusout', ({ relatedTarget }) => relatedTarget && !sizes.contains(relatedTarget) && set(sizes, { open: false }));
     const heal = h('button', { 'data-heal': 'all', onclick: () => this.#watch(del('/api/faults')) }, 'End all faults');
     this.element = h('div', { class: 'row lab' }, field('Load', this.#rate), field('Fault length', this.#length), sizes, heal);

@@ -7,10 +7,10 @@ const share = { percent: 30, for_ms: 2000 };
 /** The title of each fault and its fields with their first values. Node 0 is the leader. */
 export const FAULTS = {
   kill: ['Kill', outage],
-  crash: ['Cut the power', outage],
+  crash: ['Crash (power loss)', outage],
   pause: ['Pause', outage],
   partition: ['Partition', { side: [0], silent: true, for_ms: 2000 }],
-  one_way: ['Cut one direction', { from: 0, to: 1, for_ms: 2000 }],
+  one_way: ['One-way cut', { from: 0, to: 1, for_ms: 2000 }],
   break: ['Break a connection', { a: 0, b: 1 }],
   loss: ['Lose messages', share],
   duplicate: ['Duplicate messages', share],
@@ -18,14 +18,14 @@ export const FAULTS = {
   delay: ['Delay messages', { up_to_ms: 200, for_ms: 2000 }],
   stall: ['Stall the disk', outage],
   disk: ['Fail the disk', { node: 0, kind: 'sync', after: 0, for_ms: 2000 }],
-  short: ['Fill the disk', outage],
+  short: ['Short of disk space', outage],
   wipe: ['Wipe the disk', outage],
   bit_flip: ['Flip a bit of the log', outage],
-  slow_apply: ['Stall the state machine', outage],
-  jump: ['Move the clock', { node: 0, by_ms: 10_000 }],
+  slow_apply: ['Slow apply', outage],
+  jump: ['Clock jump', { node: 0, by_ms: 10_000 }],
   repair_time: ['Repair log time', { node: 0 }],
   transfer: ['Transfer leadership', { to: 1 }],
-  mislead: ['Give wrong members', { node: 0, others: [1], for_ms: 2000 }],
+  mislead: ['Mislead about members', { node: 0, others: [1], for_ms: 2000 }],
 };
 
 // A seed has 64 bits, which a JavaScript number would round. So it is a string outside of the text.

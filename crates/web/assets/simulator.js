@@ -25,7 +25,7 @@ customElements.define('q-simulator', class extends Pane {
   #shown;
 
   build() {
-    this.seed = h('input', { name: 'seed', value: 1, size: 12, required: true, inputmode: 'numeric', pattern: '\\d{1,20}', title: 'A whole number' });
+    this.seed = h('input', { name: 'seed', value: 1, required: true, inputmode: 'numeric', pattern: '\\d{1,20}', title: 'A whole number' });
     this.bug = h('select', { name: 'bug', onchange: () => this.#plant() }, h('option', { value: '' }, 'none'));
     this.hint = h('p', { class: 'muted sim-hint' });
     this.status = statusLine();
@@ -37,7 +37,7 @@ customElements.define('q-simulator', class extends Pane {
     this.verdict = button('verdict', 'Go to the verdict', () => this.stage.toEnd());
     this.shrink = button('shrink', 'Shrink', () => this.#shrink());
     this.cancel = button('cancel', 'Cancel', () => this.#job.abort());
-    this.actions = h('div', { class: 'row' }, this.again, this.verdict, this.shrink, this.cancel);
+    this.actions = h('div', { class: 'row' }, this.cancel, this.again, this.verdict, this.shrink);
     this.introduction = h('div', { class: 'tiles' }, INTRODUCTION.map(([title, words]) =>
       h('section', { class: 'panel' }, h('h3', {}, title), h('p', { class: 'muted' }, words))));
     fill(this,
@@ -90,12 +90,12 @@ customElements.define('q-simulator', class extends Pane {
     const current = content === this.#shown?.plan;
     if (plan && !this.#job) this.bug.value = plan.settings.entry.bug ?? '';
     const bug = this.#bugs.find(({ name }) => name === this.bug.value);
-    refill(this.hint, bug && [bug.text, ' ', button('expose', `Run seed ${bug.seed}, which exposes it`, () => this.#runSeed(bug.seed), 'small')]);
+    refill(this.hint, bug && [bug.text, '. ', button('expose', `Run seed ${bug.seed}, which exposes it`, () => this.#runSeed(bug.seed), 'small')]);
     enable(this.savePlan, plan);
     enable(this.saveScene, this.#shown);
     enable(this.again, content && !this.#job).classList.toggle('primary', !current);
     enable(this.verdict, this.#shown && !this.#job);
-    enable(this.shrink, current && this.#shown.violation && !this.#job);
+    enable(this.shrink, current && this.#shown.violation && !this.#job).classList.toggle('primary', this.shrink.ariaDisabled === 'false');
     enable(this.cancel, this.#job);
     this.actions.hidden = !content && !this.#shown && !this.#job;
     set(this.stage, { 'aria-busy': Boolean(this.#job) });

@@ -4,8 +4,9 @@
 import { download, fill, h } from './dom.js';
 import { button, count } from './widgets.js';
 
-/** How many characters of a value a cell shows. */
-const PREVIEW = 80;
+/** The characters of a preview, and of the longest line that is shown without being opened. */
+const PREVIEW = 40;
+const LINE = 200;
 
 /** How many bytes of a value are shown when it is opened. */
 const OPENED_BYTES = 16_384;
@@ -74,7 +75,7 @@ export function preview(base64 = '') {
 export function value(base64 = '', file) {
   const bytes = atob(base64);
   const text = readable(bytes);
-  if (text?.length <= PREVIEW && !text.includes('\n')) return preview(base64);
+  if (text?.length <= LINE && !text.includes('\n')) return text ? h('span', { class: 'mono' }, text) : preview();
   const body = h('div');
   const ontoggle = () => fill(body,
     h('pre', { tabindex: 0, class: text ? 'wrapped' : null }, text?.slice(0, OPENED_BYTES) ?? dump(bytes.slice(0, OPENED_BYTES))),

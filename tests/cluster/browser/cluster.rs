@@ -27,6 +27,7 @@ fn a_click_kills_the_leader_and_the_page_shows_its_successor() {
     assert_ne!(page.attribute(LEADER, "data-node"), old);
     page.is_accessible();
 
+    // The button precedes the cards, so the focus travels around the whole page.
     page.tab_to("[data-heal=all]");
     page.press(ENTER);
     page.sees(&format!("[data-node='{old}']:is([data-role=follower], [data-role=leader])"), "");

@@ -44,10 +44,13 @@ fn a_changed_plan_runs_and_plays_in_both_directions() {
 
     page.click("[data-action=seek]");
     page.sees("[data-node='2'][data-role=paused]", "");
-    page.click("[data-player=back]");
-    page.sees("[data-node='2']:not([data-role=paused])", "");
-    page.click("[data-player=next]");
-    page.sees("[data-node='2'][data-role=paused]", "");
+    // The fault and the change of the role are two steps.
+    for (direction, role) in [("back", ":not([data-role=paused])"), ("next", "[data-role=paused]")]
+    {
+        page.click(&format!("[data-player={direction}]"));
+        page.press(ENTER);
+        page.sees(&format!("[data-node='2']{role}"), "");
+    }
     page.is_accessible();
 
     // The form offers every fault of the simulator, with the fields that the simulator requires.

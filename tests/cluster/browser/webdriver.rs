@@ -152,7 +152,8 @@ impl Browser {
     /// Clicks with the mouse, as soon as the element is enabled and not covered.
     #[track_caller]
     pub(crate) fn click(&self, selector: &str) {
-        self.act(&format!("{selector}:not(:disabled, [aria-disabled=true])"), "click", &json!({}));
+        let usable = format!("{selector}:not(:disabled, [aria-disabled=true], [hidden] *)");
+        self.act(&usable, "click", &json!({}));
     }
 
     /// Replaces the text of a field by typing: Ctrl-A, Backspace, and the text.
