@@ -7,7 +7,10 @@ use clap::{Args, Subcommand, ValueEnum};
 use tonic::Code;
 
 use crate::{
-    cli::{Error, OutputFormat, context::Context, json, show::say, table::Table},
+    cli::{
+        Error, OutputFormat, context::Context, experiment::ExperimentCommand, json, show::say,
+        table::Table,
+    },
     server::parse_duration,
 };
 use quorate_client as client;
@@ -23,6 +26,8 @@ use quorate_types::Duration;
 /// `quorate lab`.
 #[derive(Debug, Subcommand)]
 pub enum LabCommand {
+    #[command(flatten)]
+    Experiment(ExperimentCommand),
     /// Inject a fault into the link from one node to another for a limited time
     #[command(
         after_help = "Examples:\n  quorate up --lab\n  quorate lab link --from 1 --to 2 --drop 1.0 --for 10s\n  quorate lab link --from 1 --to 2 --both --cut --for 10s\n  quorate lab link --from 3 --to 1 --kind append --delay 200ms --jitter 100ms --for 1m"
@@ -141,6 +146,7 @@ enum KindArg {
 impl LabCommand {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Error> {
         match self {
+            Self::Experiment(command) => command.run(context.show),
             Self::Link(args) => args.run(context).await,
             Self::Disk(DiskArgs { target, delay }) => {
                 let sync_delay_ms = delay.as_millis().try_into().unwrap_or(u64::MAX);

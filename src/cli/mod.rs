@@ -19,6 +19,7 @@ mod event_groups;
 mod event_lines;
 mod event_retention;
 mod events;
+mod experiment;
 #[cfg(test)]
 mod fuzz;
 mod globals;

@@ -11,13 +11,16 @@ use std::{
     },
 };
 
-use clap::{Args, Subcommand};
+use clap::{
+    Args, Subcommand,
+    builder::{PossibleValue, PossibleValuesParser},
+};
 
 use crate::cli::Error;
 use quorate_sim::{
-    Counts, Report,
+    BUGS, Counts, Report,
     plan::{Plan, draw},
-    run,
+    run, scene,
     shrink::{Progress, shrink},
 };
 
@@ -30,7 +33,7 @@ const FAILURES_MAX: usize = 5;
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
 #[command(
-    after_help = "Examples:\n  quorate sim --seeds 1000\n  quorate sim --seed 42 --trace\n  quorate sim --seed 42 --save-plan plan.jsonl\n  quorate sim --plan plan.jsonl --history history.jsonl\n  quorate sim shrink plan.jsonl"
+    after_help = "Examples:\n  quorate sim --seeds 1000\n  quorate sim --seed 42 --trace\n  quorate sim --seed 42 --save-plan plan.jsonl\n  quorate sim --plan plan.jsonl --history history.jsonl\n  quorate sim --seed 0 --bug vote-not-persisted --scene scene.jsonl\n  quorate sim shrink plan.jsonl"
 )]
 pub struct SimArgs {
     #[command(subcommand)]
@@ -62,6 +65,17 @@ pub struct SimArgs {
     /// Save the clients' history to this file, for `quorate check`
     #[arg(long, value_name = "FILE", conflicts_with = "seeds")]
     history: Option<PathBuf>,
+    /// Record the run in this file, which the web page can play
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["seeds", "trace"])]
+    scene: Option<PathBuf>,
+    /// Plant a bug in the simulated nodes [default: that of the plan]
+    #[arg(long, value_name = "NAME", value_parser = bug_names())]
+    bug: Option<String>,
+}
+
+fn bug_names() -> PossibleValuesParser {
+    let bugs = BUGS.iter().map(|bug| PossibleValue::new(bug.name).help(bug.text));
+    PossibleValuesParser::new(bugs.chain([PossibleValue::new("none")]))
 }
 
 #[derive(Debug, Subcommand)]
@@ -98,9 +112,11 @@ impl SimArgs {
             Some(SimCommand::Shrink(args)) => args.run(),
             None => match (self.seeds, self.seed, &self.plan) {
                 (Some(seeds), ..) => self.sweep(seeds),
-                (None, Some(seed), _) => self.one(&draw(seed), &format!("--seed {seed}")),
+                (None, Some(seed), _) => {
+                    self.one(&self.with_bug(draw(seed)), &format!("--seed {seed}"))
+                }
                 (None, None, Some(file)) => {
-                    let plan = read_plan(file)?;
+                    let plan = self.with_bug(read_plan(file)?);
                     self.one(&plan, &format!("--plan {}", file.display()))
                 }
                 _ => Err(Error::Usage("pass one of --seeds, --seed and --plan".to_owned())),
@@ -108,11 +124,26 @@ impl SimArgs {
         }
     }
 
+    fn with_bug(&self, mut plan: Plan) -> Plan {
+        if let Some(bug) = &self.bug {
+            plan.settings.bug = (bug != "none").then(|| bug.clone());
+        }
+        plan
+    }
+
+    /// The flags that repeat a run of this seed or plan.
+    fn replay(&self, source: &str) -> String {
+        self.bug.as_ref().map_or(source.to_owned(), |bug| format!("{source} --bug {bug}"))
+    }
+
     fn one(&self, plan: &Plan, replay: &str) -> Result<u8, Error> {
         if let Some(file) = &self.save_plan {
             write_plan(plan, file)?;
         }
-        let report = simulate(plan, self.trace);
+        let report = match &self.scene {
+            Some(file) => record(plan, file)?,
+            None => simulate(plan, self.trace),
+        };
         if self.trace {
             let mut out = BufWriter::new(std::io::stdout().lock());
             for line in &report.trace {
@@ -127,7 +158,7 @@ impl SimArgs {
         }
         tell_counts(&report.counts);
         if report.broken.is_some() {
-            tell_failure(plan, &report, replay);
+            tell_failure(plan, &report, &self.replay(replay));
             return Ok(1);
         }
         let seconds = report.simulated.as_secs_f64();
@@ -153,7 +184,7 @@ impl SimArgs {
                         if seed >= end || late() || sweep.over.load(Ordering::Relaxed) {
                             return;
                         }
-                        let plan = draw(seed);
+                        let plan = self.with_bug(draw(seed));
                         let report = simulate(&plan, false);
                         sweep.took(seed, &report, seeds, began);
                     }
@@ -166,9 +197,9 @@ impl SimArgs {
         }
         tell_counts(&found.counts);
         for &seed in &found.failed {
-            let plan = draw(seed);
+            let plan = self.with_bug(draw(seed));
             let report = simulate(&plan, true);
-            tell_failure(&plan, &report, &format!("--seed {seed}"));
+            tell_failure(&plan, &report, &self.replay(&format!("--seed {seed}")));
         }
         let seconds = began.elapsed().as_secs_f64();
         println!(
@@ -265,6 +296,14 @@ fn simulate(plan: &Plan, traced: bool) -> Report {
     let report = run(plan, traced);
     SIMULATES.set(false);
     report
+}
+
+fn record(plan: &Plan, file: &Path) -> Result<Report, Error> {
+    SIMULATES.set(true);
+    let (report, events) = scene(plan);
+    SIMULATES.set(false);
+    std::fs::write(file, quorate_scene::lines(&events)).map_err(|error| failed(file, &error))?;
+    Ok(report)
 }
 
 /// Suppresses the panic messages of simulations: a panic is reported as a failure of the run.
