@@ -158,6 +158,8 @@ pub enum Planted {
     EqualTimeouts,
     /// Recovery accepts a record of the log whose checksum is wrong.
     RecordChecksumIgnored,
+    /// A leader whose disk is slow does not hand over.
+    SlowLeaderStays,
 }
 
 /// The bugs that the program contains, by their names in experiments and plans.
@@ -173,6 +175,7 @@ const SHIPPED: &[(&str, Planted)] = &[
     ("read-without-quorum", Planted::ReadWithoutQuorum),
     ("record-checksum-ignored", Planted::RecordChecksumIgnored),
     ("retry-applied-twice", Planted::RetryAppliedTwice),
+    ("slow-leader-stays", Planted::SlowLeaderStays),
     ("vote-not-persisted", Planted::VoteNotPersisted),
 ];
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::member::Reply;
-use crate::recorder::Recorder;
+use crate::recorder::{Ended, Recorder};
 use quorate_scene::Verdict;
 use quorate_sim::{
     checker::{self, Budget, black_box},
@@ -63,16 +63,18 @@ impl Clients {
             return;
         }
         let (kind, text, outcome) = match reply {
-            Reply::Written => ("ok", "done", Outcome::Ok(Answer::Done { revision: None })),
+            Reply::Written => (Ended::Ok, "done", Outcome::Ok(Answer::Done { revision: None })),
             Reply::Read(ref read) => {
                 let value = read.clone().map(|value| Versioned { value, mod_revision: None });
                 let answer = Answer::Got { value, revision: None };
-                ("ok", read.as_deref().unwrap_or("nothing"), Outcome::Ok(answer))
+                (Ended::Ok, read.as_deref().unwrap_or("nothing"), Outcome::Ok(answer))
             }
             Reply::Refused(why) => {
-                ("failed", why, Outcome::Refused { reason: why.to_owned(), actual: None })
+                (Ended::Failed, why, Outcome::Refused { reason: why.to_owned(), actual: None })
             }
-            Reply::Unknown(why) => ("unknown", why, Outcome::Unknown { reason: why.to_owned() }),
+            Reply::Unknown(why) => {
+                (Ended::Unknown, why, Outcome::Unknown { reason: why.to_owned() })
+            }
         };
         scene.end(id, kind, text);
         self.history.returned(scene.now * NANOS_PER_MS, id, outcome);

@@ -221,6 +221,9 @@ pub(super) fn check_record(bytes: &[u8], chain: u32) -> Option<(usize, u32)> {
     let length = RECORD_HEADER.checked_add(body_bytes(bytes.get(..RECORD_HEADER)?))?;
     let record = bytes.get(..length)?;
     let crc = record_crc(chain, record);
+    if planted(Planted::RecordChecksumIgnored) {
+        return Some((length, u32::from_le_bytes(record[4..8].try_into().ok()?)));
+    }
     (record[4..8] == crc.to_le_bytes()).then_some((length, crc))
 }
 
