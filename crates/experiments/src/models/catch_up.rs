@@ -61,7 +61,8 @@ impl CatchUp {
                 let index = follower.head().index;
                 let more = replicate(&leader, &mut follower);
                 scene.step(format!(
-                    "The follower merges the snapshot of index {index}, then applies {more} newer entries."
+                    "The follower merges the snapshot of index {index}, then applies \
+                     {more} newer entries."
                 ));
             } else if snapshot.is_some() {
                 scene.flow(LEADER, FOLLOWER, "snapshot");

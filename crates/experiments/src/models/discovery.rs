@@ -57,7 +57,7 @@ impl Discovery {
         for now in 0..self.duration_ms {
             scene.now = now;
             self.pause(&mut scene, &mut instances[0]);
-            if service.expire(now).is_some() {
+            if now.is_multiple_of(CALL_EVERY_MS) && service.expire(now).is_some() {
                 scene.step("The TTL of api-1 has passed, and Quorate removes it from the list.");
             }
             for instance in instances.iter_mut().filter(|one| !one.paused && one.renew_at <= now) {
@@ -85,7 +85,7 @@ impl Discovery {
             scene.card(CALLER, "caller", "client", &[("failed calls", &failed)]);
             let running = instances.iter().filter(|one| !one.paused).count() as u64;
             let lines = [("running", running), ("listed", listed.len() as u64)];
-            scene.chart("Instances", "instances", &lines);
+            scene.chart("Instances", "", &lines);
             scene.chart("Failed calls", "calls", &[("so far", failed)]);
         }
         let limit = self.wrong_ms_max;

@@ -154,8 +154,8 @@ impl Run<'_> {
         if let Some((at, op)) = released {
             let woken = before - waiting(&self.service, workers);
             self.releases.push((op, woken));
-            if before > 0 {
-                self.scene.chart("Woken by a release", "workers", &[("woken", woken)]);
+            if before > 0 && matches!(self.model.check, Check::OneWakeup) {
+                self.scene.chart("Woken by a release", "", &[("woken", woken)]);
                 let name = &workers[at].name;
                 self.scene
                     .step(format!("The release of {name} wakes {woken} of {before} waiting."));
@@ -172,7 +172,7 @@ impl Run<'_> {
         ];
         self.scene.card(QUORATE, "Quorate", "cluster", &lines);
         let lines = [("acknowledged", self.writes.len() as u64), ("in the counter", counter)];
-        self.scene.chart("Increments", "increments", &lines);
+        self.scene.chart("Increments", "", &lines);
     }
 
     fn ask(&mut self, worker: &Worker, request: &str, command: Op) -> (u64, u64) {

@@ -170,6 +170,7 @@ impl<'a> Run<'a> {
         if now > 0 && now.is_multiple_of(every) {
             self.backends.iter_mut().for_each(|backend| backend.reported = backend.load());
             if now / every <= 4 {
+                self.show_backends();
                 self.scene
                     .step(format!("The backends report their queue lengths: {}.", self.loads()));
             }
