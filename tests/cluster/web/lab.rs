@@ -30,6 +30,18 @@ async fn is_ready(page: Page, node: u16) {
     eventually("readiness", async || crate::page(admin, "/readyz").filter(|it| it.0 == 200)).await;
 }
 
+/// A plan without faults and clients.
+fn plan(nodes: usize, until_ms: u64, heartbeat_ms: u64) -> String {
+    let settings = json!({
+        "quorate_plan": 1, "seed": 1, "nodes": nodes, "readers": 0, "faults_until_ms": until_ms,
+        "heartbeat_ms": heartbeat_ms, "election_ms": [300, 600], "retained_log_bytes": 10,
+        "segment_bytes": 32768, "retained_revisions": 50, "latency_us": [200, 800],
+        "sync_us": [20, 80], "apply_us": [20, 80],
+        "drift_ppm": vec![0; nodes], "skew_ms": vec![0; nodes],
+    });
+    settings.to_string()
+}
+
 /// The children of a process, and whether each is stopped.
 #[cfg(target_os = "linux")]
 fn children(parent: Pid) -> Vec<(Pid, bool)> {
@@ -103,13 +115,7 @@ async fn simulations_are_bounded_and_kill_9_leaves_neither_them_nor_a_paused_nod
     inject(page, "pause", 1, LONG).await;
     assert_eq!(children(up.pid), [(up.nodes()[0], true)]);
     // An hour of heartbeats at every millisecond.
-    let settings = json!({
-        "quorate_plan": 1, "seed": 1, "nodes": 9, "readers": 0, "faults_until_ms": 3_600_000,
-        "heartbeat_ms": 1, "election_ms": [300, 600], "retained_log_bytes": 10,
-        "segment_bytes": 32768, "retained_revisions": 50, "latency_us": [200, 800],
-        "sync_us": [20, 80], "apply_us": [20, 80], "drift_ppm": vec![0; 9], "skew_ms": vec![0; 9],
-    });
-    let endless = json!({"plan": settings.to_string()}).to_string();
+    let endless = json!({"plan": plan(9, 3_600_000, 1)}).to_string();
     let mut requests = Vec::new();
     for _ in 0..4 {
         requests.push(page.send("POST /api/sim/run", OWN, &endless).await);
@@ -136,13 +142,17 @@ async fn the_simulator_draws_runs_and_shrinks_plans_that_keep_their_bug() {
     page.call("POST /api/experiments/../../Cargo.toml", json!({"variant": "bug"}), 404).await;
 
     let all = page.call("GET /api/experiments", Value::Null, 200).await;
-    let chosen = all.as_array().unwrap().iter().find(|it| it["name"] == "isolated-leader");
+    assert!(all.as_array().unwrap().iter().any(|it| it["name"] == "isolated-leader"));
     for (variant, held) in [("bug", false), ("fixed", true)] {
         let route = "POST /api/experiments/isolated-leader";
         assert_eq!(page.call(route, json!({"variant": variant}), 200).await["held"], held);
     }
-    let small =
-        page.call("POST /api/sim/shrink", json!({"plan": chosen.unwrap()["plan"]}), 200).await;
+    let faults = r#"
+{"at_ms":1000,"fault":"crash","node":0,"for_ms":100}
+{"at_ms":1500,"fault":"pause","node":1,"for_ms":100}"#;
+    let failing = json!({"plan": plan(3, 2000, 50) + faults, "bug": "vote-not-persisted"});
+    let small = page.call("POST /api/sim/shrink", failing, 200).await;
+    assert!(!small.to_string().contains("pause"), "{small}");
     let fixed = json!({"plan": small["plan"], "bug": "none"});
     assert_eq!(page.call("POST /api/sim/run", small, 200).await["held"], false);
     assert_eq!(page.call("POST /api/sim/run", fixed.clone(), 200).await["held"], true);
