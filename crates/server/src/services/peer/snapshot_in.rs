@@ -52,7 +52,7 @@ const KEPT_MAX: Duration = Duration::from_secs(90);
 /// The interval at which the sender is notified that the installation is in progress.
 const BEAT: Duration = Duration::from_secs(5);
 
-/// A transfer without a chunk for this long gives way to another node's.
+/// A transfer without a chunk for this long is replaced by another node's.
 const STALLED_AFTER: Duration = Duration::from_secs(20);
 
 /// The file extension of incomplete snapshots.
