@@ -145,7 +145,7 @@ class Lesson {
   #explain() {
     if (this.#explained) return;
     this.#explained = true;
-    const { name, choices, answer, explanation, references } = this.experiment;
+    const { name, choices, answer, explanation, references, plan } = this.experiment;
     const predicted = this.choices.findIndex((choice) => choice.control.checked);
     const [words, tone] = predicted < 0 ? ['The answer: ', '']
       : predicted === answer ? ['You predicted it: ', 'good']
@@ -160,6 +160,7 @@ class Lesson {
         h('div', { class: 'lesson-more' },
           h('h4', {}, 'References'), h('ul', {}, references.map(reference)),
           h('h4', {}, 'In a terminal'), command(`quorate lab run ${name}`),
+          plan && h('p', {}, h('a', { href: `#simulator/${name}` }, 'Let the simulator find this bug with random faults')),
           this.next && h('p', {}, h('a', { class: 'button', href: address(this.next) }, `Next: ${this.next.title}`)))));
   }
 }

@@ -56,8 +56,19 @@ customElements.define('q-simulator', class extends Pane {
     this.#update();
   }
 
-  async show() {
-    if (this.#bugs.length) return;
+  /** `#simulator/NAME` runs the plan in which the simulator finds the bug of that experiment. */
+  show(name) {
+    if (!this.#bugs.length) this.#listBugs();
+    if (!name) return;
+    this.#work('Running the plan…', async (signal) => {
+      const plan = (await get('/api/experiments', signal)).find((experiment) => experiment.name === name)?.plan;
+      if (!plan) throw new Error(`There is no plan for an experiment “${name}”.`);
+      this.#adopt(plan);
+      await this.#simulate(signal);
+    });
+  }
+
+  async #listBugs() {
     try {
       this.#bugs = await get('/api/sim/bugs');
       fill(this.bug, this.bug.firstChild, this.#bugs.map(({ name }) => h('option', { value: name }, name)));
@@ -149,10 +160,14 @@ customElements.define('q-simulator', class extends Pane {
       this.#play(parseLines(content));
       this.#work('', async () => this.#report(` This is the recording ${name}.`));
     } else {
-      this.seed.value = parse(content).settings.entry.seed;
-      this.editor.load(content);
+      this.#adopt(content);
       this.#runPlan();
     }
+  }
+
+  #adopt(plan) {
+    this.seed.value = parse(plan).settings.entry.seed;
+    this.editor.load(plan);
   }
 
   #play(events, plan) {

@@ -48,5 +48,8 @@ fn the_keyboard_leads_through_an_experiment_from_the_prediction_to_both_verdicts
     page.click(&format!("[name=prediction]:not([value='{}'])", experiment["answer"]));
     page.click("[data-action=reveal]");
     page.sees("[data-part=answer]", "Not what you predicted");
+
+    page.follow("simulator/isolated-leader");
+    page.sees("q-simulator .status-line", "Violated");
     page.end();
 }

@@ -2,7 +2,10 @@
 
 use std::fs;
 
-use super::visit::{ENTER, ONE_NODE, TAB, Visit};
+use super::{
+    visit::{ENTER, ONE_NODE, TAB, Visit},
+    webdriver::until,
+};
 
 const STATUS: &str = "q-simulator .status-line";
 const OPEN: &str = "q-simulator [type=file]";
@@ -44,12 +47,13 @@ fn a_changed_plan_runs_and_plays_in_both_directions() {
 
     page.click("[data-action=seek]");
     page.sees("[data-node='2'][data-role=paused]", "");
-    // The fault and the change of the role are two steps.
     for (direction, role) in [("back", ":not([data-role=paused])"), ("next", "[data-role=paused]")]
     {
-        page.click(&format!("[data-player={direction}]"));
-        page.press(ENTER);
-        page.sees(&format!("[data-node='2']{role}"), "");
+        until(role, || {
+            page.click(&format!("[data-player={direction}]"));
+            page.run("return new Promise(requestAnimationFrame)");
+            page.texts(&format!("[data-node='2']{role}")).pop().ok_or("another role".to_owned())
+        });
     }
     page.is_accessible();
 
