@@ -22,9 +22,14 @@ fn web(flags: &[&str]) -> Command {
 
 /// Starts a page, and returns its URL.
 async fn serve(flags: &[&str]) -> (String, Child) {
-    let mut child = web(flags).args(["--listen=127.0.0.1:0", "--name=ops.test"]).spawn().unwrap();
-    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
-    let line = timeout(LIMIT, lines.next_line()).await.unwrap().unwrap().expect("it starts");
+    let mut child =
+        web(flags).args(["--listen=127.0.0.1:0", "--name=ops.test"]).spawn().expect("it runs");
+    let mut lines = BufReader::new(child.stdout.take().expect("a pipe")).lines();
+    let line = timeout(LIMIT, lines.next_line())
+        .await
+        .expect("in time")
+        .expect("text")
+        .expect("it starts");
     (line.replace("Web page: https://ops.test", "https://127.0.0.1"), child)
 }
 

@@ -27,7 +27,9 @@ const SQL: &str = "POST /api/rpc/quorate.sql.v1.SqlService/Execute";
 const RANGE: &str = "POST /api/rpc/quorate.kv.v1.KvService/Range";
 
 async fn one_node(more: &[&str]) -> (Page, Up) {
-    let up = Up::start_with(tempfile::tempdir().unwrap(), &[&["--nodes=1"], more].concat()).await;
+    let up =
+        Up::start_with(tempfile::tempdir().expect("a folder"), &[&["--nodes=1"], more].concat())
+            .await;
     (Page(up.base_port), up)
 }
 

@@ -27,11 +27,11 @@ pub(super) struct Response {
 impl Page {
     /// Sends a request such as `GET /`.
     pub(super) async fn send(self, route: &str, headers: &str, body: &str) -> TcpStream {
-        let mut stream = TcpStream::connect(("127.0.0.1", self.0)).await.unwrap();
+        let mut stream = TcpStream::connect(("127.0.0.1", self.0)).await.expect("it listens");
         let length = body.len();
         let text =
             format!("{route} HTTP/1.0\r\n{headers}\r\nContent-Length: {length}\r\n\r\n{body}");
-        stream.write_all(text.as_bytes()).await.unwrap();
+        stream.write_all(text.as_bytes()).await.expect("sent");
         stream
     }
 
@@ -39,7 +39,7 @@ impl Page {
         let mut body = BufReader::new(self.send(route, headers, body).await);
         let mut head = String::new();
         while timeout(4 * LIMIT, body.read_line(&mut head)).await.expect(route).expect(route) > 2 {}
-        Response { status: head[9..12].parse().unwrap(), head, body }
+        Response { status: head[9..12].parse().expect("a status"), head, body }
     }
 
     /// Returns the last line of a response that must have this status.
@@ -47,9 +47,9 @@ impl Page {
         let body = if body.is_null() { String::new() } else { body.to_string() };
         let response = self.ask(route, OWN, &body).await;
         let got = response.status;
-        let text = String::from_utf8(response.bytes().await).unwrap();
+        let text = String::from_utf8(response.bytes().await).expect("text");
         assert_eq!(got, status, "{route} {body:.200}: {text:.500}");
-        let last: Value = serde_json::from_str(text.lines().last().unwrap()).unwrap();
+        let last: Value = serde_json::from_str(text.lines().last().expect("a line")).expect("JSON");
         assert_eq!(last["error"].is_string(), status != 200, "{text}");
         last
     }
@@ -60,9 +60,9 @@ impl Page {
         let mut started = false;
         let found = async {
             loop {
-                let line = lines.next_line().await.unwrap().expect("the stream has no end");
+                let line = lines.next_line().await.expect("text").expect("the stream has no end");
                 let Some(data) = line.strip_prefix("data: ") else { continue };
-                for event in serde_json::from_str::<Vec<Value>>(data).unwrap() {
+                for event in serde_json::from_str::<Vec<Value>>(data).expect("an array") {
                     assert!(started || event["type"] == "start", "{event}");
                     started = true;
                     if wanted(&event) {
@@ -78,7 +78,7 @@ impl Page {
 impl Response {
     pub(super) async fn bytes(mut self) -> Vec<u8> {
         let mut bytes = Vec::new();
-        timeout(LIMIT, self.body.read_to_end(&mut bytes)).await.unwrap().unwrap();
+        timeout(LIMIT, self.body.read_to_end(&mut bytes)).await.expect("in time").expect("a body");
         bytes
     }
 }

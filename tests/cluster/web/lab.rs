@@ -16,7 +16,8 @@ use crate::{
 const LONG: u64 = 600_000;
 
 async fn lab(more: &[&str]) -> (Page, Up) {
-    let up = Up::start_with(tempfile::tempdir().unwrap(), &[&["--lab"], more].concat()).await;
+    let up =
+        Up::start_with(tempfile::tempdir().expect("a folder"), &[&["--lab"], more].concat()).await;
     (Page(up.base_port), up)
 }
 
@@ -51,7 +52,7 @@ fn children(parent: Pid) -> Vec<(Pid, bool)> {
         let is_child = status.contains(&format!("PPid:\t{}\n", parent.as_raw_nonzero()));
         is_child.then(|| (pid, status.contains("State:\tT")))
     };
-    fs::read_dir("/proc").unwrap().flatten().filter_map(child).collect()
+    fs::read_dir("/proc").expect("Linux").flatten().filter_map(child).collect()
 }
 
 #[tokio::test]

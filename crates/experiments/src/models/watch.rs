@@ -143,7 +143,7 @@ impl Watch {
                 cache.revision = found.place.whole();
             }
             Err(refusal) => {
-                let op = scene.begin("the cache", &format!("watch after {}", cache.revision));
+                let op = scene.begin("the cache", format!("watch after {}", cache.revision));
                 scene.end(op, Ended::Failed, &refusal.message);
                 scene.message(QUORATE, CACHE, "request_answer", "COMPACTED");
                 let reaction = if self.reload {

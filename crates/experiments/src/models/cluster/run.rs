@@ -213,7 +213,7 @@ impl Run<'_> {
         let (now, model, count) = (self.scene.now, self.model, self.orders.len() as u64);
         if count < model.orders && now == FIRST_ORDER_MS + count * model.order_every_ms {
             let name = format!("order {}", count + 1);
-            let op = self.scene.begin("the client", &format!("append {name}"));
+            let op = self.scene.begin("the client", format!("append {name}"));
             self.orders.push(Order { op, name, since: now, attempts: 0, ended: None });
             self.send(count + 1);
         }

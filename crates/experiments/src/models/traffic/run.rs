@@ -179,7 +179,7 @@ impl<'a> Run<'a> {
 
     fn arrive(&mut self) {
         let call = self.calls.len();
-        let op = self.scene.begin("the callers", &format!("call {}", call + 1));
+        let op = self.scene.begin("the callers", format!("call {}", call + 1));
         self.calls.push(Call { op, since: self.scene.now, ..Call::default() });
         self.interval.calls += 1;
         self.budget.called(instant(self.scene.now));
