@@ -159,7 +159,10 @@ class Lesson {
         prose(explanation),
         h('div', { class: 'lesson-more' },
           h('h4', {}, 'References'), h('ul', {}, references.map(reference)),
-          h('h4', {}, 'In a terminal'), command(`quorate lab run ${name}`),
+          h('h4', {}, 'Change the experiment'),
+          h('div', { class: 'muted' }, 'Copy its file, edit it and run it. The Simulator tab opens the recording.'),
+          command(`quorate lab show ${name} > mine.toml`), h('br'),
+          command('quorate lab run mine.toml --variant bug --scene mine.jsonl'),
           plan && h('p', {}, h('a', { href: `#simulator/${name}` }, 'Let the simulator find this bug with random faults')),
           this.next && h('p', {}, h('a', { class: 'button', href: address(this.next) }, `Next: ${this.next.title}`)))));
   }
