@@ -252,7 +252,9 @@ impl Open {
         let failed =
             is_open || matches!(code, Code::Unavailable | Code::ResourceExhausted | Code::Internal);
         self.reporters.activity.request(failed, is_timed.then_some(total), || {
-            self.may_sample.then(|| {
+            // Supervisors poll these, which would hide the requests of applications.
+            let is_poll = matches!(method.names().1, "Status" | "ListMembers");
+            (self.may_sample && !is_poll).then(|| {
                 let call = format!("{} {}", method.names().1, trace.subject.to_text());
                 let status = MethodMetrics::code_name(*code as usize);
                 ObservedRequest {

@@ -46,6 +46,10 @@ const WAIT_MS: u64 = 600;
 /// A client that is late makes up for at most this much.
 const BACKLOG_MAX: Duration = Duration::from_millis(600);
 
+/// How often the final reads are tried while the cluster responds, and the pause before each retry.
+const READ_BACKS_MAX: u32 = 100;
+const READ_BACK_PAUSE: Duration = Duration::from_millis(500);
+
 /// More than the operations of a round.
 const IDS_PER_ROUND: u64 = 1_000_000;
 
@@ -118,33 +122,42 @@ impl Round {
         tasks.join_all().await;
     }
 
-    /// Reads everything once more, which reveals lost writes. Returns `false` if the cluster does not
-    /// respond; the caller then tries again.
-    pub(super) async fn read_back(&self) -> bool {
+    /// Reads everything once more, which reveals lost writes. Calls `waits` whenever that must wait for
+    /// the cluster. Returns `false` if reads keep failing although the cluster responds.
+    pub(super) async fn read_back(self: &Arc<Self>, mut waits: impl FnMut()) -> bool {
         if !self.has_answers.load(Relaxed) {
             return true;
         }
-        // Not recorded, so that the history does not grow during an outage.
-        if self.clients.any.kv().get(self.name("k0")).await.is_err() {
-            return false;
-        }
-        let keys = (0..self.groups() * KEYS)
-            .map(|key| Call::Get { key: self.name(&format!("k{key}")), stale: false });
-        let others = [
+        let mut calls = vec![
             Call::Describe { lock: self.name("lock") },
             Call::ReadStream { stream: self.name("stream"), from: 1 },
             Call::Resolve { service: self.name("service") },
         ];
-        let client = self.new_client().id();
-        for call in keys.chain(others) {
-            if let Outcome::Refused { reason, .. } =
-                self.call(client, None, &self.clients.any, &call).await
-                && !reason.ends_with("NOT_FOUND")
-            {
-                return false;
+        let keys = (0..self.groups() * KEYS).map(|key| self.name(&format!("k{key}")));
+        calls.extend(keys.map(|key| Call::Get { key, stale: false }));
+        let mut attempts = 0;
+        while attempts < READ_BACKS_MAX {
+            // Not recorded, so that the history does not grow during an outage.
+            if self.clients.any.kv().get(self.name("k0")).await.is_ok() {
+                attempts += 1;
+                let reads: JoinSet<_> =
+                    calls.into_iter().map(|it| Arc::clone(self).read(it)).collect();
+                calls = reads.join_all().await.into_iter().flatten().collect();
+                if calls.is_empty() {
+                    return true;
+                }
             }
+            waits();
+            sleep_until(Instant::now() + READ_BACK_PAUSE).await;
         }
-        true
+        false
+    }
+
+    /// Returns the call if it must be repeated.
+    async fn read(self: Arc<Self>, call: Call) -> Option<Call> {
+        let outcome = self.call(self.new_client().id(), None, &self.clients.any, &call).await;
+        matches!(outcome, Outcome::Refused { reason, .. } if !reason.ends_with("NOT_FOUND"))
+            .then_some(call)
     }
 
     pub(super) fn take_history(&self) -> History {

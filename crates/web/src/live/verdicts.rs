@@ -38,7 +38,7 @@ const fn guarantee(call: &Call) -> usize {
 pub(super) struct Judged {
     answered: u64,
     unknown: u64,
-    is_proven: bool,
+    pub(super) is_proven: bool,
     /// The first violation, and its operation.
     violation: Option<(String, Option<u64>)>,
 }
@@ -144,7 +144,7 @@ impl Verdicts {
                 None if *unknown == 0 => (Some(true), format!("{answered} operations checked")),
                 None => (
                     Some(true),
-                    format!("{answered} operations checked, and {unknown} that timed out"),
+                    format!("{answered} operations checked, and {unknown} of unknown outcome"),
                 ),
             };
             let ops = violation.iter().filter_map(|(_, op)| *op).collect();

@@ -105,18 +105,19 @@ async fn play(round: Arc<Round>, verdicts: Arc<Mutex<Verdicts>>) {
     lock(&verdicts).show();
     round.run().await;
     let mut has_waited = false;
-    while !round.read_back().await {
+    let waits = || {
         if !std::mem::replace(&mut has_waited, true) {
             lock(&verdicts).wait();
         }
-        sleep_until(Instant::now() + READ_LIMIT).await;
-    }
+    };
+    let is_complete = round.read_back(waits).await;
     let history = round.take_history();
     let judged = tokio::task::spawn_blocking(move || {
         judge(history, |history, op| round.point_at(history, op))
     });
     // If a checker panics, the round is undecided.
-    let judged = judged.await.unwrap_or_default();
+    let mut judged = judged.await.unwrap_or_default();
+    judged.iter_mut().for_each(|it| it.is_proven &= is_complete);
     lock(&verdicts).add(judged, has_waited);
 }
 
