@@ -141,7 +141,7 @@ impl RunArgs {
             say("Press Enter for each next step.\n");
         }
         show.line(&show.bold(&printable(&experiment.title)))?;
-        item("  ", &experiment.scenario)?;
+        experiment.scenario.split("\n\n").try_for_each(|paragraph| item("  ", paragraph))?;
         heading("Guarantee")?;
         item("  ", &format!("{}: {}", experiment.rule, experiment.guarantee))?;
         heading("Question")?;

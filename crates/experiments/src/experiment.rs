@@ -186,6 +186,15 @@ impl Experiment {
             let verdict = Verdict { rule: self.rule.clone(), text, ..Verdict::default() };
             vec![Event { t: 0.0, what: What::Verdict(verdict) }]
         });
+        if let Some(Event { what: What::Verdict(verdict), .. }) = events.last_mut()
+            && verdict.rule != self.rule
+        {
+            verdict.text = format!(
+                "The scenario checks {}, but the file's rule is {}.",
+                verdict.rule, self.rule
+            );
+            verdict.held = None;
+        }
         let start = Start { format: FORMAT, source: "experiment".to_owned(), title, epoch_ms: 0 };
         events.insert(0, Event { t: 0.0, what: What::Start(start) });
         events

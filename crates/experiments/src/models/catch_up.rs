@@ -135,7 +135,9 @@ fn install(mut delta: Delta, follower: &mut Machine) {
 fn judge(scene: &mut Recorder, leader: &Machine, follower: &Machine) -> Finding {
     let (right, found) = (keys(leader), keys(follower));
     let (index, hashes) = (follower.head().index, [hash(leader), hash(follower)]);
-    let differs = found.keys().chain(right.keys()).find(|key| found.get(*key) != right.get(*key));
+    let differs = found.keys().chain(right.keys()).filter(|key| found.get(*key) != right.get(*key));
+    // In the order of their numbers, like the steps.
+    let differs = differs.min_by_key(|key| (key.len(), *key));
     let (request, found, right) = match differs {
         Some(key) => (format!("get {key} on n2"), list(found.get(key)), list(right.get(key))),
         None => ("hash the state of n2".into(), hashes[1].clone(), hashes[0].clone()),

@@ -69,8 +69,8 @@ struct Run<'a> {
     scene: Recorder,
     service: Service,
     acquires: u64,
-    /// The acknowledged writes, as operation and value.
-    writes: Vec<(u64, u64)>,
+    /// The acknowledged writes, as operation, value and fencing token.
+    writes: Vec<(u64, u64, u64)>,
     /// The releases, as operation and the number of workers that stopped waiting.
     releases: Vec<(u64, u64)>,
 }
@@ -252,7 +252,7 @@ impl Run<'_> {
         if matches!(self.model.check, Check::NoLostUpdate) {
             self.scene.step(format!("The counter is {before}, and {name} writes {value}."));
         }
-        self.writes.push((op, value));
+        self.writes.push((op, value, worker.grant.fencing_token));
         Phase::Releasing
     }
 
@@ -264,14 +264,19 @@ impl Run<'_> {
     }
 }
 
-fn no_lost_update(writes: &[(u64, u64)], counter: u64) -> Finding {
+fn no_lost_update(writes: &[(u64, u64, u64)], counter: u64) -> Finding {
     let total =
         format!("{} increments were acknowledged, and the counter is {counter}", writes.len());
     match writes.windows(2).find(|pair| pair[1].1 <= pair[0].1) {
-        Some(&[(lost, _), (op, _)]) => Finding::Broken(
+        Some(&[(op, _, token), (next, _, newer)]) if token < newer => Finding::Broken(
+            vec![op, next],
+            format!("came after the next holder had read the counter: {total}"),
+        ),
+        Some(&[(lost, ..), (op, ..)]) => Finding::Broken(
             vec![op, lost],
             format!("overwrote a value that it had not read: {total}"),
         ),
+        _ if counter != writes.len() as u64 => Finding::Undecided(total),
         _ => Finding::Held(total),
     }
 }

@@ -83,7 +83,7 @@ fn replicas_agree(orders: &[Order], reads: &[Read]) -> Finding {
     };
     let differs = right.events.iter().find(|event| !read.events.contains(event));
     let order = differs.and_then(|event| orders.iter().find(|order| order.name == event.r#type));
-    let what = order.map_or("its state", |order| &order.name);
+    let what = order.map_or("its state".into(), |order| format!("the content of {}", order.name));
     let hashes = format!("the state hashes are {} and {}", read.hash, right.hash);
     let ops = [read.op, right.op].into_iter().chain(order.map(|order| order.op));
     Finding::Broken(ops.collect(), format!("differs from the leader in {what}; {hashes}"))
@@ -100,5 +100,8 @@ fn in_time(orders: &[Order], limit: u64, late_max: u64) -> Finding {
     );
     let Some(order) = late.get(late_max as usize) else { return Finding::Held(total) };
     let fate = latency(order).map_or("got no answer".into(), |ms| format!("took {ms} ms"));
-    Finding::Broken(vec![order.op], format!("{fate}. In all, {total}"))
+    Finding::Broken(
+        vec![order.op],
+        format!("{fate}, and is the first late one beyond the limit. In all, {total}"),
+    )
 }
