@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Code;
 
@@ -50,8 +50,10 @@ pub(super) async fn run(shared: Arc<Shared>) {
 /// Samples the cluster until that is no longer needed.
 async fn collect(shared: &Arc<Shared>) {
     let mut samplers = BTreeMap::new();
-    let mut ticks = interval(INTERVAL);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    // Batches lie between the samples, so that none has only some of the nodes.
+    let first = Instant::now() + INTERVAL / 2 - into_interval(shared.feed.now());
+    let mut ticks = interval_at(first, INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     let mut needed_at = Instant::now();
     for phase in (0..SLOWER).cycle() {
         ticks.tick().await;
@@ -76,6 +78,12 @@ async fn collect(shared: &Arc<Shared>) {
     }
 }
 
+/// How long before the time `ms` its interval began. All nodes are sampled at these beginnings;
+/// otherwise a follower would often seem to be ahead of its leader.
+fn into_interval(ms: f64) -> Duration {
+    Duration::from_secs_f64((ms / 1e3) % INTERVAL.as_secs_f64())
+}
+
 /// Samples the node at one address.
 async fn sample(shared: Arc<Shared>, address: String) {
     let Ok(client) = shared.client.with_timeout(PATIENCE).at(&address) else { return };
@@ -83,7 +91,7 @@ async fn sample(shared: Arc<Shared>, address: String) {
     let mut is_confirming = false;
     loop {
         let edition = *shared.edition.borrow();
-        let (began, asked) = (Instant::now(), shared.feed.now());
+        let (asked, began) = (shared.feed.now(), Instant::now());
         let mut pause = INTERVAL;
         match observe(&client).await {
             Ok(seen) => {
@@ -111,7 +119,7 @@ async fn sample(shared: Arc<Shared>, address: String) {
                 }
             }
         }
-        shared.rest(edition, began + pause).await;
+        shared.rest(edition, began + pause - into_interval(asked)).await;
     }
 }
 
