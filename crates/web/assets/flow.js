@@ -109,7 +109,7 @@ export class Flow {
     const name = (id) => nameOf(nodes.find((node) => node.id === id));
     set(this.#transcript, { hidden: running });
     list(this.#transcript, running ? [] : recent.slice(-4), byPosition, () => h('li'), (item, { from, to, kind, count, lost, text: says }) => {
-      const what = says || kind.replace('_', ' ');
+      const what = says || kind.replace('request_', '').replace('_', ' ');
       text(item, `${name(from)} → ${name(to)}${lost ? ' (lost)' : ''}: ${what}${count > 1 ? ` × ${number(count)}` : ''}`);
     });
   }

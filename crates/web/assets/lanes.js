@@ -11,16 +11,19 @@ const LANE = 19;
 const CHART = 44;
 const CHARACTER = 6.4;
 
+/** A live chart has a gap if there was no sample for this many milliseconds. */
+const SAMPLE_VALID_MS = 2500;
+
 const MAX_FAULT_LANES = 5;
 const MAX_LINES = 8;
 
 /** The kinds of paths, from the back to the front. */
 const KINDS = ['grid', 'idle', 'state', 'leader', 'stopped', 'campaign', 'election', 'fault', 'ok', 'unknown', 'failed', 'culprit'];
 
-/** The least of 1, 2 or 5 times a power of ten that is at least `value`. */
-function roundUp(value) {
+/** The least of the factors times a power of ten that is at least `value`. */
+function roundUp(value, factors = [1, 2, 5]) {
   const power = 10 ** Math.floor(Math.log10(value));
-  return power * ([1, 2, 5].find((factor) => factor * power >= value) ?? 10);
+  return power * (factors.find((factor) => factor * power >= value) ?? 10);
 }
 
 export class Drawing {
@@ -49,7 +52,7 @@ export class Drawing {
     this.#drawFaults();
     for (const [client, track] of [...scene.clients].sort(([a], [b]) => byName(a, b))) this.#drawOps(client, track, culprits);
     this.#drawAxis();
-    for (const [title, track] of scene.charts) this.#drawChart(title, track);
+    for (const track of scene.charts.values()) this.#drawChart(track);
   }
 
   /** The position of a time, inside the plot. */
@@ -169,9 +172,11 @@ export class Drawing {
 
   /** Labels begin at their operations, from the right. One at the edge extends to the left instead. */
   #labelOps(boxes) {
-    let limit = this.#right + 10;
-    boxes.forEach(({ left, y, op, guilty }, index) => {
-      if (left >= limit) return;
+    let limit = this.#right;
+    const culprit = boxes.find(({ guilty }) => guilty);
+    const covers = (box) => culprit && !box.guilty && box.left >= culprit.left && box.left < culprit.left + 80 * CHARACTER;
+    boxes.filter((box) => !covers(box)).forEach(({ left, y, op, guilty }, index) => {
+      if (left > limit) return;
       const x = index && !guilty ? left : Math.max(this.#left, Math.min(left, limit - (Math.min(op.text.length, 40) + 1) * CHARACTER));
       const before = this.labels.length;
       const kind = guilty ? 'culprit' : 'op';
@@ -181,7 +186,10 @@ export class Drawing {
     });
   }
 
-  #drawChart(title, track) {
+  #drawChart(track) {
+    const { chart, unit } = track[0];
+    const title = unit && unit !== chart.toLowerCase() ? `${chart} (${unit})` : chart;
+    const validMs = this.#scene.start.source === 'live' ? SAMPLE_VALID_MS : Infinity;
     const samples = this.#visible(track);
     const lines = new Map();
     let most = 0;
@@ -191,24 +199,28 @@ export class Drawing {
         if (!lines.has(name) && lines.size < MAX_LINES) lines.set(name, []);
         const points = lines.get(name) ?? [];
         const [x, value, last] = [this.x(t), values[name], points.at(-1)];
+        const joined = last?.position === position - 1 && t - samples[position - 1].t < validMs;
         if (last?.x === x) Object.assign(last, { low: Math.min(last.low, value), high: Math.max(last.high, value), value, position });
-        else points.push({ x, low: value, high: value, value, position, joined: last?.position === position - 1 });
+        else points.push({ x, low: value, high: value, value, position, joined });
         most = Math.max(most, value);
       }
     });
     const names = [...lines.keys()].sort((a, b) => (b === 'ok') - (a === 'ok') || byName(a, b));
-    this.charts.push({ title, track, names, y: this.height + 8 });
-    const characters = names.reduce((sum, name) => sum + name.length + track[0].unit.length + 11, 0);
+    this.charts.push({ title, track, names, validMs, y: this.height + 8 });
+    const characters = names.reduce((sum, name) => sum + name.length + 11, 0);
     const rows = (characters + title.length + 4) * CHARACTER < this.#right ? 1 : 1 + Math.ceil((characters * CHARACTER) / this.#right);
     const top = this.height + 15 + 17 * rows;
     const height = this.#scene.steps.length ? 2 * CHART : CHART;
-    const scale = most > 1e-6 ? roundUp(most) : 1;
+    const scale = most > 1e-6 ? roundUp(most, [1, 2, 3, 4, 6, 8]) : 1;
     const y = (value) => (top + height * (1 - Math.max(0, value) / scale)).toFixed(1);
     this.height = top + height + 4;
     this.paths.grid += `M${this.#left} ${top + 0.5}H${this.#right}M${this.#left} ${top + height + 0.5}H${this.#right}`;
     this.#label('scale', this.#left - 6, top + 2, number(scale));
     this.#label('scale', this.#left - 6, top + height - 2, '0');
-    const segment = ({ x, low, high, value, joined }) => `${joined ? 'L' : 'M'}${x} ${y(low)}${low < high ? `V${y(high)}V${y(value)}` : ''}${joined ? '' : 'h1'}`;
+    const segment = ({ x, low, high, value, joined }, index, points) => {
+      const dot = joined || points[index + 1]?.joined ? '' : 'm-1.5-1.5h3v3h-3z';
+      return `${joined ? 'L' : 'M'}${x} ${y(low)}${low < high ? `V${y(high)}V${y(value)}` : ''}${dot}`;
+    };
     names.forEach((name, index) => {
       const kind = `line mark-line-${index}`;
       this.paths[kind] = (this.paths[kind] ?? '') + lines.get(name).map(segment).join('');

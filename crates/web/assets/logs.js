@@ -68,7 +68,7 @@ function findEntry(scene, node, index) {
   return within(track[countWhile(track, (report) => report.seq < node.seq && report.commit < index)]);
 }
 
-/** An entry that the node has, but has never reported, is a grey box. */
+/** An entry that the node has, but has never reported, is a blank box. */
 function showEntry(cell, scene, node, { index, gap }, wide) {
   const entry = findEntry(scene, node, index);
   const [, term, command] = entry ?? [];

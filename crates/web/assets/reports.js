@@ -104,7 +104,10 @@ export class Verdicts {
         return h('li', {}, fill(button, `${op.id === verdict.ops[0] ? 'Broken by' : 'See also'} ${op.client}: ${op.text}`));
       });
     }));
+    const appears = this.element.hidden && verdicts.length > 0 && !this.#stage.player.live;
     set(this.element, { hidden: !verdicts.length });
+    // The player stays in view, so the reader may have scrolled past the place of the verdict.
+    if (appears && document.activeElement?.matches('[data-player]')) this.element.scrollIntoView({ block: 'nearest' });
   }
 }
 

@@ -93,8 +93,8 @@ export class Scene {
   append(events) {
     for (const event of events.map(readEvent).filter(Boolean).sort((a, b) => a.t - b.t)) {
       if (this.seq === 0) this.begin = this.end = event.t;
-      this.end = event.t = Math.max(event.t, this.end);
-      this.#endFaults();
+      this.advance(event.t);
+      event.t = this.end;
       event.seq = ++this.seq;
       this.events.push(event);
       this.#index(event);
@@ -160,7 +160,9 @@ export class Scene {
     this.#ending = others.sort((a, b) => a.until - b.until);
   }
 
-  #endFaults() {
+  /** Lets the time pass until `t`, which may end faults. */
+  advance(t) {
+    this.end = Math.max(this.end, t);
     while (this.#ending[0]?.until <= this.end) {
       const fault = this.#ending.shift();
       this.#write({ t: fault.until, seq: ++this.seq }, 'heal', `Ended: ${describe(fault)}`);
@@ -231,7 +233,7 @@ export class Scene {
   /** The scene as the text of a file. What `trim` has kept from earlier times comes first. */
   toLines() {
     const firsts = [this.nodes, this.faults, this.verdicts].flatMap((tracks) => [...tracks.values()].map((track) => track[0]));
-    const kept = [...this.ops.values(), ...firsts].filter((event) => event.seq < this.events[0].seq);
+    const kept = [...this.ops.values(), ...firsts].filter((event) => event.seq < (this.events[0]?.seq ?? Infinity));
     const logs = new Map();
     const toLine = ({ seq, ...event }) => {
       if (event.log && logs.get(event.id) === event.log) delete event.log;

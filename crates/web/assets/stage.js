@@ -16,6 +16,13 @@ import { Timeline } from './timeline.js';
 /** The least time between two announcements of live events, in milliseconds. */
 const ANNOUNCE_MS = 2000;
 
+/** An estimated time stays this many milliseconds behind, so that it overtakes no event. */
+const LAG_MS = 500;
+
+/** In milliseconds: after a frame that took this long, live numbers rest. Lines of the journal do not. */
+const LATE_MS = 25;
+const REST_MS = 900;
+
 class Stage extends HTMLElement {
   scene = new Scene();
   /** The controls for faults, if they are allowed. */
@@ -39,7 +46,10 @@ class Stage extends HTMLElement {
   #clipped = h('p', { class: 'notice warn', hidden: true });
   #outdated = new Set();
   #evidence;
+  /** The browser's clock at time 0 of a live scene. */
+  #origin = 0;
   #frame = 0;
+  #restUntil = 0;
   #announced = momentAt(0);
   #visible = false;
   #onKey = (event) => this.#press(event);
@@ -76,6 +86,7 @@ class Stage extends HTMLElement {
 
   /** Adds live events. A batch that begins with `start` replaces the scene. */
   append(events) {
+    const news = this.scene.journal.at(-1);
     if (events[0]?.type === 'start') {
       const epoch = this.scene.start.epoch_ms;
       this.scene = Scene.of(events);
@@ -86,9 +97,12 @@ class Stage extends HTMLElement {
     } else {
       this.scene.append(events);
     }
+    // If all nodes are down, the batches are empty, but the faults must still count down.
+    if (events.length) this.#origin = performance.now() - this.scene.end;
+    else this.scene.advance(performance.now() - this.#origin - LAG_MS);
     this.scene.trim();
     this.#announce();
-    if (events.length) this.refresh();
+    if (this.scene.journal.at(-1) !== news || performance.now() >= this.#restUntil) this.refresh();
   }
 
   /** Pauses at a time, in milliseconds. */
@@ -129,6 +143,7 @@ class Stage extends HTMLElement {
 
   /** While messages fly, a frame updates only one of the large views, so that it is not late. */
   #render() {
+    const began = performance.now();
     cancelAnimationFrame(this.#frame);
     this.#frame = 0;
     const { cards, logs, timeline } = this.#views;
@@ -137,9 +152,16 @@ class Stage extends HTMLElement {
     this.player.update();
     for (const view of this.#outdated) if (!later.includes(view)) view.update(picture);
     this.#outdated = new Set(later);
-    if (later.length) this.#frame = requestAnimationFrame(() => this.#render());
+    if (later.length) this.#continueRender(began);
     set(this.#clipped, { hidden: !this.scene.clipped.size });
     text(this.#clipped, `There are too many ${[...this.scene.clipped].join(' and ')} to show them all.`);
+  }
+
+  #continueRender(began) {
+    this.#frame = requestAnimationFrame(() => {
+      if (performance.now() - began > LATE_MS) this.#restUntil = began + REST_MS;
+      this.#render();
+    });
   }
 
   /** A recording begins with its player and its verdict, a live cluster with its state. */

@@ -101,14 +101,14 @@ export class Timeline {
   #showReadings(moment) {
     const createChart = () => h('div', { class: 'timeline-chart' }, h('b'), h('div', { class: 'legend' }));
     const createLine = () => h('span', {}, svg('svg', { viewBox: '0 0 16 16', 'aria-hidden': true }, svg('path', { d: 'M0 8h16' })), h('span'));
-    list(this.#readings, this.#drawing.charts, byPosition, createChart, (row, { title, track, names, y }) => {
+    list(this.#readings, this.#drawing.charts, byPosition, createChart, (row, { title, track, names, validMs, y }) => {
       row.style.top = `${y}px`;
       text(row.firstChild, title);
       const sample = lastAt(track, moment);
       list(row.lastChild, names, byPosition, createLine, (line, name, index) => {
-        const value = sample?.values[name];
+        const value = sample && moment.t - sample.t < validMs && sample.values[name];
         set(line.firstChild.firstChild, { class: `mark-line mark-line-${index}` });
-        text(line.lastChild, `${name} ${typeof value === 'number' ? `${number(value)} ${sample.unit}` : '–'}`);
+        text(line.lastChild, `${name}: ${typeof value === 'number' ? number(value) : '–'}`);
       });
     });
   }

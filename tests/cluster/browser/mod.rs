@@ -6,5 +6,6 @@ mod cluster;
 mod data;
 mod experiments;
 mod simulator;
+mod stage;
 mod visit;
 mod webdriver;
