@@ -23,12 +23,12 @@ use std::{
 };
 
 use clap::{Parser, value_parser};
-use quorate::client::{Client, Put};
+use quorate::{client::Client, pb::kv::v1::RangeRequest};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::{runtime::Runtime, sync::Semaphore, time::interval};
 use webdriver::{Browser, http, until};
 
-/// The most writes in flight. Further ones are skipped, which the reported rate shows.
+/// The most operations in flight. Further ones are skipped, which the reported rate shows.
 const IN_FLIGHT: usize = 512;
 
 /// The pause between opening or closing the page and the measurement.
@@ -37,8 +37,8 @@ const SETTLE: Duration = Duration::from_secs(5);
 /// The server continues to sample for this long after the last page was closed.
 const LINGER: Duration = Duration::from_secs(30);
 
-/// The writes that have succeeded.
-static WRITES: AtomicU64 = AtomicU64::new(0);
+/// The operations that have succeeded.
+static DONE: AtomicU64 = AtomicU64::new(0);
 
 #[derive(Debug, Parser)]
 struct Options {
@@ -48,6 +48,9 @@ struct Options {
     /// Operations per second
     #[arg(long, default_value_t = 10_000)]
     rate: u32,
+    /// Percentage of them that are writes; the others are stale reads
+    #[arg(long, default_value_t = 100, value_parser = value_parser!(u64).range(..=100))]
+    writes: u64,
     /// Number of nodes
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u16).range(2..=9))]
     nodes: u16,
@@ -93,7 +96,7 @@ fn main() {
         let endpoints = (1..=nodes).map(|node| format!("127.0.0.1:{}", base_port + node));
         let _entered = runtime.enter();
         let client = Client::builder().endpoints(endpoints).build().expect("valid addresses");
-        runtime.spawn(write(client, rate));
+        runtime.spawn(load(client, rate, options.writes));
     }
 
     println!("Processor time in % of a core: the page's server, then each node.");
@@ -120,8 +123,8 @@ fn main() {
     println!("extra  {extra:+5.1?}");
 }
 
-/// Starts `rate` writes per second, in a hundred bursts.
-async fn write(client: Client, rate: u32) {
+/// Starts `rate` operations per second, in a hundred bursts.
+async fn load(client: Client, rate: u32, writes: u64) {
     let permits = Arc::new(Semaphore::new(IN_FLIGHT));
     let mut ticks = interval(Duration::from_millis(10));
     for tick in 0..u64::MAX {
@@ -130,9 +133,14 @@ async fn write(client: Client, rate: u32) {
             let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else { break };
             let client = client.clone();
             tokio::spawn(async move {
-                let put = Put::new(format!("key/{}", number % 10_000), "value");
-                let written = client.kv().put(put).await;
-                WRITES.fetch_add(written.is_ok().into(), Relaxed);
+                let key = format!("key/{}", number % 9_999);
+                let is_ok = if number % 100 < writes {
+                    client.kv().set(key, "value").await.is_ok()
+                } else {
+                    let read = RangeRequest { key: key.into(), stale: true, ..Default::default() };
+                    client.kv().range(read).await.is_ok()
+                };
+                DONE.fetch_add(is_ok.into(), Relaxed);
                 drop(permit);
             });
         }
@@ -142,7 +150,7 @@ async fn write(client: Client, rate: u32) {
 /// Prints and returns the percentage of a core that the server and each node use during `work`.
 fn measure(name: &str, server: &Server, work: impl FnOnce() -> String) -> Vec<f64> {
     thread::sleep(SETTLE);
-    WRITES.store(0, Relaxed);
+    DONE.store(0, Relaxed);
     let before = processor_ticks(server);
     let began = Instant::now();
     let report = work();
@@ -151,8 +159,8 @@ fn measure(name: &str, server: &Server, work: impl FnOnce() -> String) -> Vec<f6
     assert_eq!(before.len(), after.len(), "a node has ended");
     let used = after.iter().zip(before).map(|(after, before)| (after - before) as f64 / seconds);
     let used: Vec<f64> = used.collect();
-    let rate = WRITES.load(Relaxed) as f64 / seconds;
-    println!("{name:6} {used:5.1?}  {rate:5.0} own writes/s  {report}");
+    let rate = DONE.load(Relaxed) as f64 / seconds;
+    println!("{name:6} {used:5.1?}  {rate:5.0} own ops/s  {report}");
     used
 }
 

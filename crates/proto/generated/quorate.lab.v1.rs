@@ -601,7 +601,7 @@ pub mod lab_service_client {
                 .insert(GrpcMethod::new("quorate.lab.v1.LabService", "ListLinkFaults"));
             self.inner.unary(req, path, codec).await
         }
-        /// Removes faults. Messages that are already delayed are delivered at their time.
+        /// Removes faults. Delayed messages are delivered now, unless another fault delays them.
         pub async fn clear_link_faults(
             &mut self,
             request: impl tonic::IntoRequest<super::ClearLinkFaultsRequest>,
@@ -710,7 +710,7 @@ pub mod lab_service_server {
             tonic::Response<super::ListLinkFaultsResponse>,
             tonic::Status,
         >;
-        /// Removes faults. Messages that are already delayed are delivered at their time.
+        /// Removes faults. Delayed messages are delivered now, unless another fault delays them.
         async fn clear_link_faults(
             &self,
             request: tonic::Request<super::ClearLinkFaultsRequest>,

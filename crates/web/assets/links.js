@@ -5,7 +5,7 @@ import { describe, nameOf } from './events.js';
 import { legend, panel } from './parts.js';
 
 /** The symbol and the name of each state. */
-const STATES = { ok: ['→', 'open'], cut: ['×', 'cut'], delay: ['…', 'delayed'], lossy: ['~', 'unreliable'] };
+const STATES = { ok: ['→', 'no fault'], cut: ['×', 'cut'], delay: ['…', 'delayed'], lossy: ['~', 'unreliable'] };
 const MOVES = { ArrowLeft: [0, -1], ArrowRight: [0, 1], ArrowUp: [-1, 0], ArrowDown: [1, 0] };
 
 export class Links {
@@ -15,6 +15,7 @@ export class Links {
   #cells = [];
   #table = h('table', { 'aria-label': 'Links from the node of a row to the node of a column' });
   #kind = 'cut';
+  #note = h('p', { class: 'muted' }, 'Only injected faults appear here. Messages shows what really flows.');
   #tools = h('div', { class: 'row', role: 'group', 'aria-label': 'What a click on a link does' }, h('span', { class: 'muted' }, 'Click to'));
 
   constructor(stage) {
@@ -27,13 +28,14 @@ export class Links {
       this.#tools.append(h('button', { class: 'small', 'data-tool': kind, onclick }, kind));
     }
     const symbols = Object.entries(STATES).map(([state, [symbol, name]]) => [h('b', { class: `link-${state}` }, symbol), name]);
-    this.element = panel('Links', this.#tools, this.#table, legend(symbols));
+    this.element = panel('Links', this.#tools, this.#table, legend(symbols), this.#note);
   }
 
   update({ members, link }) {
     const { lab } = this.#stage;
     set(this.element, { hidden: members.length < 2 });
     set(this.#tools, { hidden: !lab });
+    set(this.#note, { hidden: Boolean(lab) });
     for (const tool of this.#tools.querySelectorAll('button')) set(tool, { 'aria-pressed': tool.dataset.tool === this.#kind });
     const shape = `${members.map(nameOf)} ${!lab}`;
     if (shape !== this.#shape) this.#build(members, lab);

@@ -146,7 +146,8 @@ export class Scene {
     if (node.name) {
       if (before && node.role) this.#write(node, 'role', `${node.name}: ${node.role}`);
     } else if (before || elects) {
-      this.#write(node, node.role === 'leader' ? 'leader' : 'role', `${nameOf(node)} is ${node.role}${elects ? ` in term ${node.term}` : ''}`);
+      const role = before ? node.role : `already ${node.role}`;
+      this.#write(node, node.role === 'leader' ? 'leader' : 'role', `${nameOf(node)} is ${role}${elects ? ` in term ${node.term}` : ''}`);
     }
   }
 

@@ -50,7 +50,9 @@ const STOP_LIMIT: Duration = Duration::from_secs(2);
 #[derive(Debug, thiserror::Error)]
 pub enum BindError {
     /// Other machines could reach the page without protection.
-    #[error("off loopback the page requires TLS, and a login or client certificates")]
+    #[error(
+        "off loopback or with a name, the page requires TLS, and a login or client certificates"
+    )]
     Unprotected,
     /// The certificates are invalid.
     #[error(transparent)]

@@ -258,7 +258,17 @@ impl LinkFaults {
         self.expire(now);
         let before = self.rules.len();
         self.rules.retain(|number, _| !numbers.is_empty() && !numbers.contains(number));
+        let mut latest = core::mem::take(&mut self.latest);
+        latest.retain(|&line, _| self.delays(line));
+        self.latest = latest;
         before - self.rules.len()
+    }
+
+    /// Whether a rule delays the messages of a line.
+    pub(crate) fn delays(&self, line: Line) -> bool {
+        self.rules.values().any(|InForce { rule, .. }| {
+            rule.concerns(line) && !(rule.delay + rule.jitter).is_zero()
+        })
     }
 
     /// The active rules with their numbers and remaining time.
@@ -294,7 +304,7 @@ impl LinkFaults {
         self.expire(now);
         let mut hit = Counts::default();
         let (mut at, mut twin, mut held_back) = (now, None, None);
-        for InForce { rule, rng, .. } in self.rules.values_mut() {
+        for InForce { rule, rng, until } in self.rules.values_mut() {
             if !rule.concerns(line) {
                 continue;
             }
@@ -302,7 +312,9 @@ impl LinkFaults {
             hit.dropped += u64::from(rule.drop.hits(rng));
             if !rule.delay.is_zero() || !rule.jitter.is_zero() {
                 hit.delayed = 1;
-                at = at.after(rule.delay).after(rng.between(Duration::ZERO, rule.jitter));
+                let due = at.after(rule.delay).after(rng.between(Duration::ZERO, rule.jitter));
+                // Later messages queue behind this one, so it must not outlast the fault.
+                at = due.min(*until).max(at);
             }
             if line.kind.is_of_raft() {
                 let spread = |rng: &mut Rng| rng.between(SPREAD / 50, SPREAD);

@@ -12,7 +12,7 @@ use std::{
 use tokio::{
     select,
     sync::{Notify, watch},
-    time::{Instant as Deadline, sleep_until},
+    time::{Instant as Deadline, sleep_until, timeout_at},
 };
 use tokio_util::sync::CancellationToken;
 
@@ -79,9 +79,19 @@ impl LinkLab {
         number
     }
 
-    /// As [`LinkFaults::clear`].
+    /// As [`LinkFaults::clear`]. Messages that no other rule delays are delivered now, in order.
     pub(crate) fn clear(&self, numbers: &[u64]) -> usize {
-        self.state().faults.clear(self.now(), numbers)
+        let mut state = self.state();
+        let now = self.now();
+        let cleared = state.faults.clear(now, numbers);
+        for ((due, sequence), held) in core::mem::take(&mut state.held) {
+            let due = if state.faults.delays(held.line) { due } else { due.min(now) };
+            state.held.insert((due, sequence), held);
+        }
+        drop(state);
+        self.earlier.notify_one();
+        self.changed.send_replace(());
+        cleared
     }
 
     /// As [`LinkFaults::rules`].
@@ -154,7 +164,11 @@ impl LinkLab {
             Fate::Passes => true,
             Fate::Lost => false,
             Fate::Held { copies, .. } => {
-                sleep_until(self.deadline(copies[0])).await;
+                let mut changed = self.changed.subscribe();
+                let cleared = async {
+                    while self.state().faults.delays(line) && changed.changed().await.is_ok() {}
+                };
+                let _or_due = timeout_at(self.deadline(copies[0]), cleared).await;
                 true
             }
         }
@@ -263,6 +277,38 @@ impl State {
             if *waiting == 0 {
                 self.waiting.remove(&line);
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_delay_holds_no_message_beyond_its_end_or_its_removal() {
+        for clears in [false, true] {
+            let (lab, peer) = (LinkLab::default(), NodeId::new(2));
+            let (kinds, drop, jitter, duplicate, reorder, cut, seed) = Default::default();
+            let (way, delay, lease) = (Way::To, Duration::from_secs(60), Duration::from_secs(3));
+            lab.add(
+                Rule { peer, way, kinds, drop, delay, jitter, duplicate, reorder, cut, seed },
+                lease,
+            );
+            let (sender, arrived) = std::sync::mpsc::channel();
+            let send = |number| {
+                let sender = sender.clone();
+                lab.carry(Line::to(peer, Kind::Append), move || sender.send(number).is_ok());
+                lab.let_due_go();
+                Vec::<u32>::from_iter(arrived.try_iter())
+            };
+            assert!(send(1).is_empty());
+            if clears {
+                lab.clear(&[]);
+            } else {
+                tokio::time::advance(lease).await;
+            }
+            assert_eq!(send(2), [1, 2]);
         }
     }
 }

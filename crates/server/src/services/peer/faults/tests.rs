@@ -106,17 +106,17 @@ fn late_messages_keep_their_order() {
 }
 
 #[test]
-fn what_follows_late_messages_waits_for_them_though_the_rule_is_gone() {
+fn late_messages_are_due_when_their_rule_ends() {
     let mut faults = with([Rule { delay: Duration::from_secs(2), ..rule() }]);
     assert_eq!(
-        faults.judge(at(999), FORWARD),
-        Fate::Held { copies: vec![at(2_999)], in_order: true }
+        faults.judge(at(1), FORWARD),
+        Fate::Held { copies: vec![at(1_000)], in_order: true }
     );
     assert_eq!(
-        faults.judge(at(1_500), FORWARD),
-        Fate::Held { copies: vec![at(2_999)], in_order: true }
+        faults.judge(at(999), FORWARD),
+        Fate::Held { copies: vec![at(1_000)], in_order: true }
     );
-    assert_eq!(faults.judge(at(3_000), FORWARD), Fate::Passes);
+    assert_eq!(faults.judge(at(1_000), FORWARD), Fate::Passes);
 }
 
 #[test]
