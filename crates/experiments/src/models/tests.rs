@@ -25,7 +25,7 @@ fn the_answers_to_the_questions_are_what_the_runs_show() {
         ("lost-answer", "reported as failed, but is in the stream"),
         ("retry-without-id", "at versions 3, 4"),
         ("lying-disk", "was acknowledged, but is not in the stream"),
-        ("torn-write", "differs from the leader in order 2"),
+        ("torn-write", "differs from the leader in the content of order 2"),
         // These are orders 12 to 30: the follower's disk has delayed none.
         ("slow-disk", "19 of 30 orders"),
         ("snapshot-catch-up", "but n1 has nothing"),

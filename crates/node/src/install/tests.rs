@@ -215,11 +215,15 @@ async fn after_changes_with_a_wrong_result_the_node_requests_a_full_snapshot() {
     let node = start(dir.path());
     let mailbox = node.handle().mailbox();
     // As after a collision of hashes, the sender omits a row that the node lacks.
-    let (assumed, (key, value)) = (state(OLD), rows(&*state(NEW)).pop().expect("a row"));
-    assumed.commit(Batch { rows: vec![(key, Some(value))] }).expect("writes");
+    let incomplete = |base| {
+        let (assumed, (key, value)) = (state(base), rows(&*state(NEW)).pop().expect("a row"));
+        assumed.commit(Batch { rows: vec![(key, Some(value))] }).expect("writes");
+        changes_since(&*assumed)
+    };
     for (file, index, summarizes) in [
-        (changes_since(&*state(OLD - 1)), OLD, true),
-        (changes_since(&*assumed), OLD, false),
+        // The state has moved since the comparison, which may explain the result.
+        (incomplete(OLD - 1), OLD, true),
+        (incomplete(OLD), OLD, false),
         (received(&*state(NEW)), NEW, true),
     ] {
         fs::write(dir.path().join("snapshot"), file).expect("writes");

@@ -20,9 +20,7 @@ use super::{
     shared::{INTERVAL, Shared},
 };
 use quorate_client::{Client, Error};
-use quorate_proto::cluster::v1::{
-    ListMembersRequest, ObserveRequest, ObserveResponse, StatusRequest,
-};
+use quorate_proto::cluster::v1::{Member, ObserveRequest, ObserveResponse, StatusRequest};
 use quorate_scene::{Note, What};
 
 /// The time limit of a call.
@@ -129,12 +127,15 @@ async fn observe(client: &Client) -> Result<ObserveResponse, Error> {
     match cluster.observe(ObserveRequest {}).await {
         Err(error) if error.code() == Code::Unimplemented => {
             let status = cluster.status(StatusRequest { local: true }).await?.nodes.pop();
-            let members = cluster.members(ListMembersRequest { stale: true }).await;
-            Ok(ObserveResponse {
-                status,
-                members: members.unwrap_or_default().members,
-                ..ObserveResponse::default()
-            })
+            // It may not know `ListMembers` either. This call waits for silent peers.
+            let cluster = client.with_timeout(2 * INTERVAL).cluster();
+            let all = cluster.status(StatusRequest { local: false }).await.unwrap_or_default();
+            let members = all.nodes.into_iter().map(|node| Member {
+                node_id: node.node_id,
+                client_address: node.client_address,
+                ..Member::default()
+            });
+            Ok(ObserveResponse { status, members: members.collect(), ..ObserveResponse::default() })
         }
         other => other,
     }

@@ -30,7 +30,7 @@ use super::{
     channel::{backoff, client, connect},
     faults::{Kind, Line, Way},
     inbox::Inbox,
-    link::{APPENDS_MAX, FORWARDS_MAX, HEARTBEATS_MAX, Link},
+    link::{APPENDS_MAX, FORWARDS_MAX, HEARTBEATS_MAX, Link, lock},
     transport::Shared,
 };
 
@@ -165,6 +165,7 @@ impl LaneTask {
 
     /// Introduces this node and checks the peer's identity.
     async fn handshake(&self, client: &mut RaftServiceClient<Channel>) -> Result<(), String> {
+        let heard = *lock(&self.link.announcements);
         let (directory, peer) = (&self.shared.directory, self.link.peer);
         let request = HandshakeRequest {
             identity: Some(directory.identity(peer)),
@@ -191,7 +192,12 @@ impl LaneTask {
             }
             return Err(reason);
         }
-        self.inbox.announced(peer, answer.levels.into());
+        // A handshake that the peer has sent meanwhile may be newer than this answer.
+        let announcements = lock(&self.link.announcements);
+        if *announcements == heard {
+            self.inbox.announced(peer, answer.levels.into());
+        }
+        drop(announcements);
         self.shared.identity_accepted(peer);
         learn_client_address(&self.shared, peer, &answer.client_address);
         Ok(())

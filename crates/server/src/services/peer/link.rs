@@ -41,6 +41,8 @@ pub(super) struct Link {
     control: Mutex<Option<Channel>>,
     /// Ends the pauses between attempts, because the peer has contacted this node.
     pub(super) nudge: Notify,
+    /// How many handshakes the peer has sent. It sends one after each change of its feature levels.
+    pub(super) announcements: Mutex<u64>,
     /// The permit for the one snapshot that can be sent to the peer at a time.
     snapshot: Arc<Semaphore>,
 }
@@ -56,6 +58,7 @@ impl Link {
             calls: Arc::new(Semaphore::new(CALLS_MAX)),
             control: Mutex::default(),
             nudge: Notify::new(),
+            announcements: Mutex::new(0),
             snapshot: Arc::new(Semaphore::new(1)),
         }
     }

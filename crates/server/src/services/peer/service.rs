@@ -31,6 +31,7 @@ use super::{
     inbound::{self, ANSWERS_MAX},
     inbox::Inbox,
     lanes::{NODE_METADATA, learn_client_address},
+    link::lock,
     members, serve_read, snapshot_in,
     transport::{CLUSTER_ID_METADATA, Shared},
 };
@@ -247,7 +248,13 @@ impl RaftService for PeerService {
         if request.levels.is_some() {
             directory.heard_at(from, &request.peer_address);
         }
-        inbox.announced(from, support);
+        if let Some(link) = self.shared.link(from) {
+            let mut announcements = lock(&link.announcements);
+            *announcements += 1;
+            inbox.announced(from, support);
+        } else {
+            inbox.announced(from, support);
+        }
         self.shared.meet(&identity).map_err(Status::unavailable)?;
         learn_client_address(&self.shared, from, &request.client_address);
         if let Some(link) = self.shared.link(from) {
