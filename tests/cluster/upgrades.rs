@@ -163,6 +163,8 @@ async fn the_previous_release_has_the_same_state_before_the_raise_and_is_refused
     cluster.kill(3).await;
     fs::remove_dir_all(&dir).expect("it is there");
     fs::rename(dir.with_extension("before"), &dir).expect("it was copied");
+    // Only a new leader does not remember what the node has acknowledged since the copy.
+    lead(&cluster, 1).await;
     lead(&cluster, 2).await;
     let from = cluster.log(3).len();
     cluster.restart_as(3, &old, &[]).await;
