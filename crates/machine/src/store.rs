@@ -1,9 +1,17 @@
 //! The store that the state machine needs: ordered rows, atomic batches, consistent snapshots.
 
+pub mod changes;
+
 use core::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
+
+use self::changes::Changes;
+
+/// The first byte of the rows that form the index of keys. Every write and read looks one up, so a
+/// store should hold them in memory.
+pub const INDEX_TABLE: u8 = 0x10;
 
 /// An error of the store. The state cannot be trusted afterwards, so the node stops.
 #[derive(Debug, thiserror::Error)]
@@ -40,6 +48,14 @@ pub trait Store: Reader + fmt::Debug + 'static {
     /// If the store cannot be written.
     fn commit(&self, batch: Batch) -> Result<(), StoreError>;
 
+    /// The same for changes in a tree, which a store may take over without allocations.
+    ///
+    /// # Errors
+    /// If the store cannot be written.
+    fn commit_changes(&self, changes: Changes) -> Result<(), StoreError> {
+        self.commit(changes.into())
+    }
+
     /// A view of the current rows, which later batches do not change.
     fn snapshot(&self) -> Arc<dyn Reader>;
 
@@ -58,6 +74,12 @@ pub trait Store: Reader + fmt::Debug + 'static {
     fn reusable_bytes(&self) -> Result<u64, StoreError> {
         Ok(0)
     }
+
+    /// The memory that the index of keys takes when all of it is loaded, in bytes, as of the last
+    /// persist. It costs nothing.
+    fn index_bytes(&self) -> u64 {
+        0
+    }
 }
 
 /// Changes that are applied together. A later change of a key replaces an earlier one.
@@ -65,6 +87,14 @@ pub trait Store: Reader + fmt::Debug + 'static {
 pub struct Batch {
     /// Each key's new value; `None` deletes it.
     pub rows: Vec<(Bytes, Option<Bytes>)>,
+}
+
+impl From<Changes> for Batch {
+    fn from(changes: Changes) -> Self {
+        let (mut rows, copy) = (Vec::new(), Bytes::copy_from_slice);
+        changes.drain(|key, value| rows.push((copy(key), value.bytes().map(copy))));
+        Self { rows }
+    }
 }
 
 impl StoreError {

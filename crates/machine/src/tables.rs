@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 
-use crate::store::StoreError;
+use crate::store::{INDEX_TABLE, StoreError};
 use quorate_types::KeyRange;
 
 /// The tables. The bytes are part of the format of state and snapshots.
@@ -20,7 +20,7 @@ pub(crate) enum Table {
     Cluster = 0x08,
     /// `keyspace, key` -> the position of the newest version, and what else a write needs to know
     /// of it.
-    Current = 0x10,
+    Current = INDEX_TABLE,
     /// `keyspace, name(key), revision` -> the position of a version, and whether it is a deletion.
     Version = 0x11,
     /// `revision, sub` -> `keyspace, kind`, the version before, and the row after it, a `KeyValue`.

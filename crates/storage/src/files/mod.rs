@@ -57,7 +57,7 @@ pub trait Files: fmt::Debug + Send + Sync {
 }
 
 /// An open file.
-pub trait File: fmt::Debug + Send {
+pub trait File: fmt::Debug + Send + Sync {
     /// Fills the buffer from an offset.
     ///
     /// # Errors

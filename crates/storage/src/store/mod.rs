@@ -7,8 +7,10 @@
 mod backend;
 mod buffer;
 pub mod conformance;
+mod engine;
 mod memory;
 mod redb;
 
+pub use engine::{Engine, EngineOptions};
 pub use memory::MemoryStore;
 pub use redb::RedbStore;

@@ -1,0 +1,38 @@
+//! The sizes that the engine works with.
+
+/// The sizes of an [`Engine`](super::Engine). They are not part of the format: any options open any
+/// file.
+#[derive(Clone, Copy, Debug)]
+pub struct EngineOptions {
+    /// A block ends after this many bytes.
+    pub(super) block: usize,
+    /// A segment ends after this many bytes; below 8 MiB. The work of merges is counted in them.
+    pub(super) segment: usize,
+    /// The least size of the cache of summaries, in bytes.
+    pub(super) cache: u64,
+    /// A commit that finds more bytes in the write buffer persists them itself. The node persists
+    /// well before that; this bounds the memory if the disk is too slow.
+    pub(super) buffer: usize,
+    /// The mean number of segments in a part of the manifest.
+    pub(super) part: u64,
+}
+
+impl Default for EngineOptions {
+    fn default() -> Self {
+        Self { block: 4 << 10, segment: 512 << 10, cache: 4 << 20, buffer: 32 << 20, part: 64 }
+    }
+}
+
+impl EngineOptions {
+    /// Sizes with which a few kilobytes already have many segments, runs and unfinished merges. For
+    /// tests and the simulator.
+    #[must_use]
+    pub fn tiny() -> Self {
+        Self { block: 128, segment: 1 << 10, cache: 8 << 10, part: 8, ..Self::default() }
+    }
+
+    /// A segment of fewer bytes is cached whole, and joined with new neighbours.
+    pub(super) const fn small(&self) -> usize {
+        self.segment / 8
+    }
+}
