@@ -1,23 +1,35 @@
 //! Server reflection for tools such as grpcurl: v1, and v1alpha for older tools. Each version also
-//! lists the other.
+//! lists the other. The decoded descriptors take megabytes, so they are built by the first call.
 
+use std::sync::{Arc, LazyLock};
+
+use axum::extract::Request;
 use tonic::service::Routes;
 use tonic_reflection::{
     pb::{v1, v1alpha},
     server::Builder,
 };
+use tower::{ServiceExt as _, service_fn};
 
 use quorate_proto::DESCRIPTORS;
 
-/// The services of every listener in addition to its own.
-const ALWAYS: [&str; 3] = [
-    "grpc.health.v1.Health",
-    "grpc.reflection.v1.ServerReflection",
-    "grpc.reflection.v1alpha.ServerReflection",
-];
+/// The names of the reflection service.
+const VERSIONS: [&str; 2] =
+    ["grpc.reflection.v1.ServerReflection", "grpc.reflection.v1alpha.ServerReflection"];
 
 /// Adds both versions of the reflection service. They list `services`, health and themselves.
-pub(crate) fn add(routes: Routes, services: &[&str]) -> Routes {
+pub(crate) fn add(routes: Routes, services: &[&'static str]) -> Routes {
+    let services = services.to_vec();
+    let built = Arc::new(LazyLock::new(move || build(&services).into_axum_router()));
+    let service = service_fn(move |request: Request| (**built).clone().oneshot(request));
+    let mut router = routes.into_axum_router();
+    for name in VERSIONS {
+        router = router.route_service(&format!("/{name}/{{*rest}}"), service.clone());
+    }
+    router.into()
+}
+
+fn build(services: &[&str]) -> Routes {
     const WHOLE: &str = "the descriptors of our own protos are whole";
     let builder = || {
         let builder = Builder::configure()
@@ -30,10 +42,11 @@ pub(crate) fn add(routes: Routes, services: &[&str]) -> Routes {
             .register_encoded_file_descriptor_set(v1alpha::FILE_DESCRIPTOR_SET);
         services
             .iter()
-            .chain(&ALWAYS)
+            .chain(&["grpc.health.v1.Health"])
+            .chain(&VERSIONS)
             .fold(builder, |builder, name| builder.with_service_name(*name))
     };
-    routes
+    Routes::default()
         .add_service(builder().build_v1().expect(WHOLE))
         .add_service(builder().build_v1alpha().expect(WHOLE))
 }
@@ -44,6 +57,6 @@ mod tests {
 
     #[test]
     fn reflection_is_built_from_our_descriptors() {
-        let _ = add(Routes::default(), &["quorate.kv.v1.KvService"]);
+        let _ = build(&["quorate.kv.v1.KvService"]);
     }
 }
