@@ -31,6 +31,7 @@ fn replica() -> Replica {
         support: crate::Support::held_at(0),
         patience: Duration::from_secs(2),
         retained_log_bytes: 1 << 20,
+        persist_bytes: 1 << 18,
         stored_log_bytes: None,
         new_cluster_id: String::new(),
         member: RegisterMember { node_id: 1, ..RegisterMember::default() },

@@ -45,7 +45,8 @@ impl Replica {
     #[must_use]
     pub fn new(config: ReplicaConfig, recovered: Recovered, now: Instant) -> Self {
         let applied = recovered.raft.applied;
-        let keeper = LogKeeper::new(config.retained_log_bytes, &recovered.raft);
+        let keeper =
+            LogKeeper::new(config.retained_log_bytes, config.persist_bytes, &recovered.raft);
         let stored = config.stored_log_bytes.map(|bytes| StoredLog::new(bytes, &recovered.raft));
         let persisted = (
             HardMark { term: recovered.raft.hard.term, vote: recovered.raft.hard.vote },

@@ -359,6 +359,7 @@ fn replica_config(shared: &Shared) -> ReplicaConfig {
         support: Support::held_at(tuning.feature_level_max),
         patience: tuning.leader_patience,
         retained_log_bytes: tuning.memory_log_bytes(),
+        persist_bytes: tuning.persist_bytes(),
         stored_log_bytes: Some(tuning.retained_log_bytes - tuning.memory_log_bytes()),
         new_cluster_id: host::random().to_string(),
         member: RegisterMember {

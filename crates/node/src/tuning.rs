@@ -11,7 +11,7 @@ pub struct Tuning {
     pub election_timeout_min: Duration,
     /// The longest such time.
     pub election_timeout_max: Duration,
-    /// How many bytes of applied log are kept for followers that lag. The newest 24 MiB are in
+    /// How many bytes of applied log are kept for followers that lag. The newest 4 MiB are in
     /// memory; the rest is on disk, and only while a member needs it.
     pub retained_log_bytes: u64,
     /// The most open calls on this node, without those that wait in the state machine; more are
@@ -33,9 +33,16 @@ pub struct Tuning {
 }
 
 /// The most bytes of the retained log that are in memory.
-const MEMORY_LOG_BYTES_MAX: u64 = 24 << 20;
+const MEMORY_LOG_BYTES_MAX: u64 = 4 << 20;
+
+/// The most bytes of log after which the state is made durable.
+const PERSIST_BYTES_MAX: u64 = 6 << 20;
 
 impl Tuning {
+    pub(crate) fn persist_bytes(&self) -> u64 {
+        (self.retained_log_bytes / 4).min(PERSIST_BYTES_MAX)
+    }
+
     pub(crate) fn memory_log_bytes(&self) -> u64 {
         self.retained_log_bytes.min(MEMORY_LOG_BYTES_MAX)
     }

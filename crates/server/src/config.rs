@@ -99,7 +99,7 @@ pub struct Config {
     pub election_timeout_min: Duration,
     /// Maximum of that time; more than the minimum.
     pub election_timeout_max: Duration,
-    /// Bytes of applied log to keep for followers that lag behind; at least 1 MiB. Beyond 24 MiB
+    /// Bytes of applied log to keep for followers that lag behind; at least 1 MiB. Beyond 4 MiB
     /// it is kept on disk, and only while a member needs it.
     pub retained_log_bytes: u64,
     /// How often the members' states are compared; at least 1 s, or zero if this node starts no scrub.

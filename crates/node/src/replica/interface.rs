@@ -33,6 +33,8 @@ pub struct ReplicaConfig {
     pub patience: Duration,
     /// How many bytes of log are kept in memory behind the durable state, for followers that lag.
     pub retained_log_bytes: u64,
+    /// After how many bytes of log the state is made durable.
+    pub persist_bytes: u64,
     /// How many more are kept on disk for an absent member. `None` keeps nothing there even during
     /// a snapshot, for a driver that does not carry out [`Jobs::log_reads`].
     pub stored_log_bytes: Option<u64>,

@@ -8,6 +8,12 @@ use quorate_types::{Duration, Instant, LogIndex};
 /// How often the state is made durable even if little was applied.
 const PERSIST_INTERVAL: Duration = Duration::from_secs(30);
 
+/// After this long without an append, a burst of writes has ended.
+const QUIET: Duration = Duration::from_millis(150);
+
+/// The smallest burst, in bytes, whose memory is released by a persist as soon as it has ended.
+const BURST_BYTES_MIN: u64 = 1 << 20;
+
 /// The log may grow to this many times its normal size for a member that is catching up.
 pub(super) const HELD_FACTOR: u64 = 4;
 
@@ -22,6 +28,7 @@ struct Chunk {
 #[derive(Debug)]
 pub(super) struct LogKeeper {
     retained_bytes: u64,
+    persist_bytes: u64,
     /// Applied runs that the log still holds, oldest first.
     chunks: VecDeque<Chunk>,
     chunk_bytes: u64,
@@ -30,19 +37,23 @@ pub(super) struct LogKeeper {
     unpersisted_bytes: u64,
     persisting: bool,
     persisted_at: Instant,
+    /// The first turn after the last append.
+    quiet_since: Option<Instant>,
 }
 
 impl LogKeeper {
-    pub(super) fn new(retained_bytes: u64, restored: &Restored) -> Self {
+    pub(super) fn new(retained_bytes: u64, persist_bytes: u64, restored: &Restored) -> Self {
         let open_bytes = restored.entries.iter().map(|e| entry_bytes(e.payload.len())).sum();
         Self {
             retained_bytes,
+            persist_bytes,
             chunks: VecDeque::new(),
             chunk_bytes: 0,
             open_bytes,
             unpersisted_bytes: open_bytes,
             persisting: false,
             persisted_at: Instant::ZERO,
+            quiet_since: None,
         }
     }
 
@@ -50,6 +61,7 @@ impl LogKeeper {
         let bytes: u64 = append.entries.iter().map(|e| entry_bytes(e.payload.len())).sum();
         self.open_bytes += bytes;
         self.unpersisted_bytes += bytes;
+        self.quiet_since = None;
     }
 
     pub(super) fn applied(&mut self, index: LogIndex) {
@@ -67,7 +79,9 @@ impl LogKeeper {
     }
 
     pub(super) fn wants_persist(&mut self, now: Instant) -> bool {
-        let many = self.unpersisted_bytes >= self.retained_bytes / 4;
+        let is_quiet = self.quiet_since.get_or_insert(now).after(QUIET) <= now;
+        let many = self.unpersisted_bytes >= self.persist_bytes
+            || (is_quiet && self.unpersisted_bytes >= BURST_BYTES_MIN);
         let long = self.unpersisted_bytes > 0 && self.persisted_at.after(PERSIST_INTERVAL) <= now;
         if self.persisting || !(many || long) {
             return false;
@@ -120,7 +134,7 @@ mod tests {
     const RETAINED: u64 = 1_000;
 
     fn keeper() -> LogKeeper {
-        LogKeeper::new(RETAINED, &Restored::default())
+        LogKeeper::new(RETAINED, RETAINED / 4, &Restored::default())
     }
 
     /// Appends and applies an entry of 100 bytes at each index.
@@ -143,6 +157,17 @@ mod tests {
     fn cut(keeper: &mut LogKeeper, durable: u64, wanted: Option<u64>) -> Option<u64> {
         let cut = keeper.state_persisted(LogIndex::new(durable), wanted.map(LogIndex::new));
         cut.map(LogIndex::value)
+    }
+
+    #[test]
+    fn the_state_is_made_durable_soon_after_a_burst_has_ended() {
+        let mut keeper = LogKeeper::new(RETAINED, u64::MAX, &Restored::default());
+        let at = |pauses| Instant::ZERO.after(QUIET * pauses);
+        write(&mut keeper, 1..=10);
+        assert!(!keeper.wants_persist(at(0)) && !keeper.wants_persist(at(1)), "too little");
+        write(&mut keeper, 11..=11_000);
+        assert!(!keeper.wants_persist(at(2)), "it may continue");
+        assert!(keeper.wants_persist(at(3)));
     }
 
     #[test]

@@ -284,6 +284,7 @@ fn replica_config(
         support: me.support,
         patience: PATIENCE,
         retained_log_bytes: settings.retained_log_bytes,
+        persist_bytes: settings.retained_log_bytes / 4,
         stored_log_bytes: settings.stored_log_bytes,
         new_cluster_id: uuid(&mut me.rng).to_string(),
         member: RegisterMember {

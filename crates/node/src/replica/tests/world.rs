@@ -92,7 +92,10 @@ impl World {
 
     /// A cluster whose nodes keep about so many bytes of log.
     pub(super) fn keeping(retained_log_bytes: u64) -> Self {
-        Self::with(|config| config.retained_log_bytes = retained_log_bytes)
+        Self::with(|config| {
+            config.retained_log_bytes = retained_log_bytes;
+            config.persist_bytes = retained_log_bytes / 4;
+        })
     }
 
     /// A cluster whose nodes are configured a little differently.
@@ -393,6 +396,7 @@ impl Node {
             support: crate::Support::held_at(0),
             patience: Duration::from_secs(2),
             retained_log_bytes: 1 << 20,
+            persist_bytes: 1 << 18,
             stored_log_bytes: None,
             new_cluster_id: uuid::Uuid::from_u128(u128::from(id)).to_string(),
             member: RegisterMember {
