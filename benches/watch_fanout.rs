@@ -55,12 +55,12 @@ impl Source for Live {
     }
 
     fn live(&self, after: ChangePlace) -> Option<Piece<Self>> {
-        let batches = self.feed.after_revision(after.revision, BATCHES_MAX)?;
+        let batches = self.feed.after_revision(Keyspace::User, after.revision, BATCHES_MAX)?;
         gather(&batches, &self.filter, after, BYTES_MAX, |_| Some(None)).map(Piece::from)
     }
 
     fn is_behind(&self, place: ChangePlace, head: &FeedHead) -> bool {
-        place.revision < head.revision
+        place.revision < head.kv_revision
     }
 }
 
@@ -103,8 +103,8 @@ fn batch(before: Revision) -> Published {
         }
     };
     Published {
-        revision_before: before,
-        revision: Revision::new(before.value() + CHANGES),
+        kv_revision_before: before,
+        kv_revision: Revision::new(before.value() + CHANGES),
         changes: (1..=CHANGES).map(change).collect(),
         ..Published::default()
     }
@@ -144,7 +144,7 @@ fn fanout(criterion: &mut Criterion) {
             bencher.iter(|| {
                 seen.watchers.store(0, Ordering::Relaxed);
                 let batch = batch(revision);
-                revision = batch.revision;
+                revision = batch.kv_revision;
                 feed.publish(LogIndex::new(revision.value()), batch);
                 runtime.block_on(seen.all.notified());
             });

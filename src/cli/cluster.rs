@@ -10,9 +10,12 @@ use crate::cli::{
     snapshot::SnapshotCommand,
     table::{self, Cell, Paint, Table},
 };
-use quorate_proto::cluster::v1::{
-    RepairTimeRequest, ScrubRequest, StateHashRequest, StateHashResponse, StatusRequest,
-    TransferLeadershipRequest,
+use quorate_proto::{
+    cluster::v1::{
+        RepairTimeRequest, ScrubRequest, StateHashRequest, StateHashResponse, StatusRequest,
+        TransferLeadershipRequest,
+    },
+    kv::v1::CompactRequest,
 };
 
 /// `quorate cluster`.
@@ -34,6 +37,11 @@ pub enum ClusterCommand {
         after_help = "Example:\n  quorate cluster scrub\n\nWrites continue meanwhile. It takes at least a minute per GiB of state."
     )]
     Scrub,
+    /// Discard the history of locks, instances and documents, to free disk space
+    #[command(
+        after_help = "Example:\n  quorate cluster compact\n\nThe last 100 versions of each document stay. For keys, use `quorate kv compact`."
+    )]
+    Compact,
     /// Save a backup, or verify a backup file
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
@@ -55,7 +63,7 @@ pub struct TransferArgs {
 /// Flags of `cluster hash`.
 #[derive(Debug, Args)]
 pub struct HashArgs {
-    /// Revision to hash at [default: the newest one that all nodes have]
+    /// Revision of keys to hash at [default: the newest one that all nodes have]
     #[arg(long, default_value_t = 0, hide_default_value = true)]
     revision: u64,
 }
@@ -66,6 +74,7 @@ impl ClusterCommand {
             Self::Members(command) => command.run(context).await,
             Self::Transfer(args) => transfer(context, args).await,
             Self::Hash(args) => hash(context, args).await,
+            Self::Compact => compact(context).await,
             Self::Scrub => scrub(context).await,
             Self::Snapshot(command) => command.run(context).await,
             Self::RepairTime => repair_time(context).await,
@@ -78,6 +87,14 @@ async fn transfer(context: &Context, args: TransferArgs) -> Result<(), Error> {
     let answer = context.client.cluster().transfer_leadership(request).await?;
     context.show.answer(&answer, |answer| {
         format!("node {} is the leader in term {}", answer.leader_id, answer.term).into()
+    })
+}
+
+async fn compact(context: &Context) -> Result<(), Error> {
+    let request = CompactRequest { coordination: true, ..Default::default() };
+    let answer = context.client.kv().compact(request).await?;
+    context.show.answer(&answer, |answer| {
+        format!("compacted up to coordination revision {}", answer.revision).into()
     })
 }
 
@@ -160,7 +177,7 @@ fn hashes_table(hashes: &[StateHashResponse]) -> Table {
 
 /// Two nodes whose states should be equal but differ.
 fn differing(hashes: &[StateHashResponse]) -> Option<(u64, u64)> {
-    let keys = |hash: &StateHashResponse| (hash.revision, hash.compact_revision);
+    let keys = |hash: &StateHashResponse| (hash.revision, hash.compact_revision, hash.keys_only);
     let differ = |one: &StateHashResponse, other: &StateHashResponse| {
         keys(one) == keys(other) && one.hash != other.hash
             || one.applied_index == other.applied_index && one.full_hash != other.full_hash

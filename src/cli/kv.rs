@@ -54,7 +54,7 @@ pub enum KvCommand {
         after_help = "Example: write key a only if it does not exist (keys and values are base64)\n  echo '{\"compare\":[{\"key\":\"YQ==\",\"operator\":\"OPERATOR_EQUAL\",\"version\":\"0\"}],\n         \"success\":[{\"put\":{\"key\":\"YQ==\",\"value\":\"MQ==\"}}]}' | quorate kv txn"
     )]
     Txn(TxnArgs),
-    /// Discard the history up to a revision
+    /// Discard the history of keys up to a revision
     #[command(after_help = "Example:\n  quorate kv compact 1000")]
     Compact(CompactArgs),
 }
@@ -369,7 +369,7 @@ fn operation(answer: &ResponseOp) -> Vec<String> {
 }
 
 async fn compact(context: &Context, args: CompactArgs) -> Result<(), Error> {
-    let request = CompactRequest { revision: args.revision, request_id: String::new() };
+    let request = CompactRequest { revision: args.revision, ..Default::default() };
     let answer = context.client.kv().compact(request).await?;
     context.show.answer(&answer, |answer| {
         format!(

@@ -41,6 +41,8 @@ async fn keys() {
 
     let revision = cli.json(&["kv", "put", "a", "3"]).await["revision"].clone();
     let revision = revision.as_str().expect("64-bit numbers are strings").to_owned();
+    let told = cli.ok(&["cluster", "compact"]).await;
+    assert!(told.starts_with("compacted up to coordination revision "), "{told}");
     let told = cli.ok(&["kv", "compact", &revision]).await;
     assert!(told.starts_with(&format!("compacted up to revision {revision}; ")), "{told}");
     let gone = cli.fails(&["kv", "get", "a", "--revision", "1"], 64 + 11).await;

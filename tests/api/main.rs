@@ -59,7 +59,7 @@ async fn settle(cluster: Cluster) -> Cluster {
         // The founding, each other member's disk and each node's instance need one revision each.
         let last = 2 * u64::try_from(cluster.ids().len()).expect("a few");
         let status = client.cluster().status(StatusRequest::default()).await.ok()?;
-        let behind = status.nodes.iter().any(|node| node.revision < last);
+        let behind = status.nodes.iter().any(|node| node.coordination_revision < last);
         (found.instances.len() == cluster.ids().len() && !behind).then_some(())
     })
     .await;

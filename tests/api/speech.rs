@@ -42,6 +42,7 @@ pub(crate) struct Node {
 pub(crate) struct Footprint {
     hash: String,
     revision: u64,
+    coordination_revision: u64,
     position: u64,
 }
 
@@ -67,8 +68,13 @@ impl Node {
         let hash = cluster.state_hash(StateHashRequest::default()).await.expect("a hash");
         let StateHashResponse { hash, revision, .. } = hash.into_inner();
         let status = cluster.status(StatusRequest { local: true }).await.expect("a status");
-        let position = status.into_inner().nodes[0].position;
-        Footprint { hash, revision, position }
+        let node = status.into_inner().nodes.remove(0);
+        Footprint {
+            hash,
+            revision,
+            coordination_revision: node.coordination_revision,
+            position: node.position,
+        }
     }
 
     /// Writes a key and returns the revision.

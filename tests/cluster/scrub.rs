@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// The first bytes of the rows of changes and of events.
-const CHANGES: u8 = 0x12;
+const CHANGES: u8 = 0x14;
 const EVENTS: u8 = 0x40;
 
 /// Replaces a text in a row of a node's store, with valid checksums.

@@ -4,7 +4,12 @@
 use std::{env, fs};
 
 use quorate::{
-    pb::cluster::v1::{NodeStatus, RemoveMemberRequest, StatusRequest, TransferLeadershipRequest},
+    client::{Range, Watch},
+    pb::{
+        cluster::v1::{NodeStatus, RemoveMemberRequest, StatusRequest, TransferLeadershipRequest},
+        kv::v1::CompactRequest,
+        lock::v1::AcquireRequest,
+    },
     testing::Cluster,
 };
 use quorate_machine::{BASE_LEVEL, FEATURE_LEVEL};
@@ -199,4 +204,37 @@ async fn a_held_level_is_released_without_a_restart() {
     fs::write(file, format!("[node]\n{CALM}feature_level_max = {FEATURE_LEVEL}"))
         .expect("it is writable");
     raised(&cluster).await;
+}
+
+#[tokio::test]
+async fn watches_and_tokens_continue_when_keys_get_their_own_revisions() {
+    let settings = format!("{CALM}feature_level_max = 6\n");
+    let cluster = Cluster::builder(1).program(PROGRAM).settings(&settings).start().await;
+    let (kv, locks) = (cluster.client().kv(), cluster.client().locks());
+    let round = async |name: &'static str| {
+        let request = AcquireRequest { name: name.into(), ..Default::default() };
+        let token = locks.acquire(request).await.expect("it is free").fencing_token;
+        (token, kv.set("key", name).await.expect("written"))
+    };
+    let (old_token, old) = round("a").await;
+    let mut watch = kv.watch(Watch::prefix("key").from(old)).await.expect("it opens");
+    let mut next = async || {
+        let event = async || watch.next().await.expect("it continues")?.events.pop()?.kv;
+        eventually("a change", event).await.mod_revision
+    };
+    assert_eq!(next().await, old.value());
+    let compact = CompactRequest { coordination: true, ..Default::default() };
+    kv.compact(compact.clone()).await.expect_err("it needs level 7");
+
+    let file = cluster.data_dir(1).with_file_name("settings.toml");
+    fs::write(file, format!("[node]\n{CALM}feature_level_max = {FEATURE_LEVEL}"))
+        .expect("it is writable");
+    raised(&cluster).await;
+    let (token, first) = round("b").await;
+    assert!(token > old_token && first > old);
+    assert_eq!(next().await, first.value());
+    round("c").await;
+    assert_eq!(next().await, first.next().value(), "the lock took no revision of keys");
+    kv.compact(compact).await.expect("compacted");
+    assert_eq!(kv.range(Range::key("key").at(old)).await.expect("it is kept").kvs[0].value, "a");
 }

@@ -170,7 +170,8 @@ impl Kv {
         self.client.change::<TxnRequest>(request.into()).await
     }
 
-    /// Discards the history up to a revision.
+    /// Discards the history of keys up to a revision, or with `coordination` that of locks, instances
+    /// and documents.
     ///
     /// Not cancel-safe: if dropped, the change may or may not take effect, but never twice.
     ///

@@ -241,7 +241,7 @@ impl LockGuard {
         SessionId::new(self.grant.session_id)
     }
 
-    /// The store's revision at the grant.
+    /// The coordination revision of the grant; keys cannot be read at it.
     #[must_use]
     pub const fn revision(&self) -> Revision {
         Revision::new(self.grant.revision)
@@ -290,7 +290,7 @@ impl LockGuard {
         }
     }
 
-    /// Releases the lock, waits for the response, and returns the store's revision after it. From
+    /// Releases the lock, waits for the response, and returns the coordination revision. From
     /// now on the lock is not claimed. Cancel-safe: if dropped, the lock is still released.
     ///
     /// # Errors

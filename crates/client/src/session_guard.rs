@@ -120,7 +120,7 @@ impl SessionGuard {
         self.kept.claim().lost()
     }
 
-    /// Closes the session, waits for the response, and returns the store's revision after
+    /// Closes the session, waits for the response, and returns the revision of keys after
     /// everything bound to it was released. Cancel-safe: if dropped, the session is still closed.
     ///
     /// # Errors

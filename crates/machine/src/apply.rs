@@ -196,12 +196,8 @@ fn apply_entry(buffer: &mut WriteBuffer<'_>, entry: &Entry) -> Result<(), ApplyE
 
 /// Stops the node if the state contradicts itself, before it is stored.
 fn check_head(buffer: &WriteBuffer<'_>) {
-    let (head, counters) = (&buffer.head, &buffer.counters);
-    assert!(head.compact_revision <= head.revision, "only past revisions are compacted");
-    assert!(
-        counters.swept_revision <= head.compact_revision.value(),
-        "only compacted revisions are swept"
-    );
+    compaction::check(buffer);
+    let counters = &buffer.counters;
     assert!(counters.request_first <= counters.request_next, "remembered requests are numbered");
 }
 

@@ -10,6 +10,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::{
     command::{CHECKED, Command, Properties, done},
     effect::Keyspace,
+    head::{FORMAT_WITH_KV_REVISIONS, Head, KvHead},
     keyspace, labels,
     outcome::{Decision, invalid},
     roster::{Roster, roster_key},
@@ -77,10 +78,11 @@ impl Command for FoundCluster {
             return Ok(Err(refusal(Reason::WrongIdentity, message).with("cluster_id", known)));
         }
         buffer.put(id_key(), id.to_string().into_bytes());
-        raise_format(buffer, self.state_format);
         for member in &self.members {
             save(buffer, member)?;
         }
+        // This comes last, so that an empty store has revision 1: to readers, 0 means the newest.
+        raise_format(buffer, self.state_format);
         done(Done {})
     }
 }
@@ -199,6 +201,11 @@ impl View {
 fn raise_format(buffer: &mut WriteBuffer<'_>, format: u32) {
     buffer.counters.format = buffer.counters.format.max(format);
     labels::begin(buffer, format);
+    if format >= FORMAT_WITH_KV_REVISIONS && buffer.head.kv.is_none() {
+        let Head { revision, compact_revision, .. } = buffer.head;
+        buffer.head.kv = Some(KvHead { split: revision, revision, compact_revision });
+        buffer.counters.kv_swept = buffer.counters.swept;
+    }
 }
 
 #[cfg(test)]

@@ -2,13 +2,13 @@
 //!
 //! Reads follow the compact revision at once. The rows behind it are deleted a few at each entry,
 //! in the order of the changes, so that no entry takes long and every node deletes the same rows.
-
-use bytes::Bytes;
+//! Each revision counter has its own compact revision and its own sweep.
 
 use crate::{
     command::{Command, client_request, done},
-    effect::ChangeKind,
-    keyspace::{self, ChangeId, ChangeRow},
+    effect::{ChangeKind, Keyspace},
+    head::Swept,
+    keyspace::{self, ChangeId},
     outcome::Decision,
     read::{check_revision, compacted},
     store::StoreError,
@@ -18,7 +18,7 @@ use quorate_proto::{
     command::v1::{Origin, Outcome, Refusal},
     kv::v1::{CompactRequest, CompactResponse},
 };
-use quorate_types::Revision;
+use quorate_types::{Planted, Revision, planted};
 
 /// How many changes an entry sweeps at least. Twice the number of its own changes is added, so that
 /// the sweep is faster than any writer.
@@ -39,72 +39,114 @@ impl Command for CompactRequest {
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
-        let revision = Revision::new(self.revision);
-        if revision <= buffer.head.compact_revision {
-            return Ok(Err(compacted(&buffer.head, revision)));
+        let head = &mut buffer.head;
+        let coordination = self.coordination && head.kv.is_some();
+        let keyspace = if coordination { Keyspace::Locks } else { Keyspace::User };
+        let newest = head.revision_of(keyspace);
+        let mut revision = Revision::new(self.revision);
+        if coordination && revision.is_zero() {
+            revision = newest;
+        } else if revision <= head.compact_revision_of(keyspace) {
+            return Ok(Err(compacted(head, keyspace, revision)));
         }
-        if let Err(refusal) = check_revision(&buffer.head, revision) {
+        if let Err(refusal) = check_revision(head, keyspace, revision) {
             return Ok(Err(refusal));
         }
-        buffer.head.compact_revision = revision;
-        done(CompactResponse { revision: buffer.head.revision.value() })
+        head.compact(keyspace, revision);
+        if planted(Planted::KvCompactionTakesLocks) {
+            head.compact_revision = revision.clamp(head.compact_revision, head.revision);
+        }
+        done(CompactResponse { revision: newest.value() })
     }
 }
 
-/// Does the next step of automatic compaction and of the sweep; runs after each entry.
+/// Does the next step of automatic compaction and of the sweeps; runs after each entry.
 pub(crate) fn step(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
     let retained = buffer.config.retained_revisions;
-    let kept = buffer.head.revision.value() - buffer.head.compact_revision.value();
-    // A tenth of slack keeps the compact revision from moving with every write.
-    if retained > 0 && kept > retained.saturating_add(retained / 10) {
-        buffer.head.compact_revision = Revision::new(buffer.head.revision.value() - retained);
-    }
-    if buffer.counters.swept_revision < buffer.head.compact_revision.value() {
-        sweep(buffer)?;
+    for &keyspace in buffer.head.histories() {
+        let newest = buffer.head.revision_of(keyspace).value();
+        let kept = newest - buffer.head.compact_revision_of(keyspace).value();
+        // A tenth of slack keeps the compact revision from moving with every write.
+        if retained > 0 && kept > retained.saturating_add(retained / 10) {
+            buffer.head.compact(keyspace, Revision::new(newest - retained));
+        }
+        if lags(buffer, keyspace) {
+            sweep(buffer, keyspace)?;
+        }
     }
     Ok(())
+}
+
+/// Whether compacted changes are left to sweep.
+pub(crate) fn is_behind(buffer: &WriteBuffer<'_>) -> bool {
+    buffer.head.histories().iter().any(|&keyspace| lags(buffer, keyspace))
+}
+
+/// Stops the node if the revisions of a counter contradict each other.
+pub(crate) fn check(buffer: &WriteBuffer<'_>) {
+    for &keyspace in buffer.head.histories() {
+        let compact = buffer.head.compact_revision_of(keyspace);
+        assert!(compact <= buffer.head.revision_of(keyspace), "only past revisions are compacted");
+        let swept = swept(buffer, keyspace).revision;
+        assert!(swept <= compact.value(), "only compacted revisions are swept");
+    }
+}
+
+fn lags(buffer: &WriteBuffer<'_>, keyspace: Keyspace) -> bool {
+    swept(buffer, keyspace).revision < buffer.head.compact_revision_of(keyspace).value()
+}
+
+fn swept(buffer: &WriteBuffer<'_>, keyspace: Keyspace) -> Swept {
+    buffer.head.own(keyspace).map_or(buffer.counters.swept, |_| buffer.counters.kv_swept)
 }
 
 /// Deletes the versions that the next changes replaced. A change that created the current version
 /// of a row stays until it is replaced.
-fn sweep(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
+fn sweep(buffer: &mut WriteBuffer<'_>, keyspace: Keyspace) -> Result<(), StoreError> {
     let least = if buffer.timed { SWEEP_STEPS_TIMED } else { SWEEP_STEPS };
     let steps = least + 2 * buffer.change_count();
-    let from = ChangeId {
-        revision: Revision::new(buffer.counters.swept_revision).next(),
-        sub: buffer.counters.swept_changes,
-    };
-    let end = keyspace::change_range(from.revision, buffer.head.compact_revision).end;
-    let (mut rows, mut bytes) = (Vec::new(), 0);
-    for row in buffer.scan(&from.key(), end.as_deref()) {
-        let (key, value) = row?;
-        bytes += value.len();
-        let ChangeRow { id, keyspace, kind, replaced, kv } = ChangeRow::decode(&key, &value)?;
-        // Copied, so that the key does not keep the memory of the whole value.
-        rows.push((id, keyspace, kind, replaced, Bytes::copy_from_slice(&kv.key)));
-        if rows.len() == steps || bytes > SWEEP_BYTES {
+    let head = &buffer.head;
+    let of_keys = head.own(keyspace).is_some();
+    let through = head.compact_revision_of(keyspace);
+    let Swept { revision, changes } = swept(buffer, keyspace);
+    let from = (Revision::new(revision).next(), changes);
+    let mut swept = Swept { revision: through.value(), changes: 0 };
+    let (mut dead, mut bytes) = (Vec::with_capacity(steps), 0);
+    for (step, row) in (1..).zip(keyspace::changes(buffer, head, keyspace, from, through)) {
+        let row = row?;
+        let ChangeId { revision, sub, .. } = row.id;
+        // Both sweeps pass the changes from before the split, and each takes only its own.
+        if head.own(row.keyspace).is_some() == of_keys {
+            let replaced = (!row.replaced.revision.is_zero()).then_some(row.replaced);
+            let deletion = (row.kind == ChangeKind::Delete).then_some(row.id);
+            for id in replaced.into_iter().chain(deletion) {
+                dead.push(id.key());
+                if head.kv.is_none_or(|kv| id.revision <= kv.split) {
+                    dead.push(keyspace::version_key(row.keyspace, &row.kv()?.key, id.revision));
+                }
+            }
+            if row.has_waypoint {
+                dead.push(keyspace::waypoints(&row.kv()?.key).u64(revision.value()).bytes());
+            }
+        }
+        bytes += row.bytes();
+        if step == steps || bytes > SWEEP_BYTES {
+            swept = Swept { revision: revision.previous().value(), changes: sub + 1 };
             break;
         }
     }
-    let swept_all = rows.len() < steps && bytes <= SWEEP_BYTES;
-    for (id, keyspace, kind, replaced, key) in rows {
-        if !replaced.revision.is_zero() {
-            buffer.delete(keyspace::version_key(keyspace, &key, replaced.revision));
-            buffer.delete(replaced.key());
-        }
-        if kind == ChangeKind::Delete {
-            buffer.delete(keyspace::version_key(keyspace, &key, id.revision));
-            buffer.delete(id.key());
-        }
-        buffer.counters.swept_revision = id.revision.previous().value();
-        buffer.counters.swept_changes = id.sub + 1;
+    for key in dead {
+        buffer.delete(key);
     }
-    if swept_all {
-        buffer.counters.swept_revision = buffer.head.compact_revision.value();
-        buffer.counters.swept_changes = 0;
+    if of_keys {
+        buffer.counters.kv_swept = swept;
+    } else {
+        buffer.counters.swept = swept;
     }
     Ok(())
 }
 
+#[cfg(test)]
+mod model;
 #[cfg(test)]
 mod tests;

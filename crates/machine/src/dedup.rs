@@ -217,7 +217,7 @@ fn repeatable(buffer: &WriteBuffer<'_>, id: RequestId, outcome: &Outcome) -> Out
     if bytes <= OUTCOME_BYTES_SMALL || bytes <= OUTCOME_BYTES_MAX.min(left) {
         return outcome.clone();
     }
-    let revision = buffer.head.revision;
+    let revision = buffer.head.kv_revision();
     let message = format!(
         "this request was carried out before, at revision {revision}, and its result of {bytes} \
          bytes was too large to keep: read the state"

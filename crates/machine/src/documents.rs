@@ -150,7 +150,7 @@ impl Command for DeleteRequest {
         if !planted(Planted::DeletionKeepsHistory) {
             (oldest(newest)..=newest).for_each(|version| forget(buffer, &self.name, version));
         }
-        let revision = buffer.next_revision().value();
+        let revision = buffer.next_revision(Keyspace::Configs).value();
         buffer.delete_row(Keyspace::Configs, self.name.as_bytes())?;
         done(DeleteResponse { revision })
     }
@@ -180,7 +180,7 @@ impl Draft {
             return Ok(Ok(PublishResponse { version, revision, unchanged: true }));
         }
         let version = current.version + 1;
-        let revision = buffer.next_revision().value();
+        let revision = buffer.next_revision(Keyspace::Configs).value();
         (next.version, next.revision) = (version, revision);
         next.publish_time = Some(buffer.time_of_day().to_timestamp());
         next.schema_revision = match same_schema {

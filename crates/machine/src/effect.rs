@@ -89,7 +89,8 @@ pub struct Change {
     pub kind: ChangeKind,
     /// The key after the change; for a deletion, only the key and `mod_revision`.
     pub kv: KeyValue,
-    /// The position of the change among those of its revision, over all parts; 0 is the first.
+    /// The position of the change among those of its revision, over all parts that share the
+    /// counter; 0 is the first.
     pub sub: u32,
     /// The revision of the version before; zero if there was none.
     pub replaced: Revision,
@@ -132,7 +133,7 @@ pub struct Applied {
     /// Calls that are parked now. The node that received them renews their sessions until the
     /// outcome.
     pub parked: Vec<(Origin, SessionId)>,
-    /// The changes, in revision order.
+    /// The changes; those of one part of the keyspace are in revision order.
     pub changes: Vec<Change>,
     /// The events, in position order.
     pub events: Vec<RecordedEvent>,

@@ -67,7 +67,7 @@ impl Command for CloseSessionRequest {
             return Ok(Err(session_not_found(session)));
         }
         end(buffer, &[session], End::Closed)?;
-        done(CloseSessionResponse { revision: buffer.head.revision.value() })
+        done(CloseSessionResponse { revision: buffer.head.kv_revision().value() })
     }
 }
 

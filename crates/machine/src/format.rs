@@ -3,7 +3,7 @@
 
 use core::fmt::Write as _;
 
-use crate::testing::Harness;
+use crate::testing::{Harness, delete};
 use quorate_proto::{
     command::v1::{FoundCluster, PutBatch, RegisterMember, command::Op},
     discovery::v1::{InstanceState, RegisterRequest, SetInstanceStateRequest},
@@ -16,7 +16,7 @@ use quorate_proto::{
 const UUID: &str = "6f1d7b1e-0000-4000-8000-000000000001";
 
 /// A state with one row of each kind.
-fn filled() -> Harness {
+fn filled(state_format: u32) -> Harness {
     let seconds = |seconds| Some(prost_types::Duration { seconds, nanos: 0 });
     let mut h = Harness::new();
     let member = RegisterMember {
@@ -28,7 +28,7 @@ fn filled() -> Harness {
     h.apply(Op::FoundCluster(FoundCluster {
         cluster_id: UUID.into(),
         members: vec![member],
-        state_format: crate::FEATURE_LEVEL,
+        state_format,
     }));
     h.apply(Op::OpenSession(OpenSessionRequest { owner: "me".into(), ..Default::default() }));
     let acquire = AcquireRequest { name: "l".into(), owner: "o".into(), ..Default::default() };
@@ -100,7 +100,16 @@ fn the_rows_of_a_semaphore_with_a_lock_delay_are_the_golden_ones() {
 
 #[test]
 fn the_state_format_is_the_golden_one() {
-    let text = rows(&filled());
+    let text = rows(&filled(6));
     let golden = include_str!("../../../tests/golden/state-v3.txt");
     assert!(text == golden, "the state is now\n{text}");
+}
+
+#[test]
+fn the_rows_of_level_7_are_the_golden_ones() {
+    let mut h = filled(7);
+    h.put("k", "w");
+    h.apply(delete("k", ""));
+    let text = format!("{}\n{}", h.store.rows()[&crate::head::key()].escape_ascii(), rows(&h));
+    assert!(text == include_str!("../../../tests/golden/state-v7.txt"), "the state is now\n{text}");
 }

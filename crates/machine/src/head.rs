@@ -8,6 +8,7 @@ use prost::Message as _;
 
 use crate::{
     duration,
+    effect::Keyspace,
     level::{FEATURE_LEVEL, too_old},
     store::{Reader, StoreError},
     tables::{Key, Table},
@@ -17,6 +18,8 @@ use quorate_types::{Duration, LogIndex, LogTime, NodeId, Position, Revision, Ter
 
 /// The first format with an index of events by type and tag.
 pub(crate) const FORMAT_WITH_INDEX: u32 = 3;
+/// The first format in which keys have their own revisions (decision 31).
+pub(crate) const FORMAT_WITH_KV_REVISIONS: u32 = 7;
 /// The format without that index.
 const FORMAT_WITHOUT_INDEX: u32 = 2;
 
@@ -29,10 +32,13 @@ pub struct Head {
     pub term: Term,
     /// Its log time.
     pub time: LogTime,
-    /// The newest revision.
+    /// The newest coordination revision: that of locks, instances, documents and members. For keys,
+    /// use [`Head::kv_revision`].
     pub revision: Revision,
-    /// Replaced versions at or below this revision are discarded.
+    /// Replaced versions at or below this coordination revision are discarded.
     pub compact_revision: Revision,
+    /// The revisions of keys; `None` below feature level 7, where keys share the two above.
+    pub kv: Option<KvHead>,
     /// The last event's position.
     pub position: Position,
     /// The membership in force.
@@ -41,15 +47,79 @@ pub struct Head {
     pub time_offset: Duration,
 }
 
+/// The revisions of keys, once they have their own counter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct KvHead {
+    /// The last shared revision, from which both counters continued.
+    pub split: Revision,
+    /// The newest revision.
+    pub revision: Revision,
+    /// Replaced versions at or below this revision are discarded.
+    pub compact_revision: Revision,
+}
+
+impl Head {
+    /// The newest revision of users' keys.
+    #[must_use]
+    pub fn kv_revision(&self) -> Revision {
+        self.revision_of(Keyspace::User)
+    }
+
+    /// The newest revision of the counter that a part of the keyspace uses.
+    #[must_use]
+    pub fn revision_of(&self, keyspace: Keyspace) -> Revision {
+        self.own(keyspace).map_or(self.revision, |kv| kv.revision)
+    }
+
+    /// The revision up to which the history of a part of the keyspace is compacted.
+    #[must_use]
+    pub fn compact_revision_of(&self, keyspace: Keyspace) -> Revision {
+        self.own(keyspace).map_or(self.compact_revision, |kv| kv.compact_revision)
+    }
+
+    /// The counter that this part has for itself, if any.
+    pub(crate) fn own(&self, keyspace: Keyspace) -> Option<&KvHead> {
+        self.kv.as_ref().filter(|_| keyspace == Keyspace::User)
+    }
+
+    /// One part of the keyspace for each counter.
+    pub(crate) fn histories(&self) -> &'static [Keyspace] {
+        if self.kv.is_some() { &[Keyspace::Locks, Keyspace::User] } else { &[Keyspace::Locks] }
+    }
+
+    pub(crate) fn set_revision(&mut self, keyspace: Keyspace, revision: Revision) {
+        match (keyspace, &mut self.kv) {
+            (Keyspace::User, Some(kv)) => kv.revision = revision,
+            _ => self.revision = revision,
+        }
+    }
+
+    pub(crate) fn compact(&mut self, keyspace: Keyspace, revision: Revision) {
+        match (keyspace, &mut self.kv) {
+            (Keyspace::User, Some(kv)) => kv.compact_revision = revision,
+            _ => self.compact_revision = revision,
+        }
+    }
+}
+
+/// The progress of a sweep (`compaction.rs`).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Swept {
+    /// All changes up to and including this revision were swept.
+    pub(crate) revision: u64,
+    /// How many changes of the next revision were also swept.
+    pub(crate) changes: u32,
+}
+
 /// Internal counters, replicated like everything else.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Counters {
     /// The feature level, which is the format of the state; 0 before the first entry.
     pub(crate) format: u32,
-    /// All changes up to and including this revision were swept.
-    pub(crate) swept_revision: u64,
-    /// How many changes of the next revision were also swept.
-    pub(crate) swept_changes: u32,
+    /// The sweep behind [`Head::compact_revision`].
+    pub(crate) swept: Swept,
+    /// The sweep behind [`KvHead::compact_revision`].
+    pub(crate) kv_swept: Swept,
     /// The number of the oldest request that may be remembered.
     pub(crate) request_first: u64,
     /// The number for the next remembered request.
@@ -126,6 +196,16 @@ struct HeadRow {
     indexed_from: u64,
     #[prost(uint64, tag = "24")]
     deleted_groups: u64,
+    #[prost(uint64, optional, tag = "25")]
+    kv_split: Option<u64>,
+    #[prost(uint64, tag = "26")]
+    kv_revision: u64,
+    #[prost(uint64, tag = "27")]
+    kv_compact_revision: u64,
+    #[prost(uint64, tag = "28")]
+    kv_swept_revision: u64,
+    #[prost(uint32, tag = "29")]
+    kv_swept_changes: u32,
 }
 
 /// The row's key.
@@ -155,6 +235,11 @@ pub(crate) fn decode(row: &[u8]) -> Result<(Head, Counters), StoreError> {
         time: LogTime::from_millis(row.time_ms),
         revision: Revision::new(row.revision),
         compact_revision: Revision::new(row.compact_revision),
+        kv: row.kv_split.map(|split| KvHead {
+            split: Revision::new(split),
+            revision: Revision::new(row.kv_revision),
+            compact_revision: Revision::new(row.kv_compact_revision),
+        }),
         position: Position::new(row.position),
         membership: Membership {
             voters: nodes(row.voters),
@@ -165,8 +250,8 @@ pub(crate) fn decode(row: &[u8]) -> Result<(Head, Counters), StoreError> {
     };
     let counters = Counters {
         format: row.format,
-        swept_revision: row.swept_revision,
-        swept_changes: row.swept_changes,
+        swept: Swept { revision: row.swept_revision, changes: row.swept_changes },
+        kv_swept: Swept { revision: row.kv_swept_revision, changes: row.kv_swept_changes },
         request_first: row.request_first,
         request_next: row.request_next,
         request_count: row.request_count,
@@ -197,8 +282,13 @@ pub(crate) fn encode(head: &Head, counters: &Counters) -> Bytes {
         voters: nodes(&head.membership.voters),
         outgoing: nodes(&head.membership.outgoing),
         learners: nodes(&head.membership.learners),
-        swept_revision: counters.swept_revision,
-        swept_changes: counters.swept_changes,
+        swept_revision: counters.swept.revision,
+        swept_changes: counters.swept.changes,
+        kv_split: head.kv.map(|kv| kv.split.value()),
+        kv_revision: head.kv.map_or(0, |kv| kv.revision.value()),
+        kv_compact_revision: head.kv.map_or(0, |kv| kv.compact_revision.value()),
+        kv_swept_revision: counters.kv_swept.revision,
+        kv_swept_changes: counters.kv_swept.changes,
         request_first: counters.request_first,
         request_next: counters.request_next,
         request_count: counters.request_count,
@@ -227,6 +317,11 @@ mod tests {
             time: LogTime::from_millis(77),
             revision: Revision::new(5),
             compact_revision: Revision::new(3),
+            kv: Some(KvHead {
+                split: Revision::ZERO,
+                revision: Revision::new(14),
+                compact_revision: Revision::new(13),
+            }),
             position: Position::new(4),
             membership: Membership {
                 voters: [NodeId::new(1), NodeId::new(2)].into(),
@@ -237,8 +332,8 @@ mod tests {
         };
         let counters = Counters {
             format: 3,
-            swept_revision: 2,
-            swept_changes: 3,
+            swept: Swept { revision: 2, changes: 3 },
+            kv_swept: Swept { revision: 12, changes: 1 },
             request_first: 7,
             request_next: 9,
             request_count: 2,

@@ -10,7 +10,7 @@ use prost::Message as _;
 use crate::{
     effect::{Change, ChangeKind, Keyspace},
     head::Head,
-    keyspace::{self, ChangeId, ChangeRow, Current},
+    keyspace::{self, ChangeRow, Current},
     outcome::Decision,
     read::compacted,
     store::{Reader, StoreError},
@@ -185,24 +185,22 @@ pub(crate) fn changes(
     bytes_max: usize,
 ) -> Decision<ChangeList> {
     let from = after.revision.next();
-    if from <= head.compact_revision && !head.compact_revision.is_zero() {
-        return Ok(Err(compacted(head, from)));
+    let compact = head.compact_revision_of(filter.keyspace);
+    if from <= compact && !compact.is_zero() {
+        return Ok(Err(compacted(head, filter.keyspace, from)));
     }
+    let newest = head.revision_of(filter.keyspace);
     let mut gatherer = ChangeGatherer::new(bytes_max);
-    let rows = keyspace::change_range(from, head.revision);
-    if rows.is_empty() {
-        return Ok(Ok(gatherer.finish(after, head.revision)));
-    }
-    let start = ChangeId { revision: from, sub: after.changes }.key();
-    for row in reader.scan(&start, rows.end.as_deref()) {
-        let (key, value) = row?;
-        let ChangeRow { id, keyspace, kind, replaced, kv } = ChangeRow::decode(&key, &value)?;
+    for row in keyspace::changes(reader, head, filter.keyspace, (from, after.changes), newest) {
+        let row = row?;
+        let ChangeRow { id, keyspace, kind, replaced, .. } = row;
+        let kv = row.kv()?;
         if gatherer.is_spent(id.revision) {
             return Ok(Ok(gatherer.cut(id.revision, id.sub)));
         }
         if !filter.matches(keyspace, &kv.key) {
             // It still counts, so that no call scans history without a bound.
-            gatherer.walked += key.len() + value.len();
+            gatherer.walked += row.bytes();
             continue;
         }
         let prev = if filter.with_prev && !replaced.revision.is_zero() {
@@ -216,7 +214,7 @@ pub(crate) fn changes(
             return Ok(Ok(gatherer.cut(id.revision, sub)));
         }
     }
-    Ok(Ok(gatherer.finish(after, head.revision)))
+    Ok(Ok(gatherer.finish(after, newest)))
 }
 
 /// Rows in the order of their keys.

@@ -1,24 +1,38 @@
 //! The revisioned keyspace: its rows, with etcd's rules for revisions.
 //!
-//! A change is written once, to the table of changes, in the order of revisions. Two small tables
-//! point into it: one to the newest version of each row, the other to all kept versions. So values
-//! are written sequentially, and only small rows are scattered.
+//! A change is written once, in the order of revisions, and points to the version that it replaced.
+//! A small row points to the newest version. So values are written sequentially.
+//!
+//! From feature level 7 on, users' keys have their own revisions and table of changes, and a few
+//! waypoints lead to their older versions. Before, each version got a pointer (decision 31).
 
 use bytes::Bytes;
 use prost::Message as _;
 
 use crate::{
     effect::{Change, ChangeKind, Keyspace},
-    store::{Reader, StoreError},
+    head::Head,
+    store::{Reader, Row, StoreError},
     tables::{Fields, Key, Table},
     write_buffer::{WriteBuffer, decode},
 };
 use quorate_proto::kv::v1::KeyValue;
-use quorate_types::{KeyRange, Revision, SessionId};
+use quorate_types::{KeyRange, Planted, Revision, SessionId, planted};
+
+/// One in so many versions of a key has a waypoint, which bounds the way back to any of them.
+const WAYPOINT_VERSIONS: u64 = 32;
+/// A change of more bytes has a waypoint, so that it is never read on the way to another version.
+const WAYPOINT_BYTES: usize = 4_096;
+/// In the kind of a stored change: it has a waypoint.
+const WAYPOINT_FLAG: u8 = 0x80;
+/// In the number of a change within a pointer: it is in the table of keys.
+const KV_TABLE_FLAG: u32 = 1 << 31;
+/// The size of a stored change without its row.
+const HEADER_BYTES: usize = 14;
 
 /// The key that points to a row's newest version.
 pub(crate) fn current_key(keyspace: Keyspace, key: &[u8]) -> Bytes {
-    Key::of(Table::Current).u8(keyspace.byte()).raw(key).bytes()
+    [&[Table::Current as u8, keyspace.byte()], key].concat().into()
 }
 
 /// The keys that point to the newest versions of a range of rows.
@@ -46,6 +60,11 @@ pub(crate) fn version_range(keyspace: Keyspace, range: &KeyRange) -> KeyRange {
     }
 }
 
+/// The prefix of a key's waypoints; their revisions follow.
+pub(crate) fn waypoints(key: &[u8]) -> Key {
+    Key::of(Table::Waypoint).name(key)
+}
+
 /// The key under which a session lists a row that is bound to it.
 pub(crate) fn bound_key(session: SessionId, keyspace: Keyspace, key: &[u8]) -> Bytes {
     Key::of(Table::Bound).u64(session.value()).u8(keyspace.byte()).raw(key).bytes()
@@ -56,12 +75,32 @@ pub(crate) fn bound_key(session: SessionId, keyspace: Keyspace, key: &[u8]) -> B
 pub(crate) struct ChangeId {
     pub(crate) revision: Revision,
     pub(crate) sub: u32,
+    /// Whether it is in [`Table::KvChange`].
+    pub(crate) in_kv_table: bool,
 }
 
 impl ChangeId {
     /// The key of the change.
     pub(crate) fn key(self) -> Bytes {
-        Key::of(Table::Change).u64(self.revision.value()).u32(self.sub).bytes()
+        let table = if self.in_kv_table { Table::KvChange } else { Table::Change };
+        let mut key = [table as u8; 13];
+        key[1..].copy_from_slice(&Self { in_kv_table: false, ..self }.encode());
+        Bytes::copy_from_slice(&key)
+    }
+
+    /// A pointer to the change.
+    fn encode(self) -> [u8; 12] {
+        let sub = if self.in_kv_table { self.sub | KV_TABLE_FLAG } else { self.sub };
+        let mut pointer = [0; 12];
+        pointer[..8].copy_from_slice(&self.revision.value().to_be_bytes());
+        pointer[8..].copy_from_slice(&sub.to_be_bytes());
+        pointer
+    }
+
+    pub(crate) fn decode(fields: &mut Fields<'_>) -> Result<Self, StoreError> {
+        let revision = Revision::new(fields.u64()?);
+        let sub = fields.u32()?;
+        Ok(Self { revision, sub: sub & !KV_TABLE_FLAG, in_kv_table: sub & KV_TABLE_FLAG != 0 })
     }
 }
 
@@ -78,8 +117,7 @@ pub(crate) struct Current {
 impl Current {
     pub(crate) fn encode(&self) -> Bytes {
         let mut row = [0; 36];
-        row[..8].copy_from_slice(&self.id.revision.value().to_be_bytes());
-        row[8..12].copy_from_slice(&self.id.sub.to_be_bytes());
+        row[..12].copy_from_slice(&self.id.encode());
         row[12..20].copy_from_slice(&self.create_revision.to_be_bytes());
         row[20..28].copy_from_slice(&self.version.to_be_bytes());
         row[28..].copy_from_slice(&self.session.value().to_be_bytes());
@@ -101,7 +139,7 @@ impl Current {
     pub(crate) fn decode(row: &[u8]) -> Result<Self, StoreError> {
         let mut fields = Fields::of_value(row);
         Ok(Self {
-            id: ChangeId { revision: Revision::new(fields.u64()?), sub: fields.u32()? },
+            id: ChangeId::decode(&mut fields)?,
             create_revision: fields.u64()?,
             version: fields.u64()?,
             session: SessionId::new(fields.u64()?),
@@ -110,7 +148,7 @@ impl Current {
 }
 
 /// The pointer to a kept version: the position of its change, and whether that deleted the row.
-pub(crate) fn encode_version(kind: ChangeKind, id: ChangeId) -> Bytes {
+fn encode_version(kind: ChangeKind, id: ChangeId) -> Bytes {
     let mut row = [kind.byte(); 5];
     row[1..].copy_from_slice(&id.sub.to_be_bytes());
     Bytes::copy_from_slice(&row)
@@ -122,7 +160,8 @@ pub(crate) fn decode_version(
     row: &[u8],
 ) -> Result<(ChangeKind, ChangeId), StoreError> {
     let mut fields = Fields::of_value(row);
-    Ok((ChangeKind::from_byte(fields.u8()?)?, ChangeId { revision, sub: fields.u32()? }))
+    let kind = ChangeKind::from_byte(fields.u8()?)?;
+    Ok((kind, ChangeId { revision, sub: fields.u32()?, in_kv_table: false }))
 }
 
 /// A change as history stores it.
@@ -133,39 +172,65 @@ pub(crate) struct ChangeRow {
     pub(crate) kind: ChangeKind,
     /// The version before; revision zero if there was none.
     pub(crate) replaced: ChangeId,
-    /// The row after the change; for a deletion, only the key and `mod_revision`.
-    pub(crate) kv: KeyValue,
+    pub(crate) has_waypoint: bool,
+    stored: Bytes,
 }
 
 impl ChangeRow {
-    /// Decodes a row of the table of changes.
-    pub(crate) fn decode(key: &[u8], value: &Bytes) -> Result<Self, StoreError> {
-        let mut fields = Fields::of_key(key);
-        let id = ChangeId { revision: Revision::new(fields.u64()?), sub: fields.u32()? };
-        let mut fields = Fields::of_value(value);
+    /// Decodes the header of a row in a table of changes.
+    pub(crate) fn decode((key, stored): Row) -> Result<Self, StoreError> {
+        let in_kv_table = key.first() == Some(&(Table::KvChange as u8));
+        let id = ChangeId { in_kv_table, ..ChangeId::decode(&mut Fields::of_key(&key))? };
+        let mut fields = Fields::of_value(&stored);
         let keyspace = Keyspace::from_byte(fields.u8()?)?;
-        let kind = ChangeKind::from_byte(fields.u8()?)?;
-        let replaced = ChangeId { revision: Revision::new(fields.u64()?), sub: fields.u32()? };
-        let kv = decode(value.slice_ref(fields.rest()))?;
-        Ok(Self { id, keyspace, kind, replaced, kv })
+        let flags = fields.u8()?;
+        let kind = ChangeKind::from_byte(flags & !WAYPOINT_FLAG)?;
+        let replaced = ChangeId::decode(&mut fields)?;
+        Ok(Self { id, keyspace, kind, replaced, has_waypoint: flags & WAYPOINT_FLAG != 0, stored })
+    }
+
+    /// A change that may have been swept.
+    fn find(reader: &dyn Reader, id: ChangeId) -> Result<Option<Self>, StoreError> {
+        let key = id.key();
+        reader.get(&key)?.map(|row| Self::decode((key, row))).transpose()
+    }
+
+    /// A change that must exist.
+    pub(crate) fn load(reader: &dyn Reader, id: ChangeId) -> Result<Self, StoreError> {
+        let missing =
+            || StoreError(format!("the change at revision {}.{} is missing", id.revision, id.sub));
+        Self::find(reader, id)?.ok_or_else(missing)
+    }
+
+    /// The row after the change; for a deletion, only the key and `mod_revision`.
+    pub(crate) fn kv(&self) -> Result<KeyValue, StoreError> {
+        decode(self.stored.slice(HEADER_BYTES..))
+    }
+
+    /// Its size in the store.
+    pub(crate) fn bytes(&self) -> usize {
+        self.stored.len()
     }
 }
 
-/// Encodes a change for history.
-pub(crate) fn encode_change(change: &Change, replaced: ChangeId) -> Bytes {
-    let mut row = Vec::with_capacity(14 + change.kv.encoded_len());
-    row.push(change.keyspace.byte());
-    row.push(change.kind.byte());
-    row.extend_from_slice(&replaced.revision.value().to_be_bytes());
-    row.extend_from_slice(&replaced.sub.to_be_bytes());
-    change.kv.encode(&mut row).expect("a vector takes everything");
-    row.into()
-}
-
-/// The keys of the changes from one revision to another, both inclusive.
-pub(crate) fn change_range(from: Revision, to: Revision) -> KeyRange {
-    let start = Key::of(Table::Change).u64(from.value()).bytes();
-    KeyRange { start, end: Some(Key::of(Table::Change).u64(to.next().value()).bytes()) }
+/// The changes that the counter of a part has numbered, from a revision and a number within it
+/// through another revision. They include those of parts that shared the counter.
+pub(crate) fn changes<'a>(
+    reader: &'a dyn Reader,
+    head: &Head,
+    keyspace: Keyspace,
+    (revision, sub): (Revision, u32),
+    through: Revision,
+) -> impl Iterator<Item = Result<ChangeRow, StoreError>> + use<'a> {
+    let split = head.own(keyspace).map(|kv| kv.split).filter(|split| *split < through);
+    let scan = |in_kv_table, through: Revision| {
+        (revision <= through).then(|| {
+            let end = ChangeId { revision: through.next(), sub: 0, in_kv_table };
+            reader.scan(&ChangeId { revision, sub, in_kv_table }.key(), Some(&end.key()))
+        })
+    };
+    let tables = [scan(false, split.unwrap_or(through)), split.and_then(|_| scan(true, through))];
+    tables.into_iter().flatten().flatten().map(|row| ChangeRow::decode(row?))
 }
 
 /// What is known of a row's newest version; `None` if the row does not exist.
@@ -214,25 +279,23 @@ pub(crate) fn rows<'a>(
 
 /// The version that a change created.
 pub(crate) fn load(reader: &dyn Reader, id: ChangeId) -> Result<KeyValue, StoreError> {
-    let key = id.key();
-    let row = reader.get(&key)?;
-    let missing =
-        || StoreError(format!("the change at revision {}.{} is missing", id.revision, id.sub));
-    Ok(ChangeRow::decode(&key, &row.ok_or_else(missing)?)?.kv)
+    ChangeRow::load(reader, id)?.kv()
 }
 
-/// One version of a row; `None` if it is not kept or if it deleted the row.
-pub(crate) fn version(
+/// The version that a change replaced; `None` if there was none or it is no longer kept.
+pub(crate) fn replaced(
     reader: &dyn Reader,
-    keyspace: Keyspace,
-    key: &[u8],
-    revision: Revision,
+    change: &Change,
 ) -> Result<Option<KeyValue>, StoreError> {
-    let Some(row) = reader.get(&version_key(keyspace, key, revision))? else { return Ok(None) };
-    match decode_version(revision, &row)? {
-        (ChangeKind::Put, id) => load(reader, id).map(Some),
-        (ChangeKind::Delete, _) => Ok(None),
+    let revision = Revision::new(change.kv.mod_revision);
+    let tables: &[bool] = if change.keyspace == Keyspace::User { &[true, false] } else { &[false] };
+    for &in_kv_table in tables {
+        let found = ChangeRow::find(reader, ChangeId { revision, sub: change.sub, in_kv_table })?;
+        if let Some(row) = found.filter(|row| row.keyspace == change.keyspace) {
+            return ChangeRow::find(reader, row.replaced)?.map(|row| row.kv()).transpose();
+        }
     }
+    Ok(None)
 }
 
 /// Changes of rows.
@@ -255,8 +318,9 @@ impl WriteBuffer<'_> {
         value: Bytes,
         session: SessionId,
     ) -> Result<Revision, StoreError> {
-        let before = current(self, keyspace, key)?;
-        let key = Bytes::copy_from_slice(key);
+        let row_key = current_key(keyspace, key);
+        let before = self.get(&row_key)?.map(|row| Current::decode(&row)).transpose()?;
+        let key = row_key.slice(2..);
         let id = self.take_change_id(keyspace, &key);
         let current = Current {
             id,
@@ -265,7 +329,7 @@ impl WriteBuffer<'_> {
             session,
         };
         self.rebind(keyspace, &key, before.map_or(SessionId::ZERO, |row| row.session), session);
-        self.put(current_key(keyspace, &key), current.encode());
+        self.put(row_key, current.encode());
         let kv = KeyValue {
             key,
             value,
@@ -296,7 +360,13 @@ impl WriteBuffer<'_> {
 
     fn take_change_id(&mut self, keyspace: Keyspace, key: &Bytes) -> ChangeId {
         let (revision, sub) = self.take_revision(keyspace, key);
-        ChangeId { revision, sub }
+        if keyspace == Keyspace::Locks
+            && let Some(kv) = &mut self.head.kv
+            && planted(Planted::LockTakesKvRevision)
+        {
+            kv.revision = kv.revision.next();
+        }
+        ChangeId { revision, sub, in_kv_table: self.head.own(keyspace).is_some() }
     }
 
     fn rebind(&mut self, keyspace: Keyspace, key: &[u8], before: SessionId, session: SessionId) {
@@ -324,10 +394,24 @@ impl WriteBuffer<'_> {
             let what = format!("revision {} replaces revision {}", id.revision, replaced.revision);
             return Err(StoreError(what));
         }
-        self.put(version_key(keyspace, &kv.key, id.revision), encode_version(kind, id));
-        let (sub, replaced_at) = (id.sub, replaced.revision);
-        let change = Change { keyspace, kind, kv, sub, replaced: replaced_at, prev: None };
-        self.put(id.key(), encode_change(&change, replaced));
+        let bytes = HEADER_BYTES + kv.encoded_len();
+        // A deletion has version 0. It needs a waypoint, because no newer version points to it.
+        let has_waypoint = id.in_kv_table
+            && (kv.version.is_multiple_of(WAYPOINT_VERSIONS) || bytes > WAYPOINT_BYTES)
+            && !planted(Planted::WaypointNotWritten);
+        if has_waypoint {
+            self.put(waypoints(&kv.key).u64(id.revision.value()), replaced.encode().to_vec());
+        } else if self.head.kv.is_none() {
+            self.put(version_key(keyspace, &kv.key, id.revision), encode_version(kind, id));
+        }
+        let mut row = Vec::with_capacity(bytes);
+        row.push(keyspace.byte());
+        row.push(if has_waypoint { kind.byte() | WAYPOINT_FLAG } else { kind.byte() });
+        row.extend_from_slice(&replaced.encode());
+        kv.encode(&mut row).expect("a vector takes everything");
+        self.put(id.key(), row);
+        let change =
+            Change { keyspace, kind, kv, sub: id.sub, replaced: replaced.revision, prev: None };
         self.applied.changes.push(change);
         Ok(())
     }

@@ -86,7 +86,7 @@ pub(crate) fn delete_range(
         }
         buffer.delete_row(Keyspace::User, &key)?;
     }
-    response.revision = buffer.head.revision.value();
+    response.revision = buffer.head.kv_revision().value();
     Ok(Ok(response))
 }
 

@@ -14,9 +14,9 @@ use prost::{
 use quorate_proto::command::v1::{Command, command::Op};
 
 /// The newest feature level that this program supports. The level is also the format of the state.
-/// Level 4 added shared locks, lock delays, probes and documents, 5 the SQL catalog, and 6 changes
-/// of membership.
-pub const FEATURE_LEVEL: u32 = 6;
+/// Level 4 added shared locks, lock delays, probes and documents, 5 the SQL catalog, 6 changes of
+/// membership, and 7 a revision counter for keys alone.
+pub const FEATURE_LEVEL: u32 = 7;
 
 /// The level that every node supports. Programs of this level announce none, propose whatever is
 /// forwarded to them, and skip commands that they do not know.

@@ -74,7 +74,7 @@ pub use event_page::{EventPage, Selection};
 pub use events::DATA_BYTES_MAX;
 pub use filter::{check_filters, selects};
 pub use group::{Seen, Supply};
-pub use head::Head;
+pub use head::{Head, KvHead};
 pub use history::{ChangeFilter, ChangeGatherer, ChangeList, ChangePlace, RowList};
 pub use level::{BASE_LEVEL, FEATURE_LEVEL, Need, need, raised_level};
 pub use limits::COMMAND_BYTES_MAX;

@@ -118,7 +118,7 @@ impl Command for PutBatch {
                 let sequence = batch.last_sequence + 1;
                 return Ok(Err(session_not_found(session).with("sequence", sequence)));
             }
-            buffer.end_revision();
+            buffer.end_revision(Keyspace::User);
             let revision =
                 buffer.write_row(Keyspace::User, &put.key, put.value.clone(), session)?.value();
             if batch.first_revision == 0 {

@@ -9,11 +9,11 @@ use crate::{
     budget::Budget,
     effect::{ChangeKind, Keyspace},
     head::Head,
-    keyspace::{self, ChangeId, Current},
+    keyspace::{self, ChangeId, ChangeRow, Current},
     limits::check_range,
     outcome::Decision,
     store::{Reader, StoreError},
-    tables::Fields,
+    tables::{Fields, Key, Table},
 };
 use quorate_proto::{
     command::v1::{Reason, Refusal},
@@ -41,25 +41,28 @@ pub fn validate_range(request: &RangeRequest) -> Result<(), Refusal> {
 }
 
 /// Checks that a revision can be read.
-pub(crate) fn check_revision(head: &Head, revision: Revision) -> Result<(), Refusal> {
-    if revision > head.revision {
-        let message =
-            format!("revision {revision} does not exist yet: the newest is {}", head.revision);
-        return Err(refusal(Reason::FutureRevision, message).with("revision", head.revision));
+pub(crate) fn check_revision(
+    head: &Head,
+    keyspace: Keyspace,
+    revision: Revision,
+) -> Result<(), Refusal> {
+    let newest = head.revision_of(keyspace);
+    if revision > newest {
+        let message = format!("revision {revision} does not exist yet: the newest is {newest}");
+        return Err(refusal(Reason::FutureRevision, message).with("revision", newest));
     }
-    if revision < head.compact_revision {
-        return Err(compacted(head, revision));
+    if revision < head.compact_revision_of(keyspace) {
+        return Err(compacted(head, keyspace, revision));
     }
     Ok(())
 }
 
 /// The refusal for a revision whose history was compacted.
-pub(crate) fn compacted(head: &Head, revision: Revision) -> Refusal {
-    let message = format!(
-        "revision {revision} was compacted: history is kept after revision {}",
-        head.compact_revision
-    );
-    refusal(Reason::Compacted, message).with("compact_revision", head.compact_revision)
+pub(crate) fn compacted(head: &Head, keyspace: Keyspace, revision: Revision) -> Refusal {
+    let compact = head.compact_revision_of(keyspace);
+    let message =
+        format!("revision {revision} was compacted: history is kept after revision {compact}");
+    refusal(Reason::Compacted, message).with("compact_revision", compact)
 }
 
 /// `kv.v1.KvService/Range`. Reads at most one key after the page. If the budget is exceeded, the
@@ -71,34 +74,116 @@ pub(crate) fn range(
     budget: &mut Budget,
 ) -> Decision<RangeResponse> {
     let revision = Revision::new(request.revision);
-    let at = if revision.is_zero() { head.revision } else { revision };
-    if let Err(refusal) = check_revision(head, at) {
+    let newest = head.kv_revision();
+    let at = if revision.is_zero() { newest } else { revision };
+    if let Err(refusal) = check_revision(head, Keyspace::User, at) {
         return Ok(Err(refusal));
     }
     let range = KeyRange::from_wire(&request.key, &request.range_end);
     let mut page = Page::new(request, budget);
     if range.is_empty() {
-    } else if request.range_end.is_empty() && at == head.revision {
+    } else if request.range_end.is_empty() && at == newest {
         if let Some(current) = keyspace::current(reader, Keyspace::User, &request.key)? {
             let _ = page.add(reader, &Found::Newest(request.key.clone(), current))?;
         }
-    } else if at == head.revision {
+    } else if at == newest {
         for row in keyspace::currents(reader, Keyspace::User, &range) {
             let (key, current) = row?;
             if page.add(reader, &Found::Newest(key, current))?.is_break() {
                 break;
             }
         }
+    } else if head.kv.is_some_and(|kv| at >= kv.split) {
+        add_keys_at(reader, &range, at, &mut page)?;
     } else {
         let rows = keyspace::version_range(Keyspace::User, &range);
         add_versions_at(reader, &rows, at, &mut page)?;
     }
     let Page { kvs, count, next_key, .. } = page;
-    let (more, revision) = (!next_key.is_empty(), head.revision.value());
+    let (more, revision) = (!next_key.is_empty(), newest.value());
     Ok(Ok(RangeResponse { kvs, count, more, revision, next_key }))
 }
 
 /// Adds the version of each key that was current at a revision, until the page is full.
+///
+/// A key that existed then either exists now or has the waypoint of its deletion.
+fn add_keys_at(
+    reader: &dyn Reader,
+    range: &KeyRange,
+    at: Revision,
+    page: &mut Page<'_>,
+) -> Result<(), StoreError> {
+    let end = range.end.as_ref().map(|end| keyspace::waypoints(end).bytes());
+    let end = end.or_else(|| Key::of(Table::Waypoint).prefix().end);
+    let first_marked = |from: Key| {
+        let row = reader.scan(&from, end.as_deref()).next();
+        row.map(|row| Fields::of_key(&row?.0).name()).transpose()
+    };
+    let mut currents = keyspace::currents(reader, Keyspace::User, range);
+    let mut existing = currents.next().transpose()?;
+    let mut marked = first_marked(keyspace::waypoints(&range.start))?;
+    while let Some(key) = existing.iter().map(|(key, _)| key).chain(&marked).min().cloned() {
+        let current = existing.take_if(|(of, _)| *of == key).map(|(_, current)| current);
+        let is_marked = marked.as_ref() == Some(&key);
+        let found = match current {
+            Some(current) if current.id.revision <= at => Some(Found::Newest(key.clone(), current)),
+            _ => {
+                let waypoint = if is_marked { waypoint_after(reader, &key, at)? } else { None };
+                let newest = current.filter(|row| row.create_revision <= at.value());
+                let from = waypoint.or_else(|| newest.map(|row| row.id)).unwrap_or_default();
+                walk_back(reader, from, at, page.budget)?.map(|id| Found::Past(key.clone(), id))
+            }
+        };
+        let continues = match found {
+            Some(found) => page.add(reader, &found)?.is_continue(),
+            None => page.budget.spend(1, 0),
+        };
+        if !continues {
+            break;
+        }
+        if current.is_some() {
+            existing = currents.next().transpose()?;
+        }
+        if is_marked {
+            marked = first_marked(keyspace::waypoints(&key).u64(u64::MAX).u8(0))?;
+        }
+    }
+    Ok(())
+}
+
+/// The version to which the first waypoint of a key after a revision points.
+fn waypoint_after(
+    reader: &dyn Reader,
+    key: &[u8],
+    at: Revision,
+) -> Result<Option<ChangeId>, StoreError> {
+    let start = keyspace::waypoints(key).u64(at.next().value());
+    let row = reader.scan(&start, keyspace::waypoints(key).prefix().end.as_deref()).next();
+    row.map(|row| ChangeId::decode(&mut Fields::of_value(&row?.1))).transpose()
+}
+
+/// Follows a key's versions back to the one at a revision. `None` if the key was created later, or
+/// if the budget is exceeded.
+fn walk_back(
+    reader: &dyn Reader,
+    mut id: ChangeId,
+    at: Revision,
+    budget: &mut Budget,
+) -> Result<Option<ChangeId>, StoreError> {
+    while id.revision > at {
+        let row = ChangeRow::load(reader, id)?;
+        if row.replaced.revision >= id.revision {
+            return Err(StoreError(format!("revision {} replaces a later one", id.revision)));
+        }
+        if !budget.spend(1, row.bytes()) {
+            return Ok(None);
+        }
+        id = row.replaced;
+    }
+    Ok((!id.revision.is_zero()).then_some(id))
+}
+
+/// Like [`add_keys_at`] for a revision from before feature level 7, when each version got a pointer.
 fn add_versions_at(
     reader: &dyn Reader,
     rows: &KeyRange,
@@ -110,7 +195,7 @@ fn add_versions_at(
         let (row_key, version) = row?;
         let (key, revision) = split_version_key(&row_key)?;
         if let Some((key, (ChangeKind::Put, id))) = last.take_if(|(of, _)| *of != key)
-            && page.add(reader, &Found::Past(key, id))?.is_break()
+            && page.add(reader, &Found::of_pointer(&key, id)?)?.is_break()
         {
             return Ok(());
         }
@@ -122,7 +207,7 @@ fn add_versions_at(
         }
     }
     if let Some((key, (ChangeKind::Put, id))) = last {
-        let _ = page.add(reader, &Found::Past(key, id))?;
+        let _ = page.add(reader, &Found::of_pointer(&key, id)?)?;
     }
     Ok(())
 }
@@ -139,20 +224,21 @@ pub(crate) fn split_version_key(row_key: &Bytes) -> Result<(Bytes, Revision), St
 enum Found {
     /// The key, and what is known of its newest version.
     Newest(Bytes, Current),
-    /// The row's part of a version's key, and the position of the version.
+    /// The key, and the position of the version.
     Past(Bytes, ChangeId),
 }
 
 impl Found {
-    fn key(&self) -> Result<Bytes, StoreError> {
-        match self {
-            Self::Newest(key, _) => Ok(key.clone()),
-            Self::Past(row, _) => {
-                let mut fields = Fields::of_key(row);
-                fields.u8()?;
-                fields.name()
-            }
-        }
+    /// From the row's part of a version's key.
+    fn of_pointer(row: &[u8], id: ChangeId) -> Result<Self, StoreError> {
+        let mut fields = Fields::of_key(row);
+        fields.u8()?;
+        Ok(Self::Past(fields.name()?, id))
+    }
+
+    fn key(&self) -> Bytes {
+        let (Self::Newest(key, _) | Self::Past(key, _)) = self;
+        key.clone()
     }
 
     /// Reads the version; the newest one needs no lookup if its value is not requested.
@@ -210,7 +296,7 @@ impl<'a> Page<'a> {
             self.kvs.len() == self.limit
         };
         if full {
-            self.next_key = found.key()?;
+            self.next_key = found.key();
             return Ok(ControlFlow::Break(()));
         }
         if !self.count_only {

@@ -53,7 +53,9 @@ pub fn restore(store: &dyn Store, restored_from: &str) -> Result<Head, StoreErro
     roster::disown(&mut buffer)?;
     cluster::disown(&mut buffer, restored_from)?;
     buffer.head.membership = Membership::default();
-    buffer.head.compact_revision = buffer.head.revision;
+    for &keyspace in buffer.head.histories() {
+        buffer.head.compact(keyspace, buffer.head.revision_of(keyspace));
+    }
     buffer.counters.restored = true;
     let Finished { batch, applied, .. } = buffer.finish();
     store.commit(batch)?;
@@ -90,8 +92,11 @@ fn carry_over(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
 pub(crate) fn leap(buffer: &mut WriteBuffer<'_>) {
     let clock = buffer.now.as_millis().saturating_mul(1_000);
     let beyond = |last: u64| if clock > last { clock } else { last + LEAP_WITHOUT_CLOCK };
-    buffer.head.revision = Revision::new(beyond(buffer.head.revision.value()));
-    buffer.head.compact_revision = buffer.head.revision;
+    for &keyspace in buffer.head.histories() {
+        let revision = Revision::new(beyond(buffer.head.revision_of(keyspace).value()));
+        buffer.head.set_revision(keyspace, revision);
+        buffer.head.compact(keyspace, revision);
+    }
     buffer.counters.id_base = beyond(buffer.entry_number()) - buffer.index.value();
     buffer.counters.restored = false;
     buffer.applied.leapt = true;

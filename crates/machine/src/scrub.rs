@@ -1,7 +1,8 @@
 //! The full hash of the state in blocks of bounded size, for the scrub (decision 27).
 //!
 //! The blocks begin with the history of changes and wrap around at the end of the store, so that the
-//! first difference is the oldest revision that differs. Damaged rows are hashed like any others.
+//! first difference is the oldest revision of a counter that differs. Damaged rows are hashed like
+//! any others.
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
@@ -33,7 +34,7 @@ impl View {
         let end = (start < FIRST).then_some(FIRST);
         let next = Bytes::from_static(if end.is_some() { &[] } else { &[0] });
         let mut block = ScrubStepResponse { next, ..Default::default() };
-        let revision = self.head().map_or(0, |head| head.revision.value());
+        let revision = self.head().map_or(0, |head| head.kv_revision().value());
         let mut hash = Xxh3::new();
         for row in self.reader().scan(start, end) {
             let (key, value) = row?;
@@ -60,18 +61,18 @@ impl View {
     }
 }
 
-fn describe(key: &[u8], value: &Bytes, row: &mut ScrubbedRow) -> Result<(), StoreError> {
+fn describe(key: &Bytes, value: &Bytes, row: &mut ScrubbedRow) -> Result<(), StoreError> {
     let is = |table| key.first() == Some(&(table as u8));
     let mut fields = Fields::of_key(key);
-    if is(Table::Change) {
+    if is(Table::Change) || is(Table::KvChange) {
         row.revision = fields.u64()?;
-        let change = ChangeRow::decode(key, value)?;
+        let change = ChangeRow::decode((key.clone(), value.clone()))?;
         if change.keyspace == Keyspace::User {
-            row.key = change.kv.key;
+            row.key = change.kv()?.key;
         }
     } else if is(Table::Event) {
         row.position = fields.u64()?;
-    } else if is(Table::Version) && fields.u8()? == Keyspace::User.byte() {
+    } else if is(Table::Waypoint) || is(Table::Version) && fields.u8()? == Keyspace::User.byte() {
         (row.key, row.revision) = (fields.name()?, fields.u64()?);
     } else if is(Table::Current) && fields.u8()? == Keyspace::User.byte() {
         row.key = Bytes::copy_from_slice(fields.rest());
@@ -84,8 +85,9 @@ fn describe(key: &[u8], value: &Bytes, row: &mut ScrubbedRow) -> Result<(), Stor
 #[must_use]
 pub fn skip_newer_rows(start: Bytes, began: &Head, now: &Head) -> Bytes {
     let changes = (Table::Change, began.revision.value(), now.revision.value());
+    let keys = (Table::KvChange, began.kv_revision().value(), now.kv_revision().value());
     let events = (Table::Event, began.position.value(), now.position.value());
-    for (table, old, new) in [changes, events] {
+    for (table, old, new) in [changes, keys, events] {
         let after = |number: u64| Key::of(table).u64(number.saturating_add(1)).bytes();
         if (after(old)..after(new)).contains(&start) {
             return after(new);

@@ -110,7 +110,7 @@ impl Command for OpenSessionRequest {
         done(OpenSessionResponse {
             session_id: session.value(),
             ttl: Some(duration::to_wire(ttl)),
-            revision: buffer.head.revision.value(),
+            revision: buffer.head.kv_revision().value(),
         })
     }
 
@@ -288,8 +288,10 @@ impl View {
             range.start = page_start(range.start, &key(SessionId::new(last)));
         }
         let size = page_size(request.page_size);
-        let mut response =
-            ListResponse { revision: self.head()?.revision.value(), ..ListResponse::default() };
+        let mut response = ListResponse {
+            revision: self.head()?.kv_revision().value(),
+            ..ListResponse::default()
+        };
         let mut counted = 0;
         for row in self.reader().scan(&range.start, range.end.as_deref()) {
             let (key, value) = row?;
@@ -334,7 +336,7 @@ impl View {
             instances: self.names_below(bound(session, Keyspace::Instances), instance)?,
             keys: self.names_below(bound(session, Keyspace::User), Ok)?,
             waits: self.names_below(waits(session), text)?,
-            revision: self.head()?.revision.value(),
+            revision: self.head()?.kv_revision().value(),
         }))
     }
 

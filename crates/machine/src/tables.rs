@@ -22,11 +22,16 @@ pub(crate) enum Table {
     /// of it.
     Current = INDEX_TABLE,
     /// `keyspace, name(key), revision` -> the position of a version, and whether it is a deletion.
+    /// Feature level 7 adds no rows.
     Version = 0x11,
     /// `revision, sub` -> `keyspace, kind`, the version before, and the row after it, a `KeyValue`.
     Change = 0x12,
     /// `session, keyspace, key` of rows that are bound to a session.
     Bound = 0x13,
+    /// Like [`Table::Change`], for the changes of users' keys from feature level 7 on.
+    KvChange = 0x14,
+    /// `name(key), revision` of a few of those changes -> the version that the change replaced.
+    Waypoint = 0x15,
     /// Sessions (`session.rs`).
     Session = 0x20,
     /// Other rows of sessions (`session.rs`).
@@ -114,12 +119,6 @@ impl Key {
     /// Adds a byte.
     pub(crate) fn u8(mut self, value: u8) -> Self {
         self.0.push(value);
-        self
-    }
-
-    /// Adds a number of 4 bytes.
-    pub(crate) fn u32(mut self, value: u32) -> Self {
-        self.0.extend_from_slice(&value.to_be_bytes());
         self
     }
 

@@ -1,7 +1,7 @@
 //! Timers in log time. Each entry first handles those that are due at its time, then executes its
 //! command (`apply.rs`). The log's time is the only clock (rule 30).
 
-use crate::{group, labels, write_buffer::WriteBuffer};
+use crate::{compaction, group, labels, write_buffer::WriteBuffer};
 use quorate_types::Duration;
 
 /// The end of a wait for a lock; the key is the queue position.
@@ -30,7 +30,7 @@ const WORK_INTERVAL: Duration = Duration::from_millis(10);
 /// comes.
 pub(crate) fn keep_working(buffer: &mut WriteBuffer<'_>) {
     let left = buffer.counters.ended_sessions > 0
-        || buffer.counters.swept_revision < buffer.head.compact_revision.value()
+        || compaction::is_behind(buffer)
         || labels::is_behind(buffer)
         || group::is_behind(buffer);
     if left && buffer.counters.work_due_ms == 0 {

@@ -136,7 +136,7 @@ fn txn(buffer: &mut WriteBuffer<'_>, request: &TxnRequest) -> Decision<TxnRespon
             Err(refusal) => return Ok(Err(refusal)),
         }
     }
-    Ok(Ok(TxnResponse { succeeded, responses, revision: buffer.head.revision.value() }))
+    Ok(Ok(TxnResponse { succeeded, responses, revision: buffer.head.kv_revision().value() }))
 }
 
 /// Whether a transaction changes nothing, whatever the result of its comparisons.

@@ -13,7 +13,7 @@ use xxhash_rust::xxh3::Xxh3;
 use crate::{
     budget::Budget,
     config::Limits,
-    effect::{Change, ChangeKind},
+    effect::{Change, ChangeKind, Keyspace},
     head::{self, Head},
     history::{self, ChangeFilter, ChangeList, ChangePlace, RowList},
     keyspace::{self, ChangeId},
@@ -127,31 +127,64 @@ impl View {
     /// # Errors
     /// If the store cannot be read.
     pub fn replaced(&self, change: &Change) -> Result<Option<KeyValue>, StoreError> {
-        keyspace::version(self.reader.as_ref(), change.keyspace, &change.kv.key, change.replaced)
+        keyspace::replaced(self.reader.as_ref(), change)
     }
 
     /// `cluster.v1.ClusterService/StateHash`; `node_id` is left 0. Reads the whole state.
     ///
     /// The hash covers every version that compaction keeps at the revision, whether or not the
-    /// sweep has deleted the others. The full hash covers every row.
+    /// sweep has deleted the others; from feature level 7 on, only those of users' keys. The full
+    /// hash covers every row.
     ///
     /// # Errors
     /// If the store cannot be read. The inner error is the refusal of a revision that was compacted
     /// or is not applied yet.
     pub fn state_hash(&self, revision: Revision) -> Decision<StateHashResponse> {
         let head = self.head()?;
-        let revision = if revision.is_zero() { head.revision } else { revision };
-        if let Err(refusal) = read::check_revision(&head, revision) {
+        let revision = if revision.is_zero() { head.kv_revision() } else { revision };
+        if let Err(refusal) = read::check_revision(&head, Keyspace::User, revision) {
             return Ok(Err(refusal));
         }
+        let compact = head.compact_revision_of(Keyspace::User);
+        let hash = match head.kv {
+            Some(_) => self.hash_keys(revision, compact)?,
+            None => self.hash_versions(revision, compact)?,
+        };
         Ok(Ok(StateHashResponse {
             node_id: 0,
             revision: revision.value(),
-            compact_revision: head.compact_revision.value(),
-            hash: self.hash_versions(revision, head.compact_revision)?,
+            compact_revision: compact.value(),
+            hash,
+            keys_only: head.kv.is_some(),
             applied_index: head.index.value(),
             full_hash: self.hash_rows()?,
         }))
+    }
+
+    /// Hashes the keys at the compact revision, and the changes after it.
+    fn hash_keys(&self, upto: Revision, compact: Revision) -> Result<String, StoreError> {
+        let mut hash = Xxh3::new();
+        let (reader, head) = (self.reader.as_ref(), self.head()?);
+        let all = Bytes::from_static(&[0]);
+        let mut request = RangeRequest {
+            key: all.clone(),
+            range_end: all,
+            revision: compact.value(),
+            ..Default::default()
+        };
+        while !compact.is_zero() && !request.key.is_empty() {
+            let page = read::range(reader, &head, &request, &mut Budget::new(Limits::NONE))?;
+            let page = page.map_err(|refusal| StoreError(refusal.message))?;
+            page.kvs.iter().for_each(|kv| update(&mut hash, &[], &kv.encode_to_vec()));
+            request.key = page.next_key;
+        }
+        for row in keyspace::changes(reader, &head, Keyspace::User, (compact.next(), 0), upto) {
+            let row = row?;
+            if row.keyspace == Keyspace::User {
+                update(&mut hash, &[row.kind.byte()], &row.kv()?.encode_to_vec());
+            }
+        }
+        Ok(hex(&hash))
     }
 
     fn hash_versions(&self, upto: Revision, compact: Revision) -> Result<String, StoreError> {

@@ -17,7 +17,7 @@ use crate::{
     budget::{Allowance, Budget},
     config::MachineConfig,
     effect::{Applied, Keyspace},
-    head::{self, Counters, Head},
+    head::{self, Counters, Head, KvHead},
     request_id::Requests,
     store::{Batch, Reader, Rows, StoreError},
     tables::{Fields, Key, Table},
@@ -86,13 +86,12 @@ struct Unit {
     timers_from: Option<LogTime>,
     revision: Revision,
     compact_revision: Revision,
+    kv: Option<KvHead>,
     position: Position,
     counters: Counters,
     effects: [usize; 5],
-    /// The rows that changed in the newest revision; none before the first change.
-    touched: Touched,
-    /// The number of the next change within the revision.
-    sub: u32,
+    /// The rows that changed in the newest revision of each counter; none before the first change.
+    touched: [Touched; 2],
 }
 
 /// The rows that changed in one revision. Usually there is only one, which needs no tree.
@@ -107,9 +106,8 @@ impl Touched {
         self.first.is_none()
     }
 
-    fn clear(&mut self) {
-        self.first = None;
-        self.more.clear();
+    fn count(&self) -> u32 {
+        u32::from(self.first.is_some()) + self.more.len() as u32
     }
 
     fn insert(&mut self, keyspace: Keyspace, key: Bytes) {
@@ -196,11 +194,11 @@ impl<'a> WriteBuffer<'a> {
             requests: core::mem::take(&mut self.unit.requests),
             revision: self.head.revision,
             compact_revision: self.head.compact_revision,
+            kv: self.head.kv,
             position: self.head.position,
             counters: self.counters,
             effects: self.effects(),
-            touched: Touched::default(),
-            sub: 0,
+            touched: Default::default(),
         };
     }
 
@@ -217,6 +215,7 @@ impl<'a> WriteBuffer<'a> {
         }
         self.head.revision = self.unit.revision;
         self.head.compact_revision = self.unit.compact_revision;
+        self.head.kv = self.unit.kv;
         self.head.position = self.unit.position;
         self.counters = self.unit.counters;
         let [outcomes, parked, changes, events, sessions] = self.unit.effects;
@@ -225,7 +224,7 @@ impl<'a> WriteBuffer<'a> {
         self.applied.changes.truncate(changes);
         self.applied.events.truncate(events);
         self.applied.sessions.truncate(sessions);
-        self.end_revision();
+        self.unit.touched = Default::default();
         self.timers_from = self.unit.timers_from;
         self.requests.oldest = None;
     }
@@ -353,22 +352,23 @@ impl WriteBuffer<'_> {
     }
 }
 
-/// Revisions. All changes of a unit share one, which the first change takes, unless the unit ends
-/// it earlier ([`WriteBuffer::end_revision`]). Only a row that changes twice takes another
-/// revision. So (row, revision) identifies one version, and a lock that changes hands twice in one
-/// entry gets two tokens.
+/// Revisions. All changes of a unit share one of each counter, which the first change takes, unless
+/// the unit ends it earlier ([`WriteBuffer::end_revision`]). Only a row that changes twice takes
+/// another revision. So (row, revision) identifies one version, and a lock that changes hands twice
+/// in one entry gets two tokens.
 impl WriteBuffer<'_> {
-    /// The revision of the unit's changes, or the one that its first change would take.
-    pub(crate) fn next_revision(&self) -> Revision {
-        if self.unit.touched.is_empty() { self.head.revision.next() } else { self.head.revision }
+    /// The revision of the unit's changes in a part, or the one that its first change would take.
+    pub(crate) fn next_revision(&self, keyspace: Keyspace) -> Revision {
+        let newest = self.head.revision_of(keyspace);
+        if self.unit.touched[self.counter(keyspace)].is_empty() { newest.next() } else { newest }
     }
 
     /// The revision that a change of this row would take now.
     pub(crate) fn revision_for(&self, keyspace: Keyspace, key: &[u8]) -> Revision {
-        if self.unit.touched.contains(keyspace, key) {
-            self.head.revision.next()
+        if self.unit.touched[self.counter(keyspace)].contains(keyspace, key) {
+            self.head.revision_of(keyspace).next()
         } else {
-            self.next_revision()
+            self.next_revision(keyspace)
         }
     }
 
@@ -376,19 +376,23 @@ impl WriteBuffer<'_> {
     /// the revision.
     pub(crate) fn take_revision(&mut self, keyspace: Keyspace, key: &Bytes) -> (Revision, u32) {
         let revision = self.revision_for(keyspace, key);
-        if revision > self.head.revision {
-            self.head.revision = revision;
-            self.end_revision();
+        if revision > self.head.revision_of(keyspace) {
+            self.head.set_revision(keyspace, revision);
+            self.end_revision(keyspace);
         }
-        self.unit.touched.insert(keyspace, key.clone());
-        self.unit.sub += 1;
-        (revision, self.unit.sub - 1)
+        let touched = &mut self.unit.touched[self.counter(keyspace)];
+        let sub = touched.count();
+        touched.insert(keyspace, key.clone());
+        (revision, sub)
     }
 
-    /// Makes the unit's next change take a new revision.
-    pub(crate) fn end_revision(&mut self) {
-        self.unit.touched.clear();
-        self.unit.sub = 0;
+    /// Makes the unit's next change in a part take a new revision.
+    pub(crate) fn end_revision(&mut self, keyspace: Keyspace) {
+        self.unit.touched[self.counter(keyspace)] = Touched::default();
+    }
+
+    fn counter(&self, keyspace: Keyspace) -> usize {
+        usize::from(self.head.own(keyspace).is_some())
     }
 }
 

@@ -37,6 +37,8 @@ pub fn complete(
         let batch = Published {
             revision_before: before.revision,
             revision: head.revision,
+            kv_revision_before: before.kv_revision(),
+            kv_revision: head.kv_revision(),
             position_before: before.position,
             position: head.position,
             changes: applied.changes,
@@ -89,7 +91,7 @@ fn notice_own(outcome: &Outcome, callers: &mut impl Callers) {
 /// The feed's position for a state that was not reached through the feed.
 pub fn feed_head(head: &Head) -> FeedHead {
     let Head { index, revision, position, .. } = *head;
-    FeedHead { index, revision, position, installs: 0 }
+    FeedHead { index, revision, kv_revision: head.kv_revision(), position, installs: 0 }
 }
 
 /// The cluster and members in the state.

@@ -310,7 +310,7 @@ mod tests {
         let all =
             DeleteRangeRequest { key: "0".into(), range_end: "\0".into(), ..Default::default() };
         apply(&mut machine, Op::DeleteRange(all));
-        let revision = machine.head().revision.value();
+        let revision = machine.head().kv_revision().value();
         apply(&mut machine, Op::Compact(CompactRequest { revision, ..Default::default() }));
         let mut entries = 0;
         while machine.next_timer().is_some() {

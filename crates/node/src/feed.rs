@@ -10,7 +10,7 @@ use std::{
 
 use tokio::sync::watch;
 
-use quorate_machine::Change;
+use quorate_machine::{Change, Keyspace};
 use quorate_proto::{event::v1::RecordedEvent, kv::v1::KeyValue};
 use quorate_types::{LogIndex, Position, Revision};
 
@@ -22,21 +22,35 @@ const BYTES_MAX: usize = 8 << 20;
 /// The changes of one applied batch.
 #[derive(Debug, Default)]
 pub struct Published {
-    /// The revision before the batch: its changes are those after it.
+    /// The coordination revision before the batch: its changes are those after it.
     pub revision_before: Revision,
-    /// The revision after the batch.
+    /// The coordination revision after the batch.
     pub revision: Revision,
+    /// The revision of keys before the batch.
+    pub kv_revision_before: Revision,
+    /// The revision of keys after the batch.
+    pub kv_revision: Revision,
     /// The position before the batch.
     pub position_before: Position,
     /// The position after the batch.
     pub position: Position,
-    /// The changes, in revision order.
+    /// The changes; those of one part of the keyspace are in revision order.
     pub changes: Vec<Change>,
     /// The events, in position order.
     pub events: Vec<RecordedEvent>,
 }
 
 impl Published {
+    /// The revision of a part of the keyspace after the batch.
+    #[must_use]
+    pub fn revision_of(&self, keyspace: Keyspace) -> Revision {
+        if keyspace == Keyspace::User { self.kv_revision } else { self.revision }
+    }
+
+    fn revision_before_of(&self, keyspace: Keyspace) -> Revision {
+        if keyspace == Keyspace::User { self.kv_revision_before } else { self.revision_before }
+    }
+
     fn bytes(&self) -> usize {
         let row = |kv: &KeyValue| 128 + kv.key.len() + kv.value.len();
         let changes = self.changes.iter().map(|change| row(&change.kv));
@@ -57,13 +71,23 @@ impl Published {
 pub struct FeedHead {
     /// The applied index.
     pub index: LogIndex,
-    /// The newest revision.
+    /// The newest coordination revision.
     pub revision: Revision,
+    /// The newest revision of keys.
+    pub kv_revision: Revision,
     /// The last position.
     pub position: Position,
     /// Grows when a snapshot replaces the state: watchers then have to catch up from the state
     /// again.
     pub installs: u64,
+}
+
+impl FeedHead {
+    /// The newest revision of a part of the keyspace.
+    #[must_use]
+    pub fn revision_of(&self, keyspace: Keyspace) -> Revision {
+        if keyspace == Keyspace::User { self.kv_revision } else { self.revision }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -102,14 +126,19 @@ impl Feed {
     /// them. Empty if there is nothing new; `None` if the ring has moved on and the reader must
     /// catch up from the state. The first batch may begin before `revision`.
     #[must_use]
-    pub fn after_revision(&self, revision: Revision, max: usize) -> Option<Vec<Arc<Published>>> {
-        if self.head().revision <= revision {
+    pub fn after_revision(
+        &self,
+        keyspace: Keyspace,
+        revision: Revision,
+        max: usize,
+    ) -> Option<Vec<Arc<Published>>> {
+        if self.head().revision_of(keyspace) <= revision {
             return Some(Vec::new());
         }
         self.after(
             max,
-            |batch| batch.revision_before <= revision,
-            |batch| batch.revision > revision,
+            |batch| batch.revision_before_of(keyspace) <= revision,
+            |batch| batch.revision_of(keyspace) > revision,
         )
     }
 
@@ -142,7 +171,7 @@ impl Feed {
 
     /// Adds a batch and notifies the readers.
     pub fn publish(&self, index: LogIndex, batch: Published) {
-        let (revision, position) = (batch.revision, batch.position);
+        let Published { revision, kv_revision, position, .. } = batch;
         if !batch.changes.is_empty() || !batch.events.is_empty() {
             let mut ring = self.ring.write().unwrap_or_else(PoisonError::into_inner);
             ring.bytes += batch.bytes();
@@ -155,7 +184,7 @@ impl Feed {
             }
         }
         self.head.send_modify(|head| {
-            *head = FeedHead { index, revision, position, installs: head.installs };
+            *head = FeedHead { index, revision, kv_revision, position, installs: head.installs };
         });
     }
 

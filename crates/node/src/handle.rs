@@ -254,7 +254,7 @@ impl Handle {
         let open = |counter: &AtomicUsize| counter.load(Ordering::Relaxed);
         metrics.set_calls(open(&self.shared.open_calls), open(&self.shared.waiters));
         let head = self.shared.feed.head();
-        metrics.measure_readers(head.revision, head.position);
+        metrics.measure_readers(head.kv_revision, head.revision, head.position);
         metrics.measure_overload();
         metrics.set_feature_levels(status.feature_level, status.supported_feature_level);
     }

@@ -95,7 +95,7 @@ impl Handle {
         let _running = self.shared.scrub.running.lock().await;
         self.read_barrier(Some(Instant::now() + PATIENCE)).await?;
         let began = self.view().head().map_err(|error| interrupted(&error.0))?;
-        let report = ScrubResponse { revision: began.revision.value(), ..Default::default() };
+        let report = ScrubResponse { revision: began.kv_revision().value(), ..Default::default() };
         let mut members = began.membership.members();
         members.retain(|&member| !self.directory().is_removed(member));
         let mut scrub = Scrub { node: self, peers, members, witnesses: BTreeSet::new(), report };

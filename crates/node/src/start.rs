@@ -164,6 +164,7 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
     let feed = Feed::new(FeedHead {
         index: head.index,
         revision: head.revision,
+        kv_revision: head.kv_revision(),
         position: head.position,
         installs: 0,
     });

@@ -240,7 +240,7 @@ impl Metrics {
         inner.sql.register(&mut inner.registry);
         let metrics = Self { inner: Arc::new(inner) };
         metrics.set_role(RoleKind::Follower);
-        metrics.measure_readers(Revision::ZERO, Position::ZERO);
+        metrics.measure_readers(Revision::ZERO, Revision::ZERO, Position::ZERO);
         metrics
     }
 

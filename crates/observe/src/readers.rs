@@ -16,16 +16,19 @@ use std::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ReaderKind {
     /// Revisions of keys: watches.
+    Keys,
+    /// Coordination revisions: watches of locks, instances and documents.
     Changes,
     /// Positions of events: subscriptions.
     Events,
 }
 
 impl ReaderKind {
-    pub(crate) const ALL: [Self; 2] = [Self::Changes, Self::Events];
+    pub(crate) const ALL: [Self; 3] = [Self::Keys, Self::Changes, Self::Events];
 
     pub(crate) const fn name(self) -> &'static str {
         match self {
+            Self::Keys => "keys",
             Self::Changes => "changes",
             Self::Events => "events",
         }

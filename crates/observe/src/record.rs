@@ -153,10 +153,11 @@ impl Metrics {
         self.inner.readers.open(kind, place)
     }
 
-    /// Compares the positions of open streams with the newest revision and the last event.
-    pub fn measure_readers(&self, revision: Revision, position: Position) {
+    /// Compares the positions of open streams with the newest revisions and the last event.
+    pub fn measure_readers(&self, kv_revision: Revision, revision: Revision, position: Position) {
         for kind in ReaderKind::ALL {
             let head = match kind {
+                ReaderKind::Keys => kv_revision.value(),
                 ReaderKind::Changes => revision.value(),
                 ReaderKind::Events => position.value(),
             };

@@ -32,9 +32,13 @@ pub struct NodeStatus {
     /// The highest log index that it has applied.
     #[prost(uint64, tag = "10")]
     pub applied_index: u64,
-    /// The revision of its state.
+    /// The revision of its keys.
     #[prost(uint64, tag = "11")]
     pub revision: u64,
+    /// The revision of its locks, instances, documents and members. Below feature level 7 it equals
+    /// `revision`, or is 0 if the program is older than that level.
+    #[prost(uint64, tag = "130")]
+    pub coordination_revision: u64,
     /// The position of its last event.
     #[prost(uint64, tag = "12")]
     pub position: u64,
@@ -417,7 +421,7 @@ impl ::prost::Name for SetPriorityResponse {
 /// Requests a hash of the state.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StateHashRequest {
-    /// The revision to hash at; 0 for the node's newest.
+    /// The revision of keys to hash at; 0 for the node's newest.
     #[prost(uint64, tag = "1")]
     pub revision: u64,
 }
@@ -431,8 +435,8 @@ impl ::prost::Name for StateHashRequest {
         "/quorate.cluster.v1.StateHashRequest".into()
     }
 }
-/// The response to a StateHashRequest. On two nodes, `hash` must be equal if `revision` and
-/// `compact_revision` are equal, and `full_hash` must be equal if `applied_index` is equal.
+/// The response to a StateHashRequest. On two nodes, `hash` must be equal if `revision`,
+/// `compact_revision` and `keys_only` are equal, and `full_hash` if `applied_index` is equal.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StateHashResponse {
     /// The node that answered.
@@ -453,6 +457,9 @@ pub struct StateHashResponse {
     /// The hash of the whole state at `applied_index`, including events and internal data.
     #[prost(string, tag = "6")]
     pub full_hash: ::prost::alloc::string::String,
+    /// Set from feature level 7 on. Below it, `hash` also covers locks, instances, documents and members.
+    #[prost(bool, tag = "7")]
+    pub keys_only: bool,
 }
 impl ::prost::Name for StateHashResponse {
     const NAME: &'static str = "StateHashResponse";
@@ -480,7 +487,7 @@ impl ::prost::Name for ScrubRequest {
 /// The response to a ScrubRequest.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ScrubResponse {
-    /// The revision at which the scrub began.
+    /// The revision of keys at which the scrub began.
     #[prost(uint64, tag = "1")]
     pub revision: u64,
     /// The number of rows that were compared.
@@ -694,7 +701,7 @@ pub struct SnapshotHeader {
     /// When that entry was proposed.
     #[prost(message, optional, tag = "4")]
     pub time: ::core::option::Option<::prost_types::Timestamp>,
-    /// The newest revision.
+    /// The newest revision of keys.
     #[prost(uint64, tag = "5")]
     pub revision: u64,
     /// The position of the last event.
@@ -998,7 +1005,8 @@ impl Role {
 pub enum Alarm {
     /// Never used.
     Unspecified = 0,
-    /// The node's disk is nearly full: the cluster rejects requests that need space.
+    /// The node's disk is nearly full, or its index of keys is full: requests that need that space are
+    /// rejected.
     NoSpace = 1,
     /// The node is the leader, and log time is more than 5 s ahead of the clocks of a quorum: it runs
     /// at half speed until the clocks have caught up, or until RepairTime.

@@ -1045,7 +1045,7 @@ pub enum Reason {
     PutStreamGap = 25,
     /// These events of the stream were deleted: OUT_OF_RANGE.
     Trimmed = 26,
-    /// A node's disk is nearly full: RESOURCE_EXHAUSTED.
+    /// A node's disk is nearly full, or its index of keys is full: RESOURCE_EXHAUSTED.
     NoSpace = 27,
     /// The grant of an earlier attempt has ended since: FAILED_PRECONDITION.
     GrantEnded = 28,

@@ -26,7 +26,7 @@ pub struct Document {
     /// When it was published.
     #[prost(message, optional, tag = "8")]
     pub publish_time: ::core::option::Option<::prost_types::Timestamp>,
-    /// The revision of the cluster that published it.
+    /// The coordination revision that published it.
     #[prost(uint64, tag = "9")]
     pub revision: u64,
     /// The revision that set the schema; 0 if there is no schema.

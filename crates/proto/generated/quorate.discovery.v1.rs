@@ -454,7 +454,7 @@ pub struct ResolveResponse {
     /// The instances, ordered by id.
     #[prost(message, repeated, tag = "1")]
     pub instances: ::prost::alloc::vec::Vec<Instance>,
-    /// The store's revision at the time of the read.
+    /// The coordination revision at the time of the read.
     #[prost(uint64, tag = "2")]
     pub revision: u64,
     /// Requests the next page; empty on the last one.
@@ -628,7 +628,7 @@ pub struct ListServicesResponse {
     /// The services, ordered by name.
     #[prost(message, repeated, tag = "1")]
     pub services: ::prost::alloc::vec::Vec<Service>,
-    /// The store's revision at the time of the read.
+    /// The coordination revision at the time of the read.
     #[prost(uint64, tag = "2")]
     pub revision: u64,
 }

@@ -199,7 +199,7 @@ impl ::prost::Name for ResignRequest {
 /// The response to a ResignRequest.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ResignResponse {
-    /// The store's revision after the change.
+    /// The coordination revision after the change.
     #[prost(uint64, tag = "1")]
     pub revision: u64,
 }
@@ -239,7 +239,7 @@ pub struct LeaderResponse {
     /// Absent if there is no leader.
     #[prost(message, optional, tag = "1")]
     pub leader: ::core::option::Option<Leader>,
-    /// The store's revision at the time of the read.
+    /// The coordination revision at the time of the read.
     #[prost(uint64, tag = "2")]
     pub revision: u64,
 }

@@ -676,6 +676,10 @@ pub struct CompactRequest {
     /// Makes retries safe; as in PutRequest.
     #[prost(string, tag = "2")]
     pub request_id: ::prost::alloc::string::String,
+    /// Compacts the history of locks, instances, documents and members instead, to free disk space.
+    /// `revision` is then a coordination revision, or 0 for the newest. Needs feature level 7.
+    #[prost(bool, tag = "3")]
+    pub coordination: bool,
 }
 impl ::prost::Name for CompactRequest {
     const NAME: &'static str = "CompactRequest";
@@ -690,7 +694,7 @@ impl ::prost::Name for CompactRequest {
 /// The response to a CompactRequest.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CompactResponse {
-    /// The store's revision.
+    /// The newest revision of the history that was compacted.
     #[prost(uint64, tag = "1")]
     pub revision: u64,
 }
@@ -715,8 +719,9 @@ pub mod kv_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Reads and writes keys. Every change gets the next revision of the whole cluster; a request that
-    /// changes nothing gets none.
+    /// Reads and writes keys. Every change gets the next revision; a request that changes nothing gets
+    /// none. An empty store has revision 1. From feature level 7 on, only keys use this counter: locks,
+    /// elections, instances, documents and members have another one, the coordination revision.
     #[derive(Debug, Clone)]
     pub struct KvServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -955,7 +960,7 @@ pub mod kv_service_client {
                 .insert(GrpcMethod::new("quorate.kv.v1.KvService", "Watch"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Discards history up to a revision. The newest version of each existing key is kept.
+        /// Discards the history of keys up to a revision. The newest version of each existing key is kept.
         /// OUT_OF_RANGE if the revision is already compacted or does not exist yet.
         pub async fn compact(
             &mut self,
@@ -1058,15 +1063,16 @@ pub mod kv_service_server {
             &self,
             request: tonic::Request<super::WatchRequest>,
         ) -> std::result::Result<tonic::Response<Self::WatchStream>, tonic::Status>;
-        /// Discards history up to a revision. The newest version of each existing key is kept.
+        /// Discards the history of keys up to a revision. The newest version of each existing key is kept.
         /// OUT_OF_RANGE if the revision is already compacted or does not exist yet.
         async fn compact(
             &self,
             request: tonic::Request<super::CompactRequest>,
         ) -> std::result::Result<tonic::Response<super::CompactResponse>, tonic::Status>;
     }
-    /// Reads and writes keys. Every change gets the next revision of the whole cluster; a request that
-    /// changes nothing gets none.
+    /// Reads and writes keys. Every change gets the next revision; a request that changes nothing gets
+    /// none. An empty store has revision 1. From feature level 7 on, only keys use this counter: locks,
+    /// elections, instances, documents and members have another one, the coordination revision.
     #[derive(Debug)]
     pub struct KvServiceServer<T> {
         inner: Arc<T>,

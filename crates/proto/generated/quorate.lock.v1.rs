@@ -54,7 +54,7 @@ pub struct AcquireResponse {
     /// The lock's name.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// The fencing token: the revision of the grant.
+    /// The fencing token: the coordination revision of the grant. Keys have revisions of their own.
     #[prost(uint64, tag = "2")]
     pub fencing_token: u64,
     /// The session that holds the lock.
@@ -65,7 +65,7 @@ pub struct AcquireResponse {
     /// last renewal.
     #[prost(message, optional, tag = "4")]
     pub ttl: ::core::option::Option<::prost_types::Duration>,
-    /// The store's revision at the grant.
+    /// The coordination revision at the grant.
     #[prost(uint64, tag = "5")]
     pub revision: u64,
 }
@@ -148,7 +148,7 @@ impl ::prost::Name for ReleaseRequest {
 /// The response to a ReleaseRequest.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReleaseResponse {
-    /// The store's revision after the release.
+    /// The coordination revision after the release.
     #[prost(uint64, tag = "1")]
     pub revision: u64,
 }
@@ -200,7 +200,7 @@ pub struct BreakResponse {
     /// The tokens of the broken grants.
     #[prost(uint64, repeated, tag = "1")]
     pub fencing_tokens: ::prost::alloc::vec::Vec<u64>,
-    /// The store's revision after the change.
+    /// The coordination revision after the change.
     #[prost(uint64, tag = "2")]
     pub revision: u64,
     /// The longest lock delay that has begun; absent if none has.
@@ -377,7 +377,7 @@ pub struct DescribeResponse {
     /// The lock.
     #[prost(message, optional, tag = "1")]
     pub lock: ::core::option::Option<Lock>,
-    /// The store's revision at the time of the read.
+    /// The coordination revision at the time of the read.
     #[prost(uint64, tag = "2")]
     pub revision: u64,
 }
@@ -426,7 +426,7 @@ pub struct ListResponse {
     /// The token for the next page; empty on the last page.
     #[prost(string, tag = "2")]
     pub next_page_token: ::prost::alloc::string::String,
-    /// The store's revision at the time of the read.
+    /// The coordination revision at the time of the read.
     #[prost(uint64, tag = "3")]
     pub revision: u64,
 }

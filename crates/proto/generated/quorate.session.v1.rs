@@ -31,7 +31,7 @@ pub struct OpenSessionResponse {
     /// The effective TTL, counted from when the request was sent.
     #[prost(message, optional, tag = "2")]
     pub ttl: ::core::option::Option<::prost_types::Duration>,
-    /// The store's revision.
+    /// The revision of keys.
     #[prost(uint64, tag = "3")]
     pub revision: u64,
 }
@@ -110,7 +110,7 @@ impl ::prost::Name for CloseSessionRequest {
 /// The response to a CloseSessionRequest.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CloseSessionResponse {
-    /// The store's revision after the session was closed.
+    /// The revision of keys after the session was closed.
     #[prost(uint64, tag = "1")]
     pub revision: u64,
 }
@@ -248,7 +248,7 @@ pub struct ListResponse {
     /// The token for the next page; empty on the last page.
     #[prost(string, tag = "2")]
     pub next_page_token: ::prost::alloc::string::String,
-    /// The store's revision at the time of the read.
+    /// The revision of keys at the time of the read.
     #[prost(uint64, tag = "3")]
     pub revision: u64,
 }
@@ -320,7 +320,7 @@ pub struct DescribeResponse {
     /// The names of the locks that it waits for.
     #[prost(string, repeated, tag = "5")]
     pub waits: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The store's revision at the time of the read.
+    /// The revision of keys at the time of the read.
     #[prost(uint64, tag = "6")]
     pub revision: u64,
 }

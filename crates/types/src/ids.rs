@@ -76,7 +76,8 @@ counter! {
     GroupId, "g"
 }
 counter! {
-    /// A revision of the keyspace; each entry that changes the keyspace creates at least one.
+    /// The number of a change. Keys have one counter; locks, instances, documents and members share
+    /// another, the coordination revision. Revisions of different counters are not comparable.
     Revision, "r"
 }
 counter! {

@@ -102,6 +102,12 @@ pub enum Planted {
     WatchSkipsRevision,
     /// An ended session releases only as much as one entry may.
     SessionHalfEnded,
+    /// A change of a lock also takes a revision of keys.
+    LockTakesKvRevision,
+    /// A compaction of keys also compacts the history of locks.
+    KvCompactionTakesLocks,
+    /// No waypoint leads to the versions of a deleted key.
+    WaypointNotWritten,
     /// The work of a command is not counted.
     BudgetNotCounted,
     /// The voters are those of the current command line, whatever the log contains.

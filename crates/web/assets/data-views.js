@@ -88,7 +88,7 @@ const locks = {
       const holders = holder ? [owner(holder), aside(grantCount > 1 && `and ${grantCount - 1} more`)] : badge('lock delay', 'warn');
       return named(name, holders, holder?.fencingToken, waiterCount);
     });
-    return { rows, next: nextPageToken, note: `At revision ${revision}` };
+    return { rows, next: nextPageToken, note: `At coordination revision ${revision}` };
   },
   detail: {
     title: 'Holders and queue of',

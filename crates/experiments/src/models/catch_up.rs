@@ -94,7 +94,7 @@ impl CatchUp {
         let deletes = number.is_multiple_of(self.delete_every);
         let request = format!("{} {key}", if deletes { "delete" } else { "put" });
         leader.call(scene.now, write(&key, (!deletes).then(|| "new".into())));
-        let revision = leader.machine.head().revision.value();
+        let revision = leader.machine.head().kv_revision().value();
         leader.call(scene.now, Op::Compact(CompactRequest { revision, ..Default::default() }));
         scene.message(CLIENT, LEADER, "request", &request);
         scene.done("the client", &request, &format!("revision {revision}"));

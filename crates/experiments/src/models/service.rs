@@ -106,7 +106,7 @@ pub(super) fn keys(machine: &Machine) -> BTreeMap<String, String> {
 
 /// The first digits of the hash of the whole state.
 pub(super) fn hash(machine: &Machine) -> String {
-    match view(machine).state_hash(machine.head().revision) {
+    match view(machine).state_hash(machine.head().kv_revision()) {
         Ok(Ok(found)) => found.full_hash.chars().take(8).collect(),
         _ => "unreadable".into(),
     }

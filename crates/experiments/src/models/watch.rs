@@ -115,7 +115,7 @@ impl Watch {
         scene.message(WRITER, QUORATE, "request", &next.line);
         let op = scene.begin("the writer", &next.line);
         let answer = service.call(scene.now, write(&next.key, next.value.clone()));
-        let newest = service.machine.head().revision.value();
+        let newest = service.machine.head().kv_revision().value();
         match answer {
             Answer::Refusal(refusal) => scene.end(op, Ended::Failed, &refusal.message),
             _ => scene.end(op, Ended::Ok, &format!("revision {newest}")),
@@ -147,10 +147,10 @@ impl Watch {
                 scene.end(op, Ended::Failed, &refusal.message);
                 scene.message(QUORATE, CACHE, "request_answer", "COMPACTED");
                 let reaction = if self.reload {
-                    *cache = Cache { keys: keys(machine), revision: machine.head().revision };
+                    *cache = Cache { keys: keys(machine), revision: machine.head().kv_revision() };
                     "replaces its copy with all current keys"
                 } else {
-                    cache.revision = machine.head().compact_revision;
+                    cache.revision = machine.head().compact_revision_of(Keyspace::User);
                     "keeps its copy and skips to the oldest revision"
                 };
                 scene.step(format!(

@@ -114,7 +114,7 @@ pub(super) fn grant(
     let mode = claim.mode();
     if mode != Mode::Exclusive {
         // Holders that one entry admits together need different tokens.
-        buffer.end_revision();
+        buffer.end_revision(Keyspace::Locks);
     }
     let fencing_token = buffer.revision_for(Keyspace::Locks, name.as_bytes()).value();
     let Waiter { session_id, own_session, owner, caller, delay_ms, value, .. } = claim;

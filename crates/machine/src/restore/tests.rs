@@ -236,8 +236,8 @@ fn every_node_restores_the_same_rows_and_history_is_swept() {
         new.apply(put("k", &turn.to_string()));
     }
     let newest = old.machine.head().revision;
-    let range = keyspace::change_range(Revision::new(1), newest);
-    let left = new.store.scan(&range.start, range.end.as_deref()).count();
+    let (head, first) = (new.machine.head(), (Revision::new(1), 0));
+    let left = keyspace::changes(&*new.store, head, crate::Keyspace::Locks, first, newest).count();
     let of_old = |row: &Row| Current::decode(&row.1).unwrap().id.revision <= newest;
     let range = Key::of(Table::Current).prefix();
     let rows = new.store.scan(&range.start, range.end.as_deref()).map(Result::unwrap);

@@ -86,7 +86,7 @@ fn a_unit_shares_a_revision_and_a_key_that_changes_twice_takes_another() {
     );
     let keyspace = Keyspace::Locks;
     buffer.begin();
-    assert_eq!(buffer.next_revision(), Revision::new(1));
+    assert_eq!(buffer.next_revision(keyspace), Revision::new(1));
     buffer.write_row(keyspace, b"a", "1".into(), SessionId::ZERO).unwrap();
     buffer.write_row(keyspace, b"b", "1".into(), SessionId::ZERO).unwrap();
     assert_eq!(buffer.head.revision, Revision::new(1));
@@ -100,7 +100,7 @@ fn a_unit_shares_a_revision_and_a_key_that_changes_twice_takes_another() {
     );
     assert_eq!(buffer.row(keyspace, b"a").unwrap().unwrap().create_revision, 3);
     buffer.begin();
-    assert_eq!(buffer.next_revision(), Revision::new(4));
+    assert_eq!(buffer.next_revision(keyspace), Revision::new(4));
     buffer.write_row(keyspace, b"a", "3".into(), SessionId::ZERO).unwrap();
     buffer.rollback();
     assert_eq!(buffer.head.revision, Revision::new(3));

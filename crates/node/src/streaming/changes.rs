@@ -99,6 +99,10 @@ impl<N: Local> Source for Changes<N> {
 
     const KIND: ReaderKind = ReaderKind::Changes;
 
+    fn kind(&self) -> ReaderKind {
+        if self.filter.keyspace == Keyspace::User { ReaderKind::Keys } else { Self::KIND }
+    }
+
     fn number(place: ChangePlace) -> u64 {
         place.revision.value()
     }
@@ -124,7 +128,11 @@ impl<N: Local> Source for Changes<N> {
     }
 
     fn live(&self, after: ChangePlace) -> Option<Piece<Self>> {
-        let batches = self.node.feed().after_revision(after.revision, LIVE_BATCHES_MAX)?;
+        let batches = self.node.feed().after_revision(
+            self.filter.keyspace,
+            after.revision,
+            LIVE_BATCHES_MAX,
+        )?;
         let view = self.filter.with_prev.then(|| self.node.view());
         // If the state cannot be read, the reader continues in history, which reports the error.
         let replaced = |change: &Change| match &view {
@@ -135,7 +143,7 @@ impl<N: Local> Source for Changes<N> {
     }
 
     fn is_behind(&self, place: ChangePlace, head: &FeedHead) -> bool {
-        place.revision < head.revision
+        place.revision < head.revision_of(self.filter.keyspace)
     }
 }
 
@@ -175,7 +183,7 @@ pub fn gather(
                 return Some(gatherer.cut(revision, sub));
             }
         }
-        through = through.max(batch.revision);
+        through = through.max(batch.revision_of(filter.keyspace));
     }
     Some(gatherer.finish(after, through))
 }
@@ -202,8 +210,8 @@ mod tests {
         };
         let batch = |before, revision, changes| {
             Arc::new(Published {
-                revision_before: Revision::new(before),
-                revision: Revision::new(revision),
+                kv_revision_before: Revision::new(before),
+                kv_revision: Revision::new(revision),
                 changes,
                 ..Default::default()
             })

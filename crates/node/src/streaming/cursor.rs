@@ -92,7 +92,7 @@ impl<S: Source + Send + Sync + 'static> Cursor<S> {
     /// Includes the reader's position in the node's metrics.
     #[must_use]
     pub fn measured(mut self, metrics: &Metrics) -> Self {
-        self.reader = Some(metrics.reader(S::KIND, S::number(self.core.place())));
+        self.reader = Some(metrics.reader(self.core.source().kind(), S::number(self.core.place())));
         self
     }
 

@@ -46,7 +46,7 @@ pub fn follow_rows<R: Send + 'static>(
                 }));
             }
         }
-        let live_end = FeedHead { revision: since, ..FeedHead::default() };
+        let live_end = FeedHead { revision: since, kv_revision: since, ..FeedHead::default() };
         let cursor = changes.catching_up(since).confirmed(live_end);
         deliver(&queue, cursor, respond, &metrics).await
     })

@@ -43,6 +43,11 @@ pub trait Source: Clone {
     /// The unit of positions, for metrics of how far readers are behind.
     const KIND: ReaderKind;
 
+    /// The same for this source, if sources of one type differ.
+    fn kind(&self) -> ReaderKind {
+        Self::KIND
+    }
+
     /// A position as a number in that unit.
     fn number(place: Self::Place) -> u64;
 

@@ -60,7 +60,9 @@ pub(crate) async fn probe_share(node: Handle, instance_id: String, targets: Prob
 
 /// Catches up from the feed, or from the state if the feed does not reach back far enough.
 async fn follow(node: &Handle, shares: &mut Shares) -> Result<(), BoxError> {
-    let Some(batches) = node.feed().after_revision(shares.revision, usize::MAX) else {
+    let Some(batches) =
+        node.feed().after_revision(Keyspace::Instances, shares.revision, usize::MAX)
+    else {
         let view = node.view();
         *shares = quorate_host::blocking(move || Shares::read(&view)).await??;
         return Ok(());

@@ -88,7 +88,7 @@ fn header(view: &View) -> Result<SnapshotHeader, Status> {
         applied_index: head.index.value(),
         term: head.term.value(),
         time: Some(head.time_of_day().to_timestamp()),
-        revision: head.revision.value(),
+        revision: head.kv_revision().value(),
         position: head.position.value(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
     })

@@ -14,7 +14,7 @@ use crate::services::{
     reads::Reads,
 };
 use quorate_machine as machine;
-use quorate_machine::{Decision, View, store::StoreError};
+use quorate_machine::{Decision, Keyspace, View, store::StoreError};
 use quorate_node::{Directory, Handle, from_store_error, streaming::Terms};
 use quorate_observe as observe;
 use quorate_observe::Subject;
@@ -196,9 +196,9 @@ pub(crate) fn answer<T>(read: Decision<T>) -> Result<T, Status> {
     read.map_err(|error| from_store_error(&error))?.map_err(from_refusal)
 }
 
-/// The newest revision of a view.
-pub(crate) fn revision(view: &View) -> Result<Revision, Status> {
-    Ok(view.head().map_err(|error| from_store_error(&error))?.revision)
+/// The newest revision of a part of the keyspace.
+pub(crate) fn revision(view: &View, keyspace: Keyspace) -> Result<Revision, Status> {
+    Ok(view.head().map_err(|error| from_store_error(&error))?.revision_of(keyspace))
 }
 
 /// The status for an invalid request.

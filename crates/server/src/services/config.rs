@@ -198,7 +198,7 @@ impl ConfigService for Configs {
         } else {
             KeyRange::single(name.as_bytes())
         };
-        let revision = revision(&self.0.view(false, &call).await?)?;
+        let revision = revision(&self.0.view(false, &call).await?, Keyspace::Configs)?;
         let changes = Changes::new(self.0.node.clone(), Keyspace::Configs, range);
         Ok(Response::new(follow_rows(self.0.terms(call), changes, revision, watch_response)))
     }

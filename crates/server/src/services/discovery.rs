@@ -137,7 +137,7 @@ impl DiscoveryService for Discovery {
         } else {
             KeyRange::prefix(format!("{service}{SEPARATOR}").as_bytes())
         };
-        let revision = revision(&self.0.view(false, &call).await?)?;
+        let revision = revision(&self.0.view(false, &call).await?, Keyspace::Instances)?;
         let changes = Changes::new(self.0.node.clone(), Keyspace::Instances, range);
         Ok(Response::new(follow_rows(self.0.terms(call), changes, revision, watch_response)))
     }

@@ -108,7 +108,7 @@ impl KvService for Kv {
         let changes =
             Changes::new(self.0.node.clone(), Keyspace::User, range).with_prev(request.prev_kv);
         let (cursor, opening) = if request.start_revision == 0 {
-            let revision = revision(&self.0.view(false, &call).await?)?;
+            let revision = revision(&self.0.view(false, &call).await?, Keyspace::User)?;
             (changes.caught_up(revision), vec![registered(revision)])
         } else {
             let after = Revision::new(request.start_revision).previous();

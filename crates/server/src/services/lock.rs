@@ -128,7 +128,7 @@ impl LockService for Locks {
         } else {
             machine::lock_rows(&request.name)
         };
-        let revision = revision(&self.0.view(false, &call).await?)?;
+        let revision = revision(&self.0.view(false, &call).await?, Keyspace::Locks)?;
         let changes = Changes::new(self.0.node.clone(), Keyspace::Locks, range);
         Ok(Response::new(follow_rows(self.0.terms(call), changes, revision, watch_response)))
     }

@@ -14,6 +14,7 @@ mod members;
 mod probes;
 pub(crate) mod queries;
 mod raft;
+mod revisions;
 mod state;
 
 pub(crate) use documents::check_documents;
@@ -23,6 +24,7 @@ pub(crate) use groups::ACK_TIMEOUT_MS;
 pub(crate) use log_time::Speeds;
 pub(crate) use probes::Probed;
 pub(crate) use raft::Grown;
+pub(crate) use revisions::check_revisions;
 
 use core::fmt;
 use std::collections::BTreeMap;

@@ -143,7 +143,9 @@ pub(super) fn op(call: &Call, request_id: &str) -> Option<Op> {
                 ..AppendRequest::default()
             })
         }
-        Call::Compact { revision } => Op::Compact(CompactRequest { revision, request_id }),
+        Call::Compact { revision } => {
+            Op::Compact(CompactRequest { revision, request_id, coordination: false })
+        }
         Call::Bind { session, keys } => {
             let put = |key: String| {
                 let put =

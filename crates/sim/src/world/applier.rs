@@ -112,6 +112,8 @@ impl World {
         let view = View::new(process.store.snapshot());
         self.checks.changed(entries, &applied, &view)?;
         crate::invariants::check_documents(&applied, &view)?;
+        let retained = self.plan.settings.retained_revisions;
+        crate::invariants::check_revisions(&before, &applied, &view, retained)?;
         self.checks.members_changed(&applied, &view)?;
         let members = applied.members_changed || head.membership != before.membership;
         self.checks.appended_once(&applied)?;

@@ -217,7 +217,7 @@ impl World {
             let process = node.process.as_ref()?;
             let view = View::new(process.store.snapshot());
             let head = view.head().expect("memory is readable");
-            let hash = view.state_hash(head.revision).expect("memory is readable");
+            let hash = view.state_hash(head.kv_revision()).expect("memory is readable");
             Some((process.store.hash(), hash.expect("the head is never compacted")))
         });
         let first = hashes.next();

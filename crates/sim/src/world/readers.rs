@@ -268,7 +268,7 @@ impl World {
         let head = heads.max_by_key(|head| head.index).unwrap_or_default();
         self.readers.readers.iter().all(|reader| match &reader.what {
             What::Watch(Watch { cursor: Some(cursor), .. }) => {
-                cursor.place().revision >= head.revision
+                cursor.place().revision >= head.kv_revision
             }
             What::Subscription { cursor: Some(cursor), .. } => {
                 cursor.place().position >= head.position || head.position == Position::ZERO

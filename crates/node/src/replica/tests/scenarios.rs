@@ -280,7 +280,9 @@ impl Player {
         let head = world.story.machine().head().clone();
         world.story.tell(format!(
             "{wanted:?} leads {:?}, {:?} is committed, revision {}",
-            head.term, head.index, head.revision
+            head.term,
+            head.index,
+            head.kv_revision()
         ));
         *self = Self { world, ..Self::new() };
     }

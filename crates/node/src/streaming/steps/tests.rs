@@ -44,6 +44,8 @@ impl World {
         let batch = Published {
             revision_before: before.revision,
             revision: applied.head.revision,
+            kv_revision_before: before.kv_revision(),
+            kv_revision: applied.head.kv_revision(),
             position_before: before.position,
             position: applied.head.position,
             changes: applied.changes,
@@ -173,7 +175,7 @@ fn nobody_is_told_to_have_caught_up_before_what_a_quorum_confirmed() {
     assert_eq!(poll(&mut core), Some((1, false)));
     assert_eq!(poll(&mut core), None);
     assert!(core.wants_confirmation());
-    let ahead = FeedHead { revision: Revision::new(4), ..world.head() };
+    let ahead = FeedHead { kv_revision: Revision::new(4), ..world.head() };
     core.confirm(ahead);
     assert!(!core.wants_confirmation());
     assert_eq!(poll(&mut core), None, "this node lacks what was committed");

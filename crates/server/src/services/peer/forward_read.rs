@@ -234,7 +234,7 @@ impl OwnState {
             Some(changes) => drop(changes.next().await?),
             None => {
                 let view = self.node.view();
-                let revision = crate::services::call::revision(&view)?;
+                let revision = crate::services::call::revision(&view, Keyspace::Instances)?;
                 let range = KeyRange::prefix(format!("{NODE_SERVICE}\0").as_bytes());
                 let changes = Changes::new(self.node.clone(), Keyspace::Instances, range);
                 let head = self.node.feed().subscribe();

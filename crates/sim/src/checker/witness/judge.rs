@@ -23,6 +23,33 @@ pub(super) struct Floor {
     op: Option<usize>,
 }
 
+/// The revision counters. What holds for each of them also holds if they are one, as they are below
+/// feature level 7.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Counter {
+    Keys,
+    Coordination,
+}
+
+impl Counter {
+    /// The counter of the revision in the response to a call.
+    pub(super) const fn of(call: &Call) -> Self {
+        match call {
+            Call::Get { .. }
+            | Call::Put { .. }
+            | Call::Delete { .. }
+            | Call::Cas { .. }
+            | Call::Txn { .. }
+            | Call::Compact { .. }
+            | Call::Bind { .. }
+            | Call::Clear { .. }
+            | Call::OpenSession { .. }
+            | Call::CloseSession { .. } => Self::Keys,
+            _ => Self::Coordination,
+        }
+    }
+}
+
 /// The kind of operation that made a revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Maker {
@@ -38,10 +65,12 @@ enum Maker {
 pub(super) struct Judge<'a> {
     pub(super) history: &'a History,
     pub(super) ops: Vec<Op<'a>>,
-    /// The known revision at each call.
+    /// The known revision at each call, of the call's own counter.
     pub(super) floors: Vec<Floor>,
+    /// The known coordination revision at each call.
+    pub(super) coordination_floors: Vec<u64>,
     pub(super) counts: Counts,
-    makers: BTreeMap<u64, Maker>,
+    makers: BTreeMap<(Counter, u64), Maker>,
     findings: Vec<Finding>,
     placed: BTreeSet<usize>,
     /// Watches and subscriptions, with the number of their lines.
@@ -52,12 +81,13 @@ pub(super) struct Judge<'a> {
 
 impl<'a> Judge<'a> {
     pub(super) fn new(history: &'a History, ops: Vec<Op<'a>>) -> Self {
-        let floors = floors(history, &ops);
+        let (floors, coordination_floors) = floors(history, &ops);
         let counts = Counts::of(&ops);
         Self {
             history,
             ops,
             floors,
+            coordination_floors,
             counts,
             makers: BTreeMap::new(),
             findings: Vec::new(),
@@ -122,7 +152,9 @@ impl<'a> Judge<'a> {
 
     fn note_maker(&mut self, revision: u64, maker: Maker) {
         use Maker::{Entry, Grant, Release};
-        let Some(before) = self.makers.insert(revision, maker) else { return };
+        let (Entry(op) | Release(op) | Grant(op)) = maker;
+        let counter = Counter::of(self.ops[op].call);
+        let Some(before) = self.makers.insert((counter, revision), maker) else { return };
         let (mut one, mut two) = match (before, maker) {
             (Grant(_), Grant(_)) => return,
             (Release(_), Grant(_)) | (Grant(_), Release(_)) => return,
@@ -297,8 +329,8 @@ pub(super) fn stamp(op: &Op<'_>) -> Option<Stamp> {
     revision.map(|revision| Stamp { revision, writes })
 }
 
-/// The largest known revision at each call.
-fn floors(history: &History, ops: &[Op<'_>]) -> Vec<Floor> {
+/// The largest known revisions at each call: of its own counter, and the coordination revision.
+fn floors(history: &History, ops: &[Op<'_>]) -> (Vec<Floor>, Vec<u64>) {
     let mut returns: Vec<(usize, usize)> = ops
         .iter()
         .enumerate()
@@ -308,10 +340,11 @@ fn floors(history: &History, ops: &[Op<'_>]) -> Vec<Floor> {
     returns.sort_unstable();
     let (mut returns, mut calls) = (returns.into_iter().peekable(), ops.iter().peekable());
     let mut floors = Vec::with_capacity(ops.len());
-    let mut floor = Floor::default();
+    let mut floor = [Floor::default(); 2];
     for (at, line) in history.lines.iter().enumerate() {
-        if calls.next_if(|op| op.called == at).is_some() {
-            floors.push(floor);
+        if let Some(op) = calls.next_if(|op| op.called == at) {
+            let coordination = floor[Counter::Coordination as usize].revision;
+            floors.push((floor[Counter::of(op.call) as usize], coordination));
         }
         let known = match line {
             Line::Return { .. } => returns
@@ -322,11 +355,11 @@ fn floors(history: &History, ops: &[Op<'_>]) -> Vec<Floor> {
             }
             _ => None,
         };
-        if let Some((revision, op)) = known
-            && revision > floor.revision
-        {
-            floor = Floor { revision, op };
+        let Some((revision, op)) = known else { continue };
+        let floor = &mut floor[op.map_or(Counter::Keys, |op| Counter::of(ops[op].call)) as usize];
+        if revision > floor.revision {
+            *floor = Floor { revision, op };
         }
     }
-    floors
+    floors.into_iter().unzip()
 }

@@ -12,7 +12,7 @@ use crate::{
     checker::{
         ops::{End, Op},
         witness::{
-            judge::{Judge, stamp},
+            judge::{Counter, Judge, stamp},
             sessions::{Sessions, says_gone},
         },
     },
@@ -53,15 +53,35 @@ pub(super) fn judge(judge: &mut Judge<'_>, sessions: &Sessions) {
     check_growth(judge);
     count_overlaps(judge);
     let locks = collect(judge);
+    let reached = reached_at_writes(judge);
     for (name, lock) in locks {
         let mut judging = Judging { judge, sessions, name, lock };
         judging.place_described();
         judging.check_grants();
         judging.check_releases();
-        judging.check_held();
+        judging.check_held(&reached);
         judging.check_renewals();
         judging.check_lost();
     }
+}
+
+/// For each write of keys, a coordination revision that was reached before it took effect: one that
+/// it or an earlier write required as a token, or that was known at the call of one of them.
+fn reached_at_writes(judge: &Judge<'_>) -> BTreeMap<usize, u64> {
+    let keys = judge.ops.iter().enumerate().filter(|(_, op)| Counter::of(op.call) == Counter::Keys);
+    let mut writes: Vec<_> = keys
+        .filter_map(|(at, op)| Some((stamp(op).filter(|stamp| stamp.writes)?.revision, at)))
+        .collect();
+    writes.sort_unstable();
+    let (mut reached, mut revision) = (BTreeMap::new(), 0);
+    for (_, at) in writes {
+        revision = judge.coordination_floors[at].max(revision);
+        if let Call::Put { require_lock: Some((_, token)), .. } = judge.ops[at].call {
+            revision = revision.max(*token);
+        }
+        reached.insert(at, revision);
+    }
+    reached
 }
 
 /// Checks that later grants have larger tokens, and that each token is granted once.
@@ -362,7 +382,7 @@ impl<'a> Judging<'_, 'a> {
     }
 
     /// Checks that descriptions, and writes that require the lock, are correct at their revision.
-    fn check_held(&mut self) {
+    fn check_held(&mut self, reached: &BTreeMap<usize, u64>) {
         for at in self.lock.describes.clone() {
             let op = self.judge.ops[at];
             let End::Ok(Answer::Described { holder, revision: Some(revision) }) = op.end else {
@@ -400,10 +420,15 @@ impl<'a> Judging<'_, 'a> {
         for at in self.lock.required.clone() {
             let op = self.judge.ops[at];
             let Call::Put { require_lock: Some((_, token)), .. } = op.call else { continue };
-            if let Some(stamp) = stamp(&op)
+            if let Some(revision) = reached.get(&at)
                 && self.check_known(at, *token)
             {
-                self.check_holds(at, *token, stamp.revision, "lock-required");
+                self.check_holds(at, *token, *revision, "lock-required");
+                let grant = self.judge.ops[self.lock.grants[token].op];
+                if op.before(&grant) {
+                    let why = format!("token {token} was granted later, by {}", grant.describe());
+                    self.judge.find("lock-required", at, why, Vec::new());
+                }
             }
         }
     }

@@ -1,0 +1,52 @@
+//! Checks the two revision counters: each numbers only its own changes, without a gap, and keeps
+//! its own history (decision 31).
+
+use crate::invariants::Broken;
+use quorate_machine::{Applied, Head, Keyspace, View};
+use quorate_proto::kv::v1::RangeRequest;
+
+/// Checks a run of entries. Automatic compaction keeps `retained` revisions.
+pub(crate) fn check_revisions(
+    before: &Head,
+    applied: &Applied,
+    view: &View,
+    retained: u64,
+) -> Result<(), Broken> {
+    let head = &applied.head;
+    let split = head.kv.map_or(u64::MAX, |kv| kv.split.value());
+    for part in [Keyspace::User, Keyspace::Locks] {
+        let own = applied.changes.iter().filter(|change| {
+            change.kv.mod_revision <= split
+                || (change.keyspace == Keyspace::User) == (part == Keyspace::User)
+        });
+        let mut used: Vec<_> = own.map(|change| change.kv.mod_revision).collect();
+        used.dedup();
+        let (old, new) = (before.revision_of(part).value(), head.revision_of(part).value());
+        if new < old || !used.iter().copied().eq(old + 1..=new) {
+            let message = format!("the revision of {part:?} went from {old} to {new} by {used:?}");
+            return Err(Broken::new("revisions-dense", message));
+        }
+    }
+    // Simulated clients compact only keys.
+    let kept = head.revision.value() - head.compact_revision.value();
+    let is_compacted = before.kv.is_some() && head.compact_revision != before.compact_revision;
+    if is_compacted && (retained == 0 || kept < retained) {
+        let message = format!("only {kept} coordination revisions are kept");
+        return Err(Broken::new("compaction-separate", message));
+    }
+    let last = applied.changes.iter().rfind(|change| change.keyspace == Keyspace::User);
+    let Some(change) = last else { return Ok(()) };
+    let (key, revision) = (&change.kv.key, change.kv.mod_revision - 1);
+    if revision < head.compact_revision_of(Keyspace::User).value().max(1) {
+        return Ok(());
+    }
+    let read = view.range(&RangeRequest { key: key.clone(), revision, ..Default::default() });
+    let read = read.expect("memory is readable");
+    let found = read.map(|page| page.kvs.first().map_or(0, |kv| kv.mod_revision));
+    if found != Ok(change.replaced.value()) {
+        let message =
+            format!("at revision {revision}, {key:?} is of {found:?}, not {}", change.replaced);
+        return Err(Broken::new("past-is-readable", message));
+    }
+    Ok(())
+}
