@@ -142,7 +142,7 @@ impl Machine {
         }
         let Finished { batch, mut applied, counters, requests, timers_moved, timers_from } =
             buffer.finish();
-        self.store.commit(batch)?;
+        self.store.commit_changes(batch)?;
         if timers_moved {
             let timer = match timers_from {
                 Some(from) => write_buffer::first_timer(self.store.as_ref(), from)?,

@@ -332,28 +332,28 @@ fn raise_low_water(
     for key in keys {
         buffer.delete(key);
     }
-    buffer.put(low_water_key(session), mark.to_be_bytes().to_vec());
+    buffer.put_copy(low_water_key(session), &mark.to_be_bytes());
     Ok(())
 }
 
 /// The row of a request; `None` for a UUID that is not remembered.
-fn row_key(buffer: &WriteBuffer<'_>, id: RequestId) -> Option<Bytes> {
+fn row_key(buffer: &WriteBuffer<'_>, id: RequestId) -> Option<Key> {
     match id {
         RequestId::Uuid(uuid) => buffer.requests.number(uuid).map(number_key),
         RequestId::Sequence { session, sequence, .. } => Some(sequence_key(session, sequence)),
     }
 }
 
-fn number_key(number: u64) -> Bytes {
-    Key::of(Table::Request).u64(number).bytes()
+fn number_key(number: u64) -> Key {
+    Key::of(Table::Request).u64(number)
 }
 
-fn sequence_key(session: SessionId, sequence: u64) -> Bytes {
-    Key::of(Table::Sequence).u64(session.value()).u64(sequence).bytes()
+fn sequence_key(session: SessionId, sequence: u64) -> Key {
+    Key::of(Table::Sequence).u64(session.value()).u64(sequence)
 }
 
-fn low_water_key(session: SessionId) -> Bytes {
-    Key::of(Table::LowWater).u64(session.value()).bytes()
+fn low_water_key(session: SessionId) -> Key {
+    Key::of(Table::LowWater).u64(session.value())
 }
 
 #[cfg(test)]

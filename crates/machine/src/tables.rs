@@ -166,6 +166,12 @@ impl From<Key> for Bytes {
     }
 }
 
+impl AsRef<[u8]> for Key {
+    fn as_ref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
 impl core::ops::Deref for Key {
     type Target = [u8];
 

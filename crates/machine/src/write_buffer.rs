@@ -4,22 +4,24 @@
 //! atomic, whether it handles timers or a command: a rejected one is rolled back. This file never
 //! writes to the store itself.
 
-mod merge;
+mod overlay;
 
-use core::ops::Bound;
-use std::collections::{BTreeMap, BTreeSet, btree_map};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use prost::Message;
 
-use self::merge::{OverlayRange, merge};
+use self::overlay::Overlay;
 use crate::{
     budget::{Allowance, Budget},
     config::MachineConfig,
     effect::{Applied, Keyspace},
     head::{self, Counters, Head, KvHead},
     request_id::Requests,
-    store::{Batch, Reader, Rows, StoreError},
+    store::{
+        Reader, Rows, StoreError,
+        changes::{Changes, Value},
+    },
     tables::{Fields, Key, Table},
 };
 use quorate_proto::command::v1::{Origin, Outcome};
@@ -56,7 +58,7 @@ pub(crate) struct WriteBuffer<'a> {
     /// How many changes there were before the entry.
     changes_before: usize,
     store: &'a dyn Reader,
-    overlay: BTreeMap<Bytes, Option<Bytes>>,
+    overlay: Overlay,
     timers_moved: bool,
     /// No timer is due before this time. It may be too early, never too late.
     timers_from: Option<LogTime>,
@@ -66,7 +68,7 @@ pub(crate) struct WriteBuffer<'a> {
 /// The result of a run.
 pub(crate) struct Finished {
     /// The batch to commit.
-    pub(crate) batch: Batch,
+    pub(crate) batch: Changes,
     pub(crate) applied: Applied,
     pub(crate) counters: Counters,
     pub(crate) requests: Requests,
@@ -79,8 +81,6 @@ pub(crate) struct Finished {
 /// The current unit of work, with the data to undo it.
 #[derive(Debug, Default)]
 struct Unit {
-    /// For each written key, in order, the previous value in the overlay.
-    undo: Vec<(Bytes, Option<Option<Bytes>>)>,
     /// For each request that was remembered or forgotten, its previous position.
     requests: Vec<(u128, Option<u64>)>,
     timers_from: Option<LogTime>,
@@ -156,7 +156,7 @@ impl<'a> WriteBuffer<'a> {
             applied: Applied::default(),
             config,
             store,
-            overlay: BTreeMap::new(),
+            overlay: Overlay::default(),
             timers_moved: false,
             timers_from: Some(LogTime::ZERO),
         }
@@ -186,10 +186,9 @@ impl<'a> WriteBuffer<'a> {
     /// Starts a unit of work, whose changes are atomic and share a revision.
     pub(crate) fn begin(&mut self) {
         self.budget = Budget::new(self.config.limits);
-        self.unit.undo.clear();
+        self.overlay.mark();
         self.unit.requests.clear();
         self.unit = Unit {
-            undo: core::mem::take(&mut self.unit.undo),
             timers_from: self.timers_from,
             requests: core::mem::take(&mut self.unit.requests),
             revision: self.head.revision,
@@ -204,12 +203,7 @@ impl<'a> WriteBuffer<'a> {
 
     /// Undoes everything since [`WriteBuffer::begin`]. The unit stays open.
     pub(crate) fn rollback(&mut self) {
-        for (key, old) in core::mem::take(&mut self.unit.undo).into_iter().rev() {
-            match old {
-                Some(value) => self.overlay.insert(key, value),
-                None => self.overlay.remove(&key),
-            };
-        }
+        self.overlay.undo();
         for (uuid, number) in core::mem::take(&mut self.unit.requests).into_iter().rev() {
             self.requests.set(uuid, number);
         }
@@ -254,10 +248,10 @@ impl<'a> WriteBuffer<'a> {
     /// Ends the run.
     pub(crate) fn finish(mut self) -> Finished {
         let row = head::encode(&self.head, &self.counters);
-        self.overlay.insert(head::key(), Some(row));
+        self.overlay.set(&head::key(), Value::Owned(row));
         self.applied.head = self.head;
         Finished {
-            batch: Batch { rows: self.overlay.into_iter().collect() },
+            batch: self.overlay.changes,
             applied: self.applied,
             counters: self.counters,
             requests: self.requests,
@@ -271,7 +265,7 @@ impl<'a> WriteBuffer<'a> {
 impl WriteBuffer<'_> {
     /// The value of a row.
     pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        self.overlay.get(key).map_or_else(|| self.store.get(key), |value| Ok(value.clone()))
+        self.overlay.changes.get(key).map_or_else(|| self.store.get(key), Ok)
     }
 
     /// The message in a row.
@@ -280,29 +274,34 @@ impl WriteBuffer<'_> {
     }
 
     /// Writes a row.
-    pub(crate) fn put(&mut self, key: impl Into<Bytes>, value: impl Into<Bytes>) {
-        self.set(key.into(), Some(value.into()));
+    pub(crate) fn put(&mut self, key: impl AsRef<[u8]>, value: impl Into<Bytes>) {
+        self.set(key.as_ref(), Value::Owned(value.into()));
+    }
+
+    /// Writes a short row without an allocation.
+    pub(crate) fn put_copy(&mut self, key: impl AsRef<[u8]>, value: &[u8]) {
+        self.set(key.as_ref(), Value::Borrowed(value));
     }
 
     /// Writes a message into a row.
-    pub(crate) fn save<M: Message>(&mut self, key: impl Into<Bytes>, message: &M) {
-        self.set(key.into(), Some(message.encode_to_vec().into()));
+    pub(crate) fn save<M: Message>(&mut self, key: impl AsRef<[u8]>, message: &M) {
+        self.put(key, message.encode_to_vec());
     }
 
     /// Deletes a row, present or not.
-    pub(crate) fn delete(&mut self, key: impl Into<Bytes>) {
-        self.set(key.into(), None);
+    pub(crate) fn delete(&mut self, key: impl AsRef<[u8]>) {
+        self.set(key.as_ref(), Value::Deleted);
     }
 
     /// The rows from `start` (inclusive) to `end` (exclusive), ascending. Lazy: the first row
     /// costs one step.
     pub(crate) fn scan<'s>(&'s self, start: &[u8], end: Option<&[u8]>) -> Rows<'s> {
-        merge(self.overlay_range(start, end), || self.store.scan(start, end), false)
+        self.overlay.over(self.store.scan(start, end), start, end, false)
     }
 
     /// The same rows, descending.
     pub(crate) fn scan_back<'s>(&'s self, start: &[u8], end: Option<&[u8]>) -> Rows<'s> {
-        merge(self.overlay_range(start, end), || self.store.scan_back(start, end), true)
+        self.overlay.over(self.store.scan_back(start, end), start, end, true)
     }
 
     /// The rows whose keys start with `prefix`, ascending.
@@ -337,18 +336,9 @@ impl WriteBuffer<'_> {
         self.unit.requests.push((uuid, before));
     }
 
-    fn set(&mut self, key: Bytes, value: Option<Bytes>) {
-        self.weight += key.len() + value.as_ref().map_or(0, Bytes::len);
-        let old = self.overlay.insert(key.clone(), value);
-        self.unit.undo.push((key, old));
-    }
-
-    fn overlay_range(&self, start: &[u8], end: Option<&[u8]>) -> OverlayRange<'_> {
-        if end.is_some_and(|end| end <= start) {
-            return btree_map::Range::default();
-        }
-        let upper = end.map_or(Bound::Unbounded, Bound::Excluded);
-        self.overlay.range::<[u8], _>((Bound::Included(start), upper))
+    fn set(&mut self, key: &[u8], value: Value<'_>) {
+        self.weight += key.len() + value.bytes().map_or(0, <[u8]>::len);
+        self.overlay.set(key, value);
     }
 }
 
