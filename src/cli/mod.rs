@@ -28,6 +28,7 @@ mod kv;
 mod lab;
 mod lock;
 mod members;
+mod migrate;
 mod node;
 mod run;
 mod service;

@@ -1,7 +1,10 @@
 //! Rolling upgrades and feature levels. Tests with the previous release need its program in
 //! `QUORATE_PREVIOUS_PROGRAM`, which `.ci/previous` builds; without it they are skipped.
 
-use std::{env, fs};
+use std::{
+    env, fs,
+    process::{Command, Output},
+};
 
 use quorate::{
     client::{Range, Watch},
@@ -50,8 +53,18 @@ async fn lead(cluster: &Cluster, target_id: u64) {
     eventually("the transfer", moved).await;
 }
 
+fn migrate_back(cluster: &Cluster, id: u64) -> Output {
+    let mut migrate = Command::new(PROGRAM);
+    migrate.args(["migrate", "--back", "--data-dir"]).arg(cluster.data_dir(id));
+    migrate.output().expect("it runs")
+}
+
 async fn switch(cluster: &mut Cluster, id: u64, program: &str, flags: &[&str]) {
     cluster.stop(id).await;
+    if program != PROGRAM {
+        let migrated = migrate_back(cluster, id);
+        assert!(migrated.status.success(), "{migrated:?}");
+    }
     cluster.restart_as(id, program, &[&SHORT_LOG, flags].concat()).await;
     cluster.wait_until_ready().await;
 }
@@ -161,8 +174,19 @@ async fn the_previous_release_has_the_same_state_before_the_raise_and_is_refused
     // After a kill, the raise may be only in the log.
     let from = cluster.log(3).len();
     cluster.restart_as(3, &old, &[]).await;
-    let refusal = if level == BASE_LEVEL { "version 2" } else { "newer version of Quorate" };
-    logged(&cluster, 3, from, refusal).await;
+    logged(&cluster, 3, from, "version 3").await;
+    cluster.kill(3).await;
+    // The way back is refused if the raise is in the state, and else by the old program.
+    if migrate_back(&cluster, 3).status.success() {
+        cluster.restart_as(3, &old, &[]).await;
+        let refusal = if level == BASE_LEVEL { "version 2" } else { "newer version of Quorate" };
+        logged(&cluster, 3, from, refusal).await;
+    }
+    switch(&mut cluster, 3, PROGRAM, &[]).await;
+    raised(&cluster).await;
+    cluster.stop(3).await;
+    let refused = String::from_utf8(migrate_back(&cluster, 3).stderr).expect("it is text");
+    assert!(refused.contains(&format!("is at feature level {FEATURE_LEVEL}")), "{refused}");
 
     // A node that went back just before the raise reached it.
     cluster.kill(3).await;

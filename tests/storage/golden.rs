@@ -113,6 +113,7 @@ fn the_identity_writes_and_reads_version_1() {
     let identity = Identity {
         node_id: NodeId::new(3),
         raised: false,
+        migrated: false,
         incarnation: Incarnation::parse("0191d7a4-3c5e-7cc2-b1f0-6b8a5f1d2e3c").expect("a UUID"),
         cluster_id: ClusterId::parse("6f1c2b9e-8f2d-4e0a-9a56-0c4d5e6f7a8b"),
         log_begun: true,
@@ -121,6 +122,12 @@ fn the_identity_writes_and_reads_version_1() {
     let text = String::from_utf8(golden).expect("the identity is text");
     assert_eq!(identity.encode(), text);
     assert_eq!(Identity::decode(&text, "identity").expect("version 1 is known"), identity);
+    for (raised, migrated, format) in [(true, false, 2), (false, true, 3), (true, true, 3)] {
+        let identity = Identity { raised, migrated, ..identity };
+        let text = identity.encode();
+        assert!(text.contains(&format!("format = {format}\n")), "{text}");
+        assert_eq!(Identity::decode(&text, "identity").expect("it is known"), identity);
+    }
 }
 
 #[test]

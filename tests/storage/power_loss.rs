@@ -10,13 +10,13 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use quorate_machine::store::{Batch, Reader as _, Store as _, StoreError};
 use quorate_storage::{
-    files::{Fault, Files as _, MemoryFiles},
-    store::RedbStore,
+    files::{Fault, MemoryFiles},
+    store::{Engine, EngineOptions},
 };
 use quorate_types::Rng;
 
 const HEAD: &[u8] = b"head";
-const FILE: &str = "rows.redb";
+const FILE: &str = "rows";
 
 /// The rows that batch number `number` writes: small ones, large ones, deletions, and its number.
 fn batch(number: u64) -> Batch {
@@ -45,11 +45,11 @@ fn state(batches: u64) -> BTreeMap<Bytes, Bytes> {
     rows
 }
 
-fn open(files: &MemoryFiles) -> Result<RedbStore, StoreError> {
-    RedbStore::open_on(files.open(FILE).expect("it was made"), FILE)
+fn open(files: &MemoryFiles) -> Result<Engine, StoreError> {
+    Engine::open(files, FILE, EngineOptions::tiny())
 }
 
-fn head(store: &RedbStore) -> u64 {
+fn head(store: &Engine) -> u64 {
     let head = store.get(HEAD).expect("reads");
     head.map_or(0, |head| u64::from_be_bytes(head.as_ref().try_into().expect("a number")))
 }
@@ -66,8 +66,6 @@ enum Crash {
 /// Runs a store through some crashes; counts how far behind the persist under way each opened.
 fn run(seed: u64, outcomes: &mut BTreeMap<(Crash, &'static str), u64>) {
     let files = MemoryFiles::new();
-    drop(files.create(FILE, 0).expect("the disk is well"));
-    files.sync_dir().expect("the disk is well");
     let mut store = open(&files).expect("an empty store opens");
     let mut rng = Rng::new(seed);
     let (mut last, mut persisted) = (0, 0);

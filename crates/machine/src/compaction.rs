@@ -111,7 +111,7 @@ fn sweep(buffer: &mut WriteBuffer<'_>, keyspace: Keyspace) -> Result<(), StoreEr
     let Swept { revision, changes } = swept(buffer, keyspace);
     let from = (Revision::new(revision).next(), changes);
     let mut swept = Swept { revision: through.value(), changes: 0 };
-    let (mut dead, mut bytes) = (Vec::with_capacity(steps), 0);
+    let (mut dead, mut pointers, mut bytes) = (Vec::with_capacity(steps), Vec::new(), 0);
     for (step, row) in (1..).zip(keyspace::changes(buffer, head, keyspace, from, through)) {
         let row = row?;
         let ChangeId { revision, sub, .. } = row.id;
@@ -122,11 +122,11 @@ fn sweep(buffer: &mut WriteBuffer<'_>, keyspace: Keyspace) -> Result<(), StoreEr
             for id in replaced.into_iter().chain(deletion) {
                 dead.push(id.key());
                 if head.kv.is_none_or(|kv| id.revision <= kv.split) {
-                    dead.push(keyspace::version_key(row.keyspace, &row.kv()?.key, id.revision));
+                    pointers.push(keyspace::version_key(row.keyspace, &row.kv()?.key, id.revision));
                 }
             }
             if row.has_waypoint {
-                dead.push(keyspace::waypoints(&row.kv()?.key).u64(revision.value()).bytes());
+                pointers.push(keyspace::waypoints(&row.kv()?.key).u64(revision.value()).bytes());
             }
         }
         bytes += row.bytes();
@@ -135,7 +135,7 @@ fn sweep(buffer: &mut WriteBuffer<'_>, keyspace: Keyspace) -> Result<(), StoreEr
             break;
         }
     }
-    for key in dead {
+    for key in dead.iter().map(|key| &key[..]).chain(pointers.iter().map(|key| &key[..])) {
         buffer.delete(key);
     }
     if of_keys {

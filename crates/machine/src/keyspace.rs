@@ -12,7 +12,7 @@ use prost::Message as _;
 use crate::{
     effect::{Change, ChangeKind, Keyspace},
     head::Head,
-    store::{Reader, Row, StoreError},
+    store::{Reader, StoreError},
     tables::{Fields, Key, Table},
     write_buffer::{WriteBuffer, decode},
 };
@@ -81,11 +81,11 @@ pub(crate) struct ChangeId {
 
 impl ChangeId {
     /// The key of the change.
-    pub(crate) fn key(self) -> Bytes {
+    pub(crate) fn key(self) -> [u8; 13] {
         let table = if self.in_kv_table { Table::KvChange } else { Table::Change };
         let mut key = [table as u8; 13];
         key[1..].copy_from_slice(&Self { in_kv_table: false, ..self }.encode());
-        Bytes::copy_from_slice(&key)
+        key
     }
 
     /// A pointer to the change.
@@ -115,13 +115,13 @@ pub(crate) struct Current {
 }
 
 impl Current {
-    pub(crate) fn encode(&self) -> Bytes {
+    pub(crate) fn encode(&self) -> [u8; 36] {
         let mut row = [0; 36];
         row[..12].copy_from_slice(&self.id.encode());
         row[12..20].copy_from_slice(&self.create_revision.to_be_bytes());
         row[20..28].copy_from_slice(&self.version.to_be_bytes());
         row[28..].copy_from_slice(&self.session.value().to_be_bytes());
-        Bytes::copy_from_slice(&row)
+        row
     }
 
     /// The row without its value.
@@ -178,9 +178,10 @@ pub(crate) struct ChangeRow {
 
 impl ChangeRow {
     /// Decodes the header of a row in a table of changes.
-    pub(crate) fn decode((key, stored): Row) -> Result<Self, StoreError> {
+    pub(crate) fn decode((key, stored): (impl AsRef<[u8]>, Bytes)) -> Result<Self, StoreError> {
+        let key = key.as_ref();
         let in_kv_table = key.first() == Some(&(Table::KvChange as u8));
-        let id = ChangeId { in_kv_table, ..ChangeId::decode(&mut Fields::of_key(&key))? };
+        let id = ChangeId { in_kv_table, ..ChangeId::decode(&mut Fields::of_key(key))? };
         let mut fields = Fields::of_value(&stored);
         let keyspace = Keyspace::from_byte(fields.u8()?)?;
         let flags = fields.u8()?;
@@ -320,7 +321,7 @@ impl WriteBuffer<'_> {
     ) -> Result<Revision, StoreError> {
         let row_key = current_key(keyspace, key);
         let before = self.get(&row_key)?.map(|row| Current::decode(&row)).transpose()?;
-        let key = row_key.slice(2..);
+        let key = Bytes::copy_from_slice(key);
         let id = self.take_change_id(keyspace, &key);
         let current = Current {
             id,
@@ -329,7 +330,7 @@ impl WriteBuffer<'_> {
             session,
         };
         self.rebind(keyspace, &key, before.map_or(SessionId::ZERO, |row| row.session), session);
-        self.put(row_key, current.encode());
+        self.put_copy(row_key, &current.encode());
         let kv = KeyValue {
             key,
             value,
@@ -358,7 +359,7 @@ impl WriteBuffer<'_> {
         Ok(Some(before))
     }
 
-    fn take_change_id(&mut self, keyspace: Keyspace, key: &Bytes) -> ChangeId {
+    fn take_change_id(&mut self, keyspace: Keyspace, key: &[u8]) -> ChangeId {
         let (revision, sub) = self.take_revision(keyspace, key);
         if keyspace == Keyspace::Locks
             && let Some(kv) = &mut self.head.kv

@@ -58,7 +58,7 @@ pub fn restore(store: &dyn Store, restored_from: &str) -> Result<Head, StoreErro
     }
     buffer.counters.restored = true;
     let Finished { batch, applied, .. } = buffer.finish();
-    store.commit(batch)?;
+    store.commit_changes(batch)?;
     Ok(applied.head)
 }
 

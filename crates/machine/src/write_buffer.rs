@@ -97,7 +97,8 @@ struct Unit {
 /// The rows that changed in one revision. Usually there is only one, which needs no tree.
 #[derive(Debug, Default)]
 struct Touched {
-    first: Option<(Keyspace, Bytes)>,
+    first: Option<Keyspace>,
+    first_key: Vec<u8>,
     more: BTreeSet<(Keyspace, Bytes)>,
 }
 
@@ -110,17 +111,25 @@ impl Touched {
         u32::from(self.first.is_some()) + self.more.len() as u32
     }
 
-    fn insert(&mut self, keyspace: Keyspace, key: Bytes) {
+    fn clear(&mut self) {
+        self.first = None;
+        self.first_key.clear();
+        if !self.more.is_empty() {
+            self.more.clear();
+        }
+    }
+
+    fn insert(&mut self, keyspace: Keyspace, key: &[u8]) {
         if self.first.is_none() {
-            self.first = Some((keyspace, key));
+            self.first = Some(keyspace);
+            self.first_key.extend_from_slice(key);
         } else {
-            self.more.insert((keyspace, key));
+            self.more.insert((keyspace, Bytes::copy_from_slice(key)));
         }
     }
 
     fn contains(&self, keyspace: Keyspace, key: &[u8]) -> bool {
-        let first = self.first.as_ref().is_some_and(|(of, first)| *of == keyspace && first == key);
-        first
+        self.first == Some(keyspace) && self.first_key == key
             || !self.more.is_empty() && self.more.contains(&(keyspace, Bytes::copy_from_slice(key)))
     }
 }
@@ -187,18 +196,13 @@ impl<'a> WriteBuffer<'a> {
     pub(crate) fn begin(&mut self) {
         self.budget = Budget::new(self.config.limits);
         self.overlay.mark();
-        self.unit.requests.clear();
-        self.unit = Unit {
-            timers_from: self.timers_from,
-            requests: core::mem::take(&mut self.unit.requests),
-            revision: self.head.revision,
-            compact_revision: self.head.compact_revision,
-            kv: self.head.kv,
-            position: self.head.position,
-            counters: self.counters,
-            effects: self.effects(),
-            touched: Default::default(),
-        };
+        self.unit.effects = self.effects();
+        let (unit, head) = (&mut self.unit, &self.head);
+        unit.requests.clear();
+        unit.touched.iter_mut().for_each(Touched::clear);
+        (unit.timers_from, unit.counters) = (self.timers_from, self.counters);
+        (unit.revision, unit.compact_revision) = (head.revision, head.compact_revision);
+        (unit.kv, unit.position) = (head.kv, head.position);
     }
 
     /// Undoes everything since [`WriteBuffer::begin`]. The unit stays open.
@@ -364,7 +368,7 @@ impl WriteBuffer<'_> {
 
     /// Takes the revision for a change of this row; returns it with the number of the change within
     /// the revision.
-    pub(crate) fn take_revision(&mut self, keyspace: Keyspace, key: &Bytes) -> (Revision, u32) {
+    pub(crate) fn take_revision(&mut self, keyspace: Keyspace, key: &[u8]) -> (Revision, u32) {
         let revision = self.revision_for(keyspace, key);
         if revision > self.head.revision_of(keyspace) {
             self.head.set_revision(keyspace, revision);
@@ -372,13 +376,13 @@ impl WriteBuffer<'_> {
         }
         let touched = &mut self.unit.touched[self.counter(keyspace)];
         let sub = touched.count();
-        touched.insert(keyspace, key.clone());
+        touched.insert(keyspace, key);
         (revision, sub)
     }
 
     /// Makes the unit's next change in a part take a new revision.
     pub(crate) fn end_revision(&mut self, keyspace: Keyspace) {
-        self.unit.touched[self.counter(keyspace)] = Touched::default();
+        self.unit.touched[self.counter(keyspace)].clear();
     }
 
     fn counter(&self, keyspace: Keyspace) -> usize {

@@ -213,7 +213,7 @@ mod tests {
         kv::v1::{CompactRequest, DeleteRangeRequest, PutRequest},
     };
     use quorate_raft::{Entry, Payload};
-    use quorate_storage::store::RedbStore;
+    use quorate_storage::store::Engine;
     use quorate_types::{LogTime, Term};
 
     const NEEDED: u64 = 1_000_000;
@@ -276,7 +276,7 @@ mod tests {
     fn deleting_and_compacting_keys_ends_a_shortage_though_nothing_is_written() {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("rows");
-        let store = Arc::new(RedbStore::open(&path).expect("a store"));
+        let store = Arc::new(Engine::open_path(&path).expect("a store"));
         let mut machine =
             Machine::open(store.clone(), MachineConfig::default()).expect("an empty state");
         let mut time = LogTime::from_millis(1);
@@ -295,7 +295,7 @@ mod tests {
             let (key, value) = (format!("{key:03}").into(), vec![7; 10_000].into());
             apply(&mut machine, Op::Put(PutRequest { key, value, ..Default::default() }));
         }
-        let reusable = |store: &RedbStore| store.reusable_bytes().expect("it is readable");
+        let reusable = |store: &Engine| store.reusable_bytes().expect("it is readable");
         let needed = 2 * (reusable(&store) + NEEDED);
         let mut guard = Guard::new(NodeId::new(2), needed);
         let size = || std::fs::metadata(&path).expect("a file").len();

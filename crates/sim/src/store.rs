@@ -1,93 +1,112 @@
-//! The state store of a simulated node: rows in memory. After a crash it has a prefix of the
-//! commits, including at least those before the last persist, as guaranteed by the real store.
+//! The state store of a simulated node: the real engine, on a disk that tears, loses and damages
+//! data.
 //!
-//! It always has a hash of all rows, so that nodes can be compared after every commit.
+//! It always has a hash of all rows, so that nodes can be compared after every commit. The hash
+//! follows from the commits alone. A start compares it with the rows that the engine returns.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use quorate_machine::store::{Batch, Reader, Rows, Store, StoreError};
-use quorate_storage::store::MemoryStore;
+use quorate_storage::{
+    files::{Fault, MemoryFiles},
+    store::{Engine, EngineOptions},
+};
 use quorate_types::Rng;
 
+const FILE: &str = "rows";
+
 /// A store that can crash.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct SimStore {
-    rows: MemoryStore,
-    log: Mutex<Log>,
+    /// Its disk.
+    pub(crate) files: MemoryFiles,
+    engine: Engine,
+    hashes: Mutex<Hashes>,
 }
 
-#[derive(Debug, Default)]
-struct Log {
-    /// The rows at the last persist.
-    durable: MemoryStore,
-    /// The commits since then.
-    pending: Vec<Batch>,
-    /// The number of persisted commits.
-    persisted: u64,
-    hash: u64,
+#[derive(Clone, Copy, Debug, Default)]
+struct Hashes {
+    now: u64,
+    /// At the last persist that succeeded.
+    durable: u64,
+    /// At a later one that failed.
+    attempted: Option<u64>,
+}
+
+/// Why a store does not open.
+#[derive(Debug)]
+pub(crate) enum Unopened {
+    /// The engine reports an error.
+    Failed(StoreError),
+    /// The engine returns other rows than those of a persist.
+    WrongRows,
+}
+
+impl Default for SimStore {
+    fn default() -> Self {
+        let files = MemoryFiles::new();
+        let engine = Engine::open(&files, FILE, EngineOptions::tiny()).expect("the disk is new");
+        Self { files, engine, hashes: Mutex::default() }
+    }
 }
 
 impl SimStore {
     /// A hash of all rows.
     pub(crate) fn hash(&self) -> u64 {
-        self.log().hash
+        self.hashes().now
     }
 
-    /// The number of commits.
-    pub(crate) fn commits(&self) -> u64 {
-        let log = self.log();
-        log.persisted + log.pending.len() as u64
+    /// A store on a new disk with the same rows.
+    pub(crate) fn fork(&self) -> Result<Self, StoreError> {
+        let rows = self.scan(&[], None).map(|row| row.map(|(key, value)| (key, Some(value))));
+        let fork = Self::default();
+        fork.commit(Batch { rows: rows.collect::<Result<_, _>>()? })?;
+        Ok(fork)
     }
 
-    /// Makes the first `commits` commits durable.
-    pub(crate) fn persist_through(&self, commits: u64) {
-        let mut log = self.log();
-        let count = usize::try_from(commits.saturating_sub(log.persisted)).unwrap_or(usize::MAX);
-        let count = count.min(log.pending.len());
-        let batches: Vec<Batch> = log.pending.drain(..count).collect();
-        log.persisted += count as u64;
-        for batch in batches {
-            log.durable.commit(batch).expect("memory takes it");
+    /// The process ends in a persist: a write or sync of it does not finish, or it has just ended.
+    /// Returns whether it was broken off.
+    pub(crate) fn end_in_persist(&self, rng: &mut Rng) -> bool {
+        let fault = [Fault::Write, Fault::Sync, Fault::Torn][rng.below(3) as usize];
+        self.files.fail(fault, rng.below(if fault == Fault::Write { 12 } else { 4 }));
+        let failed = self.persist().is_err();
+        self.files.heal();
+        failed
+    }
+
+    /// Flips a bit of the file.
+    pub(crate) fn flip_bit(&self, rng: &mut Rng) {
+        // Most of the file is padding, which would hide nearly every flip.
+        let bytes = self.files.read(FILE).unwrap_or_default();
+        let used: Vec<u64> = (0..).zip(bytes).filter(|at| at.1 != 0).map(|at| at.0).collect();
+        self.files.damage(FILE, used[rng.below(used.len() as u64) as usize], 1 << rng.below(8));
+    }
+
+    /// The store as the next process finds it. All rows are read, as by a scrub.
+    pub(crate) fn reopened(&self) -> Result<Self, Unopened> {
+        let engine = Engine::open(&self.files, FILE, EngineOptions::tiny());
+        let engine = engine.map_err(Unopened::Failed)?;
+        let now = hash_of(&engine).map_err(Unopened::Failed)?;
+        let Hashes { durable, attempted, .. } = *self.hashes();
+        if now != durable && Some(now) != attempted {
+            return Err(Unopened::WrongRows);
         }
+        let hashes = Hashes { now, durable: now, attempted: None };
+        Ok(Self { files: self.files.clone(), engine, hashes: hashes.into() })
     }
 
-    /// Another store with the same rows, all of them durable.
-    pub(crate) fn fork(&self) -> Self {
-        let log = Log { durable: self.rows.fork(), hash: self.hash(), ..Log::default() };
-        Self { rows: self.rows.fork(), log: Mutex::new(log) }
-    }
-
-    /// The store as the next process finds it.
-    pub(crate) fn reopened(&self, rng: &mut Rng) -> Self {
-        let kept = {
-            let log = self.log();
-            // Often everything or nothing is kept.
-            match rng.below(4) {
-                0 => 0,
-                1 => log.pending.len() as u64,
-                _ => rng.below(log.pending.len() as u64 + 1),
-            }
-        };
-        let through = self.log().persisted + kept;
-        self.persist_through(through);
-        let log = self.log();
-        let (rows, durable) = (log.durable.fork(), log.durable.fork());
-        let hash = hash_of(&rows);
-        let log = Log { durable, pending: Vec::new(), persisted: log.persisted, hash };
-        Self { rows, log: Mutex::new(log) }
-    }
-
-    fn log(&self) -> MutexGuard<'_, Log> {
+    fn hashes(&self) -> MutexGuard<'_, Hashes> {
         // No code leaves inconsistent data behind this lock, so poisoning is harmless.
-        self.log.lock().unwrap_or_else(PoisonError::into_inner)
+        self.hashes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn hash_of(rows: &MemoryStore) -> u64 {
-    let rows = rows.scan(&[], None).map(|row| row.expect("memory is readable"));
-    rows.fold(0, |hash, (key, value)| hash.wrapping_add(hash_row(&key, &value)))
+fn hash_of(rows: &dyn Reader) -> Result<u64, StoreError> {
+    rows.scan(&[], None).try_fold(0_u64, |hash, row| {
+        row.map(|(key, value)| hash.wrapping_add(hash_row(&key, &value)))
+    })
 }
 
 fn hash_row(key: &[u8], value: &[u8]) -> u64 {
@@ -96,46 +115,48 @@ fn hash_row(key: &[u8], value: &[u8]) -> u64 {
 
 impl Reader for SimStore {
     fn get(&self, key: &[u8]) -> Result<Option<bytes::Bytes>, StoreError> {
-        self.rows.get(key)
+        self.engine.get(key)
     }
 
     fn scan<'a>(&'a self, start: &[u8], end: Option<&[u8]>) -> Rows<'a> {
-        self.rows.scan(start, end)
+        self.engine.scan(start, end)
     }
 
     fn scan_back<'a>(&'a self, start: &[u8], end: Option<&[u8]>) -> Rows<'a> {
-        self.rows.scan_back(start, end)
+        self.engine.scan_back(start, end)
     }
 }
 
 impl Store for SimStore {
     fn commit(&self, batch: Batch) -> Result<(), StoreError> {
-        let mut log = self.log();
+        let mut hashes = self.hashes();
         for (at, (key, value)) in batch.rows.iter().enumerate() {
             // A later change of a key in the same batch replaces an earlier one.
             let before = batch.rows[..at].iter().rfind(|(earlier, _)| earlier == key);
             let old = match before {
                 Some((_, value)) => value.clone(),
-                None => self.rows.get(key)?,
+                None => self.engine.get(key)?,
             };
             if let Some(old) = old {
-                log.hash = log.hash.wrapping_sub(hash_row(key, &old));
+                hashes.now = hashes.now.wrapping_sub(hash_row(key, &old));
             }
             if let Some(new) = value {
-                log.hash = log.hash.wrapping_add(hash_row(key, new));
+                hashes.now = hashes.now.wrapping_add(hash_row(key, new));
             }
         }
-        self.rows.commit(batch.clone())?;
-        log.pending.push(batch);
-        Ok(())
+        self.engine.commit(batch)
     }
 
     fn snapshot(&self) -> Arc<dyn Reader> {
-        self.rows.snapshot()
+        self.engine.snapshot()
     }
 
     fn persist(&self) -> Result<(), StoreError> {
-        self.persist_through(u64::MAX);
+        let mut hashes = self.hashes();
+        // After a failure the engine writes nothing more.
+        hashes.attempted = hashes.attempted.or(Some(hashes.now));
+        self.engine.persist()?;
+        (hashes.durable, hashes.attempted) = (hashes.now, None);
         Ok(())
     }
 }
@@ -156,7 +177,7 @@ mod tests {
         let store = SimStore::default();
         put(&store, &[("a", Some("1")), ("b", Some("2"))]);
         put(&store, &[("a", Some("3")), ("a", Some("4")), ("b", None), ("c", None)]);
-        assert_eq!(store.hash(), hash_of(&store.rows));
+        assert_eq!(store.hash(), hash_of(&store).unwrap());
         let other = SimStore::default();
         put(&other, &[("a", Some("4"))]);
         assert_eq!(store.hash(), other.hash());
@@ -165,20 +186,18 @@ mod tests {
     }
 
     #[test]
-    fn a_crash_keeps_a_prefix_no_older_than_the_last_persist() {
+    fn a_crash_in_a_persist_keeps_all_of_it_or_nothing() {
         let mut lengths = std::collections::BTreeSet::new();
         for seed in 0..50 {
-            let store = SimStore::default();
-            for key in ["a", "b", "c", "d"] {
-                put(&store, &[(key, Some("1"))]);
-            }
-            store.persist_through(2);
-            let after = store.reopened(&mut Rng::new(seed));
-            let keys = after.rows.scan(&[], None).count();
-            assert_eq!(after.commits(), keys as u64);
-            assert_eq!(after.hash(), hash_of(&after.rows));
-            lengths.insert(keys);
+            let (store, mut rng) = (SimStore::default(), Rng::new(seed));
+            put(&store, &[("a", Some("1")), ("b", Some("1"))]);
+            store.persist().unwrap();
+            put(&store, &[("c", Some("1"))]);
+            put(&store, &[("d", Some("1"))]);
+            store.end_in_persist(&mut rng);
+            store.files.crash(&mut rng);
+            lengths.insert(store.reopened().unwrap().scan(&[], None).count());
         }
-        assert_eq!(lengths.into_iter().collect::<Vec<_>>(), [2, 3, 4]);
+        assert_eq!(Vec::from_iter(lengths), [2, 4]);
     }
 }

@@ -6,9 +6,11 @@
 //! disks       the disks of other members that this node has met
 //! joined      the members when this node joined; founders do not have it
 //! wal/        the log of all groups
-//! state/      the state store: rows.redb, and incoming.redb or delta during an installation
+//! state/      the state store: rows, and incoming or delta during an installation
 //! snapshots/  snapshots on their way in
 //! ```
+
+mod migrate;
 
 use std::{
     collections::BTreeMap,
@@ -25,7 +27,7 @@ use crate::{
     files::{DiskFiles, sync_directory},
     joined::{self, JOINED_FILE},
     reached,
-    store::RedbStore,
+    store::Engine,
 };
 use quorate_host as host;
 use quorate_machine::{
@@ -38,8 +40,8 @@ const LOCK_FILE: &str = "lock";
 const WAL_DIRECTORY: &str = "wal";
 const STATE_DIRECTORY: &str = "state";
 const SNAPSHOT_DIRECTORY: &str = "snapshots";
-const STATE_FILE: &str = "rows.redb";
-const INCOMING_FILE: &str = "incoming.redb";
+const STATE_FILE: &str = "rows";
+const INCOMING_FILE: &str = "incoming";
 const DELTA_FILE: &str = "delta";
 
 /// Whether an empty directory may be used.
@@ -283,12 +285,14 @@ impl DataDir {
 
     /// Opens the state store. It holds all batches up to some point that is not before the last
     /// persist. A missing store is created empty, so compare its head with the start of the log.
-    /// An interrupted merge of an incremental snapshot is completed.
+    /// The state of an earlier release is migrated, and an interrupted merge of an incremental
+    /// snapshot is completed.
     ///
     /// # Errors
     /// If it is corrupt or of an unknown version, or if the disk fails.
     pub fn open_state(&self) -> Result<Arc<dyn Store>, Error> {
-        let store = RedbStore::open(&self.inner.state(STATE_FILE)).map_err(with_advice)?;
+        self.migrate()?;
+        let store = Engine::open_path(&self.inner.state(STATE_FILE)).map_err(with_advice)?;
         // The log is cut behind the state in this file, so the file's name must survive a power
         // loss too.
         self.sync_state_directory()?;
@@ -348,7 +352,7 @@ impl DataDir {
     /// Whether a state store exists, empty or not.
     #[must_use]
     pub fn has_state(&self) -> bool {
-        self.inner.state(STATE_FILE).exists()
+        [STATE_FILE, migrate::REDB_FILE].iter().any(|file| self.inner.state(file).exists())
     }
 
     /// Creates an empty store for a snapshot that is being installed. There is only one at a time.
@@ -356,9 +360,10 @@ impl DataDir {
     /// # Errors
     /// If the disk fails.
     pub fn begin_state(&self) -> Result<(Arc<dyn Store>, PendingState), Error> {
+        self.migrate()?;
         let path = self.inner.state(INCOMING_FILE);
         remove(&path).map_err(|error| Error::io("remove", path.display().to_string(), error))?;
-        let store: Arc<dyn Store> = Arc::new(RedbStore::open(&path)?);
+        let store: Arc<dyn Store> = Arc::new(Engine::open_path(&path)?);
         Ok((Arc::clone(&store), PendingState { store, file: Some(path) }))
     }
 
@@ -421,6 +426,7 @@ impl Inner {
     /// Removes the unfinished work of an earlier process.
     fn remove_leftovers(&self) -> io::Result<()> {
         remove(&self.state(INCOMING_FILE))?;
+        remove(&self.state(migrate::INCOMING_REDB_FILE))?;
         sync_directory(&self.path)
     }
 }
@@ -455,8 +461,14 @@ fn begin(path: &Path, node_id: NodeId, bootstrap: Bootstrap) -> Result<Identity,
     remove(&joined).map_err(|error| Error::io("remove", joined.display().to_string(), error))?;
     let node_id = if bootstrap == Bootstrap::Join { NodeId::ZERO } else { node_id };
     let incarnation = Incarnation::new(host::random());
-    let identity =
-        Identity { node_id, incarnation, raised: false, cluster_id: None, log_begun: false };
+    let identity = Identity {
+        node_id,
+        incarnation,
+        raised: false,
+        migrated: true,
+        cluster_id: None,
+        log_begun: false,
+    };
     // Before the identity: a directory without this file may vote.
     Disks::new().write(path)?;
     identity.write(path)?;

@@ -56,6 +56,27 @@ pub enum Error {
         /// Its version.
         version: u64,
     },
+    /// The state could not be copied into another format.
+    #[error(
+        "cannot migrate the state: {why}; it is unchanged, and a copy needs as much free disk \
+         space as the state has"
+    )]
+    Migration {
+        /// The error.
+        why: String,
+    },
+    /// The state cannot be migrated back.
+    #[error(
+        "the state in {} is at feature level {level}, which no release with the earlier format \
+         supports: restore a backup from before the upgrade",
+        path.display()
+    )]
+    NoWayBack {
+        /// The data directory.
+        path: PathBuf,
+        /// The level of its state.
+        level: u32,
+    },
     /// An earlier write failed. The content of the disk is unknown until the next start.
     #[error("the log accepts no more writes: an earlier one failed ({first})")]
     Poisoned {

@@ -166,6 +166,12 @@ pub enum Planted {
     RecordChecksumIgnored,
     /// A leader whose disk is slow does not hand over.
     SlowLeaderStays,
+    /// The superblocks of a checkpoint are written before its segments are synced.
+    CheckpointBeforeSync,
+    /// A deletion is not written to the disk, although an older run has the row.
+    DeletionNotWritten,
+    /// Blocks of the state are read without a check of their checksums.
+    BlockChecksumIgnored,
 }
 
 /// The bugs that the program contains, by their names in experiments and plans.

@@ -189,6 +189,6 @@ fn forgetting_sequences_does_not_pass_over_those_forgotten_before() {
     let table = Key::of(Table::Sequence).prefix();
     let scans = harness.store.scans();
     let scans: Vec<_> = scans.iter().filter(|start| table.contains(start)).collect();
-    assert_eq!(scans, [&super::sequence_key(SessionId::new(session), 100)]);
+    assert_eq!(scans, [&super::sequence_key(SessionId::new(session), 100).bytes()]);
     assert_eq!(rows(&harness, Table::Sequence), 1);
 }

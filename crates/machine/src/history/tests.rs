@@ -97,7 +97,13 @@ fn the_versions_before_are_loaded_only_on_request_and_only_of_what_is_wanted() {
     harness.apply(delete("a", "\0"));
     // Without their rows, loading a version that is not needed fails.
     let row = |revision| {
-        (keyspace::ChangeId { revision: Revision::new(revision), ..Default::default() }.key(), None)
+        (
+            keyspace::ChangeId { revision: Revision::new(revision), ..Default::default() }
+                .key()
+                .to_vec()
+                .into(),
+            None,
+        )
     };
     harness.store.commit(Batch { rows: vec![row(1), row(3)] }).expect("it is a map");
     let view = harness.view();

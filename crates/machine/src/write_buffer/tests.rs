@@ -67,7 +67,7 @@ proptest! {
         for k in 0..12 {
             prop_assert_eq!(buffer.get(&key(k)).unwrap(), after.get(&key(k)).unwrap());
         }
-        let batch = buffer.finish().batch;
+        let batch = Batch::from(buffer.finish().batch);
         store.commit(Batch { rows: batch.rows.into_iter().filter(|(k, _)| k[0] == 0x40).collect() }).unwrap();
         prop_assert_eq!(store.rows(), after.rows());
     }

@@ -213,7 +213,7 @@ impl World {
             let message = format!("a snapshot of {:?} holds {:?}", transfer.index, head.index);
             return Err(Broken::new("snapshot-loads", message));
         }
-        store.persist_through(u64::MAX);
+        store.persist().expect("its disk is new");
         process.jobs.push_back(ApplyJob::Install(Box::new(transfer), store));
         self.work(node);
         Ok(())
@@ -286,7 +286,7 @@ impl World {
 fn load(transfer: &Transfer, old: &SimStore) -> Result<(Head, Arc<SimStore>), SnapshotError> {
     if is_delta(&transfer.chunks[0]) {
         let mut delta = Delta::open(transfer.chunks.clone())?;
-        let (head, store) = (delta.verify(old.snapshot())?, old.fork());
+        let (head, store) = (delta.verify(old.snapshot())?, old.fork()?);
         delta.merge(&store, || {})?;
         return Ok((head, Arc::new(store)));
     }

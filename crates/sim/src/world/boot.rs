@@ -3,10 +3,14 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
+    fmt::Display,
     sync::{Arc, Mutex},
 };
 
-use crate::invariants::{Broken, DurableChange, Grown};
+use crate::{
+    invariants::{Broken, DurableChange, Grown},
+    store::Unopened,
+};
 use quorate_machine::{Machine, View, store::Store};
 use quorate_node as node;
 use quorate_node::{
@@ -40,6 +44,16 @@ impl World {
     pub(super) fn start(&mut self, node: usize) -> Result<(), Broken> {
         if self.nodes[node].process.is_some() || self.nodes[node].lost {
             return Ok(());
+        }
+        match self.nodes[node].store.reopened() {
+            Ok(store) => self.nodes[node].store = Arc::new(store),
+            Err(Unopened::Failed(error)) => {
+                return self.cannot_open(node, !error.is_corruption(), &error);
+            }
+            Err(Unopened::WrongRows) => {
+                let message = format!("node {} finds other rows than it has persisted", node + 1);
+                return Err(Broken::new("state-is-kept", message));
+            }
         }
         let promised = self.nodes[node].durable.clone();
         match self.open(node) {
@@ -79,6 +93,16 @@ impl World {
             return self.too_old(node, &error.0);
         }
         let failed = matches!(error, node::Error::Storage(storage::Error::Io { .. }));
+        self.cannot_open(node, failed, error)
+    }
+
+    /// Handles an error of the disk at a start: an operation has `failed`, or data is damaged.
+    fn cannot_open(
+        &mut self,
+        node: usize,
+        failed: bool,
+        error: &dyn Display,
+    ) -> Result<(), Broken> {
         if failed {
             // The disk failed once; the supervisor tries again.
             self.note(Some(node), "cannot start: its disk fails");
@@ -118,8 +142,7 @@ impl World {
         let loaded = Loaded { from: me.evicted, bytes: settings.retained_log_bytes };
         let (mut wal, mut groups) = Wal::open_loading(me.files.clone(), options, loaded)?;
         let recovered = groups.remove(&GroupId::SYSTEM).unwrap_or_default();
-        let store = Arc::new(me.store.reopened(&mut me.rng));
-        me.store = Arc::clone(&store);
+        let store = Arc::clone(&me.store);
         let shared: Arc<dyn Store> = Arc::clone(&store) as Arc<dyn Store>;
         let machine = Machine::open(shared, config)?;
         let restored = restore(
@@ -192,6 +215,10 @@ impl World {
         if self.plan.settings.stored_log_bytes.is_some() {
             self.nodes[node].evicted = process.replica.raft().stored().1;
         }
+        let me = &mut self.nodes[node];
+        if me.state_rng.below(2) == 0 && me.store.end_in_persist(&mut me.state_rng) {
+            self.counts.count("ended in a persist");
+        }
         // Its buffers are lost: the log is dropped without a final sync.
         let Process { pending, reads, wal, .. } = *process;
         drop(wal);
@@ -242,6 +269,7 @@ impl World {
         let killed = self.kill(node);
         let me = &mut self.nodes[node];
         me.files.crash(&mut me.rng);
+        me.store.files.crash(&mut me.state_rng);
         killed
     }
 

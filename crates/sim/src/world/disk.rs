@@ -3,7 +3,10 @@
 //! All queued data is written and synced together when a sync has ended; only then it is
 //! acknowledged.
 
-use crate::invariants::Broken;
+use std::sync::Arc;
+
+use crate::{invariants::Broken, store::SimStore};
+use quorate_machine::store::Store as _;
 use quorate_node::{
     replica::{Event, WalJob},
     wal_writer::{self, Written},
@@ -137,12 +140,28 @@ impl World {
     pub(super) fn persist_state(&mut self, node: usize) {
         let me = &mut self.nodes[node];
         let Some(process) = me.process.as_deref_mut() else { return };
-        let store = std::sync::Arc::clone(&process.store);
-        let job = Persist { index: process.feed.head().index, commits: store.commits(), store };
+        let (index, store) = (process.feed.head().index, Arc::clone(&process.store));
         let boot = Boot { node, count: process.boot };
         let span = Duration::from_micros(500 + me.sync_rng.below(50_000));
         let at = self.now.after(span).max(me.stalled_until);
-        self.at(at, WorldEvent::Persisted { boot, job });
+        // The engine works in one step: at the beginning of that time, or at its end.
+        let is_early = me.state_rng.below(2) == 0;
+        if !is_early || self.write_state(node, &store) {
+            let job = Persist { index, store: (!is_early).then_some(store) };
+            self.at(at, WorldEvent::Persisted { boot, job });
+        }
+    }
+
+    /// Persists a store; if that fails, the process ends and `false` is returned.
+    fn write_state(&mut self, node: usize, store: &SimStore) -> bool {
+        let Err(error) = store.persist() else { return true };
+        if error.is_corruption() {
+            let message = format!("n{} cannot read what it has written: {error}", node + 1);
+            self.found.get_or_insert(Broken::new("state-is-kept", message));
+        }
+        self.counts.count("disk of the state failed");
+        self.die(node, &format!("stops: {error}"));
+        false
     }
 
     pub(super) fn state_persisted(&mut self, boot: Boot, job: Persist) {
@@ -151,8 +170,7 @@ impl World {
             self.at(until, WorldEvent::Persisted { boot, job });
             return;
         }
-        if self.nodes[boot.node].running(boot.count).is_some() {
-            job.store.persist_through(job.commits);
+        if runs && job.store.is_none_or(|store| self.write_state(boot.node, &store)) {
             self.give(boot.node, Event::StatePersisted { index: job.index });
         }
     }

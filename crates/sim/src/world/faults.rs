@@ -75,7 +75,10 @@ impl World {
                         DiskFault::SyncDirectory => FileFault::SyncDirectory,
                         DiskFault::Full => FileFault::Full,
                     };
-                    self.nodes[node].files.fail(kind, after);
+                    let me = &mut self.nodes[node];
+                    let files =
+                        if me.state_rng.below(4) == 0 { &me.store.files } else { &me.files };
+                    files.fail(kind, after);
                 }
                 runs
             }
@@ -157,6 +160,7 @@ impl World {
             Fault::Disk { node, .. } => {
                 let node = index(node);
                 self.nodes[node].files.heal();
+                self.nodes[node].store.files.heal();
                 self.after(Duration::ZERO, WorldEvent::Start { node });
             }
             Fault::Short { node, .. } => self.check_disk_space(index(node)),
@@ -181,6 +185,7 @@ impl World {
         for node in 0..self.nodes.len() {
             let me = &mut self.nodes[node];
             me.files.heal();
+            me.store.files.heal();
             (me.stalled_until, me.slow_until, me.short_until) =
                 (Instant::ZERO, Instant::ZERO, Instant::ZERO);
             self.resume(node);
@@ -260,7 +265,7 @@ impl World {
         self.start_again(node, for_ms, true, "loses its disk")
     }
 
-    /// Flips a bit in the part of the log that is known to be durable.
+    /// Flips a bit in the state, or in the part of the log that is known to be durable.
     fn flip_bit(&mut self, node: usize, for_ms: u64) -> bool {
         // A new cluster needs all its disks until the members know each other.
         if !self.nodes.iter().all(|node| node.lost || node.disks.accepted) {
@@ -268,6 +273,14 @@ impl World {
         }
         let me = &mut self.nodes[node];
         let Some(process) = me.process.as_deref() else { return false };
+        if me.state_rng.below(3) == 0 {
+            me.damaged = true;
+            self.kill(node);
+            let me = &mut self.nodes[node];
+            me.store.flip_bit(&mut me.state_rng);
+            self.counts.count("bit of the state flipped");
+            return self.start_again(node, for_ms, true, "a bit of its state flips");
+        }
         let proven = process.wal.as_ref().map(quorate_storage::Wal::proven);
         let (sequence, offset) = proven.unwrap_or_default();
         let mut spans: Vec<(String, u64)> = Vec::new();

@@ -43,6 +43,7 @@ pub(super) struct Node {
     pub(super) rng: Rng,
     pub(super) wake_rng: Rng,
     pub(super) sync_rng: Rng,
+    pub(super) state_rng: Rng,
     pub(super) apply_rng: Rng,
     pub(super) files: MemoryFiles,
     pub(super) store: Arc<SimStore>,
@@ -127,8 +128,8 @@ pub(super) enum ApplyJob {
 #[derive(Debug)]
 pub(super) struct Persist {
     pub(super) index: LogIndex,
-    pub(super) store: Arc<SimStore>,
-    pub(super) commits: u64,
+    /// The store, unless it is durable already and only the report is late.
+    pub(super) store: Option<Arc<SimStore>>,
 }
 
 /// The data that a log writer is writing: the jobs of some turns of the driver.
@@ -167,6 +168,7 @@ impl Node {
             short_until: Instant::ZERO,
             wake_rng: rng.stream("wake"),
             sync_rng: rng.stream("sync"),
+            state_rng: rng.stream("state"),
             apply_rng: rng.stream("apply"),
             rng,
         }

@@ -16,7 +16,7 @@ use crate::{
         format::{BackupReader, BackupWriter, FormatError, TRAILER_BYTES, read_trailer},
     },
     files::sync_directory,
-    store::RedbStore,
+    store::Engine,
 };
 use quorate_machine::{
     Head, Machine, MachineConfig, SnapshotError, SnapshotLoader, View,
@@ -124,7 +124,7 @@ impl Partial {
 
     /// A file for rows: next to `path`, or in the temporary directory if that is not possible.
     fn scratch(path: &Path) -> Result<Self, BackupError> {
-        let name = format!("quorate-verify-{}.redb", Uuid::new_v4());
+        let name = format!("quorate-verify-{}.rows", Uuid::new_v4());
         let made = Self::create(directory_of(path).join(&name));
         let made = made.or_else(|_| Self::create(std::env::temp_dir().join(name)));
         made.map(|(_, partial)| partial)
@@ -189,7 +189,7 @@ pub fn load(path: &Path, store: &dyn Store) -> Result<Loaded, BackupError> {
 /// Like [`load`], or if no cluster can be founded from the state.
 pub fn verify(path: &Path) -> Result<SnapshotSummary, BackupError> {
     let rows = Partial::scratch(path)?;
-    let store: Arc<dyn Store> = Arc::new(RedbStore::open(&rows.0)?);
+    let store: Arc<dyn Store> = Arc::new(Engine::open_path(&rows.0)?);
     // The store keeps the file open. Without a name, it disappears even if this process is killed.
     drop(rows);
     let loaded = load(path, store.as_ref())?;

@@ -3,14 +3,10 @@
 //!
 //! The tests in [`conformance`] run on both.
 
-#[cfg(feature = "simulated")]
-mod backend;
-mod buffer;
 pub mod conformance;
 mod engine;
 mod memory;
-mod redb;
+pub(crate) mod redb;
 
 pub use engine::{Engine, EngineOptions};
 pub use memory::MemoryStore;
-pub use redb::RedbStore;

@@ -22,6 +22,7 @@ use super::{
     segment::{Context, Description, Segment},
     space::{DATA_START, Extent, PAGE, Piece, Result, Space},
 };
+use quorate_types::{Planted, planted};
 
 const MAGIC: &[u8] = b"QUORATES";
 const FORMAT: u32 = 1;
@@ -192,7 +193,9 @@ impl Checkpoint {
             }
         }
         let (root, sequence) = (Stored::write(space, &root)?, self.sequence + 1);
-        space.file(|file| file.sync_data())?;
+        if !planted(Planted::CheckpointBeforeSync) {
+            space.file(|file| file.sync_data())?;
+        }
         write_superblocks(space, &encode_superblock(sequence, &root.pointer()), [0, PAGE])?;
         *self = Self { sequence, tables, parts, _root: Some(root) };
         Ok(())

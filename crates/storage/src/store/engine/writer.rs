@@ -14,6 +14,7 @@ use super::{
     space::Result,
 };
 use quorate_machine::store::changes::Change;
+use quorate_types::{Planted, planted};
 
 /// The segments of a run that is being written.
 pub(super) struct Writer<'a> {
@@ -44,7 +45,7 @@ impl<'a> Writer<'a> {
     /// Adds a change whose key is above all earlier ones.
     #[inline]
     pub(super) fn push(&mut self, (key, value): Change<'_>) -> Result<()> {
-        if value.is_none() && self.base.is_none() {
+        if value.is_none() && (self.base.is_none() || planted(Planted::DeletionNotWritten)) {
             return Ok(());
         }
         let (options, len) = (&self.context.options, value.map_or(0, <[u8]>::len));
