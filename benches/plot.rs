@@ -34,9 +34,29 @@ pub(crate) struct Panel {
     pub(crate) lines: Vec<Vec<f64>>,
 }
 
+/// A horizontal axis: its unit, and its labels with their positions from 0 to 1.
+#[derive(Clone)]
+pub(crate) struct Axis {
+    pub(crate) unit: &'static str,
+    pub(crate) labels: Vec<(f64, String)>,
+}
+
+impl Axis {
+    /// From 0 to `end`, in round steps.
+    pub(crate) fn up_to(end: f64, unit: &'static str) -> Self {
+        let steps = (0..=end as usize).step_by(step_of(end) as usize);
+        Self { unit, labels: steps.map(|at| (at as f64 / end, at.to_string())).collect() }
+    }
+}
+
 impl Plot<'_> {
-    /// The picture as text.
+    /// The picture as text, with seconds on each horizontal axis.
     pub(crate) fn draw(&self, panels: &[Panel]) -> String {
+        self.draw_over(panels, &vec![Axis::up_to(self.seconds, "seconds"); panels.len()])
+    }
+
+    /// The same with an axis for each panel.
+    pub(crate) fn draw_over(&self, panels: &[Panel], axes: &[Axis]) -> String {
         let count = panels.len() as f64;
         let width = LEFT + count * PANEL_WIDTH + (count - 1.0) * BETWEEN + 16.0;
         let height = TOP + PANEL_HEIGHT + 48.0;
@@ -54,7 +74,7 @@ impl Plot<'_> {
         self.legend(&mut svg);
         for (place, panel) in panels.iter().enumerate() {
             let left = LEFT + place as f64 * (PANEL_WIDTH + BETWEEN);
-            self.frame(&mut svg, left, (top, step), &panel.title, place == 0);
+            self.frame(&mut svg, left, (top, step), (&panel.title, &axes[place]), place == 0);
             for (values, (_, colour)) in panel.lines.iter().zip(self.lines) {
                 line(&mut svg, left, top, values, colour);
             }
@@ -88,7 +108,7 @@ impl Plot<'_> {
         svg: &mut String,
         left: f64,
         (top, step): (f64, f64),
-        title: &str,
+        (title, axis): (&str, &Axis),
         is_first: bool,
     ) {
         let bottom = TOP + PANEL_HEIGHT;
@@ -113,20 +133,20 @@ impl Plot<'_> {
                 );
             }
         }
-        let every = step_of(self.seconds).max(1.0) as usize;
-        for second in (0..=self.seconds as usize).step_by(every) {
-            let x = left + PANEL_WIDTH * second as f64 / self.seconds;
+        for (share, label) in &axis.labels {
+            let x = left + PANEL_WIDTH * share;
             let _ = writeln!(
                 svg,
-                "<text x=\"{x:.1}\" y=\"{}\" text-anchor=\"middle\">{second}</text>",
+                "<text x=\"{x:.1}\" y=\"{}\" text-anchor=\"middle\">{label}</text>",
                 bottom + 16.0
             );
         }
         let _ = writeln!(
             svg,
-            "<text x=\"{}\" y=\"{}\" text-anchor=\"middle\">seconds</text>",
+            "<text x=\"{}\" y=\"{}\" text-anchor=\"middle\">{}</text>",
             left + PANEL_WIDTH / 2.0,
-            bottom + 34.0
+            bottom + 34.0,
+            axis.unit
         );
         // Each a line lower, so that words do not stand in each other.
         for (place, (moment, word)) in self.marks.iter().enumerate() {

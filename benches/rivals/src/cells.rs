@@ -32,8 +32,11 @@ const PREPARE_LIMIT: Duration = Duration::from_secs(30);
 pub struct Bench {
     connections: Vec<Connection>,
     value: Bytes,
-    keys: u64,
+    /// How many keys are written and read.
+    pub keys: u64,
     sessions: Vec<u64>,
+    /// Differs from cell to cell, so that a cell does not repeat the keys of the one before.
+    cells: usize,
 }
 
 impl Bench {
@@ -47,7 +50,7 @@ impl Bench {
             connections.push(opened.with_request_ids(options.request_ids));
         }
         let value = vec![b'x'; options.value_size].into();
-        Ok(Self { connections, value, keys: options.keys, sessions: Vec::new() })
+        Ok(Self { connections, value, keys: options.keys, sessions: Vec::new(), cells: 0 })
     }
 
     /// Writes this many values, over the keys in turn.
@@ -87,6 +90,7 @@ impl Bench {
                 self.sessions.push(self.connection(client, 0).open_session().await?);
             }
         }
+        self.cells += 1;
         let shared = Arc::new(self);
         let measured = match workload {
             Workload::Put => load::run(clients, times, shared.clone(), put).await,
@@ -110,12 +114,12 @@ impl Bench {
 }
 
 async fn put(bench: Arc<Bench>, client: usize, sequence: u64) -> Result<(), Status> {
-    let key = key(scattered(client, sequence) % bench.keys);
+    let key = key(scattered(bench.cells << 10 | client, sequence) % bench.keys);
     bench.connection(client, sequence).put(key, bench.value.clone()).await
 }
 
 async fn get(bench: Arc<Bench>, client: usize, sequence: u64) -> Result<(), Status> {
-    let key = key(scattered(client, sequence) % bench.keys);
+    let key = key(scattered(bench.cells << 10 | client, sequence) % bench.keys);
     match bench.connection(client, sequence).get(key).await? {
         true => Ok(()),
         false => Err(Status::data_loss("a key that was written is not there")),
@@ -136,6 +140,6 @@ async fn pair(bench: &Bench, client: usize, sequence: u64, name: &str) -> Result
     connection.release(held).await
 }
 
-fn key(number: u64) -> Bytes {
+pub fn key(number: u64) -> Bytes {
     format!("rivals/key/{number:08}").into()
 }

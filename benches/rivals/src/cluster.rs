@@ -12,6 +12,7 @@ use tokio::time::{Instant, interval, timeout};
 use crate::{
     Error,
     connection::Connection,
+    etcd,
     options::{Options, System},
     process::Process,
 };
@@ -39,7 +40,10 @@ impl Recipe {
     pub fn new(system: System, options: &Options) -> Result<Self, Error> {
         let (program, flags) = match system {
             System::Quorate => (quorate(options)?, &options.quorate_flags),
-            System::Etcd => (options.etcd.clone(), &options.etcd_flags),
+            System::Etcd => (
+                options.etcd.clone().map_or_else(|| etcd::build(&target()), Ok)?,
+                &options.etcd_flags,
+            ),
         };
         let flags = flags.split_whitespace().map(str::to_owned).collect();
         Ok(Self { system, program, flags })
@@ -54,20 +58,26 @@ impl Recipe {
     }
 }
 
-/// The release build of this repository, unless a flag names one.
+fn repository() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
+}
+
+fn target() -> PathBuf {
+    std::env::var_os("CARGO_TARGET_DIR").map_or(repository().join("target"), PathBuf::from)
+}
+
+/// Builds this repository for release, unless a flag names a program.
 fn quorate(options: &Options) -> Result<PathBuf, Error> {
     if let Some(given) = &options.quorate {
         return Ok(given.clone());
     }
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    let target = std::env::var_os("CARGO_TARGET_DIR").map_or(root.join("target"), PathBuf::from);
-    let built = target.join("release/quorate");
-    if !built.exists() {
-        return Err("no release build of quorate: run `cargo build --release` in the repository, \
-                    or name one with --quorate"
-            .into());
+    let target = std::path::absolute(target())?;
+    let mut cargo = std::process::Command::new(env!("CARGO"));
+    cargo.args(["build", "--release", "--target-dir"]).arg(&target).current_dir(repository());
+    if !cargo.status()?.success() {
+        return Err("cannot build quorate: name a program with --quorate".into());
     }
-    Ok(built)
+    Ok(target.join("release/quorate"))
 }
 
 /// A running cluster.
@@ -118,6 +128,16 @@ impl Cluster {
         if let Some(mut process) = self.members[member].take() {
             process.kill();
         }
+    }
+
+    /// The ids of this process, of the leader, and of the followers.
+    pub fn roles(&self, leader: usize) -> [Vec<u32>; 3] {
+        let pids = |leads: bool| {
+            let members =
+                self.members.iter().enumerate().filter(|(at, _)| (*at == leader) == leads);
+            members.filter_map(|(_, process)| process.as_ref().map(Process::id)).collect()
+        };
+        [vec![std::process::id()], pids(true), pids(false)]
     }
 
     /// A line of `/proc/PID/status` of each member, in kilobytes.

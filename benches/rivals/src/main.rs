@@ -8,30 +8,30 @@ mod cells;
 mod cluster;
 mod connection;
 mod echo;
+mod etcd;
 mod failover;
+mod flat;
+mod kills;
 mod load;
 mod machine;
 mod options;
 mod plan;
+#[path = "../../plot.rs"]
+#[allow(dead_code)]
+mod plot;
 mod process;
+mod profile;
 mod put_stream;
 mod report;
+mod watches;
 
 /// The generated messages and stubs, more of them than are used.
 #[allow(dead_code)]
 mod pb {
-    pub mod cluster {
-        tonic::include_proto!("quorate.cluster.v1");
-    }
-    pub mod kv {
-        tonic::include_proto!("quorate.kv.v1");
-    }
-    pub mod lock {
-        tonic::include_proto!("quorate.lock.v1");
-    }
-    pub mod session {
-        tonic::include_proto!("quorate.session.v1");
-    }
+    pub use quorate_proto::{
+        cluster::v1 as cluster, kv::v1 as kv, lock::v1 as lock, session::v1 as session,
+    };
+
     pub mod etcdserverpb {
         tonic::include_proto!("etcdserverpb");
     }
@@ -48,10 +48,35 @@ use std::process::ExitCode;
 use clap::Parser as _;
 use tokio::signal::unix::{SignalKind, signal};
 
-use options::{Command, Options};
+use cluster::{Cluster, Recipe};
+use options::{Command, Options, System};
 
 /// What went wrong, for people.
 type Error = Box<dyn std::error::Error + Send + Sync>;
+
+async fn run(options: &Options) -> Result<(), Error> {
+    let Some(command) = &options.command else { return plan::run(options).await };
+    let place = plan::Place::new(&options.dir)?;
+    let recipe = Recipe::new(System::Quorate, options)?;
+    for line in machine::describe(&place.0).into_iter().chain([recipe.version()?]) {
+        println!("* {line}");
+    }
+    let dir = place.0.join("cluster");
+    let start = async || Cluster::start(&recipe, &dir).await;
+    match command {
+        Command::Flat { sizes, minutes, steady_keys, chart } => {
+            let sizes = flat::by_size(start().await?, options, sizes).await?;
+            let time = flat::over_time(start().await?, options, *steady_keys, *minutes).await?;
+            chart.iter().try_for_each(|file| std::fs::write(file, flat::chart(&sizes, &time)))?;
+            Ok(())
+        }
+        Command::Watches { idle, watchers } => {
+            watches::run(start().await?, options, *idle, *watchers).await
+        }
+        Command::Kills { times } => kills::run(start().await?, &recipe.program, *times).await,
+        Command::EchoServer { .. } => unreachable!("it is no measurement"),
+    }
+}
 
 fn main() -> ExitCode {
     let options = Options::parse();
@@ -64,7 +89,7 @@ fn main() -> ExitCode {
         }
         let mut terminated = signal(SignalKind::terminate())?;
         tokio::select! {
-            ended = plan::run(&options) => ended,
+            ended = run(&options) => ended,
             _ = tokio::signal::ctrl_c() => Err("interrupted".into()),
             _ = terminated.recv() => Err("terminated".into()),
         }

@@ -1,24 +1,26 @@
 //! The flags.
 
-use std::{collections::BTreeSet, net::SocketAddr, path::PathBuf};
+use std::{collections::BTreeSet, net::SocketAddr, path::PathBuf, time::Duration};
 
 use clap::{Parser, Subcommand, ValueEnum};
+
+use crate::load::Times;
 
 /// The same closed loop against Quorate and etcd, three members each, alternating.
 #[derive(Debug, Parser)]
 #[command(name = "rivals", version, max_term_width = 100)]
 #[command(
-    after_help = "Examples:\n  rivals                                everything, 3 rounds\n  rivals --only put,get --clients 64    two cells of each system\n  rivals --systems quorate --only put   no rival, no ratio: for tuning\n  rivals --only failover --kills 20"
+    after_help = "Examples:\n  rivals                                everything, 3 rounds\n  rivals --only put,get --clients 64    two cells of each system\n  rivals --systems quorate --only put   no rival, no ratio: for tuning\n  rivals --only failover --kills 20\n  rivals --systems quorate --profile    where the processor time goes\n  rivals flat --minutes 5"
 )]
 pub struct Options {
     #[command(subcommand)]
     pub command: Option<Command>,
-    /// The release build of Quorate [default: target/release/quorate of the repository]
+    /// The program of Quorate [default: builds this repository]
     #[arg(long, value_name = "PATH")]
     pub quorate: Option<PathBuf>,
-    /// The etcd binary
-    #[arg(long, value_name = "PATH", default_value = "etcd")]
-    pub etcd: PathBuf,
+    /// The program of etcd [default: builds version 3.7.3 with Go]
+    #[arg(long, value_name = "PATH")]
+    pub etcd: Option<PathBuf>,
     /// Which systems run
     #[arg(long, value_delimiter = ',', default_values = ["quorate", "etcd"])]
     pub systems: Vec<System>,
@@ -67,13 +69,46 @@ pub struct Options {
     /// Where the members' data goes, in a directory of the run's own; a real disk
     #[arg(long, value_name = "DIR", default_value = ".")]
     pub dir: PathBuf,
+    /// Divide Quorate's processor time by kind of work; needs perf, and slows the run down
+    #[arg(long)]
+    pub profile: bool,
     /// Also write everything that was measured, as JSON
     #[arg(long, value_name = "FILE")]
     pub json: Option<PathBuf>,
 }
 
-#[derive(Clone, Copy, Debug, Subcommand)]
+#[derive(Clone, Debug, Subcommand)]
 pub enum Command {
+    /// Quorate alone: the cost of a write by the number of keys, and over time
+    Flat {
+        /// The numbers of keys, ascending
+        #[arg(long, value_delimiter = ',', default_value = "1000,10000,100000,1000000,10000000")]
+        sizes: Vec<u64>,
+        /// How long the steady load lasts
+        #[arg(long, default_value_t = 40)]
+        minutes: u32,
+        /// How many keys it overwrites
+        #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..))]
+        steady_keys: u64,
+        /// Also draw both as SVG
+        #[arg(long, value_name = "FILE")]
+        chart: Option<PathBuf>,
+    },
+    /// Quorate alone: what idle watches cost, and how far apart the watchers of one key get a change
+    Watches {
+        /// How many watches get no change
+        #[arg(long, default_value_t = 5_000)]
+        idle: usize,
+        /// How many watch one key
+        #[arg(long, default_value_t = 1_000)]
+        watchers: usize,
+    },
+    /// Quorate alone: kill -9 under the load of `quorate bench put --verify`
+    Kills {
+        /// How often one, two or all nodes are killed
+        #[arg(long, default_value_t = 50)]
+        times: u32,
+    },
     /// Answers with what it is asked; the run starts it by itself
     #[command(hide = true)]
     EchoServer { listen: SocketAddr },
@@ -141,6 +176,13 @@ impl Workload {
 }
 
 impl Options {
+    pub fn times(&self) -> Times {
+        Times {
+            warm_up: Duration::from_secs_f64(self.warm_up),
+            measured: Duration::from_secs_f64(self.seconds),
+        }
+    }
+
     pub fn workloads(&self) -> BTreeSet<Workload> {
         let only = if self.only.is_empty() { &Workload::ALL[..] } else { &self.only };
         only.iter().copied().collect()

@@ -13,19 +13,20 @@ use crate::{
     Error, cells,
     cluster::{Cluster, Recipe},
     echo, failover,
-    load::{Measured, Times},
+    load::Measured,
     machine,
     options::{Options, System, Workload},
+    profile::{self, Used},
     put_stream,
     report::{Cell, Report},
 };
 
 /// The directory of a run; removed with everything in it when the run ends.
 #[derive(Debug)]
-struct Place(PathBuf);
+pub struct Place(pub PathBuf);
 
 impl Place {
-    fn new(parent: &Path) -> Result<Self, Error> {
+    pub fn new(parent: &Path) -> Result<Self, Error> {
         let dir = parent.join(format!("rivals-data-{}", std::process::id()));
         std::fs::create_dir_all(&dir)?;
         let place = Self(dir.canonicalize()?);
@@ -94,12 +95,12 @@ async fn reference(
         let bench = echo::Bench::open(dir, options.connections, options.value_size).await?;
         let bench = Arc::new(bench);
         for clients in options.clients_of(Workload::Echo) {
-            let measured = bench.cell(clients, times(options)).await?;
+            let measured = bench.cell(clients, options.times()).await?;
             tell(Cell::Rate(Workload::Echo, clients), &measured);
             report.reference(Cell::Rate(Workload::Echo, clients), measured.rate);
         }
         if options.clients.is_empty() {
-            report.reference(Cell::EchoStream, bench.stream(times(options)).await?);
+            report.reference(Cell::EchoStream, bench.stream(options.times()).await?);
         }
     }
     Ok(())
@@ -133,13 +134,15 @@ impl Turn<'_> {
         } else if [Workload::Put, Workload::Get].iter().any(|w| self.workloads.contains(w)) {
             bench.write(self.options.keys).await?;
         }
-        self.cells(bench, report).await?;
+        self.cells(bench, cluster.roles(leader), report).await?;
         if self.workloads.contains(&Workload::PutStream) && system == System::Quorate {
+            let (endpoint, options) = (cluster.endpoint(leader), self.options);
             let rate =
-                put_stream::measure(cluster.endpoint(leader), times(self.options), self.options);
-            let rate = rate.await?;
+                put_stream::measure(endpoint, options.times(), options.value_size, options.keys);
+            let (rate, used) = self.watched(cluster.roles(leader), rate).await?;
             say(&format!("  {:24} {rate:8.0}/s", Cell::PutStream.name()));
             report.add(system, Cell::PutStream, rate, None);
+            report.add_cost(system, Cell::PutStream, rate, used);
         }
         if self.workloads.contains(&Workload::Failover) {
             let (kills, rounds) = (self.options.kills, self.options.rounds);
@@ -153,14 +156,34 @@ impl Turn<'_> {
         Ok(())
     }
 
-    async fn cells(&self, mut bench: cells::Bench, report: &mut Report) -> Result<(), Error> {
+    /// Runs a cell, and measures the processor time.
+    async fn watched<T>(
+        &self,
+        roles: [Vec<u32>; 3],
+        cell: impl Future<Output = Result<T, Error>>,
+    ) -> Result<(T, Used), Error> {
+        let profiles = self.options.profile && self.recipe.system == System::Quorate;
+        let file = profiles.then(|| self.dir.join("perf.data"));
+        let used = profile::watch(roles, self.options.times(), file.as_deref());
+        let (measured, used) = tokio::try_join!(cell, used)?;
+        Ok((measured, used()?))
+    }
+
+    async fn cells(
+        &self,
+        mut bench: cells::Bench,
+        roles: [Vec<u32>; 3],
+        report: &mut Report,
+    ) -> Result<(), Error> {
         for workload in [Workload::Put, Workload::Get, Workload::Lock, Workload::Handover] {
             if !self.workloads.contains(&workload) {
                 continue;
             }
             for clients in self.options.clients_of(workload) {
                 let cell = Cell::Rate(workload, clients);
-                let (again, measured) = bench.cell(workload, clients, times(self.options)).await?;
+                let run = bench.cell(workload, clients, self.options.times());
+                let ((again, measured), used) = self.watched(roles.clone(), run).await?;
+                report.add_cost(self.recipe.system, cell, measured.rate, used);
                 bench = again;
                 tell(cell, &measured);
                 report.add(self.recipe.system, cell, measured.rate, Some(&measured));
@@ -182,13 +205,6 @@ impl Turn<'_> {
 
     async fn pause(&self, seconds: f64) {
         sleep_until(Instant::now() + Duration::from_secs_f64(seconds)).await;
-    }
-}
-
-fn times(options: &Options) -> Times {
-    Times {
-        warm_up: Duration::from_secs_f64(options.warm_up),
-        measured: Duration::from_secs_f64(options.seconds),
     }
 }
 

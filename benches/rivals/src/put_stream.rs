@@ -1,9 +1,12 @@
 //! Puts through one put stream of Quorate, with as many in flight as its flow control permits. Each
 //! is durable before it is acknowledged. etcd has no equivalent, so there is nothing to compare.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicU64, Ordering},
+use std::{
+    net::SocketAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, AtomicUsize, Ordering},
+    },
 };
 
 use bytes::Bytes;
@@ -15,9 +18,9 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::{
     Error,
+    cells::key,
     connection::channel,
     load::{Times, scattered},
-    options::Options,
     pb::kv::{PutStreamRequest, StreamedPut, kv_service_client::KvServiceClient},
 };
 
@@ -27,47 +30,60 @@ const BATCH: u64 = 64;
 /// How many messages may be unacknowledged.
 const WINDOW: usize = 128;
 
-/// Puts a second through one stream to a member.
+/// Puts a second through one stream to a member, at random ones of so many keys.
 pub async fn measure(
-    member: std::net::SocketAddr,
+    member: SocketAddr,
     times: Times,
-    options: &Options,
+    value_size: usize,
+    keys: u64,
 ) -> Result<f64, Error> {
-    let value = Bytes::from(vec![b'x'; options.value_size]);
-    let keys = options.keys;
     let from = Instant::now() + times.warm_up;
     let until = from + times.measured;
+    let numbers = (0..).take_while(move |number| number % BATCH != 0 || Instant::now() < until);
+    let mut counted = 0;
+    // Each call overwrites other keys.
+    static CALLS: AtomicUsize = AtomicUsize::new(0);
+    let call = CALLS.fetch_add(1, Ordering::Relaxed);
+    let count = |puts| counted += if (from..until).contains(&Instant::now()) { puts } else { 0 };
+    send(member, value_size, numbers.map(move |number| scattered(call, number) % keys), count)
+        .await?;
+    Ok(counted as f64 / times.measured.as_secs_f64())
+}
+
+/// Puts the keys with these numbers, and reports how many more are acknowledged.
+pub async fn send(
+    member: SocketAddr,
+    value_size: usize,
+    mut numbers: impl Iterator<Item = u64> + Send + 'static,
+    mut count: impl FnMut(u64),
+) -> Result<(), Error> {
+    let value = Bytes::from(vec![b'x'; value_size]);
     let (sender, receiver) = mpsc::channel(WINDOW);
     let room = Arc::new(Semaphore::new(WINDOW));
     let sent = Arc::new(AtomicU64::new(0));
-    let (gate, count) = (room.clone(), sent.clone());
+    let (gate, total) = (room.clone(), sent.clone());
     tokio::spawn(async move {
-        while Instant::now() < until {
-            let Ok(place) = gate.acquire().await else { return };
+        while let Ok(place) = gate.acquire().await {
             // The acknowledgement gives it back.
             place.forget();
-            let first = count.load(Ordering::Relaxed);
             let put = |number| StreamedPut {
-                key: format!("rivals/key/{:08}", scattered(0, number) % keys).into(),
+                key: key(number),
                 value: value.clone(),
                 ..StreamedPut::default()
             };
-            let puts = (first..first + BATCH).map(put).collect();
+            let puts: Vec<_> = numbers.by_ref().take(BATCH as usize).map(put).collect();
+            total.fetch_add(puts.len() as u64, Ordering::Relaxed);
             let request = PutStreamRequest { puts, ..PutStreamRequest::default() };
-            count.fetch_add(BATCH, Ordering::Relaxed);
-            if sender.send(request).await.is_err() {
+            if request.puts.is_empty() || sender.send(request).await.is_err() {
                 return;
             }
         }
     });
     let mut client = KvServiceClient::new(channel(member).await?);
     let mut answers = client.put_stream(ReceiverStream::new(receiver)).await?.into_inner();
-    let (mut acknowledged, mut counted, mut freed) = (0, 0_u64, 0);
+    let (mut acknowledged, mut freed) = (0, 0);
     while let Some(answer) = answers.message().await? {
-        let now = Instant::now();
-        if now >= from && now < until {
-            counted += answer.last_sequence - acknowledged;
-        }
+        count(answer.last_sequence - acknowledged);
         acknowledged = answer.last_sequence;
         let done = usize::try_from(acknowledged / BATCH)?;
         room.add_permits(done - freed);
@@ -76,7 +92,5 @@ pub async fn measure(
     if acknowledged != sent.load(Ordering::Relaxed) {
         return Err("the stream ended before everything was acknowledged".into());
     }
-    #[expect(clippy::cast_precision_loss, reason = "a rate for people")]
-    let rate = counted as f64 / times.measured.as_secs_f64();
-    Ok(rate)
+    Ok(())
 }

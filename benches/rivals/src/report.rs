@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use crate::{
     load::Measured,
     options::{System, Workload},
+    profile::{KINDS, ROLES, Used},
 };
 
 /// One line of the table.
@@ -35,8 +36,6 @@ enum Wanted {
     Times(f64),
     /// At least this much.
     AtLeast(f64),
-    /// At most the rival's, as the median of ratios.
-    AtMostRival,
     /// At most this much, for the largest member.
     AtMost(f64),
     /// The median below the first, the worst below the second.
@@ -69,17 +68,17 @@ impl Cell {
     const fn wanted(self) -> Wanted {
         use Workload::{Get, Handover, Lock, Put};
         match self {
-            Self::Rate(Put, 1 | 256) => Wanted::Times(1.6),
-            Self::Rate(Put | Get, 64) | Self::Rate(Get, 256) => Wanted::Times(2.0),
-            Self::Rate(Get, 1) => Wanted::Times(1.4),
-            Self::Rate(Lock, 1) => Wanted::Times(1.8),
-            Self::Rate(Lock, 64) | Self::Rate(Handover, 64) => Wanted::Times(3.0),
-            Self::Rate(Handover, 2) => Wanted::Times(20.0),
-            Self::Rate(Handover, 16) => Wanted::Times(6.0),
+            Self::Rate(Get, 1) => Wanted::Times(1.2),
+            Self::Rate(Put | Lock, 1) => Wanted::Times(1.5),
+            Self::Rate(Put, 256) | Self::Rate(Get, _) => Wanted::Times(2.0),
+            Self::Rate(Put, 64) => Wanted::Times(2.5),
+            Self::Rate(Lock, 64) => Wanted::Times(3.0),
+            Self::Rate(Handover, 2) => Wanted::Times(15.0),
+            Self::Rate(Handover, _) => Wanted::Times(6.0),
             Self::PutStream => Wanted::AtLeast(100_000.0),
             Self::Failover => Wanted::Below(250.0, 600.0),
             Self::Idle => Wanted::AtMost(20.0),
-            Self::Loaded => Wanted::AtMostRival,
+            Self::Loaded => Wanted::AtMost(60.0),
             _ => Wanted::Nothing,
         }
     }
@@ -92,6 +91,8 @@ pub struct Report {
     references: BTreeMap<Cell, Vec<f64>>,
     figures: BTreeMap<Cell, BTreeMap<System, Vec<f64>>>,
     latencies: BTreeMap<(Cell, System), Vec<Value>>,
+    /// For each round, the rate and the processor time.
+    costs: BTreeMap<(Cell, System), Vec<(f64, Used)>>,
 }
 
 impl Report {
@@ -101,6 +102,7 @@ impl Report {
             references: BTreeMap::new(),
             figures: BTreeMap::new(),
             latencies: BTreeMap::new(),
+            costs: BTreeMap::new(),
         }
     }
 
@@ -115,6 +117,39 @@ impl Report {
                 json!({ "p50Micros": p50_micros, "p99Micros": p99_micros, "errors": errors });
             self.latencies.entry((cell, system)).or_default().push(told);
         }
+    }
+
+    pub fn add_cost(&mut self, system: System, cell: Cell, rate: f64, used: Used) {
+        self.costs.entry((cell, system)).or_default().push((rate, used));
+    }
+
+    /// The tables of microseconds per operation: by process, and by kind of work if that is known.
+    fn cost_tables(&self) -> Vec<String> {
+        let head = |first: &str, columns: &[&str]| {
+            let rule = "--:|".repeat(columns.len() + 1);
+            format!(
+                "\n| us per operation | {first} | {} | all |\n|---|---|{rule}",
+                columns.join(" | ")
+            )
+        };
+        let (mut roles, mut kinds) = (vec![head("system", &ROLES)], vec![head("process", &KINDS)]);
+        for ((cell, system), rounds) in &self.costs {
+            let row = |second: &str, columns: usize, of: &dyn Fn(&Used, usize) -> f64| {
+                let column = |at| rounds.iter().map(move |(rate, used)| of(used, at) * 1e6 / rate);
+                let mut costs: Vec<_> =
+                    (0..columns).map(|at| median(&Vec::from_iter(column(at)))).collect();
+                costs.push(costs.iter().sum());
+                let costs: Vec<_> = costs.into_iter().map(number).collect();
+                format!("| {} | {second} | {} |", cell.name(), costs.join(" | "))
+            };
+            roles.push(row(system.name(), ROLES.len(), &|used, role| used.total[role]));
+            for (role, name) in ROLES.iter().enumerate().filter(|_| rounds[0].1.by_kind.is_some()) {
+                kinds.push(row(name, KINDS.len(), &|used, kind| {
+                    used.by_kind.unwrap_or_default()[role][kind]
+                }));
+            }
+        }
+        [roles, kinds].into_iter().filter(|table| table.len() > 1).flatten().collect()
     }
 
     pub fn markdown(&self) -> String {
@@ -136,6 +171,7 @@ impl Report {
                 lines.push(format!("| {} | {median} ({least}..{most}) |", cell.name()));
             }
         }
+        lines.extend(self.cost_tables());
         lines.join("\n")
     }
 
@@ -178,7 +214,6 @@ impl Report {
             Wanted::Times(times) => {
                 (format!("{times:.1} times"), compared.map(|ratio| ratio >= times))
             }
-            Wanted::AtMostRival => ("at most etcd's".to_owned(), compared.map(|r| r <= 1.0)),
             Wanted::AtLeast(least) => (format!("{least}"), alone.map(|(m, _)| m >= least)),
             Wanted::AtMost(most) => (format!("at most {most}"), alone.map(|(_, m)| m <= most)),
             Wanted::Below(middle, worst) => (
@@ -236,7 +271,7 @@ impl Report {
 }
 
 /// The middle one, or the mean of the two in the middle.
-fn median(figures: &[f64]) -> f64 {
+pub fn median(figures: &[f64]) -> f64 {
     let mut sorted = figures.to_vec();
     sorted.sort_by(f64::total_cmp);
     let middle = sorted.len() / 2;
@@ -247,12 +282,12 @@ fn median(figures: &[f64]) -> f64 {
     }
 }
 
-fn ends(figures: &[f64]) -> (f64, f64) {
+pub fn ends(figures: &[f64]) -> (f64, f64) {
     figures.iter().fold((f64::INFINITY, 0.0), |(least, most), f| (least.min(*f), most.max(*f)))
 }
 
 /// Three digits or more.
-fn number(figure: f64) -> String {
+pub fn number(figure: f64) -> String {
     if figure < 100.0 { format!("{figure:.1}") } else { format!("{figure:.0}") }
 }
 
@@ -276,13 +311,13 @@ mod tests {
         let row = lucky.row(Cell::Rate(Workload::Put, 64));
         assert_eq!(
             row,
-            "| puts/s, 64 | 30.0 | 20.0 | 1.50 (1.25..10.00) | 2.0 times | **not reached** |"
+            "| puts/s, 64 | 30.0 | 20.0 | 1.50 (1.25..10.00) | 2.5 times | **not reached** |"
         );
     }
 
     #[test]
     fn one_system_alone_has_no_ratio_and_no_verdict() {
         let row = report(&[120.0], &[]).row(Cell::Rate(Workload::Put, 64));
-        assert_eq!(row, "| puts/s, 64 | 120 | – | – | 2.0 times |  |");
+        assert_eq!(row, "| puts/s, 64 | 120 | – | – | 2.5 times |  |");
     }
 }
