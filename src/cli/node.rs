@@ -152,6 +152,10 @@ pub struct NodeArgs {
     #[arg(long, value_name = "BYTES", env = "QUORATE_MIN_FREE_DISK", hide_env_values = true)]
     #[arg(value_parser = parse_bytes)]
     min_free_disk: Option<u64>,
+    /// Memory for the index of keys; above it, new keys are rejected; 0 is no limit [default: 4GiB]
+    #[arg(long, value_name = "BYTES", env = "QUORATE_INDEX_MEMORY", hide_env_values = true)]
+    #[arg(value_parser = parse_bytes)]
+    index_memory: Option<u64>,
     /// Keep the cluster's feature level at or below this, so that an upgrade can be undone; 0 is no
     /// limit [default: 0]
     #[arg(long, value_name = "N", env = "QUORATE_FEATURE_LEVEL_MAX", hide_env_values = true)]
@@ -285,6 +289,7 @@ impl NodeArgs {
             otlp_endpoint: self.otlp_endpoint,
             snapshot_rate: self.snapshot_rate,
             min_free_disk: self.min_free_disk,
+            index_memory: self.index_memory,
             feature_level_max: self.feature_level_max,
             calls_max: self.calls_max,
             overload_control: self.overload_control.map(|control| match control {

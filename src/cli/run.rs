@@ -5,6 +5,7 @@ use std::{cell::OnceCell, ffi::OsString, path::PathBuf, process::ExitCode};
 use clap::{
     ArgMatches, CommandFactory as _, FromArgMatches as _, error::ErrorKind, parser::ValueSource,
 };
+use tokio::runtime::Builder;
 
 use crate::{
     cli::{Cli, Command, Error, context::Context, watchdog},
@@ -29,7 +30,7 @@ pub fn main() -> ExitCode {
         error.report();
         return ExitCode::from(error.exit_code());
     }
-    let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
+    let runtime = match runtime(&cli.command).enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
             eprintln!("error: cannot start: {error}");
@@ -40,6 +41,17 @@ pub fn main() -> ExitCode {
     // An abandoned read of standard input must not delay the exit.
     runtime.shutdown_background();
     code
+}
+
+/// A node leaves half of the processors to the threads of its log and its state. More workers would
+/// only wake each other. tokio's own variable overrides this.
+fn runtime(command: &Command) -> Builder {
+    let mut runtime = Builder::new_multi_thread();
+    if matches!(command, Command::Node(_)) && std::env::var_os("TOKIO_WORKER_THREADS").is_none() {
+        let processors = std::thread::available_parallelism().map_or(1, usize::from);
+        runtime.worker_threads(processors.div_ceil(2));
+    }
+    runtime
 }
 
 /// Parses the command line. Prints help, version, or a one-line error.

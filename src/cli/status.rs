@@ -150,11 +150,13 @@ fn role(node: &NodeStatus, members: &[Member]) -> Cell {
         0 => (space.to_owned(), paint),
         mib => (format!(", needs {mib} MiB free to catch up"), Paint::Bad),
     };
+    let full = node.alarms.contains(&Alarm::IndexFull.into());
+    let (full, paint) = if full { (", index full", Paint::Bad) } else { ("", paint) };
     let ahead = node.alarms.contains(&Alarm::LogTimeAhead.into());
     let (ahead, paint) = if ahead { (", log time ahead", Paint::Bad) } else { ("", paint) };
     let differs = node.alarms.contains(&Alarm::StateDiffers.into());
     let (differs, paint) = if differs { (", state differs", Paint::Bad) } else { ("", paint) };
-    Cell::painted(format!("{text}{draining}{space}{ahead}{differs}"), paint)
+    Cell::painted(format!("{text}{draining}{space}{full}{ahead}{differs}"), paint)
 }
 
 #[cfg(test)]

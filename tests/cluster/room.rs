@@ -1,9 +1,9 @@
-//! A disk that fills up: the node first refuses what needs space; the rest continues to work.
+//! A disk or an index that fills up: the node first refuses what needs space; the rest continues to work.
 
 use std::{fs::File, path::PathBuf, process};
 
 use quorate::{
-    client::{Client, Reason},
+    client::{Client, Put, Reason, Txn},
     pb::{
         cluster::v1::{Alarm, StatusRequest},
         discovery::v1::{DeregisterRequest, RegisterRequest},
@@ -169,4 +169,37 @@ async fn a_disk_that_fills_refuses_what_grows_until_there_is_room_again() {
         "no refused put came later"
     );
     client.sessions().open(OpenSessionRequest::default()).await.expect("sessions open again");
+}
+
+#[tokio::test]
+async fn a_full_index_refuses_only_new_keys_until_some_are_deleted() {
+    let cluster =
+        Cluster::builder(1).program(PROGRAM).settings("index_memory = '1MiB'").start().await;
+    let (client, long) = (cluster.client(), |number| format!("{number:05}{:500}", ""));
+    let puts = client.kv().put_stream();
+    for number in 0..3_000 {
+        // The limit may end the stream.
+        let _sent = puts.send(long(number), "v").await;
+    }
+    let _ended = puts.finish().await;
+    let refused = async || client.kv().put(put(&uuid::Uuid::new_v4().to_string())).await.err();
+    let error = eventually("the limit", refused).await;
+    assert_eq!((error.reason(), error.fact("limit")), (Some(Reason::NoSpace), Some("1048576")));
+    assert!(error.to_string().contains("--index-memory") && !error.outcome_unknown(), "{error}");
+    let status = client.cluster().status(StatusRequest::default()).await.expect("a status");
+    assert_eq!(status.nodes[0].alarms, [i32::from(Alarm::IndexFull)]);
+    let error =
+        client.kv().txn(Txn::new().then(Put::new("new", "v"))).await.expect_err("a new key");
+    assert_eq!(error.reason(), Some(Reason::NoSpace));
+    let puts = client.kv().put_stream();
+    puts.send("new", "v").await.expect("it is queued");
+    assert_eq!(puts.finish().await.expect_err("a new key").reason(), Some(Reason::NoSpace));
+
+    client.kv().put(put(&long(0))).await.expect("an existing key can be written");
+    let request = AcquireRequest { name: "l".to_owned(), ..Default::default() };
+    client.locks().acquire(request).await.expect("locks still work");
+    let (key, range_end) = (long(0).into(), long(2_000).into());
+    let request = DeleteRangeRequest { key, range_end, ..Default::default() };
+    client.kv().delete_range(request).await.expect("deletions still work");
+    eventually("new keys", async || refused().await.is_none().then_some(())).await;
 }

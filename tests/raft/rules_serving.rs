@@ -57,6 +57,23 @@ fn rule_12_a_read_joins_only_a_round_that_was_sent_after_it_arrived() {
 }
 
 #[test]
+fn rule_12_a_forwarded_read_needs_no_round_if_its_sender_completes_a_quorum_in_this_term() {
+    // The members, the sender, its term, and whether that confirms the read.
+    let cases =
+        [(3, 2, 1, true), (3, 2, 0, false), (3, 2, 2, false), (3, 9, 1, false), (5, 2, 1, false)];
+    for (size, from, term, confirms) in cases {
+        let mut network = Network::new(size);
+        network.elect(1);
+        let ticket = network.ask(1);
+        network.step(1, Input::ForwardedRead { ticket, from: n(from), term: t(term) });
+        assert_eq!(network.read_outcome(1, ticket).is_some(), confirms, "{size} {from} {term}");
+        network.settle();
+        let ready = ReadOutcome::Ready { index: network.commit(1) };
+        assert_eq!(network.read_outcome(1, ticket), Some(&ready));
+    }
+}
+
+#[test]
 fn rule_12_answers_bind_to_term_and_round() {
     let mut network = Network::new(3);
     network.elect(1);

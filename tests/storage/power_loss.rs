@@ -13,7 +13,7 @@ use quorate_storage::{
     files::{Fault, MemoryFiles},
     store::{Engine, EngineOptions},
 };
-use quorate_types::Rng;
+use quorate_types::{Planted, Planting, Rng, planted};
 
 const HEAD: &[u8] = b"head";
 const FILE: &str = "rows";
@@ -81,7 +81,7 @@ fn run(seed: u64, outcomes: &mut BTreeMap<(Crash, &'static str), u64>) {
         let crash = match rng.below(4) {
             0 => Crash::BetweenPersists,
             1 => Crash::AfterPersist,
-            _ => Crash::InSync(rng.below(2)),
+            _ => Crash::InSync(rng.below(3)),
         };
         match crash {
             Crash::BetweenPersists => {}
@@ -90,9 +90,14 @@ fn run(seed: u64, outcomes: &mut BTreeMap<(Crash, &'static str), u64>) {
                 persisted = last;
             }
             Crash::InSync(number) => {
-                files.fail(Fault::Sync, number);
-                store.persist().expect_err("the fault strikes");
-                store.persist().expect_err("a failed sync is not retried");
+                last += 1;
+                store.commit(batch(last)).expect("commits");
+                files.fail([Fault::Sync, Fault::Torn][rng.below(2) as usize], number);
+                if store.persist().is_ok() {
+                    assert!(planted(Planted::CheckpointBeforeSync), "the fault strikes");
+                } else {
+                    store.persist().expect_err("a failed sync is not retried");
+                }
             }
         }
         files.crash(&mut rng);
@@ -120,5 +125,12 @@ fn a_power_loss_leaves_a_prefix_no_older_than_the_last_persist() {
     println!("{outcomes:#?}");
     let reached = |crash, outcome| outcomes.contains_key(&(crash, outcome));
     assert!(reached(Crash::InSync(0), "the last persist"), "{outcomes:?}");
-    assert!(reached(Crash::InSync(1), "all"), "{outcomes:?}");
+    assert!(reached(Crash::InSync(2), "all"), "{outcomes:?}");
+}
+
+#[test]
+#[should_panic = "corrupt"]
+fn a_checkpoint_that_is_written_before_its_segments_are_synced_does_not_survive() {
+    let _planting = Planting::of(Planted::CheckpointBeforeSync);
+    (0..2_000).for_each(|seed| run(seed, &mut BTreeMap::new()));
 }

@@ -23,6 +23,7 @@ mod process;
 mod profile;
 mod put_stream;
 mod report;
+mod versus;
 mod watches;
 
 /// The generated messages and stubs, more of them than are used.
@@ -74,6 +75,7 @@ async fn run(options: &Options) -> Result<(), Error> {
             watches::run(start().await?, options, *idle, *watchers).await
         }
         Command::Kills { times } => kills::run(start().await?, &recipe.program, *times).await,
+        Command::Versus { programs } => versus::run(&recipe, programs, options, &dir).await,
         Command::EchoServer { .. } => unreachable!("it is no measurement"),
     }
 }

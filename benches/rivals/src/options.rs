@@ -109,6 +109,11 @@ pub enum Command {
         #[arg(long, default_value_t = 50)]
         times: u32,
     },
+    /// Compare other builds of Quorate with this one, in short turns
+    Versus {
+        #[arg(required = true)]
+        programs: Vec<PathBuf>,
+    },
     /// Answers with what it is asked; the run starts it by itself
     #[command(hide = true)]
     EchoServer { listen: SocketAddr },

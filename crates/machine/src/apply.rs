@@ -9,12 +9,11 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use crate::{
+    applied::Applied,
     command::{self, COMMAND_VERSION, Command, validate},
     compaction,
     config::MachineConfig,
-    dedup,
-    effect::Applied,
-    ending, group,
+    dedup, ending, group,
     head::{self, Counters, Head},
     labels,
     level::{self, BASE_LEVEL},

@@ -3,6 +3,7 @@
 //! It is deterministic: the same entries give the same state on every node, byte for byte. Time
 //! comes only from the log.
 
+mod applied;
 mod apply;
 mod budget;
 mod census;
@@ -60,6 +61,7 @@ mod txn;
 mod view;
 mod write_buffer;
 
+pub use applied::Applied;
 pub use apply::{ApplyError, Machine};
 pub use census::Census;
 pub use clock::repair;
@@ -68,7 +70,7 @@ pub use config::{Limits, MachineConfig};
 pub use delta::{Chunks, Delta, DeltaStep, DeltaWriter, is_delta, summarize};
 pub use discovery::{decode_instance, validate_resolve};
 pub use documents::check_document_name;
-pub use effect::{Applied, Change, ChangeKind, Keyspace, SessionEffect};
+pub use effect::{Change, ChangeKind, Keyspace, SessionEffect};
 pub use election::{check_election, leader_of};
 pub use event_page::{EventPage, Selection};
 pub use events::DATA_BYTES_MAX;

@@ -66,8 +66,8 @@ pub trait Store: Reader + fmt::Debug + 'static {
     /// If the store cannot be synced.
     fn persist(&self) -> Result<(), StoreError>;
 
-    /// How many bytes of its files the store will reuse before it grows them. May read a large part
-    /// of the store, so call it rarely.
+    /// How many bytes of its files the store will reuse before it grows them. It first frees what
+    /// it can of deleted rows, also in memory. That may rewrite a large part, so call it rarely.
     ///
     /// # Errors
     /// If the store cannot be read.

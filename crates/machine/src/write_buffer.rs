@@ -13,9 +13,10 @@ use prost::Message;
 
 use self::overlay::Overlay;
 use crate::{
+    applied::Applied,
     budget::{Allowance, Budget},
     config::MachineConfig,
-    effect::{Applied, Keyspace},
+    effect::Keyspace,
     head::{self, Counters, Head, KvHead},
     request_id::Requests,
     store::{

@@ -23,7 +23,12 @@ use tokio_stream::Stream;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::transport::server::Connected;
 
-use crate::{Caller, Fault, ListenOptions, first_bytes::FirstBytes, listener::Shared};
+use crate::{
+    Caller, Fault, ListenOptions,
+    first_bytes::FirstBytes,
+    gather::{Gather, Writer},
+    listener::Shared,
+};
 use quorate_host::tcp::{TcpListener, TcpStream};
 use quorate_types::Duration;
 
@@ -110,7 +115,8 @@ async fn accept(
             None => {
                 let first = Some(FirstBytes::new(&shared, from, true));
                 let caller = Caller::default();
-                let connection = Connection { io: Io::Plain(tcp), first, caller, _open: open };
+                let connection =
+                    Connection { io: Io::Plain(tcp), first, caller, gather: None, _open: open };
                 if sender.send(connection).await.is_err() {
                     return;
                 }
@@ -170,7 +176,13 @@ async fn shake_hands(
         Ok(Ok(stream)) => {
             let first = Some(FirstBytes::new(shared, from, false));
             let caller = Caller::default();
-            Some(Connection { io: Io::Tls(Box::new(stream)), first, caller, _open: open })
+            Some(Connection {
+                io: Io::Tls(Box::new(stream)),
+                first,
+                caller,
+                gather: None,
+                _open: open,
+            })
         }
         Ok(Err((error, tcp))) => {
             shared.refuse(from, Fault::of_handshake(&error, true), &error.to_string());
@@ -224,6 +236,7 @@ pub struct Connection {
     io: Io,
     first: Option<Box<FirstBytes>>,
     caller: Caller,
+    gather: Option<Gather>,
     _open: Open,
 }
 
@@ -254,6 +267,9 @@ impl AsyncRead for Connection {
             Io::Plain(tcp) => Pin::new(tcp).poll_read(context, buffer),
             Io::Tls(tls) => Pin::new(tls.as_mut()).poll_read(context, buffer),
         };
+        if let (Poll::Pending, Some(gather)) = (&polled, &mut this.gather) {
+            gather.count_turn();
+        }
         if let Some(first) = &mut this.first {
             match &polled {
                 Poll::Pending => {
@@ -272,26 +288,44 @@ impl AsyncRead for Connection {
     }
 }
 
+impl Connection {
+    /// Makes one write of the answers that are ready at about the same time. Only for HTTP/2: a flush
+    /// no longer writes at once, but when the connection's task flushes again in its next turn.
+    #[must_use]
+    pub fn gathering(self) -> Self {
+        Self { gather: Some(Gather::default()), ..self }
+    }
+
+    fn writer(&mut self) -> (Writer<'_>, Option<&mut Gather>) {
+        let io: Writer<'_> = match &mut self.io {
+            Io::Plain(tcp) => Pin::new(tcp),
+            Io::Tls(tls) => Pin::new(tls.as_mut()),
+        };
+        // A client of another protocol must get the greeting before its connection is dropped.
+        (io, self.gather.as_mut().filter(|_| self.first.is_none()))
+    }
+}
+
 impl AsyncWrite for Connection {
     fn poll_write(
-        mut self: Pin<&mut Self>,
+        self: Pin<&mut Self>,
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        match &mut self.io {
-            Io::Plain(tcp) => Pin::new(tcp).poll_write(context, bytes),
-            Io::Tls(tls) => Pin::new(tls.as_mut()).poll_write(context, bytes),
+        match self.get_mut().writer() {
+            (io, Some(gather)) => gather.poll_write(io, context, &[io::IoSlice::new(bytes)]),
+            (io, None) => io.poll_write(context, bytes),
         }
     }
 
     fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
+        self: Pin<&mut Self>,
         context: &mut Context<'_>,
         parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        match &mut self.io {
-            Io::Plain(tcp) => Pin::new(tcp).poll_write_vectored(context, parts),
-            Io::Tls(tls) => Pin::new(tls.as_mut()).poll_write_vectored(context, parts),
+        match self.get_mut().writer() {
+            (io, Some(gather)) => gather.poll_write(io, context, parts),
+            (io, None) => io.poll_write_vectored(context, parts),
         }
     }
 
@@ -302,17 +336,18 @@ impl AsyncWrite for Connection {
         }
     }
 
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match &mut self.io {
-            Io::Plain(tcp) => Pin::new(tcp).poll_flush(context),
-            Io::Tls(tls) => Pin::new(tls.as_mut()).poll_flush(context),
+    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self.get_mut().writer() {
+            (io, Some(gather)) => gather.poll_flush(io, context),
+            (io, None) => io.poll_flush(context),
         }
     }
 
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match &mut self.io {
-            Io::Plain(tcp) => Pin::new(tcp).poll_shutdown(context),
-            Io::Tls(tls) => Pin::new(tls.as_mut()).poll_shutdown(context),
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let (mut io, gather) = self.get_mut().writer();
+        if let Some(gather) = gather {
+            ready!(gather.poll_drain(io.as_mut(), context))?;
         }
+        io.poll_shutdown(context)
     }
 }

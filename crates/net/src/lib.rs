@@ -11,6 +11,7 @@ mod error;
 mod fault;
 mod files;
 mod first_bytes;
+mod gather;
 mod incoming;
 mod listener;
 mod meter;

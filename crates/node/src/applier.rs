@@ -10,7 +10,7 @@ use crate::{
     complete::{Callers, Learned, complete, feed_head, learn},
     pending::{Marks, Settled},
     replica::Event,
-    shared::{ApplierJob, DriverInput, NewState, Prepared, Shared},
+    shared::{ApplierJob, NewState, Prepared, Shared},
 };
 use quorate_machine::{
     ApplyError, Head, Machine, MachineConfig, SnapshotError, View, store::StoreError,
@@ -102,8 +102,7 @@ impl Applier {
             (report.founded, report.registered) = self.learn_members()?;
             report.roster = Some(self.shared.directory.roster());
         }
-        // The driver only disappears when the node stops.
-        let _ = self.shared.driver.send(DriverInput::Event(Event::Applied(report)));
+        self.shared.send(Event::Applied(report));
         Ok(rest)
     }
 
@@ -158,7 +157,7 @@ impl Applier {
             feature_level: self.machine.feature_level(),
             time_offset: head.time_offset,
         };
-        let _ = self.shared.driver.send(DriverInput::Event(Event::Installed(installed)));
+        self.shared.send(Event::Installed(installed));
         let _ = reply.send(Ok(()));
         Ok(())
     }

@@ -1,4 +1,5 @@
-//! The thread that checks a node's free disk space every second, outside of any request.
+//! The thread that checks a node's free disk space and the size of its index every second,
+//! outside of any request.
 //!
 //! It reports a shortage to the replica each time, which informs the leader, and to the handle,
 //! which rejects commands at once.
@@ -23,11 +24,18 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// Old entries are removed from the disk when less than this is free beyond the required space.
 const LOG_MARGIN_BYTES: u64 = 256 << 20;
 
+/// While the index is full, the store is merged at every so many checks, so that deletions show.
+const MERGE_LOOKS: u64 = 5;
+
 /// Checks until the other end of `stop` is dropped.
 pub(crate) fn run(shared: &Arc<Shared>, stop: &Receiver<()>) {
     let mut guard = Guard::new(shared.directory.node_id, 0);
     let mut needs = 0;
-    loop {
+    for look in 0.. {
+        if look % MERGE_LOOKS == 0 && shared.index.is_reached() {
+            reusable(shared);
+        }
+        shared.measure_index();
         guard.needed = shared.min_free_disk.load(Relaxed);
         match free_bytes(shared.data.path()) {
             Ok(free) => {
@@ -87,5 +95,5 @@ fn tell(shared: &Shared, free: u64, shortage: Option<Shortage>) {
         (Some(_), Some(_)) => {}
     }
     // The end of a shortage is reported only once, so the event must not be lost.
-    shared.send_or_spill(Event::Space(shortage));
+    shared.send(Event::Space(shortage));
 }

@@ -1,27 +1,26 @@
-//! The thread that runs the replica: it passes events in batches and carries out the resulting
-//! jobs.
+//! The task that runs the replica: it passes events in batches and carries out the resulting jobs.
 //!
-//! It never waits for a disk, a store or the network, so heartbeats are sent in time.
+//! It runs beside the connections' tasks, so a call or a message reaches it without waking a thread
+//! (decision 32). It never waits for a disk, a store or the network.
 
 use std::{
     collections::VecDeque,
-    sync::{
-        Arc, PoisonError,
-        atomic::Ordering::Relaxed,
-        mpsc::{Receiver, RecvTimeoutError, Sender},
-    },
+    future::poll_fn,
+    pin::{Pin, pin},
+    sync::{Arc, PoisonError, atomic::Ordering::Relaxed, mpsc::Sender},
+    task::Poll,
 };
+
+use tokio::time::{Instant as Deadline, Sleep, sleep_until};
 
 use crate::{
     Transport,
     calls::Reply,
     clock_watch::ClockWatch,
     disk::Disk,
-    overflow::Intake,
     pending::{Marks, Settled},
     replica::{Event, Jobs, Replica, WalJob},
     shared::{ApplierJob, DriverInput, Shared},
-    spin_then_wait::spin,
     stamps::{Sent, SentKind},
     wal_writer::WalJobs,
 };
@@ -34,14 +33,6 @@ use quorate_types::{GroupId, Instant, LogIndex, NodeId};
 const EVENTS_PER_TURN_MAX: usize = 1_024;
 /// The number of entries that an observer gets.
 const TAIL_ENTRIES: usize = 24;
-/// How long the thread polls for more events before it sleeps. Longer than a sync of the log if few
-/// calls are open; less if many are, because the processors have other work.
-const SPIN_QUIET: std::time::Duration = std::time::Duration::from_micros(400);
-const SPIN_BUSY: std::time::Duration = std::time::Duration::from_micros(100);
-/// A turn with this many events on average is busy.
-const BUSY_EVENTS: usize = 2;
-/// The approximate number of turns in the average.
-const AVERAGED_TURNS: usize = 16;
 /// The longest sleep, well below the time that the replica treats as a pause of the process.
 const SLEEP_MAX: std::time::Duration = std::time::Duration::from_millis(500);
 
@@ -59,9 +50,20 @@ pub(crate) struct Driver {
     pub(crate) proposed: VecDeque<Proposed>,
     /// Events for the next turn.
     pub(crate) again: Vec<Event>,
-    pub(crate) intake: Intake,
-    /// The approximate number of events in the last [`AVERAGED_TURNS`].
-    pub(crate) recent_events: usize,
+    /// Reused memory for the inputs of a turn.
+    pub(crate) taken: Vec<DriverInput>,
+}
+
+impl Drop for Driver {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.shared.fail("the driver panicked, see the log".to_owned());
+        }
+        self.shared.driver.close();
+        self.shared.pending.clear();
+        // The writer ends with its queue, but the applier's queue has other senders too.
+        let _ = self.applier.send(ApplierJob::Stop);
+    }
 }
 
 /// A batch of entries that waits for a majority.
@@ -74,14 +76,14 @@ pub(crate) struct Proposed {
 
 impl Driver {
     /// Runs until it receives the order to stop.
-    pub(crate) fn run(mut self, inputs: &Receiver<DriverInput>) {
-        let mut events = Vec::with_capacity(EVENTS_PER_TURN_MAX);
+    pub(crate) async fn run(mut self) {
+        let (mut events, mut timer) = (Vec::new(), pin!(sleep_until(Deadline::now())));
         self.publish_status();
         loop {
-            if !self.receive(inputs, &mut events) {
-                self.shared.pending.clear();
-                // The writer ends with its queue, but the applier's queue has other senders too.
-                let _ = self.applier.send(ApplierJob::Stop);
+            self.wait(timer.as_mut()).await;
+            // All tasks that are ready run first, so the turns grow with the load.
+            tokio::task::yield_now().await;
+            if !self.take_in(&mut events) {
                 return;
             }
             self.turn(&mut events);
@@ -101,56 +103,45 @@ impl Driver {
         self.clocks.look(now, &self.replica, &self.shared);
     }
 
-    /// Waits for events, at most until the replica's next deadline. `false` ends the thread.
-    fn receive(&mut self, inputs: &Receiver<DriverInput>, events: &mut Vec<Event>) -> bool {
+    /// Waits for events, at most until the replica's next deadline.
+    async fn wait(&self, mut timer: Pin<&mut Sleep>) {
         let now = self.shared.clock.now();
-        let mut sleep = self.replica.next_deadline(now).since(now).min(SLEEP_MAX);
-        if !self.again.is_empty() || !self.shared.overflow.is_empty() {
-            events.append(&mut self.again);
-            sleep = std::time::Duration::ZERO;
+        let span = self.replica.next_deadline(now).since(now).min(SLEEP_MAX);
+        if span.is_zero() || !self.again.is_empty() {
+            return;
         }
-        let span = sleep.min(self.spin_time());
-        let mut next = spin(&self.shared.clock, inputs, span);
-        if next.is_none() {
-            next = match inputs.recv_timeout(sleep - span) {
-                Ok(input) => Some(input),
-                Err(RecvTimeoutError::Timeout) => None,
-                Err(RecvTimeoutError::Disconnected) => return false,
-            };
+        // Moving a timer costs more than a turn without events, so it may stay too early.
+        let due = Deadline::now() + span;
+        if timer.is_elapsed() || due + std::time::Duration::from_millis(1) < timer.deadline() {
+            timer.as_mut().reset(due);
         }
-        self.take_in(next, inputs, events)
+        poll_fn(|context| match self.shared.driver.poll_ready(context) {
+            Poll::Pending => timer.as_mut().poll(context),
+            ready => ready,
+        })
+        .await;
     }
 
-    /// Receives an input and all that are queued behind it. `false` ends the thread.
-    pub(crate) fn take_in(
-        &mut self,
-        next: Option<DriverInput>,
-        inputs: &Receiver<DriverInput>,
-        events: &mut Vec<Event>,
-    ) -> bool {
-        let mut stopped = false;
-        let max = EVENTS_PER_TURN_MAX.saturating_sub(events.len());
-        let disk = &mut self.disk;
-        self.intake.take(next, (inputs, &self.shared.overflow), max, |input| match input {
-            DriverInput::Event(event) => events.push(event),
-            DriverInput::Synced { hard, log, batches } => {
-                disk.synced(batches);
-                events.push(Event::Persisted { hard, log });
+    /// Takes the events for a turn. `false` ends the task.
+    pub(crate) fn take_in(&mut self, events: &mut Vec<Event>) -> bool {
+        events.append(&mut self.again);
+        self.shared.driver.take(EVENTS_PER_TURN_MAX, &mut self.taken);
+        for input in self.taken.drain(..) {
+            match input {
+                DriverInput::Event(event) => events.push(event),
+                DriverInput::Synced { hard, log, batches } => {
+                    self.disk.synced(batches);
+                    events.push(Event::Persisted { hard, log });
+                }
+                DriverInput::Tail(reply) => {
+                    let newest = self.replica.raft().entries().rev().take(TAIL_ENTRIES);
+                    // The observer may have given up.
+                    let _ = reply.send(newest.cloned().collect());
+                }
+                DriverInput::Stop => return false,
             }
-            DriverInput::Tail(reply) => {
-                let newest = self.replica.raft().entries().rev().take(TAIL_ENTRIES);
-                // The observer may have given up.
-                let _ = reply.send(newest.cloned().collect());
-            }
-            DriverInput::Stop => stopped = true,
-        });
-        self.recent_events -= self.recent_events / AVERAGED_TURNS;
-        self.recent_events += events.len();
-        !stopped
-    }
-
-    const fn spin_time(&self) -> std::time::Duration {
-        if self.recent_events < BUSY_EVENTS * AVERAGED_TURNS { SPIN_QUIET } else { SPIN_BUSY }
+        }
+        true
     }
 
     fn carry_out(&mut self, now: Instant, jobs: Jobs) {
@@ -290,7 +281,8 @@ impl Driver {
             let (index, store) = (shared.feed.head().index, shared.store.load_full());
             match store.persist() {
                 Ok(()) => {
-                    let _ = shared.driver.send(DriverInput::Event(Event::StatePersisted { index }));
+                    shared.measure_index();
+                    shared.send(Event::StatePersisted { index });
                 }
                 Err(error) => shared.fail(format!("the state cannot be made durable: {error}")),
             }

@@ -1,7 +1,10 @@
 //! The applied changes for watchers: a bounded ring of recent batches.
 //!
 //! The only writer never waits for a reader. A reader that falls behind the ring catches up from
-//! the state.
+//! the state. One that has read everything sleeps until a batch concerns it (`sleepers.rs`).
+
+mod intervals;
+mod sleepers;
 
 use std::{
     collections::VecDeque,
@@ -10,9 +13,12 @@ use std::{
 
 use tokio::sync::watch;
 
+pub use self::sleepers::Sleeper;
+pub(crate) use self::sleepers::Topic;
+use self::sleepers::{Counters, Sleepers};
 use quorate_machine::{Change, Keyspace};
 use quorate_proto::{event::v1::RecordedEvent, kv::v1::KeyValue};
-use quorate_types::{LogIndex, Position, Revision};
+use quorate_types::{KeyRange, LogIndex, Position, Revision};
 
 /// The most batches that the ring keeps.
 const BATCHES_MAX: usize = 4_096;
@@ -83,6 +89,10 @@ pub struct FeedHead {
 }
 
 impl FeedHead {
+    const fn counters(&self) -> Counters {
+        [self.kv_revision.value(), self.revision.value(), self.position.value()]
+    }
+
     /// The newest revision of a part of the keyspace.
     #[must_use]
     pub fn revision_of(&self, keyspace: Keyspace) -> Revision {
@@ -101,13 +111,20 @@ struct Ring {
 pub struct Feed {
     head: watch::Sender<FeedHead>,
     ring: RwLock<Ring>,
+    sleepers: Sleepers,
 }
 
 impl Feed {
     /// An empty ring for an existing state.
     #[must_use]
     pub fn new(head: FeedHead) -> Self {
-        Self { head: watch::Sender::new(head), ring: RwLock::default() }
+        let sleepers = Sleepers::new(head.counters());
+        Self { head: watch::Sender::new(head), ring: RwLock::default(), sleepers }
+    }
+
+    /// Waits for a range of a topic after a revision or position; `None` if the head is past that.
+    pub(crate) fn sleep(&self, topic: Topic, range: &KeyRange, after: u64) -> Option<Sleeper> {
+        self.sleepers.add(topic, range, after)
     }
 
     /// The position of the feed, with notifications of changes.
@@ -172,10 +189,11 @@ impl Feed {
     /// Adds a batch and notifies the readers.
     pub fn publish(&self, index: LogIndex, batch: Published) {
         let Published { revision, kv_revision, position, .. } = batch;
+        let batch = Arc::new(batch);
         if !batch.changes.is_empty() || !batch.events.is_empty() {
             let mut ring = self.ring.write().unwrap_or_else(PoisonError::into_inner);
             ring.bytes += batch.bytes();
-            ring.batches.push_back(Arc::new(batch));
+            ring.batches.push_back(Arc::clone(&batch));
             while ring.batches.len() > BATCHES_MAX
                 || (ring.bytes > BYTES_MAX && ring.batches.len() > 1)
             {
@@ -186,12 +204,17 @@ impl Feed {
         self.head.send_modify(|head| {
             *head = FeedHead { index, revision, kv_revision, position, installs: head.installs };
         });
+        // After the head, so that a woken reader finds the batch.
+        let changes = batch.changes.iter().map(|it| (Topic::Changes(it.keyspace), &it.kv.key[..]));
+        let events = batch.events.iter().map(|event| (Topic::Events, event.stream.as_bytes()));
+        self.sleepers.wake(changes.chain(events), self.head().counters());
     }
 
     /// A snapshot replaced the state: the ring starts again.
     pub fn installed(&self, head: FeedHead) {
         *self.ring.write().unwrap_or_else(PoisonError::into_inner) = Ring::default();
         self.head.send_modify(|old| *old = FeedHead { installs: old.installs + 1, ..head });
+        self.sleepers.wake_all(head.counters());
     }
 }
 

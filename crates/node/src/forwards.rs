@@ -51,7 +51,7 @@ mod tests {
         ForwardRequest {
             identity: Some(Identity::default()),
             proposals: vec![Propose { sequence, ..Propose::default() }],
-            reads: vec![ReadIndex { sequence }],
+            reads: vec![ReadIndex { sequence, term: 1 }],
             renewals: vec![Renew { sequence, session_id: 7 }],
             transfer_target: 2,
             transfer_sequence,

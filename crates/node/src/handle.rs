@@ -54,6 +54,7 @@ impl Handle {
     ) -> Result<Outcome, Refusal> {
         let (shared, tuning) = (&self.shared, &self.shared.tuning);
         shared.space.admit(&op)?;
+        shared.admit_keys(&op)?;
         let mut open = if may_wait(&op) {
             Open::begin(shared, &shared.waiters, tuning.waiters_max)?
         } else {
@@ -268,7 +269,7 @@ impl Handle {
     /// Sends the calls that wait for a lock to another node; those with a request id keep their
     /// positions in the queue. From now on, no call waits here.
     pub fn send_waiters_away(&self) {
-        self.shared.send_or_spill(Event::Leaving);
+        self.shared.send(Event::Leaving);
     }
 
     /// Shows in the status that this node is about to stop.
@@ -291,6 +292,11 @@ impl Handle {
     pub fn set_feature_level_max(&self, level: u32) {
         self.shared.feature_level_max.store(level, Ordering::Relaxed);
         self.mailbox().announced(self.shared.directory.node_id, Support::held_at(level));
+    }
+
+    /// Sets the memory of the index of keys from which new keys are rejected, in bytes; 0 is no limit.
+    pub fn set_index_memory(&self, bytes: u64) {
+        self.shared.index.max.store(bytes, Ordering::Relaxed);
     }
 
     /// Sets the required free disk space in bytes, from the next check on; 0 disables the check.
@@ -423,7 +429,7 @@ impl Drop for Open<'_> {
         if !self.settled {
             self.shared.pending.forget(self.sequence);
             let cancellation = self.cancellation.take();
-            self.shared.send_or_spill(Event::Abandoned { sequence: self.sequence, cancellation });
+            self.shared.send(Event::Abandoned { sequence: self.sequence, cancellation });
         }
     }
 }

@@ -21,5 +21,5 @@ pub(crate) fn carry_out(reader: &LogReader, read: ReadLog, shared: &Shared) {
             tracing::warn!(peer = read.peer.value(), %error, "cannot read old entries from the log");
         }
     }
-    shared.send_or_spill(Event::LogRead(read, entries.unwrap_or_default()));
+    shared.send(Event::LogRead(read, entries.unwrap_or_default()));
 }

@@ -10,7 +10,10 @@ use std::{
 use prost::Message as _;
 use tokio::{sync::oneshot, time::timeout};
 
-use crate::{Handle, NodeFaults, shared::DriverInput};
+use crate::{
+    Handle, NodeFaults,
+    shared::{DRIVER_QUEUE, DriverInput},
+};
 use quorate_machine::properties;
 use quorate_observe::Subject;
 use quorate_proto::{
@@ -39,7 +42,7 @@ impl Handle {
         let mut status = self.status();
         let (reply, tail) = oneshot::channel();
         // A full queue drops the sender, which ends the wait.
-        let _ = shared.driver.try_send(DriverInput::Tail(reply));
+        shared.driver.offer(DriverInput::Tail(reply), DRIVER_QUEUE);
         let tail = timeout(PATIENCE, tail).await.ok().and_then(Result::ok);
         // The log is newer than the status, so all that the status calls committed is in it.
         if let Some(last) = tail.iter().flatten().next() {

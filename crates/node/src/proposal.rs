@@ -51,9 +51,10 @@ impl Handle {
     /// without a deadline. The reserved capacity is released when the command is applied.
     ///
     /// # Errors
-    /// If this node has too many open calls: the command was not proposed.
+    /// If this node has too many open calls, or no memory for new keys: the command was not proposed.
     pub fn begin(&self, op: command::Op, reserved: Option<Reserved>) -> Result<Proposal, Refusal> {
         let shared = &self.shared;
+        shared.admit_keys(&op)?;
         let max = shared.tuning.calls_max;
         if shared.open_calls.fetch_add(1, Ordering::Relaxed) >= max {
             shared.open_calls.fetch_sub(1, Ordering::Relaxed);
@@ -99,7 +100,7 @@ impl Drop for Proposal {
         if !self.settled {
             self.shared.pending.forget(self.sequence);
             let abandoned = Event::Abandoned { sequence: self.sequence, cancellation: None };
-            self.shared.send_or_spill(abandoned);
+            self.shared.send(abandoned);
         }
     }
 }

@@ -4,6 +4,7 @@
 //! driver carries out the jobs on threads; the simulator uses actors that delay, fail and crash.
 //! Both run this code. It never waits, so a stalled store or disk never delays a tick.
 
+mod batch;
 mod disk_space;
 mod duties;
 mod interface;
@@ -36,7 +37,7 @@ pub use self::{
 };
 use self::{
     log_keeper::LogKeeper,
-    state::{Leaving, Members},
+    state::{Batch, Leaving, Members},
     stored_log::StoredLog,
 };
 
@@ -68,6 +69,7 @@ impl Replica {
             calls: Calls::of(config.boot, patience),
             routes: BTreeMap::new(),
             next_ticket: 0,
+            batch: Batch::default(),
             confirmed_renewals: VecDeque::new(),
             lessor,
             lead_from: None,
@@ -138,6 +140,7 @@ impl Replica {
         self.perform_duties(now, time, jobs);
         self.refuse_late(now, jobs);
         self.route_calls(now, time, jobs);
+        self.propose_batch(now, time, jobs);
         // After the calls, so that a renewal that arrived in this turn counts.
         self.expire_sessions(now, time, jobs);
         self.refuse_expired(now, jobs);

@@ -6,7 +6,7 @@ use std::{
     sync::{
         Arc, Mutex, PoisonError, RwLock,
         atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering},
-        mpsc::{Sender, SyncSender},
+        mpsc::Sender,
     },
 };
 
@@ -15,8 +15,8 @@ use tokio::sync::{oneshot, watch};
 
 use crate::{
     Directory, Feed, NodeFaults, Support, Tuning, capacity::Capacity, confirm::Confirmations,
-    disk_space::Seen, overflow::Overflow, pending::Pending, replica::Event,
-    scrub_state::ScrubState, snapshot_space::SnapshotSpace, stamps::Stamps,
+    disk_space::Seen, inputs::Inputs, pending::Pending, replica::Event, scrub_state::ScrubState,
+    snapshot_space::SnapshotSpace, stamps::Stamps,
 };
 use quorate_host::Clock;
 use quorate_machine::{Delta, Head, View, store::Store};
@@ -26,8 +26,10 @@ use quorate_raft::{Entry, HardMark, LogMark, RoleKind, SendSnapshot, Status};
 use quorate_storage::{DataDir, PendingState};
 use quorate_types::{Instant, NodeId, Term};
 
-/// The most events in the overflow before forwarded requests of peers are dropped.
-const OVERFLOW_MAX: usize = 16_384;
+/// The length of the driver's queue from which calls are refused and Raft messages are dropped.
+pub(crate) const DRIVER_QUEUE: usize = 4_096;
+/// The same for what peers forward and answer.
+const FORWARDS_QUEUE: usize = DRIVER_QUEUE + 16_384;
 
 /// Inputs of the driver.
 #[derive(Debug)]
@@ -38,7 +40,7 @@ pub(crate) enum DriverInput {
     Synced { hard: HardMark, log: LogMark, batches: u64 },
     /// Requests the last entries of the log, newest first.
     Tail(oneshot::Sender<Vec<Entry>>),
-    /// Ends the thread.
+    /// Ends the task.
     Stop,
 }
 
@@ -73,6 +75,21 @@ pub(crate) enum NewState {
     Changes(Delta, PathBuf),
 }
 
+/// The memory of the index and its limit, in bytes.
+#[derive(Debug, Default)]
+pub(crate) struct IndexLimit {
+    /// As of the last persist or check.
+    pub(crate) bytes: AtomicU64,
+    /// 0 is no limit.
+    pub(crate) max: AtomicU64,
+}
+
+impl IndexLimit {
+    pub(crate) fn is_reached(&self) -> bool {
+        (1..self.bytes.load(Ordering::Relaxed)).contains(&self.max.load(Ordering::Relaxed))
+    }
+}
+
 /// Shared by the threads of a node, its handles and its mailbox.
 pub(crate) struct Shared {
     pub(crate) directory: Arc<Directory>,
@@ -102,8 +119,7 @@ pub(crate) struct Shared {
     /// Whether entries are kept on disk for a member that lags.
     pub(crate) holds_log: AtomicBool,
     pub(crate) snapshot_space: Mutex<SnapshotSpace>,
-    pub(crate) driver: SyncSender<DriverInput>,
-    pub(crate) overflow: Overflow<DriverInput>,
+    pub(crate) driver: Inputs<DriverInput>,
     pub(crate) applier: Sender<ApplierJob>,
     pub(crate) sequence: AtomicU64,
     pub(crate) open_calls: AtomicUsize,
@@ -114,6 +130,7 @@ pub(crate) struct Shared {
     /// Starts as in the tuning, and can change.
     pub(crate) feature_level_max: AtomicU32,
     pub(crate) space: Seen,
+    pub(crate) index: IndexLimit,
     /// Starts as in the tuning, and can change.
     pub(crate) min_free_disk: AtomicU64,
     /// Whether log time is ahead of the clocks, as this node sees it while it leads.
@@ -135,17 +152,16 @@ impl fmt::Debug for Shared {
 impl Shared {
     /// Passes an event to the driver; `false` if its queue is full or it has stopped.
     pub(crate) fn try_send(&self, event: Event) -> bool {
-        self.driver.try_send(DriverInput::Event(event)).is_ok()
+        self.driver.offer(DriverInput::Event(event), DRIVER_QUEUE)
     }
 
-    /// Passes an event on that must not be lost. If the queue is full, the event waits in the
-    /// overflow, in order, and the caller does not wait. The events of this node's own calls and
+    /// Passes an event on that must not be lost. The events of this node's own calls, threads and
     /// connections are limited by their number. Requests from peers are dropped beyond
-    /// [`OVERFLOW_MAX`], and their callers' deadlines handle that.
-    pub(crate) fn send_or_spill(&self, event: Event) {
+    /// [`FORWARDS_QUEUE`], and their callers' deadlines handle that.
+    pub(crate) fn send(&self, event: Event) {
         let peers = matches!(event, Event::Forwarded { .. } | Event::Answered { .. });
-        let keeps = |_: &_, waiting| !peers || waiting < OVERFLOW_MAX;
-        self.overflow.send_or_spill(&self.driver, DriverInput::Event(event), keeps);
+        let max = if peers { FORWARDS_QUEUE } else { usize::MAX };
+        self.driver.offer(DriverInput::Event(event), max);
     }
 
     /// Publishes the feature level of the state.
@@ -192,7 +208,8 @@ impl Shared {
         let short = self.space.shortage().map(|_| Alarm::NoSpace);
         let ahead = self.log_time_ahead.load(Ordering::Relaxed).then_some(Alarm::LogTimeAhead);
         let differs = self.scrub.difference.load().is_some().then_some(Alarm::StateDiffers);
-        short.into_iter().chain(ahead).chain(differs)
+        let full = self.index.is_reached().then_some(Alarm::IndexFull);
+        short.into_iter().chain(full).chain(ahead).chain(differs)
     }
 
     /// The status of this node.

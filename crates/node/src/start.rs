@@ -25,13 +25,13 @@ use crate::{
     disk_guard, disk_space,
     driver::Driver,
     founding::{self, Founding},
+    inputs::Inputs,
     log_reader,
-    overflow::{Intake, Overflow},
     pending::Pending,
     replica::{Recovered, Replica, ReplicaConfig},
     restore::open_state,
     scrub_state::ScrubState,
-    shared::{DriverInput, Shared},
+    shared::{DriverInput, IndexLimit, Shared},
     stamps::Stamps,
     wal_writer::{self, WalJobs},
 };
@@ -45,9 +45,6 @@ use quorate_raft::{
 };
 use quorate_storage::{DataDir, Loaded, RecoveredGroup, Wal, WalOptions};
 use quorate_types::{GroupId, LogIndex, NodeId, Term};
-
-/// The capacity of the driver's queue.
-const DRIVER_QUEUE: usize = 4_096;
 
 /// The parts and settings of a node.
 #[derive(Debug)]
@@ -86,7 +83,7 @@ pub struct Running {
 impl Drop for Running {
     /// A node that is dropped without [`Running::stop`] ends like in a crash, without waiting.
     fn drop(&mut self) {
-        let _ = self.handle.shared.driver.try_send(DriverInput::Stop);
+        self.handle.shared.driver.send(DriverInput::Stop);
     }
 }
 
@@ -116,9 +113,9 @@ impl Running {
         if let Some(task) = self.stepped.take() {
             task.stop(&shared).await;
         }
+        shared.driver.send(DriverInput::Stop);
         let stop = move || {
-            // If this fails, the driver has already stopped.
-            let _ = shared.driver.send(DriverInput::Stop);
+            // They end after the driver.
             for thread in threads {
                 let _ = thread.join();
             }
@@ -131,7 +128,8 @@ impl Running {
     }
 }
 
-/// Starts a node: opens log and state, and starts the threads that own them.
+/// Starts a node: opens log and state, and starts the threads that own them. Must be called within
+/// a tokio runtime, which will run the driver.
 ///
 /// # Errors
 /// If the directory cannot be read, is damaged, or is inconsistent.
@@ -156,7 +154,6 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
     let recovered = groups.remove(&GroupId::SYSTEM).unwrap_or_default();
     let restored = restore(&mut wal, recovered, machine.head(), (!joined).then_some(&listed))?;
 
-    let (driver, inputs) = mpsc::sync_channel(DRIVER_QUEUE);
     let (applier, applier_jobs) = mpsc::channel();
     let (wal_jobs, wal_inputs) = mpsc::channel::<WalJobs>();
     let (log_reader, log_reads) = mpsc::channel();
@@ -186,8 +183,7 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
         is_far_behind: AtomicBool::new(false),
         holds_log: AtomicBool::new(false),
         snapshot_space: Mutex::default(),
-        driver,
-        overflow: Overflow::default(),
+        driver: Inputs::default(),
         applier: applier.clone(),
         sequence: AtomicU64::new(first_sequence(boot)),
         open_calls: AtomicUsize::new(0),
@@ -197,6 +193,7 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
         feature_level_max: AtomicU32::new(tuning.feature_level_max),
         space: disk_space::Seen::default(),
         min_free_disk: AtomicU64::new(tuning.min_free_disk),
+        index: IndexLimit { max: tuning.index_memory.into(), ..IndexLimit::default() },
         faults: Arc::default(),
         sync_began_ns: AtomicU64::new(0),
         last_sync_ns: AtomicU64::new(0),
@@ -208,6 +205,7 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
         fatal: watch::Sender::new(None),
         tuning,
     });
+    shared.measure_index();
     let view = shared.view();
     if let Some(digest) = view.restored_from()? {
         shared.directory.restore_from(digest);
@@ -236,8 +234,7 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
         clocks: ClockWatch::default(),
         proposed: VecDeque::new(),
         again: Vec::new(),
-        intake: Intake::new(DRIVER_QUEUE),
-        recent_events: 0,
+        taken: Vec::new(),
     };
     let applier = Applier { machine, config, shared: Arc::clone(&shared), transport };
 
@@ -246,7 +243,6 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
         let fatal = shared.fatal.subscribe();
         let parts = super::stepped::Parts {
             driver,
-            inputs,
             wal,
             wal_inputs,
             log_reads,
@@ -264,12 +260,12 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
     let (reader, reading) = (wal.reader(), Arc::clone(&shared));
     let read = move |read| log_reader::carry_out(&reader, read, &reading);
     let threads = vec![
-        thread(&shared, format!("driver-{id}"), move || driver.run(&inputs))?,
         thread(&shared, format!("wal-{id}"), move || wal_writer::run(wal, &wal_inputs, &writer))?,
         thread(&shared, format!("log-reader-{id}"), move || log_reads.iter().for_each(read))?,
         thread(&shared, format!("applier-{id}"), move || applier.run(&applier_jobs))?,
         thread(&shared, format!("space-{id}"), move || disk_guard::run(&watched, &stop))?,
     ];
+    tokio::spawn(driver.run());
     let fatal = shared.fatal.subscribe();
     Ok(Running {
         handle: Handle { shared },

@@ -26,7 +26,6 @@ const STEP: Duration = Duration::from_millis(1);
 /// What the threads of a node own.
 pub(super) struct Parts {
     pub(super) driver: Driver,
-    pub(super) inputs: Receiver<DriverInput>,
     pub(super) wal: Wal,
     pub(super) wal_inputs: Receiver<WalJobs>,
     pub(super) log_reads: Receiver<quorate_raft::ReadLog>,
@@ -57,8 +56,7 @@ impl Task {
 
     /// Lets the node end in order.
     pub(super) async fn stop(self, shared: &Shared) {
-        // A driver that is gone already is stopped.
-        let _ = shared.driver.try_send(DriverInput::Stop);
+        shared.driver.send(DriverInput::Stop);
         let _ = self.0.await;
     }
 }
@@ -87,10 +85,7 @@ impl Parts {
                 }
                 next = next.or_else(|| self.applier_jobs.try_recv().ok());
             }
-            events.append(&mut self.driver.again);
-            let input = self.inputs.try_recv().ok();
-            if !self.driver.take_in(input, &self.inputs, events) {
-                self.shared.pending.clear();
+            if !self.driver.take_in(events) {
                 return false;
             }
             if !events.is_empty() || core::mem::take(&mut due) {
@@ -108,7 +103,7 @@ impl Parts {
 pub(super) fn persist_state(shared: &Shared) {
     let index = shared.feed.head().index;
     match shared.store.load().persist() {
-        Ok(()) => shared.send_or_spill(Event::StatePersisted { index }),
+        Ok(()) => shared.send(Event::StatePersisted { index }),
         Err(error) => shared.fail(format!("the state cannot be made durable: {error}")),
     }
 }

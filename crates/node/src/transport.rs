@@ -103,23 +103,23 @@ impl Mailbox {
 
     /// A member has announced its feature levels; before [`Mailbox::connected`], and when they change.
     pub fn announced(&self, node: NodeId, support: Support) {
-        self.shared.send_or_spill(Event::Announced { node, support });
+        self.shared.send(Event::Announced { node, support });
     }
 
     /// The control connection to a member is established.
     pub fn connected(&self, peer: NodeId) {
-        self.shared.send_or_spill(Event::Connected { peer });
+        self.shared.send(Event::Connected { peer });
     }
 
     /// An established control connection to a member broke. Not for failed attempts to connect.
     pub fn disconnected(&self, peer: NodeId) {
-        self.shared.send_or_spill(Event::Disconnected { peer });
+        self.shared.send(Event::Disconnected { peer });
     }
 
     /// The transfer of a snapshot has ended. `installed` is the index that the member has now, or
     /// is receiving from another node.
     pub fn snapshot_sent(&self, peer: NodeId, installed: Option<LogIndex>) {
-        self.shared.send_or_spill(Event::SnapshotSent { peer, installed });
+        self.shared.send(Event::SnapshotSent { peer, installed });
     }
 
     /// Summarizes rows of the state for the sender of an incremental snapshot. Reads the disk.
@@ -166,17 +166,17 @@ impl Mailbox {
 
     /// A follower forwarded requests. Refusals are sent with [`Transport::answer`].
     pub fn forwarded(&self, from: NodeId, request: ForwardRequest) {
-        self.shared.send_or_spill(Event::Forwarded { from, request });
+        self.shared.send(Event::Forwarded { from, request });
     }
 
     /// The leader answered requests that this node forwarded.
     pub fn answered(&self, from: NodeId, response: ForwardResponse) {
-        self.shared.send_or_spill(Event::Answered { from, response });
+        self.shared.send(Event::Answered { from, response });
     }
 
     /// The stream on which this node forwarded requests broke: the outcome of requests without an
     /// answer is unknown.
     pub fn forward_broken(&self, leader: NodeId) {
-        self.shared.send_or_spill(Event::ForwardBroken { leader });
+        self.shared.send(Event::ForwardBroken { leader });
     }
 }

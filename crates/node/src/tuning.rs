@@ -30,6 +30,8 @@ pub struct Tuning {
     /// How many bytes must be free in the file system of the data directory for the cluster to
     /// accept commands that need space; 0 disables the check.
     pub min_free_disk: u64,
+    /// New keys are rejected while the index of keys takes more bytes of memory; 0 is no limit.
+    pub index_memory: u64,
 }
 
 /// The most bytes of the retained log that are in memory.
@@ -62,6 +64,7 @@ impl Default for Tuning {
             feature_level_max: 0,
             segment_bytes: 16 << 20,
             min_free_disk: 256 << 20,
+            index_memory: 4 << 30,
         }
     }
 }

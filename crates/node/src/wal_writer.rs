@@ -113,8 +113,7 @@ fn write_all(
     let append = full.since(handed);
     let batch = WalBatch { handed, handed_last, append, fsync, entries, bytes };
     shared.metrics.observe_wal_batch(batch);
-    // The driver only disappears when the node stops, and then does not need the report.
-    let _ = shared.driver.send(DriverInput::Synced { hard, log, batches });
+    shared.driver.send(DriverInput::Synced { hard, log, batches });
     Ok(())
 }
 

@@ -8,6 +8,7 @@ mod clocks;
 mod connections;
 mod discovery;
 mod histogram;
+mod index;
 mod levels;
 mod methods;
 mod metrics;

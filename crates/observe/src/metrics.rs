@@ -25,6 +25,7 @@ use crate::{
     connections::Connections,
     discovery::Discovery,
     histogram::{COUNTS, Histogram, SIZES, TIMES},
+    index::Index,
     levels::Levels,
     methods::{Durations, Ended, Methods, OpenNow},
     overload::Overload,
@@ -90,6 +91,7 @@ pub(super) struct Inner {
     pub(super) discovery: Discovery,
     pub(super) scrub: Scrub,
     pub(super) stored_log: StoredLog,
+    pub(super) index: Index,
     /// Free, required, short.
     pub(super) disk: [Gauge; 3],
     pub(super) levels: Levels,
@@ -207,6 +209,7 @@ impl Metrics {
             discovery: Discovery::default(),
             scrub: Scrub::default(),
             stored_log: StoredLog::default(),
+            index: Index::default(),
             disk: Default::default(),
             levels: Levels::default(),
             clocks: Clocks::default(),
@@ -230,6 +233,7 @@ impl Metrics {
         inner.process.register_collector(Box::new(Process));
         inner.snapshots.register(&mut inner.registry);
         inner.stored_log.register(&mut inner.registry);
+        inner.index.register(&mut inner.registry);
         inner.scrub.register(&mut inner.registry);
         inner.discovery.register(&mut inner.registry);
         inner.levels.register(&mut inner.registry);

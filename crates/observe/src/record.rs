@@ -196,6 +196,12 @@ impl Metrics {
         self.inner.stored_log.held.set(bytes.cast_signed());
     }
 
+    /// The memory of the index of keys and its limit, in bytes.
+    pub fn set_index(&self, bytes: u64, limit: u64) {
+        self.inner.index.bytes.set(bytes.cast_signed());
+        self.inner.index.limit.set(i64::try_from(limit).unwrap_or(i64::MAX));
+    }
+
     /// Counts entries that were read from disk for a member.
     pub fn record_log_read(&self, entries: usize, bytes: usize) {
         self.inner.stored_log.entries.inc_by(entries as u64);

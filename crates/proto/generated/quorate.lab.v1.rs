@@ -567,7 +567,7 @@ pub mod lab_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.lab.v1.LabService/AddLinkFault",
             );
@@ -592,7 +592,7 @@ pub mod lab_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.lab.v1.LabService/ListLinkFaults",
             );
@@ -617,7 +617,7 @@ pub mod lab_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.lab.v1.LabService/ClearLinkFaults",
             );
@@ -644,7 +644,7 @@ pub mod lab_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.lab.v1.LabService/AddNodeFault",
             );
@@ -669,7 +669,7 @@ pub mod lab_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::Codec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/quorate.lab.v1.LabService/ClearNodeFaults",
             );
@@ -846,7 +846,7 @@ pub mod lab_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = AddLinkFaultSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::Codec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -891,7 +891,7 @@ pub mod lab_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListLinkFaultsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::Codec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -936,7 +936,7 @@ pub mod lab_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ClearLinkFaultsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::Codec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -981,7 +981,7 @@ pub mod lab_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = AddNodeFaultSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::Codec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1026,7 +1026,7 @@ pub mod lab_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ClearNodeFaultsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::Codec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,

@@ -1,6 +1,7 @@
 //! Quorate's protocol: the generated messages and stubs with one module per area, as in `proto/`,
 //! and the refusals, statuses and metadata that accompany them.
 
+mod codec;
 #[cfg(test)]
 mod compatibility;
 #[cfg(test)]
@@ -11,6 +12,7 @@ pub mod status;
 mod trace_parent;
 mod unary;
 
+pub use codec::Codec;
 pub use outcome::refusal;
 pub use trace_parent::{MalformedTraceParent, TRACEPARENT, TraceParent};
 pub use unary::{Method, Unary};

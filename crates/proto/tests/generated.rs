@@ -58,6 +58,7 @@ fn generate(folder: &Path) -> Result<(), Box<dyn Error>> {
     tonic_prost_build::configure()
         .bytes(".quorate")
         .btree_map(".quorate")
+        .codec_path("crate::Codec")
         .out_dir(folder)
         .compile_fds_with_config(descriptors, config)?;
     Ok(())

@@ -5,10 +5,11 @@
 //! again, and an answer counts only in the term that it names (rule 12).
 
 use crate::{
-    Raft, ReadOutcome, Ready, Ticket, quorum,
+    Raft, ReadOutcome, Ready, Ticket,
+    quorum::{self, VoteResult},
     state::{Joined, Role},
 };
-use quorate_types::{NodeId, Planted, planted};
+use quorate_types::{NodeId, Planted, Term, planted};
 
 impl Raft {
     pub(crate) fn on_read(&mut self, ticket: Ticket, ready: &mut Ready) {
@@ -26,6 +27,25 @@ impl Raft {
         let idle = leading.reads.confirmed == self.round;
         if idle && self.knows_commit() && !self.stalled {
             self.begin_round(ready);
+        }
+    }
+
+    /// A round only shows that a quorum was still in this term after the read had arrived. If the
+    /// member and this leader form one, as among three, the request itself shows that.
+    pub(crate) fn on_forwarded_read(
+        &mut self,
+        ticket: Ticket,
+        (from, term): (NodeId, Term),
+        ready: &mut Ready,
+    ) {
+        let confirms =
+            |id| id == self.config.id || id == from || planted(Planted::ForwardedReadWithoutQuorum);
+        let is_quorum =
+            quorum::vote_result(&self.membership, |id| Some(confirms(id))) == VoteResult::Won;
+        if is_quorum && term == self.hard.term && self.leader_ready() {
+            ready.reads.push((ticket, ReadOutcome::Ready { index: self.hard.commit }));
+        } else {
+            self.on_read(ticket, ready);
         }
     }
 

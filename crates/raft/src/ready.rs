@@ -37,6 +37,16 @@ pub enum Input {
         /// The ticket that waits.
         ticket: Ticket,
     },
+    /// The same for a read at another member, which was in `term` after the read had arrived. That
+    /// counts as its answer to a round.
+    ForwardedRead {
+        /// The ticket that waits.
+        ticket: Ticket,
+        /// The member.
+        from: NodeId,
+        /// Its term; zero if it is unknown.
+        term: Term,
+    },
     /// Transfer leadership to another member.
     Transfer {
         /// The ticket that waits.

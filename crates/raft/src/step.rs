@@ -82,6 +82,9 @@ impl Raft {
                 self.on_propose(time, expected_term, commands, ready);
             }
             Input::Read { ticket } => self.on_read(ticket, ready),
+            Input::ForwardedRead { ticket, from, term } => {
+                self.on_forwarded_read(ticket, (from, term), ready)
+            }
             Input::Transfer { ticket, target } => self.on_transfer(ticket, target, ready),
             Input::ChangeMembers { voters, learners } => self.on_change_members(voters, &learners),
             Input::Persisted { hard, log } => self.on_persisted(hard, log, ready),

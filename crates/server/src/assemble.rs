@@ -6,7 +6,6 @@
 use std::{collections::BTreeMap, future::IntoFuture as _, sync::Arc};
 
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
-use tonic::service::Routes;
 
 use crate::{
     Addresses, Boxed, Error, ValidConfig, admin,
@@ -62,7 +61,7 @@ pub struct Server {
     metrics: Metrics,
     certificates: Certificates,
     /// The routes for reads that other nodes forward.
-    _reads: Arc<Routes>,
+    _reads: Arc<services::ClientRoutes>,
 }
 
 /// The certificates of the listeners; plaintext if `None`.
@@ -389,6 +388,7 @@ fn open(
             election_timeout_max: config.election_timeout_max,
             retained_log_bytes: config.retained_log_bytes,
             min_free_disk: config.min_free_disk,
+            index_memory: config.index_memory,
             feature_level_max: config.feature_level_max,
             calls_max: config.limits.calls_max,
             waiters_max: config.limits.waits_max,

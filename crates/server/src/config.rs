@@ -116,6 +116,8 @@ pub struct Config {
     /// Minimum free space in the file system of the data directory, in bytes. Below it, the
     /// cluster rejects requests that need space; 0 disables the check.
     pub min_free_disk: u64,
+    /// New keys are rejected while the index of keys takes more bytes of memory; 0 is no limit.
+    pub index_memory: u64,
     /// The cluster's feature level is not raised above this, so that its nodes can go back to an
     /// earlier version. At least 5; 0 is no limit.
     pub feature_level_max: u32,
@@ -195,6 +197,7 @@ impl Default for Config {
             otlp_endpoint: String::new(),
             snapshot_rate: 64 << 20,
             min_free_disk: 256 << 20,
+            index_memory: 4 << 30,
             feature_level_max: 0,
             calls_max: 4_096,
             overload_control: OverloadControl::Adaptive,
@@ -243,6 +246,7 @@ pub struct ValidConfig {
     pub(crate) otlp_endpoint: String,
     pub(crate) snapshot_rate: u64,
     pub(crate) min_free_disk: u64,
+    pub(crate) index_memory: u64,
     pub(crate) feature_level_max: u32,
     pub(crate) limits: Limits,
     pub(crate) sql: SqlLimits,
@@ -360,6 +364,7 @@ impl Config {
             otlp_endpoint: self.otlp_endpoint,
             snapshot_rate: self.snapshot_rate,
             min_free_disk: self.min_free_disk,
+            index_memory: self.index_memory,
             feature_level_max: self.feature_level_max,
             limits,
             sql,

@@ -22,6 +22,7 @@ fn setter(name: &str) -> Option<fn(&Server, &Config)> {
             server.handle().set_feature_level_max(new.feature_level_max);
             server.transport.announce_levels();
         },
+        "index_memory" => |server, new| server.handle().set_index_memory(new.index_memory),
         "log_level" => |_, new| telemetry::set_level(&new.log_level),
         "min_free_disk" => |server, new| server.handle().set_min_free_disk(new.min_free_disk),
         "slow_request" => |server, new| server.requests.set_slow(new.slow_request),

@@ -97,6 +97,9 @@ pub struct Settings {
     /// [`Config::min_free_disk`]: a number of bytes, or a text such as `256MiB`.
     #[serde(deserialize_with = "bytes_text")]
     pub min_free_disk: Option<u64>,
+    /// [`Config::index_memory`]: a number of bytes, or a text such as `4GiB`.
+    #[serde(deserialize_with = "bytes_text")]
+    pub index_memory: Option<u64>,
     /// [`Config::feature_level_max`].
     pub feature_level_max: Option<u32>,
     /// [`Config::calls_max`].
@@ -166,7 +169,8 @@ impl Settings {
         first!(upper, lower; id, data_dir, listen, peer_listen, admin_listen, advertise,
             peer_advertise, zone, weight, bootstrap, initial_cluster, join, restore, insecure_listen, log_format,
             log_level, stop_on_stdin_close, heartbeat_interval, election_timeout_min,
-            election_timeout_max, retained_log_bytes, min_free_disk, snapshot_rate, slow_request, scrub_interval,
+            election_timeout_max, retained_log_bytes, min_free_disk, index_memory, snapshot_rate,
+            slow_request, scrub_interval,
             otlp_endpoint, calls_max, overload_control, waits_max, streams_max, tls_cert, tls_key, tls_client_ca,
             peer_tls_cert, peer_tls_key, peer_tls_ca, peer_tls_name, connections_max, feature_level_max,
             peer_connections_max, streams_per_connection_max, message_bytes_max, header_bytes_max,
@@ -181,7 +185,8 @@ impl Settings {
         fill!(settings, defaults; id, data_dir, listen, peer_listen, admin_listen, advertise,
             peer_advertise, zone, weight, bootstrap, initial_cluster, join, restore, insecure_listen, log_format,
             log_level, stop_on_stdin_close, heartbeat_interval, election_timeout_min,
-            election_timeout_max, retained_log_bytes, min_free_disk, snapshot_rate, slow_request, scrub_interval,
+            election_timeout_max, retained_log_bytes, min_free_disk, index_memory, snapshot_rate,
+            slow_request, scrub_interval,
             otlp_endpoint, calls_max, overload_control, waits_max, streams_max, tls_cert, tls_key, tls_client_ca,
             peer_tls_cert, peer_tls_key, peer_tls_ca, peer_tls_name, connections_max, feature_level_max,
             peer_connections_max, streams_per_connection_max, message_bytes_max, header_bytes_max,

@@ -2,7 +2,8 @@
 //!
 //! Clones share their nodes, and a change copies only the shared nodes on its path (Driscoll et al.,
 //! "Making data structures persistent", 1989). A node packs its keys and small values into one
-//! buffer, so most changes allocate nothing.
+//! buffer, so most changes allocate nothing. A search compares numbers: the bytes of each key that
+//! follow what all keys of its node have in common.
 
 use core::{cmp::Ordering, mem, ops::Bound};
 use std::sync::Arc;
@@ -64,10 +65,13 @@ struct Node {
     children: Vec<Arc<Self>>,
     /// How many removed or replaced rows still take space.
     stale: usize,
+    /// All keys begin with this many equal bytes.
+    common: usize,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Slot {
+    /// Of the key without its common bytes.
     prefix: u128,
     at: u32,
     key_len: u32,
@@ -83,27 +87,23 @@ enum Place {
     Large(u32),
 }
 
-/// A key to search for.
-#[derive(Clone, Copy)]
-struct Probe<'a> {
-    prefix: u128,
-    key: &'a [u8],
+/// The first bytes as a number, padded with zeroes.
+#[inline]
+fn prefix_of(key: &[u8]) -> u128 {
+    match (key.first_chunk(), key.first_chunk(), key.last_chunk()) {
+        (Some(whole), ..) => u128::from_be_bytes(*whole),
+        // Two loads that overlap are faster than a copy of variable length.
+        (None, Some(head), Some(tail)) => {
+            let [head, tail] = [head, tail].map(|half| u128::from(u64::from_be_bytes(*half)));
+            head << 64 | tail << (8 * (PREFIX_BYTES - key.len()))
+        }
+        _ => key.iter().rev().fold(0, |prefix, &byte| prefix >> 8 | u128::from(byte) << 120),
+    }
 }
 
-impl<'a> Probe<'a> {
-    #[inline]
-    fn new(key: &'a [u8]) -> Self {
-        let prefix = match (key.first_chunk(), key.first_chunk(), key.last_chunk()) {
-            (Some(whole), ..) => u128::from_be_bytes(*whole),
-            // Two loads that overlap are faster than a copy of variable length.
-            (None, Some(head), Some(tail)) => {
-                let [head, tail] = [head, tail].map(|half| u128::from(u64::from_be_bytes(*half)));
-                head << 64 | tail << (8 * (PREFIX_BYTES - key.len()))
-            }
-            _ => key.iter().rev().fold(0, |prefix, &byte| prefix >> 8 | u128::from(byte) << 120),
-        };
-        Self { prefix, key }
-    }
+/// How many bytes at the start are equal.
+fn common_len(a: &[u8], b: &[u8]) -> usize {
+    a.iter().zip(b).take_while(|(a, b)| a == b).count()
 }
 
 impl Changes {
@@ -116,17 +116,17 @@ impl Changes {
     /// The change of a key, if it has one.
     #[must_use]
     pub fn get(&self, key: &[u8]) -> Option<Option<Bytes>> {
-        let (probe, mut node) = (Probe::new(key), &self.root);
+        let mut node = &self.root;
         while !node.children.is_empty() {
-            node = &node.children[node.child(probe)];
+            node = &node.children[node.child(key)];
         }
-        node.search(probe).ok().map(|index| node.owned(index))
+        node.search(key).ok().map(|index| node.owned(index))
     }
 
     /// Records a change. If it replaces one, `replaced` is called with that one's value.
     pub fn insert(&mut self, key: &[u8], value: Value<'_>, replaced: impl FnOnce(Option<&[u8]>)) {
         let root = Arc::make_mut(&mut self.root);
-        if let Some(right) = root.insert(Probe::new(key), value, replaced) {
+        if let Some(right) = root.insert(key, value, replaced) {
             let left = mem::take(root);
             root.adopt(0, left);
             root.adopt(1, right);
@@ -135,7 +135,7 @@ impl Changes {
 
     /// Forgets the change of a key, if it has one.
     pub fn forget(&mut self, key: &[u8]) {
-        Arc::make_mut(&mut self.root).forget(Probe::new(key));
+        Arc::make_mut(&mut self.root).forget(key);
     }
 
     /// Passes all changes to `take`, ascending.
@@ -147,7 +147,7 @@ impl Changes {
     /// does not see later changes.
     #[must_use]
     pub fn cursor(&self, from: Bound<&[u8]>, back: bool) -> Cursor {
-        let at = self.root.seek(from.map(Probe::new), back);
+        let at = self.root.seek(from, back);
         Cursor { root: Arc::clone(&self.root), at, back }
     }
 }
@@ -184,7 +184,7 @@ impl Cursor {
         if next < leaf.slots.len() {
             *index = next;
         } else {
-            let last = Probe::new(leaf.key(&leaf.slots[*index]));
+            let last = leaf.key(&leaf.slots[*index]);
             self.at = self.root.seek(Bound::Excluded(last), self.back);
         }
     }
@@ -224,42 +224,63 @@ impl Node {
         (self.key(slot), value)
     }
 
+    /// Searches the slots from `from` on, and counts from there.
     #[inline]
-    fn search_in(&self, slots: &[Slot], probe: Probe<'_>) -> Result<usize, usize> {
-        let first = slots.partition_point(|slot| slot.prefix < probe.prefix);
-        let ties = |index| slots.get(index).is_some_and(|slot: &Slot| slot.prefix == probe.prefix);
+    fn search_from(&self, from: usize, key: &[u8]) -> Result<usize, usize> {
+        let slots = &self.slots[from..];
+        if self.common > 0 {
+            match key[..self.common.min(key.len())].cmp(&self.data[..self.common]) {
+                Ordering::Less => return Err(0),
+                Ordering::Greater => return Err(slots.len()),
+                Ordering::Equal => {}
+            }
+        }
+        let prefix = prefix_of(&key[self.common..]);
+        let first = slots.partition_point(|slot| slot.prefix < prefix);
+        let ties = |index| slots.get(index).is_some_and(|slot: &Slot| slot.prefix == prefix);
         if !ties(first) {
             return Err(first);
         }
         let end = if ties(first + 1) { slots.len() } else { first + 1 };
         let found = slots[first..end].binary_search_by(|slot| {
-            if slot.prefix == probe.prefix {
-                self.key(slot).cmp(probe.key)
-            } else {
+            if slot.prefix != prefix {
                 Ordering::Greater
+            } else if key.len().max(slot.key_len as usize) <= self.common + PREFIX_BYTES {
+                (slot.key_len as usize).cmp(&key.len())
+            } else {
+                self.key(slot).cmp(key)
             }
         });
         found.map(|index| first + index).map_err(|index| first + index)
     }
 
     #[inline]
-    fn search(&self, probe: Probe<'_>) -> Result<usize, usize> {
-        self.search_in(&self.slots, probe)
+    fn search(&self, key: &[u8]) -> Result<usize, usize> {
+        self.search_from(0, key)
     }
 
     /// The child of a branch in which a key belongs.
     #[inline]
-    fn child(&self, probe: Probe<'_>) -> usize {
-        self.search_in(&self.slots[1..], probe).map_or_else(|index| index, |index| index + 1)
+    fn child(&self, key: &[u8]) -> usize {
+        self.search_from(1, key).map_or_else(|index| index, |index| index + 1)
     }
 
-    /// Stores a row, and returns the slot for it.
+    fn set_common(&mut self, common: usize) {
+        self.common = common;
+        for slot in &mut self.slots {
+            slot.prefix = prefix_of(&self.data[slot.at as usize..][common..slot.key_len as usize]);
+        }
+    }
+
+    /// Stores a row, and returns the slot for it. The data begins with the common bytes.
     #[inline]
-    fn store(&mut self, Probe { prefix, key }: Probe<'_>, value: Value<'_>) -> Slot {
+    fn store(&mut self, key: &[u8], value: Value<'_>) -> Slot {
         let at = self.data.len() as u32;
         if at == 0 {
             self.data.reserve(512);
             self.slots.reserve(16);
+        } else if self.common > 0 && !key.starts_with(&self.data[..self.common]) {
+            self.set_common(common_len(key, &self.data[..self.common]));
         }
         self.data.extend_from_slice(key);
         let place = match value.bytes() {
@@ -276,11 +297,11 @@ impl Node {
                 Place::Large(self.large.len() as u32 - 1)
             }
         };
-        Slot { prefix, at, key_len: key.len() as u32, place }
+        Slot { prefix: prefix_of(&key[self.common..]), at, key_len: key.len() as u32, place }
     }
 
     fn adopt(&mut self, index: usize, child: Self) {
-        let slot = self.store(Probe::new(child.key(&child.slots[0])), Value::Deleted);
+        let slot = self.store(child.key(&child.slots[0]), Value::Deleted);
         self.slots.insert(index, slot);
         self.children.insert(index, Arc::new(child));
     }
@@ -288,32 +309,32 @@ impl Node {
     /// Returns the new right neighbour if the node was split.
     fn insert(
         &mut self,
-        probe: Probe<'_>,
+        key: &[u8],
         value: Value<'_>,
         replaced: impl FnOnce(Option<&[u8]>),
     ) -> Option<Self> {
         let index = if self.children.is_empty() {
-            let index = match self.search(probe) {
+            let index = match self.search(key) {
                 Ok(index) => {
                     replaced(self.value(&self.slots[index]));
-                    self.replace(index, probe, value);
+                    self.replace(index, key, value);
                     return None;
                 }
                 Err(index) => index,
             };
-            let slot = self.store(probe, value);
+            let slot = self.store(key, value);
             self.slots.insert(index, slot);
             index
         } else {
-            let index = self.child(probe);
-            let right = Arc::make_mut(&mut self.children[index]).insert(probe, value, replaced)?;
+            let index = self.child(key);
+            let right = Arc::make_mut(&mut self.children[index]).insert(key, value, replaced)?;
             self.adopt(index + 1, right);
             index + 1
         };
         (self.slots.len() == SLOTS_MAX).then(|| self.split(index))
     }
 
-    fn replace(&mut self, index: usize, probe: Probe<'_>, value: Value<'_>) {
+    fn replace(&mut self, index: usize, key: &[u8], value: Value<'_>) {
         let slot = self.slots[index];
         match (slot.place, value.bytes()) {
             (Place::Inline(len), Some(bytes)) if bytes.len() == len as usize => {
@@ -321,7 +342,7 @@ impl Node {
                 self.data[at..][..bytes.len()].copy_from_slice(bytes);
             }
             _ => {
-                self.slots[index] = self.store(probe, value);
+                self.slots[index] = self.store(key, value);
                 self.release(&slot);
             }
         }
@@ -348,11 +369,18 @@ impl Node {
             large: Vec::with_capacity(self.large.len().min(SLOTS_MAX)),
             children: self.children.split_off(at.min(self.children.len())),
             stale: 0,
+            common: 0,
         };
+        if let Some(first) = self.slots.get(at) {
+            // In a branch, the first key may be out of order.
+            let ends = self.slots.get(at + 1).into_iter().chain(self.slots.last());
+            let shared = ends.map(|other| common_len(self.key(first), self.key(other)));
+            node.common = shared.min().unwrap_or(0);
+        }
         for index in at..self.slots.len() {
             let slot = self.slots[index];
             let (key, value) = self.take(&slot);
-            let slot = node.store(Probe { prefix: slot.prefix, key }, value);
+            let slot = node.store(key, value);
             node.slots.push(slot);
         }
         self.stale += node.slots.len();
@@ -373,13 +401,13 @@ impl Node {
     }
 
     /// Empty nodes are removed, but neighbours are not joined: a tree lives for seconds.
-    fn forget(&mut self, probe: Probe<'_>) {
+    fn forget(&mut self, key: &[u8]) {
         let index = if self.children.is_empty() {
-            let Ok(index) = self.search(probe) else { return };
+            let Ok(index) = self.search(key) else { return };
             index
         } else {
-            let index = self.child(probe);
-            Arc::make_mut(&mut self.children[index]).forget(probe);
+            let index = self.child(key);
+            Arc::make_mut(&mut self.children[index]).forget(key);
             if !self.children[index].slots.is_empty() {
                 return;
             }
@@ -402,14 +430,14 @@ impl Node {
         }
     }
 
-    fn seek(self: &Arc<Self>, from: Bound<Probe<'_>>, back: bool) -> Option<(Arc<Self>, usize)> {
+    fn seek(self: &Arc<Self>, from: Bound<&[u8]>, back: bool) -> Option<(Arc<Self>, usize)> {
         let next = |index: usize| if back { index.wrapping_sub(1) } else { index + 1 };
         let leaf = self.children.is_empty();
         let index = match from {
             Bound::Unbounded if back => next(self.slots.len()),
             Bound::Unbounded => 0,
-            Bound::Included(probe) | Bound::Excluded(probe) if !leaf => self.child(probe),
-            Bound::Included(probe) | Bound::Excluded(probe) => match self.search(probe) {
+            Bound::Included(key) | Bound::Excluded(key) if !leaf => self.child(key),
+            Bound::Included(key) | Bound::Excluded(key) => match self.search(key) {
                 Ok(index) if matches!(from, Bound::Excluded(_)) => next(index),
                 Err(index) if back => next(index),
                 Ok(index) | Err(index) => index,
@@ -432,9 +460,9 @@ mod tests {
 
     type Model = BTreeMap<Vec<u8>, Option<Bytes>>;
 
-    /// Keys around the length of the prefix, with zeroes like its padding.
+    /// Keys with long common parts and around the length of the prefix, with zeroes like its padding.
     fn key(rng: &mut Rng) -> Vec<u8> {
-        let mut key = vec![7; rng.below(3) as usize * 7];
+        let mut key = vec![7; rng.below(6) as usize * 7];
         key.extend((0..rng.below(9)).map(|_| [0, 7, 255][rng.below(3) as usize]));
         key
     }

@@ -1,6 +1,5 @@
 //! Routes calls to the leader: proposes them here, or forwards them once.
 
-use bytes::Bytes;
 use prost::Message as _;
 
 use crate::{
@@ -59,7 +58,6 @@ impl Replica {
 
     fn call_here(&mut self, now: Instant, time: LogTime, jobs: &mut Jobs) {
         let (me, term) = (self.config.raft.id, self.status.term);
-        let mut commands = Vec::new();
         let (mut inputs, mut renewals) = (Vec::new(), Vec::new());
         for sequence in self.admitted(me, jobs) {
             let Some(call) = self.calls.call(sequence) else { continue };
@@ -69,17 +67,15 @@ impl Replica {
             self.calls.sent(sequence, me, term);
             let route = Route::Local { sequence };
             match kind {
-                CallKind::Propose { command, .. } => commands.push((self.ticket(route), command)),
+                CallKind::Propose { command, .. } => {
+                    self.collect((now, time), (route, term), command, jobs)
+                }
                 CallKind::Read => inputs.push(Input::Read { ticket: self.ticket(route) }),
                 CallKind::Renew { session } => renewals.push((session, route)),
                 CallKind::Transfer { target } => {
                     inputs.push(Input::Transfer { ticket: self.ticket(route), target });
                 }
             }
-        }
-        if !commands.is_empty() {
-            let propose = Input::Propose { time, expected_term: Some(term), commands };
-            self.step(now, propose, jobs);
         }
         for input in inputs {
             self.step(now, input, jobs);
@@ -118,7 +114,7 @@ impl Replica {
                     command: command.clone(),
                     expected_term: term.value(),
                 }),
-                CallKind::Read => batch.reads.push(ReadIndex { sequence }),
+                CallKind::Read => batch.reads.push(ReadIndex { sequence, term: term.value() }),
                 CallKind::Renew { session } => {
                     batch.renewals.push(Renew { sequence, session_id: session.value() });
                 }
@@ -149,7 +145,6 @@ impl Replica {
         if let Some(space) = &request.space {
             self.on_space_report(now, from, space);
         }
-        let mut by_term: Vec<(Term, Vec<(Ticket, Bytes)>)> = Vec::new();
         for Propose { sequence, command, expected_term } in request.proposals {
             let term = Term::new(expected_term);
             let route = Route::Remote { from, sequence, term };
@@ -166,20 +161,12 @@ impl Replica {
                     continue;
                 }
             }
-            let ticket = self.ticket(route);
-            match by_term.last_mut() {
-                Some((last, commands)) if *last == term => commands.push((ticket, command)),
-                _ => by_term.push((term, vec![(ticket, command)])),
-            }
-        }
-        for (term, commands) in by_term {
-            let propose = Input::Propose { time, expected_term: Some(term), commands };
-            self.step(now, propose, jobs);
+            self.collect((now, time), (route, term), command, jobs);
         }
         let term = Term::ZERO;
-        for ReadIndex { sequence } in request.reads {
+        for ReadIndex { sequence, term: theirs } in request.reads {
             let ticket = self.ticket(Route::Remote { from, sequence, term });
-            self.step(now, Input::Read { ticket }, jobs);
+            self.step(now, Input::ForwardedRead { ticket, from, term: Term::new(theirs) }, jobs);
         }
         for Renew { sequence, session_id } in request.renewals {
             let whose = Route::Remote { from, sequence, term };

@@ -30,6 +30,7 @@ pub struct Replica {
     pub(super) calls: Calls,
     pub(super) routes: BTreeMap<Ticket, Route>,
     pub(super) next_ticket: u64,
+    pub(super) batch: Batch,
     /// Renewals that a quorum confirmed and that wait until the state has reached their index.
     pub(super) confirmed_renewals: VecDeque<(LogIndex, Route, SessionId)>,
     pub(super) lessor: Lessor,
@@ -115,4 +116,13 @@ impl Leaving {
     pub(super) fn is_left_to_retry(&self, sequence: u64) -> bool {
         self.left.contains(&sequence)
     }
+}
+
+/// The commands that are not passed to the core yet (`batch.rs`).
+#[derive(Debug, Default)]
+pub(super) struct Batch {
+    /// The term in which this node is expected to lead.
+    pub(super) term: Term,
+    pub(super) commands: Vec<(Ticket, bytes::Bytes)>,
+    pub(super) bytes: usize,
 }

@@ -7,7 +7,8 @@
 use std::sync::Arc;
 
 use crate::{
-    FeedHead, Handle, Published,
+    FeedHead, Handle, Published, Sleeper,
+    feed::Topic,
     streaming::{
         cursor::Cursor,
         steps::{CursorCore, Local, Piece, Source},
@@ -140,6 +141,15 @@ impl<N: Local> Source for Changes<N> {
             None => Some(None),
         };
         gather(&batches, &self.filter, after, self.piece_bytes_max, replaced).map(Piece::from)
+    }
+
+    fn sleep(&self, after: ChangePlace) -> Option<Sleeper> {
+        let ChangeFilter { keyspace, range, .. } = &self.filter;
+        self.node.feed().sleep(Topic::Changes(*keyspace), range, after.revision.value())
+    }
+
+    fn skip(_: ChangePlace, revision: u64) -> ChangePlace {
+        ChangePlace::after(Revision::new(revision))
     }
 
     fn is_behind(&self, place: ChangePlace, head: &FeedHead) -> bool {

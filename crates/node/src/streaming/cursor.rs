@@ -114,6 +114,7 @@ impl<S: Source + Send + Sync + 'static> Cursor<S> {
     /// If history is no longer kept, the state cannot be read, or the node has stopped.
     pub async fn next(&mut self) -> Result<Update<S>, Status> {
         loop {
+            self.core.skip_quiet();
             let head = *self.head.borrow_and_update();
             let source = self.core.source();
             if self.core.is_live()
@@ -146,6 +147,12 @@ impl<S: Source + Send + Sync + 'static> Cursor<S> {
                 }
             }
         }
+    }
+
+    /// Brings the position up to date after a call of [`Cursor::next`] was dropped.
+    pub(super) fn skip_quiet(&mut self) {
+        self.core.skip_quiet();
+        self.tell_place();
     }
 
     /// Waits for the memory for one update that is read from the state.
@@ -190,8 +197,15 @@ impl<S: Source + Send + Sync + 'static> Cursor<S> {
                 None => core::future::pending().await,
             }
         };
+        let changed = async {
+            let Some(sleeper) = self.core.sleeper() else { return self.head.changed().await };
+            // A reader that sleeps does not lag.
+            self.reader.iter().for_each(|reader| reader.at(u64::MAX));
+            sleeper.woken().await;
+            Ok(())
+        };
         tokio::select! {
-            changed = self.head.changed() => changed.map_err(|_| stopped()),
+            changed = changed => changed.map_err(|_| stopped()),
             head = confirming => {
                 self.confirming = None;
                 self.core.confirm(head);

@@ -10,7 +10,8 @@ use std::sync::Arc;
 use prost::Message as _;
 
 use crate::{
-    FeedHead, Handle, Published,
+    FeedHead, Handle, Published, Sleeper,
+    feed::Topic,
     streaming::{
         cursor::Cursor,
         steps::{CursorCore, Local, Piece, Source},
@@ -19,7 +20,7 @@ use crate::{
 use quorate_machine::{Decision, Selection, View, selects, store::StoreError};
 use quorate_observe::ReaderKind;
 use quorate_proto::event::v1::{EventFilter, RecordedEvent};
-use quorate_types::Position;
+use quorate_types::{KeyRange, Position};
 
 /// The most events that one step of history reads.
 const HISTORY_EVENTS_MAX: usize = 1_000;
@@ -165,6 +166,18 @@ impl<N: Local> Source for Events<N> {
         let batches = self.node.feed().after_position(after.position, LIVE_BATCHES_MAX)?;
         let (items, place, more) = gather(&batches, &self.selection(), after, LIVE_BYTES_MAX);
         Some(Piece { items, place, more })
+    }
+
+    fn sleep(&self, after: EventPlace) -> Option<Sleeper> {
+        let streams = match self.stream.is_empty() || self.reports_progress() {
+            true => KeyRange::prefix(b""),
+            false => KeyRange::single(self.stream.as_bytes()),
+        };
+        self.node.feed().sleep(Topic::Events, &streams, after.position.value())
+    }
+
+    fn skip(place: EventPlace, position: u64) -> EventPlace {
+        EventPlace { position: Position::new(position), ..place }
     }
 
     fn is_behind(&self, place: EventPlace, head: &FeedHead) -> bool {

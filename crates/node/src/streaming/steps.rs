@@ -6,7 +6,7 @@
 
 use core::{fmt, mem};
 
-use crate::{Feed, FeedHead, Handle};
+use crate::{Feed, FeedHead, Handle, Sleeper};
 use quorate_machine::{Decision, View};
 use quorate_observe::ReaderKind;
 use quorate_types::{Planted, planted};
@@ -80,6 +80,17 @@ pub trait Source: Clone {
 
     /// The next piece from the feed; `None` if the feed has moved on past `after`.
     fn live(&self, after: Self::Place) -> Option<Piece<Self>>;
+
+    /// Asks the feed to wake the reader at the first item after a position. With `None`, the reader
+    /// looks at every batch.
+    fn sleep(&self, _after: Self::Place) -> Option<Sleeper> {
+        None
+    }
+
+    /// The position at a later number, if no item lies in between. Only for sources that sleep.
+    fn skip(place: Self::Place, _number: u64) -> Self::Place {
+        place
+    }
 }
 
 /// Items, and the position after them.
@@ -114,7 +125,7 @@ pub enum Step<S: Source> {
     ReadHistory(S::Place),
     /// Deliver this update.
     Deliver(Update<S>),
-    /// Wait until the feed's head changes.
+    /// Wait until the core's sleeper is woken, or without one until the feed's head changes.
     Wait,
 }
 
@@ -133,6 +144,7 @@ pub struct CursorCore<S: Source> {
     fell_behind: bool,
     /// The position of the last update, as a number.
     reported: u64,
+    sleeper: Option<Sleeper>,
 }
 
 impl<S: Source> CursorCore<S> {
@@ -148,6 +160,7 @@ impl<S: Source> CursorCore<S> {
             confirmed: None,
             fell_behind: false,
             reported: S::number(after),
+            sleeper: None,
         }
     }
 
@@ -189,8 +202,26 @@ impl<S: Source> CursorCore<S> {
         self.live
     }
 
+    pub(super) const fn sleeper(&self) -> Option<&Sleeper> {
+        self.sleeper.as_ref()
+    }
+
+    /// Moves past the batches that did not wake the reader.
+    pub(super) fn skip_quiet(&mut self) {
+        let Some((through, is_woken)) = self.sleeper.as_ref().map(Sleeper::quiet_through) else {
+            return;
+        };
+        if through > S::number(self.place) {
+            self.place = S::skip(self.place, through);
+        }
+        if is_woken {
+            self.sleeper = None;
+        }
+    }
+
     /// The next step if the feed is at `head`.
     pub fn step(&mut self, head: &FeedHead) -> Step<S> {
+        self.skip_quiet();
         if head.installs != self.installs {
             self.installs = head.installs;
             self.fall_behind();
@@ -214,7 +245,13 @@ impl<S: Source> CursorCore<S> {
         if !self.live {
             return Step::ReadHistory(self.place);
         }
-        if self.reaches_live_end() { Step::Deliver(self.update(Vec::new())) } else { Step::Wait }
+        if self.reaches_live_end() {
+            return Step::Deliver(self.update(Vec::new()));
+        }
+        if self.told && self.sleeper.is_none() {
+            self.sleeper = self.source.sleep(self.place);
+        }
+        Step::Wait
     }
 
     /// Handles the piece of history that [`Step::ReadHistory`] requested. `None` if it contains
@@ -284,7 +321,8 @@ impl<S: Source> CursorCore<S> {
         self.live && !self.told && confirmed && !S::splits_step(self.place)
     }
 
-    const fn fall_behind(&mut self) {
+    fn fall_behind(&mut self) {
+        self.sleeper = None;
         self.fell_behind |= self.live;
         self.live = false;
         if self.told {

@@ -131,6 +131,7 @@ async fn deliver_paced<S: Source + Send + Sync + 'static, R: Send>(
             tokio::select! {
                 update = cursor.next() => break update?,
                 _ = progress.tick(), if live => {
+                    cursor.skip_quiet();
                     let place = cursor.place();
                     if cursor.is_live() && place != told {
                         break Update {

@@ -1,12 +1,8 @@
 //! Deadlines: parsed from `grpc-timeout`, passed to the handler as an instant, and enforced with
 //! DEADLINE_EXCEEDED.
 //!
-//! tonic 0.14 enforces the same header itself (`GrpcTimeout`) and returns CANCELLED. Its timer
-//! wraps all layers that a user can add, so the header cannot be hidden from it. But it polls the
-//! inner service first, and starts its timer after calling the inner service. So the deadlines
-//! here, counted from [`Arrival::record`] within that call, expire slightly earlier and win: first
-//! the handler's, which knows the outcome of the request, then the gate's. Therefore a server must
-//! not set tonic's `Server::timeout`.
+//! The deadlines here expire slightly before the client's, so that the client gets a status that says
+//! what is known: first the handler's, which knows the outcome of the request, then the gate's.
 
 use http::HeaderMap;
 use tokio::time::Instant;
@@ -33,7 +29,7 @@ pub(crate) struct Arrival {
 }
 
 impl Arrival {
-    /// Records that a request arrives now. Call this where tonic calls the service, not when its
+    /// Records that a request arrives now. Call this where hyper calls the service, not when its
     /// future is polled: on a busy server that may be later than [`HEAD_START_MAX`].
     pub(crate) fn record<B>(request: &mut http::Request<B>, method: &'static Rpc) -> Self {
         let arrival = Self::now(request, method);
@@ -110,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_handler_answers_first_then_the_gate_then_tonic() {
+    fn the_handler_answers_first_then_the_gate_then_the_client() {
         let now = Instant::now();
         let mut headers = HeaderMap::new();
         headers.insert("grpc-timeout", "100m".parse().unwrap());

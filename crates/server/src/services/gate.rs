@@ -3,17 +3,12 @@
 //!
 //! A rejected call was certainly not proposed. Every response names the leader.
 
-use std::sync::Arc;
+use std::{convert::Infallible, future::ready, sync::Arc};
 
-use axum::{
-    body::Body,
-    extract::{Request, State},
-    middleware::Next,
-    response::Response,
-};
+use http::{Request, Response};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
-use tonic::Status;
+use tonic::{Status, body::Body};
 
 use crate::services::{
     deadline::{self, Arrival},
@@ -182,6 +177,9 @@ struct Admitted {
     place: Option<concurrency_limit::Permit>,
 }
 
+/// The future of a response, as generated servers return it.
+pub(super) type Answer = tonic::codegen::BoxFuture<Response<Body>, Infallible>;
+
 /// The gate's state.
 #[derive(Debug)]
 pub(crate) struct Gate {
@@ -224,78 +222,90 @@ impl Gate {
         let permit = if place.is_some() { None } else { permit()? };
         Ok(Admitted { permit, place })
     }
-}
 
-/// Forwards a call to the service or rejects it, and responds when its deadline expires.
-pub(crate) async fn pass(State(gate): State<Arc<Gate>>, request: Request, next: Next) -> Response {
-    let Some(arrival) = Arrival::of(&request) else { return answer(Status::unimplemented("")) };
-    let mut response = answered(&gate, arrival, request, next).await;
-    if !arrival.method.kind.is_foreign() {
-        gate.admission.leader.tell(response.headers_mut());
+    /// Passes a call to `serve` or rejects it, and responds when its deadline expires. `serve` must
+    /// do nothing until its future is polled.
+    pub(super) fn pass(
+        &self,
+        mut request: Request<Body>,
+        serve: impl FnOnce(Request<Body>) -> Answer,
+    ) -> Answer {
+        let Some(arrival) = Arrival::of(&request) else {
+            return Box::pin(ready(Ok(answer(Status::unimplemented("")))));
+        };
+        let Arrival { at, method, deadline } = arrival;
+        let leader = (!method.kind.is_foreign()).then(|| self.admission.leader.clone());
+        let name_leader = move |mut response: Response<Body>| {
+            leader.iter().for_each(|leader| leader.tell(response.headers_mut()));
+            Ok(response)
+        };
+        let (call, place) = match self.open(arrival, &mut request) {
+            Ok(opened) => opened,
+            Err(status) => return Box::pin(ready(name_leader(answer(status)))),
+        };
+        // A lock call changes its permit after the request was read.
+        let kept = call.permit.clone().filter(|_| method.kind != Kind::Wait);
+        let (overload, message_bytes_max) = (call.overload.clone(), self.message_bytes_max);
+        request.extensions_mut().insert(call);
+        let run = serve(request);
+        Box::pin(async move {
+            if deadline.is_some_and(|deadline| deadline.has_passed()) {
+                return name_leader(answer(deadline::passed()));
+            }
+            if let Some(overload) = &overload {
+                overload.measure(method.class, at).await;
+            }
+            let Ok(mut response) = match deadline {
+                Some(deadline) => timeout_at(deadline.gate, run)
+                    .await
+                    .unwrap_or_else(|_| Ok(answer(deadline::exceeded(method.kind)))),
+                None => run.await,
+            };
+            if method.kind.is_foreign() {
+                // No task of ours could hold the permit of a stream, so the response body holds it.
+                if let Some(permit) = kept {
+                    response.extensions_mut().insert(permit);
+                }
+                return Ok(response);
+            }
+            drop(kept);
+            if let Some(place) = place {
+                let allowed = deadline.map(|deadline| deadline.gate.saturating_duration_since(at));
+                leave(place, code_in(response.headers()), allowed);
+            }
+            if is_too_large_to_decode(&response) {
+                response = answer(too_large(message_bytes_max));
+            }
+            name_leader(response)
+        })
     }
-    response
-}
 
-async fn answered(gate: &Gate, arrival: Arrival, mut request: Request, next: Next) -> Response {
-    let Arrival { at, method, deadline } = arrival;
-    let kind = method.kind;
-    if deadline.is_some_and(|deadline| deadline.has_passed()) {
-        return answer(deadline::passed());
-    }
-    let handler = deadline.map(|deadline| deadline.handler);
-    let passed_on = request.extensions().get::<PassedOn>().is_some();
-    let judged = request.extensions_mut().remove();
-    let caller = request.extensions().get::<Caller>().cloned();
-    let Admitted { permit, place } = match gate.admit(method, passed_on, caller.as_ref(), judged) {
-        Ok(admitted) => admitted,
-        Err(status) => return answer(status),
-    };
-    let overload = gate.admission.overload.clone().filter(|_| !passed_on);
-    if let Some(overload) = &overload {
-        overload.measure(method.class, at).await;
-    }
-    // A lock call changes its permit after the request was read.
-    let kept = permit.clone().filter(|_| kind != Kind::Wait);
-    let quotas = Some(Arc::clone(&gate.quotas));
-    let call = Call {
-        method: Some(method),
-        deadline: handler,
-        permit,
-        passed_on,
-        overload,
-        quotas,
-        caller,
-    };
-    request.extensions_mut().insert(call);
-    let run = next.run(request);
-    let mut response = match deadline {
-        Some(deadline) => timeout_at(deadline.gate, run)
-            .await
-            .unwrap_or_else(|_| answer(deadline::exceeded(kind))),
-        None => run.await,
-    };
-    if kind.is_foreign() {
-        // No task of ours could hold the permit of a stream, so the response body holds it.
-        if let Some(permit) = kept {
-            response.extensions_mut().insert(permit);
-        }
-        return response;
-    }
-    drop(kept);
-    if let Some(place) = place {
-        let allowed = deadline.map(|deadline| deadline.gate.saturating_duration_since(at));
-        leave(place, code_in(response.headers()), allowed);
-    }
-    if is_too_large_to_decode(&response) {
-        answer(too_large(gate.message_bytes_max))
-    } else {
-        response
+    /// What the handler of an admitted call gets, and the call's slot in the adaptive limit.
+    fn open(
+        &self,
+        Arrival { method, deadline, .. }: Arrival,
+        request: &mut Request<Body>,
+    ) -> Result<(Call, Option<concurrency_limit::Permit>), Status> {
+        let extensions = request.extensions_mut();
+        let (passed_on, judged) = (extensions.get::<PassedOn>().is_some(), extensions.remove());
+        let caller = extensions.get::<Caller>().cloned();
+        let Admitted { permit, place } = self.admit(method, passed_on, caller.as_ref(), judged)?;
+        let call = Call {
+            method: Some(method),
+            deadline: deadline.map(|deadline| deadline.handler),
+            permit,
+            passed_on,
+            overload: self.admission.overload.clone().filter(|_| !passed_on),
+            quotas: Some(Arc::clone(&self.quotas)),
+            caller,
+        };
+        Ok((call, place))
     }
 }
 
 /// Whether tonic refused to decode the request because of its size. tonic then returns OUT_OF_RANGE
 /// without details; every OUT_OF_RANGE of Quorate has details.
-fn is_too_large_to_decode(response: &Response) -> bool {
+fn is_too_large_to_decode(response: &Response<Body>) -> bool {
     let headers = response.headers();
     let code = headers.get(Status::GRPC_STATUS);
     code.is_some_and(|code| code == OUT_OF_RANGE) && !headers.contains_key(STATUS_DETAILS)
@@ -307,8 +317,8 @@ fn too_large(message_bytes_max: usize) -> Status {
     from_refusal(refusal(Reason::TooLarge, sentence).with("limit", limit))
 }
 
-fn answer(status: Status) -> Response {
-    status.into_http::<Body>()
+fn answer(status: Status) -> Response<Body> {
+    status.into_http()
 }
 
 #[cfg(test)]

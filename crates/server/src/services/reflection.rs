@@ -14,7 +14,7 @@ use tower::{ServiceExt as _, service_fn};
 use quorate_proto::DESCRIPTORS;
 
 /// The names of the reflection service.
-const VERSIONS: [&str; 2] =
+pub(super) const VERSIONS: [&str; 2] =
     ["grpc.reflection.v1.ServerReflection", "grpc.reflection.v1alpha.ServerReflection"];
 
 /// Adds both versions of the reflection service. They list `services`, health and themselves.

@@ -3,9 +3,9 @@
 use core::fmt;
 use std::sync::Arc;
 
-use axum::middleware::from_fn_with_state;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
+use tower::ServiceExt as _;
 
 use crate::discovery::ProbeTargets;
 use crate::services::{
@@ -15,7 +15,7 @@ use crate::services::{
     discovery::Discovery,
     election::Elections,
     event::EventStreams,
-    gate::{self, Admission, Gate, Limits},
+    gate::{Admission, Gate, Limits},
     group::Groups,
     health::NodeHealth,
     kv::Kv,
@@ -27,6 +27,7 @@ use crate::services::{
     peer_reads::PeerReads,
     reads::Reads,
     reflection,
+    router::{ClientRoutes, Services},
     session::Sessions,
     sql::Sql,
 };
@@ -47,8 +48,7 @@ use quorate_proto::{
 
 /// The client side of a node.
 pub(crate) struct ClientSide {
-    /// For a server of tonic or axum.
-    pub routes: Routes,
+    pub routes: ClientRoutes,
     /// Must be updated with [`NodeHealth::follow`].
     pub health: NodeHealth,
     /// Must be updated with [`LeaderHint::follow`].
@@ -89,7 +89,7 @@ pub(crate) fn client_side(
     let leader = LeaderHint::default();
     let metrics = node.metrics().clone();
     let admission = Admission::new(&limits, drain.clone(), leader.clone(), &metrics);
-    let gate = Arc::new(Gate::new(limits, admission.clone(), metrics));
+    let gate = Gate::new(limits, admission.clone(), metrics);
     let context = Context { node, drain, peer_reads, reads: Reads::default() };
     let health = NodeHealth::new(context.node.clone());
 
@@ -105,27 +105,29 @@ pub(crate) fn client_side(
     let faults = lab.map(|lab| {
         Lab::new(context.node.directory().node_id, lab, Arc::clone(context.node.faults()))
     });
-    let mut routes = Routes::new(server!(KvServiceServer, Kv(context.clone())))
-        .add_service(server!(LockServiceServer, Locks(context.clone())))
-        .add_service(server!(ElectionServiceServer, Elections(context.clone())))
-        .add_service(server!(DiscoveryServiceServer, Discovery(context.clone(), probe_targets)))
-        .add_service(server!(EventServiceServer, EventStreams(context.clone())))
-        .add_service(server!(GroupServiceServer, Groups::new(context.clone())))
-        .add_service(server!(ConfigServiceServer, Configs(context.clone(), Arc::clone(&effective))))
-        .add_service(server!(SessionServiceServer, Sessions(context.clone())))
-        .add_service(server!(SqlServiceServer, Sql(context.clone(), pool)))
-        .add_service(server!(
-            ClusterServiceServer,
-            Cluster::new(context, peers, activity, faults.clone())
-        ))
-        .add_service(health.registry.grpc());
+    let mut routes = Services::default()
+        .with(server!(KvServiceServer, Kv(context.clone())))
+        .with(server!(LockServiceServer, Locks(context.clone())))
+        .with(server!(ElectionServiceServer, Elections(context.clone())))
+        .with(server!(DiscoveryServiceServer, Discovery(context.clone(), probe_targets)))
+        .with(server!(EventServiceServer, EventStreams(context.clone())))
+        .with(server!(GroupServiceServer, Groups::new(context.clone())))
+        .with(server!(ConfigServiceServer, Configs(context.clone(), Arc::clone(&effective))))
+        .with(server!(SessionServiceServer, Sessions(context.clone())))
+        .with(server!(SqlServiceServer, Sql(context.clone(), pool)))
+        .with(server!(ClusterServiceServer, Cluster::new(context, peers, activity, faults.clone())))
+        .with(health.registry.grpc());
     let mut services: Vec<&str> = methods::services().collect();
     if let Some(faults) = faults {
-        routes = routes.add_service(LabServiceServer::new(faults));
+        routes = routes.with(LabServiceServer::new(faults));
         services.push(lab::SERVICE);
     }
-    let router = reflection::add(routes, &services).into_axum_router();
-    let router = router.layer(from_fn_with_state(gate, gate::pass));
-    let routes = Routes::from(router).prepare();
+    let reflected = reflection::add(Routes::default(), &services).prepare();
+    for name in reflection::VERSIONS {
+        let reflected = reflected.clone();
+        routes =
+            routes.with_handler(name, move |request| Box::pin(reflected.clone().oneshot(request)));
+    }
+    let routes = routes.behind(gate);
     ClientSide { routes, health, leader, admission, effective }
 }

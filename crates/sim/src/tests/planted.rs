@@ -93,9 +93,11 @@ planted! {
     a_watch_that_resumes_inside_a_revision: WatchResumesInsideRevision within 30 by ["watch-replaced", "watch-atomic", "watch-gap"];
     a_stream_that_catches_up_without_a_quorum: CaughtUpWithoutQuorum within 12 by ["caught-up-is-current"];
     a_recycled_segment_that_is_read_as_new: RecycledSegmentReadAsNew within 12 by ["disk-opens", "durable-is-kept"];
-    a_checkpoint_before_its_sync: CheckpointBeforeSync within 30 by ["disk-opens"];
+    a_checkpoint_that_is_not_synced: CheckpointNotSynced within 30 by ["disk-opens", "state-is-kept"];
+    a_woken_watch_that_skips_its_batch: WokenWatchSkipsBatch within 12 by ["watch-gap", "watch-replaced", "subscription-gap", "projection-replay"];
     a_deletion_that_is_not_written: DeletionNotWritten within 12 by ["state-is-kept", "state-machine-safety"];
     a_block_whose_checksum_is_ignored: BlockChecksumIgnored within 80 by ["state-is-kept"];
+    a_forwarded_read_without_a_quorum: ForwardedReadWithoutQuorum within 80 by ["read-index-is-current"];
     a_renewal_without_a_quorum: RenewalWithoutQuorum within 12 by ["renewal-by-leader", "session-lives", "session-lost", "session-ended"];
     a_position_ahead_of_its_view: PositionAheadOfView within 12 by ["projection-replay"];
     an_expiry_that_overtakes_a_renewal: ExpiryOvertakesRenewal within 30 by ["renewed-in-time", "session-lives", "session-lost", "session-ended"];

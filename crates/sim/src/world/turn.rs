@@ -86,7 +86,8 @@ impl World {
             self.promises.led(now, (node, term), &renewed, &appends(&jobs))?;
         }
         self.carry_out(node, jobs);
-        let process = self.nodes[node].process.as_deref().expect("nothing ends it here");
+        // A failed persist ends the process.
+        let Some(process) = self.nodes[node].process.as_deref() else { return Ok(()) };
         let deadline = process.replica.next_deadline(shown);
         let more = !process.inbox.is_empty();
         let span = clock.reaches(deadline).since(now).min(SLEEP_MAX);

@@ -117,7 +117,9 @@ impl MemoryFiles {
         let data = disk.files.get_mut(&file).expect("names name files");
         let offset = usize::try_from(offset).expect("files in memory are small");
         data.now[offset] ^= xor;
-        data.durable[offset] ^= xor;
+        if let Some(byte) = data.durable.get_mut(offset) {
+            *byte ^= xor;
+        }
     }
 
     /// The visible bytes of a file; `None` if it does not exist.

@@ -115,6 +115,29 @@ fn changes_come_out_of_history_then_live_then_not_at_all() {
 }
 
 #[test]
+fn writes_elsewhere_wake_no_reader_and_push_none_out_of_the_feed() {
+    let world = World::new();
+    let mut watch = world.changes().core_caught_up(Revision::ZERO);
+    let mut subscription =
+        Events::new(world.clone(), "s", Vec::new()).core_caught_up(EventPlace::default());
+    assert!(next(&world, &mut watch).is_none() && next(&world, &mut subscription).is_none());
+    let is_woken = |sleeper: Option<&Sleeper>| sleeper.expect("it sleeps").quiet_through().1;
+    // More batches than the ring keeps.
+    for _ in 0..2_500 {
+        world.put("b");
+        world.append("t");
+    }
+    assert!(!is_woken(watch.sleeper()) && !is_woken(subscription.sleeper()));
+    world.put("a");
+    assert!(is_woken(watch.sleeper()) && !is_woken(subscription.sleeper()));
+    assert_eq!(revisions(&world, &mut watch), Some((vec![2_501], false, false)));
+    world.append("s");
+    assert!(is_woken(subscription.sleeper()));
+    let update = next(&world, &mut subscription).expect("it is new");
+    assert_eq!((update.items[0].position, update.fell_behind), (2_501, false));
+}
+
+#[test]
 fn a_replaced_state_sends_the_reader_back_to_history_without_a_repeat() {
     let world = World::new();
     world.put("a1");

@@ -1,19 +1,21 @@
-//! Tests of the gate in tonic's real server with plain HTTP/2 requests, because tonic's client
+//! Tests of the gate in a real server with plain HTTP/2 requests, because tonic's client
 //! would add its own timeout.
 
 use core::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-use axum::{Router, middleware::from_fn_with_state};
 use bytes::Bytes;
 use h2::client::SendRequest;
+use hyper::{body::Incoming, server::conn::http2, service::service_fn};
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::net::{TcpListener, TcpStream};
-use tokio_stream::wrappers::TcpListenerStream;
-use tonic::{Code, service::Routes, transport::Server};
-use tower::{ServiceExt as _, util::MapRequestLayer};
+use tonic::{Code, codegen::BoxFuture};
 
 use super::*;
 use crate::services::methods::find;
 use quorate_types::Duration;
+
+type Request = http::Request<Body>;
+type Response = http::Response<Body>;
 
 const PUT: &str = "/quorate.kv.v1.KvService/Put";
 const RANGE: &str = "/quorate.kv.v1.KvService/Range";
@@ -24,26 +26,34 @@ const CHECK: &str = "/grpc.health.v1.Health/Check";
 
 const PATIENCE: Duration = Duration::from_secs(10);
 
+fn pass<R>(
+    gate: &Gate,
+    request: Request,
+    handler: impl FnOnce(Request) -> R + Send + 'static,
+) -> Answer
+where
+    R: Future<Output = Response> + Send,
+{
+    gate.pass(request, |request| Box::pin(async { Ok(handler(request).await) }))
+}
+
 /// A server with the gate in front of one handler, and a connection to it.
 async fn serve<F, R>(gate: Gate, handler: F) -> SendRequest<Bytes>
 where
     F: Fn(Request) -> R + Clone + Send + Sync + 'static,
     R: Future<Output = Response> + Send + 'static,
 {
-    let router = Router::new().fallback(handler);
-    let router = router.layer(from_fn_with_state(Arc::new(gate), pass));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let noted = MapRequestLayer::new(|mut request: http::Request<tonic::body::Body>| {
-        if let Some(method) = find(request.uri().path()) {
-            Arrival::record(&mut request, method);
-        }
-        request
+    let service = service_fn(move |request: http::Request<Incoming>| {
+        pass(&gate, request.map(Body::new), handler.clone())
     });
-    let server = Server::builder().layer(noted).add_routes(Routes::from(router));
-    tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
-    let (requests, connection) =
-        h2::client::handshake(TcpStream::connect(address).await.unwrap()).await.unwrap();
+    let socket = TcpStream::connect(address).await.unwrap();
+    let accepted = TokioIo::new(listener.accept().await.unwrap().0);
+    let served: BoxFuture<(), hyper::Error> =
+        Box::pin(http2::Builder::new(TokioExecutor::new()).serve_connection(accepted, service));
+    tokio::spawn(served);
+    let (requests, connection) = h2::client::handshake(socket).await.unwrap();
     tokio::spawn(connection);
     requests
 }
@@ -177,14 +187,13 @@ async fn a_call_is_judged_once_and_its_place_goes_with_it() {
     let gate = Gate::new(limits, admission.clone(), Metrics::new());
     let running = Arc::new(AtomicUsize::new(0));
     let count = Arc::clone(&running);
-    let router = Router::new().fallback(move |request| {
+    let handler = move |request| {
         count.fetch_add(1, Relaxed);
         hang(request)
-    });
-    let router = router.layer(from_fn_with_state(Arc::new(gate), pass));
+    };
     // As `server::requests` does.
     let arrives = || {
-        let request = http::Request::post(PUT).body(axum::body::Body::empty());
+        let request = http::Request::post(PUT).body(Body::empty());
         let mut request = request.expect("it is well formed");
         let put = find(PUT).expect("it has a row");
         let refused = admission.reject(put, &mut request);
@@ -193,7 +202,7 @@ async fn a_call_is_judged_once_and_its_place_goes_with_it() {
     let mut calls = Vec::new();
     for number in 1..=2 {
         // If the gate took a second permit for it, there would be none.
-        let call = router.clone().oneshot(arrives().expect("there is room"));
+        let call = pass(&gate, arrives().expect("there is room"), handler.clone());
         calls.push(tokio::spawn(call));
         let runs = async {
             while running.load(Relaxed) < number {
@@ -206,7 +215,7 @@ async fn a_call_is_judged_once_and_its_place_goes_with_it() {
     let given_up = calls.pop().expect("there are two");
     given_up.abort();
     assert!(given_up.await.expect_err("it hung").is_cancelled());
-    calls.push(tokio::spawn(router.oneshot(arrives().expect("its place is free again"))));
+    calls.push(tokio::spawn(pass(&gate, arrives().expect("its place is free again"), handler)));
     assert!(arrives().is_err());
     drain.cancel();
     assert!(arrives().is_ok(), "the gate says that it drains, which a full node must not hide");

@@ -105,7 +105,7 @@ mod tests {
     }
 
     fn read(sequence: u64) -> ForwardRequest {
-        ForwardRequest { reads: vec![ReadIndex { sequence }], ..Default::default() }
+        ForwardRequest { reads: vec![ReadIndex { sequence, term: 1 }], ..Default::default() }
     }
 
     fn transfer(sequence: u64) -> ForwardRequest {
@@ -127,7 +127,7 @@ mod tests {
         assert_eq!(out.len(), 1);
         let sequences: Vec<_> = out[0].proposals.iter().map(|propose| propose.sequence).collect();
         assert_eq!(sequences, [1, 3]);
-        assert_eq!(out[0].reads, [ReadIndex { sequence: 2 }]);
+        assert_eq!(out[0].reads, [ReadIndex { sequence: 2, term: 1 }]);
         assert_eq!((out[0].transfer_target, out[0].transfer_sequence), (2, 4));
     }
 

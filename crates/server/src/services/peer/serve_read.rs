@@ -9,10 +9,9 @@ use tonic::{
     Request, Status,
     client::Grpc,
     codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
-    service::Routes,
 };
 
-use crate::services::{gate::PassedOn, methods};
+use crate::services::{ClientRoutes, gate::PassedOn, methods};
 use quorate_proto::raft::v1::{
     ServeReadRequest,
     serve_read_response::{Answer, Refused},
@@ -32,7 +31,7 @@ pub(super) async fn answer(shared: &Shared, request: ServeReadRequest) -> Result
         return Err(Status::invalid_argument(message));
     };
     let limit = Duration::from_millis(request.timeout_ms.max(1).into());
-    Ok(match run(Routes::clone(&routes), method.path, request.message, limit).await {
+    Ok(match run(ClientRoutes::clone(&routes), method.path, request.message, limit).await {
         Ok(message) if message.len() > MESSAGE_BYTES_MAX / 2 => {
             let bytes = message.len();
             let message = format!("a response of {bytes} bytes is too large to forward");
@@ -51,7 +50,7 @@ pub(super) async fn answer(shared: &Shared, request: ServeReadRequest) -> Result
 }
 
 async fn run(
-    routes: Routes,
+    routes: ClientRoutes,
     method: &'static str,
     message: Bytes,
     limit: Duration,

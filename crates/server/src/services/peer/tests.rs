@@ -541,7 +541,7 @@ async fn what_is_forwarded_arrives_once_and_is_answered() {
     let (mut one, mut two) = pair().await;
     let propose = |sequence| ForwardRequest {
         proposals: vec![Propose { sequence, command: "c".into(), expected_term: 7 }],
-        reads: vec![ReadIndex { sequence: sequence + 1_000 }],
+        reads: vec![ReadIndex { sequence: sequence + 1_000, term: 1 }],
         ..Default::default()
     };
     let mut sent = 0;

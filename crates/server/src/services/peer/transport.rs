@@ -15,10 +15,13 @@ use tokio::{
     time::{Instant, timeout},
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use tonic::{Status, service::Routes};
+use tonic::Status;
 use tracing::{debug, error, warn};
 
-use crate::{activity::Activity, services::PeerReads};
+use crate::{
+    activity::Activity,
+    services::{ClientRoutes, PeerReads},
+};
 use quorate_host as host;
 use quorate_host::Clock;
 use quorate_net::Tls;
@@ -161,7 +164,7 @@ impl PeerTransport {
 
     /// Serves reads that other nodes forward, through the same routes as this node's clients, as
     /// long as the caller keeps `routes`. Call it once; until then such reads are refused.
-    pub(crate) fn serve_reads(&self, routes: &Arc<Routes>) {
+    pub(crate) fn serve_reads(&self, routes: &Arc<ClientRoutes>) {
         // A second call would only add a second set of routes to the same node.
         let _ = self.shared.reads.set(Arc::downgrade(routes));
     }
@@ -285,7 +288,7 @@ pub(super) struct Shared {
     removed: CancellationToken,
     /// The routes of this node's clients, for forwarded reads. Weak, because they refer to the
     /// node, which refers to this transport.
-    pub(super) reads: OnceLock<Weak<Routes>>,
+    pub(super) reads: OnceLock<Weak<ClientRoutes>>,
     pub(super) stop: CancellationToken,
     pub(super) tasks: TaskTracker,
 }

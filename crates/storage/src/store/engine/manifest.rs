@@ -204,6 +204,9 @@ impl Checkpoint {
 
 fn write_superblocks(space: &Space, page: &[u8], offsets: [u64; 2]) -> Result<()> {
     offsets.into_iter().try_for_each(|offset| {
+        if planted(Planted::CheckpointNotSynced) {
+            return space.file(|file| file.write_at(page, offset));
+        }
         space.file(|file| file.write_at(page, offset).and_then(|()| file.sync_data()))
     })
 }

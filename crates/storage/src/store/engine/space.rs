@@ -20,7 +20,7 @@ use quorate_types::{Planted, planted};
 pub(super) const PAGE: u64 = 4096;
 /// The two superblocks come before this offset.
 pub(super) const DATA_START: u64 = 2 * PAGE;
-/// About so many pieces of an extent fit into a superblock with room to spare.
+/// About the most pieces of an extent; a superblock can list them.
 const PIECES_MAX: u64 = 128;
 
 pub(super) type Result<T> = core::result::Result<T, StoreError>;

@@ -32,7 +32,7 @@ use quorate_machine::store::{
 
 /// The approximate overhead of a row in the write buffer, in bytes.
 const ROW_BYTES: usize = 64;
-/// The longest delay of a commit while the buffer has room.
+/// The longest delay of a commit while the buffer is not full.
 const DELAY_MAX: Duration = Duration::from_secs(1);
 /// The least and the most that one merge advances in a persist, in segments.
 const MERGE_SEGMENTS: (u64, u64) = (8, 512);

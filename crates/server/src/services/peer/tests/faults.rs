@@ -40,7 +40,7 @@ fn heartbeat(round: u64) -> Message {
 }
 
 fn forward(sequence: u64) -> ForwardRequest {
-    ForwardRequest { reads: vec![ReadIndex { sequence }], ..Default::default() }
+    ForwardRequest { reads: vec![ReadIndex { sequence, term: 1 }], ..Default::default() }
 }
 
 async fn lab_pair() -> (Node, Node) {

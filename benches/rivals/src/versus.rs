@@ -1,0 +1,64 @@
+//! Compares builds of Quorate, to decide whether a change is worth keeping.
+//!
+//! The speed of a shared machine drifts by tens of percent within a minute. So all clusters run at
+//! once, and get their load in turn, for a fraction of a second each.
+
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use crate::{
+    Error,
+    cells::Bench,
+    cluster::{Cluster, Recipe},
+    load::Times,
+    options::{Options, Workload},
+    report::{Cell, median},
+};
+
+const SLICE: Times =
+    Times { warm_up: Duration::from_millis(50), measured: Duration::from_millis(200) };
+const SLICES_PER_ROUND: u32 = 10;
+
+/// Prints the rates of the recipe's program, and the median ratio of each other program to it.
+pub async fn run(
+    recipe: &Recipe,
+    others: &[PathBuf],
+    options: &Options,
+    dir: &Path,
+) -> Result<(), Error> {
+    let (mut clusters, mut benches) = (Vec::new(), Vec::new());
+    for program in [&recipe.program].into_iter().chain(others) {
+        let recipe = Recipe { program: program.clone(), ..recipe.clone() };
+        let mut cluster = Cluster::start(&recipe, &dir.join(clusters.len().to_string())).await?;
+        let leader = cluster.wait_until_ready().await?;
+        let bench = Bench::open(&cluster, leader, options).await?;
+        bench.write(options.memory_puts.max(options.keys)).await?;
+        clusters.push(cluster);
+        benches.push(bench);
+    }
+    let names = Vec::from_iter(others.iter().map(|program| program.display().to_string()));
+    println!("\n| | rate | {} |\n|---|--:|{}", names.join(" | "), "--:|".repeat(names.len()));
+    let closed = [Workload::Put, Workload::Get, Workload::Lock, Workload::Handover];
+    for workload in closed.into_iter().filter(|it| options.workloads().contains(it)) {
+        for clients in options.clients_of(workload) {
+            let mut rates = vec![Vec::new(); benches.len()];
+            for _ in 0..options.rounds * SLICES_PER_ROUND {
+                for rates in &mut rates {
+                    let (bench, measured) =
+                        benches.remove(0).cell(workload, clients, SLICE).await?;
+                    benches.push(bench);
+                    rates.push(measured.rate);
+                }
+            }
+            let ratio = |of: &Vec<f64>| {
+                median(&Vec::from_iter(of.iter().zip(&rates[0]).map(|(a, b)| a / b)))
+            };
+            let ratios = Vec::from_iter(rates[1..].iter().map(|of| format!("{:.2}", ratio(of))));
+            let name = Cell::Rate(workload, clients).name();
+            println!("| {name} | {:.0} | {} |", median(&rates[0]), ratios.join(" | "));
+        }
+    }
+    Ok(())
+}

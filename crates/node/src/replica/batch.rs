@@ -1,0 +1,40 @@
+//! Collects the proposals of a turn, this node's own and forwarded ones, into one batch.
+//!
+//! Each batch costs every member a message and a record in its log. Nothing waits beyond the turn:
+//! holding batches back did not raise the throughput (decision 32).
+
+use bytes::Bytes;
+
+use crate::replica::{Jobs, Replica, state::Route};
+use quorate_raft::Input;
+use quorate_types::{Instant, LogTime, Term};
+
+/// A batch of so many bytes ends, because the core accepts or refuses it as a whole.
+const BATCH_BYTES: usize = 1 << 20;
+
+impl Replica {
+    /// Adds a command that is meant for the leader of `term`.
+    pub(super) fn collect(
+        &mut self,
+        (now, time): (Instant, LogTime),
+        (route, term): (Route, Term),
+        command: Bytes,
+        jobs: &mut Jobs,
+    ) {
+        if term != self.batch.term || self.batch.bytes >= BATCH_BYTES {
+            self.propose_batch(now, time, jobs);
+        }
+        let ticket = self.ticket(route);
+        self.batch.term = term;
+        self.batch.bytes += command.len();
+        self.batch.commands.push((ticket, command));
+    }
+
+    pub(super) fn propose_batch(&mut self, now: Instant, time: LogTime, jobs: &mut Jobs) {
+        let batch = core::mem::take(&mut self.batch);
+        if !batch.commands.is_empty() {
+            let (expected_term, commands) = (Some(batch.term), batch.commands);
+            self.step(now, Input::Propose { time, expected_term, commands }, jobs);
+        }
+    }
+}
