@@ -38,11 +38,10 @@ impl Raft {
         (from, term): (NodeId, Term),
         ready: &mut Ready,
     ) {
-        let confirms =
-            |id| id == self.config.id || id == from || planted(Planted::ForwardedReadWithoutQuorum);
+        let confirms = |id| id == self.config.id || id == from;
         let is_quorum =
             quorum::vote_result(&self.membership, |id| Some(confirms(id))) == VoteResult::Won;
-        if is_quorum && term == self.hard.term && self.leader_ready() {
+        if is_quorum && term == self.hard.term && self.is_leader() && self.knows_commit() {
             ready.reads.push((ticket, ReadOutcome::Ready { index: self.hard.commit }));
         } else {
             self.on_read(ticket, ready);

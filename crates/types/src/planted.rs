@@ -172,8 +172,6 @@ pub enum Planted {
     CheckpointNotSynced,
     /// A watch that a change wakes continues after the batch of that change.
     WokenWatchSkipsBatch,
-    /// A forwarded read is confirmed by its sender and the leader although they are no quorum.
-    ForwardedReadWithoutQuorum,
     /// A deletion is not written to the disk, although an older run has the row.
     DeletionNotWritten,
     /// Blocks of the state are read without a check of their checksums.

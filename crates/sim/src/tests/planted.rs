@@ -76,7 +76,6 @@ planted! {
     a_read_without_a_quorum: ReadWithoutQuorum within 12 by ["renewal-by-leader", "read-index-is-current"];
     a_read_that_joins_an_earlier_round: ReadJoinsEarlierRound within 12 by ["read-index-is-current"];
     a_read_before_the_first_commit: ReadBeforeFirstCommit within 30 by ["read-index-is-current"];
-    a_proposal_that_is_dropped_in_a_transfer: ProposalDroppedInTransfer within 30 by ["every-call-ends"];
     an_append_that_always_truncates: AppendTruncatesAlways within 30 by ["panic, what is accepted is in the log", "panic, only what is in the log is committed"];
     a_token_that_restarts_at_a_snapshot: TokenRestartsAtSnapshot within 12 by ["state-machine-safety"];
     requests_that_are_lost_at_a_snapshot: RequestsLostAtSnapshot within 12 by ["state-machine-safety"];
@@ -97,7 +96,6 @@ planted! {
     a_woken_watch_that_skips_its_batch: WokenWatchSkipsBatch within 12 by ["watch-gap", "watch-replaced", "subscription-gap", "projection-replay"];
     a_deletion_that_is_not_written: DeletionNotWritten within 12 by ["state-is-kept", "state-machine-safety"];
     a_block_whose_checksum_is_ignored: BlockChecksumIgnored within 80 by ["state-is-kept"];
-    a_forwarded_read_without_a_quorum: ForwardedReadWithoutQuorum within 80 by ["read-index-is-current"];
     a_renewal_without_a_quorum: RenewalWithoutQuorum within 12 by ["renewal-by-leader", "session-lives", "session-lost", "session-ended"];
     a_position_ahead_of_its_view: PositionAheadOfView within 12 by ["projection-replay"];
     an_expiry_that_overtakes_a_renewal: ExpiryOvertakesRenewal within 30 by ["renewed-in-time", "session-lives", "session-lost", "session-ended"];
@@ -107,6 +105,11 @@ planted! {
 
 fn has_upgrades(seed: u64) -> bool {
     draw(seed).settings.upgrades
+}
+
+#[test]
+fn a_proposal_that_is_dropped_in_a_transfer() {
+    finds(Planted::ProposalDroppedInTransfer, 30, 30, &["every-call-ends"]);
 }
 
 #[test]
