@@ -157,3 +157,25 @@ async fn writes_compaction_and_a_member_that_needs_a_snapshot_raise_no_alarm() {
     assert!(metric(&cluster, away, "snapshot_installed_total") > 0);
     assert!((1..=3).all(|id| !cluster.log(id).contains("found a difference")));
 }
+
+#[tokio::test]
+async fn a_flipped_bit_that_the_start_does_not_read_is_never_served_and_the_scrub_reports_it() {
+    let mut cluster = Cluster::processes(PROGRAM, 1).await;
+    // Larger than a segment that is read as a whole.
+    let value = format!("the value that rots{:100000}", "");
+    cluster.client().kv().set("rotten", value).await.expect("written");
+    cluster.client().kv().set("sound", "1").await.expect("written");
+    cluster.stop(1).await;
+    let file = cluster.data_dir(1).join("state/rows");
+    let mut bytes = std::fs::read(&file).expect("it is there");
+    let at = bytes.windows(9).position(|part| part == b"that rots").expect("it is in the file");
+    bytes[at] ^= 1;
+    std::fs::write(file, bytes).expect("it is writable");
+    cluster.restart(1).await;
+    cluster.wait_until_ready().await;
+    let (code, output) = run(&cluster, &["kv", "get", "rotten"]);
+    assert!(code != Some(0) && output.contains("fails its checksum"), "{output}");
+    assert_eq!(run(&cluster, &["kv", "get", "sound"]).0, Some(0));
+    let (code, output) = run(&cluster, &["cluster", "scrub"]);
+    assert!(code != Some(0) && output.contains("quorate cluster replace 1"), "{output}");
+}

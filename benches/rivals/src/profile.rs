@@ -1,7 +1,7 @@
 //! Where the processor time of a cell goes: by process, and with `perf` by kind of work.
 //!
 //! The totals come from `/proc`. `perf` only gives the shares: a sample in the kernel is assigned by
-//! its stack, and one in a program by the name of its function.
+//! its stack, and one in a program by the name of its function, or else of its thread.
 
 use std::{
     path::Path,
@@ -47,6 +47,9 @@ const IN_PROGRAM: [(&[&str], usize); 7] = [
     (&["tokio", "std::sync", "std::sys::sync", "parking_lot", "mio::", "futures_"], 3),
 ];
 
+/// The same for threads with one duty. All else that they do counts for it, except protobuf.
+const THREADS: [(&str, usize); 3] = [("applier", 7), ("persist", 7), ("wal", 6)];
+
 /// The processor time of each role, in seconds per second.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Used {
@@ -83,7 +86,8 @@ pub async fn watch(
             return Err("perf record failed: it needs root, or perf_event_paranoid below 1".into());
         }
         let mut script = Command::new("perf");
-        let script = script.args(["script", "--no-inline", "-F", "pid,ip,sym", "-i"]).arg(file);
+        let script =
+            script.args(["script", "--no-inline", "-F", "comm,pid,ip,sym", "-i"]).arg(file);
         let mut kinds = count(&String::from_utf8_lossy(&script.output()?.stdout), &roles);
         for (kinds, total) in kinds.iter_mut().zip(total) {
             let samples = kinds.iter().sum::<f64>().max(1.0);
@@ -93,13 +97,14 @@ pub async fn watch(
     })
 }
 
-/// Counts the samples in the output of `perf script`: each is a process id, then its stack from the
+/// Counts the samples in the output of `perf script`: each is a thread and a process id, then its stack from the
 /// innermost function on.
 fn count(script: &str, roles: &[Vec<u32>; 3]) -> [[f64; KINDS.len()]; 3] {
     let mut counts = [[0.0; KINDS.len()]; 3];
     for sample in script.split("\n\n") {
         let mut lines = sample.lines().map(str::trim).filter(|line| !line.is_empty());
-        let pid = lines.next().and_then(|pid| pid.parse().ok()).unwrap_or(0);
+        let (thread, pid) = lines.next().and_then(|line| line.rsplit_once(' ')).unwrap_or_default();
+        let pid = pid.parse().unwrap_or(0);
         let Some(role) = roles.iter().position(|pids| pids.contains(&pid)) else { continue };
         let stack: Vec<&str> = lines.collect();
         let kernel = stack.iter().take_while(|frame| frame.starts_with("ffff")).count();
@@ -109,7 +114,12 @@ fn count(script: &str, roles: &[Vec<u32>; 3]) -> [[f64; KINDS.len()]; 3] {
         };
         let has = |part: &&str| frames.iter().any(|frame| frame.contains(part));
         let rule = rules.iter().find(|(parts, _)| parts.iter().any(has));
-        counts[role][rule.map_or(KINDS.len() - 1, |rule| rule.1)] += 1.0;
+        let duty = THREADS.iter().find(|(name, _)| thread.starts_with(name)).map(|it| it.1);
+        let kind = match rule.map(|rule| rule.1) {
+            Some(kind) if kernel > 0 || kind == 1 => kind,
+            kind => duty.or(kind).unwrap_or(KINDS.len() - 1),
+        };
+        counts[role][kind] += 1.0;
     }
     counts
 }
@@ -120,10 +130,10 @@ mod tests {
 
     #[test]
     fn the_kernel_is_judged_by_its_stack_and_a_program_by_its_function() {
-        let script = " 7\n\tffffffff81 memcpy\n\tffffffff82 tcp_sendmsg\n\t1f h2::x\n\n \
-                      8\n\t2f prost::encode\n\t3f h2::x\n\n 9\n\t2f h2::x\n\n 8\n\t2f memcpy\n";
+        let script = "a 7\n\tffffffff81 memcpy\n\tffffffff82 tcp_sendmsg\n\t1f h2::x\n\n \
+                      b 8\n\t2f prost::encode\n\t3f h2::x\n\nc 9\n\t2f h2::x\n\nwal-1 8\n\t2f memcpy\n";
         let counts = count(script, &[vec![7], vec![8], vec![]]);
-        assert_eq!((counts[0][2], counts[1][1], counts[1][8]), (1.0, 1.0, 1.0));
+        assert_eq!((counts[0][2], counts[1][1], counts[1][6]), (1.0, 1.0, 1.0));
         assert_eq!(counts.as_flattened().iter().sum::<f64>(), 3.0);
     }
 }

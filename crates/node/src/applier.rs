@@ -17,7 +17,7 @@ use quorate_machine::{
 };
 use quorate_proto::command::v1::Outcome;
 use quorate_raft::{Entry, SendSnapshot};
-use quorate_storage::{LOST_MEMBER, Step, reached};
+use quorate_storage::{LOST_MEMBER, Step, reached, with_advice};
 use quorate_types::{GroupId, Instant};
 
 /// How many entries are applied in one batch of the store, approximately.
@@ -65,7 +65,7 @@ impl Applier {
             ApplierJob::Stop => return false,
         };
         if let Err(error) = done {
-            self.shared.fail(error.to_string());
+            self.shared.fail(with_advice(StoreError(error.to_string())).0);
             return false;
         }
         true

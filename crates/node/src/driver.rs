@@ -26,7 +26,7 @@ use crate::{
 };
 use quorate_observe::{Queue, ReadStage, Stage};
 use quorate_raft::{Diverged, Entry, Payload, ReadLog, RoleKind};
-use quorate_storage::LOST_MEMBER;
+use quorate_storage::{LOST_MEMBER, with_advice};
 use quorate_types::{GroupId, Instant, LogIndex, NodeId};
 
 /// The most events in one turn.
@@ -284,7 +284,9 @@ impl Driver {
                     shared.measure_index();
                     shared.send(Event::StatePersisted { index });
                 }
-                Err(error) => shared.fail(format!("the state cannot be made durable: {error}")),
+                Err(error) => {
+                    shared.fail(format!("the state cannot be made durable: {}", with_advice(error)))
+                }
             }
         };
         let thread = std::thread::Builder::new().name("persist".into()).spawn(persist);

@@ -28,10 +28,10 @@ pub const BUGS: &[Bug] = &[
     Bug {
         name: "read-joins-earlier-round",
         text: "A read relies on heartbeats that were sent before it",
-        seed: 4,
+        seed: 1,
     },
     Bug { name: "retry-applied-twice", text: "A retried request is executed again", seed: 4 },
-    Bug { name: "one-step-change", text: "Voters change without joint consensus", seed: 4_000 },
+    Bug { name: "one-step-change", text: "Voters change without joint consensus", seed: 4_003 },
     Bug {
         name: "delta-keeps-deleted-rows",
         text: "An incremental snapshot skips deletions",

@@ -504,7 +504,9 @@ fn lock(path: &Path) -> Result<Lock, Error> {
     Ok(lock)
 }
 
-fn with_advice(error: StoreError) -> StoreError {
+/// Adds the operator's next step to an error that reports a damaged state.
+#[must_use]
+pub fn with_advice(error: StoreError) -> StoreError {
     if error.is_corruption() { StoreError(format!("{}; {LOST_MEMBER}", error.0)) } else { error }
 }
 

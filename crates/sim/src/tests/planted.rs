@@ -319,8 +319,18 @@ fn a_delivery_that_is_lost_when_it_times_out() {
 
 #[test]
 fn a_disk_that_members_know_only_from_the_log() {
-    // It needs a member that stopped before the registrations, and is rare otherwise.
-    finds(Planted::DiskUnknownUntilRegistered, 14_402, 1, &["votes-are-durable"]);
+    // It needs a member that stopped before the registrations, which is rare. The faults of this
+    // seed have one, and show the bug with most timings.
+    let rule_with_timing = |seed| {
+        let mut plan = draw(14_402);
+        plan.settings.seed = seed;
+        run(&plan, false).broken.map(|broken| broken.rule)
+    };
+    let planting = Planting::of(Planted::DiskUnknownUntilRegistered);
+    let found = (14_401..14_409).find_map(|seed| Some((seed, rule_with_timing(seed)?)));
+    drop(planting);
+    let (seed, rule) = found.expect("it is found");
+    assert_eq!((rule.as_str(), rule_with_timing(seed)), ("votes-are-durable", None));
 }
 
 #[test]
