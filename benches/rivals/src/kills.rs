@@ -42,8 +42,8 @@ pub async fn run(mut cluster: Cluster, program: &Path, times: u32) -> Result<(),
         sleep(Duration::from_millis(200)).await;
         members.try_for_each(|member| cluster.start_member(member))?;
         let report = finish(bench)?;
-        let verdict = report.lines().filter(|line| line.starts_with("acknowledged writes"));
-        let verdict = Vec::from_iter(verdict.flat_map(str::split_whitespace)).join(" ");
+        let verdict = report.lines().find_map(|line| line.strip_prefix("checked"));
+        let verdict = verdict.ok_or_else(|| format!("nothing was checked: {report}"))?.trim();
         println!("round {}, killed {whom}: {verdict}", round + 1);
     }
     println!("{}", finish(quorate("cluster hash --timeout 60s")?)?);
