@@ -81,6 +81,8 @@ spec:
             - --peer-tls-cert=/etc/quorate/tls/peer.pem
             - --peer-tls-key=/etc/quorate/tls/peer-key.pem
             - --peer-tls-ca=/etc/quorate/tls/peer-ca.pem
+            # Well below the memory limit of the container.
+            - --index-memory=768MiB
             - --log-format=json
           ports:
             - { name: client, containerPort: 7401 }

@@ -118,10 +118,14 @@ async fn scrub(context: &Context) -> Result<(), Error> {
     context.show.answer(&answer, |answer| {
         let equal: Vec<_> = answer.equal_node_ids.iter().map(u64::to_string).collect();
         if equal.is_empty() {
-            return "fewer than two members could be compared to the end".to_owned().into();
+            return "too few members could be read to the end".to_owned().into();
         }
         let (nodes, rows, revision) = (equal.join(", "), answer.rows, answer.revision);
-        format!("nodes {nodes} have the same state: {rows} rows, revision {revision}").into()
+        let verdict = match equal.len() {
+            1 => format!("node {nodes} has an intact state"),
+            _ => format!("nodes {nodes} have the same state"),
+        };
+        format!("{verdict}: {rows} rows, revision {revision}").into()
     })?;
     let skipped = answer
         .skipped

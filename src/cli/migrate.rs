@@ -1,6 +1,6 @@
 //! `quorate migrate`: converts the data directory of a stopped node to another format of the state.
 
-use std::path::PathBuf;
+use std::{os::unix::fs::MetadataExt as _, path::PathBuf};
 
 use clap::Args;
 
@@ -30,6 +30,13 @@ impl MigrateArgs {
         let path = self.data_dir.display();
         if !self.data_dir.is_dir() || Identity::read(&self.data_dir).map_err(failed)?.is_none() {
             return Err(Error::Usage(format!("--data-dir {path} is not the directory of a node")));
+        }
+        // The new files would belong to the caller, and the node could not open them.
+        let owner = self.data_dir.join("identity").metadata().map(|file| file.uid()).ok();
+        if let Some(owner) = owner.filter(|owner| *owner != rustix::process::geteuid().as_raw()) {
+            return Err(Error::Usage(format!(
+                "--data-dir {path} belongs to user {owner}; run this with `sudo -u '#{owner}'`"
+            )));
         }
         let data = DataDir::open(&self.data_dir, NodeId::ZERO, Bootstrap::Join).map_err(failed)?;
         let (changed, format) = match self.back {

@@ -126,7 +126,7 @@ pub struct NodeArgs {
     #[arg(long, value_name = "DURATION", env = "QUORATE_ELECTION_TIMEOUT_MAX")]
     #[arg(hide_env_values = true, value_parser = parse_duration)]
     election_timeout_max: Option<Duration>,
-    /// Bytes of applied log to keep for followers that lag behind; beyond 24MiB on disk, and only
+    /// Bytes of applied log to keep for followers that lag behind; beyond 4MiB on disk, and only
     /// while one needs it [default: 1GiB]
     #[arg(long, value_name = "BYTES", env = "QUORATE_RETAINED_LOG_BYTES", hide_env_values = true)]
     #[arg(value_parser = parse_bytes)]

@@ -162,9 +162,11 @@ async fn writes_compaction_and_a_member_that_needs_a_snapshot_raise_no_alarm() {
 async fn a_flipped_bit_that_the_start_does_not_read_is_never_served_and_the_scrub_reports_it() {
     let mut cluster = Cluster::processes(PROGRAM, 1).await;
     // Larger than a segment that is read as a whole.
-    let value = format!("the value that rots{:100000}", "");
+    let value = format!("the value that rots{}", " ".repeat(100_000));
     cluster.client().kv().set("rotten", value).await.expect("written");
     cluster.client().kv().set("sound", "1").await.expect("written");
+    let (code, output) = run(&cluster, &["cluster", "scrub"]);
+    assert!(code == Some(0) && output.contains("node 1 has an intact state"), "{output}");
     cluster.stop(1).await;
     let file = cluster.data_dir(1).join("state/rows");
     let mut bytes = std::fs::read(&file).expect("it is there");

@@ -171,17 +171,12 @@ async fn the_previous_release_has_the_same_state_before_the_raise_and_is_refused
     switch(&mut cluster, 3, PROGRAM, &[]).await;
     raised(&cluster).await;
 
-    // After a kill, the raise may be only in the log.
     let from = cluster.log(3).len();
     cluster.restart_as(3, &old, &[]).await;
     logged(&cluster, 3, from, "version 3").await;
     cluster.kill(3).await;
-    // The way back is refused if the raise is in the state, and else by the old program.
-    if migrate_back(&cluster, 3).status.success() {
-        cluster.restart_as(3, &old, &[]).await;
-        let refusal = if level == BASE_LEVEL { "version 2" } else { "newer version of Quorate" };
-        logged(&cluster, 3, from, refusal).await;
-    }
+    // After a kill, the raise may be only in the log.
+    assert!(!migrate_back(&cluster, 3).status.success());
     switch(&mut cluster, 3, PROGRAM, &[]).await;
     raised(&cluster).await;
     cluster.stop(3).await;

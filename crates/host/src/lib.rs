@@ -5,6 +5,7 @@
 //! the build of the unit tests, a simulation can replace them, so that the tests run the same code
 //! as a release (docs/testing.md).
 
+mod aside;
 mod background;
 mod clock;
 #[cfg(feature = "simulated")]
@@ -12,6 +13,7 @@ pub mod simulated;
 mod suspended;
 pub mod tcp;
 
+pub use aside::{aside, may_step_aside, step_aside};
 pub use background::Background;
 pub use clock::Clock;
 pub use suspended::suspended;

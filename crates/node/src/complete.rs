@@ -43,6 +43,7 @@ pub fn complete(
             position: head.position,
             changes: applied.changes,
             events: applied.events,
+            ..Published::default()
         };
         feed.publish(head.index, batch);
     }

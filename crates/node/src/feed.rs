@@ -8,7 +8,7 @@ mod sleepers;
 
 use std::{
     collections::VecDeque,
-    sync::{Arc, PoisonError, RwLock},
+    sync::{Arc, OnceLock, PoisonError, RwLock},
 };
 
 use tokio::sync::watch;
@@ -16,7 +16,7 @@ use tokio::sync::watch;
 pub use self::sleepers::Sleeper;
 pub(crate) use self::sleepers::Topic;
 use self::sleepers::{Counters, Sleepers};
-use quorate_machine::{Change, Keyspace};
+use quorate_machine::{Change, ChangeFilter, Keyspace};
 use quorate_proto::{event::v1::RecordedEvent, kv::v1::KeyValue};
 use quorate_types::{KeyRange, LogIndex, Position, Revision};
 
@@ -24,6 +24,8 @@ use quorate_types::{KeyRange, LogIndex, Position, Revision};
 const BATCHES_MAX: usize = 4_096;
 /// The approximate number of bytes of keys, values and events that the ring keeps.
 const BYTES_MAX: usize = 8 << 20;
+/// A batch with more changes is sorted by key for its readers.
+const SCANNED_MAX: usize = 256;
 
 /// The changes of one applied batch.
 #[derive(Debug, Default)]
@@ -44,9 +46,37 @@ pub struct Published {
     pub changes: Vec<Change>,
     /// The events, in position order.
     pub events: Vec<RecordedEvent>,
+    /// The indexes of the changes in the order of their keys, once a reader has needed them.
+    pub by_key: OnceLock<Vec<usize>>,
 }
 
 impl Published {
+    /// The changes that a filter selects, in their order. A large batch may wake as many watches as it
+    /// has changes, so a watch on a few keys searches it.
+    pub(crate) fn selected<'a>(
+        &'a self,
+        filter: &'a ChangeFilter,
+    ) -> impl Iterator<Item = &'a Change> {
+        let place = |at: &usize| (self.changes[*at].keyspace, &self.changes[*at].kv.key);
+        let (mut found, mut scanned) = (Vec::new(), &self.changes[..]);
+        if scanned.len() > SCANNED_MAX {
+            let sorted = self.by_key.get_or_init(|| {
+                let mut sorted = Vec::from_iter(0..scanned.len());
+                sorted.sort_unstable_by_key(place);
+                sorted
+            });
+            let start = (filter.keyspace, &filter.range.start);
+            let rest = &sorted[sorted.partition_point(|at| place(at) < start)..];
+            let count = rest.partition_point(|at| filter.matches(place(at).0, place(at).1));
+            if count < scanned.len() / 8 {
+                (found, scanned) = (rest[..count].to_vec(), &[]);
+                found.sort_unstable();
+            }
+        }
+        let scanned = scanned.iter().filter(|it| filter.matches(it.keyspace, &it.kv.key));
+        found.into_iter().map(|at| &self.changes[at]).chain(scanned)
+    }
+
     /// The revision of a part of the keyspace after the batch.
     #[must_use]
     pub fn revision_of(&self, keyspace: Keyspace) -> Revision {

@@ -48,7 +48,8 @@ impl Shared {
             (self.directory.node_id, self.index.bytes.load(Relaxed), self.index.max.load(Relaxed));
         let message = format!(
             "the index of keys takes {bytes} bytes of memory on node {node}, and its limit is \
-             {limit}: delete keys, or raise --index-memory; existing keys can still be written"
+             {limit}: delete keys, locks, instances or documents, or raise --index-memory; \
+             existing keys can still be written"
         );
         let refusal = refusal(Reason::NoSpace, message).with("node_id", node);
         Err(refusal.with("index_bytes", bytes).with("limit", limit))

@@ -98,7 +98,8 @@ impl Handle {
         let report = ScrubResponse { revision: began.kv_revision().value(), ..Default::default() };
         let mut members = began.membership.members();
         members.retain(|&member| !self.directory().is_removed(member));
-        let mut scrub = Scrub { node: self, peers, members, witnesses: BTreeSet::new(), report };
+        let (least, witnesses) = (members.len().clamp(1, 2), BTreeSet::new());
+        let mut scrub = Scrub { node: self, peers, members, least, witnesses, report };
         let result = scrub.run(&began).await;
         scrub.send(began.membership.members(), None).await;
         result.map(|()| scrub.report)
@@ -174,6 +175,8 @@ struct Scrub<'a, P> {
     peers: &'a Arc<P>,
     /// The members that have been equal so far.
     members: BTreeSet<NodeId>,
+    /// It ends with fewer of them. The only member of a cluster is read for its checksums.
+    least: usize,
     /// The members that differed in an earlier row.
     witnesses: BTreeSet<NodeId>,
     report: ScrubResponse,
@@ -182,7 +185,7 @@ struct Scrub<'a, P> {
 impl<P: ScrubPeers> Scrub<'_, P> {
     async fn run(&mut self, began: &Head) -> Result<(), Refusal> {
         let mut start = Bytes::new();
-        while self.members.len() > 1 {
+        while self.members.len() >= self.least {
             let mut pinned = self.pin().await;
             for _ in 1..ATTEMPTS {
                 if pinned.is_err() {
@@ -220,7 +223,7 @@ impl<P: ScrubPeers> Scrub<'_, P> {
         view.head().map_err(|error| interrupted(&error.0))
     }
 
-    /// Reports and drops the members that differ in a block. Returns it if at least two are left.
+    /// Reports and drops the members that differ in a block. Returns it if enough are left.
     async fn compare(&mut self, start: &Bytes, index: LogIndex) -> Option<ScrubStepResponse> {
         let mut blocks = self.ask(Step::Hash(start.clone()), index).await;
         if blocks.values().any(|block| Some(block) != blocks.values().next()) {
@@ -239,7 +242,7 @@ impl<P: ScrubPeers> Scrub<'_, P> {
                 self.witnesses.insert(odd);
             }
         }
-        blocks.into_values().nth(1)
+        blocks.into_values().nth(self.least - 1)
     }
 
     /// Without a majority for a row, members that differ in other rows vote on it too.

@@ -5,7 +5,7 @@
 
 use quorate_types::{Duration, Instant};
 
-/// The disk space per byte of a snapshot: its file, and its rows in pages that are half full.
+/// The disk space per byte of a snapshot: its file, and its rows beside those that they replace.
 const SPACE_FACTOR: u64 = 3;
 
 /// How long a size is used for further offers. Measuring it reads the whole state.

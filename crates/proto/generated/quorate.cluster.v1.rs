@@ -493,7 +493,8 @@ pub struct ScrubResponse {
     /// The number of rows that were compared.
     #[prost(uint64, tag = "2")]
     pub rows: u64,
-    /// The members whose whole states are equal; empty if fewer than two could be compared to the end.
+    /// The members whose whole states are equal; empty if fewer than two could be compared to the end. The
+    /// only member of a cluster is listed if all its rows pass their checksums.
     #[prost(uint64, repeated, tag = "3")]
     pub equal_node_ids: ::prost::alloc::vec::Vec<u64>,
     /// The first difference of each member that has one.

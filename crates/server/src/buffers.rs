@@ -26,6 +26,9 @@ use quorate_resilience::layers::{BoxFuture, Due, deadline};
 /// Messages up to this size are not counted: their number per connection is limited by its streams.
 const UNCOUNTED_MAX: usize = 4 << 10;
 
+/// A larger message is decoded and validated aside: it may have so many fields that this takes long.
+const INLINE_BYTES_MAX: usize = 128 << 10;
+
 /// The size of the pieces of a large response: an HTTP/2 frame as most clients accept it.
 const PIECE_BYTES: usize = 16 << 10;
 
@@ -52,7 +55,7 @@ impl Buffers {
     pub(super) fn count_request(&self, request: Request<Body>) -> Request<Body> {
         request.map(|body| {
             let (buffers, message) = (self.clone(), Unfinished::default());
-            Body::new(Incoming { body, buffers, message, held: None })
+            Body::new(Incoming { body, buffers, message, held: None, large: false, delayed: None })
         })
     }
 
@@ -91,6 +94,10 @@ struct Incoming {
     buffers: Buffers,
     message: Unfinished,
     held: Option<Permit>,
+    /// Whether it had a large message.
+    large: bool,
+    /// What the next poll returns, after the task has stepped aside.
+    delayed: Option<Option<Result<Frame<Bytes>, Status>>>,
 }
 
 impl Incoming {
@@ -121,18 +128,31 @@ impl HttpBody for Incoming {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
-        if let Some(Ok(frame)) = &frame
-            && let Some(data) = frame.data_ref()
-        {
-            let unfinished = self.message.read(data);
-            self.hold(unfinished)?;
-        }
+        let frame = match self.delayed.take() {
+            Some(delayed) => delayed,
+            None => {
+                let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
+                let data = frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref());
+                if let Some(data) = data {
+                    self.message.read(data);
+                }
+                let decodes = mem::take(&mut self.message.finished_large);
+                self.large |= decodes;
+                // The handler of a unary call runs at the end of the body.
+                if decodes || (self.large && data.is_none()) {
+                    self.delayed = Some(frame);
+                    return quorate_host::step_aside(context);
+                }
+                frame
+            }
+        };
+        let unfinished = self.message.read;
+        self.hold(unfinished)?;
         Poll::Ready(frame)
     }
 
     fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
+        self.delayed.is_none() && self.body.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
@@ -146,6 +166,8 @@ struct Unfinished {
     prefix: [u8; PREFIX_BYTES],
     /// The number of received bytes of the message, including its prefix.
     read: usize,
+    /// Set when a message above [`INLINE_BYTES_MAX`] is complete.
+    finished_large: bool,
 }
 
 impl Unfinished {
@@ -168,6 +190,7 @@ impl Unfinished {
             self.read += count;
             if self.read == size {
                 self.read = 0;
+                self.finished_large |= size > INLINE_BYTES_MAX;
             }
         }
         self.read

@@ -167,9 +167,10 @@ where
         let answer = self.inner.call(request);
         Box::pin(async move {
             let answer = async {
+                let answer = std::pin::pin!(answer);
                 tokio::select! {
                     biased;
-                    answer = answer => answer,
+                    answer = quorate_host::may_step_aside(answer) => answer,
                     () = end.cancelled() => Ok(farewell(reason).into_http()),
                 }
             };

@@ -30,7 +30,7 @@ use quorate_types::{Instant, NodeId};
 /// a restart in a cluster whose disks are all short.
 const SHORT_CATCH_UP_BYTES: usize = 1 << 20;
 
-/// The disk space that a byte of an entry may take: in the log, and in pages that are half full.
+/// The disk space that a byte of an entry may take: in the log, and in the state with its garbage.
 const SPACE_FACTOR: u64 = 4;
 
 impl Replica {

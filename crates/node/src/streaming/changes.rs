@@ -177,11 +177,9 @@ pub fn gather(
     let mut gatherer = ChangeGatherer::new(bytes_max);
     let mut through = after.revision;
     for batch in batches {
-        for change in &batch.changes {
+        for change in batch.selected(filter) {
             let revision = Revision::new(change.kv.mod_revision);
-            if !after.is_before(revision, change.sub)
-                || !filter.matches(change.keyspace, &change.kv.key)
-            {
+            if !after.is_before(revision, change.sub) {
                 continue;
             }
             let mut change = change.clone();
@@ -202,6 +200,25 @@ pub fn gather(
 mod tests {
     use super::*;
     use quorate_machine::ChangeKind;
+
+    #[test]
+    fn a_search_in_a_large_batch_selects_what_a_scan_selects() {
+        let template = batches()[0].changes[0].clone();
+        let change = |number: u64| {
+            let key = format!("{:03}", number * 7 % 400).into();
+            let keyspace =
+                if number.is_multiple_of(3) { Keyspace::Members } else { Keyspace::User };
+            let kv = KeyValue { key, mod_revision: number, ..Default::default() };
+            Change { keyspace, kv, ..template.clone() }
+        };
+        let batch = Published { changes: (0..1_000).map(change).collect(), ..Default::default() };
+        for (start, end) in [("007", Some("008")), ("1", Some("12")), ("39", None), ("", None)] {
+            let range = quorate_types::KeyRange { start: start.into(), end: end.map(Into::into) };
+            let filter = ChangeFilter::new(Keyspace::User, range);
+            let scanned = batch.changes.iter().filter(|it| filter.matches(it.keyspace, &it.kv.key));
+            assert!(scanned.clone().count() > 0 && scanned.eq(batch.selected(&filter)), "{start}");
+        }
+    }
 
     /// Revisions 1 to 4; revision 3 has three changes, of which `x` is not wanted.
     fn batches() -> [Arc<Published>; 2] {

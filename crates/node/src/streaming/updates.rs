@@ -76,7 +76,7 @@ where
             () = sender.closed() => return,
             () = drain.cancelled() => Err(draining()),
             () = expired(deadline) => Err(deadline_exceeded()),
-            end = produce(sender.clone()) => end,
+            end = quorate_host::may_step_aside(Box::pin(produce(sender.clone()))) => end,
         };
         // The caller may have left, and then does not need the status.
         let _ = end_sender.send(end);

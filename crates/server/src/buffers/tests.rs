@@ -113,6 +113,26 @@ async fn a_request_is_counted_until_it_is_whole_and_refused_where_that_is_too_mu
     assert_eq!(node.buffered(), 0);
 }
 
+#[tokio::test]
+async fn a_call_steps_aside_before_a_large_message_is_decoded_and_before_its_handler_runs() {
+    for (size, steps) in [(INLINE_BYTES_MAX / 2, 0), (INLINE_BYTES_MAX, 2)] {
+        let mut data = vec![0; PREFIX_BYTES + size];
+        data[1..PREFIX_BYTES].copy_from_slice(&u32::try_from(size).unwrap().to_be_bytes());
+        let request = Request::new(Body::new(Full::new(Bytes::from(data))));
+        let mut body = Node::new().buffers(PUT).count_request(request).into_body();
+        let (mut pending, mut bytes) = (0, 0);
+        let context = &mut Context::from_waker(std::task::Waker::noop());
+        loop {
+            match Pin::new(&mut body).poll_frame(context) {
+                Poll::Pending => pending += 1,
+                Poll::Ready(Some(frame)) => bytes += frame.unwrap().data_ref().unwrap().len(),
+                Poll::Ready(None) => break,
+            }
+        }
+        assert_eq!((pending, bytes), (steps, PREFIX_BYTES + size));
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn what_nobody_reads_of_an_answer_is_freed_at_its_deadline() {
     let node = Node::new();

@@ -1,4 +1,4 @@
-//! Simulates the driver thread: it wakes up for events and timers, runs a turn of the replica, and
+//! Simulates the driver: it wakes up for events and timers, runs a turn of the replica, and
 //! executes its jobs. The invariants are checked after each turn.
 
 use crate::invariants::Broken;

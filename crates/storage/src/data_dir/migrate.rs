@@ -9,13 +9,15 @@ use std::{fs, path::Path};
 
 use super::{DataDir, INCOMING_FILE, STATE_FILE, remove, with_advice};
 use crate::{
-    Error, Step, reached,
+    Error, Loaded, Step, WalOptions, reached,
     store::{Engine, redb::RedbFile},
 };
 use quorate_machine::{
-    Machine, MachineConfig,
+    Machine, MachineConfig, raised_level,
     store::{Batch, Reader as _, Rows, Store as _, StoreError},
 };
+use quorate_raft::Payload;
+use quorate_types::LogIndex;
 
 pub(super) const REDB_FILE: &str = "rows.redb";
 pub(super) const INCOMING_REDB_FILE: &str = "incoming.redb";
@@ -53,7 +55,8 @@ impl DataDir {
             return Ok(false);
         }
         let store = self.open_state()?;
-        let level = Machine::open(store.clone(), MachineConfig::default())?.feature_level();
+        let machine = Machine::open(store.clone(), MachineConfig::default())?;
+        let level = machine.feature_level().max(self.level_in_log(machine.head().index)?);
         if level > REDB_LEVEL_MAX {
             return Err(Error::NoWayBack { path: self.path().into(), level });
         }
@@ -63,6 +66,21 @@ impl DataDir {
         })?;
         self.switch_format(false, &self.inner.state(STATE_FILE))?;
         Ok(true)
+    }
+
+    /// The highest level that the log sets from an entry on. After a crash, the state may lack it.
+    fn level_in_log(&self, from: LogIndex) -> Result<u32, Error> {
+        if !self.identity().raised {
+            return Ok(0);
+        }
+        let (_, groups) =
+            self.open_wal_loading(WalOptions::default(), Loaded { from, bytes: 0 })?;
+        let entries = groups.values().flat_map(|group| &group.entries);
+        let levels = entries.filter_map(|entry| match &entry.payload {
+            Payload::Command(command) => raised_level(command),
+            _ => None,
+        });
+        Ok(levels.max().unwrap_or(0))
     }
 
     /// Lets `write` create the file `copy`, and renames it. If that fails, nothing is left of it.

@@ -104,7 +104,27 @@ struct DiskFile(fs::File);
 
 impl File for DiskFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        // A task may be the caller. Only a read from the page cache may keep its thread.
+        #[cfg(target_os = "linux")]
+        {
+            use rustix::io::{Errno, ReadWriteFlags, preadv2};
+
+            let parts = &mut [io::IoSliceMut::new(buffer)];
+            match preadv2(&self.0, parts, offset, ReadWriteFlags::NOWAIT) {
+                Ok(len) if len == buffer.len() => return Ok(()),
+                Ok(_) | Err(Errno::AGAIN) => {
+                    return quorate_host::aside(|| self.0.read_exact_at(buffer, offset));
+                }
+                // Some file systems do not support the flag.
+                Err(_) => {}
+            }
+        }
         self.0.read_exact_at(buffer, offset)
+    }
+
+    fn free_bytes(&self) -> io::Result<u64> {
+        let stat = rustix::fs::fstatvfs(&self.0)?;
+        Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
     }
 
     fn write_at(&mut self, bytes: &[u8], offset: u64) -> io::Result<()> {

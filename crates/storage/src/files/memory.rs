@@ -52,6 +52,8 @@ struct Disk {
     generation: u64,
     fault: Option<(Fault, u64)>,
     syncs: u64,
+    /// The size from which [`File::free_bytes`] is computed. Writes beyond it succeed.
+    capacity: Option<u64>,
 }
 
 #[derive(Debug, Default)]
@@ -100,6 +102,11 @@ impl MemoryFiles {
     /// file, or a sync of the directory.
     pub fn fail(&self, fault: Fault, after: u64) {
         self.lock().fault = Some((fault, after));
+    }
+
+    /// Sets the size of the disk in bytes, for [`File::free_bytes`].
+    pub fn set_capacity(&self, bytes: u64) {
+        self.lock().capacity = Some(bytes);
     }
 
     /// Cancels scheduled faults.
@@ -392,5 +399,12 @@ impl File for MemoryFile {
 
     fn len(&self) -> io::Result<u64> {
         self.with_data(|data| Ok(data.now.len() as u64))
+    }
+
+    fn free_bytes(&self) -> io::Result<u64> {
+        self.with(|disk| {
+            let used = disk.files.values().map(|data| data.now.len() as u64).sum();
+            Ok(disk.capacity.unwrap_or(u64::MAX).saturating_sub(used))
+        })
     }
 }

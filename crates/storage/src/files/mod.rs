@@ -88,6 +88,12 @@ pub trait File: fmt::Debug + Send + Sync {
     /// The error of the system.
     fn len(&self) -> io::Result<u64>;
 
+    /// The free space of its file system, in bytes.
+    ///
+    /// # Errors
+    /// The error of the system.
+    fn free_bytes(&self) -> io::Result<u64>;
+
     /// Whether the file is empty.
     ///
     /// # Errors

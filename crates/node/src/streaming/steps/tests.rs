@@ -50,6 +50,7 @@ impl World {
             position: applied.head.position,
             changes: applied.changes,
             events: applied.events,
+            ..Published::default()
         };
         self.feed().publish(applied.head.index, batch);
     }

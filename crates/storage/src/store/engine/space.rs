@@ -139,6 +139,12 @@ impl Space {
         Ok(holes + len.saturating_sub(free.end))
     }
 
+    /// The bytes of all extents, in whole pages.
+    pub(super) fn used(&self) -> u64 {
+        let free = lock(&self.free);
+        free.end - DATA_START - free.holes.values().sum::<u64>()
+    }
+
     /// Returns the free end of the file to the system, if it has more than `slack` bytes.
     pub(super) fn shrink(&self, slack: u64) -> Result<()> {
         let end = self.end();

@@ -21,7 +21,7 @@ use super::{
     options::EngineOptions,
     run::{Tables, table_of},
     segment::Context,
-    space::{DATA_START, Result, Space, lock},
+    space::{DATA_START, PAGE, Result, Space, lock},
     view::View,
 };
 use crate::files::{DiskFiles, Files};
@@ -39,6 +39,8 @@ const MERGE_SEGMENTS: (u64, u64) = (8, 512);
 /// After merging so many segments, a checkpoint makes their space reusable. That bounds the extra space
 /// of a merge.
 const CHECKPOINT_SEGMENTS: u64 = 32;
+/// Old segments that snapshots keep may bring the free space down to so many segments, but not further.
+const RESERVE_SEGMENTS: u64 = 512;
 
 /// A store in one file. It has no threads, and is deterministic if one thread uses it.
 pub struct Engine {
@@ -195,12 +197,17 @@ impl Engine {
             for upper in (1..tables[&id].runs.len()).rev() {
                 let mut left = if thorough { most } else { credit.clamp(least, most) };
                 while left > 0 && tables[&id].is_due(context, upper, thorough) {
-                    if unsaved >= step {
+                    let mut space = self.space_for_merges(&tables)?;
+                    if unsaved >= step || (unsaved > 0 && space < segment) {
                         save(&tables)?;
-                        unsaved = 0;
+                        (unsaved, space) = (0, self.space_for_merges(&tables)?);
                     }
-                    let table = tables.entry(id).or_default();
-                    let (work, gone) = table.merge(context, upper, left.min(step - unsaved))?;
+                    if space < segment {
+                        break;
+                    }
+                    let budget = left.min(step - unsaved).min(space);
+                    let (work, gone) =
+                        tables.entry(id).or_default().merge(context, upper, budget)?;
                     left = if gone { 0 } else { left.saturating_sub(work) };
                     (unsaved, changed) = (unsaved + work, true);
                 }
@@ -211,6 +218,17 @@ impl Engine {
             save(&tables)?;
         }
         context.space.shrink(4 * step)
+    }
+
+    /// How many bytes a merge may write now. It frees nothing while a snapshot, such as a backup, keeps
+    /// the old segments. On a short disk it then waits, instead of filling the disk.
+    fn space_for_merges(&self, tables: &Tables) -> Result<u64> {
+        let space = &self.context.space;
+        let available = space.file(|file| file.free_bytes())?.saturating_add(space.reusable()?);
+        let segments = tables.values().flat_map(|table| table.segments());
+        let current: u64 = segments.map(|it| (it.extent.len() as u64).next_multiple_of(PAGE)).sum();
+        let reserve = RESERVE_SEGMENTS * self.context.options.segment as u64;
+        Ok(available.saturating_sub(space.used().saturating_sub(current).min(reserve)) / 2)
     }
 }
 

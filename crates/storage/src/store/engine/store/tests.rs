@@ -177,6 +177,24 @@ fn a_few_deleted_large_values_among_many_small_ones_are_reclaimed_and_their_spac
 }
 
 #[test]
+fn merges_wait_for_a_snapshot_instead_of_filling_a_short_disk() {
+    let files = MemoryFiles::new();
+    let engine = open(&files, EngineOptions::default());
+    persist(&engine, (0..2_000).map(|number| (key(9, number), Some(20_000))));
+    let (full, backup) = (engine.context.space.end(), engine.snapshot());
+    files.set_capacity(full + 10_000_000);
+    persist(&engine, (0..2_000).step_by(10).map(|number| (key(9, number), None)));
+    for _ in 0..3 {
+        engine.reusable_bytes().unwrap();
+    }
+    assert!(engine.context.space.end() < full + 7_000_000, "half of the free space is left");
+    drop(backup);
+    engine.reusable_bytes().unwrap();
+    assert!(stored_bytes(&engine) < 36_500_000, "the merge has ended");
+    assert!(engine.context.space.end() < full + 10_000_000);
+}
+
+#[test]
 fn deletions_that_slow_scans_down_are_merged_away() {
     let engine = open(&MemoryFiles::new(), EngineOptions::default());
     persist(&engine, (0..20_000).map(|at| (key(9, at), Some(20))));

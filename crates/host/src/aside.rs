@@ -1,0 +1,91 @@
+//! Long work inside a task, without delaying the other tasks of its thread.
+//!
+//! A node's driver shares its thread with the connections (decision 32). If that thread waited for a
+//! disk or decoded a huge request, the node would miss its heartbeats. So another thread takes the
+//! other tasks over meanwhile. That costs a few wake-ups, which short work must not pay.
+
+use std::{
+    cell::Cell,
+    future::poll_fn,
+    pin::Pin,
+    task::{Context, Poll},
+};
+
+use tokio::{
+    runtime::{Handle, RuntimeFlavor},
+    sync::Semaphore,
+};
+
+thread_local! {
+    /// Set by [`step_aside`] for the [`may_step_aside`] that polls it.
+    static WANTED: Cell<bool> = const { Cell::new(false) };
+}
+
+/// One poll runs aside at a time, so that long work does not multiply its memory.
+static TURN: Semaphore = Semaphore::const_new(1);
+
+/// Runs work on this thread, while another thread runs the runtime's other tasks. Without a runtime
+/// of several threads it only runs the work.
+pub fn aside<T>(work: impl FnOnce() -> T) -> T {
+    match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
+        Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
+        _ => work(),
+    }
+}
+
+/// Announces that the next poll of this task may take long. Return the result from the current poll.
+pub fn step_aside<T>(context: &Context<'_>) -> Poll<T> {
+    WANTED.set(true);
+    context.waker().wake_by_ref();
+    Poll::Pending
+}
+
+/// Runs a future. The poll after each of its [`step_aside`] runs [`aside`].
+pub async fn may_step_aside<F: Future + Unpin>(mut future: F) -> F::Output {
+    // `None` if the future has stepped aside.
+    let mut poll = |context: &mut Context<'_>| {
+        WANTED.set(false);
+        match Pin::new(&mut future).poll(context) {
+            Poll::Pending if WANTED.take() => Poll::Ready(None),
+            polled => polled.map(Some),
+        }
+    };
+    let mut polled = Poll::Pending;
+    loop {
+        polled = match polled {
+            Poll::Pending => Poll::Ready(poll_fn(&mut poll).await),
+            Poll::Ready(Some(output)) => return output,
+            Poll::Ready(None) => {
+                let _turn = TURN.acquire().await;
+                poll_fn(|context| Poll::Ready(aside(|| poll(context)))).await
+            }
+        };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{sync::mpsc, time::Duration};
+
+    use super::*;
+
+    /// Steps aside twice, and each time blocks until another task has run.
+    async fn blocking_twice() {
+        for _ in 0..2 {
+            let mut stepped = false;
+            poll_fn(|context| match std::mem::replace(&mut stepped, true) {
+                false => step_aside(context),
+                true => Poll::Ready(()),
+            })
+            .await;
+            let (sender, receiver) = mpsc::channel();
+            tokio::spawn(async move { sender.send(()) });
+            receiver.recv_timeout(Duration::from_secs(30)).expect("the other task runs");
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn other_tasks_of_the_only_worker_run_during_a_poll_aside() {
+        tokio::spawn(may_step_aside(Box::pin(blocking_twice()))).await.expect("it ends");
+    }
+}
