@@ -108,7 +108,12 @@ impl World {
             None if node.lost => format!("n{} is gone", at + 1),
             None => format!("n{} is not running", at + 1),
         };
-        let nodes: Vec<String> = self.nodes.iter().enumerate().map(stand).collect();
+        let mut nodes: Vec<String> = self.nodes.iter().enumerate().map(stand).collect();
+        if !self.members_are_settled() {
+            let roster = self.newest_roster();
+            let states = roster.members().map(|it| (it.node_id, it.state(), it.priority));
+            nodes.push(format!("members (id, state, priority): {:?}", Vec::from_iter(states)));
+        }
         Broken::new("heals", format!("timed out waiting for {what}: {}", nodes.join("; ")))
     }
 

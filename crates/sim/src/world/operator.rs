@@ -49,7 +49,7 @@ impl World {
         Ok(())
     }
 
-    fn newest_roster(&self) -> Arc<Roster> {
+    pub(super) fn newest_roster(&self) -> Arc<Roster> {
         let running = self.nodes.iter().filter_map(|node| node.process.as_deref());
         let newest = running.max_by_key(|process| process.machine.head().index);
         newest.map(|process| process.directory.roster()).unwrap_or_default()
@@ -175,6 +175,8 @@ impl World {
                     node.process.as_ref().is_some_and(|it| it.directory.is_registered())
                 }
                 MemberState::Voter => node.lost || member.priority <= leader.priority,
+                // Its disk is destroyed, and its successor was removed while it took over the vote.
+                MemberState::CatchingUp => node.lost && node.cluster.is_some(),
                 _ => false,
             },
         })
