@@ -15,6 +15,7 @@ use quorate_proto::{
         RepairTimeRequest, ScrubRequest, StateHashRequest, StateHashResponse, StatusRequest,
         TransferLeadershipRequest,
     },
+    command::v1::Reason,
     kv::v1::CompactRequest,
 };
 
@@ -92,7 +93,13 @@ async fn transfer(context: &Context, args: TransferArgs) -> Result<(), Error> {
 
 async fn compact(context: &Context) -> Result<(), Error> {
     let request = CompactRequest { coordination: true, ..Default::default() };
-    let answer = context.client.kv().compact(request).await?;
+    let answer = match context.client.kv().compact(request).await {
+        // Only a node that does not know the field takes the revision 0 for that of keys.
+        Err(error) if error.reason() == Some(Reason::Compacted) => {
+            return Err(Error::failed("this needs feature level 7: upgrade all nodes"));
+        }
+        answer => answer?,
+    };
     context.show.answer(&answer, |answer| {
         format!("compacted up to coordination revision {}", answer.revision).into()
     })

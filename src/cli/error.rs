@@ -189,7 +189,7 @@ fn hint_of(error: &client::Error) -> Option<String> {
             "read the new events, then append with the current version in --expect"
         }
         (Some(Reason::Compacted), _) => {
-            "older history was discarded; use a later revision, or omit it for the newest"
+            "older history was discarded; use a later revision, or read the current state"
         }
         (Some(Reason::StreamNotFound), _) => "`quorate events streams` lists the existing streams",
         (Some(Reason::InstanceNotFound), _) => {

@@ -38,7 +38,7 @@ pub enum KvCommand {
         after_help = "Examples:\n  quorate kv put greeting hello\n  quorate kv put config - < config.json"
     )]
     Put(PutArgs),
-    /// Delete a key, or all keys under a prefix
+    /// Delete a key, or all keys under a prefix (at most 10,000)
     #[command(
         after_help = "Examples:\n  quorate kv delete greeting\n  quorate kv delete --prefix jobs/\n  quorate kv delete --prefix \"\" --all"
     )]

@@ -29,7 +29,9 @@ impl MigrateArgs {
         let failed = |error: quorate_storage::Error| Error::failed(error.to_string());
         let path = self.data_dir.display();
         if !self.data_dir.is_dir() || Identity::read(&self.data_dir).map_err(failed)?.is_none() {
-            return Err(Error::Usage(format!("--data-dir {path} is not the directory of a node")));
+            return Err(Error::Usage(format!(
+                "--data-dir {path} is not the directory of a node, such as quorate-data/node-1"
+            )));
         }
         // The new files would belong to the caller, and the node could not open them.
         let owner = self.data_dir.join("identity").metadata().map(|file| file.uid()).ok();

@@ -1,5 +1,7 @@
 //! The cost of a put in the real state machine, with full history and its compaction.
 
+#![expect(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
+
 use std::{
     fs,
     time::{Duration, Instant},

@@ -677,7 +677,8 @@ pub struct CompactRequest {
     #[prost(string, tag = "2")]
     pub request_id: ::prost::alloc::string::String,
     /// Compacts the history of locks, instances, documents and members instead, to free disk space.
-    /// `revision` is then a coordination revision, or 0 for the newest. Needs feature level 7.
+    /// `revision` is then a coordination revision, or 0 for the newest. Needs feature level 7; a node
+    /// of an earlier release ignores the field.
     #[prost(bool, tag = "3")]
     pub coordination: bool,
 }
@@ -720,8 +721,9 @@ pub mod kv_service_client {
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
     /// Reads and writes keys. Every change gets the next revision; a request that changes nothing gets
-    /// none. An empty store has revision 1. From feature level 7 on, only keys use this counter: locks,
-    /// elections, instances, documents and members have another one, the coordination revision.
+    /// none. A new cluster starts at a small revision above 0. From feature level 7 on, only keys use
+    /// this counter: locks, elections, instances, documents and members have another one, the
+    /// coordination revision.
     #[derive(Debug, Clone)]
     pub struct KvServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -1071,8 +1073,9 @@ pub mod kv_service_server {
         ) -> std::result::Result<tonic::Response<super::CompactResponse>, tonic::Status>;
     }
     /// Reads and writes keys. Every change gets the next revision; a request that changes nothing gets
-    /// none. An empty store has revision 1. From feature level 7 on, only keys use this counter: locks,
-    /// elections, instances, documents and members have another one, the coordination revision.
+    /// none. A new cluster starts at a small revision above 0. From feature level 7 on, only keys use
+    /// this counter: locks, elections, instances, documents and members have another one, the
+    /// coordination revision.
     #[derive(Debug)]
     pub struct KvServiceServer<T> {
         inner: Arc<T>,

@@ -40,6 +40,7 @@ impl DataDir {
         if copies {
             tracing::info!(file = %old.display(), "migrating the state");
             self.copy_state(INCOMING_FILE, STATE_FILE, |copy| import(&old, copy))?;
+            tracing::info!(file = %new.display(), "the state is migrated");
         }
         self.switch_format(true, &old)?;
         Ok(copies)
