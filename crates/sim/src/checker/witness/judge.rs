@@ -177,7 +177,7 @@ impl<'a> Judge<'a> {
         for at in 0..self.ops.len() {
             let Some(Stamp { revision, writes: true }) = stamp(&self.ops[at]) else { continue };
             let maker = match self.ops[at].call {
-                Call::Acquire { .. } => Maker::Grant(at),
+                Call::Acquire { .. } | Call::Contend { .. } => Maker::Grant(at),
                 Call::Release { .. } => Maker::Release(at),
                 _ => Maker::Entry(at),
             };
