@@ -106,11 +106,12 @@ impl CheckArgs {
             };
             text.expect("a report is plain data")
         };
-        match show.format {
-            OutputFormat::Json => show.line(&json(self.files.len() == 1))?,
-            OutputFormat::Jsonl => show.line(&json(false))?,
-            OutputFormat::Table => self.tell(&judged, show)?,
-        }
+        let shown = match show.format {
+            OutputFormat::Json => show.line(&json(self.files.len() == 1)),
+            OutputFormat::Jsonl => show.line(&json(false)),
+            OutputFormat::Table => self.tell(&judged, show),
+        };
+        shown.or_else(Error::unless_closed)?;
         Ok(match report.verdict {
             Verdict::Legal => 0,
             Verdict::Illegal => 1,

@@ -82,6 +82,11 @@ impl Error {
         Self::failed(format!("cannot write to standard output: {error}"))
     }
 
+    /// Ignores a closed pipe, for a command whose exit code is a verdict.
+    pub(crate) fn unless_closed(self) -> Result<(), Self> {
+        if matches!(self, Self::OutputClosed) { Ok(()) } else { Err(self) }
+    }
+
     /// The same error, for a command that trusted a CA file that it found.
     pub(crate) fn of_found_ca(self, ca: PathBuf) -> Self {
         match self {

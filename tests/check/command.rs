@@ -105,6 +105,24 @@ fn what_cannot_be_read_is_2_and_one_line_names_file_and_line() {
 }
 
 #[test]
+fn a_closed_pipe_does_not_change_the_verdict() {
+    let folder = tempfile::tempdir().expect("a directory");
+    let illegal = copied(folder.path(), "jepsen-illegal.log");
+    let cases: [(&[&str], i32); 3] = [
+        (&["check", &illegal], 1),
+        (&["sim", "--seed", "0"], 0),
+        (&["sim", "--seed", "0", "--bug", "vote-not-persisted", "--trace"], 1),
+    ];
+    for (arguments, code) in cases {
+        let (reader, writer) = std::io::pipe().expect("a pipe");
+        drop(reader);
+        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+        let output = command.args(arguments).stdout(writer).output().expect("it runs");
+        assert_eq!(output.status.code(), Some(code), "{arguments:?}: {}", text(&output.stderr));
+    }
+}
+
+#[test]
 fn several_files_and_standard_input_are_judged_and_the_worst_counts() {
     let legal = histories().join("queue.jsonl").display().to_string();
     let illegal = histories().join("jepsen-illegal.log");

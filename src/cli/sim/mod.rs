@@ -2,6 +2,7 @@
 
 use std::{
     cell::Cell,
+    fmt::Display,
     fs::File,
     io::{BufReader, BufWriter, IsTerminal as _, Write as _},
     path::{Path, PathBuf},
@@ -145,24 +146,20 @@ impl SimArgs {
             None => simulate(plan, self.trace),
         };
         if self.trace {
-            let mut out = BufWriter::new(std::io::stdout().lock());
-            for line in &report.trace {
-                writeln!(out, "{line}").map_err(|error| Error::output(&error))?;
-            }
-            out.flush().map_err(|error| Error::output(&error))?;
+            report.trace.iter().try_for_each(say)?;
         }
         if let Some(file) = &self.history {
             let failed = |error: std::io::Error| failed(file, &error);
             let mut out = BufWriter::new(File::create(file).map_err(failed)?);
             report.history.write(&mut out).and_then(|()| out.flush()).map_err(failed)?;
         }
-        tell_counts(&report.counts);
+        tell_counts(&report.counts)?;
         if report.broken.is_some() {
-            tell_failure(plan, &report, &self.replay(replay));
+            tell_failure(plan, &report, &self.replay(replay))?;
             return Ok(1);
         }
         let seconds = report.simulated.as_secs_f64();
-        println!("{seconds:.1} s simulated, every rule held");
+        say(format_args!("{seconds:.1} s simulated, every rule held"))?;
         Ok(0)
     }
 
@@ -195,20 +192,20 @@ impl SimArgs {
         if std::io::stderr().is_terminal() {
             eprintln!();
         }
-        tell_counts(&found.counts);
+        tell_counts(&found.counts)?;
         for &seed in &found.failed {
             let plan = self.with_bug(draw(seed));
             let report = simulate(&plan, true);
-            tell_failure(&plan, &report, &self.replay(&format!("--seed {seed}")));
+            tell_failure(&plan, &report, &self.replay(&format!("--seed {seed}")))?;
         }
         let seconds = began.elapsed().as_secs_f64();
-        println!(
+        say(format_args!(
             "{} seeds in {seconds:.1} s ({:.1}/s), {:.0} s simulated, {} failed",
             found.done,
             found.done as f64 / seconds,
             found.simulated,
             found.failed.len()
-        );
+        ))?;
         Ok(u8::from(!found.failed.is_empty()))
     }
 }
@@ -261,7 +258,7 @@ impl ShrinkArgs {
                 self.file.display()
             )));
         };
-        println!("breaks {broken}");
+        say(format_args!("breaks {broken}"))?;
         let terminal = std::io::stderr().is_terminal();
         let mut told = |progress: Progress| {
             if terminal && progress.runs.is_multiple_of(10) {
@@ -278,15 +275,15 @@ impl ShrinkArgs {
         }
         let out = self.out.clone().unwrap_or_else(|| self.file.with_extension("min.jsonl"));
         write_plan(&smaller, &out)?;
-        println!(
+        say(format_args!(
             "{} faults and {} intents on {} nodes remain, saved to {}",
             smaller.faults.len(),
             smaller.intents.len(),
             smaller.settings.nodes,
             out.display()
-        );
+        ))?;
         let report = simulate(&smaller, true);
-        tell_failure(&smaller, &report, &format!("--plan {}", out.display()));
+        tell_failure(&smaller, &report, &format!("--plan {}", out.display()))?;
         Ok(0)
     }
 }
@@ -321,23 +318,28 @@ fn now() -> std::time::Instant {
     std::time::Instant::now()
 }
 
-fn tell_counts(counts: &Counts) {
+/// Prints a line. A closed pipe is no error, so the exit code still tells whether every rule held.
+fn say(line: impl Display) -> Result<(), Error> {
+    writeln!(std::io::stdout(), "{line}").or_else(|error| Error::output(&error).unless_closed())
+}
+
+fn tell_counts(counts: &Counts) -> Result<(), Error> {
     let line = |(name, count): (&str, &u64)| format!("{name} {count}");
     let faults = counts.faults.iter().map(|(name, count)| line((name, count)));
-    println!("faults:  {}", faults.collect::<Vec<_>>().join(", "));
+    say(format_args!("faults:  {}", faults.collect::<Vec<_>>().join(", ")))?;
     let never = quorate_sim::plan::Fault::names();
     let never: Vec<&str> =
         never.into_iter().filter(|name| !counts.faults.contains_key(*name)).collect();
     if !never.is_empty() {
-        println!("never:   {}", never.join(", "));
+        say(format_args!("never:   {}", never.join(", ")))?;
     }
     let events = counts.events.iter().map(|(name, count)| line((name, count)));
-    println!("events:  {}", events.collect::<Vec<_>>().join(", "));
+    say(format_args!("events:  {}", events.collect::<Vec<_>>().join(", ")))?;
     let operations = counts.operations.iter().map(|(name, count)| line((name, count)));
-    println!("calls:   {}", operations.collect::<Vec<_>>().join(", "));
+    say(format_args!("calls:   {}", operations.collect::<Vec<_>>().join(", ")))
 }
 
-fn tell_failure(plan: &Plan, report: &Report, replay: &str) {
+fn tell_failure(plan: &Plan, report: &Report, replay: &str) -> Result<(), Error> {
     let again;
     let traced = if report.trace.is_empty() {
         again = simulate(plan, true);
@@ -345,20 +347,21 @@ fn tell_failure(plan: &Plan, report: &Report, replay: &str) {
     } else {
         report
     };
-    let Some(broken) = &traced.broken else { return };
-    println!("\n{replay}: rule {:?} is violated", broken.rule);
-    println!("  {}", broken.message);
-    println!("last steps:");
+    let Some(broken) = &traced.broken else { return Ok(()) };
+    say(format_args!("\n{replay}: rule {:?} is violated", broken.rule))?;
+    say(format_args!("  {}", broken.message))?;
+    say("last steps:")?;
     let from = traced.trace.len().saturating_sub(LAST_STEPS);
     for line in &traced.trace[from..] {
-        println!("  {line}");
+        say(format_args!("  {line}"))?;
     }
-    println!("replay:  quorate sim {replay} --trace");
+    say(format_args!("replay:  quorate sim {replay} --trace"))?;
     if replay.starts_with("--seed") {
-        println!(
+        say(format_args!(
             "shrink:  quorate sim {replay} --save-plan plan.jsonl; quorate sim shrink plan.jsonl"
-        );
+        ))?;
     }
+    Ok(())
 }
 
 fn read_plan(file: &Path) -> Result<Plan, Error> {
