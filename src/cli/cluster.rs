@@ -122,7 +122,7 @@ async fn repair_time(context: &Context) -> Result<(), Error> {
 
 async fn scrub(context: &Context) -> Result<(), Error> {
     let answer = context.client.cluster().scrub(ScrubRequest {}).await?;
-    context.show.answer(&answer, |answer| {
+    let shown = context.show.answer(&answer, |answer| {
         let equal: Vec<_> = answer.equal_node_ids.iter().map(u64::to_string).collect();
         if equal.is_empty() {
             return "too few members could be read to the end".to_owned().into();
@@ -133,7 +133,8 @@ async fn scrub(context: &Context) -> Result<(), Error> {
             _ => format!("nodes {nodes} have the same state"),
         };
         format!("{verdict}: {rows} rows, revision {revision}").into()
-    })?;
+    });
+    shown.or_else(Error::unless_closed)?;
     let skipped = answer
         .skipped
         .iter()
@@ -153,13 +154,12 @@ async fn hash(context: &Context, args: HashArgs) -> Result<(), Error> {
         let one = context.client_of(core::slice::from_ref(&node.client_address))?;
         hashes.push(one.cluster().state_hash(StateHashRequest { revision }).await?);
     }
-    if context.show.format == OutputFormat::Table {
-        context.show.shown(&hashes_table(&hashes).into())?;
+    let shown = if context.show.format == OutputFormat::Table {
+        context.show.shown(&hashes_table(&hashes).into())
     } else {
-        for hash in &hashes {
-            context.show.line(&json::line(hash)?)?;
-        }
-    }
+        hashes.iter().try_for_each(|hash| context.show.line(&json::line(hash)?))
+    };
+    shown.or_else(Error::unless_closed)?;
     if let Some((one, other)) = differing(&hashes) {
         return Err(Error::failed(format!("the states of nodes {one} and {other} differ")));
     }

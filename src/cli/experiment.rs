@@ -111,11 +111,12 @@ impl RunArgs {
         }
         let mut value = texts(experiment);
         value["runs"] = json!(runs);
-        match show.format {
-            OutputFormat::Table => self.print(experiment, &runs, show)?,
-            OutputFormat::Json => show.line(&format!("{value:#}"))?,
-            OutputFormat::Jsonl => show.line(&value.to_string())?,
-        }
+        let shown = match show.format {
+            OutputFormat::Table => self.print(experiment, &runs, show),
+            OutputFormat::Json => show.line(&format!("{value:#}")),
+            OutputFormat::Jsonl => show.line(&value.to_string()),
+        };
+        shown.or_else(Error::unless_closed)?;
         let held: Vec<_> = runs.iter().map(|run| run.verdict.held).collect();
         let problem = match held[..] {
             [Some(true)] | [Some(false), Some(true)] => return Ok(()),

@@ -37,7 +37,8 @@ impl StatusArgs {
         if !self.watch {
             let answer = context.client.cluster().status(StatusRequest::default()).await?;
             let members = members(context).await;
-            context.show.answer(&answer, |answer| table(answer, &members).into())?;
+            let shown = context.show.answer(&answer, |answer| table(answer, &members).into());
+            shown.or_else(Error::unless_closed)?;
             return trouble(&answer).map_or(Ok(()), |what| Err(Error::failed(what)));
         }
         let mut turns = interval_at(Instant::now(), WATCH_INTERVAL);

@@ -108,16 +108,20 @@ fn what_cannot_be_read_is_2_and_one_line_names_file_and_line() {
 fn a_closed_pipe_does_not_change_the_verdict() {
     let folder = tempfile::tempdir().expect("a directory");
     let illegal = copied(folder.path(), "jepsen-illegal.log");
-    let cases: [(&[&str], i32); 3] = [
+    let experiment = folder.path().join("without-bug.toml").display().to_string();
+    let quorate = || Command::new(env!("CARGO_BIN_EXE_quorate"));
+    let shown = quorate().args(["lab", "show", "figure-8"]).output().expect("it runs");
+    fs::write(&experiment, text(&shown.stdout).replace("planted =", "#")).expect("it is written");
+    let cases: [(&[&str], i32); 4] = [
         (&["check", &illegal], 1),
+        (&["lab", "run", &experiment], 1),
         (&["sim", "--seed", "0"], 0),
         (&["sim", "--seed", "0", "--bug", "vote-not-persisted", "--trace"], 1),
     ];
     for (arguments, code) in cases {
         let (reader, writer) = std::io::pipe().expect("a pipe");
         drop(reader);
-        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
-        let output = command.args(arguments).stdout(writer).output().expect("it runs");
+        let output = quorate().args(arguments).stdout(writer).output().expect("it runs");
         assert_eq!(output.status.code(), Some(code), "{arguments:?}: {}", text(&output.stderr));
     }
 }

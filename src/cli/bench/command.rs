@@ -101,7 +101,8 @@ impl OneCommand {
             Self::Subscribe(args) => events::subscribe(&run, drive, args).await?,
         };
         let connections = run.clients.len();
-        report.print(self.name(), load.clients, connections, context.show)?;
+        let shown = report.print(self.name(), load.clients, connections, context.show);
+        shown.or_else(Error::unless_closed)?;
         report.verdict()
     }
 

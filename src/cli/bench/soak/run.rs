@@ -129,7 +129,7 @@ async fn soak(args: &SoakArgs, members: &mut Members, show: Show) -> Result<(), 
         acknowledged,
         wrongs,
     };
-    report.print(show)?;
+    report.print(show).or_else(Error::unless_closed)?;
     report.broken().map_or(Ok(()), |broken| Err(Error::failed(broken)))
 }
 
