@@ -11,6 +11,7 @@ mod catch_up;
 mod changes;
 mod circuits;
 mod commands;
+mod damage;
 mod deploy;
 mod directories;
 mod drain;

@@ -2,6 +2,7 @@
 //! scenarios.
 
 mod checks;
+mod damage;
 mod disk;
 mod lag;
 mod members;

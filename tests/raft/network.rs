@@ -84,6 +84,8 @@ pub(crate) struct Network {
     pub(crate) trace: Option<Vec<String>>,
     /// Whether that includes what beats all the time.
     pub(crate) tells_heartbeats: bool,
+    /// Whether a restarted member counts as unverified, as in a node (rule 34).
+    pub(crate) distrusts_restarts: bool,
     configs: BTreeMap<NodeId, Config>,
     pub(crate) checks: Checks,
     tickets: u64,
@@ -138,6 +140,7 @@ impl Network {
             state_stands: BTreeSet::new(),
             trace: None,
             tells_heartbeats: false,
+            distrusts_restarts: false,
             configs: BTreeMap::new(),
             checks: Checks::default(),
             tickets: 0,
@@ -179,6 +182,7 @@ impl Network {
             entries: disk.entries.clone(),
             applied: disk.applied.index,
             membership: disk.membership.clone(),
+            restarted: self.distrusts_restarts,
         };
         Node {
             raft: Raft::new(self.configs[&id].clone(), restored, self.now),

@@ -46,6 +46,8 @@ pub(crate) fn pre_refused(term: u64) -> Message {
 fn answer(term: u64, granted: bool, pre_vote: bool) -> Message {
     let reason = if granted { "" } else { "a test says so" };
     Message::VoteResponse(VoteResponse {
+        unverified: false,
+        outranks: false,
         committed: Default::default(),
         term: t(term),
         granted,
@@ -87,7 +89,12 @@ pub(crate) fn heartbeat(term: u64, commit: u64) -> Message {
 }
 
 pub(crate) fn heartbeat_response(term: u64, round: u64) -> Message {
-    Message::HeartbeatResponse(HeartbeatResponse { term: t(term), round, clock: LogTime::ZERO })
+    Message::HeartbeatResponse(HeartbeatResponse {
+        term: t(term),
+        round,
+        clock: LogTime::ZERO,
+        damaged: false,
+    })
 }
 
 pub(crate) fn timeout_now(term: u64) -> Message {

@@ -311,5 +311,8 @@ fn one_sync_serves_all_that_was_appended() {
     let before = model.files.syncs();
     model.sync();
     model.sync();
-    assert!(model.files.syncs() - before <= 3, "one, and two more where a segment was opened");
+    assert!(
+        model.files.syncs() - before <= 3,
+        "one, and two more where a segment was opened and closed"
+    );
 }

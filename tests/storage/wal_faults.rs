@@ -142,7 +142,7 @@ fn a_segment_that_is_gone_is_missing_not_corrupt() {
     let (files, _) = closed(2);
     let names = segments(&files);
     assert!(names.len() >= 4);
-    for gone in &names[1..names.len() - 1] {
+    for gone in &names[1..] {
         let files = copy(&files);
         files.remove(gone).expect("is there");
         let error = Wal::open(files, OPTIONS).map(|_| ()).expect_err("a gap is refused");
@@ -154,6 +154,41 @@ fn a_segment_that_is_gone_is_missing_not_corrupt() {
     without_first.remove(&names[0]).expect("is there");
     let error = Wal::open(without_first, OPTIONS).map(|_| ()).expect_err("entries are missing");
     assert!(matches!(&error, Error::Missing { what } if what.contains("entries 1 to")), "{error}");
+}
+
+#[test]
+fn rule_23_a_segment_that_is_cut_or_zeroed_never_passes_for_a_shorter_log() {
+    for seed in 0..6 {
+        let (files, _) = closed(seed);
+        for name in segments(&files) {
+            let whole = files.read(&name).expect("is there");
+            let lengths =
+                (0..whole.len()).step_by(512).flat_map(|len| [len, len + 1, len + 63, len + 511]);
+            let cut = lengths.map(|len| whole[..len].to_vec());
+            for bytes in cut.chain([vec![0; whole.len()]]) {
+                let damaged = copy(&files);
+                damaged.put(&name, &bytes);
+                let opened = Wal::open(damaged, OPTIONS).map(|_| ());
+                let case = format!("seed {seed}, {name}, {} bytes", bytes.len());
+                assert!(matches!(opened, Err(Error::Corrupt { .. })), "{case}: {opened:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_start_closes_the_segment_that_a_crash_left_open() {
+    let (files, _) = closed(2);
+    let names = segments(&files);
+    let [.., previous, newest] = &names[..] else { panic!("{names:?}") };
+    let mut bytes = files.read(previous).expect("is there");
+    let mark = bytes.len() - 512;
+    bytes[mark..].fill(0);
+    files.put(previous, &bytes);
+    drop(Wal::open(files.clone(), OPTIONS).expect("nothing is lost"));
+    files.remove(newest).expect("is there");
+    let opened = Wal::open(files, OPTIONS).map(|_| ());
+    assert!(matches!(opened, Err(Error::Missing { .. })), "{opened:?}");
 }
 
 #[test]
@@ -215,7 +250,7 @@ fn recycled_over(value: &[u8], salt: u32) -> MemoryFiles {
     let files = MemoryFiles::new();
     let (mut wal, _) = Wal::open(files.clone(), options).expect("an empty disk opens");
     // With its headers and the purge it fills segment 2 to the last sector.
-    let long = vec![b'x'; 14_700];
+    let long = vec![b'x'; 14_188];
     for (index, value) in (1..).zip([value, &long, b"short"]) {
         append_command(&mut wal, index, value);
         wal.sync().expect("the disk is well");

@@ -75,6 +75,11 @@ pub trait Store: Reader + fmt::Debug + 'static {
         Ok(0)
     }
 
+    /// The first damage that any read has met since the last call, through any snapshot.
+    fn take_damage(&self) -> Option<String> {
+        None
+    }
+
     /// The memory that the index of keys takes when all of it is loaded, in bytes, as of the last
     /// persist. It costs nothing.
     fn index_bytes(&self) -> u64 {

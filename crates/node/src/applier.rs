@@ -170,6 +170,7 @@ impl Applier {
             NewState::Whole(store, pending) => {
                 shared.data.switch_state(pending).map_err(failed)?;
                 shared.store.store(Arc::new(Arc::clone(&store)));
+                shared.set_damage_alarm(None);
                 shared.feed.installed(feed_head(head));
                 store
             }

@@ -46,6 +46,8 @@ pub(crate) struct Driver {
     pub(crate) applier: Sender<ApplierJob>,
     pub(crate) disk: Disk,
     pub(crate) clocks: ClockWatch,
+    /// Whether the replica knows of the alarm for damaged data.
+    pub(crate) damaged: bool,
     /// Entries that this node proposed as the leader and that are not known to be committed.
     pub(crate) proposed: VecDeque<Proposed>,
     /// Events for the next turn.
@@ -95,6 +97,10 @@ impl Driver {
         let (now, wall) = (self.shared.clock.now(), self.shared.faults.wall());
         if let Some(change) = self.disk.check(now, self.shared.tuning.disk_stall_timeout) {
             events.push(Event::DiskStalled(change));
+        }
+        if self.shared.check_damage() != self.damaged {
+            self.damaged = !self.damaged;
+            events.push(Event::Damaged(self.damaged));
         }
         self.shared.metrics.observe_turn(events.len());
         let mut jobs = Jobs::default();

@@ -15,7 +15,7 @@ pub enum Error {
     Storage(#[from] storage::Error),
     /// An error of the state store.
     #[error(transparent)]
-    Store(#[from] StoreError),
+    Store(StoreError),
     /// The state and the log do not match.
     #[error(
         "the state ends at entry {state}, but the log begins after entry {log}: part of the state \
@@ -40,6 +40,12 @@ pub enum Error {
     /// A fatal error while the node was running.
     #[error("{0}")]
     Fatal(String),
+}
+
+impl From<StoreError> for Error {
+    fn from(error: StoreError) -> Self {
+        Self::Store(storage::with_advice(error))
+    }
 }
 
 /// Why a backup is not restored.

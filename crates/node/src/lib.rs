@@ -10,6 +10,7 @@ mod capacity;
 mod clock_watch;
 pub mod complete;
 mod confirm;
+mod damage;
 mod directory;
 pub mod disk;
 mod disk_guard;

@@ -3,7 +3,7 @@
 
 use crate::{replica::Event, shared::Shared};
 use quorate_raft::ReadLog;
-use quorate_storage::LogReader;
+use quorate_storage::{Error, LogReader};
 use quorate_types::GroupId;
 
 /// Carries out a read and reports its result.
@@ -19,6 +19,9 @@ pub(crate) fn carry_out(reader: &LogReader, read: ReadLog, shared: &Shared) {
         Err(error) => {
             shared.metrics.record_log_read_failure();
             tracing::warn!(peer = read.peer.value(), %error, "cannot read old entries from the log");
+            if let Error::Corrupt { file, offset, what } = error {
+                shared.report_damage("log", &format!("{file} at offset {offset}: {what}"));
+            }
         }
     }
     shared.send(Event::LogRead(read, entries.unwrap_or_default()));

@@ -227,6 +227,7 @@ impl Replica {
             Event::LogRead(read, entries) => self.step(now, Input::LogRead { read, entries }, jobs),
             Event::LogHeadroom(bytes) => self.trim_stored(now, Some(bytes), jobs),
             Event::DiskStalled(stalled) => self.step(now, Input::DiskStalled(stalled), jobs),
+            Event::Damaged(damaged) => self.step(now, Input::Damaged(damaged), jobs),
             Event::Space(own) => self.on_disk_space(own, jobs),
             Event::Leaving => self.on_leaving(jobs),
         }

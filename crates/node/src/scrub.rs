@@ -132,12 +132,8 @@ impl Handle {
                         return error.to_string();
                     }
                     // A failed checksum needs no majority.
-                    let me = self.directory().node_id;
-                    let message = format!(
-                        "the state of node {me} is damaged ({error}): stop it and run `quorate cluster replace {me}`"
-                    );
-                    self.record_verdict(message.clone());
-                    message
+                    state.judged_at.store(Some(Arc::new(now)));
+                    self.shared.report_damage("state", &error.0)
                 })?;
                 return Ok(ScrubStepResponse { index: index.value(), ..block });
             }
@@ -148,13 +144,10 @@ impl Handle {
 
     /// Raises the alarm, or clears it if `difference` is empty.
     fn record_verdict(&self, difference: String) {
-        let (state, differs) = (&self.shared.scrub, !difference.is_empty());
-        if differs {
-            tracing::error!(%difference, "this node's state differs");
-        }
-        self.shared.metrics.record_scrub(differs);
-        state.difference.store(differs.then(|| Arc::new(difference)));
-        state.judged_at.store(Some(Arc::new(self.shared.clock.now())));
+        let differs = !difference.is_empty();
+        self.shared.metrics.record_scrub();
+        self.shared.set_damage_alarm(differs.then_some(difference));
+        self.shared.scrub.judged_at.store(Some(Arc::new(self.shared.clock.now())));
     }
 
     async fn pinned(&self, from: NodeId) -> Result<(LogIndex, View), &'static str> {

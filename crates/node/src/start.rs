@@ -232,6 +232,7 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
         applier,
         disk: Disk::default(),
         clocks: ClockWatch::default(),
+        damaged: false,
         proposed: VecDeque::new(),
         again: Vec::new(),
         taken: Vec::new(),
@@ -338,6 +339,7 @@ pub fn restore(
         entries,
         applied: head.index,
         membership,
+        restarted: !fresh,
     })
 }
 

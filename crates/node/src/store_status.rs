@@ -3,8 +3,8 @@
 use quorate_machine::store::StoreError;
 use tonic::Status;
 
-/// The status of an answer if the state cannot be read. The node continues until applying
-/// or persisting meets the damage too; the scrub raises an alarm.
+/// The status of an answer if the state cannot be read. The node raises its alarm, and
+/// continues until applying or persisting meets the damage too.
 #[must_use]
 pub fn from_store_error(error: &StoreError) -> Status {
     tracing::error!(%error, "a read of the state failed");

@@ -213,9 +213,13 @@ impl Metrics {
         self.inner.stored_log.failures.inc();
     }
 
-    /// Records the verdict of a scrub on this node's state.
-    pub fn record_scrub(&self, differs: bool) {
+    /// Counts a verdict of a scrub on this node's state.
+    pub fn record_scrub(&self) {
         self.inner.scrub.verdicts.inc();
+    }
+
+    /// Sets whether this node's state differs from that of the others or has failed a checksum.
+    pub fn set_state_differs(&self, differs: bool) {
         self.inner.scrub.differs.set(differs.into());
     }
 

@@ -1011,7 +1011,8 @@ pub enum Alarm {
     /// The node is the leader, and log time is more than 5 s ahead of the clocks of a quorum: it runs
     /// at half speed until the clocks have caught up, or until RepairTime.
     LogTimeAhead = 2,
-    /// A scrub found that the node's state differs from that of other members.
+    /// A scrub found that the node's state differs from that of other members, or its data has failed
+    /// a checksum. A leader with this alarm hands over.
     StateDiffers = 100,
     /// The node's index of keys takes more memory than `--index-memory`: it rejects new keys.
     IndexFull = 101,

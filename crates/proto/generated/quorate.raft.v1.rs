@@ -208,6 +208,12 @@ pub struct RequestVoteResponse {
     /// The term of that entry.
     #[prost(uint64, tag = "8")]
     pub commit_term: u64,
+    /// Whether the voter has restarted, and no leader has verified its log since.
+    #[prost(bool, tag = "9")]
+    pub unverified: bool,
+    /// Whether the voter could lead, and its log is more up to date than the candidate's.
+    #[prost(bool, tag = "10")]
+    pub outranks: bool,
 }
 impl ::prost::Name for RequestVoteResponse {
     const NAME: &'static str = "RequestVoteResponse";
@@ -397,6 +403,10 @@ pub struct AppendEntriesResponse {
     /// epoch; 0 if unknown.
     #[prost(uint64, tag = "12")]
     pub clock_ms: u64,
+    /// In the response to a heartbeat: whether the follower's data is damaged, so that it should not
+    /// lead.
+    #[prost(bool, tag = "13")]
+    pub damaged: bool,
 }
 impl ::prost::Name for AppendEntriesResponse {
     const NAME: &'static str = "AppendEntriesResponse";

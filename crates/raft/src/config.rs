@@ -133,6 +133,9 @@ pub struct Restored {
     pub applied: LogIndex,
     /// The membership in force at `applied`.
     pub membership: Membership,
+    /// Whether the member has run before, so that its disk may have lost entries that it
+    /// acknowledged. Elections then wait for all voters until a leader has verified it (rule 34).
+    pub restarted: bool,
 }
 
 /// A summary of entries that are only on disk.

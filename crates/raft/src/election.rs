@@ -24,6 +24,10 @@ impl Raft {
             Role::PreCandidate(campaign) => (campaign.leader_lost, campaign.attempts + 1),
             Role::Candidate(_) | Role::Leader(_) => (false, 0),
         };
+        let waited_since = match &self.role {
+            Role::PreCandidate(campaign) => campaign.waits_since,
+            _ => None,
+        };
         if !self.may_campaign() {
             // It still has to record that the leader is silent.
             self.become_follower(self.hard.term, None, ready);
@@ -39,7 +43,7 @@ impl Raft {
         } else {
             self.now.after(self.draw_campaign_timeout())
         };
-        let campaign = Campaign { leader_lost, attempts, ..Campaign::default() };
+        let campaign = Campaign { leader_lost, attempts, waited_since, ..Campaign::default() };
         self.become_pre_candidate(campaign, ready);
         let request = self.vote_request(self.hard.term.next(), true, leader_lost, false);
         for voter in self.other_voters() {
@@ -53,7 +57,8 @@ impl Raft {
             self.become_follower(timeout.term, Some(from), ready);
         }
         let meant = timeout.term == self.hard.term && self.leader() == Some(from);
-        if meant && !self.is_leader() && self.may_campaign() {
+        // The leader may count on entries that this member has lost. It repeats the order.
+        if meant && !self.is_leader() && !self.is_unverified() && self.may_campaign() {
             self.campaign(Campaign { transfer: true, ..Campaign::default() }, ready);
         }
     }
@@ -114,6 +119,8 @@ impl Raft {
         // A grant counts only for the term that it names (rule 7).
         if !response.granted || response.term == asked {
             campaign.votes.entry(from).or_insert(response.granted);
+            campaign.unverified.extend(response.unverified.then_some(from));
+            campaign.outranked |= response.outranks;
             self.tally(ready);
         }
     }
@@ -129,14 +136,15 @@ impl Raft {
         };
         campaign.votes.insert(me, true);
         let result = quorum::vote_result(&self.membership, |id| campaign.votes.get(&id).copied());
-        let campaign = campaign.clone();
+        let leader_lost = campaign.leader_lost;
         match (result, &self.role) {
             (VoteResult::Pending, _) => {}
             (VoteResult::Lost, _) => self.become_follower(self.hard.term, None, ready),
             (VoteResult::Won, Role::Candidate(_)) => self.become_leader(ready),
             (VoteResult::Won, _) => {
-                let leader_lost = campaign.leader_lost;
-                self.campaign(Campaign { leader_lost, ..Campaign::default() }, ready);
+                if !self.awaits_other_voters() {
+                    self.campaign(Campaign { leader_lost, ..Campaign::default() }, ready);
+                }
             }
         }
     }
@@ -269,11 +277,14 @@ impl Raft {
     ) {
         let granted = verdict.is_ok();
         let echo = granted && request.pre_vote;
+        let could_lead = self.membership.is_voter(self.config.id) && !self.stalled;
         let message = Message::VoteResponse(VoteResponse {
             term: if echo { request.term } else { self.hard.term },
             granted,
             pre_vote: request.pre_vote,
             reason: verdict.err().unwrap_or_default(),
+            unverified: self.is_unverified(),
+            outranks: could_lead && self.judge_log(request).is_err(),
             call: request.call,
             committed: self.last_committed(),
             clock: self.clocks.of(self.config.id, self.now),

@@ -8,6 +8,7 @@ mod backlog;
 mod clocks;
 mod commit;
 mod config;
+mod damage;
 mod election;
 mod entry;
 mod invariants;

@@ -55,6 +55,10 @@ pub struct VoteResponse {
     pub pre_vote: bool,
     /// The reason for a rejection; empty for a grant.
     pub reason: &'static str,
+    /// Whether the voter has restarted, and no leader has verified its log since (rule 34).
+    pub unverified: bool,
+    /// Whether the voter could lead, and its log is more up to date than the candidate's.
+    pub outranks: bool,
     /// The number of the answered call.
     pub call: u64,
     /// The voter's wall clock; zero if unknown.
@@ -147,6 +151,8 @@ pub struct HeartbeatResponse {
     pub round: u64,
     /// The follower's wall clock; zero if unknown.
     pub clock: LogTime,
+    /// Whether the follower's data is damaged, so that it should not lead (rule 35).
+    pub damaged: bool,
 }
 
 /// Asks the receiver to campaign at once (thesis §3.10).

@@ -18,6 +18,10 @@ pub(crate) const SNAPSHOT_REMINDER: Duration = Duration::from_secs(600);
 pub(crate) struct Progress {
     /// The highest index known to match the leader's log and to be durable there.
     pub(crate) matched: LogIndex,
+    /// The leader's round when `matched` last grew.
+    matched_in: u64,
+    /// Whether its last answer to a heartbeat reported no damage.
+    pub(crate) intact: bool,
     /// The next index to send.
     pub(crate) next: LogIndex,
     /// The highest commit index sent with an append.
@@ -63,6 +67,8 @@ impl Progress {
     pub(crate) const fn new(next: LogIndex, now: Instant) -> Self {
         Self {
             matched: LogIndex::ZERO,
+            matched_in: 0,
+            intact: false,
             next,
             commit_sent: LogIndex::ZERO,
             round: 0,
@@ -110,9 +116,23 @@ impl Progress {
         }
     }
 
-    /// The member's log matches up to `index`.
-    pub(crate) fn on_matched(&mut self, index: LogIndex, log: &Log, now: Instant) {
+    /// Whether the rejection of an append that was sent in `round` proves that the member has lost
+    /// entries (rule 33). The rejection of an earlier append may only be late.
+    pub(crate) fn has_lost(&self, rejected: LogIndex, round: u64) -> bool {
+        let is_waiting = matches!(self.state, ProgressState::Snapshot { .. });
+        rejected <= self.matched && round > self.matched_in && !is_waiting
+    }
+
+    /// Forgets what the member has acknowledged, as if it had just been probed at `rejected`.
+    pub(crate) fn forget_matched(&mut self, rejected: LogIndex) {
+        (self.matched, self.installed) = (LogIndex::ZERO, LogIndex::ZERO);
+        self.become_probe(rejected.next());
+    }
+
+    /// The member's log matches up to `index`; `round` is the leader's current one.
+    pub(crate) fn on_matched(&mut self, index: LogIndex, round: u64, log: &Log, now: Instant) {
         if index > self.matched {
+            self.matched_in = round;
             (self.matched, self.advanced) = (index, Some(now));
         }
         self.next = self.next.max(self.matched.next());

@@ -131,6 +131,8 @@ pub enum Input {
     },
     /// Whether the local disk makes no durable progress.
     DiskStalled(bool),
+    /// Whether this member's data has failed a checksum or differs from that of the others.
+    Damaged(bool),
     /// Only time has passed.
     Tick,
 }

@@ -153,9 +153,18 @@ impl Raft {
         let Some(progress) = leading.progress.get_mut(&from) else { return };
         match response.result {
             AppendResult::Matched { match_index } if match_index <= self.log.last_index() => {
-                progress.on_matched(match_index, &self.log, self.now);
+                progress.on_matched(match_index, self.round, &self.log, self.now);
             }
             AppendResult::Conflict { rejected, index, term } => {
+                if progress.has_lost(rejected, response.round)
+                    && !planted(Planted::MatchedNeverLowered)
+                {
+                    tracing::warn!(
+                        node = %self.config.id, peer = %from, acknowledged = %progress.matched,
+                        "a member has lost acknowledged entries: sending them again"
+                    );
+                    progress.forget_matched(rejected);
+                }
                 progress.on_conflict(rejected, index, term, &self.log);
             }
             AppendResult::Matched { .. } | AppendResult::Stale => {}
@@ -173,6 +182,9 @@ impl Raft {
     ) {
         if self.hear_member(from, response.term, response.round, ready) {
             self.clocks.report(from, response.clock, self.now);
+            if let Role::Leader(leading) = &mut self.role {
+                leading.progress.entry(from).and_modify(|it| it.intact = !response.damaged);
+            }
             self.confirm_rounds(ready);
         }
     }
@@ -189,6 +201,7 @@ impl Raft {
             }
             self.ask_again(ready);
             self.repeat_timeout_now();
+            self.leave_damaged_disk(ready);
             self.press_transfer(ready);
             // A leader with a stalled disk stops its heartbeats, so that the others elect a new one
             // (rule 21).
@@ -225,11 +238,17 @@ impl Raft {
                 known = self.log.last_index();
             }
             self.commit_through(heartbeat.commit.min(known), ready);
+            self.verify_log();
         } else if heartbeat.term == self.hard.term {
             return;
         }
         let clock = self.clocks.of(self.config.id, self.now);
-        let response = HeartbeatResponse { term: self.hard.term, round: heartbeat.round, clock };
+        let response = HeartbeatResponse {
+            term: self.hard.term,
+            round: heartbeat.round,
+            clock,
+            damaged: self.damaged,
+        };
         ready.messages.push((from, Message::HeartbeatResponse(response)));
     }
 
@@ -267,6 +286,7 @@ impl Raft {
         self.accept_mark(LogMark { leader_term: term, index: match_index });
         self.commit_through(commit.min(last), ready);
         self.lags = commit > last;
+        self.verify_log();
         // While committed entries exceed the limit, the ones after them are kept but not
         // acknowledged yet. Uncommitted entries do not count: a new leader commits nothing before
         // its own first entry, which may be behind many of them.

@@ -12,7 +12,7 @@
 use crate::{
     CampaignReason, Campaigned, LogMark, Payload, Raft, Ready, RoleKind,
     progress::Progress,
-    state::{Campaign, Following, Leading, Reads, Role},
+    state::{Campaign, Following, Leading, Reads, Role, Verification},
 };
 use quorate_types::{NodeId, Planted, Term, planted};
 
@@ -116,6 +116,7 @@ impl Raft {
     pub(crate) fn become_leader(&mut self, ready: &mut Ready) {
         assert!(matches!(self.role, Role::Candidate(_)), "only a candidate is elected");
         self.syncs.elected(self.now);
+        self.verification = Verification::Done;
         let last = self.log.last_index();
         let me = self.config.id;
         let others = self.membership.members().into_iter().filter(|&member| member != me);

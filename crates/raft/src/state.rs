@@ -1,7 +1,7 @@
 //! The state of one member of a group. The other files contain the functions that change it, one
 //! file for each part of the algorithm.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::{
     Config, Entry, HardMark, HardState, LogMark, LogStart, Membership, Needed, Ticket,
@@ -34,6 +34,11 @@ pub struct Raft {
     pub(crate) lost: BTreeMap<NodeId, Instant>,
     /// Whether the local disk makes no durable progress.
     pub(crate) stalled: bool,
+    /// Whether this member's data has failed a checksum or differs from that of the others.
+    pub(crate) damaged: bool,
+    /// A damaged leader does not try to hand over again before this time.
+    pub(crate) hand_over_from: Instant,
+    pub(crate) verification: Verification,
     /// Whether the commit index in the last append was beyond its entries.
     pub(crate) lags: bool,
     /// The highest commit index in a message of a leader.
@@ -57,6 +62,16 @@ pub struct Raft {
     pub(crate) applying: Applying,
     pub(crate) backlog: Backlog,
     pub(crate) write: Write,
+}
+
+/// Whether the log is known to have all committed entries that this member ever acknowledged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verification {
+    /// No leader was heard since the restart.
+    AwaitsLeader,
+    /// The first leader after the restart had committed this index.
+    AwaitsCommit(LogIndex),
+    Done,
 }
 
 /// Committed entries that were handed out to be applied.
@@ -109,6 +124,14 @@ pub(crate) struct Campaign {
     pub(crate) transfer: bool,
     /// How many pre-votes came before.
     pub(crate) attempts: u32,
+    /// The other voters that answered with an unverified log.
+    pub(crate) unverified: BTreeSet<NodeId>,
+    /// Whether a voter that could lead has a more up-to-date log.
+    pub(crate) outranked: bool,
+    /// Since when it has a quorum and waits for the other voters.
+    pub(crate) waits_since: Option<Instant>,
+    /// The same of the pre-vote before it.
+    pub(crate) waited_since: Option<Instant>,
 }
 
 #[derive(Debug)]

@@ -13,7 +13,7 @@ use crate::{
     clocks::Clocks,
     log::Log,
     quorum,
-    state::{Applying, Following, Role, Write},
+    state::{Applying, Following, Role, Verification, Write},
     sync_times::SyncTimes,
 };
 use quorate_types::{Duration, Instant, LogIndex, LogTime, NodeId, Planted, Rng, Term, planted};
@@ -55,6 +55,13 @@ impl Raft {
             deadline: now.after(timeout),
             lost: BTreeMap::new(),
             stalled: false,
+            damaged: false,
+            hand_over_from: now,
+            verification: if restored.restarted {
+                Verification::AwaitsLeader
+            } else {
+                Verification::Done
+            },
             lags: false,
             group_commit: LogIndex::ZERO,
             needed: Needed::default(),
@@ -100,6 +107,7 @@ impl Raft {
                 self.on_snapshot_received(from, term, start, membership, ready);
             }
             Input::DiskStalled(stalled) => self.on_disk_stalled(stalled, ready),
+            Input::Damaged(damaged) => self.damaged = damaged,
             Input::Tick => {}
         }
         // Timeouts come after the input: a process that was paused handles the messages that

@@ -40,7 +40,7 @@ impl Raft {
     /// Whether this follower's disk works, and it has all that its leader has reported as committed.
     #[must_use]
     pub fn is_fit_to_lead(&self) -> bool {
-        !self.stalled && !self.lags && self.accepted.leader_term == self.hard.term
+        !self.stalled && !self.damaged && !self.lags && self.accepted.leader_term == self.hard.term
     }
 
     pub(crate) fn on_transfer(
@@ -76,7 +76,7 @@ impl Raft {
         }
     }
 
-    fn begin_transfer(
+    pub(crate) fn begin_transfer(
         &mut self,
         target: NodeId,
         ticket: Option<Ticket>,
@@ -182,8 +182,8 @@ impl Raft {
         }
     }
 
-    /// The remaining voter with the longest matching log; of equals, the one that answered last,
-    /// then the one with the smallest id.
+    /// The remaining voter with the longest matching log; of equals, an intact one, the one that
+    /// answered last, then the one with the smallest id.
     fn best_target(&self, recent_only: bool) -> Option<NodeId> {
         let Role::Leader(leading) = &self.role else { return None };
         let voters = leading.progress.iter().filter(|(id, progress)| {
@@ -191,7 +191,9 @@ impl Raft {
             self.membership.voters.contains(*id) && (recent || !recent_only)
         });
         voters
-            .max_by_key(|(id, progress)| (progress.matched, progress.contact, Reverse(**id)))
+            .max_by_key(|(id, progress)| {
+                (progress.matched, progress.intact, progress.contact, Reverse(**id))
+            })
             .map(|(&id, _)| id)
     }
 }

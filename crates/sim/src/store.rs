@@ -33,6 +33,8 @@ struct Hashes {
     durable: u64,
     /// At a later one that failed.
     attempted: Option<u64>,
+    /// Whether the file was replaced by another valid one.
+    replaced: bool,
 }
 
 /// Why a store does not open.
@@ -84,16 +86,21 @@ impl SimStore {
         self.files.damage(FILE, used[rng.below(used.len() as u64) as usize], 1 << rng.below(8));
     }
 
+    /// Lets the next start find any rows, because the file was removed or replaced.
+    pub(crate) fn accept_any_rows(&self) {
+        self.hashes().replaced = true;
+    }
+
     /// The store as the next process finds it. All rows are read, as by a scrub.
     pub(crate) fn reopened(&self) -> Result<Self, Unopened> {
         let engine = Engine::open(&self.files, FILE, EngineOptions::tiny());
         let engine = engine.map_err(Unopened::Failed)?;
         let now = hash_of(&engine).map_err(Unopened::Failed)?;
-        let Hashes { durable, attempted, .. } = *self.hashes();
-        if now != durable && Some(now) != attempted {
+        let Hashes { durable, attempted, replaced, .. } = *self.hashes();
+        if now != durable && Some(now) != attempted && !replaced {
             return Err(Unopened::WrongRows);
         }
-        let hashes = Hashes { now, durable: now, attempted: None };
+        let hashes = Hashes { now, durable: now, ..Hashes::default() };
         Ok(Self { files: self.files.clone(), engine, hashes: hashes.into() })
     }
 

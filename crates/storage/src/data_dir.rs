@@ -267,13 +267,9 @@ impl DataDir {
         loaded: crate::Loaded,
     ) -> Result<(Wal, BTreeMap<GroupId, RecoveredGroup>), Error> {
         let path = self.inner.path.join(WAL_DIRECTORY);
-        let shown = path.display().to_string();
-        let files =
-            DiskFiles::open(&path).map_err(|error| Error::io("open", shown.clone(), error))?;
+        let files = DiskFiles::open(&path)
+            .map_err(|error| Error::io("open", path.display().to_string(), error))?;
         let begun = self.identity().log_begun;
-        if begun && !Wal::exists(&files)? {
-            return Err(Error::Missing { what: format!("the log {shown}") });
-        }
         let options = WalOptions { salt: salt(), begun, ..options };
         let opened = Wal::open_loading(files, options, loaded)?;
         self.inner.change_identity(|identity| {
@@ -469,7 +465,6 @@ fn begin(path: &Path, node_id: NodeId, bootstrap: Bootstrap) -> Result<Identity,
         cluster_id: None,
         log_begun: false,
     };
-    // Before the identity: a directory without this file may vote.
     Disks::new().write(path)?;
     identity.write(path)?;
     if let Some(parent) = path.parent() {

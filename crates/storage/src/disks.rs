@@ -1,8 +1,7 @@
 //! The `disks` file: which disks of other members this one has met, and whether they know it.
 //!
 //! It serves rule 20 until the log has registered the disks (decision 5). A small TOML file that
-//! only the server writes, always as a whole. A directory without it was written by an earlier
-//! version, whose members voted without an introduction.
+//! only the server writes, always as a whole. If it is lost, the node introduces itself again.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -75,7 +74,7 @@ impl Disks {
     /// Reads the file of a directory.
     pub(crate) fn read(directory: &Path) -> Result<Self, Error> {
         let disks = sealed::read(directory, DISKS_FILE, Self::decode)?;
-        Ok(disks.unwrap_or(Self { accepted: true, met: BTreeMap::new() }))
+        Ok(disks.unwrap_or_default())
     }
 
     /// Writes the file durably; a crash leaves the old one or the new one.
@@ -104,14 +103,14 @@ mod tests {
         for damaged in ["", "format = 1", &changed] {
             assert!(matches!(Disks::decode(damaged, "disks"), Err(Error::Corrupt { .. })));
         }
-        let newer = Disks::decode("format = 2", "disks");
+        let newer = Disks::decode(&seal("format = 2\n".into()), "disks");
         assert!(matches!(newer, Err(Error::UnknownVersion { version: 2, .. })));
     }
 
     #[test]
-    fn a_directory_of_an_earlier_version_is_accepted() {
+    fn a_lost_file_does_not_pass_for_an_accepted_disk() {
         let directory = tempfile::tempdir().expect("a directory");
         let disks = Disks::read(directory.path()).expect("readable");
-        assert_eq!(disks, Disks { accepted: true, met: BTreeMap::new() });
+        assert_eq!(disks, Disks::new());
     }
 }

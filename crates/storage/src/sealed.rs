@@ -17,7 +17,7 @@ pub(crate) fn seal(mut text: String) -> String {
     text
 }
 
-/// Decodes the fields of a file, after its format and its checksum; `file` is its name for messages.
+/// Decodes the fields of a file, after its checksum and its format; `file` is its name for messages.
 ///
 /// # Errors
 /// If the version is unknown or the content is damaged.
@@ -26,13 +26,14 @@ pub(crate) fn open<T: DeserializeOwned>(text: &str, file: &str, format: u64) -> 
     let mut fields: toml::Table = toml::from_str(text).map_err(|error| corrupt(error.message()))?;
     let version = fields.remove("format").and_then(|format| format.as_integer()?.try_into().ok());
     let version = version.ok_or_else(|| corrupt("the format's version is missing"))?;
-    if version != format {
-        return Err(Error::UnknownVersion { file: file.into(), version });
-    }
     let summed = text.rfind("checksum").map_or(text, |end| &text[..end]);
     let checksum = format!("{:08x}", crc32c::crc32c(summed.as_bytes()));
+    // The checksum comes first, so that a damaged digit does not pass for another version.
     if fields.remove("checksum").is_none_or(|stored| stored.as_str() != Some(&checksum)) {
         return Err(corrupt("the checksum does not match"));
+    }
+    if version != format {
+        return Err(Error::UnknownVersion { file: file.into(), version });
     }
     T::deserialize(fields).map_err(|error| corrupt(error.message()))
 }
@@ -45,8 +46,9 @@ pub(crate) fn read<T>(
 ) -> Result<Option<T>, Error> {
     let path = directory.join(name);
     let file = path.display().to_string();
-    match fs::read_to_string(&path) {
-        Ok(text) => decode(&text, &file).map(Some),
+    match fs::read(&path) {
+        // Bytes that are not UTF-8 fail the checksum.
+        Ok(bytes) => decode(&String::from_utf8_lossy(&bytes), &file).map(Some),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(Error::io("read", file, error)),
     }

@@ -43,6 +43,16 @@ pub enum Planted {
     AppendTruncatesAlways,
     /// A snapshot that conflicts with the log does not remove the later entries (rule 3).
     SnapshotKeepsSuffix,
+    /// A segment that is shorter than its header states passes for a shorter log (rule 23).
+    ShortSegmentAccepted,
+    /// A log whose newest segment is gone passes for a shorter log (rule 23).
+    LostSegmentAccepted,
+    /// A leader never sends entries again that a member has acknowledged and lost (rule 33).
+    MatchedNeverLowered,
+    /// The pre-vote of a restarted member counts before its log is verified (rule 34).
+    UnverifiedVoteTrusted,
+    /// A leader keeps leading although its data is damaged (rule 35).
+    DamagedLeaderStays,
     /// A read from the log on disk returns an entry that a later leader replaced.
     ReplacedEntryRead,
     /// Revisions, and with them fencing tokens, start again with a snapshot (rule L2).

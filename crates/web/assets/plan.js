@@ -21,6 +21,8 @@ export const FAULTS = {
   short: ['Short of disk space', outage],
   wipe: ['Wipe the disk', outage],
   bit_flip: ['Flip a bit of the log', outage],
+  damage: ['Damage a file', { node: 0, file: 'newest_segment', how: 'truncated', for_ms: 2000 }],
+  alarm: ['Fail a checksum', { node: 0 }],
   slow_apply: ['Slow apply', outage],
   jump: ['Clock jump', { node: 0, by_ms: 10_000 }],
   repair_time: ['Repair log time', { node: 0 }],

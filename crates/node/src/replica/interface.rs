@@ -133,6 +133,8 @@ pub enum Event {
     LogHeadroom(i64),
     /// Whether the disk makes no progress.
     DiskStalled(bool),
+    /// Whether this node's data has failed a checksum or differs from that of the others.
+    Damaged(bool),
     /// Whether this node's disk has too little free space; repeated every second while it has.
     Space(Option<Shortage>),
     /// This node will stop soon: its waiting calls continue on another node.

@@ -77,6 +77,8 @@ pub fn vote_response_to_pb(
         vote_granted: response.granted,
         pre_vote: response.pre_vote,
         reason: response.reason.to_owned(),
+        unverified: response.unverified,
+        outranks: response.outranks,
         commit_index: response.committed.0.value(),
         commit_term: response.committed.1.value(),
         clock_ms: response.clock.as_millis(),
@@ -92,6 +94,8 @@ pub fn vote_response_from_pb(response: &pb::RequestVoteResponse, call: u64) -> V
         granted: response.vote_granted,
         pre_vote: response.pre_vote,
         reason: if response.vote_granted { "" } else { "refused by the peer" },
+        unverified: response.unverified,
+        outranks: response.outranks,
         committed: (LogIndex::new(response.commit_index), Term::new(response.commit_term)),
         call,
         clock: LogTime::from_millis(response.clock_ms),
@@ -221,6 +225,7 @@ pub fn heartbeat_response_to_pb(
         round: response.round,
         heartbeat: true,
         clock_ms: response.clock.as_millis(),
+        damaged: response.damaged,
         ..Default::default()
     }
 }
@@ -245,7 +250,8 @@ pub fn append_response_from_pb(
     let (term, round) = (Term::new(response.term), response.round);
     if response.heartbeat {
         let clock = LogTime::from_millis(response.clock_ms);
-        return Ok((group, Message::HeartbeatResponse(HeartbeatResponse { term, round, clock })));
+        let response = HeartbeatResponse { term, round, clock, damaged: response.damaged };
+        return Ok((group, Message::HeartbeatResponse(response)));
     }
     let result = if response.success {
         AppendResult::Matched { match_index: LogIndex::new(response.match_index) }
@@ -494,7 +500,7 @@ mod tests {
             assert_eq!(read, Ok((GROUP, Message::AppendResponse(response))));
         }
         let clock = LogTime::from_millis(1_700_000_000_000);
-        let beat = HeartbeatResponse { term: Term::new(3), round: 8, clock };
+        let beat = HeartbeatResponse { term: Term::new(3), round: 8, clock, damaged: true };
         let read = append_response_from_pb(&heartbeat_response_to_pb(identity(), GROUP, &beat));
         assert_eq!(read, Ok((GROUP, Message::HeartbeatResponse(beat))));
         let refused = append_refusal_to_pb(identity(), "another cluster".to_owned());
@@ -506,6 +512,8 @@ mod tests {
             granted: true,
             pre_vote: true,
             reason: "",
+            unverified: true,
+            outranks: true,
             call: 5,
             clock,
         };

@@ -2,7 +2,7 @@
 //! disabled, because runs with all faults at once make less progress than those with a few.
 
 use crate::{
-    plan::{DiskFault, Fault, FaultFamily, LEADER, Plan, Settings, Timed, VERSION},
+    plan::{DiskFault, Fault, FaultFamily, LEADER, Plan, Settings, Timed, VERSION, damage},
     workload::{Expect, Family, Intent, Planned, RENEWED_TTL_MS, Shape, generate},
 };
 use quorate_machine::Limits;
@@ -82,6 +82,16 @@ pub fn draw(seed: u64) -> Plan {
     }
     if seed >= HOVERING_FROM {
         hover(&mut faults, &mut root.stream("hover"));
+    }
+    if damage::has_damage(&settings) {
+        faults.retain(|timed| {
+            use Fault::{Duplicate, Jump, Reorder, RepairTime};
+            matches!(
+                timed.fault,
+                Duplicate { .. } | Reorder { .. } | Jump { .. } | RepairTime { .. }
+            )
+        });
+        faults.extend(damage::draw(&settings, &mut root.stream("damage")));
     }
     faults.sort_by_key(|timed| timed.at_ms);
     let mut intents =

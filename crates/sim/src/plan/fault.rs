@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::plan::{Damage, DataFile};
+
 /// A single failure of a disk, after a number of successful operations of the same kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -67,6 +69,22 @@ pub enum Fault {
         node: u64,
         /// When it starts again.
         for_ms: u64,
+    },
+    /// The process is killed, and one of its files is damaged. Skipped once a disk is lost.
+    Damage {
+        /// The node.
+        node: u64,
+        /// The file.
+        file: DataFile,
+        /// What happens to it.
+        how: Damage,
+        /// When it starts again.
+        for_ms: u64,
+    },
+    /// The node raises its alarm, as after a read that met a wrong checksum, until its process ends.
+    Alarm {
+        /// The node.
+        node: u64,
     },
     /// The disk fails, and the process ends.
     Disk {
@@ -238,7 +256,7 @@ impl Fault {
 
     /// The names of all faults.
     #[must_use]
-    pub const fn names() -> [&'static str; 20] {
+    pub const fn names() -> [&'static str; 22] {
         [
             "crash",
             "kill",
@@ -246,6 +264,8 @@ impl Fault {
             "pause",
             "wipe",
             "bit_flip",
+            "damage",
+            "alarm",
             "disk",
             "stall",
             "slow_apply",
@@ -287,6 +307,7 @@ impl Fault {
             | Self::Pause { for_ms, .. }
             | Self::Wipe { for_ms, .. }
             | Self::BitFlip { for_ms, .. }
+            | Self::Damage { for_ms, .. }
             | Self::Disk { for_ms, .. }
             | Self::Stall { for_ms, .. }
             | Self::SlowApply { for_ms, .. }
@@ -298,6 +319,7 @@ impl Fault {
             | Self::Reorder { for_ms, .. }
             | Self::Delay { for_ms, .. } => Some(for_ms),
             Self::Break { .. }
+            | Self::Alarm { .. }
             | Self::Jump { .. }
             | Self::RepairTime { .. }
             | Self::Transfer { .. } => None,
@@ -310,9 +332,9 @@ impl Fault {
         self.clone().nodes_mut().into_iter().map(|node| *node).collect()
     }
 
-    /// Whether it loses a disk permanently.
-    pub(super) const fn loses_disk(&self) -> bool {
-        matches!(self, Self::Wipe { .. } | Self::BitFlip { .. })
+    /// Whether it may lose a disk permanently.
+    pub(crate) const fn loses_disk(&self) -> bool {
+        matches!(self, Self::Wipe { .. } | Self::BitFlip { .. } | Self::Damage { .. })
     }
 
     /// The same fault, with this node instead of [`LEADER`].
@@ -336,6 +358,8 @@ impl Fault {
             | Self::Pause { node, .. }
             | Self::Wipe { node, .. }
             | Self::BitFlip { node, .. }
+            | Self::Damage { node, .. }
+            | Self::Alarm { node }
             | Self::Disk { node, .. }
             | Self::Stall { node, .. }
             | Self::SlowApply { node, .. }

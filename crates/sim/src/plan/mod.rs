@@ -5,6 +5,7 @@
 //! that a crash tears) depend on its seed.
 
 mod contenders;
+pub(crate) mod damage;
 mod draw;
 mod fault;
 mod file;
@@ -15,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 #[cfg(test)]
 pub(crate) use contenders::CONTENDERS_FROM;
+pub use damage::{Damage, DataFile};
 pub use draw::draw;
 #[cfg(test)]
 pub(crate) use draw::{

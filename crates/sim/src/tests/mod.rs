@@ -1,4 +1,5 @@
 //! Tests that the simulator finds bugs.
 
+mod damage;
 mod planted;
 mod scenes;

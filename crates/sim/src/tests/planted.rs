@@ -35,7 +35,13 @@ fn finds(bug: Planted, first: u64, seeds: u64, rules: &[&str]) {
     finds_among(bug, first, seeds, rules, |seed| first != QUERIES_FROM || has_queries(seed));
 }
 
-fn finds_among(bug: Planted, first: u64, seeds: u64, rules: &[&str], runs: impl Fn(u64) -> bool) {
+pub(super) fn finds_among(
+    bug: Planted,
+    first: u64,
+    seeds: u64,
+    rules: &[&str],
+    runs: impl Fn(u64) -> bool,
+) {
     let planting = Planting::of(bug);
     let found = sweep((first..first + seeds).filter(|&seed| runs(seed)));
     drop(planting);

@@ -48,16 +48,21 @@ impl World {
         match self.nodes[node].store.reopened() {
             Ok(store) => self.nodes[node].store = Arc::new(store),
             Err(Unopened::Failed(error)) => {
-                return self.cannot_open(node, !error.is_corruption(), &error);
+                let failed = !error.is_corruption();
+                return self.cannot_open(node, failed, &node::Error::from(error));
             }
             Err(Unopened::WrongRows) => {
                 let message = format!("node {} finds other rows than it has persisted", node + 1);
                 return Err(Broken::new("state-is-kept", message));
             }
         }
-        let promised = self.nodes[node].durable.clone();
+        let mut promised = self.nodes[node].durable.clone();
         match self.open(node) {
             Ok(process) => {
+                if core::mem::take(&mut self.nodes[node].may_lack_tail) {
+                    promised.lost();
+                    self.counts.count("started with a log that may lack its end");
+                }
                 // A write in progress exists completely or not at all.
                 let mut whole = promised.clone();
                 let in_flight = core::mem::take(&mut self.nodes[node].in_flight);
@@ -110,6 +115,10 @@ impl World {
             return Ok(());
         }
         if self.nodes[node].damaged {
+            if !error.to_string().contains(storage::LOST_MEMBER) {
+                let message = format!("node {} stops without a remedy: {error}", node + 1);
+                return Err(Broken::new("damage-names-remedy", message));
+            }
             self.nodes[node].durable.lost();
             self.note(Some(node), "does not start: its disk is damaged");
             self.counts.count("damage found");
@@ -129,7 +138,8 @@ impl World {
     fn open(&mut self, node: usize) -> Result<Process, node::Error> {
         let settings = &self.plan.settings;
         let segment_bytes = settings.segment_bytes;
-        let options = WalOptions { segment_bytes, salt: 0x5eed, ..WalOptions::default() };
+        let begun = self.nodes[node].log_begun;
+        let options = WalOptions { segment_bytes, salt: 0x5eed, begun, ..WalOptions::default() };
         let founders = settings.founding_nodes();
         let peers = (1..=founders).map(|id| (NodeId::new(id), Peer::default())).collect();
         let config = self.nodes[node].machine(settings);
@@ -141,6 +151,7 @@ impl World {
         // The state is opened later, and has at least what its node removed from memory.
         let loaded = Loaded { from: me.evicted, bytes: settings.retained_log_bytes };
         let (mut wal, mut groups) = Wal::open_loading(me.files.clone(), options, loaded)?;
+        me.log_begun = true;
         let recovered = groups.remove(&GroupId::SYSTEM).unwrap_or_default();
         let store = Arc::clone(&me.store);
         let shared: Arc<dyn Store> = Arc::clone(&store) as Arc<dyn Store>;
@@ -204,6 +215,7 @@ impl World {
             reads: Vec::new(),
             owners: super::owners::Owners::default(),
             grown,
+            has_alarm: false,
         })
     }
 

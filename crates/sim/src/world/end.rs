@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 
 use crate::{
     invariants::{Broken, Checks, queries::check_output},
-    plan::Fault,
     workload::{Intent, Planned},
 };
 use quorate_machine::{View, store::Store as _};
@@ -72,7 +71,12 @@ impl World {
                 let open = self.open_ends();
                 let agree = self.agree();
                 let bound = if agree { self.bound_to_ended_sessions() } else { Vec::new() };
-                if agree && self.readers_caught_up() && open.is_empty() && bound.is_empty() {
+                if agree && self.damaged_node_leads() {
+                    if self.now.since(since) > ENDS {
+                        let message = "a node with damaged data keeps leading";
+                        return Err(Broken::new("damaged-leader-hands-over", message));
+                    }
+                } else if agree && self.readers_caught_up() && open.is_empty() && bound.is_empty() {
                     self.check_end()?;
                     self.check_final_level()?;
                     self.phase = Phase::Over;
@@ -244,10 +248,8 @@ impl World {
             .map(|process| process.replica.raft())
             .collect();
         self.checks.ended(&rafts)?;
-        let asked_away =
-            |fault: &Fault| matches!(fault, Fault::Wipe { .. } | Fault::BitFlip { .. });
         let lost = self.nodes.iter().any(|node| node.lost);
-        let may = self.plan.faults.iter().any(|timed| asked_away(&timed.fault));
+        let may = self.plan.faults.iter().any(|timed| timed.fault.loses_disk());
         if lost && !may && self.plan.settings.founders == 0 {
             return Err(Broken::new("disk-opens", "a node lost its disk that no fault took"));
         }

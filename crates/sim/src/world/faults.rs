@@ -55,6 +55,10 @@ impl World {
             }
             Fault::Wipe { node, for_ms } => self.wipe(index(node), for_ms),
             Fault::BitFlip { node, for_ms } => self.flip_bit(index(node), for_ms),
+            Fault::Damage { node, file, how, for_ms } => {
+                self.damage(index(node), file, how, for_ms)
+            }
+            Fault::Alarm { node } => self.raise_alarm(index(node)),
             Fault::Pause { node, for_ms } => {
                 let (node, until) = (index(node), until(for_ms));
                 let me = &mut self.nodes[node];
@@ -261,6 +265,7 @@ impl World {
         me.cluster = None;
         me.disks = Disks::new();
         me.wiped = true;
+        me.log_begun = false;
         me.durable.lost();
         self.start_again(node, for_ms, true, "loses its disk")
     }

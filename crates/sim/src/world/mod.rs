@@ -10,6 +10,7 @@ mod asks;
 mod boot;
 mod camera;
 mod clients;
+mod damage;
 mod disk;
 mod end;
 mod faults;
@@ -99,6 +100,7 @@ impl World {
             world.queue.push(Reverse(scheduled));
         }
         world.order = world.plan.faults.len() as u64;
+        world.plan_copies();
         if world.plan.settings.upgrades {
             world.begin_upgrades(rng.stream("upgrades"));
         }
@@ -146,6 +148,7 @@ impl World {
         match what {
             WorldEvent::Fault(at) => self.inject(at),
             WorldEvent::FaultEnds(at) => self.fault_ends(at),
+            WorldEvent::CopyFiles => self.copy_files(),
             WorldEvent::DiskCheck { node } => self.check_disk_space(node),
             WorldEvent::Start { node } => self.start(node)?,
             WorldEvent::Turn { boot, wake } => self.turn(boot, wake)?,

@@ -64,6 +64,12 @@ pub(super) struct Node {
     pub(super) lost: bool,
     /// Its disk was damaged by a fault.
     pub(super) damaged: bool,
+    /// A fault has left a valid log that may lack its end, and the node has not started since.
+    pub(super) may_lack_tail: bool,
+    /// Older copies of its files, by name.
+    pub(super) copies: BTreeMap<String, Vec<u8>>,
+    /// Whether its log was created, as in its identity.
+    pub(super) log_begun: bool,
     /// Its disk was wiped.
     pub(super) wiped: bool,
     /// The nodes that have rejected it since then.
@@ -114,6 +120,8 @@ pub(super) struct Process {
     /// The last values of its replica that may only increase.
     pub(super) grown: crate::invariants::Grown,
     pub(super) owners: Owners,
+    /// Whether it has raised the alarm for damaged data.
+    pub(super) has_alarm: bool,
 }
 
 /// Work for an applier, in order.
@@ -159,6 +167,9 @@ impl Node {
             process: None,
             lost: id > settings.founding_nodes(),
             damaged: false,
+            may_lack_tail: false,
+            copies: BTreeMap::new(),
+            log_begun: false,
             wiped: false,
             refused_by: BTreeSet::new(),
             listed: None,

@@ -33,6 +33,8 @@ pub(super) enum WorldEvent {
     DiskCheck { node: usize },
     /// A fault ends.
     FaultEnds(usize),
+    /// Copies files, so that a fault can put them back later.
+    CopyFiles,
     /// A node starts.
     Start { node: usize },
     /// A node's driver takes a turn.

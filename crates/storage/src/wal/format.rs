@@ -1,14 +1,16 @@
 //! The bytes of a segment, version 1. All numbers are little endian.
 //!
 //! A segment is sectors of 512 bytes: the header in the first, then batches, each from the start
-//! of a sector to the end of one, so that no write touches a sector that holds durable bytes.
+//! of a sector to the end of one, so that no write touches a sector that holds durable bytes. The
+//! last sector is for the closing mark, which states that the log continues in the next segment.
 //!
 //! ```text
 //! header   magic 8 · version u32 · crc u32 · sequence u64 · previous end u64 · previous crc u32
-//!          · salt u32
+//!          · salt u32 · length of the file u64
 //! batch    length u32 = 40 · crc u32 · kind u8 = 1 · 0 0 0 · previous crc u32 · offset u64
 //!          · durable sequence u64 · durable offset u64 · bytes of records u32 · salt u32
 //! record   length of body u32 · crc u32 · kind u8 · body
+//! closing  magic 8 · sequence u64 · salt u32
 //! ```
 //!
 //! The CRC32C of a record continues the one of the record before it; the first one continues that
@@ -18,8 +20,7 @@
 //! batch proves what was durable before it (rule 27).
 //!
 //! Clients choose the bytes of their values, and everything else in a batch header can be guessed.
-//! The salt is random and never leaves the node, so no value can imitate a batch. Segments written
-//! before salts existed have 0 in both fields.
+//! The salt is random and never leaves the node, so no value can imitate a batch.
 
 use bytes::Bytes;
 use crc32c::{crc32c, crc32c_append};
@@ -34,6 +35,7 @@ const RECORD_HEADER: usize = 9;
 const SEGMENT_HEADER: usize = 64;
 const VERSION: u32 = 1;
 const MAGIC: [u8; 8] = *b"QUORWAL\n";
+const CLOSING_MAGIC: [u8; 8] = *b"QUOREND\n";
 
 const KIND_BATCH: u8 = 1;
 const KIND_APPEND: u8 = 2;
@@ -59,6 +61,16 @@ pub(super) struct SegmentId {
     pub(super) salt: u32,
 }
 
+impl SegmentId {
+    /// The last sector of this segment once the start of the next one is durable (rule 23).
+    pub(super) fn closing_mark(self) -> Vec<u8> {
+        let mut bytes =
+            [&CLOSING_MAGIC[..], &self.sequence.to_le_bytes(), &self.salt.to_le_bytes()].concat();
+        bytes.resize(SECTOR as usize, 0);
+        bytes
+    }
+}
+
 /// The first sector of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SegmentHeader {
@@ -67,6 +79,8 @@ pub(super) struct SegmentHeader {
     pub(super) previous_end: u64,
     /// The CRC of the last record in it.
     pub(super) chain: u32,
+    /// The length of this file. It is durable before the header is written, and never changes.
+    pub(super) file_bytes: u64,
 }
 
 /// The result of reading a segment's first sector.
@@ -87,6 +101,7 @@ impl SegmentHeader {
         bytes.extend_from_slice(&self.previous_end.to_le_bytes());
         bytes.extend_from_slice(&self.chain.to_le_bytes());
         bytes.extend_from_slice(&self.id.salt.to_le_bytes());
+        bytes.extend_from_slice(&self.file_bytes.to_le_bytes());
         bytes.resize(SEGMENT_HEADER, 0);
         let crc = header_crc(&bytes);
         bytes[12..16].copy_from_slice(&crc.to_le_bytes());
@@ -110,7 +125,13 @@ impl SegmentHeader {
         let previous_end = rest.u64().expect("64 bytes");
         let chain = rest.u32().expect("64 bytes");
         let salt = rest.u32().expect("64 bytes");
-        HeaderRead::Header(Self { id: SegmentId { sequence, salt }, previous_end, chain })
+        let file_bytes = rest.u64().expect("64 bytes");
+        HeaderRead::Header(Self {
+            id: SegmentId { sequence, salt },
+            previous_end,
+            chain,
+            file_bytes,
+        })
     }
 }
 

@@ -182,26 +182,6 @@ fn mend(segment: &mut [u8], rng: &mut Rng) {
     }
 }
 
-/// A regression test: a file system returned a segment without the zeroes after its last batch, and
-/// the start of the node panicked.
-#[test]
-fn a_segment_that_ends_within_its_last_sector_is_whole() {
-    let files = log(&mut Rng::new(3));
-    let (_, whole) = Wal::open(files.clone(), OPTIONS).expect("it is well");
-    let (name, mut bytes) = segments(&files).pop().expect("there is one");
-    let used = bytes.iter().rposition(|&byte| byte != 0).expect("it is not blank") + 1;
-    assert!(used % SECTOR as usize > 0, "the last batch fills its sector: take another log");
-    bytes.truncate(used);
-    files.put(&name, &bytes);
-    let (mut wal, found) = Wal::open(files.clone(), OPTIONS).expect("nothing is missing");
-    assert_eq!(found, whole);
-    let next = whole[&GroupId::SYSTEM].last_index().value() + 1;
-    append(&mut wal, 9, next, next, None, &mut Rng::new(1));
-    wal.prove().expect("the disk is well");
-    let (_, found) = Wal::open(files, OPTIONS).expect("it continues");
-    assert_eq!(found[&GroupId::SYSTEM].last_index(), LogIndex::new(next));
-}
-
 /// A batch cannot know that later data is durable.
 #[test]
 fn a_batch_that_proves_what_lies_behind_it_is_refused() {

@@ -80,15 +80,6 @@ pub struct Wal {
 }
 
 impl Wal {
-    /// Whether a directory contains a log, complete or not.
-    ///
-    /// # Errors
-    /// If it cannot be listed.
-    pub fn exists(files: &impl Files) -> Result<bool, Error> {
-        let names = files.list().map_err(|error| Error::io("list", files.path_of(""), error))?;
-        Ok(names.iter().any(|name| name.ends_with(".wal")))
-    }
-
     /// Opens or creates the log of a directory, and returns the content of each group. A torn tail
     /// is cut, and the cut is synced; everything returned is durable.
     ///
@@ -138,8 +129,19 @@ impl Wal {
             recycled: 0,
             failed: None,
         };
+        wal.remove_odd_spares()?;
         wal.free_segments()?;
         Ok((wal, logs))
+    }
+
+    /// Removes the spare files of another size: the setting has changed, or they are damaged.
+    fn remove_odd_spares(&mut self) -> Result<(), Error> {
+        let bytes = self.options.segment_bytes.next_multiple_of(SECTOR);
+        for odd in self.spares.extract_if(.., |spare| spare.bytes != bytes) {
+            let removed = self.files.remove(&odd.name);
+            removed.map_err(|error| Error::io("remove", self.files.path_of(&odd.name), error))?;
+        }
+        Ok(())
     }
 
     /// A reader of the synced entries, for another thread.
@@ -225,7 +227,8 @@ impl Wal {
     }
 
     /// Makes everything appended since the last sync durable, with one write and one sync, and
-    /// frees unused segments. Does nothing if nothing was appended.
+    /// frees unused segments. Does nothing if nothing was appended. The first write in a segment
+    /// also closes the one before it.
     ///
     /// # Errors
     /// If the disk fails. It is unknown then whether the data since the last sync is durable, and
@@ -303,7 +306,8 @@ impl Wal {
 
     fn write_batch(&mut self) -> Result<(), Error> {
         let bytes = (self.buffer.len() as u64).next_multiple_of(SECTOR);
-        if self.tail.offset + bytes > self.tail.segment.bytes {
+        let is_full = self.tail.offset + bytes > self.tail.segment.limit();
+        if is_full {
             self.open_next_segment(bytes)?;
         }
         let tail = &mut self.tail;
@@ -315,6 +319,9 @@ impl Wal {
         tail.file.write_at(&self.buffer, place.offset).map_err(file)?;
         if !planted(Planted::AcknowledgedBeforeSync) {
             tail.file.sync_data().map_err(file)?;
+        }
+        if let Some(previous) = self.full.back().filter(|_| is_full) {
+            previous.close(self.files.as_ref(), tail.salt)?;
         }
         (tail.offset, tail.chain) = (place.offset + bytes, chain);
         self.proven = self.durable;
@@ -337,9 +344,8 @@ impl Wal {
     /// Continues in a new segment with space for `bytes`. Everything in the old one is durable; the
     /// first batch of the new one becomes durable together with the next batch.
     fn open_next_segment(&mut self, bytes: u64) -> Result<(), Error> {
-        let salt = if self.tail.salt == 0 { self.options.salt } else { self.tail.salt };
         let opening = Opening {
-            id: SegmentId { sequence: self.tail.segment.sequence + 1, salt },
+            id: SegmentId { sequence: self.tail.segment.sequence + 1, salt: self.tail.salt },
             previous_end: self.tail.offset,
             chain: self.tail.chain,
             durable: self.durable,
@@ -348,7 +354,7 @@ impl Wal {
         for (&group, state) in &self.synced {
             format::put_group(&mut batch, group, state);
         }
-        let needed = SECTOR + (batch.len() as u64).next_multiple_of(SECTOR) + bytes;
+        let needed = 2 * SECTOR + (batch.len() as u64).next_multiple_of(SECTOR) + bytes;
         let (file, bytes) = self.take_file(opening.id.sequence, needed)?;
         let next = opening.write(self.files.as_ref(), file, bytes, batch)?;
         self.full.push_back(std::mem::replace(&mut self.tail, next).segment);
@@ -448,7 +454,7 @@ impl Opening {
     ) -> Result<Tail, Error> {
         let Self { id, previous_end, chain, durable } = *self;
         let sequence = id.sequence;
-        let mut start = SegmentHeader { id, previous_end, chain }.encode();
+        let mut start = SegmentHeader { id, previous_end, chain, file_bytes: bytes }.encode();
         let chain = format::seal(&mut batch, id, SECTOR, chain, durable);
         start.extend_from_slice(&batch);
         file.write_at(&start, 0)

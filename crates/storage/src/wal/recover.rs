@@ -3,7 +3,8 @@
 //! Segments are read in order until a checksum fails. Later batches and headers decide whether that
 //! is the torn end of the last write or damage to durable data, because each states up to where the
 //! log was known to be durable before it (rule 27). Damage below the largest of these positions is
-//! reported with file and offset. Anything after it was never acknowledged and is cut.
+//! reported with file and offset. Anything after it was never acknowledged and is cut. A file that
+//! is shorter than its header states, and a closed segment without a successor, are damage too.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -40,9 +41,11 @@ pub(super) struct Recovered {
 pub(super) fn read(files: &dyn Files, begun: bool, loaded: Loaded) -> Result<Recovered, Error> {
     let names = files.list().map_err(|error| Error::io("list", files.path_of(""), error))?;
     let sequences = sequences(&names);
+    if begun && sequences.is_empty() {
+        return Err(Error::Missing { what: format!("the log {}", files.path_of("")) });
+    }
     if let Some(gap) = sequences.windows(2).find(|pair| pair[0] + 1 != pair[1]) {
-        let file = files.path_of(&segment_name(gap[0] + 1));
-        return Err(Error::Missing { what: format!("the log segment {file}") });
+        return Err(missing_segment(files, gap[0] + 1));
     }
     let mut reader = Reader { files, begun, loaded, out: Recovered::default() };
     let spares = names.into_iter().filter(|name| name.ends_with(".spare"));
@@ -68,6 +71,10 @@ pub(super) fn read(files: &dyn Files, begun: bool, loaded: Loaded) -> Result<Rec
         }
     }
     reader.finish(end, left)
+}
+
+fn missing_segment(files: &dyn Files, sequence: u64) -> Error {
+    Error::Missing { what: format!("the log segment {}", files.path_of(&segment_name(sequence))) }
 }
 
 /// The sequence numbers of the segments, ascending.
@@ -170,7 +177,13 @@ impl Reader<'_> {
         if evidence(&opened.bytes, id, place.offset) > place {
             return Err(corrupt());
         }
-        Ok(None)
+        if !opened.bytes.ends_with(&id.closing_mark()) || planted(Planted::LostSegmentAccepted) {
+            return Ok(None);
+        }
+        Err(match later.first() {
+            Some(&sequence) => self.corrupt(sequence, 0, "the segment's start is damaged"),
+            None => missing_segment(self.files, id.sequence.saturating_add(1)),
+        })
     }
 
     /// The last position that a segment without a valid start, and those after it, prove to be
@@ -302,6 +315,10 @@ impl Reader<'_> {
         self.remove(unfinished)?;
         if let Some((opened, reached)) = end {
             self.out.tail = Some(self.tail(&opened, reached)?);
+            // The last process may have ended before the mark was durable.
+            if let Some(previous) = self.out.full.back() {
+                previous.close(self.files, opened.header.id.salt)?;
+            }
         }
         self.files.sync_dir().map_err(|error| Error::io("sync", self.files.path_of(""), error))?;
         Ok(self.out)
@@ -334,12 +351,9 @@ impl Reader<'_> {
         }
         let SegmentOffset { sequence: proven_in, offset: proven_to } = reached.proven;
         let start = if proven_in == sequence { proven_to } else { 0 };
-        // If the file ends within the last sector of its last batch, that sector is completed.
-        let room = reached.segment.bytes.max(reached.offset);
-        let end = torn_end.max(reached.offset + SECTOR).min(room);
+        let end = torn_end.max(reached.offset + SECTOR).min(reached.segment.bytes);
         let index = |offset| usize::try_from(offset).expect("segments fit memory");
-        let read = reached.offset.min(reached.segment.bytes);
-        let mut bytes = opened.bytes[index(start)..index(read)].to_vec();
+        let mut bytes = opened.bytes[index(start)..index(reached.offset)].to_vec();
         bytes.resize(index(end - start), 0);
         let open = || {
             let mut file = self.files.open(&segment_name(sequence))?;
@@ -364,10 +378,19 @@ impl Reader<'_> {
         load().map_err(|error| Error::io("read", self.files.path_of(&name), error))
     }
 
-    /// The header of a segment; `None` if it was never written or is damaged.
+    /// The header of a segment; `None` if it was never written or is damaged. No crash changes the
+    /// length of a file that has one.
     fn header(&self, sequence: u64, bytes: &[u8]) -> Result<Option<SegmentHeader>, Error> {
         match SegmentHeader::decode(bytes) {
-            HeaderRead::Header(header) if header.id.sequence == sequence => Ok(Some(header)),
+            HeaderRead::Header(header) if header.id.sequence == sequence => {
+                let (found, stated) = (bytes.len() as u64, header.file_bytes);
+                let is_complete = found == stated || planted(Planted::ShortSegmentAccepted);
+                if is_complete && found.is_multiple_of(SECTOR) {
+                    return Ok(Some(header));
+                }
+                let what = format!("the file has {found} bytes instead of {stated}");
+                Err(self.corrupt(sequence, found.min(stated), &what))
+            }
             HeaderRead::UnknownVersion(version) => Err(Error::UnknownVersion {
                 file: self.files.path_of(&segment_name(sequence)),
                 version: version.into(),

@@ -2,7 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use crate::files::File;
+use crate::{
+    Error,
+    files::{File, Files},
+    wal::format::{SECTOR, SegmentId},
+};
 use quorate_types::{GroupId, LogIndex};
 
 /// A segment, with the last entry of each group in it.
@@ -33,6 +37,23 @@ pub(super) struct Spare {
 }
 
 impl Segment {
+    /// The offset at which batches end and the closing mark begins.
+    pub(super) const fn limit(&self) -> u64 {
+        self.bytes - SECTOR
+    }
+
+    /// Records durably that the log continues in the next segment, whose start must be durable.
+    pub(super) fn close(&self, files: &dyn Files, salt: u32) -> Result<(), Error> {
+        let name = segment_name(self.sequence);
+        let close = || {
+            let mut file = files.open(&name)?;
+            let mark = SegmentId { sequence: self.sequence, salt }.closing_mark();
+            file.write_at(&mark, self.limit())?;
+            file.sync_data()
+        };
+        close().map_err(|error| Error::io("close", files.path_of(&name), error))
+    }
+
     /// Records that entries of a group up to `last` are in this segment.
     pub(super) fn note(&mut self, group: GroupId, last: LogIndex) {
         let known = self.last.entry(group).or_default();

@@ -446,6 +446,7 @@ impl Node {
             entries,
             applied: self.machine.head().index,
             membership: founders(),
+            restarted: false,
         };
         Recovered {
             raft,

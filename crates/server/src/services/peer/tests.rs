@@ -329,8 +329,12 @@ async fn each_lane_keeps_its_order_and_answers_come_back() {
 
     let result = AppendResult::Matched { match_index: LogIndex::new(4) };
     let matched = Message::AppendResponse(AppendResponse { term: TERM, round: 200, result });
-    let alive =
-        Message::HeartbeatResponse(HeartbeatResponse { term: TERM, round: 1, clock: CLOCK });
+    let alive = Message::HeartbeatResponse(HeartbeatResponse {
+        term: TERM,
+        round: 1,
+        clock: CLOCK,
+        damaged: false,
+    });
     for answer in [matched, alive] {
         two.transport.send(ONE, SYSTEM, answer.clone());
         assert_eq!(one.message().await, (TWO, answer));
@@ -379,6 +383,8 @@ async fn a_vote_is_answered_when_the_voter_answers() {
     assert_eq!((from, VoteRequest { call: 41, ..arrived.clone() }), (ONE, request));
 
     let vote = VoteResponse {
+        unverified: false,
+        outranks: false,
         committed: Default::default(),
         term: TERM,
         granted: true,

@@ -39,6 +39,8 @@ pub(super) struct Space {
     free: Mutex<Free>,
     /// Data is not split to fill a hole of fewer bytes.
     piece_min: u64,
+    /// The first damage that was found and not taken yet.
+    pub(super) damage: Mutex<Option<String>>,
 }
 
 struct Free {
@@ -66,15 +68,18 @@ pub(super) struct Extent {
 impl Space {
     pub(super) fn new(path: String, [reader, writer]: [Box<dyn File>; 2], piece_min: u64) -> Self {
         let free = Mutex::new(Free { holes: BTreeMap::new(), end: DATA_START });
-        Self { path, reader, writer: Mutex::new(writer), free, piece_min }
+        Self { path, reader, writer: Mutex::new(writer), free, piece_min, damage: Mutex::default() }
     }
 
     pub(super) fn error(&self, what: impl fmt::Display) -> StoreError {
         StoreError(format!("{}: {what}", self.path))
     }
 
+    /// Records damage, so that the node raises its alarm whatever the reader does with the error.
     pub(super) fn corrupt(&self, what: impl fmt::Display) -> StoreError {
-        self.error(format_args!("corrupt: {what}"))
+        let error = self.error(format_args!("corrupt: {what}"));
+        lock(&self.damage).get_or_insert_with(|| error.0.clone());
+        error
     }
 
     /// Does something with the handle for writing.

@@ -275,6 +275,10 @@ impl Store for Engine {
         self.context.space.reusable()
     }
 
+    fn take_damage(&self) -> Option<String> {
+        lock(&self.context.space.damage).take()
+    }
+
     fn index_bytes(&self) -> u64 {
         self.index_bytes.load(Relaxed)
     }

@@ -310,6 +310,8 @@ fn votes_and_what_is_forwarded_are_answered_and_a_lost_vote_is_no_refusal() {
         let Message::VoteRequest(asked) = two.message().await else { panic!("not a vote") };
         let (term, call) = (TERM, asked.call);
         let vote = VoteResponse {
+            unverified: false,
+            outranks: false,
             term,
             committed: Default::default(),
             granted: true,

@@ -1,0 +1,92 @@
+//! Members with damaged data: a log that may have lost its end, and a failed checksum.
+//!
+//! An older copy of a log is a valid log, so a restarted member cannot know whether it still has what
+//! it acknowledged. Its log is *unverified* until a leader has brought it up to date (rule 34). The
+//! rules here only delay an election or move the leadership; they never permit what Raft forbids.
+
+use std::cmp::Reverse;
+
+use crate::{
+    Raft, Ready,
+    quorum::{self, VoteResult},
+    state::{Role, Verification},
+};
+use quorate_types::{Duration, Planted, planted};
+
+/// How long a pre-vote that depends on an unverified log waits for the voters that do not answer.
+/// Members that are started together come up within this time.
+const ABSENT_VOTER_WAIT: Duration = Duration::from_millis(1_500);
+/// The pause after an attempt of a damaged leader to hand over. Writes wait during an attempt.
+const HAND_OVER_RETRY: Duration = Duration::from_secs(3);
+
+impl Raft {
+    /// Whether this member may lack entries that it acknowledged before its restart.
+    pub(crate) fn is_unverified(&self) -> bool {
+        self.verification != Verification::Done
+    }
+
+    /// Follows a message of the leader. The log is verified once it has all that was committed at the
+    /// first contact, and a committed entry of this term, which covers all earlier terms.
+    pub(crate) fn verify_log(&mut self) {
+        let needed = match self.verification {
+            Verification::Done => return,
+            Verification::AwaitsLeader => self.group_commit,
+            Verification::AwaitsCommit(index) => index,
+        };
+        let commit = self.hard.commit;
+        self.verification = if commit >= needed && self.log.term(commit) == Some(self.hard.term) {
+            Verification::Done
+        } else {
+            Verification::AwaitsCommit(needed)
+        };
+    }
+
+    /// Whether a pre-vote that has a quorum must wait (rule 34). If the quorum depends on an
+    /// unverified log, any other voter may be the only one with a committed entry.
+    pub(crate) fn awaits_other_voters(&mut self) -> bool {
+        let (me, is_unverified) = (self.config.id, self.is_unverified());
+        let Role::PreCandidate(campaign) = &mut self.role else { return false };
+        let verified = |id| {
+            let is_unverified =
+                if id == me { is_unverified } else { campaign.unverified.contains(&id) };
+            campaign.votes.get(&id).map(|&granted| granted && !is_unverified)
+        };
+        if planted(Planted::UnverifiedVoteTrusted) {
+            return false;
+        }
+        if quorum::vote_result(&self.membership, verified) == VoteResult::Won {
+            return false;
+        }
+        if campaign.outranked {
+            campaign.waits_since = None;
+            return true;
+        }
+        let mut voters = self.membership.voters.union(&self.membership.outgoing);
+        let since = campaign.waits_since.get_or_insert(campaign.waited_since.unwrap_or(self.now));
+        voters.any(|voter| !campaign.votes.contains_key(voter))
+            && self.now.since(*since) < ABSENT_VOTER_WAIT
+    }
+
+    /// A leader with damaged data cannot send a snapshot, so it hands over to an intact voter that has
+    /// all committed entries (rule 35). Without one, it keeps leading.
+    pub(crate) fn leave_damaged_disk(&mut self, ready: &mut Ready) {
+        if planted(Planted::DamagedLeaderStays) {
+            return;
+        }
+        let Role::Leader(leading) = &self.role else { return };
+        if !self.damaged || leading.transfer.is_some() || self.now < self.hand_over_from {
+            return;
+        }
+        let fit = leading.progress.iter().filter(|(id, member)| {
+            self.membership.voters.contains(id)
+                && member.intact
+                && self.is_recent(member.contact)
+                && member.matched >= self.hard.commit
+        });
+        let best = fit.max_by_key(|(id, member)| (member.matched, member.contact, Reverse(**id)));
+        let Some((&target, _)) = best else { return };
+        self.hand_over_from = self.now.after(HAND_OVER_RETRY);
+        tracing::warn!(node = %self.config.id, to = %target, "this node's data is damaged: transferring leadership");
+        self.begin_transfer(target, None, false, ready);
+    }
+}

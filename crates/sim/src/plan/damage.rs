@@ -1,0 +1,118 @@
+//! Plans that damage one file of one member while others are behind, as in Ganesan et al., "Redundancy
+//! Does Not Imply Fault Tolerance" (FAST 2017).
+//!
+//! Some damage leaves a valid log. The member is then repaired only if one that holds the entries is
+//! reachable (rule 34), so these plans have no other faults that stop a node or cut a link.
+
+use serde::{Deserialize, Serialize};
+
+use crate::plan::{Fault, LEADER, Settings, Timed};
+use quorate_types::Rng;
+
+/// How long the members that are behind have been down when the file is damaged.
+const BEHIND_MS: u64 = 2_500;
+/// The times at which a plan damages a file.
+const DAMAGE_AT_MS: [u64; 3] = [5_000, 14_000, 23_000];
+
+/// A file of a data directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum DataFile {
+    /// The segment of the log that is written to.
+    NewestSegment,
+    /// A full segment.
+    OlderSegment,
+    /// A segment that waits to be recycled.
+    Spare,
+    /// The rows of the state.
+    State,
+}
+
+/// What happens to a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Damage {
+    /// It is deleted.
+    Deleted,
+    /// It is cut to 0 bytes.
+    Emptied,
+    /// It is cut within its data.
+    Truncated,
+    /// A block of 4 KiB is zeroed.
+    Zeroed,
+    /// A bit is flipped.
+    Flipped,
+    /// It is replaced by a copy from up to three seconds before.
+    OlderCopy,
+}
+
+impl DataFile {
+    /// All of them.
+    pub const ALL: [Self; 4] = [Self::NewestSegment, Self::OlderSegment, Self::Spare, Self::State];
+}
+
+impl Damage {
+    /// All of them.
+    pub const ALL: [Self; 6] = [
+        Self::Deleted,
+        Self::Emptied,
+        Self::Truncated,
+        Self::Zeroed,
+        Self::Flipped,
+        Self::OlderCopy,
+    ];
+}
+
+/// Whether a seed has such a plan. The first seeds of each thousand stay as they are, because tests
+/// expect certain bugs to be found with them.
+pub(crate) const fn has_damage(settings: &Settings) -> bool {
+    let restarts_by_itself = settings.founders > 0 || settings.upgrades || settings.queries;
+    settings.seed % 1_000 >= 200
+        && settings.seed % 4 == 2
+        && settings.nodes >= 3
+        && !restarts_by_itself
+}
+
+/// The faults of such a plan. At its end, the leader meets a wrong checksum.
+pub(super) fn draw(settings: &Settings, rng: &mut Rng) -> Vec<Timed> {
+    let mut faults = Vec::new();
+    for at_ms in DAMAGE_AT_MS {
+        // Most damage stops the member and so ends the series; an older copy of the log does not.
+        let (file, how) = match rng.below(3) {
+            0 => (DataFile::NewestSegment, Damage::OlderCopy),
+            _ => (DataFile::ALL[rng.below(4) as usize], Damage::ALL[rng.below(6) as usize]),
+        };
+        let leader = rng.below(2) == 0;
+        faults.extend(episode(settings, at_ms, (file, how), leader, rng));
+    }
+    let at_ms = settings.faults_until_ms - 500;
+    faults.push(Timed { at_ms, fault: Fault::Alarm { node: LEADER } });
+    faults
+}
+
+/// A minority stops. Later a file of the leader or of another member is damaged, and usually all
+/// others stop too. All return within two election timeouts, in any order.
+pub(crate) fn episode(
+    settings: &Settings,
+    at_ms: u64,
+    (file, how): (DataFile, Damage),
+    leader: bool,
+    rng: &mut Rng,
+) -> Vec<Timed> {
+    let first = rng.below(settings.nodes);
+    let mut nodes = (0..settings.nodes).map(|n| 1 + (first + n) % settings.nodes);
+    let all_stop = rng.below(3) > 0;
+    let mut pause = || 100 + rng.below(2 * settings.election_ms.0);
+    let mut faults = Vec::new();
+    for node in nodes.by_ref().take((settings.nodes as usize - 1) / 2) {
+        let fault = Fault::Kill { node, for_ms: BEHIND_MS + pause() };
+        faults.push(Timed { at_ms: at_ms - BEHIND_MS, fault });
+    }
+    let rest: Vec<u64> = nodes.collect();
+    let node = if leader { LEADER } else { rest[0] };
+    faults.push(Timed { at_ms, fault: Fault::Damage { node, file, how, for_ms: pause() } });
+    for node in rest.into_iter().filter(|_| all_stop) {
+        faults.push(Timed { at_ms, fault: Fault::Crash { node, for_ms: pause() } });
+    }
+    faults
+}
