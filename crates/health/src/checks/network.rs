@@ -31,6 +31,9 @@ use crate::{
 /// The maximum number of bytes that a run reads, including a TLS handshake.
 const READ_BYTES_MAX: u32 = 64 << 10;
 
+/// The maximum number of headers in an HTTP response.
+const HEADERS_MAX: usize = 4_096;
+
 const USER_AGENT: &str = "quorate-health";
 
 trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -164,8 +167,14 @@ impl Http {
 
     async fn status(&self) -> Result<StatusCode, StdError> {
         let (io, _) = self.target.connect(Some("http/1.1")).await?;
-        let (mut sender, connection) =
-            hyper::client::conn::http1::handshake(TokioIo::new(io)).await?;
+        // Only the status counts, so headers are read as leniently as browsers do.
+        let (mut sender, connection) = hyper::client::conn::http1::Builder::new()
+            .max_headers(HEADERS_MAX)
+            .allow_obsolete_multiline_headers_in_responses(true)
+            .allow_spaces_after_header_name_in_responses(true)
+            .ignore_invalid_headers_in_responses(true)
+            .handshake(TokioIo::new(io))
+            .await?;
         let request = Request::get(self.path.clone())
             .header(header::HOST, self.target.authority.as_str())
             .header(header::USER_AGENT, USER_AGENT)

@@ -51,6 +51,26 @@ async fn http_judges_the_status_alone_and_follows_no_redirect() {
 }
 
 #[tokio::test]
+async fn http_accepts_the_responses_of_careless_servers() {
+    let headers = |lines: &str| format!("HTTP/1.1 200 OK\r\n{lines}\r\n");
+    for response in [
+        headers(&(0..4_096).map(|n| format!("x{n}: 1\r\n")).collect::<String>()),
+        headers(&format!("set-cookie: {}\r\n", "x".repeat(60_000))),
+        headers("x: folded\r\n over\r\n\ttwo lines\r\n"),
+        headers("x : a space before the colon\r\n"),
+        headers(" x: a space before the first name\r\n"),
+        headers("no colon\r\n"),
+        headers("a name with spaces: 1\r\nä: ö\r\n: no name\r\n"),
+        headers("x: \x01\r\n"),
+        "HTTP/1.0 200\nx: no reason and no carriage return\n\n".to_owned(),
+    ] {
+        assert_eq!(http(&response).await, Outcome::passing(), "{response:.60}");
+        let failure = response.replacen("200", "500", 1);
+        assert_eq!(http(&failure).await, Outcome::failing("HTTP 500 Internal Server Error"));
+    }
+}
+
+#[tokio::test]
 async fn a_run_reads_a_bounded_number_of_bytes() {
     let after = |hints| "HTTP/1.1 103 Hints\r\n\r\n".repeat(hints) + "HTTP/1.1 200 OK\r\n\r\n";
     assert_eq!(http(&after(2)).await.verdict, Verdict::Passing);
