@@ -54,8 +54,10 @@ pub(super) fn respond(
     response.metadata = Metadata::response_from_request(&asked);
     // A malformed query is treated like one without a question.
     let request = Message::from_vec(query).unwrap_or_else(|_| response.clone());
-    if request.edns.is_some() {
-        response.edns.insert(Edns::new()).set_max_payload(UDP_BYTES_MAX);
+    if let Some(edns) = &request.edns {
+        // The DO bit is copied even if nothing is signed (RFC 3225 §3).
+        let dnssec_ok = edns.flags().dnssec_ok;
+        response.edns.insert(Edns::new()).set_max_payload(UDP_BYTES_MAX).set_dnssec_ok(dnssec_ok);
     }
     response.queries.extend(request.queries.first().cloned());
     response.metadata.response_code = match request.queries.as_slice() {
@@ -98,7 +100,7 @@ fn answer(
 ) -> ResponseCode {
     let kind = question.query_type();
     if !domain.zone_of(question.name())
-        || question.query_class() != DNSClass::IN
+        || !matches!(question.query_class(), DNSClass::IN | DNSClass::ANY)
         || matches!(kind, RecordType::AXFR | RecordType::IXFR)
     {
         return ResponseCode::Refused;
@@ -107,7 +109,7 @@ fn answer(
         Ok(found) => (ResponseCode::NoError, found),
         Err(code) => (code, Vec::new()),
     };
-    found.retain(|data| data.record_type() == kind);
+    found.retain(|data| kind == RecordType::ANY || data.record_type() == kind);
     let record = |name: &Name, data| Record::from_rdata(name.clone(), TTL_SECONDS, data);
     while !found.is_empty() && response.answers.len() < RECORDS_MAX {
         let data = found.swap_remove(rng.below(found.len() as u64) as usize);
@@ -161,11 +163,16 @@ fn look_up(
     if instances.next().is_none() {
         return Err(ResponseCode::NXDomain);
     }
-    let data = |instance: &Instance| match question.query_type() {
-        RecordType::SRV => srv(instance, domain),
-        _ => Some(instance.address.parse::<SocketAddr>().ok()?.ip().into()),
-    };
-    Ok(usable.filter_map(data).collect())
+    let kind = question.query_type();
+    let mut found = Vec::new();
+    if matches!(kind, RecordType::SRV | RecordType::ANY) {
+        found.extend(usable.clone().filter_map(|instance| srv(instance, domain)));
+    }
+    if kind != RecordType::SRV {
+        let addresses = usable.filter_map(|instance| instance.address.parse::<SocketAddr>().ok());
+        found.extend(addresses.map(|address| RData::from(address.ip())));
+    }
+    Ok(found)
 }
 
 /// `None` if the instance's host is no DNS name.
@@ -207,6 +214,46 @@ mod tests {
     use super::*;
     use quorate_machine::testing::Harness;
     use quorate_proto::{command::v1::command::Op, discovery::v1::RegisterRequest};
+
+    #[test]
+    fn any_gets_the_records_of_all_types_and_the_flags_of_dnssec_are_copied() {
+        let mut h = Harness::new();
+        for address in ["10.0.0.1:80", "[fd00::1]:80", "host.example:80"] {
+            let (service, address) = ("web".into(), address.into());
+            h.apply(Op::Register(RegisterRequest { service, address, ..Default::default() }));
+        }
+        let domain = Name::from_ascii("q.").unwrap();
+        let listings = crate::discovery::listing::Listings::default();
+        let services = |name: &str| listings.get(&h.view(), name);
+        for (name, expected) in [
+            ("web.service.q.", "A AAAA SRV SRV SRV"),
+            ("_web._tcp.service.q.", "A AAAA SRV SRV SRV"),
+            ("0a000001.addr.q.", "A"),
+            ("q.", "SOA"),
+            ("service.q.", ""),
+            ("other.service.q.", ""),
+        ] {
+            for (class, flag) in
+                [(DNSClass::IN, false), (DNSClass::IN, true), (DNSClass::ANY, true)]
+            {
+                let mut question = Query::query(Name::from_ascii(name).unwrap(), RecordType::ANY);
+                question.set_query_class(class);
+                let mut query = Message::new(1, MessageType::Query, OpCode::Query);
+                query.add_query(question).metadata.checking_disabled = flag;
+                query.edns.insert(Edns::new()).set_dnssec_ok(flag);
+                let query = query.to_vec().unwrap();
+                let response =
+                    respond(&services, &domain, &query, Transport::Tcp, &mut Rng::new(1));
+                let response = Message::from_vec(&response.unwrap()).unwrap();
+                let mut types: Vec<_> =
+                    response.answers.iter().map(|it| it.record_type().to_string()).collect();
+                types.sort();
+                assert_eq!(types.join(" "), expected, "{name}");
+                assert_eq!(response.metadata.checking_disabled, flag, "{name}");
+                assert_eq!(response.edns.unwrap().flags().dnssec_ok, flag, "{name}");
+            }
+        }
+    }
 
     #[test]
     fn fuzz_dns_queries() {
