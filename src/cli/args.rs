@@ -77,7 +77,7 @@ pub enum Command {
     Check(check::CheckArgs),
     /// Simulate faulty clusters from a seed or plan, and shrink failing plans
     Sim(sim::SimArgs),
-    /// Stop the command of `lock acquire` if the `quorate` process that runs it dies
+    /// Run the CMD of `lock acquire`, `elect` or `service register`, and stop it if `quorate` dies
     #[command(
         hide = true,
         after_help = "Example: started by\n  quorate lock acquire demo -- sleep 5"

@@ -14,7 +14,7 @@ use serde::{
 };
 
 use crate::{
-    cli::{Error, Globals, OutputFormat, show::Show},
+    cli::{Error, Globals, OutputFormat, globals::parse_limit, show::Show},
     server::parse_duration,
 };
 use quorate_client as client;
@@ -45,6 +45,8 @@ pub(crate) struct Context {
     /// The directory of `up`, if the endpoints come from there.
     pub(crate) up_dir: Option<PathBuf>,
     tls: Option<Tls>,
+    /// `None` if the user has not set it.
+    reconnect_timeout: Option<Duration>,
 }
 
 /// The `--config` file as client commands read it; the same file also configures nodes.
@@ -63,6 +65,8 @@ struct File {
     endpoints: Option<Vec<String>>,
     #[serde(deserialize_with = "duration")]
     timeout: Option<Duration>,
+    #[serde(deserialize_with = "limit")]
+    reconnect_timeout: Option<Duration>,
     output: Option<OutputFormat>,
     tls_ca: Option<PathBuf>,
     tls_client_cert: Option<PathBuf>,
@@ -89,31 +93,49 @@ impl Context {
             written.parent().filter(|_| given.is_none() && written.exists()).map(Path::to_owned);
         // Endpoints that the user gives are the only ones: registered addresses may be unreachable
         // from this machine.
-        let client = dial(&endpoints, timeout, tls.as_ref(), up_dir.is_some());
+        let reconnect_timeout = globals.reconnect_timeout.or(file.reconnect_timeout);
+        let client = dial(&endpoints, timeout, reconnect_timeout, tls.as_ref(), up_dir.is_some());
         let client = client.map_err(|error| Error::Usage(error.to_string()))?;
         let show = Show::new(globals.output.or(file.output).unwrap_or_default());
-        Ok(Self { client, show, endpoints, found_ca, up_dir, tls })
+        Ok(Self { client, show, endpoints, found_ca, up_dir, tls, reconnect_timeout })
+    }
+
+    /// A client for `--wait forever`: it outlasts any outage, unless the user has set a limit.
+    pub(crate) fn patient(&self) -> Result<Client, Error> {
+        let limit = self.reconnect_timeout.or(Some(Duration::MAX));
+        let discover = self.up_dir.is_some();
+        Ok(dial(&self.endpoints, self.client.timeout(), limit, self.tls.as_ref(), discover)?)
     }
 
     /// A client with other endpoints, or another order of them, and the same certificates and
     /// timeout.
     pub(crate) fn client_of(&self, endpoints: &[String]) -> Result<Client, Error> {
-        Ok(dial(endpoints, self.client.timeout(), self.tls.as_ref(), false)?)
+        Ok(dial(
+            endpoints,
+            self.client.timeout(),
+            self.reconnect_timeout,
+            self.tls.as_ref(),
+            false,
+        )?)
     }
 
     /// The same for a client that also finds the other nodes, so that it outlives its endpoints.
     pub(crate) fn following(&self, endpoints: &[String]) -> Result<Client, Error> {
-        Ok(dial(endpoints, self.client.timeout(), self.tls.as_ref(), true)?)
+        Ok(dial(endpoints, self.client.timeout(), self.reconnect_timeout, self.tls.as_ref(), true)?)
     }
 }
 
 fn dial(
     endpoints: &[String],
     timeout: Duration,
+    reconnect_timeout: Option<Duration>,
     tls: Option<&Tls>,
     discover: bool,
 ) -> Result<Client, client::Error> {
-    let builder = Client::builder().endpoints(endpoints).timeout(timeout).discover(discover);
+    let mut builder = Client::builder().endpoints(endpoints).timeout(timeout).discover(discover);
+    if let Some(limit) = reconnect_timeout {
+        builder = builder.patience(limit);
+    }
     match tls {
         Some(tls) => builder.tls(tls.clone()).build(),
         None => builder.build(),
@@ -193,6 +215,10 @@ fn duration<'de, D: Deserializer<'de>>(input: D) -> Result<Option<Duration>, D::
     parse_duration(&String::deserialize(input)?).map(Some).map_err(D::Error::custom)
 }
 
+fn limit<'de, D: Deserializer<'de>>(input: D) -> Result<Option<Duration>, D::Error> {
+    parse_limit(&String::deserialize(input)?).map(Some).map_err(D::Error::custom)
+}
+
 #[cfg(test)]
 mod tests {
     use std::path::PathBuf;
@@ -229,6 +255,20 @@ mod tests {
 
         globals.endpoints = Some(vec!["d:4".to_owned()]);
         assert_eq!(endpoints(&globals, &written), ["d:4"]);
+    }
+
+    #[test]
+    fn a_wait_forever_outlasts_any_outage_unless_the_user_sets_a_limit() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let limits = |globals: &Globals| {
+            let context = Context::from_layers(globals, &directory.path().join("nowhere"));
+            let context = context.expect("valid");
+            (context.client.patience().as_secs(), context.patient().expect("valid").patience())
+        };
+        let (of_streams, of_waits) = limits(&Globals::default());
+        assert!(of_streams == 30 && of_waits.as_secs() > 300 * 86_400, "{of_waits:?}");
+        let config = Some(write(directory.path(), "c.toml", "client.reconnect_timeout = '7s'"));
+        assert_eq!(limits(&Globals { config, ..Default::default() }), (7, Duration::from_secs(7)));
     }
 
     #[test]

@@ -31,6 +31,10 @@ pub struct Globals {
     #[arg(long, global = true, env = "QUORATE_TIMEOUT", hide_env_values = true)]
     #[arg(value_name = "DURATION", value_parser = parse_duration)]
     pub timeout: Option<Duration>,
+    /// How long streams try to reconnect [default: 30s]; if set, it also limits --wait forever
+    #[arg(long, global = true, env = "QUORATE_RECONNECT_TIMEOUT", hide_env_values = true)]
+    #[arg(value_name = "forever|D", value_parser = parse_limit)]
+    pub reconnect_timeout: Option<Duration>,
     /// Output format: table, json or jsonl; streams print one line per message [default: table]
     #[arg(short, long, global = true, env = "QUORATE_OUTPUT", hide_env_values = true)]
     #[arg(value_name = "FORMAT", hide_possible_values = true)]
@@ -40,6 +44,15 @@ pub struct Globals {
     #[arg(long, global = true, env = "QUORATE_CONFIG", hide_env_values = true)]
     #[arg(value_name = "FILE")]
     pub config: Option<PathBuf>,
+}
+
+/// Parses a duration, or `forever` as the longest one.
+pub(super) fn parse_limit(text: &str) -> Result<Duration, String> {
+    if text == "forever" {
+        return Ok(Duration::MAX);
+    }
+    parse_duration(text)
+        .map_err(|_| format!("`{text}` is neither `forever` nor a duration such as 30s"))
 }
 
 /// The output format.

@@ -11,11 +11,10 @@ use tokio::time::{Instant, sleep_until};
 use crate::{
     cli::{
         Error,
-        child::{Child, Ended, Signals},
+        child::{Ending, Job, Watchdog},
         context::Context,
         show::{Markers, Shown, is_heard, say},
         table::{self, Table, duration, optional, printable, time},
-        watchdog::Watchdog,
     },
     server::parse_duration,
 };
@@ -27,14 +26,6 @@ use quorate_proto::lock::v1::{
 };
 use quorate_types::Duration;
 
-/// The time between a command's SIGTERM and SIGKILL: a fifth of the lock's TTL, at most
-/// [`GRACE_MAX`].
-const GRACE_SHARE: u32 = 5;
-const GRACE_MAX: Duration = Duration::from_secs(5);
-
-/// How often the remaining time is checked: timers do not advance while the machine is suspended.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-
 /// After this time without a grant, a user at a terminal sees a message.
 const PATIENCE: Duration = Duration::from_secs(1);
 
@@ -43,7 +34,7 @@ const PATIENCE: Duration = Duration::from_secs(1);
 pub enum LockCommand {
     /// Acquire a lock; with CMD, hold it while CMD runs
     #[command(
-        after_help = "Examples:\n  quorate lock acquire demo --ttl 10s -- ./backup.sh\n  quorate -o json lock acquire demo --ttl 30s --wait 0s\n  quorate lock acquire data --shared -- ./report.sh\n  quorate lock acquire deploys --permits 3 -- ./deploy.sh\n\nCMD gets QUORATE_LOCK_NAME and QUORATE_FENCING_TOKEN in its environment. quorate exits with\nCMD's exit code; use --error-exit-code to distinguish quorate's own errors.\n\nIf renewals fail, CMD gets SIGTERM, and after a fifth of the TTL (at most 5s) SIGKILL, before the\nlock expires; quorate then exits with 74. CMD can overlap with the next holder for that time only\nif the lock was taken away or this machine was paused. If quorate is killed, CMD is stopped too.\n\nWithout CMD, the lock is held until its TTL expires or it is released."
+        after_help = "Examples:\n  quorate lock acquire demo --ttl 10s -- ./backup.sh\n  quorate -o json lock acquire demo --ttl 30s --wait 0s\n  quorate lock acquire data --shared -- ./report.sh\n  quorate lock acquire deploys --permits 3 -- ./deploy.sh\n\nCMD gets QUORATE_LOCK_NAME and QUORATE_FENCING_TOKEN in its environment. quorate exits with\nCMD's exit code; use --error-exit-code to distinguish quorate's own errors. Signals are forwarded\nto CMD. The lock is released when CMD and the processes that it started have ended, except daemons.\n\nIf renewals fail or quorate is suspended (Ctrl-Z), these processes get SIGTERM, and after a fifth\nof the TTL (at most 5s) SIGKILL, before the lock expires; quorate then exits with 74. They can\noverlap with the next holder only if the lock was taken away or this machine was paused. If\nquorate is killed, they are stopped too.\n\nWithout CMD, the lock is held until its TTL expires or it is released."
     )]
     Acquire(AcquireArgs),
     /// Extend a held lock by its TTL
@@ -211,7 +202,8 @@ async fn acquire(context: &Context, request: AcquireRequest, args: HoldArgs) -> 
         owner: owner.unwrap_or_else(whoami),
         ..request
     };
-    let locks = context.client.locks();
+    let client = if wait.0.is_none() { context.patient()? } else { context.client.clone() };
+    let locks = client.locks();
     if command.is_empty() {
         let grant = granted(&locks, &request, locks.acquire(request.clone())).await?;
         context.show.answer(&grant, grant_table)?;
@@ -219,19 +211,8 @@ async fn acquire(context: &Context, request: AcquireRequest, args: HoldArgs) -> 
     }
     let watchdog = Watchdog::start()?;
     let guard = granted(&locks, &request, locks.acquire_guard(request.clone())).await?;
-    run_while_held(
-        guard,
-        grace(ttl),
-        lock_delay.is_some_and(|delay| !delay.is_zero()),
-        watchdog,
-        &command,
-    )
-    .await
-}
-
-/// The time between a command's SIGTERM and SIGKILL.
-fn grace(ttl: Duration) -> Duration {
-    (ttl / GRACE_SHARE).min(GRACE_MAX)
+    let has_delay = lock_delay.is_some_and(|delay| !delay.is_zero());
+    run_while_held(guard, ttl, has_delay, watchdog, &command).await
 }
 
 /// Waits for the grant, and shows the position in the queue at a terminal if that takes long.
@@ -266,69 +247,33 @@ async fn show_position(locks: &client::Locks, request: &AcquireRequest) -> Infal
     }
 }
 
-/// Runs a command and returns its exit code. Stops it if the lock is lost, or if no renewal is
-/// confirmed in time: SIGKILL must be able to end it before the lock can have a new holder.
+/// Runs a command and returns its exit code. Releases the lock once all its processes have ended.
 async fn run_while_held(
     guard: LockGuard,
-    grace: Duration,
+    ttl: Duration,
     has_delay: bool,
-    mut watchdog: Watchdog,
+    watchdog: Watchdog,
     command: &[OsString],
 ) -> Result<u8, Error> {
     let environment = [
         ("QUORATE_LOCK_NAME", guard.name().to_owned()),
         ("QUORATE_FENCING_TOKEN", guard.fencing_token().to_string()),
     ];
-    let mut signals = Signals::listen()?;
-    if let Err(error) = watchdog.watch(grace).await {
-        let_go(guard).await;
-        return Err(error);
-    }
-    let mut child = match Child::spawn(command, &environment, Some(watchdog.group)) {
-        Ok(child) => child,
-        Err(code) => {
-            let_go(guard).await;
-            return Ok(code);
+    let status = match watchdog.run(Job { command, environment, ttl, lock: Some(&guard) }).await {
+        Ok(Ending::Ended(status)) => Ok(status),
+        Ok(Ending::Stopped) => {
+            let (command, name) = (command[0].to_string_lossy(), guard.name());
+            let what = format!("stopped {command:?} because lock {name:?} was lost");
+            return Err(Error::LockLost(what));
         }
+        Err(error) => Err(error),
     };
-    if !Child::has_own_group()
-        && let Err(error) = watchdog.guard(child.target, grace).await
-    {
-        child.stop(grace).await?;
+    if has_delay && !status.as_ref().is_ok_and(|status| status.code() <= 128) {
+        say("the command was killed; the lock expires, and its lock delay follows");
+    } else {
         let_go(guard).await;
-        return Err(error);
     }
-    let lost = guard.lost();
-    tokio::pin!(lost);
-    let loss = loop {
-        let now = Instant::now();
-        let left = guard.valid_until().saturating_duration_since(now).saturating_sub(grace);
-        if left.is_zero() && guard.is_held() {
-            break "it was not renewed in time".to_owned();
-        }
-        tokio::select! {
-            biased;
-            ended = child.wait() => {
-                let Ended(code) = ended?;
-                watchdog.dismiss().await;
-                if has_delay && code > 128 {
-                    say("the command was killed; the lock expires, and its lock delay follows");
-                } else {
-                    let_go(guard).await;
-                }
-                return Ok(code);
-            }
-            signal = signals.next() => child.forward(signal),
-            loss = &mut lost => break loss.to_string(),
-            () = sleep_until(now + left.min(LOOK_INTERVAL)) => {}
-        }
-    };
-    let name = guard.name();
-    say(&format!("lock {name:?} was lost: {loss}"));
-    child.stop(grace).await?;
-    watchdog.dismiss().await;
-    let command = command[0].to_string_lossy();
-    Err(Error::LockLost(format!("stopped {command:?} because lock {name:?} was lost")))
+    Ok(status?.pass_on())
 }
 
 async fn let_go(guard: LockGuard) {

@@ -42,7 +42,6 @@ mod table;
 #[cfg(test)]
 mod tests;
 mod up;
-mod watchdog;
 mod web;
 
 pub use args::{Cli, Command};

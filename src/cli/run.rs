@@ -8,7 +8,7 @@ use clap::{
 use tokio::runtime::Builder;
 
 use crate::{
-    cli::{Cli, Command, Error, context::Context, watchdog},
+    cli::{Cli, Command, Error, child::watchdog, context::Context},
     server::{ConfigError, LogFormat, telemetry},
 };
 
@@ -26,6 +26,9 @@ pub fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(code) => return code,
     };
+    if matches!(cli.command, Command::Watchdog) {
+        return watchdog::run().map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
+    }
     if let Err(error) = cli.init_telemetry() {
         error.report();
         return ExitCode::from(error.exit_code());
@@ -156,7 +159,7 @@ async fn carry_out(cli: Cli, found_ca: &OnceCell<PathBuf>) -> Result<u8, Error> 
         Command::Check(args) => return args.run(&globals),
         Command::Sim(args) => return args.run(),
         Command::Completions(args) => args.run()?,
-        Command::Watchdog => watchdog::run().await?,
+        Command::Watchdog => unreachable!("it runs without a runtime"),
     }
     Ok(0)
 }

@@ -3,7 +3,7 @@
 //! With a command, the instance is renewed while the command runs, registered again if it expired,
 //! and deregistered at the end. Standard output then belongs to the command.
 
-use std::{collections::BTreeMap, ffi::OsString};
+use std::{collections::BTreeMap, ffi::OsString, pin::pin};
 
 use clap::{Args, Subcommand, ValueEnum};
 use tonic::Code;
@@ -11,7 +11,7 @@ use tonic::Code;
 use crate::{
     cli::{
         Error,
-        child::{Child, Ended, Signals},
+        child::{Ending, Job, Watchdog},
         context::Context,
         lock::to_proto,
         show::{Markers, Shown, say},
@@ -35,7 +35,7 @@ const TTL_WITH_COMMAND: Duration = Duration::from_secs(10);
 pub enum ServiceCommand {
     /// Register an instance; with CMD, keep it registered while CMD runs
     #[command(
-        after_help = "Examples:\n  quorate service register web --address 127.0.0.1:9000 --ttl 30s\n  quorate service register web --address 127.0.0.1:9000 --probe http:/readyz -- ./web-server\n\nWith CMD, the instance stays registered while CMD runs, and quorate exits with CMD's exit code;\nuse --error-exit-code to distinguish quorate's own errors.\nWithout CMD, it stays registered until --ttl expires, or until `deregister` if --ttl is not given."
+        after_help = "Examples:\n  quorate service register web --address 127.0.0.1:9000 --ttl 30s\n  quorate service register web --address 127.0.0.1:9000 --probe http:/readyz -- ./web-server\n\nWith CMD, the instance stays registered while CMD runs, and quorate exits with CMD's exit code;\nuse --error-exit-code to distinguish quorate's own errors. CMD runs as with `quorate lock acquire`:\nit gets quorate's signals, and is stopped if quorate is killed.\n\nWithout CMD, it stays registered until --ttl expires, or until `deregister` if --ttl is not given."
     )]
     Register(RegisterArgs),
     /// Remove an instance
@@ -281,36 +281,34 @@ async fn register(context: &Context, args: RegisterArgs) -> Result<u8, Error> {
         context.show.answer(&answer, |answer| printable(&answer.instance_id).into())?;
         return Ok(0);
     }
+    let watchdog = Watchdog::start()?;
     let registration = discovery.register_guard(request).await?;
-    run_while_registered(registration, &args.command).await
+    let ttl = ttl.unwrap_or(TTL_WITH_COMMAND);
+    run_while_registered(registration, ttl, watchdog, &args.command).await
 }
 
 /// Runs a command and returns its exit code.
 async fn run_while_registered(
     mut registration: Registration,
+    ttl: Duration,
+    watchdog: Watchdog,
     command: &[OsString],
 ) -> Result<u8, Error> {
     let environment = [
         ("QUORATE_SERVICE_NAME", registration.service().to_owned()),
         ("QUORATE_INSTANCE_ID", registration.instance_id().to_owned()),
     ];
-    let mut signals = Signals::listen()?;
-    let mut child = match Child::spawn(command, &environment, None) {
-        Ok(child) => child,
-        Err(code) => {
-            let_go(registration).await;
-            return Ok(code);
-        }
-    };
+    let mut running = pin!(watchdog.run(Job { command, environment, ttl, lock: None }));
     let mut known = 0;
     loop {
         tokio::select! {
-            ended = child.wait() => {
-                let Ended(code) = ended?;
+            ending = &mut running => {
                 let_go(registration).await;
-                return Ok(code);
+                return match ending? {
+                    Ending::Ended(status) => Ok(status.pass_on()),
+                    Ending::Stopped => unreachable!("only a lock has a deadline"),
+                };
             }
-            signal = signals.next() => child.forward(signal),
             standing = registration.changed() => match standing {
                 RegistrationState::Registered { again } if again == known => {}
                 RegistrationState::Registered { again } => {

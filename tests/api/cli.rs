@@ -43,6 +43,7 @@ impl Cli {
             .env("QUORATE_ENDPOINTS", &self.endpoints)
             .env_remove("QUORATE_CONFIG")
             .env_remove("QUORATE_OUTPUT")
+            .env_remove("QUORATE_RECONNECT_TIMEOUT")
             .env_remove("QUORATE_TIMEOUT")
             .env_remove("QUORATE_TLS_CA")
             .env_remove("QUORATE_TLS_CLIENT_CERT")

@@ -11,6 +11,7 @@ const DASHBOARD: &str = include_str!("../../docs/grafana-dashboard.json");
 fn exported() -> BTreeSet<(String, String)> {
     let metrics = Metrics::new();
     metrics.set_groups([("a group".to_owned(), 0, 0)]);
+    quorate_net::Meter::certificate_expires(&metrics, "client", "ca", 0);
     let health = quorate::health::Health::new();
     health.reporter("check", Default::default()).expect("it is new");
     let text = health.metrics() + &metrics.encode();

@@ -492,6 +492,7 @@ impl<'a> Attempts<'a> {
     /// The error if the deadline expired during an attempt.
     pub(crate) fn expired(&self) -> Error {
         let within = match self.limit {
+            Limit::Outage { established, .. } if self.established => established,
             Limit::Within(span) | Limit::Waiting(span) | Limit::Outage { first: span, .. } => span,
         };
         Error::deadline(within, self.effect != Effect::Read, self.last.as_ref())

@@ -162,6 +162,12 @@ impl Client {
         self.timeout
     }
 
+    /// How long an established stream, or a call that waits for a lock, tries to reconnect.
+    #[must_use]
+    pub const fn patience(&self) -> Duration {
+        self.patience
+    }
+
     /// The known nodes as `host:port`: the configured endpoints, leaders named by other nodes, and
     /// registered nodes.
     #[must_use]

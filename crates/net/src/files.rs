@@ -46,7 +46,7 @@ pub(crate) enum Origin<'a> {
 }
 
 impl Origin<'_> {
-    fn wrong(self, why: impl Into<String>) -> Error {
+    pub(crate) fn wrong(self, why: impl Into<String>) -> Error {
         match self {
             Self::File(path) => Error::File { path: path.to_owned(), why: why.into() },
             Self::Given(what) => Error::Pem { what, why: why.into() },
@@ -84,7 +84,10 @@ pub(crate) fn identity(
     Ok(Identity { chain, key })
 }
 
-fn certificates(pem: &[u8], origin: Origin<'_>) -> Result<Vec<CertificateDer<'static>>, Error> {
+pub(crate) fn certificates(
+    pem: &[u8],
+    origin: Origin<'_>,
+) -> Result<Vec<CertificateDer<'static>>, Error> {
     let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     let found = read.map_err(|error| origin.wrong(format!("is not in PEM format: {error}")))?;
     if found.is_empty() {

@@ -5,9 +5,11 @@
 //! first request; [`Dial`] opens outgoing connections. This crate does not depend on gRPC methods
 //! or Raft.
 
+mod bundle;
 mod client_config;
 mod dial;
 mod error;
+mod expiry;
 mod fault;
 mod files;
 mod first_bytes;
@@ -20,6 +22,7 @@ mod quota;
 mod tests;
 mod tls;
 mod validity;
+mod x509;
 
 pub use client_config::{ClientPem, client_config, read_client_files};
 pub use dial::{Dial, Dialled};

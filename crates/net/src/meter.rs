@@ -19,6 +19,9 @@ pub trait Meter: fmt::Debug + Send + Sync {
 
     /// The certificates were reloaded; `accepted` if they are now in use.
     fn certificates_reloaded(&self, listener: &'static str, accepted: bool);
+
+    /// The `file` in use, `certificate` or `ca`, expires at this time in seconds since 1970.
+    fn certificate_expires(&self, listener: &'static str, file: &'static str, at: i64);
 }
 
 /// Counts nothing.
@@ -32,4 +35,6 @@ impl Meter for () {
     fn handshake_failed(&self, _: &'static str, _: &'static str) {}
 
     fn certificates_reloaded(&self, _: &'static str, _: bool) {}
+
+    fn certificate_expires(&self, _: &'static str, _: &'static str, _: i64) {}
 }

@@ -1,6 +1,8 @@
 //! Tests of both ends of a connection: which certificates are accepted for which name, and what
 //! each side learns about a refusal.
 
+mod reload;
+
 use std::{fs, net::SocketAddr, path::Path, sync::Arc};
 
 use http::Uri;
@@ -57,7 +59,7 @@ impl Place {
 
     fn tls(&self, names: &[&str], required: Option<&'static str>) -> Arc<Tls> {
         let required = required.map(|name| ServerName::try_from(name).expect("a name"));
-        Tls::for_peers(self.peer(names), required).expect("they fit")
+        Tls::for_peers(self.peer(names), Vec::new(), required).expect("they fit")
     }
 }
 
@@ -179,19 +181,19 @@ async fn a_place_is_held_by_a_connection_and_given_back() {
 #[test]
 fn clients_and_peers_get_no_ca_in_common_by_a_reload_either() {
     let (servers, strangers) = (Place::new(), Place::new());
-    let peers = Tls::for_peers(servers.peer(&["a"]), None).expect("they fit");
+    let peers = Tls::for_peers(servers.peer(&["a"]), Vec::new(), None).expect("they fit");
     let client_ca = strangers.path("client-ca.pem");
     fs::copy(strangers.path("ca.pem"), &client_ca).expect("copied");
     let files = TlsFiles { ca: Some(client_ca.clone()), ..strangers.peer(&["b"]) };
-    let clients = Tls::for_clients(files.clone()).expect("they fit");
+    let clients = Tls::for_clients(files.clone(), Vec::new()).expect("they fit");
     Tls::keep_apart(&peers, &clients).expect("each has its own CA");
 
     let in_force = clients.server();
     fs::copy(servers.path("ca.pem"), &client_ca).expect("copied");
     clients.reload(&());
     assert!(Arc::ptr_eq(&clients.server(), &in_force), "the old certificates stay");
-    let mixed = Tls::for_clients(files).expect("they fit");
-    let fresh = Tls::for_peers(servers.peer(&["a"]), None).expect("they fit");
+    let mixed = Tls::for_clients(files, Vec::new()).expect("they fit");
+    let fresh = Tls::for_peers(servers.peer(&["a"]), Vec::new(), None).expect("they fit");
     let why = Tls::keep_apart(&fresh, &mixed).expect_err("one CA for both").to_string();
     assert!(why.contains("a client could connect as a peer"), "{why}");
 
@@ -208,12 +210,12 @@ fn files_that_do_not_go_together_are_named() {
     let place = Place::new();
     let (one, other) = (place.peer(&["a"]), place.peer(&["b"]));
     let mixed = TlsFiles { key: other.key, ..one.clone() };
-    let why = Tls::for_peers(mixed, None).expect_err("another's key").to_string();
+    let why = Tls::for_peers(mixed, Vec::new(), None).expect_err("another's key").to_string();
     assert!(why.contains("do not match"), "{why}");
     let strange = TlsFiles { ca: Some(one.cert.clone()), ..place.peer(&["c"]) };
-    let why = Tls::for_peers(strange, None).expect_err("not its CA").to_string();
+    let why = Tls::for_peers(strange, Vec::new(), None).expect_err("not its CA").to_string();
     assert!(why.contains("peers would reject this certificate"), "{why}");
     let missing = TlsFiles { cert: Path::new("nowhere.pem").to_owned(), ..one };
-    let why = Tls::for_clients(missing).expect_err("there is none").to_string();
+    let why = Tls::for_clients(missing, Vec::new()).expect_err("there is none").to_string();
     assert!(why.starts_with("nowhere.pem: cannot be read"), "{why}");
 }

@@ -1,8 +1,9 @@
 //! The certificates of a listener, and reloading them.
 //!
 //! The files are checked every second. Changed files are loaded once they did not change between
-//! two checks, so that a new certificate is never combined with an old key. Invalid files are
-//! logged and change nothing. Open connections are not affected.
+//! two checks. New files that callers would reject are logged and change nothing; they are tried
+//! again every second, because time or another file can make them valid. The certificate and the
+//! CAs are replaced independently if only one of them is usable. Open connections are not affected.
 
 use std::{
     fs,
@@ -12,8 +13,8 @@ use std::{
 
 use arc_swap::ArcSwap;
 use rustls::{
-    ClientConfig, DigitallySignedStruct, DistinguishedName, Error as RustlsError, RootCertStore,
-    ServerConfig, SignatureScheme,
+    ClientConfig, DigitallySignedStruct, DistinguishedName, Error as RustlsError, ServerConfig,
+    SignatureScheme,
     client::danger::HandshakeSignatureValid,
     client::verify_server_name,
     pki_types::{CertificateDer, ServerName, UnixTime},
@@ -22,12 +23,15 @@ use rustls::{
         danger::{ClientCertVerified, ClientCertVerifier},
     },
 };
-use tokio::time::{Instant, interval_at};
+use time::OffsetDateTime;
+use tokio::time::{MissedTickBehavior, interval};
 
 use crate::{
     Error, Fault, Meter, TlsFiles,
+    bundle::{Own, Trusted, now, unix},
     client_config::{ALPN_H2, client_config_of},
-    files::{Origin, identity, provider, read, roots},
+    expiry::{Expiry, Warning},
+    files::{Origin, provider},
 };
 use quorate_types::Duration;
 
@@ -40,23 +44,43 @@ const WEB: &str = "web";
 /// The certificates of one listener.
 #[derive(Debug)]
 pub struct Tls {
+    purpose: Purpose,
+    current: ArcSwap<Configs>,
+    /// Locked while the files are read.
+    progress: Mutex<Progress>,
+    /// The listener that must not trust the same CAs, if there is one.
+    apart: OnceLock<Apart>,
+}
+
+/// What the files are, and what they must be valid for.
+#[derive(Debug)]
+struct Purpose {
     listener: &'static str,
     files: TlsFiles,
+    /// The hosts that callers connect to, as far as they are known.
+    hosts: Vec<String>,
     /// A name that the other side's certificate must be valid for, whatever its address.
     name: Option<ServerName<'static>>,
     mutual: bool,
-    current: ArcSwap<Configs>,
-    /// The file metadata when they were last read. Locked while they are read.
-    read_at: Mutex<Vec<Option<Stamp>>>,
-    /// The listener that must not trust the same CAs, if there is one.
-    apart: OnceLock<Apart>,
+}
+
+/// What has been read and logged.
+#[derive(Debug, Default)]
+struct Progress {
+    /// The file metadata when they were last read, and at the last check.
+    read: Vec<Option<Stamp>>,
+    seen: Vec<Option<Stamp>>,
+    /// Why the files that were last read are not in use.
+    rejection: Option<String>,
+    /// About the certificate, and about the CAs.
+    warnings: [Option<Warning>; 2],
 }
 
 /// The other of two listeners that must not trust the same CAs.
 #[derive(Debug)]
 struct Apart {
     other: Weak<Tls>,
-    /// Locked before `read_at`, so that each of the two sees the current certificates of the other.
+    /// Locked before `progress`, so that each of the two sees the current certificates of the other.
     turn: Arc<Mutex<()>>,
 }
 
@@ -66,33 +90,36 @@ struct Configs {
     server: Arc<ServerConfig>,
     /// For outgoing connections, if this side opens any.
     client: Option<Arc<ClientConfig>>,
+    own: Arc<Own>,
     /// The CAs of client certificates, if these are required.
-    trusted: Option<Arc<RootCertStore>>,
+    trusted: Option<Arc<Trusted>>,
 }
 
-/// Changes when a file does: its device, inode, size, and modification time in nanoseconds.
+/// Changes when a file does: its device, inode, size, and the time of its last change. Unlike the
+/// modification time, that time cannot be preserved by a copy, and includes changes of the mode.
 type Stamp = (u64, u64, u64, i64, i64);
 
 impl Tls {
-    /// Loads the certificates of a listener for clients.
+    /// Loads the certificates of a listener for clients, which connect to `hosts` (DNS names or IP
+    /// addresses). Logs a warning for each reason for which they may reject the certificate.
     ///
     /// # Errors
     /// If a file cannot be read, has the wrong content, or does not match the others.
-    pub fn for_clients(files: TlsFiles) -> Result<Arc<Self>, Error> {
-        Self::new("client", files, None, false)
+    pub fn for_clients(files: TlsFiles, hosts: Vec<String>) -> Result<Arc<Self>, Error> {
+        Self::new(Purpose { listener: "client", files, hosts, name: None, mutual: false })
     }
 
-    /// Loads the certificates of a listener for HTTP/1.1.
+    /// The same for a listener for HTTP/1.1.
     ///
     /// # Errors
     /// As [`Tls::for_clients`].
-    pub fn for_browsers(files: TlsFiles) -> Result<Arc<Self>, Error> {
-        Self::new(WEB, files, None, false)
+    pub fn for_browsers(files: TlsFiles, hosts: Vec<String>) -> Result<Arc<Self>, Error> {
+        Self::new(Purpose { listener: WEB, files, hosts, name: None, mutual: false })
     }
 
     /// Loads the certificate that peers use in both directions. With `name`, each side requires
     /// that the other's certificate is valid for that name; without it, the side that connects
-    /// requires that the certificate is valid for the host in the address.
+    /// requires that the certificate is valid for the host in the address, here `hosts`.
     ///
     /// # Errors
     /// As [`Tls::for_clients`]; also if peers would reject the certificate.
@@ -101,27 +128,31 @@ impl Tls {
     /// If `files` has no CA.
     pub fn for_peers(
         files: TlsFiles,
+        hosts: Vec<String>,
         name: Option<ServerName<'static>>,
     ) -> Result<Arc<Self>, Error> {
         assert!(files.ca.is_some(), "peers always demand certificates of each other");
-        Self::new("peer", files, name, true)
+        Self::new(Purpose { listener: "peer", files, hosts, name, mutual: true })
     }
 
-    fn new(
-        listener: &'static str,
-        files: TlsFiles,
-        name: Option<ServerName<'static>>,
-        mutual: bool,
-    ) -> Result<Arc<Self>, Error> {
-        let stamps = stamps(&files);
-        let configs = load(listener, &files, name.as_ref(), mutual)?;
+    fn new(purpose: Purpose) -> Result<Arc<Self>, Error> {
+        let Purpose { listener, files, hosts, .. } = &purpose;
+        let (read, now) = (stamps(files), now());
+        let configs = purpose.load(Own::read(files)?, Trusted::read(files)?, now)?;
+        // Nothing works yet that a refusal could protect, and the node still serves its peers.
+        if !purpose.mutual {
+            for flaw in configs.own.date_flaw(now).into_iter().chain(configs.own.flaws(hosts)) {
+                let cert = files.cert.display();
+                tracing::warn!(listener, %cert, %flaw, "clients may reject the certificate");
+            }
+        }
+        if let Some(Err(error)) = configs.trusted.as_ref().map(|it| purpose.check_cas(it, now)) {
+            tracing::warn!(listener, %error, "callers may be rejected");
+        }
         Ok(Arc::new(Self {
-            listener,
-            files,
-            name,
-            mutual,
+            purpose,
             current: ArcSwap::from_pointee(configs),
-            read_at: Mutex::new(stamps),
+            progress: Mutex::new(Progress { read, ..Progress::default() }),
             apart: OnceLock::new(),
         }))
     }
@@ -129,12 +160,12 @@ impl Tls {
     /// The files.
     #[must_use]
     pub const fn files(&self) -> &TlsFiles {
-        &self.files
+        &self.purpose.files
     }
 
     /// The name that every peer's certificate must be valid for, if set.
     pub(crate) const fn name(&self) -> Option<&ServerName<'static>> {
-        self.name.as_ref()
+        self.purpose.name.as_ref()
     }
 
     /// Checks that no client can connect as a peer, now and after every reload: that would be
@@ -145,7 +176,7 @@ impl Tls {
     /// # Errors
     /// If a client could connect as a peer.
     pub fn keep_apart(peers: &Arc<Self>, clients: &Arc<Self>) -> Result<(), Error> {
-        if peers.name.is_some() {
+        if peers.name().is_some() {
             return Ok(());
         }
         let turn = Arc::new(Mutex::new(()));
@@ -171,53 +202,107 @@ impl Tls {
     /// certificates stay in use.
     pub fn reload(&self, meter: &dyn Meter) {
         let _turn = self.apart.get().map(|apart| lock(&apart.turn));
-        let mut read_at = lock(&self.read_at);
-        *read_at = stamps(&self.files);
-        let listener = self.listener;
-        let loaded = load(listener, &self.files, self.name.as_ref(), self.mutual);
-        let loaded = loaded.and_then(|configs| {
-            match self.apart.get().and_then(|apart| apart.other.upgrade()) {
-                Some(other) if self.mutual => {
-                    check_apart((self, &configs), (&other, &other.current.load()))
-                }
-                Some(other) => check_apart((&other, &other.current.load()), (self, &configs)),
-                None => Ok(()),
-            }
-            .map(|()| configs)
-        });
-        match loaded {
-            Ok(configs) => {
-                self.current.store(Arc::new(configs));
-                tracing::info!(listener, cert = %self.files.cert.display(), "certificates reloaded");
-                meter.certificates_reloaded(listener, true);
-            }
-            Err(error) => {
-                tracing::error!(listener, %error, "new certificates are invalid, keeping the old ones");
-                meter.certificates_reloaded(listener, false);
-            }
+        let mut progress = lock(&self.progress);
+        progress.rejection = None;
+        self.read(&mut progress, meter, now());
+    }
+
+    /// Checks the files every second, reloads them when they change, and announces their expiry.
+    /// Never returns.
+    pub async fn follow(self: Arc<Self>, meter: Arc<dyn Meter>) {
+        let mut looks = interval(LOOK_INTERVAL);
+        looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            looks.tick().await;
+            let (tls, meter) = (Arc::clone(&self), Arc::clone(&meter));
+            let _done = tokio::task::spawn_blocking(move || tls.look(&*meter, now())).await;
         }
     }
 
-    /// Checks the files every second, and reloads them when they change. Never returns.
-    pub async fn follow(self: Arc<Self>, meter: Arc<dyn Meter>) {
-        let mut looks = interval_at(Instant::now() + LOOK_INTERVAL, LOOK_INTERVAL);
-        let mut before = None;
-        loop {
-            looks.tick().await;
-            let tls = Arc::clone(&self);
-            let look = move || {
-                let now = stamps(&tls.files);
-                let changed = *lock(&tls.read_at) != now;
-                (now, changed)
-            };
-            let Ok((now, changed)) = tokio::task::spawn_blocking(look).await else { return };
-            let settled = before.as_ref() == Some(&now);
-            before = Some(now);
-            if changed && settled {
-                let (tls, meter) = (Arc::clone(&self), Arc::clone(&meter));
-                let _done = tokio::task::spawn_blocking(move || tls.reload(&*meter)).await;
+    /// One check of [`Tls::follow`].
+    pub(crate) fn look(&self, meter: &dyn Meter, now: OffsetDateTime) {
+        let _turn = self.apart.get().map(|apart| lock(&apart.turn));
+        let mut progress = lock(&self.progress);
+        let Purpose { listener, ref files, .. } = self.purpose;
+        let seen = stamps(files);
+        if seen == progress.seen {
+            if seen != progress.read {
+                progress.rejection = None;
+                self.read(&mut progress, meter, now);
+            } else if progress.rejection.is_some() {
+                self.read(&mut progress, meter, now);
             }
         }
+        progress.seen = seen;
+        let current = self.current.load();
+        let [of_own, of_cas] = &mut progress.warnings;
+        Expiry { listener, kind: "certificate", file: &files.cert, at: current.own.expiry() }
+            .announce(of_own, meter, now);
+        if let Some((file, trusted)) = files.ca.as_deref().zip(current.trusted.as_ref()) {
+            Expiry { listener, kind: "ca", file, at: trusted.expiry(now) }
+                .announce(of_cas, meter, now);
+        }
+    }
+
+    /// Reads the files, and uses as many of them as possible.
+    fn read(&self, progress: &mut Progress, meter: &dyn Meter, now: OffsetDateTime) {
+        let Purpose { listener, ref files, .. } = self.purpose;
+        progress.read = stamps(files);
+        let (own, trusted) = (Own::read(files), Trusted::read(files));
+        let both = own.clone().and_then(|own| self.replace(own, trusted.clone()?, now));
+        let Err(error) = both else {
+            progress.rejection = None;
+            tracing::info!(listener, cert = %files.cert.display(), "certificates reloaded");
+            meter.certificates_reloaded(listener, true);
+            return;
+        };
+        let rejection = Some(error.to_string());
+        if progress.rejection != rejection {
+            progress.rejection = rejection;
+            tracing::error!(listener, %error, "new certificates are invalid, keeping the old ones");
+            meter.certificates_reloaded(listener, false);
+        }
+        let old = self.current.load_full();
+        if own
+            .is_ok_and(|own| own != old.own && self.replace(own, old.trusted.clone(), now).is_ok())
+        {
+            tracing::info!(listener, "only the certificate and its key were reloaded");
+        } else if trusted.is_ok_and(|trusted| {
+            trusted != old.trusted && self.replace(Arc::clone(&old.own), trusted, now).is_ok()
+        }) {
+            tracing::info!(listener, "only the CAs were reloaded");
+        }
+    }
+
+    /// Uses this certificate and these CAs, unless they are worse than those in use.
+    fn replace(
+        &self,
+        own: Arc<Own>,
+        trusted: Option<Arc<Trusted>>,
+        now: OffsetDateTime,
+    ) -> Result<(), Error> {
+        let (purpose, old) = (&self.purpose, self.current.load_full());
+        let new = purpose.load(own, trusted, now)?;
+        if !purpose.mutual
+            && new.own != old.own
+            && let Some(flaw) =
+                new.own.date_flaw(now).or_else(|| new.own.regression(&old.own, &purpose.hosts))
+        {
+            let why = format!("clients would reject this certificate: {flaw}");
+            return Err(Origin::File(&purpose.files.cert).wrong(why));
+        }
+        if let Some(trusted) = new.trusted.as_ref().filter(|_| new.trusted != old.trusted) {
+            purpose.check_cas(trusted, now)?;
+        }
+        match self.apart.get().and_then(|apart| apart.other.upgrade()) {
+            Some(other) if purpose.mutual => {
+                check_apart((self, &new), (&other, &other.current.load()))?;
+            }
+            Some(other) => check_apart((&other, &other.current.load()), (self, &new))?,
+            None => {}
+        }
+        self.current.store(Arc::new(new));
+        Ok(())
     }
 }
 
@@ -229,14 +314,15 @@ fn check_apart(
     let (Some(our_roots), Some(their_roots)) = (&ours.trusted, &theirs.trusted) else {
         return Ok(());
     };
-    let shared = our_roots.roots.iter().any(|root| {
-        let mut others = their_roots.roots.iter();
+    let shared = our_roots.roots.roots.iter().any(|root| {
+        let mut others = their_roots.roots.roots.iter();
         others.any(|other| other.subject_public_key_info == root.subject_public_key_info)
     });
     if !shared {
         return Ok(());
     }
-    let file = |tls: &Tls| tls.files.ca.as_deref().unwrap_or(&tls.files.cert).display().to_string();
+    let file =
+        |tls: &Tls| tls.files().ca.as_deref().unwrap_or(&tls.files().cert).display().to_string();
     Err(Error::Unfit(format!(
         "{} and {} trust the same CA, so a client could connect as a peer; use separate CAs, \
          or set --peer-tls-name to a name that only peers' certificates have",
@@ -252,83 +338,88 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 fn stamps(files: &TlsFiles) -> Vec<Option<Stamp>> {
     let stamp = |path| {
         let data = fs::metadata(path).ok()?;
-        Some((data.dev(), data.ino(), data.size(), data.mtime(), data.mtime_nsec()))
+        Some((data.dev(), data.ino(), data.size(), data.ctime(), data.ctime_nsec()))
     };
     files.paths().map(stamp).collect()
 }
 
-fn load(
-    listener: &str,
-    files: &TlsFiles,
-    name: Option<&ServerName<'static>>,
-    mutual: bool,
-) -> Result<Configs, Error> {
-    let unfit = |error: RustlsError| {
-        Error::Unfit(format!(
-            "{} and {} do not match: {error}",
-            files.cert.display(),
-            files.key.display()
-        ))
-    };
-    let (cert, key) = (read(&files.cert)?, read(&files.key)?);
-    let own = || identity((&cert, Origin::File(&files.cert)), (&key, Origin::File(&files.key)));
-    let trusted = match &files.ca {
-        None => None,
-        Some(ca) => Some((ca, roots(&read(ca)?, Origin::File(ca))?)),
-    };
-    let builder = ServerConfig::builder_with_provider(provider())
-        .with_safe_default_protocol_versions()
-        .expect("ring has the default versions");
-    let builder = match &trusted {
-        None => builder.with_no_client_auth(),
-        Some((ca, roots)) => {
-            let inner =
-                WebPkiClientVerifier::builder_with_provider(Arc::clone(roots), provider()).build();
-            let inner = inner
-                .map_err(|error| Error::File { path: ca.to_path_buf(), why: error.to_string() })?;
-            let verifier = CallerVerifier { inner, name: name.cloned() };
-            if mutual {
-                check_own(&verifier, &own()?.chain, files)?;
+impl Purpose {
+    fn load(
+        &self,
+        own: Arc<Own>,
+        trusted: Option<Arc<Trusted>>,
+        now: OffsetDateTime,
+    ) -> Result<Configs, Error> {
+        let files = &self.files;
+        let unfit = |error: RustlsError| {
+            let (cert, key) = (files.cert.display(), files.key.display());
+            Error::Unfit(format!("{cert} and {key} do not match: {error}"))
+        };
+        let builder = ServerConfig::builder_with_provider(provider())
+            .with_safe_default_protocol_versions()
+            .expect("ring has the default versions");
+        let builder = match files.ca.as_ref().zip(trusted.as_ref()) {
+            None => builder.with_no_client_auth(),
+            Some((ca, trusted)) => {
+                let roots = Arc::clone(&trusted.roots);
+                let inner = WebPkiClientVerifier::builder_with_provider(roots, provider()).build();
+                let inner = inner.map_err(|error| Origin::File(ca).wrong(error.to_string()))?;
+                let verifier = CallerVerifier { inner, name: self.name.clone() };
+                if let Some(flaw) = self.flaw_for_peers(&own, trusted, &verifier, now) {
+                    let why = format!("peers would reject this certificate: {flaw}");
+                    return Err(Origin::File(&files.cert).wrong(why));
+                }
+                builder.with_client_cert_verifier(Arc::new(verifier))
             }
-            builder.with_client_cert_verifier(Arc::new(verifier))
-        }
-    };
-    let identity = own()?;
-    let mut server = builder.with_single_cert(identity.chain, identity.key).map_err(unfit)?;
-    server.alpn_protocols = vec![if listener == WEB { b"http/1.1" } else { ALPN_H2 }.to_vec()];
-    // A resumed session is not verified again, so an expired certificate would stay usable.
-    server.session_storage = Arc::new(NoServerSessionStorage {});
-    server.send_tls13_tickets = 0;
-    let callers = trusted.as_ref().map(|(_, roots)| Arc::clone(roots));
-    let client = match trusted.filter(|_| mutual) {
-        Some((_, roots)) => Some(client_config_of(roots, Some(own()?)).map_err(unfit)?),
-        None => None,
-    };
-    Ok(Configs { server: Arc::new(server), client, trusted: callers })
-}
+        };
+        let identity = own.identity();
+        let mut server = builder.with_single_cert(identity.chain, identity.key).map_err(unfit)?;
+        let protocol = if self.listener == WEB { b"http/1.1" } else { ALPN_H2 };
+        server.alpn_protocols = vec![protocol.to_vec()];
+        // A resumed session is not verified again, so an expired certificate would stay usable.
+        server.session_storage = Arc::new(NoServerSessionStorage {});
+        server.send_tls13_tickets = 0;
+        let client = trusted.as_ref().filter(|_| self.mutual).map(|trusted| {
+            client_config_of(Arc::clone(&trusted.roots), Some(own.identity())).map_err(unfit)
+        });
+        Ok(Configs { server: Arc::new(server), client: client.transpose()?, own, trusted })
+    }
 
-/// Checks this side's own certificate as a peer would, so that the node itself reports the problem.
-fn check_own(
-    verifier: &CallerVerifier,
-    chain: &[CertificateDer<'static>],
-    files: &TlsFiles,
-) -> Result<(), Error> {
-    let (first, rest) = chain.split_first().expect("a chain that was read has one at least");
-    let verified = verifier.verify_client_cert(first, rest, UnixTime::now());
-    verified.map(drop).map_err(|error| {
-        let why = match Fault::behind(&error) {
+    /// Checks this side's certificate as peers would, when they accept and when they connect.
+    fn flaw_for_peers(
+        &self,
+        own: &Own,
+        trusted: &Trusted,
+        verifier: &CallerVerifier,
+        now: OffsetDateTime,
+    ) -> Option<String> {
+        if !self.mutual {
+            return None;
+        }
+        let (first, rest) = own.chain();
+        let as_client = verifier.verify_client_cert(first, rest, unix(now));
+        let Err(error) = as_client.and_then(|_| own.verify(&trusted.roots, now)) else {
+            let host = self.hosts.iter().find(|host| self.name.is_none() && !own.is_for(host))?;
+            return Some(format!("it is not valid for {host}, to which they connect"));
+        };
+        Some(match Fault::behind(&error) {
             Some(Fault::UnknownCa) => "it is not signed by the peer CA".to_owned(),
             Some(Fault::BadCertificate) => {
                 format!("{error}; it must be valid for both servers and clients")
             }
-            Some(fault @ (Fault::Expired | Fault::NotYetValid | Fault::WrongName)) => {
-                fault.told().to_owned()
+            Some(fault @ (Fault::Expired | Fault::NotYetValid)) => {
+                own.date_flaw(now).unwrap_or_else(|| fault.told().to_owned())
             }
             _ => error.to_string(),
-        };
-        let why = format!("peers would reject this certificate: {why}");
-        Error::File { path: files.cert.clone(), why }
-    })
+        })
+    }
+
+    fn check_cas(&self, trusted: &Trusted, now: OffsetDateTime) -> Result<(), Error> {
+        match self.files.ca.as_ref().zip(trusted.flaw(now)) {
+            Some((file, flaw)) => Err(Origin::File(file).wrong(flaw)),
+            None => Ok(()),
+        }
+    }
 }
 
 /// Verifies a client's certificate against the CAs, and that it is valid for a name if one is set.

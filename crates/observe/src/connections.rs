@@ -20,6 +20,13 @@ pub(super) struct Connections {
     pub(super) refused: Family<ListenerLabel, Counter>,
     pub(super) tls_failures: Family<FailureLabel, Counter>,
     pub(super) tls_reloads: Family<ReloadLabel, Counter>,
+    pub(super) tls_expiry: Family<FileLabel, Gauge>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub(super) struct FileLabel {
+    pub(super) listener: &'static str,
+    pub(super) file: &'static str,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -67,6 +74,11 @@ impl Connections {
             "tls_reloads",
             "Reloads of certificates, by result",
             self.tls_reloads.clone(),
+        );
+        registry.register(
+            "tls_expiry_timestamp_seconds",
+            "When the certificates in use expire, in seconds since 1970",
+            self.tls_expiry.clone(),
         );
     }
 }

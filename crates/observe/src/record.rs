@@ -6,7 +6,7 @@ use quorate_net::Meter;
 
 use crate::{
     MethodMetrics, Metrics, OverloadReading, QueryKind, Queue,
-    connections::{FailureLabel, ListenerLabel, ReloadLabel},
+    connections::{FailureLabel, FileLabel, ListenerLabel, ReloadLabel},
     metrics::{GroupLabel, KindLabel, RoleLabel, reason_label},
     overload::RefusalLabel,
     readers::{Reader, ReaderKind},
@@ -373,6 +373,10 @@ impl Meter for Metrics {
     fn certificates_reloaded(&self, listener: &'static str, accepted: bool) {
         let result = if accepted { "ok" } else { "failed" };
         self.inner.connections.tls_reloads.get_or_create(&ReloadLabel { listener, result }).inc();
+    }
+
+    fn certificate_expires(&self, listener: &'static str, file: &'static str, at: i64) {
+        self.inner.connections.tls_expiry.get_or_create(&FileLabel { listener, file }).set(at);
     }
 }
 

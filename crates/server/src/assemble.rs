@@ -14,7 +14,7 @@ use crate::{
     listeners,
     registration::Registration,
     requests::{Ending, RequestLayer},
-    secure::ConnectionLimits,
+    secure::{ConnectionLimits, dialled_hosts},
     services::{
         self,
         health::NodeHealth,
@@ -308,8 +308,10 @@ impl Server {
 
 impl Certificates {
     fn read(config: &ValidConfig) -> Result<Self, Error> {
-        let client = config.tls.clone().map(Tls::for_clients).transpose()?;
-        let peer = config.peer_tls.clone().map(|peer| Tls::for_peers(peer.files, peer.name));
+        let hosts = dialled_hosts(config.advertise.as_deref(), config.listen);
+        let client = config.tls.clone().map(|files| Tls::for_clients(files, hosts)).transpose()?;
+        let hosts = dialled_hosts(config.peer_advertise.as_deref(), config.peer_listen);
+        let peer = config.peer_tls.clone().map(|it| Tls::for_peers(it.files, hosts, it.name));
         let peer = peer.transpose()?;
         if let (Some(client), Some(peer)) = (&client, &peer) {
             Tls::keep_apart(peer, client)?;

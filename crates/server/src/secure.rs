@@ -2,7 +2,7 @@
 //!
 //! Only the settings are validated here; the files are read at the start.
 
-use std::path::Path;
+use std::{net::SocketAddr, path::Path};
 
 use rustls::pki_types::ServerName;
 
@@ -122,6 +122,15 @@ impl Config {
             keepalive_interval: self.keepalive_interval,
             keepalive_timeout: self.keepalive_timeout,
         })
+    }
+}
+
+/// The host to which others connect to reach a listener; none if that is unknown.
+pub(crate) fn dialled_hosts(advertised: Option<&str>, listen: SocketAddr) -> Vec<String> {
+    match advertised.and_then(|address| address.rsplit_once(':')) {
+        Some((host, _port)) => vec![host.trim_matches(['[', ']']).to_owned()],
+        None if listen.ip().is_unspecified() => Vec::new(),
+        None => vec![listen.ip().to_string()],
     }
 }
 

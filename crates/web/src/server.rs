@@ -81,7 +81,8 @@ impl Listener {
         if !is_local && !access.is_protected() {
             return Err(BindError::Unprotected);
         }
-        let tls = access.tls.clone().map(Tls::for_browsers).transpose()?;
+        let tls = access.tls.clone().map(|files| Tls::for_browsers(files, access.names.clone()));
+        let tls = tls.transpose()?;
         let socket = TcpListener::bind(address).await?;
         let (scheme, address) = (access.scheme(), socket.local_addr()?);
         let url = match access.names.first() {

@@ -7,7 +7,7 @@ use rcgen::{CertificateParams, SanType};
 use tokio::{process::Command, time::timeout};
 
 use super::{
-    SecureCli, counted, logged,
+    SecureCli, counted, logged, metrics,
     pki::{Authority, Pair, Pki, expired},
 };
 use crate::{
@@ -147,6 +147,12 @@ async fn an_expired_node_and_one_by_another_name_are_not_talked_to() {
     let pki = Pki::new();
     let server = pki.authority("server");
     let (expired, _) = one_node(&server, expired, None).await;
+    eventually("the node to report it", async || {
+        let log = expired.log(1);
+        (log.contains("certificate has expired") && log.contains("2021-01-01T00:00:00Z"))
+            .then_some(())
+    })
+    .await;
     let told = SecureCli::of(&expired, server.ca()).fails(&["status"], 78).await;
     assert!(told.contains("its certificate has expired"), "{told}");
 
@@ -203,6 +209,26 @@ async fn new_files_are_shown_to_new_connections_and_old_ones_live_on() {
 }
 
 #[tokio::test]
+async fn a_node_keeps_its_working_certificate_and_announces_its_expiry() {
+    let pki = Pki::new();
+    let server = pki.authority("server");
+    let now = time::OffsetDateTime::now_utc();
+    let end = now + std::time::Duration::from_secs(86_400);
+    let (cluster, files) = one_node(&server, |params| params.not_after = end, None).await;
+    let metric = "quorate_tls_expiry_timestamp_seconds{listener=\"client\",file=\"certificate\"}";
+    let announced = format!("{metric} {}\n", end.unix_timestamp());
+    // This one is not for the node's address.
+    server.sign_with("other", |params| params.subject_alt_names.truncate(1)).replace(&files);
+    counted(&cluster, 1, "quorate_tls_reloads_total{listener=\"client\",result=\"failed\"}").await;
+    SecureCli::of(&cluster, server.ca()).ok(&["kv", "put", "a", "1"]).await;
+    assert!(metrics(cluster.admin_address(1)).await.contains(&announced));
+    let log = cluster.log(1);
+    assert!(log.contains("certificate expires soon"), "{log}");
+    let address = cluster.admin_address(1).ip();
+    assert!(log.contains(&format!("would reject this certificate: it is not valid for {address}")));
+}
+
+#[tokio::test]
 async fn settings_that_would_leave_a_door_open_are_refused() {
     let pki = Pki::new();
     let (server, clients) = (pki.authority("server"), pki.authority("clients"));
@@ -246,4 +272,10 @@ async fn settings_that_would_leave_a_door_open_are_refused() {
     let unsigned = run(&unsigned).await;
     assert_eq!(unsigned.code, 1, "{unsigned:?}");
     assert!(unsigned.stderr.contains("not signed by the peer CA"), "{unsigned:?}");
+
+    let mut misnamed = vec!["--listen", "127.0.0.1:0", "--peer-advertise", "elsewhere:1"];
+    misnamed.extend(["--peer-tls-cert", &peer_cert, "--peer-tls-key", &peer_key]);
+    misnamed.extend(["--peer-tls-ca", &ca]);
+    let misnamed = run(&misnamed).await;
+    assert!(misnamed.stderr.contains("not valid for elsewhere"), "{misnamed:?}");
 }

@@ -1,0 +1,71 @@
+//! The messages between `quorate` and its watchdog: lines of JSON on a socket.
+
+use std::{ffi::OsString, os::fd::RawFd};
+
+use rustix::time::{ClockId, clock_gettime};
+use serde::{Deserialize, Serialize};
+
+use quorate_types::Duration;
+
+/// The first message of `quorate`.
+#[derive(Debug, Deserialize, Serialize)]
+pub(super) struct Start {
+    pub(super) command: Vec<OsString>,
+    pub(super) environment: Vec<(String, String)>,
+    /// The descriptor of CMD's standard input. That of the watchdog is the socket.
+    pub(super) input: RawFd,
+    /// The signals that were blocked when `quorate` started.
+    pub(super) blocked: Vec<i32>,
+    /// Whether CMD runs in the process group of `quorate`.
+    pub(super) shares_group: bool,
+    /// The time between SIGTERM and SIGKILL.
+    pub(super) grace: Duration,
+    /// When to stop CMD, as a time of [`now`].
+    pub(super) deadline: Option<Duration>,
+}
+
+/// The later messages of `quorate`.
+#[derive(Debug, Deserialize, Serialize)]
+pub(super) enum Order {
+    /// Replaces [`Start::deadline`].
+    Deadline(Duration),
+    /// `quorate` received this signal.
+    Forward(i32),
+    Stop,
+}
+
+/// The messages of the watchdog. The last three are final: no process of CMD is left.
+#[derive(Debug, Deserialize, Serialize)]
+pub(super) enum Report {
+    Started {
+        command: i32,
+        group: i32,
+    },
+    /// CMD has ended, and other processes of it still run.
+    Lingering,
+    /// The deadline has passed.
+    Overdue,
+    NotStarted {
+        errno: i32,
+    },
+    Ended(Status),
+    Stopped,
+}
+
+/// How CMD's first process ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub(crate) enum Status {
+    Exited(u8),
+    Killed(u8),
+}
+
+/// The time on a clock that both processes share.
+pub(super) fn now() -> Duration {
+    clock_gettime(ClockId::Monotonic).try_into().expect("the monotonic clock is not negative")
+}
+
+pub(super) fn line(message: &impl Serialize) -> Vec<u8> {
+    let mut line = serde_json::to_vec(message).expect("a message has no map");
+    line.push(b'\n');
+    line
+}

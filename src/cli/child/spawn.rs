@@ -1,0 +1,81 @@
+//! Starts processes with `posix_spawn`, because `std::process` cannot set a signal mask.
+
+use std::{
+    env,
+    ffi::{CString, OsStr, OsString},
+    io,
+    os::{fd::RawFd, unix::ffi::OsStrExt as _},
+    path::PathBuf,
+};
+
+use nix::{
+    errno::Errno,
+    spawn::{PosixSpawnAttr, PosixSpawnFileActions, PosixSpawnFlags, posix_spawnp},
+    sys::signal::{SigSet, Signal},
+    unistd::Pid,
+};
+
+/// A process to start. It inherits this process's output, environment and ignored signals.
+#[derive(Debug)]
+pub(super) struct Spawn<'a> {
+    /// A path, or a name to look up in `PATH`.
+    pub(super) program: &'a OsStr,
+    /// All arguments, with the program's name.
+    pub(super) arguments: &'a [OsString],
+    /// Variables to add or replace.
+    pub(super) environment: &'a [(String, String)],
+    /// Becomes standard input.
+    pub(super) input: RawFd,
+    pub(super) blocked: SigSet,
+    /// The process group to join; 0 creates one, and `None` keeps that of this process.
+    pub(super) group: Option<Pid>,
+}
+
+impl Spawn<'_> {
+    pub(super) fn start(&self) -> Result<Pid, Errno> {
+        match self.attempt() {
+            // As with `execvp`, a file without `#!` is a shell script.
+            Err(Errno::ENOEXEC) => {
+                let shell = ["sh", "-c", r#"exec "$0" "$@""#].map(OsString::from);
+                let arguments = [&shell, self.arguments].concat();
+                Spawn { program: "/bin/sh".as_ref(), arguments: &arguments, ..*self }.attempt()
+            }
+            started => started,
+        }
+    }
+
+    fn attempt(&self) -> Result<Pid, Errno> {
+        let mut files = PosixSpawnFileActions::init()?;
+        files.add_dup2(self.input, 0)?;
+        files.add_close(self.input)?;
+        let mut attributes = PosixSpawnAttr::init()?;
+        let mut flags =
+            PosixSpawnFlags::POSIX_SPAWN_SETSIGMASK | PosixSpawnFlags::POSIX_SPAWN_SETSIGDEF;
+        attributes.set_sigmask(&self.blocked)?;
+        // Rust ignores SIGPIPE in every program. With SIGCHLD ignored, exit codes are lost.
+        attributes.set_sigdefault(&(Signal::SIGPIPE | Signal::SIGCHLD))?;
+        if let Some(group) = self.group {
+            flags |= PosixSpawnFlags::POSIX_SPAWN_SETPGROUP;
+            attributes.set_pgroup(group)?;
+        }
+        attributes.set_flags(flags)?;
+        let added = self.environment.iter().map(|(name, value)| (name.into(), value.into()));
+        let variables = env::vars_os()
+            .filter(|(name, _)| self.environment.iter().all(|(added, _)| name != added.as_str()))
+            .chain(added)
+            .map(|(name, value)| c_string(&[name, value].join(OsStr::new("="))))
+            .collect::<Result<Vec<_>, _>>()?;
+        let arguments: Vec<_> =
+            self.arguments.iter().map(|argument| c_string(argument)).collect::<Result<_, _>>()?;
+        posix_spawnp(&c_string(self.program)?, &files, &attributes, &arguments, &variables)
+    }
+}
+
+fn c_string(text: &OsStr) -> Result<CString, Errno> {
+    CString::new(text.as_bytes()).map_err(|_| Errno::EINVAL)
+}
+
+/// The running program; on Linux, even if its file was replaced by another version.
+pub(super) fn own_program() -> io::Result<PathBuf> {
+    if cfg!(target_os = "linux") { Ok("/proc/self/exe".into()) } else { env::current_exe() }
+}
