@@ -13,7 +13,8 @@ spec:
   serviceName: quorate-nodes
   # No pod becomes ready alone.
   podManagementPolicy: Parallel
-  # Nodes of different versions must not run together, so a new image must not roll out.
+  # A new image must not roll out by itself: save a backup first, then delete one pod at a time.
+  # Nodes of two consecutive releases can run together.
   updateStrategy:
     type: OnDelete
   selector:

@@ -136,6 +136,10 @@ fn the_tests_that_tables_name_exist() {
         let section = section.split("\n## ").next().expect("there is a first part");
         let rows = section.lines().filter(|line| line.starts_with('|'));
         let ours = rows.filter_map(|row| row.rsplit('|').nth(1));
+        assert!(
+            ours.clone().all(|cell| cell.trim() != "open"),
+            "{page}: open bugs belong in issues"
+        );
         let names: Vec<&str> = ours
             .flat_map(|cell| cell.split('`').skip(1).step_by(2))
             .filter(|name| !name.ends_with(".md"))
@@ -146,6 +150,14 @@ fn the_tests_that_tables_name_exist() {
             assert!(sources.iter().any(|source| source.text.contains(&test)), "{page}: no {name}");
         }
     }
+}
+
+/// A sum of no series is no series, so such an alert is silent when all nodes are down.
+#[test]
+fn no_documented_query_compares_an_aggregate_with_zero() {
+    let rows = include_str!("../../docs/metrics.md").lines();
+    let mut aggregates = rows.filter(|row| row.contains("`sum") || row.contains("`count"));
+    assert_eq!(aggregates.find(|row| row.contains(") == 0")), None, "use absent()");
 }
 
 /// All violations, one per line.

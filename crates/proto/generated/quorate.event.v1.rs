@@ -880,7 +880,7 @@ pub mod event_service_client {
         }
         /// Reads the events of a stream, or of all streams, up to the current end.
         /// NOT_FOUND if the stream does not exist; OUT_OF_RANGE with the first retained version if `from`
-        /// is lower.
+        /// is lower, in either direction.
         pub async fn read(
             &mut self,
             request: impl tonic::IntoRequest<super::ReadRequest>,
@@ -908,7 +908,8 @@ pub mod event_service_client {
         /// Streams events from a given version or position: first the retained ones, then new ones. If the
         /// stream does not exist yet, the subscription waits for it. Slow readers are served from stored
         /// history and never slow down writers. OUT_OF_RANGE with the first retained version if events
-        /// that this reader has not received yet were deleted.
+        /// that this reader has not received yet were deleted. INVALID_ARGUMENT for a name that no stream
+        /// can have.
         pub async fn subscribe(
             &mut self,
             request: impl tonic::IntoRequest<super::SubscribeRequest>,
@@ -1100,7 +1101,7 @@ pub mod event_service_server {
             + 'static;
         /// Reads the events of a stream, or of all streams, up to the current end.
         /// NOT_FOUND if the stream does not exist; OUT_OF_RANGE with the first retained version if `from`
-        /// is lower.
+        /// is lower, in either direction.
         async fn read(
             &self,
             request: tonic::Request<super::ReadRequest>,
@@ -1114,7 +1115,8 @@ pub mod event_service_server {
         /// Streams events from a given version or position: first the retained ones, then new ones. If the
         /// stream does not exist yet, the subscription waits for it. Slow readers are served from stored
         /// history and never slow down writers. OUT_OF_RANGE with the first retained version if events
-        /// that this reader has not received yet were deleted.
+        /// that this reader has not received yet were deleted. INVALID_ARGUMENT for a name that no stream
+        /// can have.
         async fn subscribe(
             &self,
             request: tonic::Request<super::SubscribeRequest>,

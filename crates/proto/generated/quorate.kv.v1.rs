@@ -58,8 +58,9 @@ pub struct RangeRequest {
     /// `range_end` to a single zero byte.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: ::prost::bytes::Bytes,
-    /// The end of the range, exclusive. Empty reads one key; a single zero byte reads all keys
-    /// starting with `key`.
+    /// The end of the range, exclusive. Empty selects one key. A single zero byte selects every key
+    /// from `key` to the last key of the store, with any prefix. To select a prefix, add one to its
+    /// last byte: `a/` to `a0`.
     #[prost(bytes = "bytes", tag = "2")]
     pub range_end: ::prost::bytes::Bytes,
     /// The maximum number of keys to return; 0 means the server's limit of 10,000. A response also
@@ -271,7 +272,8 @@ pub struct DeleteRangeRequest {
     /// The key, or the first key of the range.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: ::prost::bytes::Bytes,
-    /// The end of the range, exclusive; as in RangeRequest.
+    /// The end of the range, exclusive; as in RangeRequest. A single zero byte is no prefix: it
+    /// deletes every key from `key` to the last key of the store.
     #[prost(bytes = "bytes", tag = "2")]
     pub range_end: ::prost::bytes::Bytes,
     /// Whether to return the deleted versions.

@@ -164,7 +164,7 @@ function eventRow({ version, position, type, data, key, tags = [], headers = [],
 
 const streams = {
   title: 'Streams',
-  empty: ['There are no streams. Append an event:', `echo '{"type":"Created","data":{"n":1}}' | quorate events append orders`],
+  empty: ['There are no streams. Append an event:', `echo '{"type":"Visited","data":{"n":1}}' | quorate events append visits`],
   columns: ['Stream', numeric('Events'), numeric('Version'), numeric('Size')],
   async read(call, prefix, pageToken) {
     const { streams = [], nextPageToken, lastPosition = 0 } = await call('event.v1.EventService/ListStreams', { prefix, pageToken, pageSize: PAGE });

@@ -26,7 +26,7 @@ const queries = {
 };
 
 const definitions = (run) => ({
-  empty: ['A source makes the events of a stream rows. Create one:', `quorate sql -e "CREATE SOURCE orders (n INT) FROM STREAM 'orders'"`],
+  empty: ['A source makes the events of a stream rows. Create one:', `quorate sql -e "CREATE SOURCE visits (n INT) FROM STREAM 'visits'"`],
   columns: ['Name and columns', 'Statement'],
   async read(call, _, pageToken) {
     const { definitions = [], nextPageToken } = await call('sql.v1.SqlService/ListDefinitions', { pageToken, pageSize: PAGE });
