@@ -3,18 +3,13 @@
 //! Exit codes: 0 for legal, 1 for illegal, 3 for unknown, 2 for an unreadable file. The checkers
 //! are in `quorate_sim::checker`; only files and clocks are handled here.
 
-use std::{
-    fs::File,
-    io::{self, BufRead, BufReader},
-    path::{Path, PathBuf},
-};
-
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 
 use crate::{
     cli::{
         Error, Globals, OutputFormat,
+        file::{self, Input, Output},
         show::{Show, Shown},
         table::{Cell, Paint, Table, printable},
     },
@@ -39,7 +34,7 @@ const FINDINGS_SHOWN_MAX: usize = 10;
 pub struct CheckArgs {
     /// Histories as JSON lines, or logs of Jepsen's register tests; - reads standard input
     #[arg(value_name = "FILE", required = true)]
-    files: Vec<PathBuf>,
+    files: Vec<Input>,
     /// Checker to use: witness (revisions in the responses), blackbox (search for any legal order)
     /// or both
     #[arg(long, value_enum, default_value_t = Oracle::Both, hide_possible_values = true)]
@@ -48,9 +43,9 @@ pub struct CheckArgs {
     /// Time limit of the search for each file; unfinished parts are reported as unknown
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "60s")]
     time_limit: Duration,
-    /// File for the timeline [default: FILE.html if the history is illegal]
+    /// File for the timeline; - is standard output [default: FILE.html if the history is illegal]
     #[arg(long, value_name = "FILE")]
-    html: Option<PathBuf>,
+    html: Option<Output>,
 }
 
 /// Which checker to use.
@@ -79,6 +74,7 @@ impl CheckArgs {
         if self.html.is_some() && self.files.len() > 1 {
             return Err(Error::Usage("--html works only with a single FILE".into()));
         }
+        file::reserve(&self.html)?;
         let show = Show::new(globals.output.unwrap_or_default());
         let mut worst = 0;
         for file in &self.files {
@@ -94,10 +90,10 @@ impl CheckArgs {
         Ok(worst)
     }
 
-    fn check(&self, file: &Path, history: &History, show: Show) -> Result<u8, Error> {
+    fn check(&self, file: &Input, history: &History, show: Show) -> Result<u8, Error> {
         let report = self.judge(history);
         let html = self.draw(file, history, &report)?;
-        let judged = Judged { file: name(file), report: &report, html };
+        let judged = Judged { file: file.to_string(), report: &report, html };
         let json = |pretty: bool| {
             let text = if pretty {
                 serde_json::to_string_pretty(&judged)
@@ -133,30 +129,28 @@ impl CheckArgs {
     /// Draws the timeline if it was requested or the history is illegal.
     fn draw(
         &self,
-        file: &Path,
+        file: &Input,
         history: &History,
         report: &Report,
     ) -> Result<Option<String>, Error> {
         let beside = || {
-            let mut beside = file.as_os_str().to_owned();
+            let mut beside = file.path().as_os_str().to_owned();
             beside.push(".html");
             let illegal = report.verdict == Verdict::Illegal;
-            (illegal && file != Path::new("-")).then(|| PathBuf::from(beside))
+            (illegal && !file.is_stdin()).then(|| Output::from(beside))
         };
-        let Some(path) = self.html.clone().or_else(beside) else { return Ok(None) };
+        let Some(output) = self.html.clone().or_else(beside) else { return Ok(None) };
         let title = match history.header.source.as_str() {
-            "" => name(file),
-            source => format!("{}, {source}", name(file)),
+            "" => file.to_string(),
+            source => format!("{file}, {source}"),
         };
-        let page = picture(history, report, &title);
-        match std::fs::write(&path, page) {
-            Ok(()) => Ok(Some(path.display().to_string())),
+        match output.write(picture(history, report, &title)) {
+            Ok(()) => Ok(Some(output.to_string())),
             Err(error) if self.html.is_none() => {
-                let path = path.display();
-                eprintln!("note: cannot write {path}: {error}; choose another file with --html");
+                eprintln!("note: {error}; choose another file with --html");
                 Ok(None)
             }
-            Err(error) => Err(Error::failed(format!("cannot write {}: {error}", path.display()))),
+            Err(error) => Err(error),
         }
     }
 
@@ -236,25 +230,16 @@ fn counted(counts: &Counts) -> String {
 }
 
 /// Reads and validates a history; an error is one line that names the file.
-fn read(file: &Path) -> Result<History, Error> {
-    let wrong = |what: String| Error::Usage(format!("{}: {what}", name(file)));
+fn read(file: &Input) -> Result<History, Error> {
+    let wrong = |what: String| Error::Usage(format!("{file}: {what}"));
     let unreadable = |error: HistoryError| wrong(error.to_string());
-    let (history, numbers) = if file == Path::new("-") {
-        History::read_numbered(io::stdin().lock()).map_err(unreadable)?
-    } else {
-        let opened = File::open(file).map_err(|error| wrong(error.to_string()))?;
-        let input: &mut dyn BufRead = &mut BufReader::new(opened);
-        History::read_numbered(input).map_err(unreadable)?
-    };
+    let input = file.open_text().map_err(|error| wrong(error.to_string()))?;
+    let (history, numbers) = History::read_numbered(input).map_err(unreadable)?;
     check_form(&history).map_err(|malformed| {
         let line = numbers.get(malformed.line).copied().unwrap_or_default();
         wrong(format!("line {line}: {malformed}"))
     })?;
     Ok(history)
-}
-
-fn name(file: &Path) -> String {
-    if file == Path::new("-") { "standard input".into() } else { file.display().to_string() }
 }
 
 /// The exit code for several files: unreadable before illegal before unknown before legal.

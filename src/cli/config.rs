@@ -1,17 +1,12 @@
 //! `quorate config`: configuration documents, and the settings of a node.
 
-use std::{
-    fs,
-    io::{self, Read as _},
-    path::{Path, PathBuf},
-};
-
 use clap::{Args, Subcommand};
 use similar::TextDiff;
 
 use crate::cli::{
     Error, OutputFormat,
     context::Context,
+    file::Input,
     show::{Markers, Shown, say},
     table::{Table, id, optional, printable, time},
 };
@@ -99,13 +94,13 @@ pub struct PublishArgs {
     /// The document
     name: String,
     /// The content; - reads standard input
-    file: PathBuf,
+    file: Input,
     /// toml, yaml, json or text [default: from the name of the file]
     #[arg(long, value_parser = parse_format)]
     format: Option<Format>,
-    /// JSON Schema for this and later versions [default: the current one]
+    /// JSON Schema for this and later versions; - reads standard input [default: the current one]
     #[arg(long, value_name = "FILE")]
-    schema: Option<PathBuf>,
+    schema: Option<Input>,
     /// Remove the schema
     #[arg(long, conflicts_with = "schema")]
     no_schema: bool,
@@ -152,7 +147,7 @@ pub struct DiffArgs {
     to: Option<u64>,
     /// Use this file as the new version; - reads standard input
     #[arg(long, conflicts_with = "to")]
-    file: Option<PathBuf>,
+    file: Option<Input>,
 }
 
 impl ConfigCommand {
@@ -189,13 +184,13 @@ impl ConfigCommand {
 }
 
 async fn publish(context: &Context, args: PublishArgs) -> Result<(), Error> {
-    let guessed = quorate_config::Format::of_path(&args.file).map(Format::from);
+    let guessed = quorate_config::Format::of_path(args.file.path()).map(Format::from);
     let Some(format) = args.format.or(guessed) else {
         return Err(bad_file(&args.file, "unknown format; pass --format toml, yaml, json or text"));
     };
-    let content = read(&args.file)?;
+    let content = read(&args.file, format)?;
     let schema = match &args.schema {
-        Some(path) => match read(path)? {
+        Some(path) => match read(path, Format::Json)? {
             schema if schema.is_empty() => return Err(bad_file(path, "the schema is empty")),
             schema => Some(schema),
         },
@@ -238,9 +233,9 @@ async fn diff(context: &Context, args: DiffArgs) -> Result<(), Error> {
     };
     let label = |document: &Document| format!("{}@{}", printable(&args.name), document.version);
     let (new_label, new, old) = if let Some(path) = &args.file {
-        let content = read(path)?;
         let old = get(args.from.unwrap_or(0)).await?;
-        (path.display().to_string(), Document { content, ..old.clone() }, old)
+        let content = read(path, old.format())?;
+        (path.to_string(), Document { content, ..old.clone() }, old)
     } else {
         let new = get(args.to.unwrap_or(0)).await?;
         let old = match args.from.unwrap_or(new.version.saturating_sub(1)) {
@@ -348,24 +343,17 @@ async fn effective(context: &Context) -> Result<(), Error> {
     })
 }
 
-fn read(path: &Path) -> Result<String, Error> {
-    let input: Box<dyn io::Read> = match path.to_str() {
-        Some("-") => Box::new(io::stdin()),
-        _ => Box::new(fs::File::open(path).map_err(|error| bad_file(path, error))?),
-    };
-    let mut bytes = Vec::new();
-    input
-        .take(FILE_BYTES_MAX + 1)
-        .read_to_end(&mut bytes)
-        .map_err(|error| bad_file(path, error))?;
-    if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(bad_file(path, format!("it has more than {FILE_BYTES_MAX} bytes")));
+/// Reads a document as it is. Only JSON loses its byte order mark, which it must not have.
+fn read(file: &Input, format: Format) -> Result<String, Error> {
+    if format == Format::Json {
+        return file.text(FILE_BYTES_MAX).map_err(|error| bad_file(file, error));
     }
-    String::from_utf8(bytes).map_err(|error| bad_file(path, error))
+    let bytes = file.bytes(FILE_BYTES_MAX).map_err(|error| bad_file(file, error))?;
+    String::from_utf8(bytes).map_err(|error| bad_file(file, error))
 }
 
-fn bad_file(path: &Path, why: impl std::fmt::Display) -> Error {
-    Error::Usage(format!("{}: {why}", path.display()))
+fn bad_file(file: &Input, why: impl std::fmt::Display) -> Error {
+    Error::Usage(format!("{file}: {why}"))
 }
 
 fn parse_format(text: &str) -> Result<Format, &'static str> {

@@ -74,6 +74,12 @@ impl Error {
         }
     }
 
+    /// The same message and exit code, with this hint before its own.
+    pub(crate) fn hinting(self, hint: impl Into<String>) -> Self {
+        let hints = Vec::from_iter([hint.into()].into_iter().chain(self.hint()));
+        Self::with_hint(self.to_string(), hints.join("; ")).exiting_with(Some(self.exit_code()))
+    }
+
     /// A failed write to standard output.
     pub(crate) fn output(error: &io::Error) -> Self {
         if error.kind() == io::ErrorKind::BrokenPipe {

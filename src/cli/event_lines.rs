@@ -1,19 +1,19 @@
-//! Events as JSON lines. Input: `{"type":..., "data":..., "id"?, "metadata"?, "tags"?,
-//! "content_type"?, "key"?, "headers"?, "event_time"?, "stream"?}`. Output: the same plus version,
-//! position and time.
+//! Events as JSON lines, the same for input and output. The fields have the names of the proto.
 //!
-//! JSON data keeps its exact bytes except for white space between tokens: numbers keep their digits
-//! and objects their order. Other data is printed as a string if it is UTF-8, else as
-//! `{"base64": ...}`, which is binary data in the input too. Output is valid input: versions, positions and times are then ignored.
+//! A payload is in `data` if it is JSON, in `data_text` if it is other text, and else in
+//! `data_base64`. Its bytes never change. JSON with line breaks is in `data` without them, and
+//! exactly in `data_text`. A field that cannot take effect is an error, except in a line with a
+//! `position`: that is a recorded event, whose copy gets a new version, position and record time.
 
-use std::{borrow::Cow, collections::BTreeMap};
+use std::borrow::Cow;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bytes::Bytes;
-use serde::{Deserialize, de::IgnoredAny};
+use serde::{Deserialize, Deserializer, de::IgnoredAny};
 use serde_json::{json, value::RawValue};
 use uuid::Uuid;
 
+use crate::cli::json::check_unique_keys;
 use quorate_proto::event::v1::{Event, Header, RecordedEvent};
 
 /// One line of input.
@@ -22,12 +22,14 @@ use quorate_proto::event::v1::{Event, Header, RecordedEvent};
 struct Line<'a> {
     #[serde(borrow)]
     r#type: Cow<'a, str>,
-    #[serde(borrow)]
+    #[serde(borrow, default, deserialize_with = "present")]
     data: Option<&'a RawValue>,
+    data_text: Option<String>,
+    data_base64: Option<String>,
     #[serde(default)]
     id: String,
-    #[serde(default)]
-    metadata: BTreeMap<String, String>,
+    #[serde(borrow)]
+    metadata: Option<&'a RawValue>,
     #[serde(default)]
     tags: Vec<String>,
     #[serde(default)]
@@ -39,17 +41,19 @@ struct Line<'a> {
     event_time: Option<String>,
     #[serde(default)]
     stream: String,
-    #[serde(default, rename = "version")]
-    _version: Option<IgnoredAny>,
-    #[serde(default, rename = "position")]
-    _position: Option<IgnoredAny>,
-    #[serde(default, rename = "time")]
-    _time: Option<IgnoredAny>,
+    version: Option<IgnoredAny>,
+    position: Option<IgnoredAny>,
+    record_time: Option<IgnoredAny>,
+}
+
+/// Distinguishes `null`, which is a JSON value, from an absent field.
+fn present<'de, D: Deserializer<'de>>(input: D) -> Result<Option<&'de RawValue>, D::Error> {
+    Deserialize::deserialize(input).map(Some)
 }
 
 /// Bytes: a string, or an object with their base64.
 #[derive(Debug, Deserialize)]
-#[serde(untagged)]
+#[serde(untagged, deny_unknown_fields, expecting = "expected a string or {\"base64\":...}")]
 enum Binary {
     Text(String),
     Base64 { base64: String },
@@ -72,13 +76,6 @@ impl Binary {
     }
 }
 
-/// An object that stands for binary data.
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct OnlyBase64 {
-    base64: String,
-}
-
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct HeaderLine {
@@ -90,86 +87,115 @@ struct HeaderLine {
 pub(crate) const BEGIN: &str = "{\"stream\":";
 
 /// Parses a line that must have an id, so that the event is recognized when it is sent again.
-pub(crate) fn parse_with_id(line: &str) -> Result<Event, String> {
-    #[derive(Deserialize)]
-    struct Identity {
-        #[serde(default)]
-        id: String,
+pub(crate) fn parse_with_id(text: &str) -> Result<Event, String> {
+    let line = Line::parse(text)?;
+    if line.id.is_empty() {
+        return Err("the event has no id; append it with `events append`".to_owned());
     }
-    let event = parse(line)?;
-    match serde_json::from_str(line) {
-        Ok(Identity { id }) if !id.is_empty() => Ok(event),
-        _ => Err("the event has no id; append it with `events append`".to_owned()),
+    line.into_event("")
+}
+
+/// Parses a line for `stream`, or for the stream that it names if that is empty. An event without
+/// an id gets one, so that a retry appends it only once.
+pub(crate) fn parse(text: &str, stream: &str) -> Result<Event, String> {
+    Line::parse(text)?.into_event(stream)
+}
+
+impl<'a> Line<'a> {
+    fn parse(text: &'a str) -> Result<Self, String> {
+        // Serde would also take a list for the fields in their order.
+        if !text.starts_with('{') {
+            return Err(r#"expected a JSON object such as {"type":"T","data":1}"#.to_owned());
+        }
+        serde_json::from_str(text).map_err(|error| {
+            let why = error.to_string().replace(" at line 1 column ", " at column ");
+            match why.starts_with("unknown field `time`") {
+                true => "unknown field `time`; put when it happened into `event_time`".to_owned(),
+                false => why,
+            }
+        })
+    }
+
+    fn into_event(self, stream: &str) -> Result<Event, String> {
+        if self.position.is_none() {
+            self.check_new(stream)?;
+        }
+        let data = self.payload()?;
+        let header = |HeaderLine { name, value }| {
+            Ok(Header { name, value: value.into_bytes("the value of a header")?.into() })
+        };
+        let event_time = self.event_time.map(|time| {
+            let wrong = format!("event_time {time:?} is not a time such as 2026-01-31T09:00:00Z");
+            time.parse().map_err(|_| wrong)
+        });
+        let metadata = self.metadata.map(|json| {
+            let parsed =
+                check_unique_keys(json.get()).and_then(|()| serde_json::from_str(json.get()));
+            parsed.map_err(|error| format!("{error} of `metadata`").replace(" line 1 ", " "))
+        });
+        Ok(Event {
+            id: if self.id.is_empty() { Uuid::new_v4().to_string() } else { self.id },
+            r#type: self.r#type.into_owned(),
+            data,
+            metadata: metadata.transpose()?.unwrap_or_default(),
+            tags: self.tags,
+            content_type: self.content_type,
+            key: self.key.into_bytes("key")?.into(),
+            headers: self.headers.into_iter().map(header).collect::<Result<_, String>>()?,
+            event_time: event_time.transpose()?,
+            stream: if stream.is_empty() { self.stream } else { stream.to_owned() },
+        })
+    }
+
+    /// Rejects the fields of a new event that would be ignored.
+    fn check_new(&self, stream: &str) -> Result<(), String> {
+        if self.record_time.is_some() {
+            Err("the cluster sets `record_time`; put when it happened into `event_time`".to_owned())
+        } else if self.version.is_some() {
+            Err("the cluster sets `version`; to require one, pass --expect".to_owned())
+        } else if !stream.is_empty() && !self.stream.is_empty() && self.stream != stream {
+            Err(format!(
+                "the event names the stream {:?}; omit {stream:?} to use that",
+                self.stream
+            ))
+        } else {
+            Ok(())
+        }
+    }
+
+    fn payload(&self) -> Result<Option<Bytes>, String> {
+        let bytes = match (self.data.map(RawValue::get), &self.data_text, &self.data_base64) {
+            (None, None, None) => return Ok(None),
+            (Some(json), None, None) => json.into(),
+            (None, Some(text), None) => text.clone().into_bytes(),
+            (Some(json), Some(text), None) if compact(json) == compact(text) => {
+                text.clone().into_bytes()
+            }
+            (None, None, Some(base64)) => {
+                BASE64.decode(base64).map_err(|error| format!("data_base64 is invalid: {error}"))?
+            }
+            _ => return Err("set only one of `data`, `data_text` and `data_base64`".to_owned()),
+        };
+        Ok(Some(bytes.into()))
     }
 }
 
-/// Parses one line. An event without an id gets one, so that a retry appends it only once.
-pub(crate) fn parse(line: &str) -> Result<Event, String> {
-    let line: Line<'_> = serde_json::from_str(line).map_err(|error| error.to_string())?;
-    let id = if line.id.is_empty() { Uuid::new_v4().to_string() } else { line.id };
-    let header = |HeaderLine { name, value }| {
-        Ok(Header { name, value: value.into_bytes("the value of a header")?.into() })
-    };
-    let event_time = line.event_time.map(|time| {
-        time.parse()
-            .map_err(|_| format!("event_time {time:?} is not a time such as 2026-01-31T09:00:00Z"))
-    });
-    Ok(Event {
-        id,
-        r#type: line.r#type.into_owned(),
-        data: line.data.map(|data| read_data(data.get())).transpose()?,
-        metadata: line.metadata,
-        tags: line.tags,
-        content_type: line.content_type,
-        key: line.key.into_bytes("key")?.into(),
-        headers: line.headers.into_iter().map(header).collect::<Result<_, String>>()?,
-        event_time: event_time.transpose()?,
-        stream: line.stream,
-    })
-}
-
-/// The object that stands for binary data. Serde would also accept a list with one string.
-fn only_base64(json: &[u8]) -> Option<OnlyBase64> {
-    let object = json.trim_ascii_start().starts_with(b"{");
-    object.then(|| serde_json::from_slice(json).ok()).flatten()
-}
-
-/// Any JSON value is stored as it is, except for an object that has only `base64`.
-fn read_data(json: &str) -> Result<Bytes, String> {
-    let data = match only_base64(json.as_bytes()) {
-        Some(OnlyBase64 { base64 }) => Binary::Base64 { base64 }.into_bytes("data")?,
-        None => compact(json).into_bytes(),
-    };
-    Ok(data.into())
-}
-
-/// Formats one event. Empty fields are omitted.
+/// Formats one event so that [`parse`] returns the same content. Empty fields are omitted.
 pub(crate) fn render(event: &RecordedEvent) -> String {
-    line(event, data)
-}
-
-/// Formats one event so that [`parse`] returns exactly the same payload.
-pub(crate) fn render_exactly(event: &RecordedEvent) -> String {
-    line(event, |bytes| {
-        let text = data(bytes);
-        // As a value, null means that there is no data.
-        let same = text != "null" && read_data(&text).is_ok_and(|read| read == bytes);
-        if same { text } else { base64(bytes) }
-    })
-}
-
-fn line(event: &RecordedEvent, data: fn(&[u8]) -> String) -> String {
     let text = |text: &str| serde_json::Value::from(text).to_string();
     let mut fields = vec![
         ("stream", text(&event.stream)),
         ("version", event.version.to_string()),
         ("position", event.position.to_string()),
-        ("time", text(&event.record_time.as_ref().map(ToString::to_string).unwrap_or_default())),
+        (
+            "record_time",
+            text(&event.record_time.as_ref().map(ToString::to_string).unwrap_or_default()),
+        ),
         ("id", text(&event.id)),
         ("type", text(&event.r#type)),
     ];
     if let Some(bytes) = &event.data {
-        fields.push(("data", data(bytes)));
+        fields.extend(payload_fields(bytes));
     }
     if !event.metadata.is_empty() {
         fields.push(("metadata", json!(event.metadata).to_string()));
@@ -197,16 +223,17 @@ fn line(event: &RecordedEvent, data: fn(&[u8]) -> String) -> String {
     format!("{{{}}}", fields.join(","))
 }
 
-fn data(bytes: &[u8]) -> String {
-    if bytes.is_empty() || only_base64(bytes).is_some() {
-        return base64(bytes); // It could be mistaken for absent data, or for binary data.
+/// The fields for a payload, with their JSON.
+fn payload_fields(bytes: &[u8]) -> Vec<(&'static str, String)> {
+    let Ok(text) = std::str::from_utf8(bytes) else {
+        return vec![("data_base64", json!(BASE64.encode(bytes)).to_string())];
+    };
+    let exact = || ("data_text", json!(text).to_string());
+    match serde_json::from_str::<&RawValue>(text).map(RawValue::get) {
+        Ok(json) if json == text && !text.contains(['\n', '\r']) => vec![("data", text.to_owned())],
+        Ok(json) => vec![("data", compact(json)), exact()],
+        Err(_) => vec![exact()],
     }
-    let json = std::str::from_utf8(bytes).ok().and_then(|text| serde_json::from_str(text).ok());
-    json.map_or_else(|| binary(bytes).to_string(), |json: &RawValue| compact(json.get()))
-}
-
-fn base64(bytes: &[u8]) -> String {
-    json!({ "base64": BASE64.encode(bytes) }).to_string()
 }
 
 /// Bytes as a string if they are UTF-8, else as base64.
@@ -251,53 +278,66 @@ mod tests {
     }
 
     #[test]
-    fn json_data_passes_unchanged_but_for_blanks() {
-        let event =
-            parse(r#"{"type": "T", "data": {"z": 1.10, "a": [1, "x \" y"]}}"#).expect("valid");
-        assert_eq!(event.data(), br#"{"z":1.10,"a":[1,"x \" y"]}"#);
-        assert!(Uuid::parse_str(&event.id).is_ok());
-        let list = parse(r#"{"type":"T","data":["abcd"]}"#).expect("valid");
-        assert_eq!(list.data(), br#"["abcd"]"#);
-        let big = parse(r#"{"type":"T","data":12345678901234567890123}"#).expect("valid");
-        assert_eq!(big.data(), b"12345678901234567890123");
+    fn data_is_any_json_value_and_is_stored_as_written() {
+        let object = r#"{"z": 1.10, "a": [1, "x \" y"]}"#;
+        for json in [object, "null", r#"{"base64":"MTIz"}"#, "12345678901234567890123", r#""a""#] {
+            let event = parse(&format!(r#"{{"type": "T", "data": {json} }}"#), "s").expect(json);
+            assert_eq!(event.data.as_deref(), Some(json.as_bytes()));
+            assert!(Uuid::parse_str(&event.id).is_ok());
+        }
+        assert_eq!(parse(r#"{"type":"T"}"#, "s").expect("valid").data, None);
     }
 
     #[test]
     fn a_line_has_the_shape_of_the_input_and_its_place() {
         assert_eq!(
             render(&recorded(br#"{"n":1}"#)),
-            r#"{"stream":"orders","version":2,"position":9,"time":"1970-01-01T00:00:00.005Z","id":"i","type":"Created","data":{"n":1}}"#
+            r#"{"stream":"orders","version":2,"position":9,"record_time":"1970-01-01T00:00:00.005Z","id":"i","type":"Created","data":{"n":1}}"#
         );
     }
 
     #[test]
-    fn other_data_is_a_string_or_base64() {
-        assert!(render(&recorded(b"plain \"text\"")).ends_with(r#""data":"plain \"text\""}"#));
-        assert!(render(&recorded(b"\xff\xfe")).ends_with(r#""data":{"base64":"//4="}}"#));
-        assert!(render(&recorded(b"")).ends_with(r#""data":{"base64":""}}"#));
-        assert!(!render(&RecordedEvent { data: None, ..recorded(b"") }).contains("data"));
-        for bytes in [&b""[..], b"\xff\xfe", br#"{"base64":"AA=="}"#] {
-            let event = RecordedEvent { data: Some(bytes.to_vec().into()), ..recorded(b"") };
-            assert_eq!(parse(&render(&event)).expect("valid").data(), bytes);
-        }
-        for bytes in [
-            &b"plain"[..],
-            b"[\"abcd\"]",
-            b"\"json\"",
-            b"{ \"a\": 1 }",
-            b"1",
-            b"\xff",
-            b"",
-            b"null",
+    fn every_payload_is_readable_and_is_parsed_back_exactly() {
+        for (bytes, fields) in [
+            (&b"plain \"text\""[..], r#""data_text":"plain \"text\"""#),
+            (b"\xff\xfe", r#""data_base64":"//4=""#),
+            (b"", r#""data_text":"""#),
+            (b"null", r#""data":null"#),
+            (br#"{"base64":"AA=="}"#, r#""data":{"base64":"AA=="}"#),
+            (br#"{"a": 1}"#, r#""data":{"a": 1}"#),
+            (b"[\n 1]", r#""data":[1],"data_text":"[\n 1]""#),
+            (b"1\n", r#""data":1,"data_text":"1\n""#),
         ] {
-            let event = RecordedEvent { data: Some(bytes.to_vec().into()), ..recorded(b"") };
-            assert_eq!(parse(&render_exactly(&event)).expect("valid").data(), bytes);
+            let line = render(&recorded(bytes));
+            assert!(line.ends_with(&format!(r#""Created",{fields}}}"#)), "{line}");
+            assert_eq!(parse(&line, "copy").expect("valid").data.as_deref(), Some(bytes));
         }
-        assert!(render(&recorded(b"{\n \"a\": 1\n}")).ends_with(r#""data":{"a":1}}"#));
+        assert!(!render(&RecordedEvent { data: None, ..recorded(b"") }).contains("data"));
     }
 
     #[test]
-    fn what_was_read_can_be_appended_and_a_misspelt_field_is_named() {
+    fn no_part_of_a_line_is_ignored() {
+        for (fields, named) in [
+            (r#""time":"2020-01-01T00:00:00Z""#, "event_time"),
+            (r#""record_time":"2020-01-01T00:00:00Z""#, "event_time"),
+            (r#""version":3"#, "--expect"),
+            (r#""stream":"other""#, "other"),
+            (r#""dat":1"#, "`dat`"),
+            (r#""type":"U""#, "duplicate"),
+            (r#""event_time":"today""#, "today"),
+            (r#""metadata":{"a":"1","a":"2"}"#, "duplicate"),
+            (r#""key":{"base64":"AA==","more":1}"#, "base64"),
+            (r#""data":2,"data_text":"1\n""#, "only one"),
+            (r#""data":1,"data_base64":"MQ==""#, "only one"),
+        ] {
+            let why = parse(&format!(r#"{{"type":"T",{fields}}}"#), "s").expect_err(fields);
+            assert!(why.contains(named), "{fields}: {why}");
+        }
+        assert!(parse(r#"{"data":1}"#, "s").expect_err("no type").contains("type"));
+    }
+
+    #[test]
+    fn what_was_read_can_be_appended() {
         let mut original = recorded(br#"{"n":1}"#);
         original.metadata.insert("by".to_owned(), "me".to_owned());
         original.tags.push("t".to_owned());
@@ -306,15 +346,11 @@ mod tests {
         original.event_time = Some(prost_types::Timestamp { seconds: 7, nanos: 0 });
         let value = |value: &'static [u8]| Header { name: "h".to_owned(), value: value.into() };
         original.headers = vec![value(b"\xff"), value(b"text")];
-        let event = parse(&render(&original)).expect("valid");
+        let event = parse(&render(&original), "").expect("valid");
         assert_eq!((event.key, event.headers), (original.key, original.headers));
         assert_eq!((event.stream, event.event_time), (original.stream, original.event_time));
         assert_eq!(event.content_type, original.content_type);
         assert_eq!((event.id, event.data), (original.id, original.data));
         assert_eq!((event.metadata, event.tags), (original.metadata, original.tags));
-        assert!(parse(r#"{"type":"T","dat":1}"#).expect_err("misspelt").contains("dat"));
-        let time = parse(r#"{"type":"T","event_time":"today"}"#).expect_err("no time");
-        assert!(time.contains("today"), "{time}");
-        assert!(parse(r#"{"data":1}"#).expect_err("no type").contains("type"));
     }
 }

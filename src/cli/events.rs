@@ -3,51 +3,40 @@
 //! Input and output are JSON lines in the format of `event_lines`; `--raw` and `-o json` print the
 //! canonical JSON of the responses. Status messages go to standard error.
 
-use std::io::{BufRead as _, BufReader, IsTerminal as _, Read};
+use std::io::IsTerminal as _;
 
 use clap::{Args, Subcommand};
-use prost::Message as _;
-use tokio::sync::mpsc;
+use serde::{Deserialize, Serialize};
 
 use crate::cli::{
     Error, OutputFormat,
     context::Context,
-    event_files::{self, ExportArgs, ImportArgs},
+    event_batches::{Batches, is_too_large},
+    event_export::{self, ExportArgs},
     event_groups::{self, ConsumeArgs, GroupsCommand},
+    event_import::{self, ImportArgs},
     event_lines,
     event_retention::{self, DeleteArgs, LimitsArgs, TrimArgs},
     show::{Markers, Shown, say},
     table::{Cell, Table, printable, time},
 };
 use quorate_proto::event::v1::{
-    AppendCondition, AppendRequest, AppendedStream, Event, EventFilter, ExpectedState,
+    AppendCondition, AppendRequest, AppendResponse, AppendedStream, EventFilter, ExpectedState,
     ListStreamsRequest, ListStreamsResponse, ReadRequest, RecordedEvent, Stream, SubscribeRequest,
     append_request::Expected,
 };
-
-/// The maximum number of events in one append.
-const BATCH_EVENTS_MAX: usize = 1_000;
-
-/// The maximum size of one append's events; the server accepts 4 MiB per request.
-const BATCH_BYTES_MAX: usize = 3 << 20;
-
-/// How many bytes are read from standard input at once.
-const READ_BYTES: usize = 64 << 10;
-
-/// The maximum number of batches that are read ahead.
-pub(super) const BATCHES_AHEAD_MAX: usize = 4;
 
 /// `quorate events`.
 #[derive(Debug, Subcommand)]
 pub enum EventsCommand {
     /// Append events from standard input, one JSON object per line
     #[command(
-        after_help = "Example:\n  echo '{\"type\":\"Created\",\"data\":{\"n\":1}}' | quorate events append orders\n\nA line is {\"type\":..., \"data\":..., \"id\"?, \"metadata\"?, \"tags\"?, \"content_type\"?, \"key\"?, \"headers\"?,\n\"event_time\"?}; data is any JSON value. Lines that arrive together are appended atomically, up to 1000\nat a time. Without STREAM, each line names its stream in \"stream\".\n\nOnly one event with a tag:\n  echo '{\"type\":\"Registered\",\"tags\":[\"email:ada@example.org\"]}' |\n    quorate events append user-7 --unless-tag email:ada@example.org"
+        after_help = "Example:\n  echo '{\"type\":\"Visited\",\"data\":{\"n\":1}}' | quorate events append visits\n\nA line is {\"type\":..., \"data\"?, \"id\"?, \"metadata\"?, \"tags\"?, \"content_type\"?, \"key\"?, \"headers\"?,\n\"event_time\"?}. data is any JSON value; for another payload, use \"data_text\" or \"data_base64\".\nWithout STREAM, each line names its stream in \"stream\". The output of `events read` is valid input;\nthe copies get new versions, positions and record times.\n\nLines are appended in atomic batches of up to 1000 events, 4 MiB, 100 streams and 8000 tags. A pause\nin a pipe also ends a batch, except with --expect and --unless-*. An error names the lines that were\nappended before it.\n\nOnly one event with a tag:\n  echo '{\"type\":\"Registered\",\"tags\":[\"email:ada@example.org\"]}' |\n    quorate events append user-7 --unless-tag email:ada@example.org"
     )]
     Append(AppendArgs),
     /// Print the existing events of a stream, or of all streams
     #[command(
-        after_help = "Examples:\n  quorate events read orders\n  quorate events read --type Created --tag customer:7\n  quorate events read orders --backwards --limit 1\n\nJSON data is printed as JSON, other text as a string, binary data as {\"base64\":...}."
+        after_help = "Examples:\n  quorate events read orders\n  quorate events read --type Created --tag customer:7\n  quorate events read orders --backwards --limit 1\n\nA JSON payload is printed in \"data\", other text in \"data_text\", and binary data in \"data_base64\"."
     )]
     Read(ReadArgs),
     /// Print the events of a stream, or of all streams, as they are appended
@@ -74,17 +63,17 @@ pub enum EventsCommand {
     Consume(ConsumeArgs),
     /// Save events to a file, as JSON lines
     #[command(
-        after_help = "Examples:\n  quorate events export events.jsonl\n  quorate events export orders.jsonl --prefix order-\n\nRepeat the command to continue after an interruption, or to add the events since then;\nuse the same stream and filters each time."
+        after_help = "Examples:\n  quorate events export events.jsonl\n  quorate events export orders.jsonl --prefix order-\n  quorate events export - orders | gzip > orders.jsonl.gz\n\nRepeat the command to continue after an interruption, or to add the events since then. It fails\nif events were deleted before it could export them. FILE.checkpoint records how far it is."
     )]
     Export(ExportArgs),
     /// Append the events of a file that `events export` wrote
     #[command(
-        after_help = "Example:\n  quorate events import events.jsonl\n\nEvents keep their streams, order and ids, and get new positions. Repeat the command to continue\nafter an interruption: events that exist are not appended again, as long as they are retained."
+        after_help = "Example:\n  quorate events import events.jsonl\n\nEvents keep their streams, order, ids and content. They get new versions, positions and record\ntimes, and the limits of streams are not copied; only a backup keeps all of these.\n\nRepeat the command to continue after an interruption: events that exist are not appended again, as\nlong as they are retained."
     )]
     Import(ImportArgs),
     /// Delete all events and limits of a stream
     #[command(
-        after_help = "Example:\n  quorate events delete orders --expect 1000\n\nA later append creates the stream again; its versions continue after the last one."
+        after_help = "Example:\n  quorate events delete orders --expect 1000\n\nA later append creates the stream again; its versions continue after the last one.\nA deletion does not erase the events from the disks; see docs/streams.md."
     )]
     Delete(DeleteArgs),
 }
@@ -115,7 +104,7 @@ pub struct AppendArgs {
 }
 
 /// Flags that select events.
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Default, PartialEq, Args, Serialize, Deserialize)]
 pub(super) struct FilterArgs {
     /// Only events with this type; with several types, one of them
     #[arg(long = "type", value_name = "TYPE")]
@@ -210,8 +199,8 @@ impl EventsCommand {
             Self::Streams(args) => streams(context, args).await,
             Self::Groups(command) => command.run(context).await,
             Self::Consume(args) => event_groups::consume(context, args).await,
-            Self::Export(args) => event_files::export(context, args).await,
-            Self::Import(args) => event_files::import(context, args).await,
+            Self::Export(args) => event_export::export(context, args).await,
+            Self::Import(args) => event_import::import(context, args).await,
             Self::Limits(args) => event_retention::limits(context, args).await,
             Self::Trim(args) => event_retention::trim(context, args).await,
             Self::Delete(args) => event_retention::delete(context, args).await,
@@ -223,116 +212,64 @@ async fn append(context: &Context, args: AppendArgs) -> Result<(), Error> {
     if std::io::stdin().is_terminal() {
         say("reading events from standard input, one JSON object per line; press Ctrl-D to finish");
     }
-    let (sender, mut batches) = mpsc::channel(BATCHES_AHEAD_MAX);
-    let source = "standard input";
-    std::thread::spawn(move || read_batches(std::io::stdin(), source, event_lines::parse, &sender));
     let Expect(mut expected) = args.expect;
     let none = EventFilter { types: args.unless_type, tags: args.unless_tag, ..Default::default() };
     let mut condition = (none != EventFilter::default())
         .then(|| AppendCondition { none_match: vec![none], after: args.after });
-    let events = context.client.events();
-    while let Some(batch) = batches.recv().await {
-        let mut batch = batch?;
-        if !args.stream.is_empty() {
-            batch.iter_mut().for_each(|event| event.stream.clear());
-        }
-        let request = AppendRequest {
-            stream: args.stream.clone(),
-            events: batch,
-            expected,
-            condition: condition.clone(),
-            require_lock: args.require_lock.clone(),
-            ..Default::default()
-        };
-        let answer = events.append(request).await?;
-        // Later batches need no further check: the expected version follows from this response.
-        expected = expected.map(|_| Expected::ExpectedVersion(answer.last_version));
-        if let Some(condition) = &mut condition {
-            condition.after = answer.last_position;
-        }
-        context.show.message(&answer, |answer| {
-            let again = if answer.duplicate { " (already appended earlier)" } else { "" };
-            let stream = |name: &str, first, last| {
-                format!("{}: {}", printable(name), range("version", first, last))
+    let is_conditional = expected.is_some() || condition.is_some();
+    let parse = |line: &str| event_lines::parse(line, &args.stream);
+    let mut batches = Batches::open(&"-".into(), is_conditional, parse)?;
+    while let Some(batch) = batches.next().await? {
+        let mut stack = vec![batch];
+        while let Some(batch) = stack.pop() {
+            let mut events = batch.events();
+            if !args.stream.is_empty() {
+                events.iter_mut().for_each(|event| event.stream.clear());
+            }
+            let request = AppendRequest {
+                stream: args.stream.clone(),
+                events,
+                expected,
+                condition: condition.clone(),
+                require_lock: args.require_lock.clone(),
+                ..Default::default()
             };
-            let of = |to: &AppendedStream| stream(&to.stream, to.first_version, to.last_version);
-            let streams = if answer.streams.is_empty() {
-                stream(&answer.stream, answer.first_version, answer.last_version)
-            } else {
-                answer.streams.iter().map(of).collect::<Vec<_>>().join("; ")
+            let answer = match context.client.events().append(request).await {
+                Ok(answer) => answer,
+                Err(error) if is_too_large(&error) => {
+                    batch.split(error, &mut stack)?;
+                    continue;
+                }
+                Err(error) => return Err(batch.failed(error)),
             };
-            let positions = range("position", answer.first_position, answer.last_position);
-            format!("{streams}, {positions}{again}").into()
-        })?;
+            // The next batch requires that no other writer came in between.
+            expected = expected.map(|_| Expected::ExpectedVersion(answer.last_version));
+            if let Some(condition) = &mut condition {
+                condition.after = answer.last_position;
+            }
+            // The rest of the input is appended even if the reader of the output has left.
+            context.show.message(&answer, appended).or_else(Error::unless_closed)?;
+        }
     }
     Ok(())
 }
 
-fn range(what: &str, first: u64, last: u64) -> String {
-    if first == last { format!("{what} {first}") } else { format!("{what}s {first} to {last}") }
-}
-
-/// Reads lines and sends those that arrived together as one batch.
-pub(super) fn read_batches(
-    input: impl Read,
-    source: &str,
-    parse: fn(&str) -> Result<Event, String>,
-    batches: &mpsc::Sender<Result<Vec<Event>, Error>>,
-) {
-    let mut input = BufReader::with_capacity(READ_BYTES, input);
-    let mut batch = Batch::default();
-    let mut number = 0_u64;
-    let failed = loop {
-        let mut line = String::new();
-        match input.read_line(&mut line) {
-            Ok(0) => break None,
-            Ok(_) => number += 1,
-            Err(error) => {
-                break Some(Error::failed(format!("cannot read {source}: {error}")));
-            }
-        }
-        if !line.trim().is_empty() {
-            match parse(line.trim()) {
-                Ok(event) => batch.push(event, batches),
-                Err(why) => break Some(Error::failed(format!("line {number}: {why}"))),
-            }
-        }
-        // If the buffer holds no complete line, the next read may block.
-        if !input.buffer().contains(&b'\n') {
-            batch.send(batches);
-        }
-        if batches.is_closed() {
-            return;
-        }
+fn appended(answer: &AppendResponse) -> Shown {
+    let again = if answer.duplicate { " (already appended earlier)" } else { "" };
+    let stream =
+        |name: &str, first, last| format!("{}: {}", printable(name), range("version", first, last));
+    let of = |to: &AppendedStream| stream(&to.stream, to.first_version, to.last_version);
+    let streams = if answer.streams.is_empty() {
+        stream(&answer.stream, answer.first_version, answer.last_version)
+    } else {
+        answer.streams.iter().map(of).collect::<Vec<_>>().join("; ")
     };
-    batch.send(batches);
-    if let Some(error) = failed {
-        let _ = batches.blocking_send(Err(error));
-    }
+    let positions = range("position", answer.first_position, answer.last_position);
+    format!("{streams}, {positions}{again}").into()
 }
 
-#[derive(Debug, Default)]
-struct Batch {
-    events: Vec<Event>,
-    bytes: usize,
-}
-
-impl Batch {
-    fn push(&mut self, event: Event, batches: &mpsc::Sender<Result<Vec<Event>, Error>>) {
-        let bytes = event.encoded_len();
-        if self.bytes + bytes > BATCH_BYTES_MAX || self.events.len() >= BATCH_EVENTS_MAX {
-            self.send(batches);
-        }
-        self.bytes += bytes;
-        self.events.push(event);
-    }
-
-    fn send(&mut self, batches: &mpsc::Sender<Result<Vec<Event>, Error>>) {
-        let Self { events, .. } = std::mem::take(self);
-        if !events.is_empty() {
-            let _ = batches.blocking_send(Ok(events));
-        }
-    }
+pub(super) fn range(what: &str, first: u64, last: u64) -> String {
+    if first == last { format!("{what} {first}") } else { format!("{what}s {first} to {last}") }
 }
 
 async fn read(context: &Context, args: ReadArgs) -> Result<(), Error> {
@@ -456,39 +393,6 @@ pub(super) fn parse_from(text: &str) -> Result<From, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn batches(input: &'static [u8]) -> Vec<Result<Vec<Event>, Error>> {
-        let (sender, mut receiver) = mpsc::channel(64);
-        read_batches(input, "a test", event_lines::parse, &sender);
-        drop(sender);
-        std::iter::from_fn(|| receiver.blocking_recv()).collect()
-    }
-
-    #[test]
-    fn lines_that_arrive_together_are_one_batch() {
-        let all = batches(b"{\"type\":\"A\"}\n\n{\"type\":\"B\"}\n{\"type\":\"C\"}");
-        let sizes: Vec<_> = all.iter().map(|batch| batch.as_ref().expect("valid").len()).collect();
-        assert_eq!(sizes.iter().sum::<usize>(), 3);
-        assert_eq!(sizes[0], 2, "the last line is known to be whole at the end only");
-    }
-
-    #[test]
-    fn a_bad_line_is_named_and_what_came_before_it_is_appended() {
-        let all = batches(b"{\"type\":\"A\"}\n{\"type\":}\n{\"type\":\"C\"}\n");
-        assert_eq!(all.len(), 2);
-        assert_eq!(all[0].as_ref().expect("valid").len(), 1);
-        let error = all[1].as_ref().expect_err("malformed");
-        assert!(error.to_string().starts_with("line 2: "), "{error}");
-    }
-
-    #[test]
-    fn a_batch_stays_within_what_a_server_takes() {
-        let line = "{\"type\":\"A\"}\n".repeat(BATCH_EVENTS_MAX * 2 + 1);
-        let all = batches(Box::leak(line.into_boxed_str()).as_bytes());
-        let sizes: Vec<_> = all.iter().map(|batch| batch.as_ref().expect("valid").len()).collect();
-        assert!(sizes.iter().all(|size| *size <= BATCH_EVENTS_MAX), "{sizes:?}");
-        assert_eq!(sizes.iter().sum::<usize>(), BATCH_EVENTS_MAX * 2 + 1);
-    }
 
     #[test]
     fn expectations_and_places_are_words_or_numbers() {

@@ -1,10 +1,6 @@
 //! `quorate lab list`, `run` and `show`: the experiments on the command line. They need no cluster.
 
-use std::{
-    fs::{self, File},
-    io::{self, IsTerminal as _, Read as _},
-    path::{Path, PathBuf},
-};
+use std::io::{self, IsTerminal as _};
 
 use clap::{Args, Subcommand, ValueEnum};
 use serde::Serialize;
@@ -12,6 +8,7 @@ use serde_json::json;
 
 use crate::cli::{
     Error, OutputFormat,
+    file::{self, Input, Output},
     show::{Show, say},
     table::{Table, printable},
 };
@@ -45,14 +42,15 @@ pub enum ExperimentCommand {
 /// Flags of `lab run`.
 #[derive(Debug, Args)]
 pub struct RunArgs {
-    /// Name or number from `quorate lab list`, or the path of a file
+    /// Name or number from `quorate lab list`, or the path of a file; - reads standard input
+    #[arg(value_name = "NAME|FILE")]
     name: String,
     /// Run only this variant
     #[arg(long)]
     variant: Option<VariantArg>,
-    /// Record the run in this file, which the web page can play
+    /// Record the run in this file, which the web page can play; - is standard output
     #[arg(long, value_name = "FILE", requires = "variant")]
-    scene: Option<PathBuf>,
+    scene: Option<Output>,
     /// On a terminal, wait after the question and after each step
     #[arg(long)]
     step: bool,
@@ -85,8 +83,8 @@ impl ExperimentCommand {
         match self {
             Self::List => list(show),
             Self::Show { name } => show.bytes(built_in(&name)?.source.as_bytes()),
-            Self::Run(args) if args.name.contains(['/', '.']) => {
-                args.run(&read(Path::new(&args.name))?, show)
+            Self::Run(args) if args.name == "-" || args.name.contains(['/', '.']) => {
+                args.run(&read(&Input::from(&args.name))?, show)
             }
             Self::Run(args) => args.run(built_in(&args.name)?, show),
         }
@@ -100,12 +98,12 @@ impl RunArgs {
             Some(VariantArg::Fixed) => &[Variant::Fixed],
             None => &[Variant::Bug, Variant::Fixed],
         };
+        file::reserve(&self.scene)?;
         let mut runs = Vec::new();
         for &variant in variants {
             let events = experiment.run(variant);
             if let Some(file) = &self.scene {
-                fs::write(file, quorate_scene::lines(&events))
-                    .map_err(|error| Error::failed(format!("{}: {error}", file.display())))?;
+                file.write(quorate_scene::lines(&events))?;
             }
             runs.push(Run::new(variant, &events));
         }
@@ -235,14 +233,11 @@ fn built_in(name: &str) -> Result<&'static Experiment, Error> {
     })
 }
 
-fn read(path: &Path) -> Result<Experiment, Error> {
-    let wrong = |what: String| Error::Usage(format!("{}: {what}", path.display()));
-    let text = File::open(path).and_then(|file| io::read_to_string(file.take(FILE_BYTES_MAX + 1)));
-    let text = text.map_err(|error| wrong(error.to_string()))?;
-    if text.len() as u64 > FILE_BYTES_MAX {
-        return Err(wrong(format!("an experiment has at most {FILE_BYTES_MAX} bytes")));
-    }
-    Experiment::parse(&path.file_stem().unwrap_or_default().to_string_lossy(), &text).map_err(wrong)
+fn read(file: &Input) -> Result<Experiment, Error> {
+    let wrong = |what: String| Error::Usage(format!("{file}: {what}"));
+    let text = file.text(FILE_BYTES_MAX).map_err(|error| wrong(error.to_string()))?;
+    let name = file.path().file_stem().unwrap_or_default().to_string_lossy();
+    Experiment::parse(if file.is_stdin() { "stdin" } else { &name }, &text).map_err(wrong)
 }
 
 /// Breaks a text into lines. The first begins with the label, and the others are indented as far.

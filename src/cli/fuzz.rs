@@ -13,13 +13,13 @@ use quorate_proto::{cluster, discovery, event, kv, lock};
 fn fuzz_event_lines() {
     let good = [
         r#"{"type":"T","data":{"z":1.10,"a":[1,"x \" y",null,true]},"id":"i"}"#,
-        r#"{"stream":"s","version":1,"position":2,"time":"1970-01-01T00:00:00Z","id":"i","type":"T","data":"plain","metadata":{"a":"b"},"tags":["t"]}"#,
-        r#"{"type":"T","data":{"base64":"//4="}}"#,
+        r#"{"stream":"s","version":1,"position":2,"record_time":"1970-01-01T00:00:00Z","id":"i","type":"T","data":"plain","metadata":{"a":"b"},"tags":["t"]}"#,
+        r#"{"type":"T","data_base64":"//4="}"#,
     ];
     let target = Target::new("event lines", 3_000).allocating(512, 256 << 10);
     target.damaged_texts(&good, |text| {
         for line in text.lines() {
-            let _ = event_lines::parse(line.trim());
+            let _ = event_lines::parse(line.trim(), "s");
         }
     });
 }
@@ -32,8 +32,8 @@ fn fuzz_events_shown() {
         let event = event::v1::RecordedEvent::decode(input).expect("it was just written");
         let line = event_lines::render(&event);
         assert!(!line.contains('\n'), "one event, one line: {line}");
-        let read = event_lines::parse(&line).unwrap_or_else(|error| panic!("{error}: {line}"));
-        assert_eq!((read.r#type, read.tags), (event.r#type, event.tags));
+        let read = event_lines::parse(&line, "").unwrap_or_else(|error| panic!("{error}: {line}"));
+        assert_eq!((read.r#type, read.tags, read.data), (event.r#type, event.tags, event.data));
     });
 }
 

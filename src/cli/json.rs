@@ -2,10 +2,11 @@
 //!
 //! Default values are omitted, 64-bit numbers are strings, bytes are base64, durations `"5s"`.
 
-use std::sync::LazyLock;
+use std::{collections::BTreeSet, fmt, sync::LazyLock};
 
 use prost::Name;
 use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor};
+use serde::de::{self, Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 
 use crate::cli::Error;
 use quorate_proto as pb;
@@ -36,10 +37,56 @@ pub(crate) fn parse<M: Name + Default>(text: &str) -> Result<M, Error> {
     let wrong = |error: &dyn std::fmt::Display| {
         Error::failed(format!("the input is not the JSON of a {}: {error}", M::NAME))
     };
+    check_unique_keys(text).map_err(|error| wrong(&error))?;
     let message = DynamicMessage::deserialize(descriptor::<M>(), &mut input)
         .map_err(|error| wrong(&error))?;
     input.end().map_err(|error| wrong(&error))?;
     message.transcode_to().map_err(|error| wrong(&error))
+}
+
+/// Fails if an object has a key twice. Parsers of maps would keep only the last value.
+pub(crate) fn check_unique_keys(json: &str) -> serde_json::Result<()> {
+    serde_json::from_str(json).map(|UniqueKeys| ())
+}
+
+/// Any JSON value without duplicate keys.
+struct UniqueKeys;
+
+impl<'de> Deserialize<'de> for UniqueKeys {
+    fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
+        input.deserialize_any(Self)
+    }
+}
+
+macro_rules! accept {
+    ($($visit:ident($($value:ty)?))+) => {
+        $(fn $visit<E>(self $(, _: $value)?) -> Result<Self, E> { Ok(self) })+
+    };
+}
+
+impl<'de> Visitor<'de> for UniqueKeys {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("JSON")
+    }
+
+    accept!(visit_unit() visit_bool(bool) visit_i64(i64) visit_u64(u64) visit_f64(f64) visit_str(&str));
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Self, A::Error> {
+        while list.next_element::<Self>()?.is_some() {}
+        Ok(self)
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self, A::Error> {
+        let mut keys = BTreeSet::new();
+        while let Some((key, Self)) = map.next_entry::<String, Self>()? {
+            if let Some(key) = keys.replace(key) {
+                return Err(de::Error::custom(format!("duplicate key {key:?}")));
+            }
+        }
+        Ok(self)
+    }
 }
 
 fn dynamic<M: Name + Default>(message: &M) -> DynamicMessage {
@@ -118,5 +165,8 @@ mod tests {
         assert_eq!(value(&txn), serde_json::from_str::<Value>(text).expect("JSON"));
         let wrong = parse::<kv::v1::TxnRequest>(r#"{"sucess":[]}"#).expect_err("a misspelt name");
         assert!(wrong.to_string().contains("sucess"), "{wrong}");
+        let twice = r#"{"success":[{"put":{"key":"YQ==","key":"Yg=="}}]}"#;
+        let wrong = parse::<kv::v1::TxnRequest>(twice).expect_err("one key would be dropped");
+        assert!(wrong.to_string().contains("duplicate key \"key\""), "{wrong}");
     }
 }

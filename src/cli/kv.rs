@@ -2,30 +2,30 @@
 //!
 //! `get` prints the raw value and nothing else; the others print tables or JSON.
 
-use std::{
-    io::{Read as _, Write as _},
-    path::PathBuf,
-};
-
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 
 use crate::cli::{
     Error, OutputFormat,
     context::Context,
+    file::Input,
     json,
     show::{Markers, Shown},
     table::{Table, id, text},
 };
+use quorate_client::Reason;
 use quorate_proto::kv::v1::{
-    CompactRequest, DeleteRangeRequest, HeldLock, KeyValue, KvEvent, PutRequest, RangeRequest,
-    RangeResponse, ResponseOp, TxnRequest, WatchRequest, WatchResponse, kv_event::Kind,
-    response_op::Response,
+    CompactRequest, DeleteRangeRequest, DeleteRangeResponse, HeldLock, KeyValue, KvEvent,
+    PutRequest, RangeRequest, RangeResponse, ResponseOp, TxnRequest, WatchRequest, WatchResponse,
+    kv_event::Kind, response_op::Response,
 };
 use quorate_types::KeyRange;
 
-/// How many keys `list` requests per page.
+/// How many keys `list` requests per page, and `delete --in-batches` deletes per batch.
 const PAGE_KEYS: u64 = 5_000;
+
+/// The most bytes that are read of a value or transaction; more than any request has, even as JSON.
+const INPUT_BYTES_MAX: u64 = 16 << 20;
 
 /// `quorate kv`.
 #[derive(Debug, Subcommand)]
@@ -38,9 +38,9 @@ pub enum KvCommand {
         after_help = "Examples:\n  quorate kv put greeting hello\n  quorate kv put config - < config.json"
     )]
     Put(PutArgs),
-    /// Delete a key, or all keys under a prefix (at most 10,000)
+    /// Delete a key, or all keys under a prefix (at most 10,000 without --in-batches)
     #[command(
-        after_help = "Examples:\n  quorate kv delete greeting\n  quorate kv delete --prefix jobs/\n  quorate kv delete --prefix \"\" --all"
+        after_help = "Examples:\n  quorate kv delete greeting\n  quorate kv delete --prefix jobs/\n  quorate kv delete --prefix cache/ --in-batches\n  quorate kv delete --prefix \"\" --all"
     )]
     Delete(DeleteArgs),
     /// List keys and values
@@ -102,6 +102,10 @@ pub struct DeleteArgs {
     /// Delete every key; required if the prefix is empty
     #[arg(long, requires = "prefix")]
     all: bool,
+    /// Delete any number of keys, in several requests. Not atomic: readers see a part of the keys,
+    /// and keys that are written meanwhile may stay
+    #[arg(long, requires = "prefix")]
+    in_batches: bool,
     /// Also print the deleted keys and values
     #[arg(long)]
     prev: bool,
@@ -154,7 +158,7 @@ pub struct WatchArgs {
 pub struct TxnArgs {
     /// File with the request; - reads standard input
     #[arg(default_value = "-")]
-    file: PathBuf,
+    file: Input,
 }
 
 /// Flags of `kv compact`.
@@ -198,7 +202,12 @@ async fn get(context: &Context, args: GetArgs) -> Result<(), Error> {
 }
 
 async fn put(context: &Context, args: PutArgs) -> Result<(), Error> {
-    let value = if args.value == "-" { standard_input().await? } else { args.value.into() };
+    let value = if args.value == "-" {
+        let read = Input::from("-").bytes(INPUT_BYTES_MAX);
+        read.map_err(|error| Error::failed(format!("standard input: {error}")))?.into()
+    } else {
+        args.value.into()
+    };
     let request = PutRequest {
         key: args.key.into(),
         value,
@@ -236,14 +245,67 @@ async fn delete(context: &Context, args: DeleteArgs) -> Result<(), Error> {
         require_lock: args.require_lock,
         request_id: String::new(),
     };
-    let answer = context.client.kv().delete_range(request).await?;
-    context.show.answer(&answer, |answer| {
-        let what = if answer.deleted == 1 { "key" } else { "keys" };
-        let told = format!("deleted {} {what}, revision {}", answer.deleted, answer.revision);
-        let gone = answer.prev_kvs.iter();
-        let gone = gone.map(|kv| format!("{} = {}", text(&kv.key), text(&kv.value)));
-        Shown::Lines(std::iter::once(told).chain(gone).collect())
-    })
+    if args.in_batches {
+        return delete_in_batches(context, request).await;
+    }
+    match context.client.kv().delete_range(request).await {
+        Ok(answer) => context.show.answer(&answer, deleted),
+        Err(error) if args.prefix && error.reason() == Some(Reason::TooLarge) => {
+            let hint = "nothing was deleted; --in-batches deletes any number, but not atomically";
+            Err(Error::Call(error).hinting(hint))
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Deletes a range from its start to its end. Keys that are written behind it meanwhile stay.
+async fn delete_in_batches(context: &Context, mut rest: DeleteRangeRequest) -> Result<(), Error> {
+    let (mut total, mut limit) = (DeleteRangeResponse::default(), PAGE_KEYS);
+    loop {
+        let (answer, next_key) = match delete_batch(context, &rest, limit).await {
+            Ok(done) => done,
+            // The values of --prev are too large, or keys were added since the page was read.
+            Err(error) if error.reason() == Some(Reason::TooLarge) && limit > 1 => {
+                limit /= 2;
+                continue;
+            }
+            Err(error) => {
+                let hint = format!("{} keys were deleted; repeat the command", total.deleted);
+                return Err(Error::Call(error).hinting(hint));
+            }
+        };
+        (total.deleted, total.revision) = (total.deleted + answer.deleted, answer.revision);
+        if rest.prev_kv {
+            context.show.message(&answer, deleted).or_else(Error::unless_closed)?;
+        }
+        match next_key {
+            Some(key) => rest.key = key,
+            None if rest.prev_kv => return Ok(()),
+            None => return context.show.answer(&total, deleted),
+        }
+    }
+}
+
+/// Deletes the first `limit` keys of a range. Also returns the next key, if there is one.
+async fn delete_batch(
+    context: &Context,
+    range: &DeleteRangeRequest,
+    limit: u64,
+) -> Result<(DeleteRangeResponse, Option<Bytes>), quorate_client::Error> {
+    let (key, range_end) = (range.key.clone(), range.range_end.clone());
+    let request = RangeRequest { key, range_end, limit, keys_only: true, ..Default::default() };
+    let page = context.client.kv().range(request).await?;
+    let next_key = page.more.then_some(page.next_key);
+    let range_end = next_key.clone().unwrap_or_else(|| range.range_end.clone());
+    let batch = DeleteRangeRequest { range_end, ..range.clone() };
+    Ok((context.client.kv().delete_range(batch).await?, next_key))
+}
+
+fn deleted(answer: &DeleteRangeResponse) -> Shown {
+    let what = if answer.deleted == 1 { "key" } else { "keys" };
+    let told = format!("deleted {} {what}, revision {}", answer.deleted, answer.revision);
+    let gone = answer.prev_kvs.iter().map(|kv| format!("{} = {}", text(&kv.key), text(&kv.value)));
+    Shown::Lines(std::iter::once(told).chain(gone).collect())
 }
 
 async fn list(context: &Context, args: ListArgs) -> Result<(), Error> {
@@ -339,15 +401,9 @@ fn change(event: &KvEvent) -> String {
 }
 
 async fn txn(context: &Context, args: TxnArgs) -> Result<(), Error> {
-    let input = if args.file.as_os_str() == "-" {
-        standard_input().await?
-    } else {
-        let read = tokio::fs::read(&args.file).await;
-        read.map_err(|error| Error::failed(format!("{}: {error}", args.file.display())))?.into()
-    };
-    let input = std::str::from_utf8(&input)
-        .map_err(|_| Error::failed("the input is not the JSON of a TxnRequest: not UTF-8"))?;
-    let request: TxnRequest = json::parse(input)?;
+    let text = args.file.text(INPUT_BYTES_MAX);
+    let text = text.map_err(|error| Error::failed(format!("{}: {error}", args.file)))?;
+    let request: TxnRequest = json::parse(&text)?;
     let answer = context.client.kv().txn(request).await?;
     context.show.answer(&answer, |answer| {
         let branch = if answer.succeeded { "success" } else { "failure" };
@@ -383,19 +439,6 @@ async fn compact(context: &Context, args: CompactArgs) -> Result<(), Error> {
 /// The key range: one key, or all keys with a prefix.
 fn bounds(key: String, prefix: bool) -> (Bytes, Bytes) {
     if prefix { KeyRange::prefix(key.as_bytes()).into_wire() } else { (key.into(), Bytes::new()) }
-}
-
-/// Reads all of standard input.
-async fn standard_input() -> Result<Bytes, Error> {
-    let read = tokio::task::spawn_blocking(|| {
-        let mut all = Vec::new();
-        let _ = std::io::stdout().flush();
-        std::io::stdin().lock().read_to_end(&mut all).map(|_| all)
-    });
-    let read = read.await.map_err(|error| Error::failed(error.to_string()))?;
-    let all =
-        read.map_err(|error| Error::failed(format!("cannot read standard input: {error}")))?;
-    Ok(all.into())
 }
 
 pub(super) fn held_lock(text: &str) -> Result<HeldLock, String> {

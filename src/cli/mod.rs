@@ -14,12 +14,15 @@ mod config;
 mod context;
 mod elect;
 mod error;
-mod event_files;
+mod event_batches;
+mod event_export;
 mod event_groups;
+mod event_import;
 mod event_lines;
 mod event_retention;
 mod events;
 mod experiment;
+mod file;
 #[cfg(test)]
 mod fuzz;
 mod globals;

@@ -10,7 +10,10 @@ use std::{
 use clap::{Args, ValueEnum};
 
 use crate::{
-    cli::Error,
+    cli::{
+        Error,
+        file::{Input, backup_to_restore},
+    },
     server::{self, LogFormat, OverloadControl, Settings, Sources, parse_bytes, parse_duration},
 };
 use quorate_types::Duration;
@@ -72,9 +75,10 @@ pub struct NodeArgs {
     /// Join the cluster of these members (peer addresses) if the data directory is empty
     #[arg(long, value_name = "HOST:PORT,...", env = "QUORATE_JOIN", hide_env_values = true)]
     join: Option<String>,
-    /// Create the cluster from a backup; needs --bootstrap and the same file on every initial node
+    /// Create the cluster from a backup; needs --bootstrap and the same file on every initial node;
+    /// `-` reads standard input
     #[arg(long, value_name = "FILE", env = "QUORATE_RESTORE", hide_env_values = true)]
-    restore: Option<PathBuf>,
+    restore: Option<Input>,
     /// Server certificate for clients (PEM, with intermediates) [default: plaintext]
     #[arg(long, value_name = "FILE", env = "QUORATE_TLS_CERT", hide_env_values = true)]
     #[arg(help_heading = TLS)]
@@ -243,7 +247,9 @@ enum OverloadControlArg {
 }
 
 impl NodeArgs {
-    pub(crate) async fn run(self, file: Option<&Path>) -> Result<(), Error> {
+    pub(crate) async fn run(mut self, file: Option<&Path>) -> Result<(), Error> {
+        let backup = backup_to_restore(self.restore.take()).await?;
+        self.restore = backup.as_ref().map(|backup| Input::from(&backup.path));
         let sources = Sources {
             file: file.map(Path::to_owned),
             from_variables: self.from_variables.clone(),
@@ -272,7 +278,7 @@ impl NodeArgs {
             bootstrap: self.bootstrap.then_some(true),
             initial_cluster: self.initial_cluster,
             join: self.join,
-            restore: self.restore,
+            restore: self.restore.map(|backup| backup.path().to_owned()),
             insecure_listen: self.insecure_listen.then_some(true),
             log_format: self.log_format.map(|format| match format {
                 LogFormatArg::Text => LogFormat::Text,

@@ -8,7 +8,7 @@ use clap::{
 use tokio::runtime::Builder;
 
 use crate::{
-    cli::{Cli, Command, Error, child::watchdog, context::Context},
+    cli::{Cli, Command, Error, child::watchdog, context::Context, file},
     server::{ConfigError, LogFormat, telemetry},
 };
 
@@ -81,7 +81,7 @@ pub(crate) fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Cli
 }
 
 fn read(arguments: impl IntoIterator<Item = OsString>) -> Result<Cli, clap::Error> {
-    let matches = Cli::command().try_get_matches_from(arguments)?;
+    let matches = file::refuse_dashes(Cli::command()).try_get_matches_from(arguments)?;
     refuse_client_tls(&matches)?;
     refuse_lab_flags(&matches)?;
     let mut cli =

@@ -6,7 +6,7 @@ use std::io::{self, IsTerminal as _, Write as _};
 
 use prost::Name;
 
-use crate::cli::{Error, OutputFormat, json, table::Table};
+use crate::cli::{Error, OutputFormat, file, json, table::Table};
 
 /// The output format and the capabilities of standard output.
 #[derive(Clone, Copy, Debug)]
@@ -70,7 +70,7 @@ impl Show {
     /// Writes raw bytes and flushes them.
     #[expect(clippy::unused_self, reason = "all writing goes through the one who knows how")]
     pub(crate) fn bytes(&self, bytes: &[u8]) -> Result<(), Error> {
-        let mut out = io::stdout().lock();
+        let mut out = file::report();
         out.write_all(bytes).and_then(|()| out.flush()).map_err(|error| Error::output(&error))
     }
 }

@@ -1,12 +1,13 @@
 //! `quorate cluster snapshot`: save a backup, verify a backup file.
 
-use std::path::{Path, PathBuf};
+use std::{fs::File, io, path::Path};
 
 use clap::{Args, Subcommand};
 
 use crate::cli::{
     Error,
     context::Context,
+    file::{self, Input, Output, Stored, blocking},
     show::{self, Progress, Shown},
     table::Table,
 };
@@ -23,7 +24,7 @@ const PROGRESS_BYTES: u64 = 4 << 20;
 pub enum SnapshotCommand {
     /// Save the cluster's state to a file without interrupting it
     #[command(
-        after_help = "Examples:\n  quorate cluster snapshot save backup.qrb\n  quorate cluster snapshot save /backups/$(date +%F).qrb --endpoints 10.0.0.2:7401\n\nThe file appears under its name only after it was written completely and read back."
+        after_help = "Examples:\n  quorate cluster snapshot save backup.qrb\n  quorate cluster snapshot save /backups/$(date +%F).qrb --endpoints 10.0.0.2:7401\n  quorate cluster snapshot save - | gzip > backup.qrb.gz\n\nThe file appears under its name only after it was written completely and read back. For a pipe, that\nhappens in TMPDIR."
     )]
     Save(SaveArgs),
     /// Verify every byte of a backup and show its contents; exits with 1 if it is damaged
@@ -34,9 +35,9 @@ pub enum SnapshotCommand {
 /// Flags of `cluster snapshot save`.
 #[derive(Debug, Args)]
 pub struct SaveArgs {
-    /// File to save to; an existing file is not overwritten
+    /// File to save to; an existing file is not overwritten. - is standard output
     #[arg(value_name = "FILE")]
-    file: PathBuf,
+    file: Output,
     /// Replace an existing file after the new one is complete
     #[arg(long)]
     force: bool,
@@ -48,43 +49,74 @@ pub struct SaveArgs {
 /// Flags of `cluster snapshot verify`.
 #[derive(Debug, Args)]
 pub struct VerifyArgs {
-    /// The backup file
+    /// The backup file; - reads standard input
     #[arg(value_name = "FILE")]
-    file: PathBuf,
+    file: Input,
 }
 
 impl SnapshotCommand {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Error> {
-        let summary = match self {
-            Self::Save(args) => {
-                // If this future is dropped early, no file is left behind.
-                let summary = tokio::select! {
-                    saved = save(context, &args) => saved?,
-                    _ = tokio::signal::ctrl_c() => return Err(Error::failed("interrupted")),
-                };
-                show::say(&format!("saved to {}", args.file.display()));
-                summary
-            }
-            Self::Verify(args) => {
-                let file = args.file.clone();
-                let found = blocking(move || backup::verify(&file)).await?;
-                show::say(&format!("{} is complete and undamaged", args.file.display()));
-                found
-            }
+        // If the work is dropped early, no file is left behind.
+        let summary = tokio::select! {
+            summary = async {
+                match self {
+                    Self::Save(args) => save(context, args).await,
+                    Self::Verify(args) => verify(args.file).await,
+                }
+            } => summary?,
+            _ = tokio::signal::ctrl_c() => return Err(Error::failed("interrupted")),
         };
         context.show.answer(&summary, described)
     }
 }
 
-async fn save(context: &Context, args: &SaveArgs) -> Result<SnapshotSummary, Error> {
-    BackupFile::check(&args.file, args.force).map_err(told)?;
+async fn verify(input: Input) -> Result<SnapshotSummary, Error> {
+    let stored = input.stored().await?;
+    let path = stored.path.clone();
+    let summary = blocking(move || backup::verify(&path)).await?.map_err(|error| {
+        let copy = stored.path.display().to_string();
+        Error::failed(error.to_string().replace(&copy, &input.to_string()))
+    })?;
+    show::say(&format!("{input} is complete and undamaged"));
+    Ok(summary)
+}
+
+async fn save(context: &Context, args: SaveArgs) -> Result<SnapshotSummary, Error> {
+    let output = &args.file;
+    file::reserve([output])?;
+    if output.is_stdout() && context.show.terminal {
+        return Err(Error::Usage("a backup is binary; redirect it to a file or a pipe".to_owned()));
+    }
+    let summary = if output.is_sequential() {
+        // A pipe cannot be read back, so it gets the backup after it was verified in a file.
+        let stored = Stored::temporary();
+        let summary = receive(context, &stored.path, &args).await?;
+        let (verified, pipe) = (File::open(&stored.path), output.clone());
+        drop(stored);
+        let copied = blocking(move || io::copy(&mut verified?, &mut pipe.create()?)).await?;
+        // A closed pipe is an error too: the exit code is 0 only for a complete backup.
+        copied.map_err(|error| Error::failed(format!("cannot write {output}: {error}")))?;
+        summary
+    } else {
+        receive(context, &output.target(), &args).await?
+    };
+    show::say(&format!("saved to {output}"));
+    Ok(summary)
+}
+
+async fn receive(
+    context: &Context,
+    path: &Path,
+    args: &SaveArgs,
+) -> Result<SnapshotSummary, Error> {
+    BackupFile::check(path, args.force).map_err(told)?;
     let request = SaveSnapshotRequest { stale: args.stale };
     let mut parts = context.client.cluster().save_snapshot(request).await?;
     let broken = |what: &str| Error::failed(format!("the snapshot is incomplete: {what}"));
     let Some(Part::Header(header)) = parts.next().await?.and_then(|part| part.part) else {
         return Err(broken("it has no header"));
     };
-    let mut file = BackupFile::create(&args.file, &header, args.force).map_err(told)?;
+    let mut file = BackupFile::create(path, &header, args.force).map_err(told)?;
     let (mut chunks, mut bytes, mut progress) = (0, 0, Progress::every(PROGRESS_BYTES));
     loop {
         match parts.next().await?.and_then(|part| part.part) {
@@ -105,15 +137,7 @@ async fn save(context: &Context, args: &SaveArgs) -> Result<SnapshotSummary, Err
     }
     drop(progress);
     let _remover = file.remover();
-    blocking(move || file.finish()).await
-}
-
-/// Reads or writes a file on a thread that may block.
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, BackupError> + Send + 'static,
-) -> Result<T, Error> {
-    let done = tokio::task::spawn_blocking(work).await;
-    done.map_err(|error| Error::failed(error.to_string()))?.map_err(told)
+    blocking(move || file.finish()).await?.map_err(told)
 }
 
 fn told(error: BackupError) -> Error {

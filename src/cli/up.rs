@@ -5,7 +5,11 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 
 use crate::{
-    cli::{Error, lab::LabCommand},
+    cli::{
+        Error,
+        file::{Input, backup_to_restore},
+        lab::LabCommand,
+    },
     local::up::{self, LabOptions, UpOptions},
 };
 use quorate_web::live::{DEFAULT_RATE, MAX_RATE};
@@ -24,9 +28,9 @@ pub struct UpArgs {
     /// Use a temporary directory and remove it when the cluster stops
     #[arg(long, conflicts_with = "data_dir")]
     ephemeral: bool,
-    /// Create the cluster from a backup
+    /// Create the cluster from a backup; - reads standard input
     #[arg(long, value_name = "FILE")]
-    restore: Option<PathBuf>,
+    restore: Option<Input>,
     /// Generate certificates: peers need them to connect, clients need only the CA
     #[arg(long)]
     tls: bool,
@@ -99,12 +103,13 @@ impl UpArgs {
             .map_err(|error| Error::failed(format!("cannot find this program: {error}")))?;
         let typed_as = std::env::args().next().unwrap_or_else(|| "quorate".to_owned());
         let existing = up::founders(&self.data_dir).filter(|_| !self.ephemeral);
+        let backup = backup_to_restore(self.restore).await?;
         let options = UpOptions {
             nodes: self.shape.nodes.or(existing).unwrap_or(3),
             base_port: self.shape.base_port,
             data_dir: self.data_dir,
             ephemeral: self.ephemeral,
-            restore: absolute(self.restore)?,
+            restore: absolute(backup.as_ref().map(|backup| backup.path.clone()))?,
             tls: self.tls,
             dns: self.dns,
             lab,

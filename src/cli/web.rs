@@ -1,12 +1,15 @@
 //! `quorate web`: the read-only page of a running cluster.
 
-use std::{fs, net::SocketAddr, path::PathBuf};
+use std::{net::SocketAddr, path::PathBuf};
 
 use clap::Args;
 
-use crate::cli::{Error, child::Signals, context::Context};
+use crate::cli::{Error, child::Signals, context::Context, file::Input};
 use quorate_net::TlsFiles;
 use quorate_web::{Access, BindError, Listener, Login, Site};
+
+/// The largest file of `--login-file`, in bytes.
+const LOGIN_BYTES_MAX: u64 = 64 << 10;
 
 /// Flags of `web`.
 #[derive(Debug, Args)]
@@ -31,9 +34,10 @@ pub struct WebArgs {
     /// Require a client certificate from one of these CAs (PEM)
     #[arg(long, env = "QUORATE_WEB_CLIENT_CA", value_name = "FILE", requires = "cert")]
     client_ca: Option<PathBuf>,
-    /// Require the login in this file: one line USER:PASSWORD, the password of 16 or more characters
+    /// Require the login in this file: one line USER:PASSWORD, the password of 16 or more
+    /// characters; - reads standard input
     #[arg(long, env = "QUORATE_WEB_LOGIN_FILE", value_name = "FILE")]
-    login_file: Option<PathBuf>,
+    login_file: Option<Input>,
 }
 
 impl WebArgs {
@@ -62,10 +66,10 @@ impl WebArgs {
     }
 }
 
-fn read_login(file: PathBuf) -> Result<Login, Error> {
-    let text = fs::read_to_string(&file).map_err(|error| error.to_string());
+fn read_login(file: Input) -> Result<Login, Error> {
+    let text = file.text(LOGIN_BYTES_MAX).map_err(|error| error.to_string());
     let login = text.and_then(|text| text.parse());
-    login.map_err(|why| Error::Usage(format!("{}: {why}", file.display())))
+    login.map_err(|why| Error::Usage(format!("{file}: {why}")))
 }
 
 fn dns_name(text: &str) -> Result<String, &'static str> {

@@ -222,6 +222,9 @@ async fn on_the_command_line() {
     let refused = cli.fails(&["events", "read", "orders", "--from", "1"], 75).await;
     assert!(refused.contains("begins with version 3"), "{refused}");
     assert_eq!(cli.ok(&["events", "read", "orders"]).await.lines().count(), 4);
+    let backwards = ["events", "read", "orders", "--backwards", "--from", "2"];
+    assert_eq!(cli.fails(&backwards, 75).await, refused);
+    assert!(cli.fails(&["events", "subscribe", "$all"], 67).await.contains("reserved"));
 
     let flags = ["events", "limits", "orders", "--max-count", "3", "--max-age", "30d"];
     let told = cli.ok(&flags).await;

@@ -2,14 +2,14 @@
 #![cfg(target_os = "linux")]
 
 use std::{
-    fs::{self, File},
+    fs::File,
     io::{Read as _, Write as _},
     path::Path,
     sync::{Arc, Mutex},
 };
 
 use nix::pty::{Winsize, openpty};
-use quorate::testing::Cluster;
+use quorate::client::Client;
 use tokio::{
     process::{Child, Command},
     time::timeout,
@@ -29,13 +29,13 @@ struct Terminal {
 }
 
 impl Terminal {
-    async fn open(cluster: &Cluster, home: &Path, ws_row: u16, ws_col: u16) -> Self {
+    async fn open(endpoint: &str, home: &Path, ws_row: u16, ws_col: u16) -> Self {
         let pty =
             openpty(&Winsize { ws_row, ws_col, ws_xpixel: 0, ws_ypixel: 0 }, None).expect("a pty");
         let device = || pty.slave.try_clone().expect("a descriptor");
         // Only a controlling terminal turns Ctrl-C into a signal.
         let mut command = Command::new("setsid");
-        command.args(["--ctty", PROGRAM, "sql", "--endpoints", &cluster.endpoint(1)]);
+        command.args(["--ctty", PROGRAM, "sql", "--endpoints", endpoint]);
         command.env_clear().env("HOME", home).env("TERM", "xterm").kill_on_drop(true);
         let shell =
             command.stdin(device()).stdout(device()).stderr(device()).spawn().expect("it starts");
@@ -92,7 +92,7 @@ impl Drop for Terminal {
 #[tokio::test]
 async fn the_shell_completes_updates_in_place_survives_ctrl_c_and_remembers() {
     let (cluster, home) = (one("").await, tempfile::tempdir().unwrap());
-    let mut terminal = Terminal::open(&cluster, home.path(), 8, 50).await;
+    let mut terminal = Terminal::open(&cluster.endpoint(1), home.path(), 8, 50).await;
     terminal.enter("CREATE SOURCE visits (page STRING)\nFROM STREAM 'v';").await;
     terminal
         .press("sele\t COALE\t(pa\t) from vi\t")
@@ -126,46 +126,30 @@ async fn the_shell_completes_updates_in_place_survives_ctrl_c_and_remembers() {
     terminal.press("help\r").shows("leave\nsql>").await;
     terminal.press("\x04");
     assert!(timeout(LIMIT, terminal.shell.wait()).await.unwrap().unwrap().success());
-    Terminal::open(&cluster, home.path(), 8, 50).await.press("\x1b[A").shows(query).await;
+    Terminal::open(&cluster.endpoint(1), home.path(), 8, 50)
+        .await
+        .press("\x1b[A")
+        .shows(query)
+        .await;
 }
 
-/// `UPDATE_EXPECT=1` writes the output into the page.
-#[tokio::test]
-async fn the_tour_prints_what_its_page_shows() {
-    let (cluster, home) = (one("").await, tempfile::tempdir().unwrap());
-    let mut terminal = Terminal::open(&cluster, home.path(), 40, 140).await;
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let page = fs::read_to_string(root.join("docs/sql.md")).unwrap();
-    let (tour, _) = page.split_once("## The shell").unwrap();
-    let mut blocks: Vec<String> = tour.split("```").map(str::to_owned).collect();
-    for block in &mut blocks {
-        if let Some(script) = block.strip_prefix("sh\n") {
-            let script = script.replace("quorate sql\n", "").replace("quorate ", "\"$0\" ");
-            let mut sh = Command::new("sh");
-            sh.args(["-c", &script, PROGRAM]).env("QUORATE_ENDPOINTS", cluster.endpoint(1));
-            let ended = sh.current_dir(root).output().await.unwrap();
-            assert!(ended.status.success(), "{ended:?}");
-        } else if block.starts_with("console\n") {
-            let mut printed = "console\n".to_owned();
-            for entry in block.split("sql> ").skip(1) {
-                let screen = terminal.enter(&entry[..=entry.find(';').unwrap()]).await;
-                printed.extend([&screen, "\n"]);
-                if screen.ends_with(FOOTER) {
-                    terminal.press("\x03").shows("\nsql>").await;
-                }
-            }
-            *block = printed;
-            eventually("persistent queries to commit", async || {
-                let listed = cluster.client().sql_queries(Default::default()).await.ok()?;
-                let mut progress = listed.queries.into_iter().map(|query| query.progress);
-                progress.all(|of| of.is_some_and(|of| of.events == 11)).then_some(())
-            })
-            .await;
+/// Types the statements of a block of the tour into a shell, and returns the block as it is shown.
+pub(crate) async fn type_tour(endpoint: &str, home: &Path, block: &str) -> String {
+    let mut terminal = Terminal::open(endpoint, home, 40, 140).await;
+    let mut printed = String::new();
+    for entry in block.split("sql> ").skip(1) {
+        let screen = terminal.enter(&entry[..=entry.find(';').expect("it ends")]).await;
+        printed.extend([&screen, "\n"]);
+        if screen.ends_with(FOOTER) {
+            terminal.press("\x03").shows("\nsql>").await;
         }
     }
-    let printed = blocks.join("```");
-    if std::env::var_os("UPDATE_EXPECT").is_some() {
-        return fs::write(root.join("docs/sql.md"), page.replacen(tour, &printed, 1)).unwrap();
-    }
-    assert!(printed == tour, "{}", similar::TextDiff::from_lines(tour, &printed).unified_diff());
+    let client = Client::builder().endpoints([endpoint]).build().expect("it is an address");
+    eventually("persistent queries to commit", async || {
+        let listed = client.sql_queries(Default::default()).await.ok()?;
+        let mut progress = listed.queries.into_iter().map(|query| query.progress);
+        progress.all(|of| of.is_some_and(|of| of.events == 11)).then_some(())
+    })
+    .await;
+    printed
 }

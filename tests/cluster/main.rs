@@ -27,6 +27,7 @@ mod moves;
 mod old_data;
 mod passed_reads;
 mod pauses;
+mod ports;
 mod put_streams;
 mod queries;
 mod reads;

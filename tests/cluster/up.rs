@@ -2,10 +2,8 @@
 
 use std::{
     fs,
-    net::TcpListener,
     path::Path,
     process::{Output, Stdio},
-    sync::atomic::{AtomicU16, Ordering},
     time::Duration,
 };
 
@@ -19,10 +17,8 @@ use tokio::{
 
 use quorate::client::Client;
 
+pub(crate) use crate::ports::free_base_port;
 use crate::{LIMIT, PROGRAM, eventually};
-
-/// Distinguishes the clusters in this file.
-static NEXT: AtomicU16 = AtomicU16::new(0);
 
 /// A running `up` and its directory.
 pub(crate) struct Up {
@@ -124,19 +120,6 @@ pub(crate) async fn refused(dir: &Path, base_port: u16, more: &[&str]) -> String
     assert!(stdout.is_empty(), "a refusal is talk, not data");
     assert_eq!(words.lines().count(), 1, "one line names it and the way out: {words}");
     words
-}
-
-/// A base port whose ports are free and outside the range that the system assigns.
-pub(crate) fn free_base_port() -> u16 {
-    let process = u16::try_from(std::process::id() % 100).expect("below 100");
-    for _ in 0..200 {
-        let place = (process * 7 + NEXT.fetch_add(1, Ordering::Relaxed)) % 400;
-        let base = 10_000 + place * 50;
-        if (0..40).all(|offset| TcpListener::bind(("127.0.0.1", base + offset)).is_ok()) {
-            return base;
-        }
-    }
-    panic!("no ports are free");
 }
 
 fn node_pid(dir: &Path, id: u16) -> Pid {

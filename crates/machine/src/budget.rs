@@ -67,7 +67,9 @@ impl Budget {
         }
         let Limits { keys, bytes, .. } = self.limits;
         let (what, limit, message) = if self.keys > keys {
-            ("keys", keys, format!("the request reads or changes more than {keys} keys"))
+            // A deleted key counts as read and as changed.
+            let what = format!("deletes more than {} keys, or reads and writes", keys / 2);
+            ("keys", keys, format!("the request {what} more than {keys}"))
         } else {
             (
                 "bytes",

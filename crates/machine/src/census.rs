@@ -3,7 +3,9 @@
 use crate::{
     Keyspace, View,
     store::StoreError,
+    stream::StreamRow,
     tables::{Key, Table},
+    write_buffer,
 };
 
 /// The number of rows of each kind.
@@ -17,9 +19,9 @@ pub struct Census {
     pub locks: u64,
     /// Registered instances, the cluster's nodes included.
     pub instances: u64,
-    /// Event streams.
+    /// Event streams that exist.
     pub streams: u64,
-    /// Events.
+    /// Events that can be read.
     pub events: u64,
     /// Rows of any kind.
     pub rows: u64,
@@ -32,13 +34,21 @@ impl View {
     /// If the store cannot be read.
     pub fn census(&self) -> Result<Census, StoreError> {
         let current = |keyspace: Keyspace| Key::of(Table::Current).u8(keyspace.byte());
+        let (mut streams, mut events) = (0, 0_u64);
+        let rows = Key::of(Table::Stream).prefix();
+        // Deleted streams keep their rows, and removed events keep theirs until they are swept.
+        for row in self.reader().scan(&rows.start, rows.end.as_deref()) {
+            let stream: StreamRow = write_buffer::decode(row?.1)?;
+            streams += u64::from(stream.exists());
+            events = events.saturating_add(stream.version.saturating_sub(stream.trimmed));
+        }
         Ok(Census {
             keys: self.count(current(Keyspace::User))?,
             sessions: self.count(Key::of(Table::Session))?,
             locks: self.count(current(Keyspace::Locks))?,
             instances: self.count(current(Keyspace::Instances))?,
-            streams: self.count(Key::of(Table::Stream))?,
-            events: self.count(Key::of(Table::Event))?,
+            streams,
+            events,
             rows: self.count_range(&[], None)?,
         })
     }

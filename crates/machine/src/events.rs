@@ -45,13 +45,13 @@ const HEADERS_MAX: usize = 64;
 /// The largest size of these headers, names and values together, in bytes.
 const HEADERS_BYTES_MAX: usize = 16 * 1024;
 /// The most events of one append.
-const EVENTS_MAX: usize = 1_000;
+pub const EVENTS_MAX: usize = 1_000;
 /// The most labels of all events of one append: each is a row.
-const APPEND_TAGS_MAX: usize = 8_000;
+pub const APPEND_TAGS_MAX: usize = 8_000;
 /// The most streams that one append changes, and the most that it checks.
-const STREAMS_MAX: usize = 100;
+pub const STREAMS_MAX: usize = 100;
 /// The largest encoded size of the events of one append, in bytes.
-const APPEND_BYTES_MAX: usize = 4 * 1024 * 1024;
+pub const APPEND_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The seconds since 1970 that a timestamp can have: the years 1 to 9999.
 const SECONDS: core::ops::RangeInclusive<i64> = -62_135_596_800..=253_402_300_799;
 

@@ -73,7 +73,7 @@ pub use documents::check_document_name;
 pub use effect::{Change, ChangeKind, Keyspace, SessionEffect};
 pub use election::{check_election, leader_of};
 pub use event_page::{EventPage, Selection};
-pub use events::DATA_BYTES_MAX;
+pub use events::{APPEND_BYTES_MAX, APPEND_TAGS_MAX, DATA_BYTES_MAX, EVENTS_MAX, STREAMS_MAX};
 pub use filter::{check_filters, selects};
 pub use group::{Seen, Supply};
 pub use head::{Head, KvHead};
@@ -94,5 +94,6 @@ pub use sql::{
     Assignment, OFFER_TTL, QueryRow, REASON_BYTES_MAX, SQL_BYTES_MAX, Share, definition_not_found,
     kind_name,
 };
+pub use stream::check_stream;
 pub use txn::only_reads;
 pub use view::{SessionInfo, View};

@@ -177,8 +177,11 @@ impl VersionRow {
     }
 }
 
-/// Checks the name of a stream in a command that changes it.
-pub(crate) fn check_stream(name: &str) -> Result<(), Refusal> {
+/// Checks that a stream can have this name.
+///
+/// # Errors
+/// The refusal for a name that is empty, too long or reserved.
+pub fn check_stream(name: &str) -> Result<(), Refusal> {
     check_text("stream", name, 1, STREAM_BYTES_MAX)?;
     if name.starts_with('$') {
         return Err(invalid("`stream` starts with `$`; such names are reserved"));

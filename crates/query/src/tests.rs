@@ -13,7 +13,7 @@ use quorate_proto::{
 };
 use quorate_types::{Duration, Instant, NodeId, SessionId};
 
-const SOURCE: &str = "CREATE SOURCE t (n INT, ts TIMESTAMP(3) METADATA FROM 'time', \
+const SOURCE: &str = "CREATE SOURCE t (n INT, ts TIMESTAMP(3) METADATA FROM 'event_time', \
     arrived AS PROCTIME(), WATERMARK FOR ts AS ts) FROM STREAM PREFIX 'in'";
 
 fn windows(time: &str) -> String {

@@ -3,9 +3,7 @@
 use std::{
     cell::Cell,
     fmt::Display,
-    fs::File,
-    io::{BufReader, BufWriter, IsTerminal as _, Write as _},
-    path::{Path, PathBuf},
+    io::{IsTerminal as _, Write as _},
     sync::{
         Mutex, PoisonError,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -17,7 +15,10 @@ use clap::{
     builder::{PossibleValue, PossibleValuesParser},
 };
 
-use crate::cli::Error;
+use crate::cli::{
+    Error,
+    file::{self, Input, Output},
+};
 use quorate_sim::{
     BUGS, Counts, Report,
     plan::{Plan, draw},
@@ -54,21 +55,21 @@ pub struct SimArgs {
     /// Run one seed
     #[arg(long, conflicts_with = "plan")]
     seed: Option<u64>,
-    /// Run the plan in this file
+    /// Run the plan in this file; - reads standard input
     #[arg(long, value_name = "FILE")]
-    plan: Option<PathBuf>,
+    plan: Option<Input>,
     /// Print every step of a single run
     #[arg(long, conflicts_with = "seeds")]
     trace: bool,
-    /// Save the plan of --seed to this file
+    /// Save the plan of --seed to this file; - is standard output
     #[arg(long, value_name = "FILE", requires = "seed")]
-    save_plan: Option<PathBuf>,
-    /// Save the clients' history to this file, for `quorate check`
+    save_plan: Option<Output>,
+    /// Save the clients' history to this file, for `quorate check`; - is standard output
     #[arg(long, value_name = "FILE", conflicts_with = "seeds")]
-    history: Option<PathBuf>,
-    /// Record the run in this file, which the web page can play
+    history: Option<Output>,
+    /// Record the run in this file, which the web page can play; - is standard output
     #[arg(long, value_name = "FILE", conflicts_with_all = ["seeds", "trace"])]
-    scene: Option<PathBuf>,
+    scene: Option<Output>,
     /// Plant a bug in the simulated nodes [default: that of the plan]
     #[arg(long, value_name = "NAME", value_parser = bug_names())]
     bug: Option<String>,
@@ -91,11 +92,11 @@ enum SimCommand {
     after_help = "Examples:\n  quorate sim shrink plan.jsonl\n  quorate sim shrink plan.jsonl --out small.jsonl --runs 500"
 )]
 struct ShrinkArgs {
-    /// The plan file
-    file: PathBuf,
-    /// File for the smaller plan [default: FILE with .min.jsonl]
+    /// The plan file; - reads standard input
+    file: Input,
+    /// File for the smaller plan; - is standard output [default: FILE with .min.jsonl, or - for -]
     #[arg(long, value_name = "FILE")]
-    out: Option<PathBuf>,
+    out: Option<Output>,
     /// Maximum number of runs
     #[arg(long, value_name = "COUNT", default_value_t = 2_000)]
     runs: u64,
@@ -109,6 +110,7 @@ thread_local! {
 impl SimArgs {
     pub(crate) fn run(self) -> Result<u8, Error> {
         quiet_panics();
+        file::reserve([&self.save_plan, &self.history, &self.scene].into_iter().flatten())?;
         match &self.command {
             Some(SimCommand::Shrink(args)) => args.run(),
             None => match (self.seeds, self.seed, &self.plan) {
@@ -118,7 +120,7 @@ impl SimArgs {
                 }
                 (None, None, Some(file)) => {
                     let plan = self.with_bug(read_plan(file)?);
-                    self.one(&plan, &format!("--plan {}", file.display()))
+                    self.one(&plan, &format!("--plan {}", file.path().display()))
                 }
                 _ => Err(Error::Usage("pass one of --seeds, --seed and --plan".to_owned())),
             },
@@ -149,9 +151,9 @@ impl SimArgs {
             report.trace.iter().try_for_each(say)?;
         }
         if let Some(file) = &self.history {
-            let failed = |error: std::io::Error| failed(file, &error);
-            let mut out = BufWriter::new(File::create(file).map_err(failed)?);
-            report.history.write(&mut out).and_then(|()| out.flush()).map_err(failed)?;
+            let mut text = Vec::new();
+            report.history.write(&mut text).map_err(|error| file.error(&error))?;
+            file.write(text)?;
         }
         tell_counts(&report.counts)?;
         if report.broken.is_some() {
@@ -251,11 +253,16 @@ impl Sweep {
 
 impl ShrinkArgs {
     fn run(&self) -> Result<u8, Error> {
+        let out = self.out.clone().unwrap_or_else(|| match self.file.is_stdin() {
+            true => "-".into(),
+            false => self.file.path().with_extension("min.jsonl").into(),
+        });
+        file::reserve([&out])?;
         let plan = read_plan(&self.file)?;
         let Some(broken) = simulate(&plan, false).broken else {
             return Err(Error::failed(format!(
                 "{}: every rule holds, there is nothing to shrink",
-                self.file.display()
+                self.file
             )));
         };
         say(format_args!("breaks {broken}"))?;
@@ -273,17 +280,15 @@ impl ShrinkArgs {
         if terminal {
             eprintln!();
         }
-        let out = self.out.clone().unwrap_or_else(|| self.file.with_extension("min.jsonl"));
         write_plan(&smaller, &out)?;
         say(format_args!(
-            "{} faults and {} intents on {} nodes remain, saved to {}",
+            "{} faults and {} intents on {} nodes remain, saved to {out}",
             smaller.faults.len(),
             smaller.intents.len(),
             smaller.settings.nodes,
-            out.display()
         ))?;
         let report = simulate(&smaller, true);
-        tell_failure(&smaller, &report, &format!("--plan {}", out.display()))?;
+        tell_failure(&smaller, &report, &format!("--plan {}", out.path().display()))?;
         Ok(0)
     }
 }
@@ -295,11 +300,11 @@ fn simulate(plan: &Plan, traced: bool) -> Report {
     report
 }
 
-fn record(plan: &Plan, file: &Path) -> Result<Report, Error> {
+fn record(plan: &Plan, file: &Output) -> Result<Report, Error> {
     SIMULATES.set(true);
     let (report, events) = scene(plan);
     SIMULATES.set(false);
-    std::fs::write(file, quorate_scene::lines(&events)).map_err(|error| failed(file, &error))?;
+    file.write(quorate_scene::lines(&events))?;
     Ok(report)
 }
 
@@ -320,7 +325,7 @@ fn now() -> std::time::Instant {
 
 /// Prints a line. A closed pipe is no error, so the exit code still tells whether every rule held.
 fn say(line: impl Display) -> Result<(), Error> {
-    writeln!(std::io::stdout(), "{line}").or_else(|error| Error::output(&error).unless_closed())
+    writeln!(file::report(), "{line}").or_else(|error| Error::output(&error).unless_closed())
 }
 
 fn tell_counts(counts: &Counts) -> Result<(), Error> {
@@ -364,20 +369,16 @@ fn tell_failure(plan: &Plan, report: &Report, replay: &str) -> Result<(), Error>
     Ok(())
 }
 
-fn read_plan(file: &Path) -> Result<Plan, Error> {
-    let wrong = |what: String| Error::Usage(format!("{}: {what}", file.display()));
-    let input = File::open(file).map_err(|error| wrong(error.to_string()))?;
-    Plan::read(BufReader::new(input)).map_err(|error| wrong(error.to_string()))
+fn read_plan(file: &Input) -> Result<Plan, Error> {
+    let wrong = |what: String| Error::Usage(format!("{file}: {what}"));
+    let input = file.open_text().map_err(|error| wrong(error.to_string()))?;
+    Plan::read(input).map_err(|error| wrong(error.to_string()))
 }
 
-fn write_plan(plan: &Plan, file: &Path) -> Result<(), Error> {
-    let failed = |error: std::io::Error| failed(file, &error);
-    let mut out = BufWriter::new(File::create(file).map_err(failed)?);
-    plan.write(&mut out).and_then(|()| out.flush()).map_err(failed)
-}
-
-fn failed(file: &Path, error: &std::io::Error) -> Error {
-    Error::failed(format!("{}: {error}", file.display()))
+fn write_plan(plan: &Plan, file: &Output) -> Result<(), Error> {
+    let mut text = Vec::new();
+    plan.write(&mut text).map_err(|error| file.error(&error))?;
+    file.write(text)
 }
 
 #[cfg(test)]

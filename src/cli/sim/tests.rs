@@ -72,7 +72,7 @@ fn plans_that_were_kept_break_no_rule() {
     for file in fs::read_dir(folder).expect("the folder is there") {
         let file = file.expect("it can be listed").path();
         if file.extension().is_some_and(|extension| extension == "jsonl") {
-            let plan = read_plan(&file).expect("a plan that was kept can be read");
+            let plan = read_plan(&Input::from(&file)).expect("a plan that was kept can be read");
             let broken = simulate(&plan, false).broken;
             assert!(broken.is_none(), "{}: {}", file.display(), broken.expect("as said"));
             plans += 1;
@@ -87,7 +87,7 @@ fn a_wrong_plan_is_one_line_that_names_file_and_line() {
     let file = folder.path().join("plan.jsonl");
     let refused = |text: &str| {
         fs::write(&file, text).expect("it can be written");
-        read_plan(&file).expect_err("it is wrong").to_string()
+        read_plan(&Input::from(&file)).expect_err("it is wrong").to_string()
     };
     assert!(refused("{}").contains("plan.jsonl: line 1: a plan starts with its settings"));
     let mut plan = Vec::new();
@@ -96,5 +96,5 @@ fn a_wrong_plan_is_one_line_that_names_file_and_line() {
     let wrong = format!("{plan}\n{{\"at_ms\":1,\"fault\":\"earthquake\"}}");
     let lines = wrong.lines().count();
     assert!(refused(&wrong).contains(&format!("line {lines}: unknown variant `earthquake`")));
-    assert!(read_plan(Path::new("nowhere.jsonl")).is_err());
+    assert!(read_plan(&"nowhere.jsonl".into()).is_err());
 }

@@ -1,7 +1,6 @@
 //! The flags of `quorate sql`, and the choice between the shell and a script.
 
 use std::{
-    fs,
     io::{self, IsTerminal as _},
     path::PathBuf,
 };
@@ -11,6 +10,7 @@ use clap::Args;
 use crate::cli::{
     Error, Globals, OutputFormat,
     context::Context,
+    file::Input,
     sql::{
         print::Style,
         script::{Runner, exit_if_stuck},
@@ -18,15 +18,18 @@ use crate::cli::{
     },
 };
 
+/// The largest script, in bytes.
+const SCRIPT_BYTES_MAX: u64 = 64 << 20;
+
 /// Flags of `sql`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  quorate sql\n  quorate sql report.sql\n  quorate sql -e \"CREATE SOURCE orders (item STRING) FROM STREAM 'orders'\"\n  quorate sql -e 'SELECT item, COUNT(*) AS n FROM orders GROUP BY item EMIT CHANGES'\n\nA terminal gets a table, a pipe one JSON object per row; -o table also gives a pipe a table.\nA script stops at its first error."
+    after_help = "Examples:\n  quorate sql\n  quorate sql report.sql\n  quorate sql -e \"CREATE SOURCE clicks (page STRING) FROM STREAM 'clicks'\"\n  quorate sql -e 'SELECT page, COUNT(*) AS n FROM clicks GROUP BY page EMIT CHANGES'\n\nA terminal gets a table, a pipe one JSON object per row; -o table also gives a pipe a table.\nA script stops at its first error."
 )]
 pub struct SqlArgs {
     /// Statements, separated by semicolons; - is standard input [default: a shell on a terminal,
     /// else standard input]
-    file: Option<PathBuf>,
+    file: Option<Input>,
     /// Run these statements
     #[arg(short, long, value_name = "SQL", conflicts_with = "file", allow_hyphen_values = true)]
     execute: Option<String>,
@@ -50,14 +53,14 @@ impl SqlArgs {
         let runner = Runner { context, style, show_late: self.show_late };
         let (name, script) = match (self.execute, self.file) {
             (Some(script), _) => (None, Ok(script)),
-            (None, Some(file)) if file.as_os_str() != "-" => {
-                (Some(file.display().to_string()), fs::read_to_string(file))
-            }
             (None, None) if io::stdin().is_terminal() => {
                 let at_home = || Some(std::env::home_dir()?.join(".quorate_sql_history"));
                 return shell::run(runner, self.history.or_else(at_home)).await.map(|()| 0);
             }
-            (None, _) => (None, io::read_to_string(io::stdin())),
+            (None, file) => {
+                let file = file.unwrap_or_else(|| "-".into());
+                ((!file.is_stdin()).then(|| file.to_string()), file.text(SCRIPT_BYTES_MAX))
+            }
         };
         let name = name.as_deref();
         let script = script.map_err(|error| {
@@ -69,6 +72,6 @@ impl SqlArgs {
             Error::Usage(format!("{}: {error}{hint}", name.unwrap_or("standard input")))
         })?;
         tokio::spawn(exit_if_stuck());
-        runner.script(name, script.trim_start_matches('\u{feff}')).await
+        runner.script(name, &script).await
     }
 }

@@ -8,7 +8,7 @@ use crate::services::{
     call::{Context, expect_result, invalid, view_here},
     gate::Call,
 };
-use quorate_machine::{EventPage, Selection, StreamBounds, View, check_filters};
+use quorate_machine::{EventPage, Selection, StreamBounds, View, check_filters, check_stream};
 use quorate_node::{
     from_store_error,
     streaming::{EventPlace, Events, Queue, Update, Updates, follow, updates},
@@ -66,9 +66,7 @@ impl EventService for EventStreams {
                 let refusal = refusal(Reason::StreamNotFound, sentence);
                 return Err(from_refusal(refusal.with("stream", &request.stream)));
             }
-            if !request.backwards {
-                bounds.start(&request.stream, request.from).map_err(from_refusal)?;
-            }
+            bounds.start(&request.stream, request.from).map_err(from_refusal)?;
             bounds.last
         };
         let context = self.0.clone();
@@ -86,6 +84,9 @@ impl EventService for EventStreams {
         let request = request.into_inner();
         if request.from_end && request.from != 0 {
             return Err(invalid("set either from or from_end, not both"));
+        }
+        if !request.stream.is_empty() {
+            check_stream(&request.stream).map_err(from_refusal)?;
         }
         check_filters("filters", &request.filters).map_err(from_refusal)?;
         let events = Events::new(self.0.node.clone(), &request.stream, request.filters);

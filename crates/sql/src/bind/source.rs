@@ -21,7 +21,7 @@ const METADATA: [(&str, Origin); 7] = [
     ("version", Origin::Version),
     ("position", Origin::Position),
     ("type", Origin::Type),
-    ("time", Origin::Time),
+    ("event_time", Origin::Time),
     ("record_time", Origin::RecordTime),
     ("tags", Origin::Tags),
 ];

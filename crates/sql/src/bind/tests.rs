@@ -20,7 +20,7 @@ fn catalog() -> Catalog {
             FROM STREAM 'b' WATERMARK FOR ts AS ts - INTERVAL '5' SECOND;
         CREATE SOURCE orders (twice AS amount * 2, amount DECIMAL(10, 2) NOT NULL,
             customer ROW<name STRING, tags ARRAY<STRING>> COMMENT 'nested',
-            ts TIMESTAMP(3) WITH LOCAL TIME ZONE METADATA FROM 'time' VIRTUAL, WATERMARK FOR ts AS ts)
+            ts TIMESTAMP(3) WITH LOCAL TIME ZONE METADATA FROM 'event_time' VIRTUAL, WATERMARK FOR ts AS ts)
             FROM STREAM PREFIX 'order-' WITH ('types' = 'A, B', 'allowed-lateness' = '1 min');
         CREATE VIEW wa AS SELECT * FROM TUMBLE(TABLE a, DESCRIPTOR(ts), INTERVAL '10' SECOND);
         CREATE VIEW wb AS SELECT * FROM TUMBLE(TABLE b, DESCRIPTOR(ts), INTERVAL '10' SECOND);
@@ -107,7 +107,7 @@ fn a_definition_is_never_replaced() {
     assert_eq!(catalog.define(sql).unwrap_err().message, "`orders` already exists");
     catalog.define("CREATE VIEW IF NOT EXISTS orders AS SELECT 1").unwrap();
     let remarks: Vec<_> = catalog.describe("orders").unwrap().into_iter().map(|it| it.1).collect();
-    let time = "METADATA FROM 'time', WATERMARK with a delay of 0ms";
+    let time = "METADATA FROM 'event_time', WATERMARK with a delay of 0ms";
     assert_eq!(remarks, ["AS amount * 2", "NOT NULL", "", time]);
 }
 
