@@ -1,22 +1,26 @@
 //! Parses documents into JSON values, with limits on nesting and on the expansion of YAML aliases.
 
-use std::{collections::BTreeSet, fmt, path::Path};
+mod json;
+#[cfg(test)]
+mod tests;
+mod yaml;
 
-use serde::de;
-use serde_json::{Number, Value};
+use std::path::Path;
+
+use serde_json::Value;
+use toml::de::{DeTable, DeValue};
 use toml_parser::lexer::TokenKind;
 
-use crate::error::Fault;
+use crate::{
+    error::Fault,
+    number::{self, LongFractions},
+};
 
 /// The most levels of nested tables and lists.
 const DEPTH_MAX: usize = 32;
 /// The most bytes in the keys that lead to one value, and their sum over all values.
 const PATH_BYTES_MAX: usize = 1_024;
 const PATHS_BYTES_MAX: usize = 16 << 20;
-/// The most values of a YAML document, with its aliases expanded.
-const YAML_VALUES_MAX: usize = 250_000;
-/// The most bytes in those values.
-const YAML_BYTES_MAX: usize = 8 << 20;
 
 /// The syntax of a document.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,7 +31,8 @@ pub enum Format {
     Json,
     /// TOML. Dates, times, `inf` and `nan` become strings.
     Toml,
-    /// One document of YAML 1.2 with merge keys. An empty one is an empty table.
+    /// One document of YAML 1.2 with merge keys. An empty one is an empty table. `.inf` and `.nan`
+    /// become strings, as in TOML.
     Yaml,
 }
 
@@ -44,18 +49,31 @@ impl Format {
         }
     }
 
-    /// Parses a document.
+    /// Parses a document. A number with a fraction or an exponent becomes the nearest `f64`.
     ///
     /// # Errors
     /// If it is malformed, is nested more than 32 levels deep, or is YAML that expands to more than
     /// 250,000 values or 8 MiB. Also if a key is repeated, or the keys that lead to a value have more
-    /// than 1,024 bytes, or 16 MiB for all values together.
+    /// than 1,024 bytes, or 16 MiB for all values together, or an integer would be rounded.
     pub fn parse(self, text: &str) -> Result<Value, Fault> {
+        self.parse_with(text, LongFractions::Round)
+    }
+
+    /// Parses a document that a schema will validate.
+    ///
+    /// # Errors
+    /// As [`Format::parse`], and if any number has digits that the value would lose. That can happen
+    /// from 16 significant digits on.
+    pub fn parse_exact(self, text: &str) -> Result<Value, Fault> {
+        self.parse_with(text, LongFractions::Refuse)
+    }
+
+    fn parse_with(self, text: &str, fractions: LongFractions) -> Result<Value, Fault> {
         let value = match self {
             Self::Text => Ok(text.into()),
-            Self::Json => parse_json(text),
-            Self::Toml => parse_toml(text),
-            Self::Yaml => parse_yaml(text),
+            Self::Json => json::parse(text, fractions),
+            Self::Toml => parse_toml(text, fractions),
+            Self::Yaml => yaml::parse(text, fractions),
         };
         let value = value.map_err(Fault::new)?;
         check_paths(&value, 0, 0, &mut 0).map_err(Fault::new)?;
@@ -89,50 +107,44 @@ fn check_toml_nesting(text: &str) -> Result<(), String> {
     Ok(())
 }
 
-fn parse_toml(text: &str) -> Result<Value, String> {
+fn parse_toml(text: &str, fractions: LongFractions) -> Result<Value, String> {
     check_toml_nesting(text)?;
-    let table = toml::from_str(text).map_err(|error| {
-        let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
+    let table = DeTable::parse(text)
+        .map_err(|error| (error.span().map_or(0, |span| span.start), error.message().to_owned()));
+    let value =
+        table.and_then(|table| from_toml(&DeValue::Table(table.into_inner()), 0, fractions));
+    value.map_err(|(offset, why)| {
+        let before = text.get(..offset).unwrap_or_default();
         let line = before.split('\n').count();
         let column = 1 + before.chars().rev().take_while(|c| *c != '\n').count();
-        format!("invalid TOML: {} at line {line} column {column}", error.message())
-    })?;
-    Ok(from_toml(toml::Value::Table(table)))
+        format!("invalid TOML: {why} at line {line} column {column}")
+    })
 }
 
-fn from_toml(value: toml::Value) -> Value {
+/// Converts the value at the offset `at`. An error has the offset of its cause.
+fn from_toml(
+    value: &DeValue<'_>,
+    at: usize,
+    fractions: LongFractions,
+) -> Result<Value, (usize, String)> {
+    let inner =
+        |of: &toml::Spanned<DeValue<'_>>| from_toml(of.get_ref(), of.span().start, fractions);
     match value {
-        toml::Value::String(text) => text.into(),
-        toml::Value::Integer(number) => number.into(),
-        toml::Value::Float(number) => {
-            Number::from_f64(number).map_or_else(|| number.to_string().into(), Value::Number)
-        }
-        toml::Value::Boolean(flag) => flag.into(),
-        toml::Value::Datetime(time) => time.to_string().into(),
-        toml::Value::Array(items) => items.into_iter().map(from_toml).collect(),
-        toml::Value::Table(table) => {
-            table.into_iter().map(|(key, value)| (key, from_toml(value))).collect()
-        }
-    }
-}
-
-fn parse_yaml(text: &str) -> Result<Value, String> {
-    let options = serde_saphyr::options! {
-        strict_booleans: true,
-        with_snippet: false,
-        budget: serde_saphyr::budget! {
-            max_depth: DEPTH_MAX,
-            max_nodes: YAML_VALUES_MAX,
-            max_recorded_anchor_events: YAML_VALUES_MAX,
-            max_total_scalar_bytes: YAML_BYTES_MAX,
-            max_recorded_anchor_bytes: YAML_BYTES_MAX,
-            enforce_alias_anchor_ratio: false,
+        DeValue::String(text) => Ok(text.as_ref().into()),
+        DeValue::Integer(number) => i64::from_str_radix(number.as_str(), number.radix())
+            .map(Value::from)
+            .map_err(|_| (at, "an integer is out of range; write it as a string".to_owned())),
+        DeValue::Float(number) => match number.as_str().trim_start_matches('+') {
+            "nan" | "-nan" => Ok("NaN".into()),
+            text @ ("inf" | "-inf") => Ok(text.into()),
+            text => number::read(text, fractions).map_err(|why| (at, why)),
         },
-    };
-    match serde_saphyr::from_str_with_options(text, options) {
-        Ok(Value::Null) => Ok(serde_json::Map::new().into()),
-        Ok(value) => Ok(value),
-        Err(error) => Err(format!("invalid YAML: {error}")),
+        DeValue::Boolean(flag) => Ok((*flag).into()),
+        DeValue::Datetime(time) => Ok(time.to_string().into()),
+        DeValue::Array(items) => items.iter().map(inner).collect(),
+        DeValue::Table(table) => {
+            table.iter().map(|(key, value)| Ok((key.get_ref().as_ref(), inner(value)?))).collect()
+        }
     }
 }
 
@@ -152,74 +164,5 @@ fn check_paths(value: &Value, depth: usize, bytes: usize, total: &mut usize) -> 
         Value::Array(items) => items.iter().try_for_each(|item| below("", item)),
         Value::Object(table) => table.iter().try_for_each(|(key, value)| below(key, value)),
         _ => Ok(()),
-    }
-}
-
-/// Refuses duplicate keys, because readers differ in which one they take.
-fn parse_json(text: &str) -> Result<Value, String> {
-    let value = serde_json::from_str(text).and_then(|UniqueKeys| serde_json::from_str(text));
-    value.map_err(|why| format!("invalid JSON: {why}"))
-}
-
-/// Any JSON value in which no object has a key twice.
-struct UniqueKeys;
-
-impl<'de> de::Deserialize<'de> for UniqueKeys {
-    fn deserialize<D: de::Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        from.deserialize_any(Self)
-    }
-}
-
-macro_rules! accept {
-    ($($method:ident($($scalar:ty)?)),*) => {
-        $(fn $method<E>(self $(, _: $scalar)?) -> Result<Self, E> {
-            Ok(self)
-        })*
-    };
-}
-
-impl<'de> de::Visitor<'de> for UniqueKeys {
-    type Value = Self;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a JSON value")
-    }
-
-    accept!(visit_unit(), visit_bool(bool), visit_str(&str));
-    accept!(visit_i64(i64), visit_u64(u64), visit_f64(f64));
-
-    fn visit_seq<A: de::SeqAccess<'de>>(self, mut items: A) -> Result<Self, A::Error> {
-        while let Some(Self) = items.next_element()? {}
-        Ok(self)
-    }
-
-    fn visit_map<A: de::MapAccess<'de>>(self, mut table: A) -> Result<Self, A::Error> {
-        let mut keys = BTreeSet::<String>::new();
-        while let Some((key, Self)) = table.next_entry()? {
-            if let Some(key) = keys.replace(key) {
-                return Err(de::Error::custom(format!("duplicate key {key:?}")));
-            }
-        }
-        Ok(self)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn long_paths_and_duplicate_keys_are_refused() {
-        let list = |key: usize, items: usize| {
-            format!(r#"{{"{}":[{}1]}}"#, "k".repeat(key), "1,".repeat(items))
-        };
-        assert!(Format::Json.parse(&list(1_024, 100)).is_ok());
-        for (text, reason) in [
-            (list(1_025, 0), "too long"),
-            (list(1_024, 20_000), "too long"),
-            (r#"[{"a":null,"b":-1.5,"a":true}]"#.to_owned(), "duplicate key"),
-        ] {
-            assert!(Format::Json.parse(&text).unwrap_err().to_string().contains(reason));
-        }
     }
 }

@@ -10,7 +10,10 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use serde_path_to_error::Segment;
 
-use crate::error::{Error, Fault, Source};
+use crate::{
+    error::{Error, Fault, Source},
+    format::Format,
+};
 
 /// The current content of a source.
 #[derive(Clone, Debug, PartialEq)]
@@ -36,7 +39,7 @@ impl Layer {
         };
         let nest =
             |value| path.rsplit("__").fold(value, |value, key| Value::from_iter([(key, value)]));
-        Some(match serde_json::from_str(text) {
+        Some(match Format::Json.parse(text) {
             Ok(Value::Null | Value::String(_)) | Err(_) => Self::new(source, Ok(nest(text.into()))),
             Ok(value) => Self { source, value: Ok(nest(value)), as_text: Some(nest(text.into())) },
         })

@@ -12,6 +12,7 @@ mod file;
 mod format;
 mod layer;
 mod live;
+mod number;
 #[cfg(feature = "schema")]
 mod schema;
 #[cfg(test)]

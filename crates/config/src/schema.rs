@@ -1,9 +1,10 @@
 //! Validation with JSON Schema, for schemas and documents that are not trusted.
 //!
 //! It never reads a file or the network. The validator cannot be interrupted, so `bounds` rejects
-//! input that would take too long before the validator sees it.
+//! input that would take too long before the validator sees it. `numbers` corrects its comparisons.
 
 mod bounds;
+mod numbers;
 #[cfg(test)]
 mod tests;
 
@@ -34,28 +35,51 @@ impl Schema {
     /// If it is no schema, refers to anything but its own parts by JSON Pointer, or exceeds the limits
     /// in `docs/config.md`. The path points into the schema.
     pub fn parse(text: &str) -> Result<Self, Fault> {
-        let root = Format::Json.parse(text)?;
+        let mut root = Format::Json.parse_exact(text)?;
+        numbers::normalize(&mut root)?;
         let patterns = bounds::check_schema(&root)?;
-        let mut compiler = Compiler::new();
-        // The default loader reads files; this one knows no scheme.
-        compiler.use_loader(Box::new(SchemeUrlLoader::new()));
-        let mut compiled = Schemas::new();
-        compiler.add_resource(ADDRESS, root.clone()).map_err(Fault::new)?;
-        let index = compiler.compile(ADDRESS, &mut compiled).map_err(|error| match error {
-            CompileError::ValidationError { src, .. } => first_fault(&src),
-            error => Fault::new(format!("{error:#}")),
-        })?;
+        let (compiled, index) = compile(&root)?;
         Ok(Self { root, patterns, compiled, index })
     }
 
-    /// Validates a document.
+    /// Validates a document, which should come from [`Format::parse_exact`]. Numbers are compared
+    /// exactly; a float stands for its shortest decimal text.
     ///
     /// # Errors
     /// The first violation, or that the validation would be too much work.
     pub fn validate(&self, document: &Value) -> Result<(), Fault> {
-        bounds::check_work(&self.root, &self.patterns, document)?;
-        self.compiled.validate(document, self.index).map_err(|error| first_fault(&error))
+        let mut document = document.clone();
+        numbers::normalize(&mut document)?;
+        let verdicts = bounds::check_work(&self.root, &self.patterns, &document)?;
+        let Some(corrected) = verdicts.corrected(&self.root) else {
+            let validated = self.compiled.validate(&document, self.index);
+            return validated.map_err(|error| first_fault(&error));
+        };
+        let (compiled, index) = compile(&corrected)?;
+        compiled.validate(&document, index).map_err(|error| {
+            let fault = first_fault(&error);
+            let reference = first_cause(&error).schema_url.trim_start_matches(|c| c != '#');
+            let schema = bounds::resolve(&corrected, reference).map(|(_, schema)| schema);
+            let expected = schema.and_then(|schema| schema[numbers::EXPECTED].as_str());
+            match expected.zip(document.pointer(&fault.path)) {
+                Some((want, got)) => Fault::at(fault.path, format!("want {want}, but got {got}")),
+                None => fault,
+            }
+        })
     }
+}
+
+fn compile(root: &Value) -> Result<(Schemas, SchemaIndex), Fault> {
+    let mut compiler = Compiler::new();
+    // The default loader reads files; this one knows no scheme.
+    compiler.use_loader(Box::new(SchemeUrlLoader::new()));
+    let mut compiled = Schemas::new();
+    compiler.add_resource(ADDRESS, root.clone()).map_err(Fault::new)?;
+    let index = compiler.compile(ADDRESS, &mut compiled).map_err(|error| match error {
+        CompileError::ValidationError { src, .. } => first_fault(&src),
+        error => Fault::new(format!("{error:#}")),
+    })?;
+    Ok((compiled, index))
 }
 
 fn first_fault(error: &ValidationError<'_, '_>) -> Fault {

@@ -10,6 +10,7 @@ use percent_encoding::percent_decode_str;
 use regex_automata::nfa::thompson::NFA;
 use serde_json::Value;
 
+use super::numbers::{self, Verdicts};
 use crate::error::Fault;
 
 /// The most subschemas of a schema.
@@ -68,7 +69,7 @@ fn subschemas(argument: &Value, named: bool) -> Vec<(&str, &Value)> {
     }
 }
 
-fn resolve<'a>(root: &'a Value, reference: &str) -> Option<(String, &'a Value)> {
+pub(super) fn resolve<'a>(root: &'a Value, reference: &str) -> Option<(String, &'a Value)> {
     let pointer = percent_decode_str(reference.strip_prefix('#')?).decode_utf8().ok()?;
     root.pointer(&pointer).map(|target| (pointer.into_owned(), target))
 }
@@ -169,14 +170,22 @@ fn states(path: &str, pattern: &str) -> Result<usize, Fault> {
 }
 
 /// Checks that a document can be validated with bounded work; [`check_schema`] has passed.
-pub(super) fn check_work(root: &Value, patterns: &Patterns, document: &Value) -> Result<(), Fault> {
-    DryRun { root, patterns, left: WORK_MAX }.apply(root, document, 0)
+pub(super) fn check_work(
+    root: &Value,
+    patterns: &Patterns,
+    document: &Value,
+) -> Result<Verdicts, Fault> {
+    let mut run = DryRun { root, patterns, left: WORK_MAX, verdicts: Verdicts::default() };
+    run.apply(root, document, 0)?;
+    run.spend(run.verdicts.work())?;
+    Ok(run.verdicts)
 }
 
 struct DryRun<'a> {
     root: &'a Value,
     patterns: &'a Patterns,
     left: usize,
+    verdicts: Verdicts,
 }
 
 impl DryRun<'_> {
@@ -220,6 +229,10 @@ impl DryRun<'_> {
                 }
                 ("enum" | "const" | "required", _) => self.spend(size(argument))?,
                 ("dependentRequired", _) => self.spend(WORK_PER_SUBSCHEMA * size(argument))?,
+                _ if numbers::KEYWORDS.contains(&keyword.as_str()) => {
+                    self.spend(16)?;
+                    self.verdicts.record(schema, keyword, value);
+                }
                 _ => self.descend(keyword, argument, value, nesting)?,
             }
         }

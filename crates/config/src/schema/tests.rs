@@ -79,3 +79,92 @@ fn exponential_and_cyclic_references_are_refused_before_they_run() {
     check(&chain(63, 1), &deep).unwrap();
     check(&(0..31).fold(json!({}), |inner, _| json!({ "items": inner })), &deep).unwrap();
 }
+
+fn verdict(schema: &str, format: Format, document: &str) -> Result<(), String> {
+    let value = format.parse_exact(document);
+    value
+        .and_then(|value| Schema::parse(schema).unwrap().validate(&value))
+        .map_err(|f| f.to_string())
+}
+
+#[test]
+fn numbers_are_compared_by_their_digits() {
+    let v = |keywords: &str, number: &str| {
+        let schema =
+            format!(r#"{{"$id":"https://a.example/b","properties":{{"v":{{{keywords}}}}}}}"#);
+        let verdicts = [
+            (Format::Json, format!(r#"{{"v":{number}}}"#)),
+            (Format::Yaml, format!("v: {number}")),
+            (Format::Toml, format!("v = {number}")),
+        ];
+        verdicts.map(|(format, document)| verdict(&schema, format, &document))
+    };
+    for (keywords, number) in [
+        (r#""multipleOf":0.01"#, "0.07"),
+        (r#""multipleOf":0.01"#, "19.99"),
+        (r#""multipleOf":1e-300"#, "1e300"),
+        (r#""exclusiveMinimum":9007199254740992"#, "9007199254740993"),
+        (r#""not":{"multipleOf":2}"#, "9007199254740993"),
+        (r#""minimum":-9223372036854776000"#, "-9223372036854775808"),
+        (r#""uniqueItems":true"#, "[9007199254740993, 9007199254740992.0]"),
+    ] {
+        assert_eq!(v(keywords, number), [Ok(()), Ok(()), Ok(())], "{keywords} {number}");
+    }
+    for (keywords, number, reason) in [
+        (r#""maximum":9007199254740992"#, "9007199254740993", "/v: want <= 9007199254740992, but"),
+        (r#""items":{"multipleOf":0.01}"#, "[0.07, 0.075]", "/v/1: want a multiple of 0.01, but"),
+        (r#""multipleOf":3"#, "1e22", "/v: want a multiple of 3"),
+        (r#""maximum":18446744073709551615"#, "18446744073709551616", "a string"),
+        (r#""maximum":0.1"#, "0.10000000000000000001", "would be rounded; write 0.1 or"),
+        (r#""type":"integer""#, "1e-999", "would be rounded"),
+        (r#""const":9007199254740992.0"#, "9007199254740993", "/v: "),
+        (r#""const":-9223372036854775808"#, "-9.223372036854776e18", "just beyond"),
+        (r#""uniqueItems":true"#, &format!("[0, -0.0, {:?}]", [1, 2]), "/v: "),
+    ] {
+        for fault in v(keywords, number) {
+            assert!(fault.as_ref().is_err_and(|why| why.contains(reason)), "{number}: {fault:?}");
+        }
+    }
+    assert!(Schema::parse(r#"{"maximum":0.10000000000000000001}"#).is_err());
+}
+
+/// All numbers are whole in units of 10⁻¹², so integers of 128 bits give the right verdicts.
+#[test]
+fn every_numeric_keyword_agrees_with_integer_arithmetic() {
+    const ONE: i128 = 1_000_000_000_000;
+    let edges = [1, 3, 1 << 53, 1 << 63, (1 << 64) - 2].into_iter();
+    let whole = edges.flat_map(|n: i128| [n - 1, n, n + 1]).map(|n| n * ONE);
+    let fractions = [1, 3, 7, 10, 30, 1999].into_iter().flat_map(|n| [n, n * ONE / 100]);
+    let all = whole.chain(fractions).flat_map(|n| [n, -n]);
+    let numbers: Vec<_> = all.filter(|n| n / ONE >= i64::MIN.into()).collect();
+    let text = |n: i128| match n % ONE {
+        0 => (n / ONE).to_string(),
+        _ => format!("{n}e-12"),
+    };
+    let draft4 = r#""$schema":"http://json-schema.org/draft-04/schema#""#;
+    type Holds = fn(i128, i128) -> bool;
+    let rules: [(&str, &str, Holds); 7] = [
+        ("", r#""minimum""#, |n, bound| n >= bound),
+        ("", r#""maximum""#, |n, bound| n <= bound),
+        ("", r#""exclusiveMinimum""#, |n, bound| n > bound),
+        ("", r#""exclusiveMaximum""#, |n, bound| n < bound),
+        (draft4, r#""exclusiveMaximum":true,"maximum""#, |n, bound| n < bound),
+        ("", r#""const""#, |n, bound| n == bound),
+        ("", r#""multipleOf""#, |n, bound| n % bound == 0),
+    ];
+    for (draft, keyword, holds) in rules {
+        for &bound in numbers.iter().filter(|n| **n > 0 || !keyword.contains("multiple")) {
+            let rule = format!("{{{keyword}:{}}}", text(bound));
+            let schema = format!(
+                r#"{{{draft}{}"properties":{{"yes":{{"items":{rule}}},"no":{{"items":{{"not":{rule}}}}}}}}}"#,
+                if draft.is_empty() { "" } else { "," }
+            );
+            let [yes, no] = [true, false].map(|wanted| {
+                let those = numbers.iter().filter(|n| holds(**n, bound) == wanted);
+                those.map(|n| text(*n)).collect::<Vec<_>>().join(",")
+            });
+            let document = format!(r#"{{"yes":[{yes}],"no":[{no}]}}"#);
+            assert_eq!(verdict(&schema, Format::Json, &document), Ok(()), "{rule}");
+        }
+    }
+}

@@ -77,12 +77,13 @@ fn with_check(mut op: Op, view: &View) -> Result<Op, Status> {
     };
     match &mut op {
         Op::PublishConfig(PublishConfig { request: Some(request), check }) => {
-            let value = parse(request.format(), &request.content).map_err(from_refusal)?;
+            let (format, content) = (request.format(), &request.content);
+            parse(format, content).map_err(from_refusal)?;
             if let Some(schema) = &request.schema {
-                validate(schema, &value).map_err(from_refusal)?;
+                validate(schema, format, content).map_err(from_refusal)?;
             } else {
                 let Document { schema, schema_revision, .. } = stored(&request.name, 0)?;
-                let refusal = validate(&schema, &value).err();
+                let refusal = validate(&schema, format, content).err();
                 *check = Some(ConfigCheck { schema_revision, content_revision: 0, refusal });
             }
         }
@@ -91,8 +92,8 @@ fn with_check(mut op: Op, view: &View) -> Result<Op, Status> {
         {
             let Document { schema, schema_revision, .. } = stored(&request.name, 0)?;
             let old = stored(&request.name, request.version)?;
-            let refusal =
-                parse(old.format(), &old.content).and_then(|value| validate(&schema, &value)).err();
+            let parsed = parse(old.format(), &old.content);
+            let refusal = parsed.and_then(|()| validate(&schema, old.format(), &old.content)).err();
             *check = Some(ConfigCheck { schema_revision, content_revision: old.revision, refusal });
         }
         _ => {}
@@ -100,17 +101,19 @@ fn with_check(mut op: Op, view: &View) -> Result<Op, Status> {
     Ok(op)
 }
 
-fn parse(format: pb::Format, content: &str) -> Result<serde_json::Value, Refusal> {
+fn parse(format: pb::Format, content: &str) -> Result<(), Refusal> {
     let value = Format::try_from(format).and_then(|format| format.parse(content));
-    value.map_err(|fault| refuse("content", "does not parse", fault))
+    value.map(drop).map_err(|fault| refuse("content", "does not parse", fault))
 }
 
-fn validate(schema: &str, value: &serde_json::Value) -> Result<(), Refusal> {
+fn validate(schema: &str, format: pb::Format, content: &str) -> Result<(), Refusal> {
     if schema.is_empty() {
         return Ok(());
     }
     let schema = Schema::parse(schema).map_err(|fault| refuse("schema", "is invalid", fault))?;
-    schema.validate(value).map_err(|fault| refuse("content", "is rejected by the schema", fault))
+    let value = Format::try_from(format).and_then(|format| format.parse_exact(content));
+    let value = value.map_err(|fault| refuse("content", "cannot be validated", fault))?;
+    schema.validate(&value).map_err(|fault| refuse("content", "is rejected by the schema", fault))
 }
 
 fn refuse(field: &str, what: &str, mut fault: Fault) -> Refusal {
