@@ -228,6 +228,52 @@ async fn a_query_beyond_a_limit_fails_alone() {
 }
 
 #[tokio::test]
+async fn heavy_events_delay_no_other_statement_and_their_work_ends_with_the_client() {
+    // With this memory, the limit of steps is hours away.
+    let cluster = one("sql_memory = \"4096GiB\"\nsql_query_memory = \"1024GiB\"\n").await;
+    let client = cluster.client();
+    let source = "CREATE SOURCE e (ts TIMESTAMP(3), WATERMARK FOR ts AS ts) FROM STREAM 'e'";
+    client.sql(source).await.unwrap();
+    append(&client, "e", [json!({"ts": 0})]).await;
+    let hop = |table: String| {
+        let windows = "DESCRIPTOR(ts), INTERVAL '1' SECOND, INTERVAL '2' HOUR";
+        format!("(SELECT window_time AS ts FROM HOP(TABLE {table}, {windows}))")
+    };
+    let heavy = format!("SELECT 1 FROM {} WHERE YEAR(ts) < 0", hop(hop(hop("e".into()))));
+    client.sql(format!("INSERT INTO STREAM 'never' {heavy}")).await.unwrap();
+    // More than a node has threads.
+    let mut running = Vec::new();
+    for _ in 0..5 {
+        running.push(timeout(LIMIT, client.sql(heavy.clone())).await.expect("in time").unwrap());
+    }
+    for _ in 0..3 {
+        assert_eq!(
+            select(&client, "SELECT COUNT(*) AS n FROM e").await.unwrap(),
+            [json!({"n": 1})]
+        );
+    }
+    wait_for_queries(&cluster, 5).await;
+    drop(running);
+    // A job counts until it has ended.
+    wait_for_queries(&cluster, 0).await;
+}
+
+#[tokio::test]
+async fn a_decimal_keeps_38_digits_from_the_event_to_the_command_line() {
+    let cluster = one("").await;
+    let (client, cli) = (cluster.client(), Cli::at(cluster.endpoint(1)));
+    let large = "99999999999999999999.999999999999999997";
+    let events = [large, "\"0.000000000000000001\"", "1e-18"].map(|x| format!(r#"{{"x":{x}}}"#));
+    let add = |append: Append, data: String| append.event("E", data);
+    client.events().append(events.into_iter().fold(Append::to("d"), add)).await.unwrap();
+    client.sql("CREATE SOURCE d (x DECIMAL(38, 18)) FROM STREAM 'd'").await.unwrap();
+    for format in [&[][..], &["-o", "table"], &["-o", "json"]] {
+        let printed = cli.ok(&[&["sql", "-e", "SELECT SUM(x) FROM d"], format].concat()).await;
+        assert!(printed.contains("99999999999999999999.999999999999999999"), "{printed}");
+    }
+}
+
+#[tokio::test]
 async fn a_result_ends_with_an_error_and_repeats_no_row_if_its_node_stops() {
     let mut cluster = one("").await;
     let client = cluster.client().with_timeout(LIMIT);

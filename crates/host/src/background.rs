@@ -1,20 +1,51 @@
 //! A few threads of low priority for long computations, so that those yield to requests.
+//!
+//! Jobs also yield to each other. One that pauses keeps its thread and its stack, and another thread
+//! takes its place, so the number of jobs that run at a time never changes. New jobs and paused ones
+//! each get half of the time: a short job does not wait for a whole round of long ones.
 
 use std::{
-    io,
+    cell::RefCell,
+    collections::VecDeque,
+    fmt, io,
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::{Arc, Mutex, PoisonError, mpsc},
+    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, mpsc},
     thread,
 };
+
+use tokio::time::{Duration, Instant};
 
 /// The stack of each thread, in bytes. Only the part that is used takes memory.
 const STACK_BYTES: usize = 64 << 20;
 
+/// How long a job runs before it should yield.
+const TURN: Duration = Duration::from_millis(10);
+
 type Job = Box<dyn FnOnce() + Send>;
 
-/// Threads that run jobs in the order of their arrival. They end after this is dropped.
-#[derive(Debug)]
-pub struct Background(mpsc::Sender<Job>);
+thread_local! {
+    /// The threads that this one belongs to, and when its turn began.
+    static CURRENT: RefCell<Option<(Arc<Shared>, Instant)>> = const { RefCell::new(None) };
+}
+
+/// Threads that start jobs in the order of their arrival. They end after this is dropped.
+pub struct Background(Arc<Shared>);
+
+struct Shared {
+    name: String,
+    queues: Mutex<Queues>,
+    changed: Condvar,
+}
+
+#[derive(Default)]
+struct Queues {
+    new: VecDeque<Job>,
+    /// A paused job continues when its sender is dropped.
+    paused: VecDeque<mpsc::Sender<()>>,
+    /// Until then, new jobs go first.
+    resume_at: Option<Instant>,
+    is_closed: bool,
+}
 
 impl Background {
     /// Starts one thread for every two processors: at least one, at most `threads_max`.
@@ -22,28 +53,23 @@ impl Background {
     /// # Errors
     /// If the operating system refuses a thread.
     pub fn start(name: &str, threads_max: usize) -> io::Result<Self> {
-        let (sender, jobs) = mpsc::channel::<Job>();
+        let shared =
+            Shared { name: name.into(), queues: Mutex::default(), changed: Condvar::new() };
+        let threads = Self(Arc::new(shared));
         #[cfg(feature = "simulated")]
         if crate::simulated::is_on() {
-            return Ok(Self(sender));
+            threads.0.queues().is_closed = true;
+            return Ok(threads);
         }
-        let jobs = Arc::new(Mutex::new(jobs));
         let processors = thread::available_parallelism().map_or(1, usize::from);
         for _ in 0..(processors / 2).min(threads_max).max(1) {
-            let jobs = Arc::clone(&jobs);
-            let next = move || jobs.lock().unwrap_or_else(PoisonError::into_inner).recv();
-            thread::Builder::new().name(name.to_owned()).stack_size(STACK_BYTES).spawn(
-                move || {
-                    // Other systems would lower the priority of the whole process.
-                    #[cfg(target_os = "linux")]
-                    let _best_effort = rustix::process::nice(10);
-                    while let Ok(job) = next() {
-                        let _logged = catch_unwind(AssertUnwindSafe(job));
-                    }
-                },
-            )?;
+            threads.0.add_thread(|| {
+                // Other systems would lower the priority of the whole process. Later threads inherit it.
+                #[cfg(target_os = "linux")]
+                let _best_effort = rustix::process::nice(10);
+            })?;
         }
-        Ok(Self(sender))
+        Ok(threads)
     }
 
     /// Queues a job; the caller bounds their number. A panic ends only that job.
@@ -53,7 +79,120 @@ impl Background {
             let _logged = catch_unwind(AssertUnwindSafe(job));
             return;
         }
+        let mut queues = self.0.queues();
         // Without threads, which is after a simulation, the job is dropped.
-        let _ = self.0.send(Box::new(job));
+        if !queues.is_closed {
+            queues.new.push_back(Box::new(job));
+            self.0.changed.notify_one();
+        }
+    }
+
+    /// Whether the calling job has run for 10 ms, and should yield. False outside of a job.
+    #[must_use]
+    pub fn is_turn_over() -> bool {
+        CURRENT.with_borrow(|of| of.as_ref().is_some_and(|(_, began)| began.elapsed() >= TURN))
+    }
+
+    /// Blocks the calling job while waiting jobs have a turn. It must hold no lock that they need.
+    /// Returns at once outside of a job, or if the operating system refuses a thread.
+    pub fn yield_turn() {
+        CURRENT.with_borrow_mut(|current| {
+            if let Some((shared, began)) = current {
+                shared.pause(began.elapsed());
+                *began = Instant::now();
+            }
+        });
+    }
+}
+
+impl Shared {
+    fn queues(&self) -> MutexGuard<'_, Queues> {
+        self.queues.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn add_thread(self: &Arc<Self>, prepare: fn()) -> io::Result<()> {
+        let shared = Arc::clone(self);
+        let work = move || {
+            prepare();
+            while let Some(job) = shared.next() {
+                CURRENT.set(Some((Arc::clone(&shared), Instant::now())));
+                let _logged = catch_unwind(AssertUnwindSafe(job));
+            }
+        };
+        thread::Builder::new().name(self.name.clone()).stack_size(STACK_BYTES).spawn(work).map(drop)
+    }
+
+    /// `None` if the calling thread must end: a paused job has taken its place, or no job is left.
+    fn next(&self) -> Option<Job> {
+        let is_idle = |of: &mut Queues| of.new.is_empty() && of.paused.is_empty() && !of.is_closed;
+        let queues = self.changed.wait_while(self.queues(), is_idle);
+        let mut queues = queues.unwrap_or_else(PoisonError::into_inner);
+        let is_due = queues.new.is_empty() || queues.resume_at <= Some(Instant::now());
+        if is_due && queues.paused.pop_front().is_some() { None } else { queues.new.pop_front() }
+    }
+
+    fn pause(self: &Arc<Self>, used: Duration) {
+        let mut queues = self.queues();
+        let is_replaced = match queues.new.is_empty() {
+            true => queues.paused.pop_front().is_some(),
+            false => self.add_thread(|| ()).is_ok(),
+        };
+        if is_replaced {
+            let (sender, resumed) = mpsc::channel();
+            queues.paused.push_back(sender);
+            queues.resume_at = Some(Instant::now() + used.max(TURN));
+            drop(queues);
+            self.changed.notify_one();
+            let _disconnected = resumed.recv();
+        }
+    }
+}
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        self.0.queues().is_closed = true;
+        self.0.changed.notify_all();
+    }
+}
+
+impl fmt::Debug for Background {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Background").field(&self.0.name).finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+
+    use super::*;
+
+    #[test]
+    fn long_jobs_take_turns_with_each_other_and_with_new_ones_but_never_overlap() {
+        const JOBS: usize = 5;
+        let threads = Background::start("test", 1).unwrap();
+        let counters = Arc::new([(); 2].map(|()| AtomicUsize::new(0)));
+        let (sender, ended) = mpsc::channel();
+        for _ in 0..JOBS {
+            let (counters, sender) = (Arc::clone(&counters), sender.clone());
+            threads.spawn(move || {
+                let [started, running] = &*counters;
+                started.fetch_add(1, SeqCst);
+                // No job can end before all have started.
+                let mut turns = 0;
+                while turns < 3 || started.load(SeqCst) < JOBS {
+                    assert_eq!(running.fetch_add(1, SeqCst), 0);
+                    while !Background::is_turn_over() {
+                        thread::yield_now();
+                    }
+                    running.fetch_sub(1, SeqCst);
+                    Background::yield_turn();
+                    turns += 1;
+                }
+                sender.send(()).unwrap();
+            });
+        }
+        drop(threads);
+        (0..JOBS).for_each(|_| ended.recv_timeout(Duration::from_secs(60)).unwrap());
     }
 }

@@ -15,7 +15,7 @@ use quorate_proto::{
     refusal,
     sql::v1::{Definition, ListDefinitionsRequest, ObjectKind},
 };
-use quorate_sql::{Catalog, Column, Object, Query, Statement};
+use quorate_sql::{Catalog, Column, Object, Pace, Query, Statement};
 
 /// The sources, views and persistent queries of one state.
 #[derive(Debug, Default)]
@@ -44,6 +44,13 @@ impl Definitions {
             read.catalog.insert(&definition.name, &definition.sql);
         }
         Ok(read)
+    }
+
+    /// Reports the work of planning to `pace`.
+    #[must_use]
+    pub fn paced(mut self, pace: Pace) -> Self {
+        self.catalog.set_pace(pace);
+        self
     }
 
     /// All definitions, ordered by name.

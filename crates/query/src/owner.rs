@@ -15,7 +15,7 @@ use quorate_proto::{
     command::v1::{CommitQuery, PauseQuery, command::Op},
     sql::v1::Progress,
 };
-use quorate_sql::{Counts, Selection};
+use quorate_sql::{Counts, Pace, Selection};
 use quorate_types::{Duration, Instant};
 
 /// The shortest time between two commits that do not fill an entry.
@@ -57,12 +57,13 @@ pub struct Owner {
     committing: Option<(Progress, bool)>,
     committed_at: Option<Instant>,
     failure: Option<Failure>,
+    pace: Pace,
 }
 
 impl Owner {
     /// The owner of a query in this node's share.
     #[must_use]
-    pub const fn new(of: Assignment, size: EntrySize) -> Self {
+    pub fn new(of: Assignment, size: EntrySize) -> Self {
         Self {
             of,
             size,
@@ -71,7 +72,14 @@ impl Owner {
             committing: None,
             committed_at: None,
             failure: None,
+            pace: Pace::default(),
         }
+    }
+
+    /// Reports the work of each step to `pace`. If that ends it, drop the owner.
+    #[must_use]
+    pub fn paced(self, pace: Pace) -> Self {
+        Self { pace, ..self }
     }
 
     /// Does a bounded amount of work. `view` is never older than in the last call, or than the one
@@ -193,10 +201,10 @@ impl Owner {
     }
 
     fn plan(&mut self, view: &View, row: &QueryRow) -> Result<(), StoreError> {
-        let definitions = Definitions::read(view)?;
+        let definitions = Definitions::read(view)?.paced(self.pace.clone());
         let sql = definitions.get(&self.of.name).map_or("", |definition| &definition.sql);
         match definitions.catalog().query(sql) {
-            Ok(query) => self.run = Some(Run::new(self.of.clone(), query, row)),
+            Ok(query) => self.run = Some(Run::new(self.of.clone(), query, row, self.pace.clone())),
             Err(error) => {
                 let reason = format!("this version of Quorate cannot run the statement: {error}");
                 self.failure = Some(Failure { after: 0, reason });

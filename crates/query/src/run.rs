@@ -12,7 +12,7 @@ use quorate_proto::{
     event::v1::RecordedEvent,
     sql::v1::{Progress, QueryOptions},
 };
-use quorate_sql::{Engine, Pushed, Query, RunError};
+use quorate_sql::{Engine, Pace, Pushed, Query, RunError};
 
 /// The most events that one step processes.
 const EVENTS_PER_STEP: usize = 512;
@@ -66,10 +66,11 @@ pub(crate) struct Run {
 }
 
 impl Run {
-    pub(crate) fn new(of: Assignment, query: Query, row: &QueryRow) -> Self {
+    pub(crate) fn new(of: Assignment, query: Query, row: &QueryRow, pace: Pace) -> Self {
         Self {
             engine: Engine::new(&query, limits(&row.options))
-                .skipping(row.options.skip_invalid, row.options.skip_position),
+                .skipping(row.options.skip_invalid, row.options.skip_position)
+                .paced(pace),
             query,
             outbox: Outbox::default(),
             position: row.progress.position,

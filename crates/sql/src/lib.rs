@@ -5,11 +5,13 @@
 //! rows in the same order.
 
 mod bind;
+mod decimal;
 mod decode;
 mod engine;
 mod error;
 mod explain;
 mod expr;
+mod pace;
 mod parse;
 mod plan;
 mod rewrite;
@@ -17,9 +19,11 @@ mod source;
 mod value;
 
 pub use bind::{Catalog, Statement};
+pub use decimal::Decimal;
 pub use decode::{Event, write_row};
 pub use engine::{Counts, Engine, Limits, Pushed, RunError};
 pub use error::SqlError;
+pub use pace::{Pace, Usage};
 pub use parse::statement::{Object, is_read_only};
 pub use parse::{Piece, split};
 pub use plan::Query;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use rust_decimal::Decimal;
+use crate::decimal::Decimal;
 
 /// The type of a column or an expression.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,7 +56,7 @@ pub enum Value {
     Int(i64),
     /// A DOUBLE: finite, and never -0.0.
     Double(f64),
-    /// A DECIMAL, at the scale of its type as far as 28 digits allow.
+    /// A DECIMAL, at the scale of its type.
     Decimal(Decimal),
     /// A STRING.
     String(Arc<str>),

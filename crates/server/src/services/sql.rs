@@ -58,12 +58,14 @@ impl SqlService for Sql {
         let Self(context, pool) = self;
         let call = Call::of(&mut request);
         let request = request.into_inner();
-        let mut lease = pool.interactive(call.caller.as_ref())?;
+        let lease = pool.interactive(call.caller.as_ref())?;
         // A request that is too large is refused only after it has waited.
         lease.set_memory(request.sql.len() + request.request_id.len())?;
         context.barrier(call.deadline).await?;
         let (node, threads) = (context.node.clone(), pool.clone());
-        let planned = pool.run(move || plan(&node.view(), &request, threads, lease)).await??;
+        let held = lease.clone();
+        let planned = lease.run(move || plan(&node.view(), &request, threads, held)).await??;
+        drop(lease);
 
         let mut terms = context.terms(call.clone());
         // A drain ends only a SELECT: DRAINING would deny a change that has taken effect.
@@ -123,7 +125,10 @@ fn plan(
     lease: Lease,
 ) -> Result<Planned, Status> {
     let definitions = Definitions::read(view).map_err(|error| from_store_error(&error))?;
-    let parts = match definitions.statement(&request.sql).map_err(from_refusal)? {
+    let definitions = definitions.paced(lease.pace());
+    let statement = definitions.statement(&request.sql);
+    lease.check()?;
+    let parts = match statement.map_err(from_refusal)? {
         Statement::Select(query) => {
             lease.may_select()?;
             let last = view.head().map_err(|error| from_store_error(&error))?.position.value();
@@ -135,7 +140,10 @@ fn plan(
         Statement::Show(Object::View) => show::names(&definitions, ObjectKind::View),
         Statement::Show(Object::Query) => show::queries(view)?,
         Statement::ShowCreate(name) => show::create(&definitions, &name)?,
-        Statement::Describe(name) => show::describe(&definitions, &name)?,
+        Statement::Describe(name) => {
+            let described = show::describe(&definitions, &name);
+            lease.check().and(described)?
+        }
         change @ (Statement::Create { .. }
         | Statement::Insert { .. }
         | Statement::Drop { .. }

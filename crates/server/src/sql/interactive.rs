@@ -102,7 +102,8 @@ impl Interactive {
             updating: query.is_updating(),
         };
         let work = Work {
-            engine: Engine::new(query, Limits { state_bytes: memory_bytes, memory_bytes }),
+            engine: Engine::new(query, Limits { state_bytes: memory_bytes, memory_bytes })
+                .paced(lease.pace()),
             columns: query.columns().to_vec(),
             lease,
             include_late,
@@ -194,13 +195,15 @@ impl Interactive {
             false => None,
         };
         let mut work = self.work.take().expect("one job runs at a time");
-        let before = work.engine.counts();
+        let (before, lease) = (work.engine.counts(), work.lease.clone());
         let job = move || {
             let mut output = Output::default();
-            let next = work.step(&mut output).and_then(|next| work.count_memory().map(|()| next));
+            let next = work.step(&mut output);
+            let next =
+                work.lease.check().and(next).and_then(|next| work.count_memory().map(|()| next));
             (work, output, next)
         };
-        let (work, Output { rows, late, .. }, next) = self.pool.run(job).await?;
+        let (work, Output { rows, late, .. }, next) = lease.run(job).await?;
         let counts = self.work.insert(work).engine.counts();
         node.metrics().record_sql_events(
             QueryKind::Interactive,
@@ -335,7 +338,7 @@ fn failure(error: RunError) -> Status {
         RunError::Evaluation { position, .. } => {
             refusal(Reason::QueryFailed, message).with("position", position)
         }
-        RunError::Checkpoint(_) => refusal(Reason::QueryFailed, message),
+        RunError::Interrupted | RunError::Checkpoint(_) => refusal(Reason::QueryFailed, message),
     })
 }
 

@@ -20,7 +20,10 @@ use tokio::{
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 
-use crate::sql::{input::Input, pool::Pool};
+use crate::sql::{
+    input::Input,
+    pool::{Lease, Pool},
+};
 use quorate_machine::{Assignment, OFFER_TTL};
 use quorate_node::{Handle, from_store_error};
 use quorate_observe::QueryKind;
@@ -144,15 +147,16 @@ impl Persistent {
     }
 
     async fn drive(&self, query: &Assignment) -> Result<(), Status> {
-        let (started, mut lease) = (Instant::now(), self.pool.persistent());
-        let owner = Box::new(Owner::new(query.clone(), EntrySize::default()));
+        let (started, lease) = (Instant::now(), self.pool.persistent());
+        let owner = Box::new(Owner::new(query.clone(), EntrySize::default()).paced(lease.pace()));
         let mut held = Held { owner: Some(owner), pool: &self.pool };
         let mut input = None;
         let mut next_read = started;
         loop {
             let owner = held.owner.take().expect("each step returns it");
-            let (owner, step) = self.step(owner, started.elapsed()).await?;
+            let (owner, step) = self.step(&lease, owner, started.elapsed()).await?;
             let owner = held.owner.insert(owner);
+            lease.check()?;
             lease.set_memory(owner.memory_bytes())?;
             match step {
                 Step::Continue => {}
@@ -182,6 +186,7 @@ impl Persistent {
 
     async fn step(
         &self,
+        lease: &Lease,
         mut owner: Box<Owner>,
         age: Duration,
     ) -> Result<(Box<Owner>, Step), Status> {
@@ -199,7 +204,7 @@ impl Persistent {
             }
             Ok((owner, step.map_err(|error| from_store_error(&error))?))
         };
-        self.pool.run(job).await?
+        lease.run(job).await?
     }
 
     /// Proposes a command in its turn. Returns whether it is known to be applied, and fails if the

@@ -1,24 +1,30 @@
 //! What the queries of a node share: a few threads of low priority, and limits on their number and
 //! their memory.
 //!
-//! A query does its work in short jobs, one at a time, so that all take turns. Memory is counted
-//! after each job. The limit can therefore be exceeded by what one job on each thread allocates.
+//! A query does its work in jobs, one at a time. A job that takes long counts its memory, yields, and
+//! ends if its caller has left. Memory is also counted after each job. The limit can therefore be
+//! exceeded by what one turn on each thread allocates.
 
 use std::{
     io,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
 };
 
 use tokio::{
     sync::oneshot,
     time::{Duration, Instant},
 };
+use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use quorate_host::Background;
 use quorate_net::{Caller, Full, Permit, Quota, Resource};
 use quorate_observe::{Metrics, QueryKind};
 use quorate_proto::{command::v1::Reason, refusal, status::from_refusal};
+use quorate_sql::Pace;
 
 /// The most threads for queries.
 const THREADS_MAX: usize = 4;
@@ -28,6 +34,9 @@ const SPARE_STATEMENTS: usize = 8;
 
 /// A query is never refused this fraction of the memory, so that large queries cannot end small ones.
 const GUARANTEED_SHARE: usize = 512;
+
+/// An operation of so many steps takes about a turn, so waiting jobs go before it.
+const TURN_STEPS: u64 = 100_000;
 
 /// The limits of a node's queries.
 #[derive(Clone, Copy, Debug)]
@@ -84,7 +93,7 @@ impl Pool {
     }
 
     /// Runs a job, and fails if it panics. If the future is dropped, a waiting job is not started.
-    pub(crate) async fn run<T: Send + 'static>(
+    async fn run<T: Send + 'static>(
         &self,
         job: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Status> {
@@ -123,14 +132,12 @@ impl Pool {
                 (self.0.spare.of(None).take(1).map_err(|_| refusal.clone())?, Some(refusal))
             }
         };
-        let mut lease = self.lease(QueryKind::Interactive, Some(permit));
-        lease.refusal = refusal;
-        Ok(lease)
+        Ok(self.lease(QueryKind::Interactive, Some(permit), refusal))
     }
 
     /// Counts a persistent query. The catalog bounds their number.
     pub(crate) fn persistent(&self) -> Lease {
-        self.lease(QueryKind::Persistent, None)
+        self.lease(QueryKind::Persistent, None, None)
     }
 
     /// Whether the caller is the first within `interval` that wants to advance the log's time.
@@ -143,11 +150,19 @@ impl Pool {
         is_due
     }
 
-    fn lease(&self, kind: QueryKind, permit: Option<Permit>) -> Lease {
+    fn lease(&self, kind: QueryKind, permit: Option<Permit>, refusal: Option<Status>) -> Lease {
         let mut usage = self.usage();
         usage.queries[kind as usize] += 1;
         self.report(&usage, kind);
-        Lease { pool: self.clone(), kind, bytes: 0, refusal: None, _permit: permit }
+        Lease(Arc::new(Account {
+            pool: self.clone(),
+            kind,
+            bytes: AtomicUsize::new(0),
+            refusal,
+            abandoned: CancellationToken::new(),
+            interruption: OnceLock::new(),
+            _permit: permit,
+        }))
     }
 
     fn usage(&self) -> MutexGuard<'_, Usage> {
@@ -160,50 +175,93 @@ impl Pool {
     }
 }
 
-/// One query's part of the node's limits; released when dropped.
+/// One query's part of the node's limits; released when the last clone is dropped.
+#[derive(Clone, Debug)]
+pub(crate) struct Lease(Arc<Account>);
+
 #[derive(Debug)]
-pub(crate) struct Lease {
+struct Account {
     pool: Pool,
     kind: QueryKind,
-    bytes: usize,
+    /// Changes only under the lock of the pool's usage.
+    bytes: AtomicUsize,
     /// Why the statement may not be a SELECT.
     refusal: Option<Status>,
+    /// Cancelled if the caller no longer waits for a job.
+    abandoned: CancellationToken,
+    /// Why the memory of a job was refused.
+    interruption: OnceLock<Status>,
     _permit: Option<Permit>,
 }
 
 impl Lease {
     /// Fails if the statement was admitted beyond the limit.
     pub(crate) fn may_select(&self) -> Result<(), Status> {
-        self.refusal.clone().map_or(Ok(()), Err)
+        self.0.refusal.clone().map_or(Ok(()), Err)
+    }
+
+    /// Runs a job, and fails if it panics. If the future is dropped, [`Lease::pace`] ends the job.
+    pub(crate) async fn run<T: Send + 'static>(
+        &self,
+        job: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Status> {
+        let waiting = self.0.abandoned.clone().drop_guard();
+        let result = self.0.pool.run(job).await;
+        waiting.disarm();
+        result
+    }
+
+    /// Makes planning or an engine take turns. After a job, call [`Lease::check`] before using its result.
+    pub(crate) fn pace(&self) -> Pace {
+        let account = Arc::downgrade(&self.0);
+        Pace::new(move |usage| {
+            if usage.steps < TURN_STEPS && !Background::is_turn_over() {
+                return true;
+            }
+            let Some(lease) = account.upgrade().map(Self) else { return false };
+            if let Err(status) = lease.set_memory(usage.bytes.max(lease.0.bytes.load(Relaxed))) {
+                lease.0.interruption.get_or_init(|| status);
+                return false;
+            }
+            Background::yield_turn();
+            !lease.0.abandoned.is_cancelled()
+        })
+    }
+
+    /// Fails if [`Lease::pace`] has ended a job for lack of memory.
+    pub(crate) fn check(&self) -> Result<(), Status> {
+        self.0.interruption.get().cloned().map_or(Ok(()), Err)
     }
 
     /// Records the query's memory. Fails if it grew beyond the node's limit: the query must end.
-    pub(crate) fn set_memory(&mut self, bytes: usize) -> Result<(), Status> {
-        let limit = self.pool.limits().memory;
-        let mut usage = self.pool.usage();
+    pub(crate) fn set_memory(&self, bytes: usize) -> Result<(), Status> {
+        let Account { pool, kind, .. } = &*self.0;
+        let limit = pool.limits().memory;
+        let mut usage = pool.usage();
+        let before = self.0.bytes.load(Relaxed);
         let mut wanted = usage.bytes;
-        wanted[self.kind as usize] = wanted[self.kind as usize] - self.bytes + bytes;
+        wanted[*kind as usize] = wanted[*kind as usize] - before + bytes;
         let is_full = wanted.iter().sum::<usize>() > limit
-            || (matches!(self.kind, QueryKind::Interactive)
-                && wanted[self.kind as usize] > limit / 2);
-        if is_full && bytes > self.bytes.max(limit / GUARANTEED_SHARE) {
+            || (matches!(kind, QueryKind::Interactive) && wanted[*kind as usize] > limit / 2);
+        if is_full && bytes > before.max(limit / GUARANTEED_SHARE) {
             let message = format!(
                 "this node's memory for queries is full ({limit} bytes, at most half of them for \
                  interactive ones): end another query, or raise --sql-memory"
             );
             return Err(from_refusal(refusal(Reason::Overloaded, message).with("limit", limit)));
         }
-        (usage.bytes, self.bytes) = (wanted, bytes);
-        self.pool.report(&usage, self.kind);
+        usage.bytes = wanted;
+        self.0.bytes.store(bytes, Relaxed);
+        pool.report(&usage, *kind);
         Ok(())
     }
 }
 
-impl Drop for Lease {
+impl Drop for Account {
     fn drop(&mut self) {
         let mut usage = self.pool.usage();
         usage.queries[self.kind as usize] -= 1;
-        usage.bytes[self.kind as usize] -= self.bytes;
+        usage.bytes[self.kind as usize] -= self.bytes.load(Relaxed);
         self.pool.report(&usage, self.kind);
     }
 }
@@ -227,11 +285,26 @@ mod tests {
         assert_eq!(pool.run(|| 7).await.unwrap(), 7);
     }
 
+    #[tokio::test]
+    async fn a_long_job_ends_if_the_memory_that_it_holds_is_refused() {
+        let lease = pool().interactive(None).unwrap();
+        let mut catalog = quorate_sql::Catalog::default();
+        catalog.set_pace(lease.pace());
+        let plan = move || {
+            while !Background::is_turn_over() {
+                std::thread::yield_now();
+            }
+            catalog.query("SELECT 1").is_ok()
+        };
+        assert!(!lease.run(plan).await.unwrap());
+        assert!(lease.check().unwrap_err().message().contains("--sql-memory"));
+    }
+
     #[test]
     fn a_large_query_cannot_end_a_small_one() {
         let limits = SqlLimits { queries_max: 2, memory: 512 << 20, query_memory: 256 << 20 };
         let pool = Pool::start(limits, Metrics::new()).unwrap();
-        let [mut large, mut small] = [(); 2].map(|()| pool.interactive(None).unwrap());
+        let [large, small] = [(); 2].map(|()| pool.interactive(None).unwrap());
         large.set_memory(256 << 20).unwrap();
         small.set_memory(1 << 20).unwrap();
         small.set_memory(2 << 20).unwrap_err();
@@ -242,10 +315,10 @@ mod tests {
     #[test]
     fn interactive_queries_leave_half_of_the_memory_to_persistent_ones() {
         let pool = pool();
-        let [mut first, mut second] = [(); 2].map(|()| pool.interactive(None).unwrap());
+        let [first, second] = [(); 2].map(|()| pool.interactive(None).unwrap());
         first.set_memory(40).unwrap();
         second.set_memory(11).unwrap_err();
-        let mut persistent = pool.persistent();
+        let persistent = pool.persistent();
         persistent.set_memory(60).unwrap();
         persistent.set_memory(61).unwrap_err();
         drop(first);

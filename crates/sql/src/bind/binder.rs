@@ -12,6 +12,7 @@ use super::select::{Ordered, limited, select};
 use super::{from, source};
 use crate::error::{Result, fail};
 use crate::expr::position;
+use crate::pace::Pace;
 use crate::parse::MAX_TOKENS;
 use crate::parse::query::{Alias, Item, Join, Query, Select, Table, Term};
 use crate::parse::statement::{Definition, Syntax, parse};
@@ -37,8 +38,10 @@ pub(super) struct Binder<'a> {
 }
 
 impl<'a> Binder<'a> {
-    pub(super) fn new(definitions: &'a BTreeMap<String, String>) -> Self {
-        let budget = Budget::default();
+    pub(super) fn new(definitions: &'a BTreeMap<String, String>, pace: &Pace) -> Self {
+        // A caller that has read the definitions has a copy of them.
+        let held_bytes = 2 * definitions.values().map(String::len).sum::<usize>();
+        let budget = Budget::new(pace.clone(), held_bytes);
         Self {
             definitions,
             used: Vec::new(),
@@ -54,9 +57,20 @@ impl<'a> Binder<'a> {
         self.used.iter().map(|(name, _)| name.clone()).collect()
     }
 
-    /// Checks a new definition, at the depth at which a query will use it.
-    pub(super) fn create(&mut self, alias: &Alias, definition: &Definition) -> Result<Relation> {
-        self.nested(alias.name.span, |binder| binder.definition(alias, definition))
+    /// Checks a new definition whose text has this size, within the limits of a query that selects it.
+    pub(super) fn create(
+        &mut self,
+        alias: &Alias,
+        definition: &Definition,
+        size: usize,
+    ) -> Result<Relation> {
+        /// That query charges the plan in FROM, as a SELECT, and as its result.
+        const CHARGES: usize = 3;
+        let span = alias.name.span;
+        self.tokens += size;
+        let relation = self.nested(span, |binder| binder.definition(alias, definition))?;
+        (0..CHARGES).try_for_each(|_| self.budget.charge(&relation.plan, span))?;
+        Ok(relation)
     }
 
     /// Plans the query of a statement.
@@ -117,8 +131,8 @@ impl<'a> Binder<'a> {
         };
         let with = std::mem::take(&mut self.with);
         let rank = self.rank.take();
-        let relation = parse(text).and_then(|(syntax, tokens)| {
-            self.tokens += tokens.max(text.len() / 16);
+        let relation = parse(text).and_then(|(syntax, size)| {
+            self.tokens += size;
             match syntax {
                 _ if self.tokens > MAX_DEFINITION_TOKENS => {
                     fail(name.span, "the definitions that the query uses are too long together")

@@ -108,7 +108,13 @@ impl Scope<'_> {
         } else if GROUP_WINDOWS.contains(&stem) {
             let Some(which) = ["START", "END", "ROWTIME"].iter().position(|it| *it == suffix)
             else {
-                return fail(span, format!("expected {stem}_START, {stem}_END or {stem}_ROWTIME"));
+                let expected = format!("expected {stem}_START, {stem}_END or {stem}_ROWTIME");
+                return match suffix {
+                    "PROCTIME" => {
+                        fail(span, format!("{name} is not supported; use {stem}_ROWTIME"))
+                    }
+                    _ => fail(span, expected),
+                };
             };
             needs(Level::Aggregates, &name, "the select list, HAVING and ORDER BY")?;
             let (time, window) = self.time_and_window(function, stem)?;
@@ -213,11 +219,13 @@ impl Scope<'_> {
         };
         let mut known = self.windows;
         while let Some(name) = base {
-            let Some(index) = known.iter().rposition(|(it, _)| it.value == name.value) else {
-                return unknown("window", name, known.iter().map(|(it, _)| it.value.as_str()));
+            let Some(index) = known.iter().rposition(|it| it.name.value == name.value) else {
+                return unknown("window", name, known.iter().map(|it| it.name.value.as_str()));
             };
-            specs.push(&known[index].1);
-            base = known[index].1.window_name.as_ref();
+            // Each use binds the window's text again.
+            self.budget.spend(known[index].bytes / 4, span)?;
+            specs.push(&known[index].spec);
+            base = known[index].spec.window_name.as_ref();
             known = &known[..index];
         }
         let mut partition = Vec::new();

@@ -7,6 +7,7 @@ use sqlparser::ast::Ident;
 use super::binder::Binder;
 use crate::error::{START, SqlError, fail};
 use crate::expr::function_names;
+use crate::pace::Pace;
 use crate::parse::statement::{Definition, Object, Options, Syntax, parse};
 use crate::parse::{KEYWORDS, RESERVED};
 use crate::plan::Query;
@@ -80,16 +81,26 @@ pub enum Statement {
 #[derive(Clone, Debug, Default)]
 pub struct Catalog {
     definitions: BTreeMap<String, String>,
+    pace: Pace,
 }
 
 impl Catalog {
+    /// Reports the work of planning to `pace`. If that ends it, the statement fails.
+    pub fn set_pace(&mut self, pace: Pace) {
+        self.pace = pace;
+    }
+
+    fn binder(&self) -> Binder<'_> {
+        Binder::new(&self.definitions, &self.pace)
+    }
+
     /// Checks a CREATE SOURCE or CREATE VIEW and adds it. An existing name is an error, unless the
     /// statement has IF NOT EXISTS.
     pub fn define(&mut self, sql: &str) -> Result<(), SqlError> {
-        let Syntax::Create { alias, if_not_exists, definition } = parse(sql)?.0 else {
+        let (Syntax::Create { alias, if_not_exists, definition }, size) = parse(sql)? else {
             return fail(START, "expected CREATE SOURCE or CREATE VIEW");
         };
-        Binder::new(&self.definitions).create(&alias, &definition)?;
+        self.binder().create(&alias, &definition, size)?;
         let Ident { value: name, span, .. } = alias.name;
         if !if_not_exists && self.definitions.contains_key(&name) {
             return fail(span, format!("`{name}` already exists"));
@@ -105,16 +116,17 @@ impl Catalog {
 
     /// Checks one statement, and changes nothing.
     pub fn statement(&self, sql: &str) -> Result<Statement, SqlError> {
-        let mut binder = Binder::new(&self.definitions);
+        let mut binder = self.binder();
         let texts =
             |options: Options| options.into_iter().map(|(a, b)| (a.value, b.value)).collect();
-        Ok(match parse(sql)?.0 {
+        let (syntax, size) = parse(sql)?;
+        Ok(match syntax {
             Syntax::Create { alias, if_not_exists, definition } => Statement::Create {
                 object: match definition {
                     Definition::Source(..) => Object::Source,
                     Definition::View(_) => Object::View,
                 },
-                columns: binder.create(&alias, &definition)?.columns(),
+                columns: binder.create(&alias, &definition, size)?.columns(),
                 name: alias.name.value,
                 if_not_exists,
                 uses: binder.uses(),
@@ -154,7 +166,7 @@ impl Catalog {
 
     /// The columns of a source or view, each with a remark such as its watermark.
     pub fn describe(&self, name: &str) -> Result<Vec<(Column, String)>, SqlError> {
-        let relation = Binder::new(&self.definitions).named(&Ident::with_span(START, name))?;
+        let relation = self.binder().named(&Ident::with_span(START, name))?;
         Ok(relation.columns().into_iter().zip(super::source::remarks(&relation.plan)).collect())
     }
 

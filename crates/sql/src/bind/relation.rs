@@ -7,6 +7,7 @@ use sqlparser::tokenizer::Span;
 
 use crate::error::{Result, fail, suggest};
 use crate::expr::{Expr, ExprKind, Input};
+use crate::pace::Pace;
 use crate::parse::query::Alias;
 use crate::plan::{Plan, Step};
 use crate::value::{Column, Type, Value};
@@ -18,18 +19,36 @@ const MAX_OPERATORS: usize = 256;
 const MAX_WORK: usize = 250_000;
 /// Types are shared, so that the fields of a ROW cost only time.
 const FIELDS_PER_NODE: usize = 4;
+/// The memory of one unit of work in bytes, and its time in steps.
+const WORK_BYTES: usize = 128;
+const WORK_STEPS: u64 = 16;
 
 /// Bounds the time and memory of planning, since names let a short text stand for a large plan.
-#[derive(Default)]
 pub(super) struct Budget {
     spent: usize,
+    pace: Pace,
+    /// The memory of the catalog.
+    held_bytes: usize,
 }
 
 impl Budget {
+    pub(super) const fn new(pace: Pace, held_bytes: usize) -> Self {
+        Self { spent: 0, pace, held_bytes }
+    }
+
+    /// Counts the nodes of an expression and the fields in their types.
+    pub(super) fn copy(&mut self, expr: &Expr, span: Span) -> Result<()> {
+        let fields: usize = expr.parts().map(|part| fields(&part.ty)).sum();
+        self.spend(expr.weight() + fields / FIELDS_PER_NODE, span)
+    }
+
     pub(super) fn spend(&mut self, work: usize, span: Span) -> Result<()> {
         self.spent += work;
+        let bytes = self.held_bytes + self.spent * WORK_BYTES;
         if self.spent > MAX_WORK {
             return fail(span, "the query is too large with its views expanded; split it");
+        } else if !self.pace.report(work as u64 * WORK_STEPS, bytes) {
+            return fail(span, "planning was interrupted");
         }
         Ok(())
     }
@@ -52,10 +71,7 @@ impl Budget {
             for column in &operator.columns {
                 self.spend(fields(&column.ty) / FIELDS_PER_NODE, span)?;
             }
-            for expr in exprs {
-                let fields: usize = expr.parts().map(|part| fields(&part.ty)).sum();
-                self.spend(expr.weight() + fields / FIELDS_PER_NODE, span)?;
-            }
+            exprs.iter().try_for_each(|expr| self.copy(expr, span))?;
         }
         Ok(())
     }

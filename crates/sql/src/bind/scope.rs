@@ -5,12 +5,13 @@
 
 use std::collections::BTreeMap;
 
-use sqlparser::ast::{self, Ident, OrderByExpr, OrderBySort, WindowSpec};
+use sqlparser::ast::{self, Ident, OrderByExpr, OrderBySort};
 use sqlparser::tokenizer::Span;
 
 use super::relation::{Budget, Relation, check_width};
 use crate::error::{Result, fail};
 use crate::expr::{self, Expr, position};
+use crate::parse::query::NamedWindow;
 use crate::plan::{Call, Frame, OverCall, SortKey, Window};
 use crate::rewrite::build::intern;
 use crate::rewrite::scalar::{MAX_DURATION, column};
@@ -53,7 +54,7 @@ pub(super) struct Located {
 pub(super) struct Scope<'a> {
     pub(super) input: &'a Relation,
     pub(super) budget: &'a mut Budget,
-    pub(super) windows: &'a [(Ident, WindowSpec)],
+    pub(super) windows: &'a [NamedWindow],
     /// The select list, in the clauses that see its names.
     pub(super) aliases: Vec<(String, Expr)>,
     pub(super) level: Level,
@@ -156,7 +157,7 @@ impl<'a> Scope<'a> {
         if let Some((_, expr)) = aliased.next()
             && (self.level == Level::Over || self.level == Level::Aggregates && !shadowed())
         {
-            self.budget.spend(expr.weight(), *span)?;
+            self.budget.copy(expr, *span)?;
             if aliased.any(|(_, other)| other != expr) {
                 return fail(*span, format!("the column `{value}` is ambiguous; use an alias"));
             }
@@ -169,6 +170,9 @@ impl<'a> Scope<'a> {
             return Ok(expr.clone());
         }
         let expr = self.input.resolve(path)?;
+        if matches!(expr.ty, Type::Row(_) | Type::Array(_)) {
+            self.budget.copy(&expr, *span)?;
+        }
         self.mentions.extend(expr.reads().map(|index| (index, *span)));
         Ok(expr)
     }

@@ -12,7 +12,7 @@ use super::relation::{Budget, Name, Relation, check_time, check_width, unknown};
 use super::scope::{DEFERRED, Deferred, Found, Level, Located, Over, Scope, place, sort_key};
 use crate::error::{Result, fail};
 use crate::expr::{Expr, position};
-use crate::parse::query::{Item, Select};
+use crate::parse::query::{Item, NamedWindow, Select};
 use crate::plan::{Frame, OverCall, Plan, SortKey, Step, Table, Window};
 use crate::rewrite::build::intern;
 use crate::rewrite::group::window_end;
@@ -40,8 +40,8 @@ pub(super) fn select(
 ) -> Result<Ordered> {
     let mut scope = Scope::new(&input, budget);
     scope.windows = &select.windows;
-    for (index, (name, _)) in select.windows.iter().enumerate() {
-        if select.windows[..index].iter().any(|(other, _)| other.value == name.value) {
+    for (index, NamedWindow { name, .. }) in select.windows.iter().enumerate() {
+        if select.windows[..index].iter().any(|other| other.name.value == name.value) {
             return fail(name.span, format!("the window `{}` is defined twice", name.value));
         }
     }

@@ -14,7 +14,7 @@ use serde::de::{
 use serde_json::value::RawValue;
 
 use self::plain::{Scalar, Scanner};
-use crate::expr::{fit_integer, json_text, parse_value};
+use crate::expr::{fit_integer, json_text, parse_value, parse_whole};
 use crate::source::{Field, Origin};
 use crate::value::{Column, Row, Type, Value};
 
@@ -420,12 +420,18 @@ impl<'de> DeserializeSeed<'de> for Slot<'_> {
 
     #[inline]
     fn deserialize<D: Deserializer<'de>>(self, json: D) -> Result<(), D::Error> {
-        if !matches!(self.shape.ty, Type::String | Type::Double | Type::Decimal(..)) {
-            return json.deserialize_any(self);
-        }
+        let is_whole = match self.shape.ty {
+            Type::Int | Type::BigInt | Type::Timestamp => true,
+            Type::String | Type::Double | Type::Decimal(..) => false,
+            _ => return json.deserialize_any(self),
+        };
         // A STRING takes any JSON as text, and serde_json would round the digits of a number.
-        let text = json_text(<&RawValue>::deserialize(json)?).map_err(de::Error::custom)?;
-        match text {
+        let raw = <&RawValue>::deserialize(json)?;
+        if is_whole && raw.get().starts_with(|c: char| c == '-' || c.is_ascii_digit()) {
+            let value = parse_whole(raw.get(), &self.shape.ty).map_err(de::Error::custom)?;
+            return self.set(value);
+        }
+        match json_text(raw).map_err(de::Error::custom)? {
             None => self.set(Value::Null),
             Some(text) => self.visit_str(&text),
         }
@@ -448,33 +454,6 @@ impl<'de> Visitor<'de> for Slot<'_> {
             Type::Boolean => self.set(Value::Bool(value)),
             _ => Err(E::invalid_type(Unexpected::Bool(value), &self)),
         }
-    }
-
-    #[inline]
-    fn visit_i64<E: de::Error>(self, number: i64) -> Result<(), E> {
-        match &self.shape.ty {
-            Type::BigInt => self.set(Value::Int(number)),
-            ty @ (Type::Int | Type::Timestamp) => {
-                self.set(fit_integer(number, ty).map_err(E::custom)?)
-            }
-            _ => Err(E::invalid_type(Unexpected::Signed(number), &self)),
-        }
-    }
-
-    #[inline]
-    fn visit_u64<E: de::Error>(self, number: u64) -> Result<(), E> {
-        match i64::try_from(number) {
-            Ok(number) => self.visit_i64(number),
-            Err(_) => Err(E::invalid_value(Unexpected::Unsigned(number), &self)),
-        }
-    }
-
-    fn visit_f64<E: de::Error>(self, number: f64) -> Result<(), E> {
-        // Some encoders write 3.0 for 3. A larger number may have been rounded.
-        if number.fract() == 0.0 && number.abs() < 1e14 {
-            return self.visit_i64(number as i64);
-        }
-        Err(E::invalid_type(Unexpected::Float(number), &self))
     }
 
     #[inline]

@@ -6,20 +6,18 @@
 use std::{cmp::Ordering, ops::Bound};
 
 use quorate_stream::{Aggregate, Part, Retract, State, Weigh};
-use rust_decimal::{Decimal, RoundingStrategy};
 use serde::{Deserialize, Serialize};
 
 use super::key::{Key, KeyWriter, compare};
 use super::stage::steps;
-use crate::expr::EvalError;
+use crate::decimal::Decimal;
+use crate::expr::{EvalError, fit_decimal};
+use crate::pace::{Pace, REPORT_STEPS};
 use crate::plan::{Aggregation, Call};
 use crate::value::{Row, Type, Value};
 
 /// The number of values, and their sum or extreme.
 type Cell = (i64, Value);
-
-/// The value of a sum that has left every range.
-const OVERFLOW: Value = Value::Bool(false);
 
 /// The accumulator of a group.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -49,6 +47,9 @@ pub(super) struct Calls {
     writer: KeyWriter,
     /// The steps that merging may still take. At 0 it stops, and the stage must fail.
     pub(super) steps_left: u64,
+    /// Where merging reports its work, and the memory of the query before it began.
+    pub(super) pace: Pace,
+    pub(super) query_bytes: usize,
 }
 
 impl Calls {
@@ -62,7 +63,26 @@ impl Calls {
             values: State::default(),
             writer: KeyWriter::default(),
             steps_left: u64::MAX,
+            pace: Pace::default(),
+            query_bytes: 0,
         }
+    }
+
+    /// The bytes of the values that DISTINCT, MIN and MAX keep.
+    pub(super) fn kept_bytes(&self) -> usize {
+        self.values.bytes()
+    }
+
+    /// Counts the work of merging, and returns whether it may continue.
+    fn spend(&mut self, steps: u64) -> bool {
+        let before = self.steps_left;
+        self.steps_left = before.saturating_sub(steps);
+        if before / REPORT_STEPS != self.steps_left / REPORT_STEPS
+            && !self.pace.report(steps.max(REPORT_STEPS), self.query_bytes)
+        {
+            self.steps_left = 0;
+        }
+        self.steps_left > 0
     }
 
     /// A group without rows.
@@ -134,32 +154,32 @@ fn combine(call: &Call, cell: &mut Cell, value: &Value, count: i64) {
         Aggregation::Min if better(Ordering::Less) => value.clone(),
         Aggregation::Max if better(Ordering::Greater) => value.clone(),
         Aggregation::Min | Aggregation::Max => return,
-        Aggregation::Sum | Aggregation::Avg => sum(&cell.1, value, count > 0).unwrap_or(OVERFLOW),
+        Aggregation::Sum | Aggregation::Avg => sum(&cell.1, value, count > 0),
     };
 }
 
-/// A sum of integers continues with 96 bits, so that only the result has to fit its type.
-fn sum(total: &Value, value: &Value, adds: bool) -> Option<Value> {
+/// An exact sum continues with 256 bits, so that only the result has to fit its type.
+fn sum(total: &Value, value: &Value, adds: bool) -> Value {
     match (total, value) {
         (Value::Double(a), Value::Double(b)) => {
-            return Some(Value::Double(if adds { a + b } else { a - b }));
+            return Value::Double(if adds { a + b } else { a - b });
         }
         (Value::Int(a), Value::Int(b)) => {
             if let Some(sum) = if adds { a.checked_add(*b) } else { a.checked_sub(*b) } {
-                return Some(Value::Int(sum));
+                return Value::Int(sum);
             }
         }
         _ => {}
     }
-    let value = exact(value)?;
-    exact(total)?.checked_add(if adds { value } else { -value }).map(Value::Decimal)
+    let value = exact(value);
+    Value::Decimal(exact(total).plus(&if adds { value } else { value.negated() }))
 }
 
-fn exact(value: &Value) -> Option<Decimal> {
+fn exact(value: &Value) -> Decimal {
     match value {
-        Value::Int(number) => Some((*number).into()),
-        Value::Decimal(number) => Some(*number),
-        _ => None,
+        Value::Int(number) => (*number).into(),
+        Value::Decimal(number) => number.clone(),
+        _ => unreachable!("a sum has numbers of one type"),
     }
 }
 
@@ -177,15 +197,14 @@ fn finish(call: &Call, (count, value): &Cell) -> Option<Value> {
             return sum.is_finite().then(|| Value::Double(sum / divisor as f64 + 0.0));
         }
         (_, Type::Decimal(_, scale)) => {
-            let scale = u32::from(*scale).min(Decimal::MAX_SCALE);
-            let mut result = exact(value)?
-                .checked_div(divisor.into())?
-                .round_dp_with_strategy(scale, RoundingStrategy::MidpointAwayFromZero);
-            result.rescale(scale);
-            return Some(Value::Decimal(if result.is_zero() { result.abs() } else { result }));
+            let mean = match divisor {
+                1 => exact(value),
+                _ => exact(value).quotient(&divisor.into(), *scale)?,
+            };
+            return fit_decimal(mean, &call.ty).ok();
         }
         (Value::Int(sum), _) => sum / divisor,
-        _ => (exact(value)?.mantissa() / i128::from(divisor)).try_into().ok()?,
+        _ => (exact(value).unscaled() / i128::from(divisor)).try_into().ok()?,
     };
     (call.ty != Type::Int || i32::try_from(whole).is_ok()).then_some(Value::Int(whole))
 }
@@ -207,10 +226,11 @@ impl Aggregate<Row> for Calls {
 
     fn merge(&mut self, into: &mut Group, from: &Group) {
         // Without calls, visiting the pane is still work.
-        self.steps_left = self.steps_left.saturating_sub(u64::from(self.calls.is_empty()));
+        self.spend(u64::from(self.calls.is_empty()));
         for (index, (count, value)) in from.cells.iter().enumerate().take(self.calls.len()) {
-            let Some(left) = self.steps_left.checked_sub(1) else { return };
-            self.steps_left = left;
+            if !self.spend(1) {
+                return;
+            }
             let (call, keeps) = &self.calls[index];
             if *keeps {
                 let all = self.writer.start().int(from.id).int(index as i64).range();
@@ -220,7 +240,9 @@ impl Aggregate<Row> for Calls {
                     let Some((key, entry)) = next else { break };
                     let (count, value) = entry.clone();
                     rest.0 = Bound::Excluded(key.clone());
-                    self.steps_left = self.steps_left.saturating_sub(steps(value.weight()));
+                    if !self.spend(steps(value.weight())) {
+                        return;
+                    }
                     self.keep(into, index, &value, count);
                 }
             } else if *count > 0 {
@@ -236,9 +258,11 @@ impl Aggregate<Row> for Calls {
         for ((call, _), cell) in self.calls.iter().zip(cells) {
             row.push(finish(call, cell).ok_or_else(|| {
                 let ty = &call.ty;
-                EvalError(
-                    format!("a sum does not fit {ty}; CAST the argument to a larger type").into(),
-                )
+                let advice = match ty {
+                    Type::Int | Type::BigInt => "; CAST the argument to a larger type",
+                    _ => "",
+                };
+                EvalError(format!("overflow: a sum does not fit {ty}{advice}").into())
             })?);
         }
         Ok(row)

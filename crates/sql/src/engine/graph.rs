@@ -10,7 +10,7 @@ use super::scan::{Reads, Scan};
 use super::stage::Stage;
 use super::top::{Emit, Ranking, TopN};
 use crate::expr::{Expr, ExprKind};
-use crate::plan::{Plan, Query, Step, Timing};
+use crate::plan::{Call, OverCall, Plan, Query, SortKey, Step, Timing};
 use crate::value::Row;
 
 /// The version of what operators store in checkpoints.
@@ -39,6 +39,9 @@ pub(super) struct Node {
     pub(super) clocks: Vec<usize>,
     /// The nodes that read this one, each with its side.
     pub(super) readers: Vec<(usize, usize)>,
+    /// For each side, the columns that a stage writes into keys, once for each copy. Empty unless one is
+    /// repeated, because only then can the keys be far larger than the row.
+    pub(super) copied: Vec<Vec<usize>>,
     pub(super) input_watermark: Time,
     pub(super) watermark: Time,
 }
@@ -63,7 +66,8 @@ pub(super) fn build(query: &Query) -> (Vec<Node>, u64) {
             emit: Emit::AtEnd,
             retracts: builder.retracts(&query.plan),
         });
-        builder.connect(Work::Stage(Box::new(sort)), &[root]);
+        let copied = vec![sorted(&table.order).collect()];
+        builder.connect(Work::Stage(Box::new(sort)), &[root], copied);
     }
     for index in 0..builder.built.len() {
         if let Some(reads) = builder.reads(index)
@@ -98,7 +102,7 @@ impl<'a> Builder<'a> {
                 _ => inputs == *its_inputs && plan.step == other.step,
             });
         let index = known.unwrap_or_else(|| {
-            self.connect(self.work(plan), &inputs);
+            self.connect(self.work(plan), &inputs, copied(&plan.step));
             self.built.push((plan, inputs));
             self.nodes.len() - 1
         });
@@ -111,7 +115,13 @@ impl<'a> Builder<'a> {
         index
     }
 
-    fn connect(&mut self, work: Work, inputs: &[usize]) {
+    fn connect(&mut self, work: Work, inputs: &[usize], mut copied: Vec<Vec<usize>>) {
+        for columns in &mut copied {
+            columns.sort_unstable();
+            if columns.is_sorted_by(|a, b| a < b) {
+                columns.clear();
+            }
+        }
         let index = self.nodes.len();
         for (side, &input) in inputs.iter().enumerate() {
             self.nodes[input].readers.push((index, side));
@@ -120,6 +130,7 @@ impl<'a> Builder<'a> {
             work,
             clocks: inputs.to_vec(),
             readers: Vec::new(),
+            copied,
             input_watermark: Time::MIN,
             watermark: Time::MIN,
         });
@@ -184,13 +195,43 @@ impl<'a> Builder<'a> {
                 }))
             }
             Step::Join { kind, keys, condition, timing } => {
-                join(&plan.inputs, *kind, keys, condition.clone(), *timing)
+                join(&plan.inputs, *kind, keys, condition.clone(), *timing, deferred)
             }
             Step::Over { time, partition, frame, calls } => {
                 Box::new(Over::new(*time, partition, *frame, calls))
             }
         })
     }
+}
+
+fn sorted(order: &[SortKey]) -> impl Iterator<Item = usize> {
+    order.iter().map(|key| key.column)
+}
+
+/// As `Node::copied`, with or without repetitions.
+fn copied(step: &Step) -> Vec<Vec<usize>> {
+    let argument = |call: &Call| call.argument;
+    vec![match step {
+        Step::Join { keys, .. } => {
+            let (left, right) = keys.iter().copied().unzip();
+            return vec![left, right];
+        }
+        Step::Windows { partition, .. } => partition.clone(),
+        Step::Aggregate { keys, calls } | Step::WindowAggregate { keys, calls, .. } => {
+            calls.iter().filter_map(argument).chain(keys.iter().copied()).collect()
+        }
+        Step::TopN { partition, order, .. } => {
+            sorted(order).chain(partition.iter().copied()).collect()
+        }
+        Step::Over { partition, calls, .. } => {
+            let arguments = calls.iter().filter_map(|call| match call {
+                OverCall::Aggregate(call) => argument(call),
+                _ => None,
+            });
+            arguments.chain(partition.iter().copied()).collect()
+        }
+        _ => Vec::new(),
+    }]
 }
 
 fn projection(exprs: &[Expr], input: &Plan) -> Vec<Projected> {

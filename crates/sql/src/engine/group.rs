@@ -13,8 +13,9 @@ use serde::{Deserialize, Serialize};
 use super::calls::Calls;
 use super::key::{Key, KeyWriter};
 use super::stage::{Out, Port, Stage, Stop, time_of};
-use crate::expr::EvalError;
+use crate::expr::{EvalError, TIMES};
 use crate::plan::{Aggregation, Call, Window};
+use crate::rewrite::scalar::MAX_DURATION;
 use crate::value::{Row, Value};
 
 /// GROUP BY without a window.
@@ -99,6 +100,24 @@ fn fixed(window: Window) -> Result<Windows, Duration> {
     }
 }
 
+/// Checks that the bounds of all windows of a row are timestamps. It is done when the row arrives, so
+/// that a persistent query can skip its event.
+fn check_bounds(window: Window, time: Time, out: &mut Out) -> Result<(), Stop> {
+    let fits = |start, end| TIMES.contains(&start) && TIMES.contains(&end);
+    if fits(time - MAX_DURATION, time + MAX_DURATION) {
+        return Ok(());
+    }
+    let all_fit = match fixed(window) {
+        Ok(windows) => {
+            out.spend(windows.containing(time).count() as u64)?;
+            windows.containing(time).all(|window| fits(window.start, window.end))
+        }
+        Err(gap) => fits(time, time + gap.as_millis() as Time),
+    };
+    let message = "overflow: a bound of the window is out of range for TIMESTAMP(3)";
+    if all_fit { Ok(()) } else { Err(EvalError(message.into()).into()) }
+}
+
 fn with_window(mut row: Row, window: quorate_stream::Window) -> Row {
     row.reserve_exact(3);
     row.extend([window.start, window.end, window.end - 1].map(Value::Int));
@@ -126,6 +145,7 @@ impl Rows for Vec<Row> {
 struct Windowing<O, T> {
     operator: O,
     time: usize,
+    window: Window,
     keys: Vec<usize>,
     calls: fn(&mut O) -> Option<&mut Calls>,
     results: Vec<Change<Windowed<Key, T>>>,
@@ -136,18 +156,28 @@ impl<O, T: Rows> Windowing<O, T> {
     fn new(
         operator: O,
         time: usize,
+        window: Window,
         keys: &[usize],
         calls: fn(&mut O) -> Option<&mut Calls>,
     ) -> Box<Self> {
         let writer = KeyWriter::default();
-        Box::new(Self { operator, time, keys: keys.to_vec(), calls, results: Vec::new(), writer })
+        Box::new(Self {
+            operator,
+            time,
+            window,
+            keys: keys.to_vec(),
+            calls,
+            results: Vec::new(),
+            writer,
+        })
     }
 
     /// Calls the operator within the work that is left, and emits its results.
     fn step<R>(&mut self, out: &mut Out, call: impl FnOnce(&mut Self) -> R) -> Result<R, Stop> {
         let allowed = out.work_max.saturating_sub(out.work) + 1;
         if let Some(calls) = (self.calls)(&mut self.operator) {
-            calls.steps_left = allowed;
+            (calls.steps_left, calls.query_bytes) = (allowed, out.query_bytes());
+            calls.pace.follow(&out.pace);
         }
         let returned = call(self);
         out.spend((self.calls)(&mut self.operator).map_or(0, |calls| allowed - calls.steps_left))?;
@@ -170,9 +200,12 @@ where
         Change { row, .. }: Change<Row>,
         out: &mut Out,
     ) -> Result<(), Stop> {
-        let record =
-            Record::new(self.writer.of(&row, &self.keys).key(), time_of(&row, self.time)?, row);
-        out.late |= self.step(out, |this| this.operator.event(record, &mut this.results))?.is_err();
+        let time = time_of(&row, self.time)?;
+        let record = Record::new(self.writer.of(&row, &self.keys).key(), time, row);
+        match self.step(out, |this| this.operator.event(record, &mut this.results))? {
+            Ok(()) => check_bounds(self.window, time, out)?,
+            Err(_) => out.late = true,
+        }
         Ok(())
     }
 
@@ -200,11 +233,11 @@ pub(super) fn window_aggregate(
         Ok(windows) => {
             let operator =
                 WindowAggregate::new(windows, calls).allowed_lateness(duration(lateness));
-            Windowing::new(operator, time, keys, |operator| Some(operator.function()))
+            Windowing::new(operator, time, window, keys, |operator| Some(operator.function()))
         }
         Err(gap) => {
             let operator = SessionAggregate::new(gap, calls).allowed_lateness(duration(lateness));
-            Windowing::new(operator, time, keys, |operator| Some(operator.function()))
+            Windowing::new(operator, time, window, keys, |operator| Some(operator.function()))
         }
     }
 }
@@ -212,20 +245,25 @@ pub(super) fn window_aggregate(
 /// A window function without GROUP BY. Only sessions need state: their bounds are known when they close.
 pub(super) fn windows(time: usize, window: Window, partition: &[usize]) -> Box<dyn Stage> {
     match fixed(window) {
-        Ok(windows) => Box::new(Assign { time, windows }),
-        Err(gap) => Windowing::new(SessionAggregate::new(gap, Collect), time, partition, |_| None),
+        Ok(windows) => Box::new(Assign { time, window, windows }),
+        Err(gap) => {
+            Windowing::new(SessionAggregate::new(gap, Collect), time, window, partition, |_| None)
+        }
     }
 }
 
 struct Assign {
     time: usize,
+    window: Window,
     windows: Windows,
 }
 
 impl Stage for Assign {
     fn change(&mut self, _: Port, change: Change<Row>, out: &mut Out) -> Result<(), Stop> {
         let Change { kind, mut row } = change;
-        let mut windows = self.windows.containing(time_of(&row, self.time)?).peekable();
+        let time = time_of(&row, self.time)?;
+        check_bounds(self.window, time, out)?;
+        let mut windows = self.windows.containing(time).peekable();
         while let Some(window) = windows.next() {
             let row = if windows.peek().is_some() { row.clone() } else { std::mem::take(&mut row) };
             out.push(Change { kind, row: with_window(row, window) })?;

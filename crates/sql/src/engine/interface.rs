@@ -81,6 +81,9 @@ pub enum RunError {
         /// Whether a watermark released the row, so that it stems from earlier events.
         by_watermark: bool,
     },
+    /// The caller's [`Pace`](crate::Pace) has ended the work.
+    #[error("the query was interrupted")]
+    Interrupted,
     /// A checkpoint cannot be loaded.
     #[error("cannot load the checkpoint: {0}")]
     Checkpoint(String),

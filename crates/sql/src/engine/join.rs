@@ -14,12 +14,14 @@ use crate::expr::Expr;
 use crate::plan::{JoinKind, Plan, Timing};
 use crate::value::{Row, Value};
 
+/// If `deferred`, only the final result is needed.
 pub(super) fn join(
     inputs: &[Plan],
     kind: JoinKind,
     keys: &[(usize, usize)],
     condition: Option<Expr>,
     timing: Timing,
+    deferred: bool,
 ) -> Box<dyn Stage> {
     let pairing = Pairing {
         keys: <(Vec<_>, Vec<_>)>::from_iter(keys.iter().copied()).into(),
@@ -31,7 +33,13 @@ pub(super) fn join(
     let (times, lower, upper, windows) = match timing {
         Timing::Always => {
             let updating = [0, 1].map(|side| inputs[side].updating);
-            return Box::new(Regular { pairing, updating, arrivals: 0, rows: Default::default() });
+            return Box::new(Regular {
+                pairing,
+                updating,
+                deferred,
+                arrivals: 0,
+                rows: Default::default(),
+            });
         }
         Timing::Latest => return Lookup::new(pairing, None, LatestJoin::default()),
         Timing::AsOf { times } => {
@@ -106,6 +114,9 @@ impl Pairing {
 struct Regular {
     pairing: Pairing,
     updating: [bool; 2],
+    /// Whether rows without a partner wait for the end, so that one that finds a partner later cannot
+    /// fail an expression.
+    deferred: bool,
     arrivals: i64,
     /// By key, then by content if rows can be retracted, then by arrival. On an outer side, the number
     /// is that of the row's partners.
@@ -126,17 +137,17 @@ impl Stage for Regular {
         {
             let Some(pair) = self.pairing.pair(side, &row, candidate, out)? else { continue };
             partners += 1;
-            if kind.adds() && *others == 0 {
+            if !self.deferred && kind.adds() && *others == 0 {
                 self.pairing.alone(other, ChangeKind::Delete, candidate, out)?;
             }
             out.push(Change { kind, row: pair })?;
-            if !kind.adds() && *others == 1 {
+            if !self.deferred && !kind.adds() && *others == 1 {
                 self.pairing.alone(other, ChangeKind::Insert, candidate, out)?;
             }
             touched.extend(self.pairing.outer[other].then(|| key.clone()));
         }
         count_partner(&mut self.rows[other], touched, if kind.adds() { 1 } else { -1 });
-        if partners == 0 {
+        if !self.deferred && partners == 0 {
             self.pairing.alone(side, kind, &row, out)?;
         }
         let writer = &mut self.pairing.writer;
@@ -150,6 +161,19 @@ impl Stage for Regular {
             self.rows[side].pop_in(writer.range());
         }
         Ok(())
+    }
+
+    fn watermark(&mut self, time: Time, out: &mut Out) -> Result<Option<Time>, Stop> {
+        for side in [0, 1] {
+            let is_due = self.deferred && time == END && self.pairing.outer[side];
+            if let Some((_, (row, partners))) = self.rows[side].pop_if(|_| is_due) {
+                if partners == 0 {
+                    self.pairing.alone(side, ChangeKind::Insert, &row, out)?;
+                }
+                return Ok(None);
+            }
+        }
+        Ok(Some(time))
     }
 }
 

@@ -6,10 +6,11 @@
 
 use std::{borrow::Cow, cmp::Ordering, ops::Range};
 
+use ethnum::I256;
 use quorate_stream::Weigh;
-use rust_decimal::Decimal;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::decimal::{Decimal, MAX_PRECISION};
 use crate::plan::SortKey;
 use crate::value::Value;
 
@@ -95,13 +96,10 @@ impl KeyWriter {
                 return self.int(if *number < 0.0 { -magnitude } else { magnitude });
             }
             Value::Decimal(number) => {
-                const HALF: i128 = 10i128.pow(14);
-                let unit = 10i128.pow(number.scale());
-                let whole = number.mantissa().div_euclid(unit);
-                let fraction = number.mantissa().rem_euclid(unit) * (HALF * HALF / unit);
-                for part in [whole, fraction] {
-                    self.int(part.div_euclid(HALF) as i64).int(part.rem_euclid(HALF) as i64);
-                }
+                // All values of a type have its scale, and fit 128 bits.
+                let digits = number.unscaled().as_i128();
+                self.int((digits >> 64) as i64);
+                self.int(((digits >> 32) as u32).into()).int((digits as u32).into());
             }
             Value::String(text) => {
                 // UTF-8 has no byte above 244, so adding 4 leaves a terminator below all characters.
@@ -160,6 +158,7 @@ impl Weigh for Value {
         }
         match self {
             Self::String(text) => text.heap_bytes(),
+            Self::Decimal(number) => number.heap_bytes(),
             Self::List(values) => nested(values),
             _ => 0,
         }
@@ -172,9 +171,11 @@ enum Stored<'a> {
     Bool(bool),
     Int(i64),
     Double(f64),
-    Decimal(i128, u32),
+    Decimal(i128, u8),
     String(Cow<'a, str>),
     List(Cow<'a, [Value]>),
+    /// A sum beyond 128 bits: its high and low half, and its scale.
+    WideSum(i128, i128, u8),
 }
 
 /// The form in checkpoints. For JSON, use `write_row`.
@@ -185,7 +186,10 @@ impl Serialize for Value {
             Self::Bool(truth) => Stored::Bool(*truth),
             Self::Int(number) => Stored::Int(*number),
             Self::Double(number) => Stored::Double(*number),
-            Self::Decimal(number) => Stored::Decimal(number.mantissa(), number.scale()),
+            Self::Decimal(number) => match number.unscaled().into_words() {
+                (high, low) if high == low >> 127 => Stored::Decimal(low, number.scale()),
+                (high, low) => Stored::WideSum(high, low, number.scale()),
+            },
             Self::String(text) => Stored::String(Cow::Borrowed(text)),
             Self::List(values) => Stored::List(Cow::Borrowed(values)),
         }
@@ -200,10 +204,13 @@ impl<'de> Deserialize<'de> for Value {
             Stored::Bool(truth) => Self::Bool(truth),
             Stored::Int(number) => Self::Int(number),
             Stored::Double(number) => Self::Double(number),
-            Stored::Decimal(digits, scale) => Self::Decimal(
-                Decimal::try_from_i128_with_scale(digits, scale)
-                    .map_err(serde::de::Error::custom)?,
-            ),
+            Stored::Decimal(_, scale) | Stored::WideSum(.., scale) if scale > MAX_PRECISION => {
+                return Err(serde::de::Error::custom("the scale of a DECIMAL is out of range"));
+            }
+            Stored::Decimal(digits, scale) => Self::Decimal(Decimal::new(digits, scale)),
+            Stored::WideSum(high, low, scale) => {
+                Self::Decimal(Decimal::wide(I256::from_words(high, low), scale))
+            }
             Stored::String(text) => Self::String(text.into()),
             Stored::List(values) => Self::List(values.into()),
         })
@@ -219,9 +226,9 @@ mod tests {
         let long = |length, last| format!("{}{last}", "a".repeat(length));
         let texts =
             ["", "\0", "a", "a\0", &long(23, ""), &long(24, ""), &long(24, "b"), "\u{10ffff}"];
-        let tiny = Decimal::new(1, 28);
-        let decimals =
-            [Decimal::MIN, Decimal::new(-15, 1), -tiny, Decimal::ZERO, tiny, Decimal::MAX];
+        let most = 10_i128.pow(38) - 1;
+        let decimals = [-most, -1 << 64, -1 << 32, -1, 0, 1, 1 << 32, 1 << 63, 1 << 64, most]
+            .map(|digits| Decimal::new(digits, 20));
         let lists = [vec![], vec![Value::Null], vec![Value::Int(0)], vec![Value::Int(0); 2]];
         for values in [
             [i64::MIN, -257, -256, -2, -1, 0, 1, 255, 256, i64::MAX].map(Value::Int).to_vec(),

@@ -107,11 +107,20 @@ impl Over {
             if !outside {
                 break;
             }
+            out.handle(oldest.weight())?;
             self.aggregates.retract(&mut partition.frame, oldest);
             partition.framed += 1;
         }
+        let mut unmeasured = 0;
         for row in &peers {
+            let before = self.aggregates.kept_bytes();
             self.aggregates.add(&mut partition.frame, row);
+            let added = self.aggregates.kept_bytes().saturating_sub(before);
+            unmeasured += added;
+            if out.bytes + unmeasured > out.bytes_max {
+                return Err(Stop::Memory);
+            }
+            out.handle(added + self.calls.len() * size_of::<Value>())?;
         }
         let results = self.aggregates.result(&partition.frame)?;
         for mut row in peers {

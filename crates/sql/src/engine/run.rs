@@ -12,6 +12,7 @@ use super::interface::{Counts, Limits, Pushed, RunError};
 use super::scan::Unread;
 use super::stage::{Out, Port, Stop};
 use crate::decode::Event;
+use crate::pace::Pace;
 use crate::plan::{Plan, Query, Step};
 use crate::value::{Row, Value};
 
@@ -24,7 +25,7 @@ const IDLE_SLOTS: usize = 1_024;
 /// A running query: a state machine from events to changes of the result.
 ///
 /// Each call does bounded work, but can take seconds in the worst case. Do not make it on the worker
-/// thread of an async runtime.
+/// thread of an async runtime. [`Engine::paced`] lets it yield and stop.
 ///
 /// ```
 /// use quorate_sql::{Catalog, Engine, Event, Limits, Value};
@@ -164,6 +165,13 @@ impl Engine {
     #[must_use]
     pub fn skipping(self, invalid: Option<bool>, position: Option<u64>) -> Self {
         Self { skip_invalid: invalid, skip_position: position, ..self }
+    }
+
+    /// Reports all work to `pace`.
+    #[must_use]
+    pub fn paced(mut self, pace: Pace) -> Self {
+        self.out.pace = pace;
+        self
     }
 
     /// Processes the next event of the log. Events that no source selects may be left out.
@@ -331,6 +339,7 @@ impl Engine {
         match stop {
             Stop::State => RunError::StateLimit { limit: self.limits.state_bytes },
             Stop::Memory => RunError::MemoryLimit { limit: self.limits.memory_bytes },
+            Stop::Work if self.out.pace.has_stopped() => RunError::Interrupted,
             Stop::Work => RunError::WorkLimit { limit: self.out.work_max },
             Stop::Evaluation(error) => RunError::Evaluation {
                 position: self.saved.position,
@@ -367,6 +376,7 @@ impl Engine {
             self.changed_bytes += changed;
         }
         self.measured = self.out.work;
+        self.out.held_bytes = self.plan_bytes + self.state_bytes;
         self.out.bytes_max = self.limits.memory_bytes.saturating_sub(self.state_bytes);
         if self.state_bytes > self.limits.state_bytes {
             Err(Stop::State)
@@ -402,12 +412,16 @@ impl Engine {
 
     fn process(&mut self, index: usize, port: Port, mut change: Change<Row>) -> Result<(), Stop> {
         self.out.spend(1)?;
-        match &mut self.saved.nodes[index].work {
+        let node = &mut self.saved.nodes[index];
+        match &mut node.work {
             Work::Project(values) => change.row = project(values, change.row, &mut self.out)?,
             Work::LogTime => change.row.push(Value::Int(self.saved.log_time)),
             Work::Stage(stage) => {
                 let base = self.out.rows.len();
                 self.out.handle(change.row.heap_bytes())?;
+                if let Some(columns) = node.copied.get(port.side).filter(|it| !it.is_empty()) {
+                    self.out.reserve(columns.iter().map(|&n| change.row[n].weight()).sum())?;
+                }
                 stage.change(port, change, &mut self.out)?;
                 return self.forward(index, base);
             }

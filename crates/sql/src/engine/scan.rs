@@ -64,6 +64,8 @@ impl Scan {
         out: &mut Out,
     ) -> Result<Row, Unread> {
         let mut row = Vec::with_capacity(self.source.fields.len() + self.source.computed.len());
+        // Decoding counts no steps, but can take milliseconds.
+        out.report().map_err(Unread::Stopped)?;
         self.decoder.decode(event, &mut row).map_err(Unread::Invalid)?;
         let mut bytes = out.bytes;
         for expr in &self.source.computed {

@@ -3,6 +3,7 @@
 use quorate_stream::{Change, END, Stateful, Time, Weigh};
 
 use crate::expr::{EvalError, Expr, Input};
+use crate::pace::{Pace, REPORT_STEPS};
 use crate::value::{Row, Value};
 
 /// Why the work on an event ends early.
@@ -10,6 +11,7 @@ use crate::value::{Row, Value};
 pub(super) enum Stop {
     State,
     Memory,
+    /// Also if the pace has ended the work.
     Work,
     Evaluation(EvalError),
 }
@@ -32,6 +34,11 @@ pub(super) struct Out {
     pub(super) bytes_max: usize,
     pub(super) work: u64,
     pub(super) work_max: u64,
+    pub(super) pace: Pace,
+    /// The steps since the last report, also those of earlier events.
+    pub(super) unreported: u64,
+    /// The bytes of the plan, and of the state when it was measured.
+    pub(super) held_bytes: usize,
     /// Whether a stage has dropped a row of the current event as late.
     pub(super) late: bool,
     /// Whether a stage waits for [`Stage::settle`].
@@ -48,15 +55,35 @@ impl Out {
 
     pub(super) fn spend(&mut self, steps: u64) -> Result<(), Stop> {
         self.work += steps;
-        if self.work > self.work_max { Err(Stop::Work) } else { Ok(()) }
+        self.unreported += steps;
+        if self.work > self.work_max {
+            return Err(Stop::Work);
+        }
+        if self.unreported >= REPORT_STEPS { self.report() } else { Ok(()) }
+    }
+
+    /// Lets the caller pause or end the work.
+    pub(super) fn report(&mut self) -> Result<(), Stop> {
+        let steps = std::mem::take(&mut self.unreported);
+        if self.pace.report(steps, self.query_bytes()) { Ok(()) } else { Err(Stop::Work) }
+    }
+
+    pub(super) const fn query_bytes(&self) -> usize {
+        self.held_bytes + self.bytes
+    }
+
+    /// Checks that so many more bytes fit, and counts the work of writing them.
+    pub(super) fn reserve(&mut self, bytes: usize) -> Result<(), Stop> {
+        if self.bytes + bytes > self.bytes_max { Err(Stop::Memory) } else { self.handle(bytes) }
     }
 
     /// Evaluates an expression with the work that is left.
     #[inline]
     pub(super) fn eval(&mut self, expr: &Expr, row: &[Value]) -> Result<Value, Stop> {
         let input = Input::new(row, self.work_max.saturating_sub(self.work));
-        let value = expr.eval(&input);
-        self.spend(input.steps())?;
+        let input = input.paced(&self.pace, self.query_bytes());
+        let (value, steps) = (expr.eval(&input), input.steps());
+        self.spend(steps)?;
         Ok(value?)
     }
 

@@ -1,7 +1,10 @@
 //! What other engines cannot confirm: limits, the size of the state, log time, and old checkpoints.
 //! `tests/engines/` compares the results themselves.
 
-use crate::{Catalog, Engine, Event, Limits, RunError, Value};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use crate::{Catalog, Engine, Event, Limits, Pace, RunError, Value};
 
 const MINUTES: &str = "TABLE(TUMBLE(TABLE t, DESCRIPTOR(ts), INTERVAL '1' MINUTE))";
 
@@ -95,6 +98,99 @@ fn one_event_cannot_take_unlimited_work_or_memory() {
         10_000_000,
     );
     assert_eq!(error, Err(RunError::WorkLimit { limit: 1 << 20 }));
+}
+
+#[test]
+fn every_kind_of_long_work_is_reported_and_stops_on_request() {
+    let hop = |table: &str| {
+        format!("HOP(TABLE {table}, DESCRIPTOR(ts), INTERVAL '0.001' SECOND, INTERVAL '2' SECOND)")
+    };
+    let (strict, lenient) = (hop("t"), hop("lenient"));
+    let inner = format!("(SELECT window_time AS ts FROM {strict})");
+    let calls = "REPEAT(s, 30000), ".repeat(300);
+    for sql in [
+        format!("SELECT ts FROM {} WHERE YEAR(window_end) < 0", hop(&inner)),
+        format!(
+            "SELECT 1 FROM {strict} a, {strict} b WHERE YEAR(a.window_end) < YEAR(b.window_end)"
+        ),
+        format!(
+            "SELECT COUNT(DISTINCT REPEAT(s, 9000)) FROM {lenient} GROUP BY window_start, window_end"
+        ),
+        format!("SELECT GREATEST({calls}'') FROM t"),
+        "SELECT c FROM computed".to_owned(),
+    ] {
+        let mut catalog = catalog();
+        let source = format!(
+            "CREATE SOURCE computed (s STRING, c AS GREATEST({calls}'')) FROM STREAM 't'
+             WITH ('on-error' = 'skip')"
+        );
+        catalog.define(&source).unwrap();
+        let (steps, largest) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
+        let (sum, most) = (Arc::clone(&steps), Arc::clone(&largest));
+        let pace = Pace::new(move |usage| {
+            most.fetch_max(usage.steps, Relaxed);
+            sum.fetch_add(usage.steps, Relaxed) < 200_000
+        });
+        let query = catalog.query(&format!("{sql} EMIT CHANGES")).unwrap();
+        let mut engine = Engine::new(&query, Limits::default()).paced(pace);
+        let error = [4_000, 1_000, 1_001, 1_003]
+            .into_iter()
+            .find_map(|time| push(&mut engine, 0, time).err());
+        assert_eq!(error, Some(RunError::Interrupted), "{sql:.60}");
+        assert!(largest.load(Relaxed) < 50_000, "{largest:?} {sql:.60}");
+    }
+}
+
+#[test]
+fn a_column_that_keys_repeat_cannot_multiply_the_memory_of_an_event() {
+    let each = |text: &str, between| {
+        (0..200).map(|n| text.replace('#', &n.to_string())).collect::<Vec<_>>().join(between)
+    };
+    let (list, distinct) = (each("s", ","), "COUNT(DISTINCT s) FILTER (WHERE k <> # + 9)");
+    for sql in [
+        format!("SELECT s FROM big ORDER BY {list}"),
+        format!("SELECT s FROM big QUALIFY ROW_NUMBER() OVER (PARTITION BY {list} ORDER BY k) = 1"),
+        format!("SELECT LAG(k) OVER (PARTITION BY {list} ORDER BY ts) FROM big"),
+        format!(
+            "SELECT s FROM SESSION(TABLE big PARTITION BY ({list}), DESCRIPTOR(ts), INTERVAL '1' DAY)"
+        ),
+        format!(
+            "SELECT 1 FROM big a JOIN big b ON ({})",
+            each("a.s = b.s", " AND ").split_at(14 * 90 - 5).0
+        ),
+        format!("SELECT {} FROM big", each(distinct, ",")),
+        format!("SELECT {} FROM big", each(&format!("{distinct} OVER (ORDER BY ts)"), ",")),
+    ] {
+        let sql = format!("WITH big AS (SELECT k, REPEAT(s, 30000) s, ts FROM t) {sql}");
+        let limits = Limits { state_bytes: 8 << 20, memory_bytes: 8 << 20 };
+        let mut engine = Engine::new(&catalog().query(&sql).unwrap(), limits);
+        let memory = allocation_counter::measure(|| {
+            assert!(push(&mut engine, 0, 0).and_then(|_| engine.finish()).is_err(), "{sql:.99}");
+        });
+        assert!(memory.bytes_max < 16 << 20, "{memory:?}: {sql:.99}");
+    }
+}
+
+#[test]
+fn an_event_fails_on_arrival_if_a_bound_of_its_window_is_no_timestamp() {
+    let (first, last) = (*crate::expr::TIMES.start(), *crate::expr::TIMES.end());
+    for (window, times) in [
+        ("TUMBLE($, INTERVAL '7' DAY)", &[first, last][..]),
+        ("HOP($, INTERVAL '1' DAY, INTERVAL '3' DAY)", &[first + 86_400_000, last - 86_400_000]),
+        ("CUMULATE($, INTERVAL '1' DAY, INTERVAL '7' DAY)", &[first, last]),
+        ("SESSION($, INTERVAL '1' DAY)", &[last - 1_000]),
+    ] {
+        for group in ["", "GROUP BY window_start, window_end"] {
+            let window = window.replace('$', "TABLE t, DESCRIPTOR(ts)");
+            let sql = format!("SELECT window_end FROM {window} {group}");
+            for &time in times {
+                let error = push(&mut start(&sql, Limits::default()), 0, time).expect_err(&sql);
+                assert!(matches!(error, RunError::Evaluation { by_watermark: false, .. }), "{sql}");
+                push(&mut start(&sql, Limits::default()), 0, time - time.signum() * (1 << 30))
+                    .unwrap();
+            }
+        }
+    }
 }
 
 #[test]

@@ -11,7 +11,7 @@ pub(super) const DAY: i64 = 24 * HOUR;
 pub(super) const WEEK: i64 = 7 * DAY;
 
 /// The years 0 to 9999.
-pub(super) const TIMES: RangeInclusive<i64> = -62_167_219_200_000..=253_402_300_799_999;
+pub(crate) const TIMES: RangeInclusive<i64> = -62_167_219_200_000..=253_402_300_799_999;
 
 const JULIAN_DAY_OF_1970: i64 = 2_440_588;
 
@@ -21,7 +21,7 @@ const CYCLE: i64 = 146_097 * DAY;
 /// Year, month, day, hour, minute, second and millisecond.
 pub(super) type Parts = [i64; 7];
 
-/// The same day in the 400 years from 1970. The bounds of a window can be outside of `TIMES`.
+/// The same day in the 400 years from 1970. A watermark can be outside of `TIMES`.
 pub(super) fn day_in_cycle(time: i64) -> Date {
     let day = time.rem_euclid(CYCLE) / DAY + JULIAN_DAY_OF_1970;
     Date::from_julian_day(day as i32).expect("it is before the year 2370")

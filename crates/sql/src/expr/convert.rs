@@ -1,13 +1,12 @@
 //! CAST, and values as text.
 
-use rust_decimal::Decimal;
-
 use super::calendar::{self, DAY};
 use super::scalar::{
     Argument, Outcome, excerpt, failure, finite, fit_decimal, fit_integer, overflow, string,
 };
 use super::tree::{Expr, constant, fold, literal, prepared};
 use super::types::{common_type, is_number};
+use crate::decimal::{Decimal, Unreadable};
 use crate::value::{Type, Value};
 
 impl Expr {
@@ -96,13 +95,13 @@ fn convert(value: &Value, from: &Type, to: &Type) -> Outcome {
         }
         (_, _, Type::Boolean) => Ok(Value::Bool(value.int() != 0)),
         (_, _, Type::Double) => finite(value.float()),
-        (Value::Double(number), _, Type::Decimal(..)) => {
-            fit_decimal(parse_decimal(&number.to_string()).ok_or_else(|| overflow(to))?, to)
-        }
+        (Value::Double(number), _, Type::Decimal(..)) => parse_value(&format!("{number:e}"), to),
         (_, _, Type::Decimal(..)) => fit_decimal(value.exact(), to),
         (_, _, Type::Date) => fit_integer(calendar::midnight(value.int()), to),
         (Value::Double(number), ..) => whole(*number as i128),
-        (Value::Decimal(number), ..) => whole(number.trunc().mantissa()),
+        (Value::Decimal(number), ..) => {
+            fit_integer(number.truncated().ok_or_else(|| overflow(to))?, to)
+        }
         _ => fit_integer(value.int(), to),
     }
 }
@@ -120,40 +119,30 @@ pub(crate) fn parse_value(text: &str, ty: &Type) -> Outcome {
         Type::Double => {
             text.parse().ok().and_then(|number| finite(number).ok()).ok_or_else(invalid)
         }
-        Type::Decimal(..) => fit_decimal(parse_decimal(text).ok_or_else(invalid)?, ty),
+        Type::Decimal(_, scale) => match Decimal::parse(text, *scale, true) {
+            Ok(number) => fit_decimal(number, ty),
+            Err(Unreadable::Malformed) => Err(invalid()),
+            Err(Unreadable::TooLarge) => Err(overflow(ty)),
+        },
         Type::Boolean if among(["true", "t", "yes", "y", "1"]) => Ok(Value::Bool(true)),
         Type::Boolean if among(["false", "f", "no", "n", "0"]) => Ok(Value::Bool(false)),
         _ => Err(invalid()),
     }
 }
 
-/// Reads a number with an optional exponent, and drops the digits of the fraction that do not fit.
-/// The parser of `Decimal` recurses for each digit, and refuses small numbers such as 1e-30.
-pub(super) fn parse_decimal(text: &str) -> Option<Decimal> {
-    let (number, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
-    let unsigned = number.strip_prefix(['-', '+']).unwrap_or(number);
-    let (whole, fraction) = unsigned.split_once('.').unwrap_or((unsigned, ""));
-    let digits = whole.bytes().chain(fraction.bytes());
-    if whole.len() + fraction.len() == 0 || !digits.clone().all(|c| c.is_ascii_digit()) {
-        return None;
+/// Reads a JSON number as an integer or a time. Some encoders write 3.0 or 3e0 for 3.
+pub(crate) fn parse_whole(text: &str, ty: &Type) -> Outcome {
+    if let Ok(number) = text.parse() {
+        return fit_integer(number, ty);
     }
-    let max_scale = i64::from(Decimal::MAX_SCALE);
-    let mut scale = -i64::from(exponent.parse::<i32>().ok()?) - whole.len() as i64;
-    let mut mantissa = 0;
-    for digit in digits {
-        let longer = mantissa * 10 + i128::from(digit - b'0');
-        if scale >= max_scale || (scale >= 0 && longer > Decimal::MAX.mantissa()) {
-            break;
-        } else if longer > Decimal::MAX.mantissa() {
-            return None;
-        }
-        (mantissa, scale) = (longer, scale + 1);
+    let invalid = || failure(format!("{} is not a valid {ty}", excerpt(text)));
+    let whole = Decimal::parse(text, 0, false).map_err(|_| invalid())?;
+    // Without a fraction, the significant digits of the text are those of its whole part.
+    let digits = text.split(['e', 'E']).next().unwrap_or_default().replace(['-', '.'], "");
+    if digits.trim_matches('0') != whole.to_string().trim_matches(['-', '0']) {
+        return Err(invalid());
     }
-    if scale < 0 && mantissa != 0 {
-        mantissa = mantissa.checked_mul(10_i128.checked_pow((-scale).try_into().ok()?)?)?;
-    }
-    let signed = if number.starts_with('-') { -mantissa } else { mantissa };
-    Decimal::try_from_i128_with_scale(signed, scale.clamp(0, max_scale) as u32).ok()
+    fit_integer(whole.truncated().ok_or_else(|| overflow(ty))?, ty)
 }
 
 impl Value {

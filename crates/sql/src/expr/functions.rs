@@ -3,8 +3,6 @@
 use std::cmp::Ordering;
 use std::f64::consts;
 
-use rust_decimal::RoundingStrategy::{MidpointAwayFromZero, ToZero};
-
 use self::Rule::{Common, Compare, Custom, Fixed, Math, Part, Test, Text};
 use super::calendar::{SECOND, midnight};
 use super::convert::{coerce, unify};
@@ -14,6 +12,7 @@ use super::tree::Code::{self, Binary, Lazy, Strict};
 use super::tree::{Expr, Resolved, constant, constant_text, fold, prepared};
 use super::types::is_number;
 use super::{json, logic, numbers, patterns, strings, times};
+use crate::decimal::Rounding::{HalfAwayFromZero, ToZero};
 use crate::error::suggest;
 use crate::value::{Type, Value};
 
@@ -91,7 +90,7 @@ static TABLE: &[(&str, &str, Rule)] = &[
     ("FLOOR", "number", Custom(numbers::whole::<false>)),
     ("CEIL", "number", Custom(numbers::whole::<true>)),
     ("CEILING", "number", Custom(numbers::whole::<true>)),
-    ("ROUND", "number, [integer]", Custom(|a| numbers::round(a, MidpointAwayFromZero))),
+    ("ROUND", "number, [integer]", Custom(|a| numbers::round(a, HalfAwayFromZero))),
     ("TRUNCATE", "number, [integer]", Custom(|a| numbers::round(a, ToZero))),
     ("POWER", "number, number", Fixed(Type::Double, Binary(|a, b, _| finite(a.float().powf(b.float()))))),
     ("SQRT", "number", Math(f64::sqrt)),

@@ -5,6 +5,7 @@
 use std::cell::Cell;
 
 use super::scalar::{Outcome, failure, weight};
+use crate::pace::{Pace, REPORT_STEPS};
 use crate::value::Value;
 
 /// A step of the engine takes about 100 ns; a tick is the work on one byte.
@@ -14,11 +15,23 @@ pub(crate) struct Input<'a> {
     pub(super) values: &'a [Value],
     ticks: Cell<u64>,
     max_steps: u64,
+    /// The steps beyond which `check` is due, and those at the last report.
+    due: Cell<u64>,
+    reported: Cell<u64>,
+    /// With the memory of the query.
+    pace: Option<(&'a Pace, usize)>,
 }
 
 impl<'a> Input<'a> {
     pub(crate) fn new(values: &'a [Value], max_steps: u64) -> Self {
-        Self { values, ticks: Cell::new(0), max_steps }
+        let due = Cell::new(max_steps.min(REPORT_STEPS));
+        Self { values, ticks: Cell::new(0), max_steps, due, reported: Cell::new(0), pace: None }
+    }
+
+    /// Reports long work. If `pace` ends it, it counts as beyond the limit.
+    pub(crate) const fn paced(mut self, pace: &'a Pace, bytes: usize) -> Self {
+        self.pace = Some((pace, bytes));
+        self
     }
 
     /// The work so far. It is above the limit if that has ended an evaluation.
@@ -29,9 +42,22 @@ impl<'a> Input<'a> {
     #[inline]
     pub(super) fn spend(&self, ticks: usize) -> Outcome<()> {
         self.ticks.update(|spent| spent + ticks as u64);
+        if self.steps() > self.due.get() { self.check() } else { Ok(()) }
+    }
+
+    #[cold]
+    fn check(&self) -> Outcome<()> {
+        let steps = self.steps();
+        if steps <= self.max_steps
+            && let Some((pace, bytes)) = self.pace
+            && !pace.report(steps - self.reported.replace(steps), bytes)
+        {
+            self.ticks.set((self.max_steps + 1).saturating_mul(STEP_TICKS));
+        }
         if self.steps() > self.max_steps {
             return Err(failure("the expression takes too much work"));
         }
+        self.due.set(self.max_steps.min(steps + REPORT_STEPS));
         Ok(())
     }
 

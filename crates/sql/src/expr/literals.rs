@@ -6,11 +6,12 @@ use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
 
 use super::calendar::{self, DAY, HOUR, MINUTE, SECOND};
-use super::convert::{parse_decimal, parse_value};
+use super::convert::parse_value;
 use super::scalar::excerpt;
 use super::times::{Unit, unit};
 use super::tree::{Expr, literal, text_literal};
 use super::types::parse_type;
+use crate::decimal::MAX_PRECISION;
 use crate::value::{Type, Value};
 
 pub(super) fn value(value: &ast::Value) -> Result<Expr, String> {
@@ -38,16 +39,16 @@ pub(super) fn number(text: &str) -> Result<Expr, String> {
     } else if text.contains(['e', 'E']) {
         return parsed(text, Type::Double);
     }
-    let scale = text.split_once('.').map_or(0, |(_, fraction)| fraction.len());
-    let number =
-        parse_decimal(text).filter(|number| number.scale() as usize == scale).ok_or_else(|| {
-            format!(
-                "expected a number of at most 28 digits, or with an exponent, found {}",
-                excerpt(text)
-            )
-        })?;
-    let whole = number.trunc().abs().to_string().len();
-    Ok(literal(Type::Decimal((whole + scale) as u8, scale as u8), Value::Decimal(number)))
+    let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
+    let whole = whole.trim_start_matches(['-', '0']).len();
+    if whole + fraction.len() > MAX_PRECISION.into() {
+        return Err(format!(
+            "expected a number of at most {MAX_PRECISION} digits, or with an exponent, found {}",
+            excerpt(text)
+        ));
+    }
+    let precision = ((whole.max(1) + fraction.len()) as u8).min(MAX_PRECISION);
+    parsed(text, Type::Decimal(precision, fraction.len() as u8))
 }
 
 fn parsed(text: &str, ty: Type) -> Result<Expr, String> {
@@ -57,6 +58,11 @@ fn parsed(text: &str, ty: Type) -> Result<Expr, String> {
 pub(super) fn typed(typed: &ast::TypedString) -> Result<Expr, String> {
     match (data_type(&typed.data_type)?, &typed.value.value) {
         (ty @ (Type::Date | Type::Timestamp), ast::Value::SingleQuotedString(text)) => {
+            let fraction = text.split_once('.').map_or("", |(_, fraction)| fraction);
+            let mut finer = fraction.bytes().take_while(u8::is_ascii_digit).skip(3);
+            if finer.any(|digit| digit != b'0') || ty == Type::Date && text.contains(':') {
+                return Err(format!("{} has more digits than {ty}; use CAST", excerpt(text)));
+            }
             parsed(text, ty)
         }
         _ => Err("expected DATE '..' or TIMESTAMP '..'; use CAST for other types".into()),

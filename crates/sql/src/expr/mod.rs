@@ -23,11 +23,12 @@ mod times;
 mod tree;
 mod types;
 
-pub(crate) use convert::parse_value;
+pub(crate) use calendar::TIMES;
+pub(crate) use convert::{parse_value, parse_whole};
 pub(crate) use functions::function_names;
 pub(crate) use input::Input;
 pub(crate) use json::json_text;
-pub(crate) use scalar::{EvalError, fit_integer};
+pub(crate) use scalar::{EvalError, fit_decimal, fit_integer};
 pub(crate) use syntax::{Scope, bind, cost, position};
 pub(crate) use tree::{Expr, ExprKind};
-pub(crate) use types::{common_type, parse_type};
+pub(crate) use types::{common_type, exact_digits, parse_type};

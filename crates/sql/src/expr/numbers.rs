@@ -1,13 +1,20 @@
-//! Arithmetic and rounding. The types of results are those of Flink's `LogicalTypeMerging`.
-
-use rust_decimal::{Decimal, RoundingStrategy};
+//! Arithmetic and rounding.
+//!
+//! The types of results are those of Flink's `LogicalTypeMerging` while 38 digits suffice. Beyond that,
+//! Flink shortens the fraction. Here only a quotient is rounded; any other result is exact or an error.
 
 use super::calendar::DAY;
-use super::convert::parse_decimal;
 use super::scalar::{Argument, Outcome, failure, finite, fit_decimal, fit_integer, overflow};
 use super::tree::{Code, Expr, Resolved, constant, prepared};
-use super::types::{MAX_PRECISION, common_type, exact_digits};
+use super::types::{common_type, exact_digits};
+use crate::decimal::{Decimal, MAX_PRECISION, Rounding};
 use crate::value::{Type, Value};
+
+/// A product keeps a scale up to this one, which leaves 10 digits before the point.
+const MAX_PRODUCT_SCALE: u8 = 28;
+
+/// The least scale of a product whose exact scale is larger than that.
+const SHORT_PRODUCT_SCALE: u8 = 18;
 
 /// `+`, `-`, `*`, `/` or `%` of two numbers.
 pub(super) fn arithmetic<const OP: char>(a: &mut [Expr]) -> Resolved {
@@ -30,9 +37,13 @@ fn decimal_type(op: char, (w1, s1): (u8, u8), (w2, s2): (u8, u8)) -> Type {
         '/' => (w1 + s2, (s1 + w2 + s2 + 1).max(6)),
         _ => (w1.min(w2), s1.max(s2)),
     };
-    // If the digits do not suffice, the fraction shrinks, but not below six digits.
-    let kept = scale.min(MAX_PRECISION.saturating_sub(whole).max(6));
-    Type::Decimal((whole + scale).min(MAX_PRECISION), kept)
+    let spare = MAX_PRECISION.saturating_sub(whole);
+    let kept = match op {
+        '*' if scale > MAX_PRODUCT_SCALE => spare.max(SHORT_PRODUCT_SCALE).max(s1).max(s2),
+        '/' => spare.max(6).max(s1),
+        _ => scale,
+    };
+    Type::Decimal((whole + scale).min(MAX_PRECISION), kept.min(scale))
 }
 
 fn by_zero() -> Outcome {
@@ -67,15 +78,21 @@ fn doubles<const OP: char>(a: &Value, b: &Value, _: &Type) -> Outcome {
 
 fn decimals<const OP: char>(a: &Value, b: &Value, ty: &Type) -> Outcome {
     let (a, b) = (a.exact(), b.exact());
+    let &Type::Decimal(_, scale) = ty else { return Err(overflow(ty)) };
     let result = match OP {
-        '+' => a.checked_add(b),
-        '-' => a.checked_sub(b),
-        '*' => a.checked_mul(b),
+        '+' => a.plus(&b),
+        '-' => a.plus(&b.negated()),
+        '*' => a.times(&b),
         _ if b.is_zero() => return by_zero(),
-        '/' => a.checked_div(b),
-        _ => a.checked_rem(b),
+        '/' => a.quotient(&b, scale).ok_or_else(|| overflow(ty))?,
+        _ => a.remainder(&b),
     };
-    fit_decimal(result.ok_or_else(|| overflow(ty))?, ty)
+    if result.scale() > scale && result.rounded(scale.into(), Rounding::ToZero) != result {
+        return Err(failure(format!(
+            "overflow: the product has more digits after the point than {ty}; ROUND the factors"
+        )));
+    }
+    fit_decimal(result, ty)
 }
 
 /// A time plus or minus an interval. A DATE stays one if it moves by constant, whole days.
@@ -97,13 +114,20 @@ pub(super) fn same_type(a: &[Expr], code: fn(&Value, &Type) -> Outcome) -> Resol
 pub(super) fn negate(value: &Value, ty: &Type) -> Outcome {
     match value {
         Value::Double(number) => finite(-number),
-        Value::Decimal(number) => fit_decimal(-number, ty),
+        Value::Decimal(number) => fit_decimal(number.negated(), ty),
         _ => integers::<'-'>(&Value::Int(0), value, ty),
     }
 }
 
+fn signum(value: &Value) -> i64 {
+    match value {
+        Value::Double(number) => number.total_cmp(&0.0) as i64,
+        exact => exact.exact().unscaled().signum128() as i64,
+    }
+}
+
 pub(super) fn abs(value: &Value, ty: &Type) -> Outcome {
-    if value.float() < 0.0 { negate(value, ty) } else { Ok(value.clone()) }
+    if signum(value) < 0 { negate(value, ty) } else { Ok(value.clone()) }
 }
 
 pub(super) fn sign(a: &mut [Expr]) -> Resolved {
@@ -112,7 +136,7 @@ pub(super) fn sign(a: &mut [Expr]) -> Resolved {
         ref ty => ty.clone(),
     };
     prepared(ty.clone(), move |a| {
-        let sign = a[0].float().total_cmp(&0.0) as i64;
+        let sign = signum(a[0]);
         match ty {
             Type::Double => finite(sign as f64),
             Type::Decimal(..) => fit_decimal(sign.into(), &ty),
@@ -129,13 +153,16 @@ pub(super) fn whole<const UP: bool>(a: &mut [Expr]) -> Resolved {
     };
     prepared(ty.clone(), move |a| match a[0] {
         Value::Double(number) => finite(if UP { number.ceil() } else { number.floor() }),
-        Value::Decimal(number) => fit_decimal(if UP { number.ceil() } else { number.floor() }, &ty),
+        Value::Decimal(number) => fit_decimal(
+            number.rounded(0, if UP { Rounding::Ceiling } else { Rounding::Floor }),
+            &ty,
+        ),
         integer => Ok(integer.clone()),
     })
 }
 
 /// ROUND or TRUNCATE.
-pub(super) fn round(a: &[Expr], strategy: RoundingStrategy) -> Resolved {
+pub(super) fn round(a: &[Expr], rounding: Rounding) -> Resolved {
     let places = a.get(1).map_or(Some(0), |places| constant(places).map(Argument::int));
     let ty = match (&a[0].ty, places) {
         (&Type::Decimal(precision, scale), Some(places)) if places < scale.into() => {
@@ -147,30 +174,19 @@ pub(super) fn round(a: &[Expr], strategy: RoundingStrategy) -> Resolved {
     prepared(ty.clone(), move |a| {
         let places = a.get(1).map_or(0, |places| places.int().clamp(-400, 400));
         if let Value::Double(number) = a[0] {
-            return finite(round_double(*number, places, strategy).unwrap_or(*number));
+            return finite(round_double(*number, places, rounding).unwrap_or(*number));
         }
-        let rounded = round_exact(a[0].exact(), places, strategy).ok_or_else(|| overflow(&ty))?;
+        let rounded = a[0].exact().rounded(places, rounding);
         match ty {
             Type::Decimal(..) => fit_decimal(rounded, &ty),
-            _ => fit_integer(rounded.try_into().map_err(|_| overflow(&ty))?, &ty),
+            _ => fit_integer(rounded.truncated().ok_or_else(|| overflow(&ty))?, &ty),
         }
     })
 }
 
-fn round_exact(number: Decimal, places: i64, strategy: RoundingStrategy) -> Option<Decimal> {
-    let digits = places.unsigned_abs() as u32;
-    if places >= 0 {
-        return Some(number.round_dp_with_strategy(digits, strategy));
-    }
-    let Ok(shifted) = Decimal::try_from_i128_with_scale(number.trunc().mantissa(), digits) else {
-        return Some(Decimal::ZERO);
-    };
-    let rounded = shifted.round_dp_with_strategy(0, strategy).mantissa();
-    Decimal::try_from_i128_with_scale(rounded * 10_i128.pow(digits), 0).ok()
-}
-
 /// Rounds the printed digits, as Flink does: 1.005 becomes 1.01. None if there is nothing to round.
-fn round_double(number: f64, places: i64, strategy: RoundingStrategy) -> Option<f64> {
-    let shifted = parse_decimal(&format!("{number}e{places}"))?;
-    format!("{}e{}", shifted.round_dp_with_strategy(0, strategy), -places).parse().ok()
+fn round_double(number: f64, places: i64, rounding: Rounding) -> Option<f64> {
+    let half_away = rounding == Rounding::HalfAwayFromZero;
+    let shifted = Decimal::parse(&format!("{number}e{places}"), 0, half_away).ok()?;
+    format!("{shifted}e{}", -places).parse().ok()
 }

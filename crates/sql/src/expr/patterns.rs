@@ -1,7 +1,8 @@
 //! LIKE and regular expressions, with bounded work for each call.
 
 use regex_automata::meta::Regex;
-use regex_automata::nfa::thompson::NFA;
+use regex_automata::nfa::thompson::{NFA, WhichCaptures};
+use regex_syntax::ast::{self, Ast, ClassSetItem, Flag};
 
 use super::input::Input;
 use super::scalar::{Argument, Outcome, excerpt, failure, string, string_or_null};
@@ -12,6 +13,16 @@ use crate::value::{Type, Value};
 const MAX_PATTERN_BYTES: usize = 1024;
 const MAX_AUTOMATON_BYTES: usize = 128 << 10;
 const MAX_GROUPS: usize = 32;
+const MAX_NESTING: u32 = 32;
+
+/// Building one can take a millisecond.
+const MAX_UNICODE_CLASSES: usize = 16;
+
+/// The characters in all ranges of a pattern that ignores case. Each is folded on its own.
+const MAX_FOLDED_CHARACTERS: usize = 4096;
+
+/// States times groups of a pattern whose groups are extracted. A search needs 32 bytes for each.
+const MAX_CAPTURE_SLOTS: usize = 16 << 10;
 
 /// The most steps of one call in the worst case: bytes of the text times the size of the pattern.
 const MAX_STEPS: usize = 1 << 26;
@@ -99,22 +110,16 @@ fn is_like(text: &str, pattern: &[Segment], row: &Input<'_>) -> Outcome<bool> {
     Ok(start.is_some_and(|start| start.ends_with(&last[0])))
 }
 
-/// Makes `\d`, `\s`, `\w` and `\b` mean ASCII, as in Java. Refuses to ignore the case of classes
-/// that may be huge, which takes milliseconds for each.
-fn translate(pattern: &str) -> Result<String, String> {
-    let mut flags =
-        pattern.split("(?").skip(1).filter_map(|rest| rest.split([':', ')', '<']).next());
-    let ignores_case = flags.any(|flags| flags.contains('i'));
+/// Makes `\d`, `\s`, `\w` and `\b` mean ASCII, as in Java.
+fn translate(pattern: &str) -> String {
     let mut out = String::new();
     let mut class_start = None;
-    let mut huge = false;
     let mut chars = pattern.chars();
     while let Some(c) = chars.next() {
         let in_class = class_start.is_some();
         if c == '\\'
             && let Some(next) = chars.next()
         {
-            huge |= "pP".contains(next) || (in_class && "DSWxuU".contains(next));
             let negation = if next.is_uppercase() { "^" } else { "" };
             out += &match next {
                 'd' | 'D' => format!("[{negation}0-9]"),
@@ -126,7 +131,6 @@ fn translate(pattern: &str) -> Result<String, String> {
             };
             continue;
         }
-        huge |= in_class && (c == '[' || c > '\u{7ff}');
         if c == '[' {
             class_start = Some(out.len());
         } else if c == ']' {
@@ -135,43 +139,96 @@ fn translate(pattern: &str) -> Result<String, String> {
         }
         out.push(c);
     }
-    if ignores_case && huge {
-        return Err("ignores the case of a Unicode class or a nested class; use LOWER".into());
-    }
-    Ok(out)
+    out
 }
 
-/// A regular expression and the number of its states.
-fn compile(pattern: &Expr) -> Result<(Regex, usize), String> {
+/// What makes a pattern slow to compile, however small its automaton is.
+#[derive(Default)]
+struct Classes {
+    ignores_case: bool,
+    unicode: usize,
+    /// The characters in ranges, and in negated classes inside other classes.
+    characters: usize,
+}
+
+impl ast::Visitor for Classes {
+    type Output = ();
+    type Err = String;
+
+    fn visit_pre(&mut self, node: &Ast) -> Result<(), String> {
+        let flags = match node {
+            Ast::Flags(set) => Some(&set.flags),
+            Ast::Group(group) => group.flags(),
+            _ => None,
+        };
+        self.ignores_case |=
+            flags.and_then(|of| of.flag_state(Flag::CaseInsensitive)) == Some(true);
+        self.unicode += usize::from(matches!(node, Ast::ClassUnicode(_) | Ast::ClassPerl(_)));
+        Ok(())
+    }
+
+    fn visit_class_set_item_pre(&mut self, item: &ClassSetItem) -> Result<(), String> {
+        self.unicode +=
+            usize::from(matches!(item, ClassSetItem::Unicode(_) | ClassSetItem::Perl(_)));
+        self.characters += match item {
+            ClassSetItem::Range(range) => range.end.c as usize - range.start.c as usize,
+            ClassSetItem::Ascii(class) if class.negated => char::MAX as usize,
+            ClassSetItem::Bracketed(class) if class.negated => char::MAX as usize,
+            _ => 0,
+        };
+        Ok(())
+    }
+
+    fn finish(self) -> Result<(), String> {
+        if self.ignores_case && (self.unicode > 0 || self.characters > MAX_FOLDED_CHARACTERS) {
+            return Err("ignores the case of a Unicode class or a large class; use LOWER".into());
+        } else if self.unicode > MAX_UNICODE_CLASSES {
+            return Err(format!("has more than {MAX_UNICODE_CLASSES} Unicode classes"));
+        }
+        Ok(())
+    }
+}
+
+/// A regular expression, and its work for one byte of text. It finds its groups only if it `extracts`.
+fn compile(pattern: &Expr, extracts: bool) -> Result<(Regex, usize), String> {
     let pattern = constant_text(pattern);
     let refuse = |why: &str| format!("the pattern {} {why}", excerpt(pattern));
     if pattern.len() > MAX_PATTERN_BYTES {
         return Err(refuse(&format!("has more than {MAX_PATTERN_BYTES} bytes")));
     }
-    let translated = translate(pattern).map_err(|why| refuse(&why))?;
-    let syntax = regex_automata::util::syntax::Config::new().nest_limit(32);
-    let tree = regex_automata::util::syntax::parse_with(&translated, &syntax).map_err(|error| {
-        let error = error.to_string();
-        refuse(&format!("is malformed: {}", error.rsplit("error: ").next().unwrap_or_default()))
-    })?;
-    if tree.properties().explicit_captures_len() > MAX_GROUPS {
+    let translated = translate(pattern);
+    let malformed = |why: String| refuse(&format!("is malformed: {why}"));
+    let syntax =
+        ast::parse::ParserBuilder::new().nest_limit(MAX_NESTING).build().parse(&translated);
+    let syntax = syntax.map_err(|error| malformed(error.kind().to_string()))?;
+    ast::visit(&syntax, Classes::default()).map_err(|why| refuse(&why))?;
+    let tree = regex_syntax::hir::translate::Translator::new().translate(&translated, &syntax);
+    let tree = tree.map_err(|error| malformed(error.kind().to_string()))?;
+    let groups = tree.properties().explicit_captures_len();
+    if groups > MAX_GROUPS {
         return Err(refuse(&format!("has more than {MAX_GROUPS} groups")));
     }
     let limit = Some(MAX_AUTOMATON_BYTES);
     let automaton =
         NFA::compiler().configure(NFA::config().nfa_size_limit(limit)).build_from_hir(&tree);
+    let groups = if extracts { groups } else { 0 };
     let config = Regex::config()
+        .which_captures(if extracts { WhichCaptures::All } else { WhichCaptures::Implicit })
+        // A query changes its thread, and must not leave a cache on each.
+        .pool_capacity(1)
         .nfa_size_limit(limit)
         .onepass_size_limit(limit)
         .hybrid_cache_capacity(MAX_AUTOMATON_BYTES);
     match (Regex::builder().configure(config).build_from_hir(&tree), automaton) {
-        (Ok(regex), Ok(automaton)) => Ok((regex, automaton.states().len())),
+        (Ok(regex), Ok(automaton)) if automaton.states().len() * groups <= MAX_CAPTURE_SLOTS => {
+            Ok((regex, automaton.states().len() * (1 + groups / 4)))
+        }
         _ => Err(refuse("is too large; use fewer repetitions")),
     }
 }
 
 pub(super) fn regexp(a: &mut [Expr]) -> Resolved {
-    let (regex, states) = compile(&a[1])?;
+    let (regex, states) = compile(&a[1], false)?;
     metered(Type::Boolean, move |a, row| {
         spend(row, a[0].str().len(), states)?;
         Ok(Value::Bool(regex.is_match(a[0].str())))
@@ -179,7 +236,7 @@ pub(super) fn regexp(a: &mut [Expr]) -> Resolved {
 }
 
 pub(super) fn regexp_extract(a: &mut [Expr]) -> Resolved {
-    let (regex, states) = compile(&a[1])?;
+    let (regex, states) = compile(&a[1], true)?;
     metered(Type::String, move |a, row| {
         let text = a[0].str();
         spend(row, text.len(), states)?;
@@ -191,7 +248,7 @@ pub(super) fn regexp_extract(a: &mut [Expr]) -> Resolved {
 }
 
 pub(super) fn regexp_replace(a: &mut [Expr]) -> Resolved {
-    let (regex, states) = compile(&a[1])?;
+    let (regex, states) = compile(&a[1], false)?;
     metered(Type::String, move |a, row| {
         let text = a[0].str();
         let (mut out, mut copied, mut searched) = (String::new(), 0, text.len());

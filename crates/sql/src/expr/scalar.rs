@@ -2,9 +2,8 @@
 
 use std::cmp::Ordering;
 
-use rust_decimal::{Decimal, RoundingStrategy};
-
 use super::calendar::TIMES;
+use crate::decimal::{Decimal, Rounding};
 use crate::value::{Type, Value};
 
 /// The largest string or array that a function makes.
@@ -59,21 +58,10 @@ pub(crate) fn finite(number: f64) -> Outcome {
 }
 
 /// Rounds to the scale of a DECIMAL, half away from zero, and checks the precision.
-pub(crate) fn fit_decimal(mut number: Decimal, ty: &Type) -> Outcome {
+pub(crate) fn fit_decimal(number: Decimal, ty: &Type) -> Outcome {
     let &Type::Decimal(precision, scale) = ty else { return Err(overflow(ty)) };
-    let stored = u32::from(scale).min(Decimal::MAX_SCALE);
-    if number.scale() != stored {
-        number = number.round_dp_with_strategy(stored, RoundingStrategy::MidpointAwayFromZero);
-        number.rescale(stored);
-    }
-    if number.is_zero() {
-        number.set_sign_positive(true);
-    }
-    let digits = u32::from(precision - scale) + number.scale();
-    if number.mantissa().unsigned_abs() >= 10_u128.pow(digits) {
-        return Err(overflow(ty));
-    }
-    Ok(Value::Decimal(number))
+    let number = number.rescaled(scale, Rounding::HalfAwayFromZero);
+    number.filter(|it| it.fits(precision)).map(Value::Decimal).ok_or_else(|| overflow(ty))
 }
 
 /// Checks the size of a result before it is built.
@@ -120,17 +108,13 @@ impl Argument for Value {
     fn float(&self) -> f64 {
         match self {
             Self::Double(number) => *number,
-            // Both operands are exact, so the quotient is the nearest DOUBLE.
-            Self::Decimal(number) if number.mantissa().abs() < 1 << 53 && number.scale() < 19 => {
-                number.mantissa() as f64 / 10_u64.pow(number.scale()) as f64
-            }
-            Self::Decimal(number) => number.to_string().parse().unwrap_or_default(),
+            Self::Decimal(number) => number.float(),
             _ => self.int() as f64,
         }
     }
 
     fn exact(&self) -> Decimal {
-        if let Self::Decimal(number) = self { *number } else { self.int().into() }
+        if let Self::Decimal(number) = self { number.clone() } else { self.int().into() }
     }
 
     fn str(&self) -> &str {

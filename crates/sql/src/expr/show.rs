@@ -2,6 +2,7 @@
 
 use super::calendar::{DAY, HOUR, MINUTE, SECOND};
 use super::tree::{Expr, ExprKind, constant_text};
+use crate::decimal::Decimal;
 use crate::value::{Column, Type, Value};
 
 impl Expr {
@@ -86,7 +87,7 @@ fn literal(value: &Value, ty: &Type) -> String {
             let units = [(DAY, "DAY"), (HOUR, "HOUR"), (MINUTE, "MINUTE"), (SECOND, "SECOND")];
             match units.iter().find(|(unit, _)| span % unit == 0) {
                 Some((unit, name)) => format!("INTERVAL '{}' {name}", span / unit),
-                None => format!("INTERVAL '{}' SECOND", rust_decimal::Decimal::new(*span, 3)),
+                None => format!("INTERVAL '{}' SECOND", Decimal::new((*span).into(), 3)),
             }
         }
         (Value::List(items), Type::Array(ty)) => {

@@ -37,10 +37,17 @@ pub(crate) fn bind(ast: &Ast, scope: &mut dyn Scope) -> Result<Expr, SqlError> {
 
 /// The time and memory that binding this node takes, in ordinary nodes.
 pub(crate) fn cost(ast: &Ast) -> usize {
-    match ast {
-        Ast::Function(call) if call.name.to_string().to_uppercase().contains("REGEXP") => 4000,
+    let Ast::Function(call) = ast else { return 1 };
+    match name_of(call).as_str() {
+        name if name.starts_with("REGEXP") => 4000,
+        // Folding can build a megabyte from short arguments.
+        "REPEAT" | "LPAD" | "RPAD" | "REPLACE" | "CONCAT_WS" => 100,
         _ => 1,
     }
+}
+
+fn name_of(call: &ast::Function) -> String {
+    call.name.to_string().replace('`', "").to_uppercase()
 }
 
 fn bind_at(ast: &Ast, scope: &mut dyn Scope, depth: usize) -> Result<Expr, SqlError> {
@@ -398,7 +405,7 @@ fn binary<'a>(left: &'a Ast, op: &BinaryOperator, right: &'a Ast) -> Result<Form
 
 fn function(call: &ast::Function) -> Result<Form<'_>, String> {
     let ast::Function {
-        name,
+        name: _,
         uses_odbc_syntax: _,
         parameters,
         args,
@@ -407,7 +414,7 @@ fn function(call: &ast::Function) -> Result<Form<'_>, String> {
         null_treatment,
         over,
     } = call;
-    let name = name.to_string().replace('`', "").to_uppercase();
+    let name = name_of(call);
     let (arguments, distinct, clauses) = match args {
         FunctionArguments::None => (&[][..], false, false),
         FunctionArguments::List(list) => {

@@ -141,10 +141,44 @@ fn the_work_of_expressions_counts_against_the_limits() {
     for (sql, reason) in [
         (format!("SELECT * FROM (VALUES ({}))", heavy("1")), "too much work"),
         (patterns("REGEXP('a', 'b'), ", 100), "too large"),
+        (patterns("`REG``EXP`('a', 'b'), ", 100), "too large"),
     ] {
         let error = query("", &sql).unwrap_err();
         assert!(error.to_string().contains(reason), "{error}");
     }
+}
+
+#[test]
+fn no_spelling_makes_a_pattern_fold_the_case_of_a_large_class() {
+    let flags =
+        ["(?i)@", "(?i:@)", "(?x)( ?i)@", "(?x)(#c\n?i)@", "(?x:( ?si:@))", "(?P<a>(?i-s)@)"];
+    let classes = [
+        r"\p{Any}",
+        r"\PL",
+        r"[\pL]",
+        r"[\D]",
+        r"[a[^b]]",
+        r"[[:^alpha:]]",
+        r"[\x00-\x{10ffff}]",
+        "[!-\u{10ffff}]",
+        r"[a&&\W]",
+        "(?x:[ ] -\u{10ffff}])",
+        "(?x:#[\n[]-\u{10ffff}])",
+        &"[!-\u{7ff}]".repeat(3),
+    ];
+    let call = |pattern: &str| bound(&format!("REGEXP('a', '{pattern}')"));
+    for class in classes {
+        call(&format!("{class}{{0}}")).expect(class);
+        for pattern in flags.map(|flags| flags.replace('@', &format!("{class}{{0}}"))) {
+            assert!(call(&pattern).expect_err(&pattern).message.contains("ignores the case"));
+        }
+    }
+}
+
+#[test]
+fn a_union_keeps_the_longer_fraction() {
+    let sql = "SELECT MIN(x) FROM (SELECT SUM(n * 1.0) x FROM t UNION ALL SELECT -0.505 FROM t)";
+    assert_eq!(query("", sql).unwrap(), ("-0.505".into(), Type::Decimal(38, 3)));
 }
 
 #[test]
@@ -200,7 +234,7 @@ fn is_valid(value: &Value, ty: &Type) -> bool {
         }
         (Value::Double(number), Type::Double) => number.is_finite() && number.to_bits() != 1 << 63,
         (Value::Decimal(number), _) => {
-            fit_decimal(*number, ty).is_ok_and(|fit| fit.to_text(ty) == value.to_text(ty))
+            fit_decimal(number.clone(), ty).is_ok_and(|fit| fit.to_text(ty) == value.to_text(ty))
         }
         (Value::List(items), Type::Array(ty)) => items.iter().all(|item| is_valid(item, ty)),
         _ => false,
@@ -212,8 +246,8 @@ fn extreme_arguments_give_a_valid_value_or_an_error() {
     // Calls with more arguments take only the first of these.
     let extremes = "9223372036854775807; -9223372036854775808; 1; 'é%'; ''; NULL; 'MONTH'; \
         DATE '0000-01-01'; TIMESTAMP '9999-12-31 23:59:59.999'; 'WEEK'; TRUE; 0; -1; -28; -2147483648; \
-        1.7e308; -5e-324; 79228162514264337593543950335; -0.0000000000000000000000000001; \
-        CAST(0.9 AS DECIMAL(38, 38)); CAST(-9 AS DECIMAL(38, 0)); '1e2147483647'; ARRAY[1, NULL]; \
+        1.7e308; -5e-324; 99999999999999999999999999999999999999; \
+        -0.00000000000000000000000000000000000001; CAST(0.9 AS DECIMAL(38, 38)); CAST(-9 AS DECIMAL(38, 0)); '1e2147483647'; ARRAY[1, NULL]; \
         INTERVAL '0.001' SECOND * -9223372036854775808";
     let extremes: Vec<_> = extremes.split(';').map(|sql| bound(sql).unwrap()).collect();
     let mut values = 0;

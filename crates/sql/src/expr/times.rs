@@ -3,6 +3,7 @@
 use super::calendar::{self, DAY, HOUR, MINUTE, SECOND, WEEK, day_in_cycle, join, split};
 use super::scalar::{Argument, Outcome, excerpt, fit_integer, overflow, string};
 use super::tree::{Expr, Resolved, constant, constant_text, prepared};
+use crate::decimal::Decimal;
 use crate::value::{Type, Value};
 
 const MAX_FORMAT_BYTES: usize = 256;
@@ -134,10 +135,10 @@ pub(super) fn from_number(a: &mut [Expr]) -> Resolved {
     };
     prepared(Type::Timestamp, move |a| {
         let time = match a[0] {
-            Value::Double(number) => Some((number * size as f64) as i64),
-            Value::Decimal(number) => {
-                number.checked_mul(size.into()).and_then(|n| n.try_into().ok())
-            }
+            // Its printed digits count: 1.001 times 1000 is below 1001.
+            Value::Double(number) => (Decimal::parse(&format!("{number:e}"), 3, false).ok())
+                .and_then(|number| number.times(&size.into()).truncated()),
+            Value::Decimal(number) => number.times(&size.into()).truncated(),
             number => number.int().checked_mul(size),
         };
         Ok(fit(time, &Type::Timestamp).unwrap_or_default())

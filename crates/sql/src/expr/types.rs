@@ -6,10 +6,9 @@ use sqlparser::keywords::Keyword;
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
+use crate::decimal::MAX_PRECISION;
 use crate::error::{SqlError, suggest};
 use crate::value::{Column, Type};
-
-pub(super) const MAX_PRECISION: u8 = 38;
 
 /// The most levels of ARRAY and ROW.
 pub(super) const MAX_NESTING: usize = 16;
@@ -19,7 +18,7 @@ pub(super) fn is_number(ty: &Type) -> bool {
 }
 
 /// The digits of an exact number before and after the point.
-pub(super) fn exact_digits(ty: &Type) -> Option<(u8, u8)> {
+pub(crate) fn exact_digits(ty: &Type) -> Option<(u8, u8)> {
     match ty {
         Type::Int => Some((10, 0)),
         Type::BigInt => Some((19, 0)),
@@ -28,7 +27,7 @@ pub(super) fn exact_digits(ty: &Type) -> Option<(u8, u8)> {
     }
 }
 
-/// The type to which both convert implicitly.
+/// The type to which both convert implicitly. That never rounds a DECIMAL, but it can overflow.
 pub(crate) fn common_type(a: &Type, b: &Type) -> Option<Type> {
     Some(match (a, b) {
         _ if a == b => a.clone(),
@@ -45,9 +44,8 @@ pub(crate) fn common_type(a: &Type, b: &Type) -> Option<Type> {
         }
         _ => {
             let (a, b) = (exact_digits(a)?, exact_digits(b)?);
-            let whole = a.0.max(b.0);
-            let scale = a.1.max(b.1).min(MAX_PRECISION - whole);
-            Type::Decimal(whole + scale, scale)
+            let scale = a.1.max(b.1);
+            Type::Decimal((a.0.max(b.0) + scale).min(MAX_PRECISION), scale)
         }
     })
 }

@@ -5,7 +5,7 @@
 
 use std::cell::{Cell, OnceCell};
 
-use sqlparser::ast::Expr;
+use sqlparser::ast::{CastKind, DataType, Expr, Ident};
 use sqlparser::dialect::Dialect;
 use sqlparser::keywords::Keyword;
 use sqlparser::parser::{Parser, ParserError};
@@ -96,6 +96,40 @@ impl Flink {
     }
 }
 
+/// Distinguishes `MAP[key, value]` from an element of a column named `map`.
+fn lists_pairs(parser: &Parser<'_>) -> bool {
+    let mut ahead = (parser.index()..).map(|at| &parser.token_at(at).token);
+    let is_sign =
+        |it: &&Token| matches!(it, Token::Comma | Token::LParen | Token::RBracket | Token::EOF);
+    ahead.find(is_sign) == Some(&Token::Comma)
+}
+
+/// `sqlparser` does not know `ROW<..>`, so a type that contains it is passed on as text.
+fn cast(parser: &mut Parser<'_>) -> Result<Expr, ParserError> {
+    let is_strict = is_among(&parser.next_token().token, "CAST");
+    parser.advance_token();
+    let expr = Box::new(parser.parse_expr()?);
+    parser.expect_keyword_is(Keyword::AS)?;
+    let mut ahead = (parser.index()..).step_by(2).map(|at| &parser.token_at(at).token);
+    let data_type = if ahead.find(|it| !is_among(it, "ARRAY")).is_some_and(|it| is_among(it, "ROW"))
+    {
+        let (mut words, mut depth) = (Vec::new(), 0);
+        loop {
+            let token = &parser.peek_token_ref().token;
+            depth += i32::from(*token == Token::LParen) - i32::from(*token == Token::RParen);
+            if depth < 0 || *token == Token::EOF {
+                break DataType::Custom(Ident::new(words.join(" ")).into(), Vec::new());
+            }
+            words.push(parser.next_token().to_string());
+        }
+    } else {
+        parser.parse_data_type()?
+    };
+    parser.expect_token(&Token::RParen)?;
+    let kind = if is_strict { CastKind::Cast } else { CastKind::TryCast };
+    Ok(Expr::Cast { kind, expr, data_type, format: None })
+}
+
 impl Dialect for Flink {
     fn is_delimited_identifier_start(&self, c: char) -> bool {
         c == '`'
@@ -137,6 +171,13 @@ impl Dialect for Flink {
         if *before == Token::LParen && is_among(&next.token, "SELECT WITH") {
             return Some(self.refuse(parser, "a subquery is supported only in FROM; use a join"));
         }
+        if after.token == Token::LBracket && is_among(&next.token, "MAP") && lists_pairs(parser) {
+            return Some(self.refuse(parser, "MAP is not supported; use a ROW column or CASE"));
+        } else if is_among(before, "BETWEEN") && is_among(&next.token, "SYMMETRIC") {
+            let message = "BETWEEN SYMMETRIC is not supported; use LEAST and GREATEST";
+            return Some(self.refuse(parser, message));
+        }
+        let is_cast = after.token == Token::LParen && is_among(&next.token, "CAST TRY_CAST");
         let call = after.token == Token::LParen && is_among(&next.token, "LEFT RIGHT");
         // After a period the parser recurses without counting, so only a plain name may follow.
         if *before == Token::Period || is_among(&next.token, RESERVED) && !call {
@@ -148,7 +189,9 @@ impl Dialect for Flink {
             _ => 40,
         };
         Some(self.measure(parser, 0, stack, |parser| {
-            parser.parse_prefix().and_then(|root| parser.parse_compound_expr(root, Vec::new()))
+            self.reentered.set(!is_cast);
+            let root = if is_cast { cast(parser) } else { parser.parse_prefix() };
+            parser.parse_compound_expr(root?, Vec::new())
         }))
     }
 

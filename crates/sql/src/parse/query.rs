@@ -33,8 +33,15 @@ pub(crate) struct Select {
     pub(crate) filter: Option<Box<Expr>>,
     pub(crate) group: Vec<Expr>,
     pub(crate) having: Option<Box<Expr>>,
-    pub(crate) windows: Vec<(Ident, WindowSpec)>,
+    pub(crate) windows: Vec<NamedWindow>,
     pub(crate) qualify: Option<Box<Expr>>,
+}
+
+pub(crate) struct NamedWindow {
+    pub(crate) name: Ident,
+    pub(crate) spec: WindowSpec,
+    /// The length of its text.
+    pub(crate) bytes: usize,
 }
 
 pub(crate) enum Item {
@@ -149,7 +156,10 @@ impl Reader<'_> {
             select.windows = self.list(|reader| {
                 let name = reader.name()?;
                 reader.expect("AS (")?;
-                Ok((name, reader.with(Parser::parse_window_spec)?))
+                let start = reader.parser.index();
+                let spec = reader.with(Parser::parse_window_spec)?;
+                let tokens = (start..reader.parser.index()).map(|at| reader.parser.token_at(at));
+                Ok(NamedWindow { name, spec, bytes: tokens.map(|it| it.to_string().len()).sum() })
             })?;
         }
         select.qualify = self.clause("QUALIFY")?;
@@ -266,6 +276,9 @@ impl Reader<'_> {
     }
 
     fn windows(&mut self) -> Result<Table> {
+        if self.sees("UNNEST") {
+            return fail(self.span(), "UNNEST is not supported; use ARRAY_CONTAINS or array[1]");
+        }
         let function = self.name()?;
         let found = FUNCTIONS.iter().find(|(name, _)| name.eq_ignore_ascii_case(&function.value));
         let Some(&(name, parameters)) = found else {

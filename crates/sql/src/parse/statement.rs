@@ -76,7 +76,7 @@ pub(crate) enum Content {
     Computed(Box<Expr>),
 }
 
-/// Parses one statement, and counts its tokens.
+/// Parses one statement, and measures it in tokens. A long text counts as many.
 pub(crate) fn parse(text: &str) -> Result<(Syntax, usize)> {
     let dialect = Flink::default();
     let mut reader = Reader::new(&dialect, text)?;
@@ -89,7 +89,7 @@ pub(crate) fn parse(text: &str) -> Result<(Syntax, usize)> {
         _ => return fail(span, "expected SELECT or INSERT after EXPLAIN"),
     };
     reader.finish()?;
-    Ok((syntax, reader.tokens))
+    Ok((syntax, reader.tokens.max(text.len() / 16)))
 }
 
 /// Whether a statement changes nothing, whatever the catalog contains.

@@ -3,7 +3,7 @@
 use super::build::intern;
 use super::roles::Role;
 use super::scalar::{all_of, integer};
-use crate::expr::{Expr, ExprKind, common_type};
+use crate::expr::{Expr, ExprKind, common_type, exact_digits};
 use crate::plan::{JoinKind, Plan, Step, Timing};
 use crate::value::Type;
 
@@ -80,10 +80,9 @@ fn equation(condition: &Expr, width: usize) -> Option<[Expr; 2]> {
         return None;
     }
     let ty = common_type(&left.ty, &right.ty)?;
-    // Rounding would make different keys equal.
-    let rounds =
-        |from: &Type| matches!((from, &ty), (Type::Decimal(_, a), Type::Decimal(_, b)) if a > b);
-    if rounds(&left.ty) || rounds(&right.ty) {
+    // A key must not overflow where the comparison would be false.
+    let whole = |of: &Type| exact_digits(of).map(|(whole, _)| whole);
+    if whole(&ty).is_some() && whole(&left.ty).max(whole(&right.ty)) > whole(&ty) {
         return None;
     }
     let mut right = right.clone();

@@ -1,5 +1,6 @@
 //! Compares the results of queries with those of DuckDB and Apache Flink; see `docs/testing.md`.
 
+mod decimals;
 mod duckdb;
 mod events;
 mod expressions;

@@ -21,6 +21,8 @@ CREATE TABLE t (k INT);
 --| line 1, column 8: expected SOURCE, VIEW or QUERY, found `TABLE`
 EXPLAIN SHOW VIEWS;
 --| line 1, column 9: expected SELECT or INSERT after EXPLAIN
+SELECT TUMBLE_PROCTIME(p, INTERVAL '1' HOUR) FROM a;
+--| line 1, column 8: TUMBLE_PROCTIME is not supported; use TUMBLE_ROWTIME
 
 -- Names and types.
 
@@ -78,7 +80,7 @@ SELECT * FROM a NATURAL JOIN b;
 SELECT * FROM a ANTI JOIN b USING (k);
 --| line 1, column 17: expected `,`, JOIN, WHERE, GROUP BY, HAVING, QUALIFY, UNION, ORDER BY, LIMIT, EMIT or the end of the statement, found `ANTI`
 SELECT * FROM a, UNNEST(k);
---| line 1, column 18: expected TUMBLE, HOP, CUMULATE or SESSION, found `UNNEST`
+--| line 1, column 18: UNNEST is not supported; use ARRAY_CONTAINS or array[1]
 SELECT /*+ STATE_TTL('a' = '1d') */ k FROM a;
 --| line 1, column 8: hints are not supported
 SELECT k FROM a GROUP BY ROLLUP (k);

@@ -1,12 +1,15 @@
 //! Hostile statements. A test's thread has 2 MiB of stack, like those of the server.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
 use quorate_fuzz::Target;
 
 use super::results::try_rows;
 use super::{ERRORS, PLANS, catalog};
 use crate::plan::{Plan, Step, Timing};
 use crate::rewrite::roles::Role;
-use crate::{Catalog, split};
+use crate::{Catalog, Pace, split};
 
 fn refusal(catalog: &Catalog, sql: &str) -> String {
     catalog.query(sql).err().map(|error| error.message).unwrap_or_default()
@@ -113,6 +116,75 @@ fn long_chains_of_operators_are_planned_without_exponential_growth() {
     for (step, count) in [("SELECT v + v AS v FROM @", 200), ("SELECT DISTINCT v FROM @", 250)] {
         let query = catalog().query(&chain(step, count)).unwrap();
         assert!(query.clone().explain().lines().all(|line| line.trim().len() < 1000));
+    }
+}
+
+/// Each part is costly, and each form repeats it. Allocated bytes stand for work, which a test cannot time.
+#[test]
+fn planning_is_bounded_and_stops_on_request_however_a_costly_part_is_repeated() {
+    let fields: Vec<_> = (0..700).map(|n| format!("f{n} INT")).collect();
+    let parts = [
+        format!("UPPER(UPPER('{}'))", "a".repeat(20_000)),
+        format!("0.{}e0", "1".repeat(20_000)),
+        "REPEAT('a', 999999)".to_owned(),
+        "LPAD('a', 999999, 'b')".to_owned(),
+        "REGEXP(note, '[ab]{99}c')".to_owned(),
+        format!("CAST(NULL AS ROW<{}>)", fields.join(",")),
+        format!("v IN (0{})", ",1".repeat(1_000)),
+    ];
+    for part in &parts {
+        let item = format!("{part} IS NULL");
+        let copies = (8_000 / item.len()).clamp(1, 200);
+        let items = vec![&*item; copies].join(",");
+        let uses = vec!["COUNT(*) OVER w"; 500].join(",");
+        let step = format!("SELECT *, {item} FROM @");
+        for (catalog, sql) in [
+            (catalog(), format!("SELECT {items} FROM a")),
+            (
+                catalog(),
+                format!("SELECT {uses} FROM a WINDOW w AS (PARTITION BY {items} ORDER BY ts)"),
+            ),
+            (catalog(), format!("SELECT {item} x FROM a ORDER BY x{}", ",x".repeat(2_000))),
+            (views("SELECT * FROM a", &step, 13), "SELECT * FROM v13".to_owned()),
+            (
+                views(&step.replace('@', "a"), "SELECT * FROM @ UNION ALL SELECT * FROM @", 13),
+                "SELECT * FROM v13".to_owned(),
+            ),
+        ] {
+            let memory = allocation_counter::measure(|| drop(catalog.query(&sql)));
+            let is_bounded = memory.bytes_total < 8 << 30 && memory.bytes_max < 64 << 20;
+            assert!(is_bounded, "{memory:?}: {part:.40} in {sql:.40}");
+            let (mut catalog, reports) = (catalog, Arc::new(AtomicU64::new(0)));
+            let counted = Arc::clone(&reports);
+            catalog.set_pace(Pace::new(move |_| counted.fetch_add(1, Relaxed) < 3));
+            assert!(refusal(&catalog, &sql).ends_with("interrupted"), "{part:.40} in {sql:.40}");
+            assert_eq!(reports.load(Relaxed), 4);
+        }
+    }
+}
+
+#[test]
+fn a_view_that_no_query_could_select_is_refused() {
+    let long = |n: usize, from: &str| {
+        let sql = format!("CREATE VIEW v{n} AS SELECT v FROM {from} /*{}*/", " ".repeat(64_000));
+        (sql, format!("SELECT * FROM v{n}"))
+    };
+    let large = |n: usize, from: &str| {
+        let wide = ", v + 1".repeat(400);
+        let sql = format!("CREATE VIEW v{n} AS SELECT DISTINCT v{wide} FROM {from}, b, b c, b d");
+        (sql, format!("SELECT * FROM v{n}"))
+    };
+    for view in [&long as &dyn Fn(usize, &str) -> _, &large] {
+        let mut catalog = catalog();
+        let mut from = "a".to_owned();
+        let refused = (0..15).any(|n| {
+            let (create, select) = view(n, &from);
+            from = format!("v{n}");
+            let created = catalog.define(&create);
+            assert!(created.is_err() || refusal(&catalog, &select).is_empty(), "{select}");
+            created.is_err()
+        });
+        assert!(refused);
     }
 }
 

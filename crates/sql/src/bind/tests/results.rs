@@ -65,6 +65,15 @@ fn a_filter_never_passes_an_operator_whose_other_rows_it_would_change() {
 }
 
 #[test]
+fn a_final_result_evaluates_no_padded_row_that_finds_a_partner_later() {
+    for join in ["a LEFT JOIN b", "b RIGHT JOIN a", "a FULL JOIN b"] {
+        let (a, b) = ("(SELECT * FROM a WHERE v = 10) a", "(SELECT * FROM b WHERE w = 200) b");
+        let join = join.replace('a', "@").replace('b', b).replace('@', a);
+        gives(&format!("SELECT 400 / COALESCE(w, 0) FROM {join} USING (k)"), "2");
+    }
+}
+
+#[test]
 fn limits_of_row_numbers_keep_their_meaning() {
     gives("SELECT v FROM ranked WHERE n = 2", "30");
     gives("SELECT v, n FROM ranked WHERE 2 > n", "20 1, 40 1");
