@@ -3,8 +3,8 @@
 use clap::{Parser, Subcommand};
 
 use crate::cli::{
-    Globals, bench, check, cluster, completions, config, elect, events, kv, lock, migrate, node,
-    service, session, sim, sql, status, up, web,
+    Globals, bench, check, cluster, completions, config, elect, events, kv, lock, node, service,
+    session, sim, sql, status, up, web,
 };
 
 /// A coordination and event-streaming server on one Raft log, and its command line.
@@ -60,8 +60,6 @@ pub enum Command {
     /// Add, remove and replace members; compare their states; take backups
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
-    /// Convert the data directory of a stopped node for this release, or back
-    Migrate(migrate::MigrateArgs),
     /// Measure a cluster's throughput and latency
     #[command(subcommand)]
     Bench(bench::BenchCommand),

@@ -15,7 +15,6 @@ use quorate_proto::{
         RepairTimeRequest, ScrubRequest, StateHashRequest, StateHashResponse, StatusRequest,
         TransferLeadershipRequest,
     },
-    command::v1::Reason,
     kv::v1::CompactRequest,
 };
 
@@ -93,13 +92,7 @@ async fn transfer(context: &Context, args: TransferArgs) -> Result<(), Error> {
 
 async fn compact(context: &Context) -> Result<(), Error> {
     let request = CompactRequest { coordination: true, ..Default::default() };
-    let answer = match context.client.kv().compact(request).await {
-        // Only a node that does not know the field takes the revision 0 for that of keys.
-        Err(error) if error.reason() == Some(Reason::Compacted) => {
-            return Err(Error::failed("this needs feature level 7: upgrade all nodes"));
-        }
-        answer => answer?,
-    };
+    let answer = context.client.kv().compact(request).await?;
     context.show.answer(&answer, |answer| {
         format!("compacted up to coordination revision {}", answer.revision).into()
     })
@@ -188,7 +181,7 @@ fn hashes_table(hashes: &[StateHashResponse]) -> Table {
 
 /// Two nodes whose states should be equal but differ.
 fn differing(hashes: &[StateHashResponse]) -> Option<(u64, u64)> {
-    let keys = |hash: &StateHashResponse| (hash.revision, hash.compact_revision, hash.keys_only);
+    let keys = |hash: &StateHashResponse| (hash.revision, hash.compact_revision);
     let differ = |one: &StateHashResponse, other: &StateHashResponse| {
         keys(one) == keys(other) && one.hash != other.hash
             || one.applied_index == other.applied_index && one.full_hash != other.full_hash

@@ -31,7 +31,6 @@ mod kv;
 mod lab;
 mod lock;
 mod members;
-mod migrate;
 mod node;
 mod run;
 mod service;

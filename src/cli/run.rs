@@ -148,7 +148,6 @@ async fn carry_out(cli: Cli, found_ca: &OnceCell<PathBuf>) -> Result<u8, Error> 
         Command::Events(command) => command.run(&context()?).await?,
         Command::Sql(args) => return args.run(&context()?, &globals).await,
         Command::Cluster(command) => command.run(&context()?).await?,
-        Command::Migrate(args) => args.run()?,
         Command::Bench(command) => command.run(&context()?).await?,
         Command::Lab(args) => match args.command {
             Some(command) => command.run(&context()?).await?,

@@ -1,66 +1,52 @@
-//! Data directories of earlier versions.
+//! Data of development versions from before the first release is refused, and stays as it is.
 
-use std::{fs, path::Path, process::Command};
-
-use quorate::{
-    client::{Append, EventsOf, Filter, Range, Revision},
-    testing::Cluster,
+use std::{
+    collections::BTreeMap,
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
 };
 
 use crate::PROGRAM;
 
-/// The directory of a cluster's only node, written by commit `0859e2d` and killed with SIGKILL. The
-/// log has entries that the state file lacks.
-const DATA: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/data-dir-v1.tgz");
-
-#[tokio::test]
-async fn the_data_directory_of_an_earlier_version_opens_with_all_its_contents() {
-    let mut cluster = Cluster::processes(PROGRAM, 1).await;
-    cluster.kill(1).await;
-    replace(cluster.data_dir(1), DATA);
-    cluster.restart(1).await;
-    cluster.wait_until_ready().await;
-    let client = cluster.client();
-
-    let keys = client.kv().list("").await.expect("the keys are readable");
-    let keys: Vec<_> = keys.iter().map(|kv| (&kv.key[..], &kv.value[..])).collect();
-    let expected: [(&[u8], &[u8]); 3] =
-        [(b"compacted", b"1"), (b"key", b"new"), (b"last", b"before the kill")];
-    assert_eq!(keys, expected);
-    let old = client.kv().range(Range::key("key").at(Revision::new(5))).await.expect("kept");
-    assert_eq!(old.kvs[0].value, "old");
-    let compacted = client.kv().range(Range::key("key").at(Revision::new(3))).await;
-    compacted.expect_err("revision 3 was compacted");
-
-    // Three events were appended, and the stream's limit keeps two of them.
-    let mut read = client.events().read(EventsOf::stream("orders"));
-    let mut versions = Vec::new();
-    while let Some(response) = read.next().await.expect("the events are readable") {
-        versions.extend(response.events.iter().map(|event| event.version));
+/// Every file and folder with its contents.
+fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let mut all = BTreeMap::new();
+    for entry in fs::read_dir(dir).expect("it is readable") {
+        let path = entry.expect("it is readable").path();
+        if path.is_dir() {
+            all.extend(contents(&path));
+        }
+        all.insert(path.clone(), fs::read(&path).unwrap_or_default());
     }
-    assert_eq!(versions, [2, 3]);
-    let next = Append::to("orders").event("Created", "4").expected_version(3);
-    assert_eq!(client.events().append(next).await.expect("appended").last_version, 4);
-    // That version had no index of types.
-    let created = EventsOf::all().matching(Filter::default().kind("Created"));
-    let mut read = client.events().read_backwards(created);
-    let mut versions = Vec::new();
-    while let Some(response) = read.next().await.expect("the events are readable") {
-        versions.extend(response.events.iter().map(|event| event.version));
-    }
-    assert_eq!(versions, [4, 3], "the limit keeps two events");
-
-    // The last holder had token 8.
-    let guard = client.locks().lock("nightly").await.expect("the lock was released");
-    assert!(guard.fencing_token().value() > 8);
-    let put = client.kv().set("key", "newer").await.expect("it writes");
-    assert!(put.value() > 11, "revisions continue");
+    all
 }
 
-/// Replaces a data directory by the contents of an archive.
-fn replace(data_dir: &Path, archive: &str) {
-    fs::remove_dir_all(data_dir).expect("it was there");
-    fs::create_dir(data_dir).expect("it can be made");
-    let unpacked = Command::new("tar").args(["xzf", archive, "-C"]).arg(data_dir).status();
-    assert!(unpacked.expect("tar is installed").success());
+#[test]
+fn a_data_directory_of_an_earlier_format_is_refused_and_left_untouched() {
+    for (format, last_line) in [(1, ""), (2, ""), (3, "raised = true\n")] {
+        let dir = tempfile::tempdir().expect("a directory");
+        let identity = format!(
+            "format = {format}\nnode_id = 1\nincarnation = \"0191d7a4-3c5e-7cc2-b1f0-6b8a5f1d2e3c\"\n\
+             log_begun = true\n{last_line}"
+        );
+        let checksum = crc32c::crc32c(identity.as_bytes());
+        let identity = format!("{identity}checksum = \"{checksum:08x}\"\n");
+        fs::create_dir(dir.path().join("state")).expect("it is writable");
+        for (name, text) in [("identity", &*identity), ("lock", "7\n"), ("state/incoming", "rows")]
+        {
+            fs::write(dir.path().join(name), text).expect("it is writable");
+        }
+        let before = contents(dir.path());
+        let mut node = Command::new(PROGRAM);
+        node.args(["node", "--id=1", "--bootstrap", "--data-dir"]).arg(dir.path());
+        node.args(
+            ["--listen", "--peer-listen", "--admin-listen"].map(|it| format!("{it}=127.0.0.1:0")),
+        );
+        let output = node.output().expect("it runs");
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(1), "{error}");
+        assert!(error.contains(&format!("format version {format}, from a development")), "{error}");
+        assert_eq!(contents(dir.path()), before);
+    }
 }

@@ -1,21 +1,17 @@
-//! Rolling upgrades and feature levels. Tests with the previous release need its program in
-//! `QUORATE_PREVIOUS_PROGRAM`, which `.ci/previous` builds; without it they are skipped.
+//! Rolling upgrades and feature levels.
+//!
+//! The program of the tests plays the next release with the level for tests. The test with the
+//! previous release needs its program in `QUORATE_PREVIOUS_PROGRAM`, which `.ci/previous` builds;
+//! without it, and before the first release, it is skipped.
 
-use std::{
-    env, fs,
-    process::{Command, Output},
-};
+use std::{env, fs, process::Command};
 
 use quorate::{
-    client::{Range, Watch},
-    pb::{
-        cluster::v1::{NodeStatus, RemoveMemberRequest, StatusRequest, TransferLeadershipRequest},
-        kv::v1::CompactRequest,
-        lock::v1::AcquireRequest,
-    },
+    pb::cluster::v1::{NodeStatus, StatusRequest, TransferLeadershipRequest},
     testing::Cluster,
 };
-use quorate_machine::{BASE_LEVEL, FEATURE_LEVEL};
+use quorate_machine::{FEATURE_LEVEL, TEST_LEVEL};
+use tempfile::TempDir;
 
 use crate::{
     CALM, PROGRAM, catch_up::write_bulk, eventually, failover::same_state, load::Load,
@@ -33,15 +29,27 @@ pub(crate) fn previous() -> Option<String> {
     program
 }
 
+/// A program that supports the level for tests, in a directory that must be kept.
+fn next_release() -> (TempDir, String) {
+    let dir = tempfile::tempdir().expect("a directory");
+    let path = dir.path().join("quorate").display().to_string();
+    let script = format!("#!/bin/sh\nQUORATE_TEST_LEVEL=1 exec '{PROGRAM}' \"$@\"\n");
+    // A file that this process has open for writing at another test's fork cannot be executed.
+    let write = r#"printf %s "$1" >"$0" && chmod +x "$0""#;
+    let written = Command::new("sh").args(["-c", write, &path, &script]).status();
+    assert!(written.expect("there is a shell").success());
+    (dir, path)
+}
+
 async fn status(cluster: &Cluster, id: u64) -> NodeStatus {
     let nodes = cluster.client_at(id).cluster();
     let ask = async || nodes.status(StatusRequest { local: true }).await.ok()?.nodes.pop();
     eventually("the status", ask).await
 }
 
-async fn raised(cluster: &Cluster) {
+async fn raised(cluster: &Cluster, level: u32) {
     for id in cluster.ids().into_iter().filter(|id| cluster.is_running(*id)) {
-        let is_raised = async || status(cluster, id).await.feature_level == FEATURE_LEVEL;
+        let is_raised = async || status(cluster, id).await.feature_level == level;
         eventually("the raise", async || is_raised().await.then_some(())).await;
     }
 }
@@ -53,18 +61,8 @@ async fn lead(cluster: &Cluster, target_id: u64) {
     eventually("the transfer", moved).await;
 }
 
-fn migrate_back(cluster: &Cluster, id: u64) -> Output {
-    let mut migrate = Command::new(PROGRAM);
-    migrate.args(["migrate", "--back", "--data-dir"]).arg(cluster.data_dir(id));
-    migrate.output().expect("it runs")
-}
-
 async fn switch(cluster: &mut Cluster, id: u64, program: &str, flags: &[&str]) {
     cluster.stop(id).await;
-    if program != PROGRAM {
-        let migrated = migrate_back(cluster, id);
-        assert!(migrated.status.success(), "{migrated:?}");
-    }
     cluster.restart_as(id, program, &[&SHORT_LOG, flags].concat()).await;
     cluster.wait_until_ready().await;
 }
@@ -91,9 +89,19 @@ async fn logged(cluster: &Cluster, id: u64, from: usize, text: &str) {
 #[tokio::test]
 async fn a_cluster_of_the_previous_release_is_upgraded_under_load() {
     let Some(old) = previous() else { return };
+    upgrade_under_load(&old, PROGRAM, FEATURE_LEVEL).await;
+}
+
+#[tokio::test]
+async fn a_cluster_is_upgraded_to_the_next_release_under_load() {
+    let (_dir, new) = next_release();
+    upgrade_under_load(PROGRAM, &new, TEST_LEVEL).await;
+}
+
+async fn upgrade_under_load(old: &str, new: &str, new_level: u32) {
     let settings = "retained_log_bytes = 1048576\n";
-    let mut cluster = Cluster::builder(3).program(&old).settings(settings).start().await;
-    let level = status(&cluster, 1).await.feature_level.max(BASE_LEVEL);
+    let mut cluster = Cluster::builder(3).program(old).settings(settings).start().await;
+    let level = status(&cluster, 1).await.supported_feature_level;
     let hold = format!("--feature-level-max={level}");
     let sums = "INSERT INTO STREAM 'out' SELECT SUM(n) AS n FROM t GROUP BY MOD(n, 1)";
     let client = queries::create(&cluster, sums).await;
@@ -105,28 +113,28 @@ async fn a_cluster_of_the_previous_release_is_upgraded_under_load() {
 
     // Each version leads, and sends a snapshot to the other.
     let mut load = Load::start(&cluster, 2);
-    catch_up(&mut cluster, 1, PROGRAM, 2).await;
+    catch_up(&mut cluster, 1, new, 2).await;
     load.progress(20).await;
-    catch_up(&mut cluster, 2, &old, 1).await;
+    catch_up(&mut cluster, 2, old, 1).await;
     load.progress(20).await;
     count(2).await;
 
     // One held node keeps the way back open for all.
-    switch(&mut cluster, 2, PROGRAM, &[&hold]).await;
-    switch(&mut cluster, 3, PROGRAM, &[]).await;
+    switch(&mut cluster, 2, new, &[&hold]).await;
+    switch(&mut cluster, 3, new, &[]).await;
     lead(&cluster, 1).await;
     load.progress(20).await;
     count(3).await;
     for id in cluster.ids() {
-        switch(&mut cluster, id, &old, &[]).await;
+        switch(&mut cluster, id, old, &[]).await;
     }
     count(4).await;
 
     for id in cluster.ids() {
-        switch(&mut cluster, id, PROGRAM, &[]).await;
+        switch(&mut cluster, id, new, &[]).await;
         load.progress(20).await;
     }
-    raised(&cluster).await;
+    raised(&cluster, new_level).await;
     count(5).await;
     load.stop().await.check(&client).await;
     assert_eq!(queries::numbers(&client).await.last(), Some(&15), "checkpoints were carried over");
@@ -134,126 +142,71 @@ async fn a_cluster_of_the_previous_release_is_upgraded_under_load() {
 }
 
 #[tokio::test]
-async fn the_previous_release_has_the_same_state_before_the_raise_and_is_refused_after_it() {
-    let Some(old) = previous() else { return };
-    let mut cluster = Cluster::processes(&old, 3).await;
-    let level = status(&cluster, 1).await.feature_level.max(BASE_LEVEL);
+async fn an_old_program_has_the_same_state_before_the_raise_and_stops_after_it() {
+    let (_dir, new) = next_release();
+    let mut cluster = Cluster::processes(PROGRAM, 3).await;
     let mut load = Load::start(&cluster, 2);
     for id in [1, 2] {
-        switch(&mut cluster, id, PROGRAM, &[]).await;
+        switch(&mut cluster, id, &new, &[]).await;
         lead(&cluster, 1).await;
         load.progress(20).await;
     }
-    if level == BASE_LEVEL {
-        eventually("a scrub without the previous release", async || {
-            let report = cluster.client_at(1).cluster().scrub(Default::default()).await.ok()?;
-            assert_eq!(report.differences, []);
-            (report.equal_node_ids == [1, 2] && report.skipped[0].reason.contains("version"))
-                .then_some(())
-        })
-        .await;
-        for leader in [1, 3] {
-            lead(&cluster, leader).await;
-            let remove = RemoveMemberRequest { node_id: 2, ..Default::default() };
-            let error =
-                cluster.client_at(2).cluster().remove_member(remove).await.expect_err("too new");
-            assert!(error.to_string().contains("upgrade node 3"), "{error}");
-        }
-    }
     load.stop().await.check(&cluster.client_at(3)).await;
     same_state(&cluster).await;
-    if level == FEATURE_LEVEL {
-        return;
-    }
+    assert_eq!(status(&cluster, 1).await.feature_level, FEATURE_LEVEL, "node 3 holds it back");
     cluster.stop(3).await;
     let dir = cluster.data_dir(3).to_owned();
     copy(&dir, &dir.with_extension("before"));
-    switch(&mut cluster, 3, PROGRAM, &[]).await;
-    raised(&cluster).await;
-
-    let from = cluster.log(3).len();
-    cluster.restart_as(3, &old, &[]).await;
-    logged(&cluster, 3, from, "version 3").await;
-    cluster.kill(3).await;
-    // After a kill, the raise may be only in the log.
-    assert!(!migrate_back(&cluster, 3).status.success());
-    switch(&mut cluster, 3, PROGRAM, &[]).await;
-    raised(&cluster).await;
+    switch(&mut cluster, 3, &new, &[]).await;
+    raised(&cluster, TEST_LEVEL).await;
     cluster.stop(3).await;
-    let refused = String::from_utf8(migrate_back(&cluster, 3).stderr).expect("it is text");
-    assert!(refused.contains(&format!("is at feature level {FEATURE_LEVEL}")), "{refused}");
+    stops_as_too_old(&mut cluster).await;
 
     // A node that went back just before the raise reached it.
-    cluster.kill(3).await;
     fs::remove_dir_all(&dir).expect("it is there");
     fs::rename(dir.with_extension("before"), &dir).expect("it was copied");
     // Only a new leader does not remember what the node has acknowledged since the copy.
     lead(&cluster, 1).await;
     lead(&cluster, 2).await;
+    stops_as_too_old(&mut cluster).await;
+    switch(&mut cluster, 3, &new, &[]).await;
+    same_state(&cluster).await;
+}
+
+/// Starts node 3 with the old program, and waits until it has stopped itself.
+async fn stops_as_too_old(cluster: &mut Cluster) {
     let from = cluster.log(3).len();
-    cluster.restart_as(3, &old, &[]).await;
-    logged(&cluster, 3, from, "newer version of Quorate").await;
+    cluster.restart_as(3, PROGRAM, &[]).await;
+    logged(cluster, 3, from, "newer version of Quorate").await;
     let ended = async || page(cluster.admin_address(3), "/readyz").is_none().then_some(());
     eventually("the old node to stop", ended).await;
-    switch(&mut cluster, 3, PROGRAM, &[]).await;
-    same_state(&cluster).await;
+    cluster.kill(3).await;
 }
 
 #[tokio::test]
 async fn a_new_cluster_has_the_newest_level_although_a_founder_stops() {
-    let mut cluster = Cluster::start(3).await;
+    let (_dir, new) = next_release();
+    let mut cluster = Cluster::processes(&new, 3).await;
     cluster.kill(3).await;
-    raised(&cluster).await;
+    raised(&cluster, TEST_LEVEL).await;
     let (_, metrics) = page(cluster.admin_address(1), "/metrics").expect("it answers");
-    assert!(metrics.contains(&format!("\nquorate_feature_level {FEATURE_LEVEL}\n")), "{metrics}");
+    assert!(metrics.contains(&format!("\nquorate_feature_level {TEST_LEVEL}\n")), "{metrics}");
 }
 
 #[tokio::test]
 async fn a_held_level_is_released_without_a_restart() {
-    let settings = format!("{CALM}feature_level_max = {BASE_LEVEL}\n");
-    let cluster = Cluster::builder(3).program(PROGRAM).settings(&settings).start().await;
+    let settings = format!("{CALM}feature_level_max = {FEATURE_LEVEL}\n");
+    let (_dir, new) = next_release();
+    let cluster = Cluster::builder(3).program(&new).settings(&settings).start().await;
     cluster.client_at(1).kv().set("a", "1").await.expect("written");
-    assert_eq!(status(&cluster, 1).await.feature_level, BASE_LEVEL);
+    assert_eq!(status(&cluster, 1).await.feature_level, FEATURE_LEVEL);
     let file = cluster.data_dir(1).with_file_name("settings.toml");
     fs::write(&file, format!("[node]\n{CALM}")).expect("it is writable");
     let ignored =
         async || (1..=3).all(|id| cluster.log(id).contains("needs a restart")).then_some(());
     eventually("the missing line to be noticed", ignored).await;
-    assert_eq!(status(&cluster, 1).await.feature_level, BASE_LEVEL);
-    fs::write(file, format!("[node]\n{CALM}feature_level_max = {FEATURE_LEVEL}"))
+    assert_eq!(status(&cluster, 1).await.feature_level, FEATURE_LEVEL);
+    fs::write(file, format!("[node]\n{CALM}feature_level_max = {TEST_LEVEL}"))
         .expect("it is writable");
-    raised(&cluster).await;
-}
-
-#[tokio::test]
-async fn watches_and_tokens_continue_when_keys_get_their_own_revisions() {
-    let settings = format!("{CALM}feature_level_max = 6\n");
-    let cluster = Cluster::builder(1).program(PROGRAM).settings(&settings).start().await;
-    let (kv, locks) = (cluster.client().kv(), cluster.client().locks());
-    let round = async |name: &'static str| {
-        let request = AcquireRequest { name: name.into(), ..Default::default() };
-        let token = locks.acquire(request).await.expect("it is free").fencing_token;
-        (token, kv.set("key", name).await.expect("written"))
-    };
-    let (old_token, old) = round("a").await;
-    let mut watch = kv.watch(Watch::prefix("key").from(old)).await.expect("it opens");
-    let mut next = async || {
-        let event = async || watch.next().await.expect("it continues")?.events.pop()?.kv;
-        eventually("a change", event).await.mod_revision
-    };
-    assert_eq!(next().await, old.value());
-    let compact = CompactRequest { coordination: true, ..Default::default() };
-    kv.compact(compact.clone()).await.expect_err("it needs level 7");
-
-    let file = cluster.data_dir(1).with_file_name("settings.toml");
-    fs::write(file, format!("[node]\n{CALM}feature_level_max = {FEATURE_LEVEL}"))
-        .expect("it is writable");
-    raised(&cluster).await;
-    let (token, first) = round("b").await;
-    assert!(token > old_token && first > old);
-    assert_eq!(next().await, first.value());
-    round("c").await;
-    assert_eq!(next().await, first.next().value(), "the lock took no revision of keys");
-    kv.compact(compact).await.expect("compacted");
-    assert_eq!(kv.range(Range::key("key").at(old)).await.expect("it is kept").kvs[0].value, "a");
+    raised(&cluster, TEST_LEVEL).await;
 }

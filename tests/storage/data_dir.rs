@@ -97,9 +97,9 @@ fn a_damaged_or_newer_identity_is_refused() {
     fs::write(&path, text.replace("node_id = 1", "node_id = 2")).expect("writes");
     let error = refusal(directory.path(), NodeId::new(2), Bootstrap::No);
     assert!(matches!(error, Error::Corrupt { .. }), "{error}");
-    fs::write(&path, text.replace("format = 3", "format = 4")).expect("writes");
+    fs::write(&path, text.replace("format = 4", "format = 5")).expect("writes");
     let error = refusal(directory.path(), ONE, Bootstrap::No);
-    assert!(matches!(error, Error::UnknownVersion { version: 4, .. }), "{error}");
+    assert!(matches!(error, Error::UnknownVersion { version: 5, .. }), "{error}");
 }
 
 #[test]

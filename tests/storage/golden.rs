@@ -109,25 +109,17 @@ fn the_log_writes_and_reads_version_1() {
 }
 
 #[test]
-fn the_identity_writes_and_reads_version_1() {
+fn the_identity_writes_and_reads_version_4() {
     let identity = Identity {
         node_id: NodeId::new(3),
-        raised: false,
-        migrated: false,
         incarnation: Incarnation::parse("0191d7a4-3c5e-7cc2-b1f0-6b8a5f1d2e3c").expect("a UUID"),
         cluster_id: ClusterId::parse("6f1c2b9e-8f2d-4e0a-9a56-0c4d5e6f7a8b"),
         log_begun: true,
     };
-    let golden = golden("identity-v1.toml", identity.encode().as_bytes());
+    let golden = golden("identity-v4.toml", identity.encode().as_bytes());
     let text = String::from_utf8(golden).expect("the identity is text");
     assert_eq!(identity.encode(), text);
-    assert_eq!(Identity::decode(&text, "identity").expect("version 1 is known"), identity);
-    for (raised, migrated, format) in [(true, false, 2), (false, true, 3), (true, true, 3)] {
-        let identity = Identity { raised, migrated, ..identity };
-        let text = identity.encode();
-        assert!(text.contains(&format!("format = {format}\n")), "{text}");
-        assert_eq!(Identity::decode(&text, "identity").expect("it is known"), identity);
-    }
+    assert_eq!(Identity::decode(&text, "identity").expect("version 4 is known"), identity);
 }
 
 #[test]
@@ -141,7 +133,7 @@ fn the_disks_write_and_read_version_1() {
 }
 
 #[test]
-fn a_backup_writes_and_reads_version_1() {
+fn a_backup_writes_and_reads_version_2() {
     let store = Arc::new(MemoryStore::new());
     let mut machine =
         Machine::open(store.clone(), MachineConfig::default()).expect("an empty state");
@@ -171,12 +163,12 @@ fn a_backup_writes_and_reads_version_1() {
         file.chunk(&chunk.expect("read")).expect("written");
     }
     file.finish().expect("whole");
-    let golden = golden("backup-v1.bin", &fs::read(&path).expect("it is there"));
+    let golden = golden("backup-v2.bin", &fs::read(&path).expect("it is there"));
     assert!(fs::read(&path).expect("it is there") == golden, "the backup's bytes have changed");
 
     fs::write(&path, golden).expect("written");
     let read = MemoryStore::new();
-    let loaded = backup::load(&path, &read).expect("version 1 is known");
+    let loaded = backup::load(&path, &read).expect("version 2 is known");
     assert_eq!(loaded.header, header);
     let rows =
         |store: &MemoryStore| store.scan(&[], None).collect::<Result<Vec<_>, _>>().expect("read");

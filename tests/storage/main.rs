@@ -2,7 +2,6 @@
 
 mod data_dir;
 mod golden;
-mod migrate;
 mod power_loss;
 mod store;
 mod wal;

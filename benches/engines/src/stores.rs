@@ -18,7 +18,7 @@ use redb::{Durability, ReadOnlyTable, ReadableDatabase as _, TableDefinition};
 
 pub const NAMES: [&str; 3] = ["ours", "lsm-tree", "redb"];
 
-/// What the redb store of earlier releases had.
+/// The cache of the rivals, in bytes.
 const CACHE_BYTES: usize = 16 << 20;
 
 type Result<T> = std::result::Result<T, StoreError>;

@@ -15,8 +15,7 @@ use crate::{
     config::MachineConfig,
     dedup, ending, group,
     head::{self, Counters, Head},
-    labels,
-    level::{self, BASE_LEVEL},
+    level::{self, FIRST_LEVEL},
     lock,
     outcome::{Decision, invalid},
     request_id::Requests,
@@ -99,7 +98,7 @@ impl Machine {
         self.next_timer
     }
 
-    /// The feature level of the state; below [`BASE_LEVEL`] before the founding.
+    /// The feature level of the state; 0 before the founding.
     #[must_use]
     pub fn feature_level(&self) -> u32 {
         self.counters.format
@@ -186,7 +185,6 @@ fn apply_entry(buffer: &mut WriteBuffer<'_>, entry: &Entry) -> Result<(), ApplyE
         ending::step(buffer)?;
     }
     compaction::step(buffer)?;
-    labels::index_older(buffer)?;
     group::sweep(buffer)?;
     timers::keep_working(buffer);
     check_head(buffer);
@@ -250,6 +248,7 @@ fn apply_command(buffer: &mut WriteBuffer<'_>, data: &Bytes) -> Result<(), Apply
         None => Err(invalid("unknown command")),
         Some(op) => decide(buffer, &origin, &op)?,
     };
+    buffer.detach_from_command(data.len());
     match decision {
         Ok(Some(outcome)) => buffer.complete(&origin, outcome),
         Ok(None) => {}
@@ -267,13 +266,8 @@ fn usable(buffer: &WriteBuffer<'_>, data: &[u8], op: Option<Op>) -> Result<Optio
     if let Some(level) = raised.filter(|level| *level > buffer.config.supported_level) {
         return Err(format!("feature level {level}"));
     }
-    let current = buffer.counters.format;
-    match level::need(data) {
-        Ok(need) => Ok(op.filter(|_| current < BASE_LEVEL || need.op_level <= current)),
-        // Nodes of the base level may be applying the same entry, and they ignore what is unknown.
-        Err(_) if current <= BASE_LEVEL => Ok(op),
-        Err(part) => Err(part),
-    }
+    let need = level::need(data)?;
+    Ok(op.filter(|_| need.op_level <= buffer.counters.format.max(FIRST_LEVEL)))
 }
 
 /// Executes a command, or repeats the answer if it was executed before. There is no outcome yet if

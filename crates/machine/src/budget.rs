@@ -37,6 +37,11 @@ impl Budget {
         !self.is_exceeded()
     }
 
+    /// The keys and bytes that were counted since an earlier copy of this budget was made.
+    pub(crate) const fn spent_since(&self, earlier: &Self) -> (u64, u64) {
+        (self.keys - earlier.keys, self.bytes - earlier.bytes)
+    }
+
     pub(crate) fn is_exceeded(&self) -> bool {
         if planted(Planted::BudgetNotCounted) {
             return false;

@@ -10,8 +10,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::{
     command::{CHECKED, Command, Properties, done},
     effect::Keyspace,
-    head::{FORMAT_WITH_KV_REVISIONS, Head, KvHead},
-    keyspace, labels,
+    keyspace,
     outcome::{Decision, invalid},
     roster::{Roster, roster_key},
     store::StoreError,
@@ -22,10 +21,11 @@ use crate::{
 use quorate_proto::{
     command::v1::{
         Done, FoundCluster, Origin, Outcome, RaiseStateFormat, Reason, Refusal, RegisterMember,
+        TestCommand,
     },
     refusal,
 };
-use quorate_types::{ClusterId, Incarnation, KeyRange, NodeId, SessionId};
+use quorate_types::{ClusterId, Incarnation, KeyRange, NodeId, Revision, SessionId};
 
 pub(crate) fn id_key() -> Key {
     Key::of(Table::Cluster).raw(b"id")
@@ -81,7 +81,8 @@ impl Command for FoundCluster {
         for member in &self.members {
             save(buffer, member)?;
         }
-        // This comes last, so that an empty store has revision 1: to readers, 0 means the newest.
+        // A cluster without keys has revision 1, because 0 means the newest to readers.
+        buffer.head.kv.revision = buffer.head.kv.revision.max(Revision::new(1));
         raise_format(buffer, self.state_format);
         done(Done {})
     }
@@ -99,6 +100,22 @@ impl Command for RaiseStateFormat {
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
         raise_format(buffer, self.state_format);
+        done(Done {})
+    }
+}
+
+/// Changes a row, so that the state of a node that skips it differs.
+impl Command for TestCommand {
+    fn properties(&self) -> Properties<'_> {
+        Properties::INTERNAL
+    }
+
+    fn check(&self) -> Result<(), Refusal> {
+        Ok(())
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        buffer.put_copy(Key::of(Table::Cluster).raw(b"test"), &buffer.index.value().to_be_bytes());
         done(Done {})
     }
 }
@@ -200,12 +217,6 @@ impl View {
 
 fn raise_format(buffer: &mut WriteBuffer<'_>, format: u32) {
     buffer.counters.format = buffer.counters.format.max(format);
-    labels::begin(buffer, format);
-    if format >= FORMAT_WITH_KV_REVISIONS && buffer.head.kv.is_none() {
-        let Head { revision, compact_revision, .. } = buffer.head;
-        buffer.head.kv = Some(KvHead { split: revision, revision, compact_revision });
-        buffer.counters.kv_swept = buffer.counters.swept;
-    }
 }
 
 #[cfg(test)]

@@ -107,6 +107,7 @@ pub(crate) fn of(op: &Op) -> &dyn Command {
         Op::PutBatch(command) => command,
         Op::DeleteRange(command) => command,
         Op::Txn(command) => command,
+        Op::LimitedDeletion(command) => command,
         Op::Compact(command) => command,
         Op::OpenSession(command) => command,
         Op::CloseSession(command) => command,
@@ -151,6 +152,7 @@ pub(crate) fn of(op: &Op) -> &dyn Command {
         Op::SetTimeOffset(command) => command,
         Op::FoundCluster(command) => command,
         Op::RaiseStateFormat(command) => command,
+        Op::TestCommand(command) => command,
         Op::RegisterMember(command) => command,
     }
 }

@@ -6,8 +6,9 @@
 
 use crate::{
     command::{Command, client_request, done},
+    deletions,
     effect::{ChangeKind, Keyspace},
-    head::Swept,
+    head::{HISTORIES, Swept},
     keyspace::{self, ChangeId},
     outcome::Decision,
     read::{check_revision, compacted},
@@ -40,11 +41,10 @@ impl Command for CompactRequest {
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
         let head = &mut buffer.head;
-        let coordination = self.coordination && head.kv.is_some();
-        let keyspace = if coordination { Keyspace::Locks } else { Keyspace::User };
+        let keyspace = if self.coordination { Keyspace::Locks } else { Keyspace::User };
         let newest = head.revision_of(keyspace);
         let mut revision = Revision::new(self.revision);
-        if coordination && revision.is_zero() {
+        if self.coordination && revision.is_zero() {
             revision = newest;
         } else if revision <= head.compact_revision_of(keyspace) {
             return Ok(Err(compacted(head, keyspace, revision)));
@@ -63,7 +63,7 @@ impl Command for CompactRequest {
 /// Does the next step of automatic compaction and of the sweeps; runs after each entry.
 pub(crate) fn step(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
     let retained = buffer.config.retained_revisions;
-    for &keyspace in buffer.head.histories() {
+    for keyspace in HISTORIES {
         let newest = buffer.head.revision_of(keyspace).value();
         let kept = newest - buffer.head.compact_revision_of(keyspace).value();
         // A tenth of slack keeps the compact revision from moving with every write.
@@ -79,12 +79,12 @@ pub(crate) fn step(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
 
 /// Whether compacted changes are left to sweep.
 pub(crate) fn is_behind(buffer: &WriteBuffer<'_>) -> bool {
-    buffer.head.histories().iter().any(|&keyspace| lags(buffer, keyspace))
+    HISTORIES.into_iter().any(|keyspace| lags(buffer, keyspace))
 }
 
 /// Stops the node if the revisions of a counter contradict each other.
 pub(crate) fn check(buffer: &WriteBuffer<'_>) {
-    for &keyspace in buffer.head.histories() {
+    for keyspace in HISTORIES {
         let compact = buffer.head.compact_revision_of(keyspace);
         assert!(compact <= buffer.head.revision_of(keyspace), "only past revisions are compacted");
         let swept = swept(buffer, keyspace).revision;
@@ -92,12 +92,13 @@ pub(crate) fn check(buffer: &WriteBuffer<'_>) {
     }
 }
 
-fn lags(buffer: &WriteBuffer<'_>, keyspace: Keyspace) -> bool {
+/// Whether compacted changes of one counter are left to sweep.
+pub(crate) fn lags(buffer: &WriteBuffer<'_>, keyspace: Keyspace) -> bool {
     swept(buffer, keyspace).revision < buffer.head.compact_revision_of(keyspace).value()
 }
 
 fn swept(buffer: &WriteBuffer<'_>, keyspace: Keyspace) -> Swept {
-    buffer.head.own(keyspace).map_or(buffer.counters.swept, |_| buffer.counters.kv_swept)
+    if keyspace == Keyspace::User { buffer.counters.kv_swept } else { buffer.counters.swept }
 }
 
 /// Deletes the versions that the next changes replaced. A change that created the current version
@@ -105,29 +106,23 @@ fn swept(buffer: &WriteBuffer<'_>, keyspace: Keyspace) -> Swept {
 fn sweep(buffer: &mut WriteBuffer<'_>, keyspace: Keyspace) -> Result<(), StoreError> {
     let least = if buffer.timed { SWEEP_STEPS_TIMED } else { SWEEP_STEPS };
     let steps = least + 2 * buffer.change_count();
-    let head = &buffer.head;
-    let of_keys = head.own(keyspace).is_some();
-    let through = head.compact_revision_of(keyspace);
+    let of_keys = keyspace == Keyspace::User;
+    let through = buffer.head.compact_revision_of(keyspace);
     let Swept { revision, changes } = swept(buffer, keyspace);
     let from = (Revision::new(revision).next(), changes);
     let mut swept = Swept { revision: through.value(), changes: 0 };
     let (mut dead, mut pointers, mut bytes) = (Vec::with_capacity(steps), Vec::new(), 0);
-    for (step, row) in (1..).zip(keyspace::changes(buffer, head, keyspace, from, through)) {
+    let mut freed = 0;
+    for (step, row) in (1..).zip(keyspace::changes(buffer, keyspace, from, through)) {
         let row = row?;
         let ChangeId { revision, sub, .. } = row.id;
-        // Both sweeps pass the changes from before the split, and each takes only its own.
-        if head.own(row.keyspace).is_some() == of_keys {
-            let replaced = (!row.replaced.revision.is_zero()).then_some(row.replaced);
-            let deletion = (row.kind == ChangeKind::Delete).then_some(row.id);
-            for id in replaced.into_iter().chain(deletion) {
-                dead.push(id.key());
-                if head.kv.is_none_or(|kv| id.revision <= kv.split) {
-                    pointers.push(keyspace::version_key(row.keyspace, &row.kv()?.key, id.revision));
-                }
-            }
-            if row.has_waypoint {
-                pointers.push(keyspace::waypoints(&row.kv()?.key).u64(revision.value()).bytes());
-            }
+        let replaced = (!row.replaced.revision.is_zero()).then_some(row.replaced);
+        let deletion = (row.kind == ChangeKind::Delete).then_some(row.id);
+        dead.extend(replaced.into_iter().chain(deletion).map(ChangeId::key));
+        if row.has_waypoint {
+            let key = row.kv()?.key;
+            pointers.push(keyspace::waypoints(&key).u64(revision.value()).bytes());
+            freed += deletion.map_or(0, |_| deletions::space_of(&key));
         }
         bytes += row.bytes();
         if step == steps || bytes > SWEEP_BYTES {
@@ -140,6 +135,7 @@ fn sweep(buffer: &mut WriteBuffer<'_>, keyspace: Keyspace) -> Result<(), StoreEr
     }
     if of_keys {
         buffer.counters.kv_swept = swept;
+        buffer.counters.deletion_bytes = buffer.counters.deletion_bytes.saturating_sub(freed);
     } else {
         buffer.counters.swept = swept;
     }

@@ -9,7 +9,7 @@ use crate::{
     labels::{Found, Search},
     outcome::{Decision, invalid},
     store::StoreError,
-    stream::{StreamRow, Trims, check_stream, event_key, load_event, stream_key},
+    stream::{StreamRow, Trims, check_stream, load_event, stream_key},
     write_buffer::{self, WriteBuffer},
 };
 use quorate_proto::{
@@ -126,24 +126,6 @@ fn first_match(
     let mut from = condition.after.saturating_add(1);
     if planted(Planted::ConditionSeesLastEvent) {
         from = from.max(buffer.head.position.value());
-    }
-    // Events that are not in the index yet.
-    let indexed = match buffer.counters.indexed_from {
-        0 => buffer.head.position.next().value(),
-        indexed => indexed,
-    };
-    if from < indexed {
-        let key = |position| event_key(Position::new(position));
-        for row in buffer.scan(&key(from), Some(&key(indexed))) {
-            let (_, value) = row?;
-            if !budget.spend(1, value.len()) {
-                return Ok(None);
-            }
-            if let Some(event) = is_match(value)? {
-                return Ok(Some(event));
-            }
-        }
-        from = indexed;
     }
     let mut search = Search::new(buffer, filters, false);
     loop {

@@ -16,7 +16,7 @@ pub struct MachineConfig {
     pub limits: Limits,
     /// How many requests with a UUID are remembered at most.
     pub remembered_requests: u64,
-    /// The highest feature level that the machine follows; lower to simulate an older program.
+    /// The highest feature level that the machine follows.
     pub supported_level: u32,
 }
 

@@ -515,10 +515,14 @@ impl View {
     /// If the store cannot be read.
     pub fn services(&self) -> Result<ListServicesResponse, StoreError> {
         let mut services: Vec<Service> = Vec::new();
-        for instance in self.instances()? {
+        let all = KeyRange::prefix(b"");
+        // The keys have the names, so no instance is read.
+        for row in keyspace::currents(self.reader().as_ref(), Keyspace::Instances, &all) {
+            let (key, _) = row?;
+            let name = key.split(|byte| *byte == 0).next().unwrap_or_default();
             match services.last_mut() {
-                Some(last) if last.name == instance.service => last.instance_count += 1,
-                _ => services.push(Service { name: instance.service, instance_count: 1 }),
+                Some(last) if last.name.as_bytes() == name => last.instance_count += 1,
+                _ => services.push(Service { name: write_buffer::text(name)?, instance_count: 1 }),
             }
         }
         Ok(ListServicesResponse { services, revision: self.head()?.revision.value() })

@@ -11,7 +11,6 @@ use bytes::Bytes;
 
 use crate::{
     filter::{is_indexed, matches, selects},
-    head,
     labels::{Found, Search},
     page::{page_size, page_start},
     store::{Reader, Rows, StoreError},
@@ -184,10 +183,10 @@ impl<'a> Filling<'a> {
         for row in self.rows(&start, &end, from, versions.as_deref()) {
             let (key, value) = row?;
             let version = last_number(&key)?;
-            let labels = if filters.is_empty() { None } else { VersionRow::labels_in(&value)? };
-            let differs = labels.is_some_and(|Labels { kind, tags }| {
+            let differs = !filters.is_empty() && {
+                let Labels { kind, tags } = VersionRow::labels_in(&value)?;
                 !filters.iter().any(|filter| matches(filter, stream, &kind, &tags))
-            });
+            };
             let position = Position::new(read_number(&value)?);
             let next = if differs {
                 self.skip(version, position, key.len() + value.len())
@@ -201,24 +200,16 @@ impl<'a> Filling<'a> {
         Ok(())
     }
 
-    /// Reads all streams: with the index, except for events that are not in it yet.
+    /// Reads all streams, with the index if the filters can use it.
     fn read_all(&mut self, from: u64) -> Result<(), StoreError> {
-        let indexed = head::load(self.reader)?.1.indexed_from;
-        if !is_indexed(self.of.filters) || indexed == 0 {
-            return self.read_positions(from, 1, u64::MAX).map(|_| ());
-        }
-        if from < indexed {
-            let older = self.read_positions(from, 1, indexed)?;
-            if older.is_continue() && !self.of.backwards {
-                (self.page.through, self.page.more) = (indexed - 1, true);
-            }
-            return Ok(());
+        if !is_indexed(self.of.filters) {
+            return self.read_positions(from);
         }
         let mut search = Search::new(self.reader, self.of.filters, self.of.backwards);
         let mut at = from;
         loop {
             match search.next(at)? {
-                Found::At(position) if position >= indexed => {
+                Found::At(position) => {
                     let event = load_event(self.reader, Position::new(position))?;
                     if self.offer(position, Position::new(position), event)?.is_break() {
                         return Ok(());
@@ -230,33 +221,22 @@ impl<'a> Filling<'a> {
                     (self.page.through, self.page.more) = (before, true);
                     return Ok(());
                 }
-                Found::At(_) | Found::Nothing => break,
+                Found::Nothing => return Ok(()),
             }
         }
-        if self.of.backwards && indexed > 1 {
-            (self.page.through, self.page.more) = (indexed, true);
-        }
-        Ok(())
     }
 
-    /// Reads the events with positions from `first` to before `end`, starting at `from`.
-    fn read_positions(
-        &mut self,
-        from: u64,
-        first: u64,
-        end: u64,
-    ) -> Result<ControlFlow<()>, StoreError> {
-        let position = |position| event_key(Position::new(position));
-        let (start, from_key) = (position(first), position(from.max(first)));
-        for row in self.rows(&start, &from_key, from, Some(&position(end))) {
+    /// Reads the events in the order of their positions, starting at `from`.
+    fn read_positions(&mut self, from: u64) -> Result<(), StoreError> {
+        let key = |position| event_key(Position::new(position));
+        for row in self.rows(&key(1), &key(from), from, Some(&key(u64::MAX))) {
             let (key, value) = row?;
             let position = last_number(&key)?;
-            let next = self.offer(position, Position::new(position), value)?;
-            if next.is_break() {
-                return Ok(next);
+            if self.offer(position, Position::new(position), value)?.is_break() {
+                break;
             }
         }
-        Ok(ControlFlow::Continue(()))
+        Ok(())
     }
 
     /// The rows from `from` on: up to `end`, or backwards down to `start`.

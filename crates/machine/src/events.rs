@@ -264,11 +264,8 @@ fn record(buffer: &mut WriteBuffer<'_>, target: &mut Target<'_>, id: Uuid, event
     let row = Bytes::from(prost::Message::encode_to_vec(&recorded));
     stream.bytes_end += row.len() as u64;
     buffer.put(event_key(position), row);
-    let labels = (buffer.counters.indexed_from > 0)
-        .then(|| Labels { kind: event.r#type.clone(), tags: event.tags.clone() });
-    if let Some(labels) = &labels {
-        labels::add(buffer, labels, position);
-    }
+    let labels = Labels { kind: event.r#type.clone(), tags: event.tags.clone() };
+    labels::add(buffer, &labels, position);
     let bytes_end = stream.bytes_end;
     let version = VersionRow { position, bytes_end, time: buffer.now, id, labels };
     buffer.put(version_key(name, stream.version), version.encode());

@@ -1,5 +1,5 @@
 //! Compares the stored rows of the typed commands with a golden file: disks and snapshots must stay
-//! readable. A change here needs a new feature level in `level.rs`.
+//! readable. After a release, a change here needs a new feature level in `level.rs`.
 
 use core::fmt::Write as _;
 
@@ -16,7 +16,7 @@ use quorate_proto::{
 const UUID: &str = "6f1d7b1e-0000-4000-8000-000000000001";
 
 /// A state with one row of each kind.
-fn filled(state_format: u32) -> Harness {
+fn filled() -> Harness {
     let seconds = |seconds| Some(prost_types::Duration { seconds, nanos: 0 });
     let mut h = Harness::new();
     let member = RegisterMember {
@@ -28,7 +28,7 @@ fn filled(state_format: u32) -> Harness {
     h.apply(Op::FoundCluster(FoundCluster {
         cluster_id: UUID.into(),
         members: vec![member],
-        state_format,
+        state_format: crate::FEATURE_LEVEL,
     }));
     h.apply(Op::OpenSession(OpenSessionRequest { owner: "me".into(), ..Default::default() }));
     let acquire = AcquireRequest { name: "l".into(), owner: "o".into(), ..Default::default() };
@@ -92,24 +92,15 @@ fn the_rows_of_a_semaphore_with_a_lock_delay_are_the_golden_ones() {
         ..Default::default()
     }));
     let text = rows(&h);
-    assert!(
-        text == include_str!("../../../tests/golden/semaphore-v4.txt"),
-        "the state is now\n{text}"
-    );
-}
-
-#[test]
-fn the_state_format_is_the_golden_one() {
-    let text = rows(&filled(6));
-    let golden = include_str!("../../../tests/golden/state-v3.txt");
+    let golden = include_str!("../../../tests/golden/semaphore.txt");
     assert!(text == golden, "the state is now\n{text}");
 }
 
 #[test]
-fn the_rows_of_level_7_are_the_golden_ones() {
-    let mut h = filled(7);
+fn the_state_format_is_the_golden_one() {
+    let mut h = filled();
     h.put("k", "w");
     h.apply(delete("k", ""));
     let text = format!("{}\n{}", h.store.rows()[&crate::head::key()].escape_ascii(), rows(&h));
-    assert!(text == include_str!("../../../tests/golden/state-v7.txt"), "the state is now\n{text}");
+    assert!(text == include_str!("../../../tests/golden/state.txt"), "the state is now\n{text}");
 }

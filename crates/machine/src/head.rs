@@ -9,19 +9,12 @@ use prost::Message as _;
 use crate::{
     duration,
     effect::Keyspace,
-    level::{FEATURE_LEVEL, too_old},
+    level::{FEATURE_LEVEL, TEST_LEVEL, too_old},
     store::{Reader, StoreError},
     tables::{Key, Table},
 };
 use quorate_raft::Membership;
 use quorate_types::{Duration, LogIndex, LogTime, NodeId, Position, Revision, Term};
-
-/// The first format with an index of events by type and tag.
-pub(crate) const FORMAT_WITH_INDEX: u32 = 3;
-/// The first format in which keys have their own revisions (decision 31).
-pub(crate) const FORMAT_WITH_KV_REVISIONS: u32 = 7;
-/// The format without that index.
-const FORMAT_WITHOUT_INDEX: u32 = 2;
 
 /// The position of the state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -37,8 +30,8 @@ pub struct Head {
     pub revision: Revision,
     /// Replaced versions at or below this coordination revision are discarded.
     pub compact_revision: Revision,
-    /// The revisions of keys; `None` below feature level 7, where keys share the two above.
-    pub kv: Option<KvHead>,
+    /// The revisions of keys.
+    pub kv: KvHead,
     /// The last event's position.
     pub position: Position,
     /// The membership in force.
@@ -47,11 +40,12 @@ pub struct Head {
     pub time_offset: Duration,
 }
 
-/// The revisions of keys, once they have their own counter.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// One part of the keyspace for each revision counter.
+pub(crate) const HISTORIES: [Keyspace; 2] = [Keyspace::Locks, Keyspace::User];
+
+/// The revisions of keys, which have their own counter (decision 31).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KvHead {
-    /// The last shared revision, from which both counters continued.
-    pub split: Revision,
     /// The newest revision.
     pub revision: Revision,
     /// Replaced versions at or below this revision are discarded.
@@ -68,35 +62,25 @@ impl Head {
     /// The newest revision of the counter that a part of the keyspace uses.
     #[must_use]
     pub fn revision_of(&self, keyspace: Keyspace) -> Revision {
-        self.own(keyspace).map_or(self.revision, |kv| kv.revision)
+        if keyspace == Keyspace::User { self.kv.revision } else { self.revision }
     }
 
     /// The revision up to which the history of a part of the keyspace is compacted.
     #[must_use]
     pub fn compact_revision_of(&self, keyspace: Keyspace) -> Revision {
-        self.own(keyspace).map_or(self.compact_revision, |kv| kv.compact_revision)
-    }
-
-    /// The counter that this part has for itself, if any.
-    pub(crate) fn own(&self, keyspace: Keyspace) -> Option<&KvHead> {
-        self.kv.as_ref().filter(|_| keyspace == Keyspace::User)
-    }
-
-    /// One part of the keyspace for each counter.
-    pub(crate) fn histories(&self) -> &'static [Keyspace] {
-        if self.kv.is_some() { &[Keyspace::Locks, Keyspace::User] } else { &[Keyspace::Locks] }
+        if keyspace == Keyspace::User { self.kv.compact_revision } else { self.compact_revision }
     }
 
     pub(crate) fn set_revision(&mut self, keyspace: Keyspace, revision: Revision) {
-        match (keyspace, &mut self.kv) {
-            (Keyspace::User, Some(kv)) => kv.revision = revision,
+        match keyspace {
+            Keyspace::User => self.kv.revision = revision,
             _ => self.revision = revision,
         }
     }
 
     pub(crate) fn compact(&mut self, keyspace: Keyspace, revision: Revision) {
-        match (keyspace, &mut self.kv) {
-            (Keyspace::User, Some(kv)) => kv.compact_revision = revision,
+        match keyspace {
+            Keyspace::User => self.kv.compact_revision = revision,
             _ => self.compact_revision = revision,
         }
     }
@@ -114,7 +98,7 @@ pub(crate) struct Swept {
 /// Internal counters, replicated like everything else.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Counters {
-    /// The feature level, which is the format of the state; 0 before the first entry.
+    /// The feature level, which is the format of the state; 0 before the founding.
     pub(crate) format: u32,
     /// The sweep behind [`Head::compact_revision`].
     pub(crate) swept: Swept,
@@ -138,9 +122,8 @@ pub(crate) struct Counters {
     pub(crate) work_due_ms: u64,
     /// Added to an entry's index when an id is derived from it; above 0 after a restore.
     pub(crate) id_base: u64,
-    /// The events from this position on are in the index of types and tags; 0 if the state's format
-    /// has no index.
-    pub(crate) indexed_from: u64,
+    /// The approximate disk space of the deletions of keys that are not swept yet (`deletions.rs`).
+    pub(crate) deletion_bytes: u64,
     /// How many deleted consumer groups still have rows.
     pub(crate) deleted_groups: u64,
 }
@@ -193,11 +176,9 @@ struct HeadRow {
     #[prost(uint64, tag = "22")]
     work_due_ms: u64,
     #[prost(uint64, tag = "23")]
-    indexed_from: u64,
+    deletion_bytes: u64,
     #[prost(uint64, tag = "24")]
     deleted_groups: u64,
-    #[prost(uint64, optional, tag = "25")]
-    kv_split: Option<u64>,
     #[prost(uint64, tag = "26")]
     kv_revision: u64,
     #[prost(uint64, tag = "27")]
@@ -220,13 +201,14 @@ pub(crate) fn load(reader: &dyn Reader) -> Result<(Head, Counters), StoreError> 
 
 /// Decodes the row's value.
 pub(crate) fn decode(row: &[u8]) -> Result<(Head, Counters), StoreError> {
+    // The row is empty during a merge (`delta/read.rs`).
+    if row.is_empty() {
+        return Err(StoreError("an incremental snapshot is only partly merged".to_owned()));
+    }
     let row = HeadRow::decode(row)
         .map_err(|error| StoreError(format!("the head row is malformed: {error}")))?;
-    if row.format > FEATURE_LEVEL {
+    if row.format > FEATURE_LEVEL && row.format != TEST_LEVEL {
         return Err(StoreError(too_old(row.format, FEATURE_LEVEL)));
-    }
-    if row.format < FORMAT_WITHOUT_INDEX {
-        return Err(StoreError(format!("the state has the obsolete format {}", row.format)));
     }
     let nodes = |ids: Vec<u64>| ids.into_iter().map(NodeId::new).collect();
     let head = Head {
@@ -235,11 +217,10 @@ pub(crate) fn decode(row: &[u8]) -> Result<(Head, Counters), StoreError> {
         time: LogTime::from_millis(row.time_ms),
         revision: Revision::new(row.revision),
         compact_revision: Revision::new(row.compact_revision),
-        kv: row.kv_split.map(|split| KvHead {
-            split: Revision::new(split),
+        kv: KvHead {
             revision: Revision::new(row.kv_revision),
             compact_revision: Revision::new(row.kv_compact_revision),
-        }),
+        },
         position: Position::new(row.position),
         membership: Membership {
             voters: nodes(row.voters),
@@ -261,7 +242,7 @@ pub(crate) fn decode(row: &[u8]) -> Result<(Head, Counters), StoreError> {
         ended_sessions: row.ended_sessions,
         work_due_ms: row.work_due_ms,
         id_base: row.id_base,
-        indexed_from: row.indexed_from,
+        deletion_bytes: row.deletion_bytes,
         deleted_groups: row.deleted_groups,
     };
     Ok((head, counters))
@@ -272,7 +253,7 @@ pub(crate) fn encode(head: &Head, counters: &Counters) -> Bytes {
     let nodes =
         |ids: &std::collections::BTreeSet<NodeId>| ids.iter().map(|id| id.value()).collect();
     let row = HeadRow {
-        format: counters.format.max(FORMAT_WITHOUT_INDEX),
+        format: counters.format,
         index: head.index.value(),
         term: head.term.value(),
         time_ms: head.time.as_millis(),
@@ -284,9 +265,8 @@ pub(crate) fn encode(head: &Head, counters: &Counters) -> Bytes {
         learners: nodes(&head.membership.learners),
         swept_revision: counters.swept.revision,
         swept_changes: counters.swept.changes,
-        kv_split: head.kv.map(|kv| kv.split.value()),
-        kv_revision: head.kv.map_or(0, |kv| kv.revision.value()),
-        kv_compact_revision: head.kv.map_or(0, |kv| kv.compact_revision.value()),
+        kv_revision: head.kv.revision.value(),
+        kv_compact_revision: head.kv.compact_revision.value(),
         kv_swept_revision: counters.kv_swept.revision,
         kv_swept_changes: counters.kv_swept.changes,
         request_first: counters.request_first,
@@ -298,7 +278,7 @@ pub(crate) fn encode(head: &Head, counters: &Counters) -> Bytes {
         ended_sessions: counters.ended_sessions,
         work_due_ms: counters.work_due_ms,
         id_base: counters.id_base,
-        indexed_from: counters.indexed_from,
+        deletion_bytes: counters.deletion_bytes,
         deleted_groups: counters.deleted_groups,
         time_offset_ms: duration::millis(head.time_offset),
     };
@@ -317,11 +297,7 @@ mod tests {
             time: LogTime::from_millis(77),
             revision: Revision::new(5),
             compact_revision: Revision::new(3),
-            kv: Some(KvHead {
-                split: Revision::ZERO,
-                revision: Revision::new(14),
-                compact_revision: Revision::new(13),
-            }),
+            kv: KvHead { revision: Revision::new(14), compact_revision: Revision::new(13) },
             position: Position::new(4),
             membership: Membership {
                 voters: [NodeId::new(1), NodeId::new(2)].into(),
@@ -331,7 +307,7 @@ mod tests {
             time_offset: Duration::from_millis(11),
         };
         let counters = Counters {
-            format: 3,
+            format: 1,
             swept: Swept { revision: 2, changes: 3 },
             kv_swept: Swept { revision: 12, changes: 1 },
             request_first: 7,
@@ -343,7 +319,7 @@ mod tests {
             ended_sessions: 6,
             work_due_ms: 78,
             id_base: 77,
-            indexed_from: 5,
+            deletion_bytes: 5,
             deleted_groups: 8,
         };
         assert_eq!(decode(&encode(&head, &counters)).unwrap(), (head, counters));

@@ -191,7 +191,7 @@ pub(crate) fn changes(
     }
     let newest = head.revision_of(filter.keyspace);
     let mut gatherer = ChangeGatherer::new(bytes_max);
-    for row in keyspace::changes(reader, head, filter.keyspace, (from, after.changes), newest) {
+    for row in keyspace::changes(reader, filter.keyspace, (from, after.changes), newest) {
         let row = row?;
         let ChangeRow { id, keyspace, kind, replaced, .. } = row;
         let kv = row.kv()?;

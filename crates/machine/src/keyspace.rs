@@ -3,15 +3,15 @@
 //! A change is written once, in the order of revisions, and points to the version that it replaced.
 //! A small row points to the newest version. So values are written sequentially.
 //!
-//! From feature level 7 on, users' keys have their own revisions and table of changes, and a few
-//! waypoints lead to their older versions. Before, each version got a pointer (decision 31).
+//! Users' keys have their own revisions and table of changes, and a few waypoints lead to their
+//! older versions (decision 31).
 
 use bytes::Bytes;
 use prost::Message as _;
 
 use crate::{
+    deletions,
     effect::{Change, ChangeKind, Keyspace},
-    head::Head,
     store::{Reader, StoreError},
     tables::{Fields, Key, Table},
     write_buffer::{WriteBuffer, decode},
@@ -41,21 +41,6 @@ pub(crate) fn current_range(keyspace: Keyspace, range: &KeyRange) -> KeyRange {
     let end = range.end.as_ref().map(|end| table.clone().raw(end).bytes());
     KeyRange {
         start: table.clone().raw(&range.start).bytes(),
-        end: end.or_else(|| table.prefix().end),
-    }
-}
-
-/// The key that points to one version of a row.
-pub(crate) fn version_key(keyspace: Keyspace, key: &[u8], revision: Revision) -> Bytes {
-    Key::of(Table::Version).u8(keyspace.byte()).name(key).u64(revision.value()).bytes()
-}
-
-/// The keys that point to the versions of a range of rows.
-pub(crate) fn version_range(keyspace: Keyspace, range: &KeyRange) -> KeyRange {
-    let table = Key::of(Table::Version).u8(keyspace.byte());
-    let end = range.end.as_ref().map(|end| table.clone().name(end).bytes());
-    KeyRange {
-        start: table.clone().name(&range.start).bytes(),
         end: end.or_else(|| table.prefix().end),
     }
 }
@@ -147,23 +132,6 @@ impl Current {
     }
 }
 
-/// The pointer to a kept version: the position of its change, and whether that deleted the row.
-fn encode_version(kind: ChangeKind, id: ChangeId) -> Bytes {
-    let mut row = [kind.byte(); 5];
-    row[1..].copy_from_slice(&id.sub.to_be_bytes());
-    Bytes::copy_from_slice(&row)
-}
-
-/// Decodes the pointer to a version of `revision`.
-pub(crate) fn decode_version(
-    revision: Revision,
-    row: &[u8],
-) -> Result<(ChangeKind, ChangeId), StoreError> {
-    let mut fields = Fields::of_value(row);
-    let kind = ChangeKind::from_byte(fields.u8()?)?;
-    Ok((kind, ChangeId { revision, sub: fields.u32()?, in_kv_table: false }))
-}
-
 /// A change as history stores it.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct ChangeRow {
@@ -215,23 +183,19 @@ impl ChangeRow {
 }
 
 /// The changes that the counter of a part has numbered, from a revision and a number within it
-/// through another revision. They include those of parts that shared the counter.
+/// through another revision. They include those of parts that share the counter.
 pub(crate) fn changes<'a>(
     reader: &'a dyn Reader,
-    head: &Head,
     keyspace: Keyspace,
     (revision, sub): (Revision, u32),
     through: Revision,
 ) -> impl Iterator<Item = Result<ChangeRow, StoreError>> + use<'a> {
-    let split = head.own(keyspace).map(|kv| kv.split).filter(|split| *split < through);
-    let scan = |in_kv_table, through: Revision| {
-        (revision <= through).then(|| {
-            let end = ChangeId { revision: through.next(), sub: 0, in_kv_table };
-            reader.scan(&ChangeId { revision, sub, in_kv_table }.key(), Some(&end.key()))
-        })
-    };
-    let tables = [scan(false, split.unwrap_or(through)), split.and_then(|_| scan(true, through))];
-    tables.into_iter().flatten().flatten().map(|row| ChangeRow::decode(row?))
+    let in_kv_table = keyspace == Keyspace::User;
+    let rows = (revision <= through).then(|| {
+        let end = ChangeId { revision: through.next(), sub: 0, in_kv_table };
+        reader.scan(&ChangeId { revision, sub, in_kv_table }.key(), Some(&end.key()))
+    });
+    rows.into_iter().flatten().map(|row| ChangeRow::decode(row?))
 }
 
 /// What is known of a row's newest version; `None` if the row does not exist.
@@ -289,14 +253,9 @@ pub(crate) fn replaced(
     change: &Change,
 ) -> Result<Option<KeyValue>, StoreError> {
     let revision = Revision::new(change.kv.mod_revision);
-    let tables: &[bool] = if change.keyspace == Keyspace::User { &[true, false] } else { &[false] };
-    for &in_kv_table in tables {
-        let found = ChangeRow::find(reader, ChangeId { revision, sub: change.sub, in_kv_table })?;
-        if let Some(row) = found.filter(|row| row.keyspace == change.keyspace) {
-            return ChangeRow::find(reader, row.replaced)?.map(|row| row.kv()).transpose();
-        }
-    }
-    Ok(None)
+    let id = ChangeId { revision, sub: change.sub, in_kv_table: change.keyspace == Keyspace::User };
+    let Some(row) = ChangeRow::find(reader, id)? else { return Ok(None) };
+    ChangeRow::find(reader, row.replaced)?.map(|row| row.kv()).transpose()
 }
 
 /// Changes of rows.
@@ -354,6 +313,9 @@ impl WriteBuffer<'_> {
         let id = self.take_change_id(keyspace, &key);
         self.rebind(keyspace, &key, before.session, SessionId::ZERO);
         self.delete(current_key(keyspace, &key));
+        if keyspace == Keyspace::User {
+            self.counters.deletion_bytes += deletions::space_of(&key);
+        }
         let kv = KeyValue { key, mod_revision: id.revision.value(), ..KeyValue::default() };
         self.record(keyspace, ChangeKind::Delete, kv, id, Some(before))?;
         Ok(Some(before))
@@ -361,13 +323,10 @@ impl WriteBuffer<'_> {
 
     fn take_change_id(&mut self, keyspace: Keyspace, key: &[u8]) -> ChangeId {
         let (revision, sub) = self.take_revision(keyspace, key);
-        if keyspace == Keyspace::Locks
-            && let Some(kv) = &mut self.head.kv
-            && planted(Planted::LockTakesKvRevision)
-        {
-            kv.revision = kv.revision.next();
+        if keyspace == Keyspace::Locks && planted(Planted::LockTakesKvRevision) {
+            self.head.kv.revision = self.head.kv.revision.next();
         }
-        ChangeId { revision, sub, in_kv_table: self.head.own(keyspace).is_some() }
+        ChangeId { revision, sub, in_kv_table: keyspace == Keyspace::User }
     }
 
     fn rebind(&mut self, keyspace: Keyspace, key: &[u8], before: SessionId, session: SessionId) {
@@ -402,8 +361,6 @@ impl WriteBuffer<'_> {
             && !planted(Planted::WaypointNotWritten);
         if has_waypoint {
             self.put(waypoints(&kv.key).u64(id.revision.value()), replaced.encode().to_vec());
-        } else if self.head.kv.is_none() {
-            self.put(version_key(keyspace, &kv.key, id.revision), encode_version(kind, id));
         }
         let mut row = Vec::with_capacity(bytes);
         row.push(keyspace.byte());

@@ -2,30 +2,21 @@
 //!
 //! Each event has a row under its type and one under each of its tags, with its position. A search
 //! for several of them leaps from list to list, so that its cost follows the shortest one, and not
-//! the log. The index begins at an entry that founds the cluster or raises the format of its state.
-//! Events that were recorded before are added a few at each entry, the newest first.
+//! the log.
 
 use bytes::Bytes;
 
 use crate::{
-    head::FORMAT_WITH_INDEX,
     store::{Reader, StoreError},
-    stream::{Labels, VersionRow, event_key, load_version, version_key},
+    stream::Labels,
     tables::{Key, Table, last_number},
-    write_buffer::{self, WriteBuffer},
+    write_buffer::WriteBuffer,
 };
-use quorate_proto::event::v1::{EventFilter, RecordedEvent};
+use quorate_proto::event::v1::EventFilter;
 use quorate_types::Position;
 
 /// The most rows that one search reads. Tests reach it with few events.
 const STEPS_MAX: u64 = if cfg!(test) { 5 } else { 10_000 };
-
-/// How many older events an entry adds to the index.
-const ADDED_PER_ENTRY: usize = 32;
-/// How many are added by an entry that the timer for leftover work created.
-const ADDED_PER_TIMER: usize = 512;
-/// The most bytes of older events, approximately, that an entry reads for this.
-const ADDED_BYTES: usize = 4 << 20;
 
 /// The lists that an event with these labels is in.
 fn lists(labels: &Labels) -> impl Iterator<Item = Key> {
@@ -40,13 +31,6 @@ fn tag_key(tag: &str) -> Key {
     Key::of(Table::EventLabel).u8(2).name(tag.as_bytes())
 }
 
-/// Begins the index, if the format of the state has one and it has not begun.
-pub(crate) fn begin(buffer: &mut WriteBuffer<'_>, state_format: u32) {
-    if state_format >= FORMAT_WITH_INDEX && buffer.counters.indexed_from == 0 {
-        buffer.counters.indexed_from = buffer.head.position.next().value();
-    }
-}
-
 /// Adds an event to the index.
 pub(crate) fn add(buffer: &mut WriteBuffer<'_>, labels: &Labels, position: Position) {
     for list in lists(labels) {
@@ -59,42 +43,6 @@ pub(crate) fn remove(buffer: &mut WriteBuffer<'_>, labels: &Labels, position: Po
     for list in lists(labels) {
         buffer.delete(list.u64(position.value()));
     }
-}
-
-/// Whether older events are missing in the index.
-pub(crate) const fn is_behind(buffer: &WriteBuffer<'_>) -> bool {
-    buffer.counters.indexed_from > 1
-}
-
-/// Adds some events to the index that were recorded before there was one; runs after each entry.
-pub(crate) fn index_older(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
-    if !is_behind(buffer) {
-        return Ok(());
-    }
-    let count_max = if buffer.timed { ADDED_PER_TIMER } else { ADDED_PER_ENTRY };
-    let end = Position::new(buffer.counters.indexed_from);
-    let (mut older, mut bytes) = (Vec::new(), 0);
-    let first = Key::of(Table::Event);
-    for row in buffer.scan_back(&first, Some(&event_key(end))) {
-        if older.len() == count_max || bytes > ADDED_BYTES {
-            break;
-        }
-        let (key, value) = row?;
-        bytes += value.len();
-        let event = write_buffer::decode::<RecordedEvent>(value)?;
-        older.push((Position::new(last_number(&key)?), event));
-    }
-    let all = older.len() < count_max && bytes <= ADDED_BYTES;
-    let last = older.last().map_or(1, |(position, _)| position.value());
-    buffer.counters.indexed_from = if all { 1 } else { last };
-    for (position, event) in older {
-        let version = load_version(buffer, &event.stream, event.version)?;
-        let key = version_key(&event.stream, event.version);
-        let labels = Labels::of(event);
-        add(buffer, &labels, position);
-        buffer.put(key, VersionRow { labels: Some(labels), ..version }.encode());
-    }
-    Ok(())
 }
 
 /// The result of a search.

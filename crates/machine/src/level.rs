@@ -6,26 +6,27 @@
 
 use std::{collections::BTreeMap, sync::LazyLock};
 
-use prost::{
-    Message as _,
-    encoding::{WireType, decode_key, decode_varint},
-};
+use prost::encoding::{WireType, decode_key, decode_varint};
 
-use quorate_proto::command::v1::{Command, command::Op};
+use quorate_proto::command::v1::command::Op;
 
 /// The newest feature level that this program supports. The level is also the format of the state.
-/// Level 4 added shared locks, lock delays, probes and documents, 5 the SQL catalog, 6 changes of
-/// membership, and 7 a revision counter for keys alone.
-pub const FEATURE_LEVEL: u32 = 7;
+pub const FEATURE_LEVEL: u32 = 1;
 
-/// The level that every node supports. Programs of this level announce none, propose whatever is
-/// forwarded to them, and skip commands that they do not know.
-pub const BASE_LEVEL: u32 = 5;
+/// The level that every node supports.
+pub const FIRST_LEVEL: u32 = 1;
+
+/// A level that stands for a later release in tests and in the simulator. It adds `TestCommand`. No
+/// node of a released program supports it.
+pub const TEST_LEVEL: u32 = 100;
 
 /// The deepest nesting of messages, as in prost.
 const DEPTH_MAX: usize = 100;
 
-static FEATURES: LazyLock<Features> = LazyLock::new(|| Features::parse(LIST));
+static FEATURES: LazyLock<Features> = LazyLock::new(|| {
+    let test = format!("{TEST_LEVEL} field command.v1.Command 2046 test_command");
+    Features::parse(format!("{LIST}{test} command.v1.TestCommand").leak())
+});
 const LIST: &str = include_str!("../levels.txt");
 
 /// What a command needs.
@@ -49,17 +50,7 @@ pub fn need(command: &[u8]) -> Result<Need, String> {
     FEATURES.need(command)
 }
 
-/// The level above [`BASE_LEVEL`] that an encoded command of a leader sets, if any. Commands of
-/// clients are recognized by their first bytes.
-#[must_use]
-pub fn raised_level(command: &[u8]) -> Option<u32> {
-    // The version, no origin, and the key of `found_cluster` or `raise_state_format`.
-    if !matches!(command, [0x08, _, 0xca, 0x01 | 0x02, ..]) {
-        return None;
-    }
-    level_set_by(&Command::decode(command).ok()?.op?).filter(|level| *level > BASE_LEVEL)
-}
-
+/// The level that a command of a leader sets, if any.
 pub(crate) const fn level_set_by(op: &Op) -> Option<u32> {
     match op {
         Op::FoundCluster(command) => Some(command.state_format),

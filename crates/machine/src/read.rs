@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::{
     budget::Budget,
-    effect::{ChangeKind, Keyspace},
+    effect::Keyspace,
     head::Head,
     keyspace::{self, ChangeId, ChangeRow, Current},
     limits::check_range,
@@ -20,7 +20,7 @@ use quorate_proto::{
     kv::v1::{KeyValue, RangeRequest, RangeResponse},
     refusal,
 };
-use quorate_types::{KeyRange, Revision};
+use quorate_types::{KeyRange, Planted, Revision, planted};
 
 /// The most bytes of keys and values in the answer to one range, so that it fits into a gRPC
 /// message of 4 MiB. The first key is always returned.
@@ -31,6 +31,13 @@ const RANGE_KEYS_MAX: usize = 10_000;
 
 /// The most keys that one request counts.
 const COUNTED_KEYS_MAX: u64 = 1_000_000;
+
+/// The most bytes that one range reads at a past revision, approximately. Versions that it passes
+/// and values that it omits count too.
+const PAST_BYTES_MAX: u64 = 32 << 20;
+
+/// The most keys and versions that it reads there.
+const PAST_ROWS_MAX: u64 = 2 * COUNTED_KEYS_MAX;
 
 /// Checks a range against the limits in the proto files.
 ///
@@ -93,11 +100,8 @@ pub(crate) fn range(
                 break;
             }
         }
-    } else if head.kv.is_some_and(|kv| at >= kv.split) {
-        add_keys_at(reader, &range, at, &mut page)?;
     } else {
-        let rows = keyspace::version_range(Keyspace::User, &range);
-        add_versions_at(reader, &rows, at, &mut page)?;
+        add_keys_at(reader, &range, at, &mut page)?;
     }
     let Page { kvs, count, next_key, .. } = page;
     let (more, revision) = (!next_key.is_empty(), newest.value());
@@ -122,7 +126,13 @@ fn add_keys_at(
     let mut currents = keyspace::currents(reader, Keyspace::User, range);
     let mut existing = currents.next().transpose()?;
     let mut marked = first_marked(keyspace::waypoints(&range.start))?;
+    let before = *page.budget;
     while let Some(key) = existing.iter().map(|(key, _)| key).chain(&marked).min().cloned() {
+        let (rows, bytes) = page.budget.spent_since(&before);
+        if rows > PAST_ROWS_MAX || bytes > PAST_BYTES_MAX {
+            page.next_key = key;
+            break;
+        }
         let current = existing.take_if(|(of, _)| *of == key).map(|(_, current)| current);
         let is_marked = marked.as_ref() == Some(&key);
         let found = match current {
@@ -136,7 +146,7 @@ fn add_keys_at(
         };
         let continues = match found {
             Some(found) => page.add(reader, &found)?.is_continue(),
-            None => page.budget.spend(1, 0),
+            None => page.budget.spend(1, key.len()),
         };
         if !continues {
             break;
@@ -183,43 +193,6 @@ fn walk_back(
     Ok((!id.revision.is_zero()).then_some(id))
 }
 
-/// Like [`add_keys_at`] for a revision from before feature level 7, when each version got a pointer.
-fn add_versions_at(
-    reader: &dyn Reader,
-    rows: &KeyRange,
-    at: Revision,
-    page: &mut Page<'_>,
-) -> Result<(), StoreError> {
-    let mut last: Option<(Bytes, (ChangeKind, ChangeId))> = None;
-    for row in reader.scan(&rows.start, rows.end.as_deref()) {
-        let (row_key, version) = row?;
-        let (key, revision) = split_version_key(&row_key)?;
-        if let Some((key, (ChangeKind::Put, id))) = last.take_if(|(of, _)| *of != key)
-            && page.add(reader, &Found::of_pointer(&key, id)?)?.is_break()
-        {
-            return Ok(());
-        }
-        if revision <= at {
-            last = Some((key, keyspace::decode_version(revision, &version)?));
-        }
-        if !page.budget.spend(1, 0) {
-            return Ok(());
-        }
-    }
-    if let Some((key, (ChangeKind::Put, id))) = last {
-        let _ = page.add(reader, &Found::of_pointer(&key, id)?)?;
-    }
-    Ok(())
-}
-
-/// Splits the key of a version into the row's part and the revision.
-pub(crate) fn split_version_key(row_key: &Bytes) -> Result<(Bytes, Revision), StoreError> {
-    let at = row_key.len().checked_sub(8);
-    let at = at.ok_or_else(|| StoreError("a version's key is malformed".to_owned()))?;
-    let revision = row_key[at..].try_into().expect("eight bytes are left");
-    Ok((row_key.slice(..at), Revision::new(u64::from_be_bytes(revision))))
-}
-
 /// A key in a range before its version is read.
 enum Found {
     /// The key, and what is known of its newest version.
@@ -229,28 +202,27 @@ enum Found {
 }
 
 impl Found {
-    /// From the row's part of a version's key.
-    fn of_pointer(row: &[u8], id: ChangeId) -> Result<Self, StoreError> {
-        let mut fields = Fields::of_key(row);
-        fields.u8()?;
-        Ok(Self::Past(fields.name()?, id))
-    }
-
-    fn key(&self) -> Bytes {
+    fn key(&self) -> &Bytes {
         let (Self::Newest(key, _) | Self::Past(key, _)) = self;
-        key.clone()
+        key
     }
 
-    /// Reads the version; the newest one needs no lookup if its value is not requested.
-    fn load(&self, reader: &dyn Reader, keys_only: bool) -> Result<KeyValue, StoreError> {
+    /// Reads the version, and returns it with the bytes of key and value that were read. The newest
+    /// one needs no lookup if its value is not requested.
+    fn load(&self, reader: &dyn Reader, keys_only: bool) -> Result<(KeyValue, usize), StoreError> {
         let mut kv = match self {
-            Self::Newest(key, current) if keys_only => return Ok(current.describe(key)),
+            Self::Newest(key, current) if keys_only => current.describe(key),
             Self::Newest(_, Current { id, .. }) | Self::Past(_, id) => keyspace::load(reader, *id)?,
         };
-        if keys_only {
+        let bytes = kv.key.len() + kv.value.len();
+        if keys_only && planted(Planted::KeyKeepsItsRow) {
             kv.value.clear();
+        } else if keys_only && matches!(self, Self::Past(..)) {
+            // Both are slices of the stored row, and would keep it in memory.
+            kv.key = Bytes::copy_from_slice(&kv.key);
+            kv.value = Bytes::new();
         }
-        Ok(kv)
+        Ok((kv, bytes))
     }
 }
 
@@ -296,18 +268,21 @@ impl<'a> Page<'a> {
             self.kvs.len() == self.limit
         };
         if full {
-            self.next_key = found.key();
+            self.next_key = found.key().clone();
             return Ok(ControlFlow::Break(()));
         }
-        if !self.count_only {
-            let kv = found.load(reader, self.keys_only)?;
-            let bytes = kv.key.len() + kv.value.len();
-            if !self.budget.spend(0, bytes) {
+        if self.count_only {
+            if !self.budget.spend(0, found.key().len()) {
                 return Ok(ControlFlow::Break(()));
             }
-            self.bytes += bytes + 64;
+        } else {
+            let (kv, read_bytes) = found.load(reader, self.keys_only)?;
+            if !self.budget.spend(0, read_bytes) {
+                return Ok(ControlFlow::Break(()));
+            }
+            self.bytes += kv.key.len() + kv.value.len() + 64;
             if self.bytes > RANGE_BYTES_MAX && !self.kvs.is_empty() {
-                self.next_key = kv.key;
+                self.next_key = found.key().clone();
                 return Ok(ControlFlow::Break(()));
             }
             self.kvs.push(kv);

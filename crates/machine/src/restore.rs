@@ -12,7 +12,7 @@ use crate::{
     config::MachineConfig,
     dedup, discovery,
     ending::{self, End},
-    head::{self, Head},
+    head::{self, HISTORIES, Head},
     lock,
     session::{self, Kind, SessionRow},
     sql::roster,
@@ -53,7 +53,7 @@ pub fn restore(store: &dyn Store, restored_from: &str) -> Result<Head, StoreErro
     roster::disown(&mut buffer)?;
     cluster::disown(&mut buffer, restored_from)?;
     buffer.head.membership = Membership::default();
-    for &keyspace in buffer.head.histories() {
+    for keyspace in HISTORIES {
         buffer.head.compact(keyspace, buffer.head.revision_of(keyspace));
     }
     buffer.counters.restored = true;
@@ -92,7 +92,7 @@ fn carry_over(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
 pub(crate) fn leap(buffer: &mut WriteBuffer<'_>) {
     let clock = buffer.now.as_millis().saturating_mul(1_000);
     let beyond = |last: u64| if clock > last { clock } else { last + LEAP_WITHOUT_CLOCK };
-    for &keyspace in buffer.head.histories() {
+    for keyspace in HISTORIES {
         let revision = Revision::new(beyond(buffer.head.revision_of(keyspace).value()));
         buffer.head.set_revision(keyspace, revision);
         buffer.head.compact(keyspace, revision);

@@ -338,9 +338,7 @@ fn sweep_stream(
     let count = usize::try_from(row.trimmed - row.swept).map_or(events_max, |n| n.min(events_max));
     for version in (row.swept + 1..=row.trimmed).take(count) {
         let VersionRow { position, id, labels, .. } = load_version(buffer, name, version)?;
-        if let Some(labels) = labels {
-            labels::remove(buffer, &labels, position);
-        }
+        labels::remove(buffer, &labels, position);
         buffer.delete(event_key(position));
         buffer.delete(version_key(name, version));
         let id = id_key(name, id);

@@ -72,7 +72,7 @@ fn describe(key: &Bytes, value: &Bytes, row: &mut ScrubbedRow) -> Result<(), Sto
         }
     } else if is(Table::Event) {
         row.position = fields.u64()?;
-    } else if is(Table::Waypoint) || is(Table::Version) && fields.u8()? == Keyspace::User.byte() {
+    } else if is(Table::Waypoint) {
         (row.key, row.revision) = (fields.name()?, fields.u64()?);
     } else if is(Table::Current) && fields.u8()? == Keyspace::User.byte() {
         row.key = Bytes::copy_from_slice(fields.rest());

@@ -106,6 +106,6 @@ impl StoreError {
     /// Whether the message reports damaged data, as opposed to a failed operation.
     #[must_use]
     pub fn is_corruption(&self) -> bool {
-        ["corrupt: ", "DB corrupted"].iter().any(|mark| self.0.contains(mark))
+        self.0.contains("corrupt: ")
     }
 }

@@ -128,12 +128,6 @@ pub(crate) struct Labels {
     pub(crate) tags: Vec<String>,
 }
 
-impl Labels {
-    pub(crate) fn of(event: RecordedEvent) -> Self {
-        Self { kind: event.r#type, tags: event.tags }
-    }
-}
-
 /// The row of one version of a stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct VersionRow {
@@ -142,8 +136,7 @@ pub(crate) struct VersionRow {
     pub(crate) bytes_end: u64,
     pub(crate) time: LogTime,
     pub(crate) id: Uuid,
-    /// `None` in rows that were written before events were indexed by type and tag.
-    pub(crate) labels: Option<Labels>,
+    pub(crate) labels: Labels,
 }
 
 impl VersionRow {
@@ -156,9 +149,7 @@ impl VersionRow {
             row.extend_from_slice(&number.to_be_bytes());
         }
         row.extend_from_slice(self.id.as_bytes());
-        if let Some(labels) = &self.labels {
-            row.extend_from_slice(&labels.encode_to_vec());
-        }
+        row.extend_from_slice(&self.labels.encode_to_vec());
         row.into()
     }
 
@@ -171,9 +162,9 @@ impl VersionRow {
     }
 
     /// Only the labels, from the encoded row.
-    pub(crate) fn labels_in(row: &[u8]) -> Result<Option<Labels>, StoreError> {
-        let labels = row.get(Self::FIXED_BYTES..).filter(|labels| !labels.is_empty());
-        labels.map(|labels| write_buffer::decode(Bytes::copy_from_slice(labels))).transpose()
+    pub(crate) fn labels_in(row: &[u8]) -> Result<Labels, StoreError> {
+        let labels = row.get(Self::FIXED_BYTES..).ok_or_else(malformed)?;
+        write_buffer::decode(Bytes::copy_from_slice(labels))
     }
 }
 
@@ -216,16 +207,7 @@ pub(crate) fn load_version(
     version: u64,
 ) -> Result<VersionRow, StoreError> {
     let row = reader.get(&version_key(stream, version))?;
-    let row = row.expect("a version is kept as long as its event");
-    if row.len() > size_of::<u64>() {
-        return VersionRow::decode(&row);
-    }
-    // Written before streams had limits: it holds only the position, and counts as zero bytes.
-    let position = Position::new(read_number(&row)?);
-    let event: RecordedEvent = write_buffer::decode(load_event(reader, position)?)?;
-    let time = LogTime::from_timestamp(event.record_time.unwrap_or_default());
-    let id = Uuid::try_parse(&event.id).unwrap_or_default();
-    Ok(VersionRow { position, bytes_end: 0, time, id, labels: Some(Labels::of(event)) })
+    VersionRow::decode(&row.expect("a version is kept as long as its event"))
 }
 
 /// The encoded event at a position that a version or the index refers to.
@@ -239,8 +221,18 @@ pub(crate) fn load_kept(
     reader: &dyn Reader,
     position: Position,
 ) -> Result<Option<(RecordedEvent, usize)>, StoreError> {
+    load_kept_counting(reader, position, &mut 0)
+}
+
+/// The same; adds the size of the row to `read_bytes`, also if the event is removed but not swept yet.
+pub(crate) fn load_kept_counting(
+    reader: &dyn Reader,
+    position: Position,
+    read_bytes: &mut usize,
+) -> Result<Option<(RecordedEvent, usize)>, StoreError> {
     let Some(row) = reader.get(&event_key(position))? else { return Ok(None) };
     let size = row.len();
+    *read_bytes += size;
     let event: RecordedEvent = write_buffer::decode(row)?;
     let hidden = match Trims::of(reader)? {
         Some(mut trims) => trims.hide(&event)?,

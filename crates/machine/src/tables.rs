@@ -3,7 +3,7 @@
 //! Numbers are big endian, so that byte order equals numeric order. A name that is followed by more
 //! fields is escaped and terminated (`name`), so that a scan over one name never matches a longer
 //! name with the same beginning. A last field is written unchanged (`raw`). Changes of the layout
-//! need a new format version in `head.rs`.
+//! need a new feature level.
 
 use bytes::Bytes;
 
@@ -21,14 +21,11 @@ pub(crate) enum Table {
     /// `keyspace, key` -> the position of the newest version, and what else a write needs to know
     /// of it.
     Current = INDEX_TABLE,
-    /// `keyspace, name(key), revision` -> the position of a version, and whether it is a deletion.
-    /// Feature level 7 adds no rows.
-    Version = 0x11,
     /// `revision, sub` -> `keyspace, kind`, the version before, and the row after it, a `KeyValue`.
     Change = 0x12,
     /// `session, keyspace, key` of rows that are bound to a session.
     Bound = 0x13,
-    /// Like [`Table::Change`], for the changes of users' keys from feature level 7 on.
+    /// Like [`Table::Change`], for the changes of users' keys.
     KvChange = 0x14,
     /// `name(key), revision` of a few of those changes -> the version that the change replaced.
     Waypoint = 0x15,
@@ -257,7 +254,7 @@ mod tests {
     use super::*;
 
     fn versions(key: &[u8]) -> Key {
-        Key::of(Table::Version).u8(0).name(key)
+        Key::of(Table::Waypoint).u8(0).name(key)
     }
 
     #[test]

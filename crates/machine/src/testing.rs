@@ -188,8 +188,13 @@ impl Harness {
         own.expect("the command has an outcome at once").1
     }
 
-    /// Applies one command that must be rejected.
+    /// Applies one command that must be rejected. One with an unknown enum value never reaches a
+    /// log, so it is only validated, as by the node that receives it.
     pub fn refused(&mut self, op: Op) -> Refusal {
+        let command = Command { version: COMMAND_VERSION, origin: None, op: Some(op.clone()) };
+        if crate::need(&command.encode_to_vec()).is_err() {
+            return crate::validate(&op).expect_err("an unknown value is invalid");
+        }
         match self.outcome(op).result {
             Some(outcome::Result::Refusal(refusal)) => refusal,
             other => panic!("not refused: {other:?}"),

@@ -1,7 +1,7 @@
 //! Timers in log time. Each entry first handles those that are due at its time, then executes its
 //! command (`apply.rs`). The log's time is the only clock (rule 30).
 
-use crate::{compaction, group, labels, write_buffer::WriteBuffer};
+use crate::{compaction, group, write_buffer::WriteBuffer};
 use quorate_types::Duration;
 
 /// The end of a wait for a lock; the key is the queue position.
@@ -10,8 +10,8 @@ pub(crate) const WAIT: u8 = 1;
 pub(crate) const AGE: u8 = 2;
 /// The next sweep of removed events; there is no key.
 pub(crate) const SWEEP: u8 = 3;
-/// Leftover work: things bound to ended sessions, changes behind the compact revision, events
-/// that are not in the index yet, and rows of deleted groups. There is no key.
+/// Leftover work: things bound to ended sessions, changes behind the compact revision, and
+/// rows of deleted groups. There is no key.
 pub(crate) const WORK: u8 = 4;
 
 /// The end of a delivery or delay in a consumer group; the key is the group's name.
@@ -31,7 +31,6 @@ const WORK_INTERVAL: Duration = Duration::from_millis(10);
 pub(crate) fn keep_working(buffer: &mut WriteBuffer<'_>) {
     let left = buffer.counters.ended_sessions > 0
         || compaction::is_behind(buffer)
-        || labels::is_behind(buffer)
         || group::is_behind(buffer);
     if left && buffer.counters.work_due_ms == 0 {
         let due = buffer.now.after(WORK_INTERVAL);

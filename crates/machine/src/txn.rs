@@ -123,7 +123,7 @@ fn check_ops(ops: &[RequestOp]) -> Result<(), Refusal> {
 fn txn(buffer: &mut WriteBuffer<'_>, request: &TxnRequest) -> Decision<TxnResponse> {
     let mut succeeded = true;
     for compare in &request.compare {
-        succeeded = succeeded && passes(buffer, compare)?;
+        succeeded = succeeded && !buffer.budget.is_exceeded() && passes(buffer, compare)?;
     }
     let ops = if succeeded { &request.success } else { &request.failure };
     let mut responses = Vec::with_capacity(ops.len());

@@ -13,14 +13,13 @@ use xxhash_rust::xxh3::Xxh3;
 use crate::{
     budget::Budget,
     config::Limits,
-    effect::{Change, ChangeKind, Keyspace},
+    effect::{Change, Keyspace},
     head::{self, Head},
     history::{self, ChangeFilter, ChangeList, ChangePlace, RowList},
-    keyspace::{self, ChangeId},
+    keyspace,
     outcome::Decision,
     read::{self, validate_range},
     store::{Reader, StoreError},
-    tables::{Key, Table},
 };
 use quorate_proto::{
     cluster::v1::StateHashResponse,
@@ -76,7 +75,8 @@ impl View {
     }
 
     /// `kv.v1.KvService/Range`. Returns at most 10,000 keys and about 3 MiB; `more` tells whether
-    /// the list was cut.
+    /// the list was cut. At a past revision it reads about 32 MiB at most, so the list may be empty
+    /// although there is more.
     ///
     /// # Errors
     /// If the store cannot be read. The inner error is the refusal of a malformed request, or of a
@@ -132,9 +132,8 @@ impl View {
 
     /// `cluster.v1.ClusterService/StateHash`; `node_id` is left 0. Reads the whole state.
     ///
-    /// The hash covers every version that compaction keeps at the revision, whether or not the
-    /// sweep has deleted the others; from feature level 7 on, only those of users' keys. The full
-    /// hash covers every row.
+    /// The hash covers every version of users' keys that compaction keeps at the revision, whether
+    /// or not the sweep has deleted the others. The full hash covers every row.
     ///
     /// # Errors
     /// If the store cannot be read. The inner error is the refusal of a revision that was compacted
@@ -146,16 +145,12 @@ impl View {
             return Ok(Err(refusal));
         }
         let compact = head.compact_revision_of(Keyspace::User);
-        let hash = match head.kv {
-            Some(_) => self.hash_keys(revision, compact)?,
-            None => self.hash_versions(revision, compact)?,
-        };
+        let hash = self.hash_keys(revision, compact)?;
         Ok(Ok(StateHashResponse {
             node_id: 0,
             revision: revision.value(),
             compact_revision: compact.value(),
             hash,
-            keys_only: head.kv.is_some(),
             applied_index: head.index.value(),
             full_hash: self.hash_rows()?,
         }))
@@ -178,55 +173,11 @@ impl View {
             page.kvs.iter().for_each(|kv| update(&mut hash, &[], &kv.encode_to_vec()));
             request.key = page.next_key;
         }
-        for row in keyspace::changes(reader, &head, Keyspace::User, (compact.next(), 0), upto) {
+        for row in keyspace::changes(reader, Keyspace::User, (compact.next(), 0), upto) {
             let row = row?;
-            if row.keyspace == Keyspace::User {
-                update(&mut hash, &[row.kind.byte()], &row.kv()?.encode_to_vec());
-            }
+            update(&mut hash, &[row.kind.byte()], &row.kv()?.encode_to_vec());
         }
         Ok(hex(&hash))
-    }
-
-    fn hash_versions(&self, upto: Revision, compact: Revision) -> Result<String, StoreError> {
-        let mut hash = Xxh3::new();
-        let rows = Key::of(Table::Version).prefix();
-        // The next row decides whether a version is covered, so the scan is one row behind.
-        let mut last: Option<(Bytes, Bytes, ChangeKind, ChangeId)> = None;
-        for row in self.reader.scan(&rows.start, rows.end.as_deref()) {
-            let (row_key, value) = row?;
-            let (key, revision) = read::split_version_key(&row_key)?;
-            let (kind, id) = keyspace::decode_version(revision, &value)?;
-            if let Some((last_row, last_key, last_kind, last_id)) = last.take() {
-                let replaced = last_key == key && revision <= compact;
-                let gone = last_kind == ChangeKind::Delete && last_id.revision <= compact;
-                if !replaced && !gone && last_id.revision <= upto {
-                    self.hash_version(&mut hash, &last_row, last_kind, last_id)?;
-                }
-            }
-            last = Some((row_key, key, kind, id));
-        }
-        if let Some((row_key, _, kind, id)) = last {
-            let gone = kind == ChangeKind::Delete && id.revision <= compact;
-            if !gone && id.revision <= upto {
-                self.hash_version(&mut hash, &row_key, kind, id)?;
-            }
-        }
-        Ok(hex(&hash))
-    }
-
-    fn hash_version(
-        &self,
-        hash: &mut Xxh3,
-        row_key: &[u8],
-        kind: ChangeKind,
-        id: ChangeId,
-    ) -> Result<(), StoreError> {
-        let value = match kind {
-            ChangeKind::Put => keyspace::load(self.reader.as_ref(), id)?.encode_to_vec(),
-            ChangeKind::Delete => Vec::new(),
-        };
-        update(hash, row_key, &value);
-        Ok(())
     }
 
     fn hash_rows(&self) -> Result<String, StoreError> {

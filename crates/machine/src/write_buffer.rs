@@ -29,6 +29,9 @@ use quorate_proto::command::v1::{Origin, Outcome};
 use quorate_raft::Entry;
 use quorate_types::{LogIndex, LogTime, Position, Revision, Term};
 
+/// The changes and events of a smaller command may always share its memory, in bytes.
+const SHARED_COMMAND_BYTES_MAX: usize = 1 << 10;
+
 /// A run of entries that is being applied.
 pub(crate) struct WriteBuffer<'a> {
     /// The entry's log time.
@@ -87,7 +90,7 @@ struct Unit {
     timers_from: Option<LogTime>,
     revision: Revision,
     compact_revision: Revision,
-    kv: Option<KvHead>,
+    kv: KvHead,
     position: Position,
     counters: Counters,
     effects: [usize; 5],
@@ -239,6 +242,26 @@ impl<'a> WriteBuffer<'a> {
         self.applied.changes.len() - self.changes_before
     }
 
+    /// Copies the data of the unit's changes and events if they are a small part of their command.
+    /// They are slices of it, and the feed, which counts only their size, would keep all of it.
+    pub(crate) fn detach_from_command(&mut self, command_bytes: usize) {
+        if command_bytes <= SHARED_COMMAND_BYTES_MAX {
+            return;
+        }
+        let [_, _, changes, events, _] = self.unit.effects;
+        let values = self.applied.changes[changes..].iter_mut().map(|change| &mut change.kv.value);
+        let of_events = self.applied.events[events..].iter_mut().flat_map(|event| {
+            let headers = event.headers.iter_mut().map(|header| &mut header.value);
+            event.data.iter_mut().chain([&mut event.key]).chain(headers)
+        });
+        let parts: Vec<&mut Bytes> = values.chain(of_events).collect();
+        if parts.iter().map(|part| part.len()).sum::<usize>() < command_bytes / 2 {
+            for part in parts {
+                *part = Bytes::copy_from_slice(part);
+            }
+        }
+    }
+
     fn effects(&self) -> [usize; 5] {
         let applied = &self.applied;
         [
@@ -355,12 +378,12 @@ impl WriteBuffer<'_> {
     /// The revision of the unit's changes in a part, or the one that its first change would take.
     pub(crate) fn next_revision(&self, keyspace: Keyspace) -> Revision {
         let newest = self.head.revision_of(keyspace);
-        if self.unit.touched[self.counter(keyspace)].is_empty() { newest.next() } else { newest }
+        if self.unit.touched[Self::counter(keyspace)].is_empty() { newest.next() } else { newest }
     }
 
     /// The revision that a change of this row would take now.
     pub(crate) fn revision_for(&self, keyspace: Keyspace, key: &[u8]) -> Revision {
-        if self.unit.touched[self.counter(keyspace)].contains(keyspace, key) {
+        if self.unit.touched[Self::counter(keyspace)].contains(keyspace, key) {
             self.head.revision_of(keyspace).next()
         } else {
             self.next_revision(keyspace)
@@ -375,7 +398,7 @@ impl WriteBuffer<'_> {
             self.head.set_revision(keyspace, revision);
             self.end_revision(keyspace);
         }
-        let touched = &mut self.unit.touched[self.counter(keyspace)];
+        let touched = &mut self.unit.touched[Self::counter(keyspace)];
         let sub = touched.count();
         touched.insert(keyspace, key);
         (revision, sub)
@@ -383,11 +406,11 @@ impl WriteBuffer<'_> {
 
     /// Makes the unit's next change in a part take a new revision.
     pub(crate) fn end_revision(&mut self, keyspace: Keyspace) {
-        self.unit.touched[self.counter(keyspace)].clear();
+        self.unit.touched[Self::counter(keyspace)].clear();
     }
 
-    fn counter(&self, keyspace: Keyspace) -> usize {
-        usize::from(self.head.own(keyspace).is_some())
+    fn counter(keyspace: Keyspace) -> usize {
+        usize::from(keyspace == Keyspace::User)
     }
 }
 

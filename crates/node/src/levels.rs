@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_machine::{BASE_LEVEL, FEATURE_LEVEL, Need};
+use quorate_machine::{FIRST_LEVEL, Need};
 use quorate_proto::{
     command::v1::{Reason, Refusal},
     raft::v1::FeatureLevels,
@@ -23,19 +23,19 @@ pub struct Support {
 }
 
 impl Support {
-    /// That of this program with `--feature-level-max`; 0 is no limit.
+    /// That of a program with `--feature-level-max`; 0 is no limit.
     #[must_use]
-    pub fn held_at(max: u32) -> Self {
-        let allowed = if max == 0 { FEATURE_LEVEL } else { max };
-        Some(FeatureLevels { supported: FEATURE_LEVEL, allowed }).into()
+    pub fn new(supported: u32, max: u32) -> Self {
+        let allowed = if max == 0 { supported } else { max };
+        Some(FeatureLevels { supported, allowed }).into()
     }
 }
 
 impl From<Option<FeatureLevels>> for Support {
     fn from(announced: Option<FeatureLevels>) -> Self {
         let announced = announced.unwrap_or_default();
-        let supported = announced.supported.max(BASE_LEVEL);
-        Self { supported, allowed: announced.allowed.clamp(BASE_LEVEL, supported) }
+        let supported = announced.supported.max(FIRST_LEVEL);
+        Self { supported, allowed: announced.allowed.clamp(FIRST_LEVEL, supported) }
     }
 }
 
@@ -57,7 +57,7 @@ impl Levels {
 
     /// The level of the commands that may be proposed.
     pub(crate) fn current(&self) -> u32 {
-        self.applied.max(BASE_LEVEL)
+        self.applied.max(FIRST_LEVEL)
     }
 
     /// What the running process of a node supports, if known.
@@ -68,14 +68,14 @@ impl Levels {
     /// The level of a new cluster. A founder that was never met has no data to go back to, and does
     /// not count.
     pub(crate) fn of_founders(&self) -> u32 {
-        self.announced.values().map(|support| support.allowed).min().unwrap_or(BASE_LEVEL)
+        self.announced.values().map(|support| support.allowed).min().unwrap_or(FIRST_LEVEL)
     }
 
     /// The highest level that all these nodes allow.
     pub(crate) fn allowed_by(&self, members: &BTreeSet<NodeId>) -> u32 {
-        let silent = if planted(Planted::LevelRaisedTooEarly) { u32::MAX } else { BASE_LEVEL };
+        let silent = if planted(Planted::LevelRaisedTooEarly) { u32::MAX } else { FIRST_LEVEL };
         let allowed = |node: &NodeId| self.of(*node).map_or(silent, |support| support.allowed);
-        members.iter().map(allowed).min().unwrap_or(BASE_LEVEL)
+        members.iter().map(allowed).min().unwrap_or(FIRST_LEVEL)
     }
 
     /// The refusal of a command above the level, if any of these nodes holds the level back.

@@ -245,6 +245,8 @@ impl Shared {
             error: String::new(),
             draining: self.draining.load(Ordering::Relaxed),
             disk_free_bytes: self.space.free(),
+            state_bytes: 0,
+            replaceable_state_bytes: 0,
             disk_min_free_bytes: self.min_free_disk.load(Ordering::Relaxed),
             catch_up_needs_bytes: self.space.catch_up_needs(),
             state_difference: self.scrub.difference.load().as_deref().cloned().unwrap_or_default(),

@@ -89,7 +89,7 @@ mod tests {
         };
         assert_eq!(admit(0, 100, 0, 300), None);
         assert_eq!(admit(0, 101, 0, 299), Some((403, true)));
-        assert_eq!(admit(1, 0, 0, 400), Some((403, true)), "the previous release names no size");
+        assert_eq!(admit(1, 0, 0, 400), Some((403, true)), "a new offer names no size");
         assert_eq!(admit(2, 0, 500, 400), Some((1_600, false)));
         assert_eq!(admit(300, 0, 0, 1_599), Some((1_600, false)));
         assert_eq!(admit(302, 0, 0, 400), None, "the state may have shrunk");

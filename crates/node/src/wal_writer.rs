@@ -12,9 +12,8 @@ use crate::{
     replica::WalJob,
     shared::{DriverInput, Shared},
 };
-use quorate_machine::raised_level;
 use quorate_observe::WalBatch;
-use quorate_raft::{HardMark, LogMark, Payload};
+use quorate_raft::{HardMark, LogMark};
 use quorate_storage::{Step, Wal, reached};
 use quorate_types::{Duration, GroupId, Instant};
 
@@ -89,9 +88,6 @@ fn write_all(
     let mut next = Some(first);
     while let Some(batch) = next {
         handed_last = batch.handed;
-        if batch.jobs.iter().any(raises_level) {
-            shared.data.mark_raised()?;
-        }
         write(wal, batch.jobs, &mut written)?;
         if written.reset {
             reached(Step::LogWritten);
@@ -115,13 +111,6 @@ fn write_all(
     shared.metrics.observe_wal_batch(batch);
     shared.driver.send(DriverInput::Synced { hard, log, batches });
     Ok(())
-}
-
-fn raises_level(job: &WalJob) -> bool {
-    let WalJob::Append(append) = job else { return false };
-    let mut payloads = append.entries.iter().map(|entry| &entry.payload);
-    payloads
-        .any(|payload| matches!(payload, Payload::Command(data) if raised_level(data).is_some()))
 }
 
 /// Data that was written and waits for its sync.

@@ -35,8 +35,7 @@ pub struct NodeStatus {
     /// The revision of its keys.
     #[prost(uint64, tag = "11")]
     pub revision: u64,
-    /// The revision of its locks, instances, documents and members. Below feature level 7 it equals
-    /// `revision`, or is 0 if the program is older than that level.
+    /// The revision of its locks, instances, documents and members.
     #[prost(uint64, tag = "130")]
     pub coordination_revision: u64,
     /// The position of its last event.
@@ -45,7 +44,7 @@ pub struct NodeStatus {
     /// The program's version.
     #[prost(string, tag = "13")]
     pub version: ::prost::alloc::string::String,
-    /// The feature level of its state. Programs of level 5 report 0 here and in the next two fields.
+    /// The feature level of its state.
     #[prost(uint32, tag = "120")]
     pub feature_level: u32,
     /// The highest feature level that its program supports.
@@ -67,6 +66,13 @@ pub struct NodeStatus {
     /// measurement.
     #[prost(uint64, tag = "30")]
     pub disk_free_bytes: u64,
+    /// The approximate size of its state, in bytes.
+    #[prost(uint64, tag = "33")]
+    pub state_bytes: u64,
+    /// The largest state that a successor on an empty disk of the same size could receive, in bytes;
+    /// 0 before the first measurement.
+    #[prost(uint64, tag = "34")]
+    pub replaceable_state_bytes: u64,
     /// The minimum free space (`--min-free-disk`), in bytes; 0 disables the check.
     #[prost(uint64, tag = "31")]
     pub disk_min_free_bytes: u64,
@@ -435,8 +441,8 @@ impl ::prost::Name for StateHashRequest {
         "/quorate.cluster.v1.StateHashRequest".into()
     }
 }
-/// The response to a StateHashRequest. On two nodes, `hash` must be equal if `revision`,
-/// `compact_revision` and `keys_only` are equal, and `full_hash` if `applied_index` is equal.
+/// The response to a StateHashRequest. On two nodes, `hash` must be equal if `revision` and
+/// `compact_revision` are equal, and `full_hash` if `applied_index` is equal.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StateHashResponse {
     /// The node that answered.
@@ -457,9 +463,6 @@ pub struct StateHashResponse {
     /// The hash of the whole state at `applied_index`, including events and internal data.
     #[prost(string, tag = "6")]
     pub full_hash: ::prost::alloc::string::String,
-    /// Set from feature level 7 on. Below it, `hash` also covers locks, instances, documents and members.
-    #[prost(bool, tag = "7")]
-    pub keys_only: bool,
 }
 impl ::prost::Name for StateHashResponse {
     const NAME: &'static str = "StateHashResponse";

@@ -12,7 +12,7 @@ pub struct Command {
     /// The operation.
     #[prost(
         oneof = "command::Op",
-        tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 30, 31, 32, 33, 34, 60, 61, 35, 36, 37, 38, 39, 50, 51, 52, 40, 41, 42, 43, 70, 71, 72, 73, 74, 75, 80, 81, 82, 83, 84, 85, 86"
+        tags = "10, 11, 12, 200, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 30, 31, 32, 33, 34, 60, 61, 35, 36, 37, 38, 39, 50, 51, 52, 40, 41, 2046, 42, 43, 70, 71, 72, 73, 74, 75, 80, 81, 82, 83, 84, 85, 86"
     )]
     pub op: ::core::option::Option<command::Op>,
 }
@@ -30,6 +30,9 @@ pub mod command {
         /// Runs a transaction.
         #[prost(message, tag = "12")]
         Txn(super::super::super::kv::v1::TxnRequest),
+        /// Deletes keys while a disk is nearly full.
+        #[prost(message, tag = "200")]
+        LimitedDeletion(super::LimitedDeletion),
         /// Compacts the history.
         #[prost(message, tag = "13")]
         Compact(super::super::super::kv::v1::CompactRequest),
@@ -123,6 +126,9 @@ pub mod command {
         /// Raises the feature level after an upgrade.
         #[prost(message, tag = "41")]
         RaiseStateFormat(super::RaiseStateFormat),
+        /// Stands for the commands of a later release in tests.
+        #[prost(message, tag = "2046")]
+        TestCommand(super::TestCommand),
         /// Takes a lock from its holders.
         #[prost(message, tag = "42")]
         BreakLock(super::super::super::lock::v1::BreakRequest),
@@ -715,7 +721,7 @@ pub struct FoundCluster {
     /// The initial members.
     #[prost(message, repeated, tag = "2")]
     pub members: ::prost::alloc::vec::Vec<RegisterMember>,
-    /// The feature level from here on; 0 is the one before there was a choice.
+    /// The feature level from here on.
     #[prost(uint32, tag = "3")]
     pub state_format: u32,
 }
@@ -745,6 +751,54 @@ impl ::prost::Name for RaiseStateFormat {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/quorate.command.v1.RaiseStateFormat".into()
+    }
+}
+/// The only command of the feature level for tests, which no released program supports. It records
+/// the index of its entry.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TestCommand {}
+impl ::prost::Name for TestCommand {
+    const NAME: &'static str = "TestCommand";
+    const PACKAGE: &'static str = "quorate.command.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.command.v1.TestCommand".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.command.v1.TestCommand".into()
+    }
+}
+/// A request that deletes keys, as the leader proposes it while a disk is nearly full. A deletion
+/// takes space until it is compacted.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LimitedDeletion {
+    /// The request is refused if all deletions that are not swept yet would take more space, in bytes.
+    #[prost(uint64, tag = "3")]
+    pub bytes_max: u64,
+    /// The client's request.
+    #[prost(oneof = "limited_deletion::Request", tags = "1, 2")]
+    pub request: ::core::option::Option<limited_deletion::Request>,
+}
+/// Nested message and enum types in `LimitedDeletion`.
+pub mod limited_deletion {
+    /// The client's request.
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Request {
+        /// Deletes keys.
+        #[prost(message, tag = "1")]
+        DeleteRange(super::super::super::kv::v1::DeleteRangeRequest),
+        /// Runs a transaction.
+        #[prost(message, tag = "2")]
+        Txn(super::super::super::kv::v1::TxnRequest),
+    }
+}
+impl ::prost::Name for LimitedDeletion {
+    const NAME: &'static str = "LimitedDeletion";
+    const PACKAGE: &'static str = "quorate.command.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.command.v1.LimitedDeletion".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.command.v1.LimitedDeletion".into()
     }
 }
 /// A member and its disk.

@@ -67,14 +67,16 @@ pub struct RangeRequest {
     /// ends at about 3 MiB. `more` shows whether keys were left out.
     #[prost(uint64, tag = "3")]
     pub limit: u64,
-    /// The revision to read at; 0 reads the newest.
+    /// The revision to read at; 0 reads the newest. At an earlier revision, a response also ends after
+    /// about 32 MiB of history were read, so it may have few keys or none although `more` is set.
     #[prost(uint64, tag = "4")]
     pub revision: u64,
     /// Reads the local state of the node that answers, without asking the leader. The response is
     /// consistent at its `revision`, which may be old. Default: linearizable.
     #[prost(bool, tag = "5")]
     pub stale: bool,
-    /// Omits the values.
+    /// Omits the values. Earlier versions are still read whole, and count towards the limits of a
+    /// transaction.
     #[prost(bool, tag = "6")]
     pub keys_only: bool,
     /// Returns only the number of keys, up to 1,000,000. `limit` does not apply.
@@ -679,8 +681,7 @@ pub struct CompactRequest {
     #[prost(string, tag = "2")]
     pub request_id: ::prost::alloc::string::String,
     /// Compacts the history of locks, instances, documents and members instead, to free disk space.
-    /// `revision` is then a coordination revision, or 0 for the newest. Needs feature level 7; a node
-    /// of an earlier release ignores the field.
+    /// `revision` is then a coordination revision, or 0 for the newest.
     #[prost(bool, tag = "3")]
     pub coordination: bool,
 }
@@ -723,9 +724,8 @@ pub mod kv_service_client {
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
     /// Reads and writes keys. Every change gets the next revision; a request that changes nothing gets
-    /// none. A new cluster starts at a small revision above 0. From feature level 7 on, only keys use
-    /// this counter: locks, elections, instances, documents and members have another one, the
-    /// coordination revision.
+    /// none. A new cluster starts at a small revision above 0. Only keys use this counter: locks,
+    /// elections, instances, documents and members have another one, the coordination revision.
     #[derive(Debug, Clone)]
     pub struct KvServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -1075,9 +1075,8 @@ pub mod kv_service_server {
         ) -> std::result::Result<tonic::Response<super::CompactResponse>, tonic::Status>;
     }
     /// Reads and writes keys. Every change gets the next revision; a request that changes nothing gets
-    /// none. A new cluster starts at a small revision above 0. From feature level 7 on, only keys use
-    /// this counter: locks, elections, instances, documents and members have another one, the
-    /// coordination revision.
+    /// none. A new cluster starts at a small revision above 0. Only keys use this counter: locks,
+    /// elections, instances, documents and members have another one, the coordination revision.
     #[derive(Debug)]
     pub struct KvServiceServer<T> {
         inner: Arc<T>,

@@ -266,9 +266,6 @@ pub mod entry {
         Command = 2,
         /// A membership.
         Membership = 3,
-        /// A command that sets a feature level above 5. Programs of level 5 would skip it as a command,
-        /// but refuse this kind.
-        FeatureLevel = 120,
     }
     impl Kind {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -281,7 +278,6 @@ pub mod entry {
                 Self::Noop => "KIND_NOOP",
                 Self::Command => "KIND_COMMAND",
                 Self::Membership => "KIND_MEMBERSHIP",
-                Self::FeatureLevel => "KIND_FEATURE_LEVEL",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -291,7 +287,6 @@ pub mod entry {
                 "KIND_NOOP" => Some(Self::Noop),
                 "KIND_COMMAND" => Some(Self::Command),
                 "KIND_MEMBERSHIP" => Some(Self::Membership),
-                "KIND_FEATURE_LEVEL" => Some(Self::FeatureLevel),
                 _ => None,
             }
         }
@@ -636,7 +631,7 @@ impl ::prost::Name for TimeoutNowResponse {
         "/quorate.raft.v1.TimeoutNowResponse".into()
     }
 }
-/// The feature levels of a node; both are 5 if it announces none.
+/// The feature levels of a node; both are 1 if it announces none.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FeatureLevels {
     /// The highest level that its program can follow.
@@ -815,7 +810,7 @@ pub mod forward_request {
         #[prost(uint64, tag = "1")]
         pub sequence: u64,
         /// The sender's term, after the read had arrived. If it is the leader's, and the two are a
-        /// quorum, the leader needs no round of heartbeats. 0 from earlier releases.
+        /// quorum, the leader needs no round of heartbeats.
         #[prost(uint64, tag = "2")]
         pub term: u64,
     }
@@ -861,6 +856,9 @@ pub mod forward_request {
         /// The required free space, in bytes; 0 if there is enough.
         #[prost(uint64, tag = "3")]
         pub needed_bytes: u64,
+        /// The space that deletions of keys may take until they are compacted, in bytes; 0 is no limit.
+        #[prost(uint64, tag = "4")]
+        pub deletion_bytes_max: u64,
     }
     impl ::prost::Name for Space {
         const NAME: &'static str = "Space";

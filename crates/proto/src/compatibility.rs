@@ -1,9 +1,9 @@
 //! Rejects incompatible changes of the protos.
 //!
 //! The protos are written as facts, one per line, so that a compatible change only adds lines.
-//! `tests/golden/protos.txt` has the facts of the last release, and each of them must still hold:
-//! released clients, nodes of the previous version and stored data rely on them. Renewing the
-//! file only adds facts, and CI also takes them from the release's own descriptors.
+//! Each fact of the previous release must still hold: released clients, nodes of that version and
+//! stored data rely on them. `.ci/previous` provides the sources of the newest tag `v*`; until there
+//! is one, the protos may change in place.
 
 use std::{collections::BTreeSet, env, fs, path::PathBuf};
 
@@ -14,8 +14,6 @@ use prost_types::{
 };
 
 use crate::DESCRIPTORS;
-
-const BASELINE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/golden/protos.txt");
 
 /// The sources of the previous release, if `.ci/previous` has provided them.
 pub(crate) fn previous_release() -> Option<PathBuf> {
@@ -98,13 +96,13 @@ fn broken(baseline: &str, protos: &FileDescriptorSet) -> Vec<String> {
 
 #[test]
 fn the_protos_are_compatible_with_the_last_release() {
-    let text = |protos| facts(&protos).into_iter().map(|fact| fact + "\n").collect::<String>();
-    let mut baseline = fs::read_to_string(BASELINE).expect("the baseline exists");
-    if let Some(root) = previous_release() {
-        let bytes =
-            fs::read(root.join("crates/proto/generated/descriptors.bin")).expect("it exists");
-        baseline += &text(FileDescriptorSet::decode(&bytes[..]).expect("they are descriptors"));
-    }
+    let Some(root) = previous_release() else {
+        eprintln!("skipped: QUORATE_PREVIOUS_SOURCE is not set");
+        return;
+    };
+    let bytes = fs::read(root.join("crates/proto/generated/descriptors.bin")).expect("it exists");
+    let released = FileDescriptorSet::decode(&bytes[..]).expect("they are descriptors");
+    let baseline = facts(&released).into_iter().collect::<Vec<_>>().join("\n");
     let broken = broken(&baseline, &today());
     assert!(
         broken.is_empty(),
@@ -112,9 +110,6 @@ fn the_protos_are_compatible_with_the_last_release() {
          \n{}\nAdd new fields, values and RPCs instead.",
         broken.join("\n")
     );
-    if env::var_os("UPDATE_EXPECT").is_some() {
-        fs::write(BASELINE, text(today())).expect("the baseline is writable");
-    }
 }
 
 #[test]

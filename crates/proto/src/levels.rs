@@ -20,9 +20,6 @@ const SOURCES: [&str; 3] = ["proto/src/lib.rs", "machine/src", "sql/src/engine/g
 const EXEMPT: [&str; 9] =
     ["scrub", "test", "late.rs", "fuzz", "model", "format", "snapshot", "delta", "level"];
 
-/// The lines of level 5, whose release had no list to compare with.
-const LEVEL_5_DIGEST: u64 = 621_383_174_294_803_519;
-
 fn read(path: &str) -> String {
     fs::read_to_string(Path::new(ROOT).join(path)).expect("the file is readable")
 }
@@ -95,6 +92,10 @@ fn facts() -> BTreeSet<String> {
     let mut open = vec!["command.v1.Command", "command.v1.Outcome"];
     while let Some(parent) = open.pop() {
         for member in members.iter().filter(|member| member.parent == parent) {
+            // `level.rs` adds this one, at the level for tests.
+            if member.child == "command.v1.TestCommand" {
+                continue;
+            }
             if facts.insert(member.fact.trim_end().to_owned()) {
                 open.push(&member.child);
             }
@@ -121,6 +122,21 @@ fn released(list: &str, up_to: u32) -> Vec<String> {
     facts
 }
 
+/// The list with all facts, sorted. Only released levels keep lines that no longer hold. What a
+/// merge may have left is dropped: markers of conflicts, repeated lines, and levels above the newest.
+fn renewed(list: &str, facts: &BTreeSet<String>, newest: u32) -> String {
+    let is_kept = |&(level, fact): &(u32, &str)| {
+        let holds = facts.contains(fact) || fact.starts_with("limit ");
+        (1..newest).contains(&level) || level <= newest && holds
+    };
+    let mut kept: BTreeSet<_> = lines(list).filter(is_kept).collect();
+    let listed: BTreeSet<_> = kept.iter().map(|(_, fact)| *fact).collect();
+    let new = facts.iter().map(String::as_str).filter(|fact| !listed.contains(fact));
+    kept.extend(new.map(|fact| (newest, fact)));
+    let head = list.lines().filter(|line| line.starts_with('#')).map(|line| format!("{line}\n"));
+    head.chain(kept.iter().map(|(level, fact)| format!("{level} {fact}\n"))).collect()
+}
+
 #[test]
 fn everything_that_is_replicated_has_a_level() {
     let source = read("crates/machine/src/level.rs");
@@ -131,11 +147,7 @@ fn everything_that_is_replicated_has_a_level() {
     let holds = |fact: &str| facts.contains(fact) || fact.starts_with("limit ");
     let mut list = read(LIST);
     if env::var_os("UPDATE_EXPECT").is_some() {
-        let is_kept = |line: &&str| lines(line).all(|(level, fact)| level < newest || holds(fact));
-        let mut renewed: Vec<_> = list.lines().filter(is_kept).map(str::to_owned).collect();
-        let new = facts.iter().filter(|fact| lines(&list).all(|(_, listed)| listed != *fact));
-        renewed.extend(new.map(|fact| format!("{newest} {fact}")));
-        list = renewed.join("\n") + "\n";
+        list = renewed(&list, &facts, newest);
         fs::write(Path::new(ROOT).join(LIST), &list).expect("the list is writable");
     }
     let listed: BTreeSet<_> = lines(&list).map(|(_, fact)| fact).collect();
@@ -149,12 +161,11 @@ fn everything_that_is_replicated_has_a_level() {
     assert!(lines(&list).all(|(level, _)| level <= newest), "raise FEATURE_LEVEL");
 }
 
+/// It compares nothing before the first release.
 #[test]
 fn released_levels_do_not_change() {
     let list = read(LIST);
     let advice = "a released level has changed: give the change a new FEATURE_LEVEL";
-    let mix = |digest: u64, byte| digest.wrapping_mul(1_099_511_628_211) ^ u64::from(byte);
-    assert_eq!(released(&list, 5).concat().bytes().fold(0, mix), LEVEL_5_DIGEST, "{advice}");
     let before = previous_release().and_then(|root| fs::read_to_string(root.join(LIST)).ok());
     if let Some(before) = before {
         let level = lines(&before).map(|(level, _)| level).max().expect("it has lines");

@@ -119,7 +119,7 @@ pub struct Config {
     /// New keys are rejected while the index of keys takes more bytes of memory; 0 is no limit.
     pub index_memory: u64,
     /// The cluster's feature level is not raised above this, so that its nodes can go back to an
-    /// earlier version. At least 5; 0 is no limit.
+    /// earlier version. 0 is no limit.
     pub feature_level_max: u32,
     /// Maximum number of concurrent reads and writes; more are rejected as overload. At least 1,
     /// like the next two limits.
@@ -294,9 +294,6 @@ impl Config {
         }
         if self.data_dir.as_os_str().is_empty() {
             return refuse("--data-dir", "is required");
-        }
-        if (1..quorate_machine::BASE_LEVEL).contains(&self.feature_level_max) {
-            return refuse("--feature-level-max", "must be at least 5, or 0 for no limit");
         }
         self.check_times()?;
         self.check_registration()?;

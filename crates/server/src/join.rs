@@ -12,7 +12,6 @@ use crate::{
     Addresses, Error, ValidConfig,
     services::peer::{connect, text},
 };
-use quorate_machine::FEATURE_LEVEL;
 use quorate_net::Tls;
 use quorate_proto::{
     cluster::v1::{ListMembersRequest, MemberState, cluster_service_client::ClusterServiceClient},
@@ -65,7 +64,7 @@ pub(crate) async fn join(
         incarnation: data.identity().incarnation.to_string(),
         peer_address,
         client_address,
-        feature_level: FEATURE_LEVEL,
+        feature_level: quorate_node::supported_level(),
     };
     let mut addresses: BTreeSet<String> = config.join.iter().cloned().collect();
     let mut report_at = Instant::now();

@@ -10,8 +10,6 @@
 //! snapshots/  snapshots on their way in
 //! ```
 
-mod migrate;
-
 use std::{
     collections::BTreeMap,
     fs::{self, File, OpenOptions},
@@ -118,10 +116,17 @@ impl DataDir {
     ///
     /// # Errors
     /// If another process has locked it, it belongs to another node, it is empty without a
-    /// bootstrap, a part of it is missing, its format is unknown, or the disk fails.
+    /// bootstrap, a part of it is missing, or the disk fails. If it has another format; it
+    /// is then unchanged.
     pub fn open(path: &Path, node_id: NodeId, bootstrap: Bootstrap) -> Result<Self, Error> {
         let shown = || path.display().to_string();
         fs::create_dir_all(path).map_err(|error| Error::io("create", shown(), error))?;
+        // Even the lock writes a file, and a directory of another format must stay as it is.
+        if let Err(error @ (Error::Obsolete { .. } | Error::UnknownVersion { .. })) =
+            Identity::read(path)
+        {
+            return Err(error);
+        }
         let lock = lock(path)?;
         let known = Identity::read(path)?;
         let identity = match known {
@@ -220,18 +225,6 @@ impl DataDir {
         })
     }
 
-    /// Makes programs of feature level 5 refuse this directory. Call it before the log gets an entry
-    /// that raises the level, because they would skip that entry.
-    ///
-    /// # Errors
-    /// If the identity cannot be written.
-    pub fn mark_raised(&self) -> Result<(), Error> {
-        self.inner.change_identity(|identity| {
-            identity.raised = true;
-            Ok(())
-        })
-    }
-
     /// The addresses that [`DataDir::join`] recorded; `None` for a founding member.
     ///
     /// # Errors
@@ -281,13 +274,11 @@ impl DataDir {
 
     /// Opens the state store. It holds all batches up to some point that is not before the last
     /// persist. A missing store is created empty, so compare its head with the start of the log.
-    /// The state of an earlier release is migrated, and an interrupted merge of an incremental
-    /// snapshot is completed.
+    /// An interrupted merge of an incremental snapshot is completed.
     ///
     /// # Errors
     /// If it is corrupt or of an unknown version, or if the disk fails.
     pub fn open_state(&self) -> Result<Arc<dyn Store>, Error> {
-        self.migrate()?;
         let store = Engine::open_path(&self.inner.state(STATE_FILE)).map_err(with_advice)?;
         // The log is cut behind the state in this file, so the file's name must survive a power
         // loss too.
@@ -348,7 +339,7 @@ impl DataDir {
     /// Whether a state store exists, empty or not.
     #[must_use]
     pub fn has_state(&self) -> bool {
-        [STATE_FILE, migrate::REDB_FILE].iter().any(|file| self.inner.state(file).exists())
+        self.inner.state(STATE_FILE).exists()
     }
 
     /// Creates an empty store for a snapshot that is being installed. There is only one at a time.
@@ -356,7 +347,6 @@ impl DataDir {
     /// # Errors
     /// If the disk fails.
     pub fn begin_state(&self) -> Result<(Arc<dyn Store>, PendingState), Error> {
-        self.migrate()?;
         let path = self.inner.state(INCOMING_FILE);
         remove(&path).map_err(|error| Error::io("remove", path.display().to_string(), error))?;
         let store: Arc<dyn Store> = Arc::new(Engine::open_path(&path)?);
@@ -422,7 +412,6 @@ impl Inner {
     /// Removes the unfinished work of an earlier process.
     fn remove_leftovers(&self) -> io::Result<()> {
         remove(&self.state(INCOMING_FILE))?;
-        remove(&self.state(migrate::INCOMING_REDB_FILE))?;
         sync_directory(&self.path)
     }
 }
@@ -457,14 +446,7 @@ fn begin(path: &Path, node_id: NodeId, bootstrap: Bootstrap) -> Result<Identity,
     remove(&joined).map_err(|error| Error::io("remove", joined.display().to_string(), error))?;
     let node_id = if bootstrap == Bootstrap::Join { NodeId::ZERO } else { node_id };
     let incarnation = Incarnation::new(host::random());
-    let identity = Identity {
-        node_id,
-        incarnation,
-        raised: false,
-        migrated: true,
-        cluster_id: None,
-        log_begun: false,
-    };
+    let identity = Identity { node_id, incarnation, cluster_id: None, log_begun: false };
     Disks::new().write(path)?;
     identity.write(path)?;
     if let Some(parent) = path.parent() {

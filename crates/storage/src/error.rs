@@ -56,26 +56,17 @@ pub enum Error {
         /// Its version.
         version: u64,
     },
-    /// The state could not be copied into another format.
+    /// A development version from before the first release wrote the data directory.
     #[error(
-        "cannot migrate the state: {why}; it is unchanged, and a copy needs as much free disk \
-         space as the state has"
+        "{file} has format version {version}, from a development version of Quorate that this \
+         program does not read; nothing was changed: start the program that wrote it to copy the \
+         data, or give this node an empty directory"
     )]
-    Migration {
-        /// The error.
-        why: String,
-    },
-    /// The state cannot be migrated back.
-    #[error(
-        "the state in {} is at feature level {level}, which no release with the earlier format \
-         supports: restore a backup from before the upgrade",
-        path.display()
-    )]
-    NoWayBack {
-        /// The data directory.
-        path: PathBuf,
-        /// The level of its state.
-        level: u32,
+    Obsolete {
+        /// The file with the directory's identity.
+        file: String,
+        /// Its version.
+        version: u64,
     },
     /// An earlier write failed. The content of the disk is unknown until the next start.
     #[error("the log accepts no more writes: an earlier one failed ({first})")]

@@ -15,11 +15,8 @@ use crate::{
 use quorate_types::{ClusterId, Incarnation, NodeId};
 
 pub(crate) const IDENTITY_FILE: &str = "identity";
-const FORMAT_VERSION: u64 = 1;
-/// The same fields, in a directory that programs of feature level 5 must refuse.
-const FORMAT_RAISED: u64 = 2;
-/// A directory without a redb file, which programs up to feature level 6 must refuse.
-const FORMAT_MIGRATED: u64 = 3;
+/// The format of the whole directory. Formats up to 3 are from before the first release.
+const FORMAT_VERSION: u64 = 4;
 
 /// The owner of a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,10 +25,6 @@ pub struct Identity {
     pub node_id: NodeId,
     /// The disk's incarnation.
     pub incarnation: Incarnation,
-    /// Whether the log may have an entry that sets a feature level above 5.
-    pub raised: bool,
-    /// Whether the state is in the file of the engine, and not in a redb file.
-    pub migrated: bool,
     /// The cluster, if known.
     pub cluster_id: Option<ClusterId>,
     /// Whether the log was created; from then on a missing log is an error.
@@ -45,22 +38,15 @@ struct Fields {
     incarnation: String,
     cluster_id: Option<String>,
     log_begun: bool,
-    #[serde(default)]
-    raised: bool,
 }
 
 impl Identity {
     /// Encodes the file.
     #[must_use]
     pub fn encode(&self) -> String {
-        let format = match (self.migrated, self.raised) {
-            (true, _) => FORMAT_MIGRATED,
-            (false, true) => FORMAT_RAISED,
-            (false, false) => FORMAT_VERSION,
-        };
         let mut text = format!(
             "# Whose data this is. Written by quorate; not to be edited.\n\
-             format = {format}\n\
+             format = {FORMAT_VERSION}\n\
              node_id = {}\n\
              incarnation = \"{}\"\n",
             self.node_id, self.incarnation
@@ -69,9 +55,6 @@ impl Identity {
             text.push_str(&format!("cluster_id = \"{cluster_id}\"\n"));
         }
         text.push_str(&format!("log_begun = {}\n", self.log_begun));
-        if self.migrated {
-            text.push_str(&format!("raised = {}\n", self.raised));
-        }
         seal(text)
     }
 
@@ -81,20 +64,18 @@ impl Identity {
     /// If the version is unknown or the content is damaged.
     pub fn decode(text: &str, file: &str) -> Result<Self, Error> {
         let corrupt = |what: String| Error::Corrupt { file: file.into(), offset: 0, what };
-        let (fields, format): (Fields, _) = match sealed::open(text, file, FORMAT_VERSION) {
-            Err(Error::UnknownVersion {
-                version: format @ (FORMAT_RAISED | FORMAT_MIGRATED),
-                ..
-            }) => (sealed::open(text, file, format)?, format),
-            fields => (fields?, FORMAT_VERSION),
-        };
+        let fields: Fields =
+            sealed::open(text, file, FORMAT_VERSION).map_err(|error| match error {
+                Error::UnknownVersion { file, version } if is_obsolete(text, &file, version) => {
+                    Error::Obsolete { file, version }
+                }
+                error => error,
+            })?;
         let cluster_id = fields.cluster_id.map(|id| {
             ClusterId::parse(&id).ok_or_else(|| corrupt("the cluster id is not a UUID".into()))
         });
         Ok(Self {
             node_id: NodeId::new(fields.node_id),
-            raised: format == FORMAT_RAISED || fields.raised,
-            migrated: format == FORMAT_MIGRATED,
             incarnation: Incarnation::parse(&fields.incarnation)
                 .ok_or_else(|| corrupt("the incarnation is not a UUID".into()))?,
             cluster_id: cluster_id.transpose()?,
@@ -114,4 +95,9 @@ impl Identity {
     pub(crate) fn write(&self, directory: &Path) -> Result<(), Error> {
         sealed::replace(directory, IDENTITY_FILE, &self.encode())
     }
+}
+
+/// Whether a file has an earlier format. One whose number was damaged does not.
+fn is_obsolete(text: &str, file: &str, version: u64) -> bool {
+    version < FORMAT_VERSION && sealed::open::<toml::Table>(text, file, version).is_ok()
 }

@@ -1,4 +1,4 @@
-//! Named points in the installation of a snapshot and in a migration, at which tests kill the process.
+//! Named points in the installation of a snapshot, at which tests kill the process.
 //!
 //! Outside of tests these points do nothing: no setting and no variable can kill a node here.
 

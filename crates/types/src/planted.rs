@@ -146,6 +146,10 @@ pub enum Planted {
     PositionAheadOfView,
     /// A node skips a committed command that it does not know.
     UnknownCommandSkipped,
+    /// A key that is read without its value keeps the whole stored row in memory.
+    KeyKeepsItsRow,
+    /// Keys are deleted beyond the limit for a disk that is nearly full.
+    DeletionLimitIgnored,
     /// The leader raises the feature level without the members that do not answer.
     LevelRaisedTooEarly,
     /// A command is proposed although the cluster's feature level is too low for it.

@@ -165,7 +165,12 @@ impl Watch {
 fn show(scene: &mut Recorder, machine: &Machine, cache: &Cache, absent: bool) {
     let pairs = |keys: &BTreeMap<_, _>| list(keys.iter().map(|(key, to)| format!("{key}={to}")));
     let (head, stored) = (machine.head(), pairs(&keys(machine)));
-    scene.card(QUORATE, "Quorate", "cluster", &[("keys", &stored), ("revision", &head.revision)]);
+    scene.card(
+        QUORATE,
+        "Quorate",
+        "cluster",
+        &[("keys", &stored), ("revision", &head.kv.revision)],
+    );
     scene.card(WRITER, "writer", "client", &[]);
     let role = if absent { "disconnected" } else { "watching" };
     scene.card(
@@ -175,8 +180,8 @@ fn show(scene: &mut Recorder, machine: &Machine, cache: &Cache, absent: bool) {
         &[("keys", &pairs(&cache.keys)), ("revision", &cache.revision)],
     );
     let lines = [
-        ("newest", head.revision),
-        ("compacted", head.compact_revision),
+        ("newest", head.kv.revision),
+        ("compacted", head.kv.compact_revision),
         ("cache", cache.revision),
     ];
     scene.chart("Revisions", "revision", &lines.map(|(line, at)| (line, at.value())));

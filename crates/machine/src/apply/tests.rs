@@ -126,7 +126,7 @@ fn payload() -> impl Strategy<Value = Payload> {
             Payload::Command(command.encode_to_vec().into())
         }),
         1 => Just(Payload::Noop),
-        1 => any::<[u8; 4]>().prop_map(|bytes| Payload::Command(Bytes::copy_from_slice(&bytes))),
+        1 => any::<[u8; 4]>().prop_map(|bytes| Payload::Command([&[0], &bytes[..]].concat().into())),
         1 => (1..4_u64).prop_map(|id| Payload::Membership(Membership::of([NodeId::new(id)]))),
     ]
 }

@@ -1,4 +1,4 @@
-//! The two revision counters against a model that forgets nothing, across the raise to level 7.
+//! The two revision counters against a model that forgets nothing.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -12,7 +12,7 @@ use crate::{
     testing::{Harness, MapStore, delete, put, range},
 };
 use quorate_proto::{
-    command::v1::{FoundCluster, RaiseStateFormat, Reason, RegisterMember, command::Op},
+    command::v1::{FoundCluster, Reason, RegisterMember, command::Op},
     kv::v1::{
         CompactRequest, KeyValue, PutRequest, RangeRequest, RequestOp, TxnRequest,
         request_op::Request,
@@ -25,10 +25,6 @@ use quorate_types::{KeyRange, Revision, Rng};
 
 const KEYS: [&str; 5] = ["a", "a\0", "ab", "b", "c"];
 const PARTS: [Keyspace; 2] = [Keyspace::User, Keyspace::Locks];
-
-fn raise(state_format: u32) -> Op {
-    Op::RaiseStateFormat(RaiseStateFormat { state_format })
-}
 
 fn compact(revision: u64, coordination: bool) -> Op {
     Op::Compact(CompactRequest { revision, coordination, ..Default::default() })
@@ -64,7 +60,7 @@ fn founded() -> Harness {
     h.apply(Op::FoundCluster(FoundCluster {
         cluster_id: "6f1d7b1e-0000-4000-8000-000000000001".into(),
         members: vec![RegisterMember { node_id: 1, ..Default::default() }],
-        state_format: 7,
+        state_format: crate::FEATURE_LEVEL,
     }));
     h
 }
@@ -89,7 +85,7 @@ impl Reader for Strict {
 
 impl Store for Strict {
     fn commit(&self, batch: Batch) -> Result<(), StoreError> {
-        let history = Table::Version as u8..=Table::Waypoint as u8;
+        let history = Table::Change as u8..=Table::Waypoint as u8;
         for (key, value) in batch.rows.iter().filter(|(key, _)| history.contains(&key[0])) {
             assert!(value.is_some() || self.get(key)?.is_some(), "{key:?} does not exist");
         }
@@ -109,7 +105,6 @@ impl Store for Strict {
 struct Model {
     h: Harness,
     retained: u64,
-    raised: bool,
     newest: [u64; 2],
     compacted: [u64; 2],
     changes: Vec<Change>,
@@ -123,10 +118,9 @@ impl Model {
     }
 
     fn apply(&mut self, op: Op) {
-        self.raised |= op == raise(7);
         let applied = self.h.apply(op.clone());
         for (at, part) in PARTS.into_iter().enumerate() {
-            let counts = |of| !self.raised || of == part;
+            let counts = |of| of == part;
             let (newest, compacted) = (&mut self.newest[at], &mut self.compacted[at]);
             let own = || applied.changes.iter().filter(|change| counts(change.keyspace));
             *newest += u64::from(own().next().is_some());
@@ -241,32 +235,23 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
 
     #[test]
-    fn reads_watches_and_sweeps_follow_the_model_across_the_raise(seed: u64, raise_at in 0..100_u32) {
-        run(&mut Rng::new(seed), raise_at);
+    fn reads_watches_and_sweeps_follow_the_model(seed: u64) {
+        run(&mut Rng::new(seed));
     }
 }
 
-fn run(rng: &mut Rng, raise_at: u32) {
+fn run(rng: &mut Rng) {
     let retained = [20, 60, 1_000][rng.below(3) as usize];
     let mut model = Model {
         h: Harness::new(),
         retained,
-        raised: false,
         newest: [0; 2],
         compacted: [0; 2],
         changes: Vec::new(),
     };
     model.reopen();
-    model.apply(raise(6));
     let mut session = open(&mut model.h);
     for step in 0..150 {
-        if step == raise_at {
-            if rng.below(3) == 0 {
-                // The sweep is still running at the raise.
-                model.apply(compact(model.newest[0], false));
-            }
-            model.apply(raise(7));
-        }
         model.step(rng, &mut session);
         model.check_read(rng);
         if step % 10 == 0 {
@@ -285,18 +270,14 @@ fn run(rng: &mut Rng, raise_at: u32) {
     }
     assert_eq!(hash(h), unswept);
     assert_eq!(count(h, Table::Change) + count(h, Table::KvChange), count(h, Table::Current));
-    assert!(count(h, Table::Version) <= count(h, Table::Change));
     assert_eq!(count(h, Table::Waypoint), 0);
+    assert_eq!(crate::head::load(&*h.store).unwrap().1.deletion_bytes, 0);
 }
 
 #[test]
-fn a_put_writes_two_rows_and_the_raise_none() {
-    let mut h = Harness::new();
-    h.apply(raise(6));
-    h.put("a", "1");
+fn a_put_writes_two_rows() {
+    let mut h = founded();
     let before = h.state();
-    h.apply(raise(7));
-    assert_eq!(h.state(), before);
     h.put("b", "1");
     assert_eq!(h.state().len(), before.len() + 2);
 }

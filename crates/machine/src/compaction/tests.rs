@@ -56,7 +56,7 @@ fn what_was_compacted_or_lies_ahead_is_refused() {
     assert_eq!(harness.refused(compact(3)).reason(), Reason::FutureRevision);
     harness.outcome(compact(2));
     assert_eq!(harness.refused(compact(2)).reason(), Reason::Compacted);
-    assert_eq!(harness.machine.head().compact_revision, Revision::new(2));
+    assert_eq!(harness.machine.head().kv.compact_revision, Revision::new(2));
 }
 
 #[test]
@@ -68,15 +68,14 @@ fn the_sweep_leaves_one_version_of_each_live_key_and_nothing_of_the_dead() {
         }
     }
     harness.outcome(delete("d", ""));
-    let newest = harness.machine.head().revision;
+    let newest = harness.machine.head().kv.revision;
     harness.outcome(compact(newest.value()));
-    let first = rows(&harness, Table::Version);
+    let first = rows(&harness, Table::KvChange);
     assert!(first > 3, "one entry does not sweep everything");
     idle(&mut harness, 1);
-    assert!(rows(&harness, Table::Version) < first, "each entry sweeps");
+    assert!(rows(&harness, Table::KvChange) < first, "each entry sweeps");
     idle(&mut harness, 10);
-    assert_eq!(rows(&harness, Table::Version), 3);
-    assert_eq!(rows(&harness, Table::Change), 3, "the three versions themselves");
+    assert_eq!(rows(&harness, Table::KvChange), 3, "the three versions themselves");
     let found = harness.view().range(&range("a", "\0", newest.value())).unwrap().unwrap();
     assert_eq!(found.count, 3);
     assert_eq!(harness.put("d", "again"), newest.value() + 1);
@@ -91,7 +90,7 @@ fn a_revision_of_many_changes_is_swept_in_parts() {
     harness.outcome(delete("0", "\0"));
     harness.outcome(compact(301));
     idle(&mut harness, 40);
-    assert_eq!((rows(&harness, Table::Version), rows(&harness, Table::Change)), (0, 0));
+    assert_eq!((rows(&harness, Table::KvChange), rows(&harness, Table::Waypoint)), (0, 0));
 }
 
 #[test]
@@ -107,7 +106,7 @@ fn a_revision_whose_changes_stay_does_not_hold_the_sweep_up() {
     assert_eq!(harness.put("000", "2"), 2, "all of the transaction is one revision");
     harness.outcome(compact(2));
     idle(&mut harness, 20);
-    assert_eq!((rows(&harness, Table::Version), rows(&harness, Table::Change)), (128, 128));
+    assert_eq!((rows(&harness, Table::KvChange), rows(&harness, Table::Waypoint)), (128, 0));
 }
 
 #[test]
@@ -118,9 +117,9 @@ fn an_entry_reads_a_bounded_number_of_bytes_for_the_sweep() {
         harness.put("a", &value);
     }
     harness.outcome(compact(12));
-    assert!(rows(&harness, Table::Change) > 1, "it takes more than one entry");
+    assert!(rows(&harness, Table::KvChange) > 1, "it takes more than one entry");
     idle(&mut harness, 4);
-    assert_eq!((rows(&harness, Table::Version), rows(&harness, Table::Change)), (1, 1));
+    assert_eq!((rows(&harness, Table::KvChange), rows(&harness, Table::Waypoint)), (1, 0));
 }
 
 #[test]
@@ -130,15 +129,15 @@ fn history_is_compacted_by_itself() {
     for value in 0..22 {
         harness.put("a", &value.to_string());
     }
-    assert_eq!(harness.machine.head().compact_revision, Revision::ZERO);
+    assert_eq!(harness.machine.head().kv.compact_revision, Revision::ZERO);
     harness.put("a", "more");
-    assert_eq!(harness.machine.head().compact_revision, Revision::new(3));
+    assert_eq!(harness.machine.head().kv.compact_revision, Revision::new(3));
     for value in 0..1_000 {
         harness.put("a", &value.to_string());
     }
-    let head = harness.machine.head();
+    let head = harness.machine.head().kv;
     assert!(head.revision.value() - head.compact_revision.value() <= 22);
-    assert!(rows(&harness, Table::Version) <= 24, "the sweep keeps up");
+    assert!(rows(&harness, Table::KvChange) <= 24, "the sweep keeps up");
 }
 
 #[test]
@@ -148,7 +147,7 @@ fn without_a_number_to_keep_nothing_is_compacted() {
     for value in 0..50 {
         harness.apply(put("a", &value.to_string()));
     }
-    assert_eq!(harness.machine.head().compact_revision, Revision::ZERO);
+    assert_eq!(harness.machine.head().kv.compact_revision, Revision::ZERO);
 }
 
 #[test]
@@ -159,7 +158,7 @@ fn a_compaction_is_swept_though_nobody_writes() {
     }
     harness.outcome(delete("0", "\0"));
     harness.outcome(compact(3_001));
-    assert!(rows(&harness, Table::Change) > 5_000);
+    assert!(rows(&harness, Table::KvChange) > 5_000);
     let mut entries = 0;
     while let Some(due) = harness.machine.next_timer() {
         harness.now_ms = due.as_millis();
@@ -167,5 +166,5 @@ fn a_compaction_is_swept_though_nobody_writes() {
         entries += 1;
         assert!(entries < 100, "it comes to an end");
     }
-    assert_eq!((rows(&harness, Table::Version), rows(&harness, Table::Change)), (0, 0));
+    assert_eq!((rows(&harness, Table::KvChange), rows(&harness, Table::Waypoint)), (0, 0));
 }

@@ -125,10 +125,15 @@ fn a_condition_that_reads_too_much_is_refused_with_advice() {
     let limits = crate::Limits { keys: 5, ..crate::Limits::default() };
     let mut h = Harness::with(crate::MachineConfig { limits, ..Default::default() });
     for _ in 0..9 {
-        append(&mut h, request(vec![event("a", "")]));
+        append(&mut h, request(vec![event("a", "t")]));
     }
-    let after =
-        |after| AppendRequest { condition: unless("t", after), ..request(vec![event("a", "")]) };
+    // The index finds each event, and only reading it shows that its stream is another.
+    let after = |after| {
+        let filter =
+            EventFilter { stream_prefix: "b".into(), tags: vec!["t".into()], ..Default::default() };
+        let condition = Some(AppendCondition { none_match: vec![filter], after });
+        AppendRequest { condition, ..request(vec![event("a", "")]) }
+    };
     let refusal = h.refused(Op::Append(after(0)));
     assert_eq!((refusal.reason(), &*refusal.metadata["exceeded"]), (Reason::TooLarge, "condition"));
     assert!(refusal.message.contains("`condition.after`"), "{}", refusal.message);

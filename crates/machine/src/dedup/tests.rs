@@ -100,7 +100,7 @@ fn requests_are_forgotten_behind_the_window_a_few_at_a_time() {
         harness.outcome(put("1", &uuid(number)));
     }
     assert_eq!(remembered(&harness), 39 - 20);
-    let before = harness.machine.head().revision.value();
+    let before = harness.machine.head().kv.revision.value();
     assert_eq!(revision(&harness.outcome(put("1", &uuid(1)))), before + 1, "it runs again");
     assert_eq!(revision(&harness.outcome(put("1", &uuid(30)))), 30, "it does not");
 }

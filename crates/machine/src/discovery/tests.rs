@@ -263,9 +263,9 @@ fn the_state_that_an_instance_has_already_takes_no_revision() {
     let registered = register(&mut h, web("one"));
     assert_eq!(state_set(&mut h, "one", InstanceState::Serving), registered.revision);
     let drained = state_set(&mut h, "one", InstanceState::Draining);
-    h.put("a", "1");
+    register(&mut h, web("two"));
     assert_eq!(state_set(&mut h, "one", InstanceState::Draining), drained);
-    assert_eq!(revision_of(&h), drained + 1, "only the put took one");
+    assert_eq!(revision_of(&h), drained + 1, "only the registration took one");
 }
 
 #[test]

@@ -1,19 +1,15 @@
 //! Reads with filters return what a complete read would, forwards and backwards, in pages of any
-//! size, also while old events are not in the index yet.
-
-use std::sync::Arc;
+//! size.
 
 use proptest::prelude::*;
 
 use super::*;
 use crate::{
-    Machine, MachineConfig,
-    store::{Batch, Store},
     tables::Table,
     testing::{Harness, Map},
 };
 use quorate_proto::{
-    command::v1::{RaiseStateFormat, command::Op},
+    command::v1::command::Op,
     event::v1::{AppendRequest, Event, TrimStreamRequest, trim_stream_request::Before},
 };
 
@@ -68,31 +64,6 @@ fn run(h: &mut Harness, steps: &[Step]) {
     }
 }
 
-/// Begins the index, as an entry does that founds a cluster or follows an upgrade.
-fn begin_index(h: &mut Harness) {
-    let state_format = crate::FEATURE_LEVEL;
-    h.apply(Op::RaiseStateFormat(RaiseStateFormat { state_format }));
-}
-
-/// Turns the state into one that was written before the index existed.
-fn forget_index(h: &mut Harness) {
-    let changed = |(key, value): (&Bytes, &Bytes)| {
-        let value = match key[0] {
-            table if table == Table::EventLabel as u8 => None,
-            table if table == Table::StreamEvent as u8 => Some(value.slice(..40)),
-            _ => return None,
-        };
-        Some((key.clone(), value))
-    };
-    let mut rows: Vec<_> = h.store.rows().iter().filter_map(changed).collect();
-    let (head, counters) = head::load(h.store.as_ref()).unwrap();
-    let counters = head::Counters { indexed_from: 0, ..counters };
-    rows.push((head::key(), Some(head::encode(&head, &counters))));
-    h.store.commit(Batch { rows }).unwrap();
-    let store = Arc::clone(&h.store) as Arc<dyn Store>;
-    h.machine = Machine::open(store, MachineConfig::default()).unwrap();
-}
-
 fn index(h: &Harness) -> Map {
     let labels = |key: &Bytes| key[0] == Table::EventLabel as u8;
     h.state().into_iter().filter(|(key, _)| labels(key)).collect()
@@ -134,19 +105,11 @@ proptest! {
     #[test]
     fn a_filtered_read_returns_the_matches_of_a_complete_read(
         steps in prop::collection::vec(step(), 1..50),
-        later in prop::collection::vec(step(), 0..4),
         filters in prop::collection::vec(filter(), 0..3),
         count_max in 1_usize..5,
     ) {
         let mut h = Harness::new();
-        begin_index(&mut h);
         run(&mut h, &steps);
-        check(&h, &filters, count_max)?;
-        forget_index(&mut h);
-        run(&mut h, &later);
-        check(&h, &filters, count_max)?;
-        begin_index(&mut h);
-        run(&mut h, &later);
         check(&h, &filters, count_max)?;
     }
 }
@@ -154,7 +117,6 @@ proptest! {
 #[test]
 fn a_page_without_matches_tells_how_far_it_has_come() {
     let mut h = Harness::new();
-    begin_index(&mut h);
     let append = |stream| Step::Append { stream, kind: 0, tags: 0 };
     run(&mut h, &[0, 1].map(append).repeat(10));
     let filters = [EventFilter { types: vec!["b".into()], ..EventFilter::default() }];
@@ -167,31 +129,12 @@ fn a_page_without_matches_tells_how_far_it_has_come() {
 #[test]
 fn the_index_has_exactly_the_labels_of_the_stored_events() {
     let mut h = Harness::new();
-    begin_index(&mut h);
     let append = |stream, tags| Step::Append { stream, kind: stream, tags };
     let steps: Vec<Step> = (0..200).map(|n| append(n % 3, u8::try_from(n % 8).unwrap())).collect();
     run(&mut h, &steps);
     let complete = index(&h);
     let tags: usize = (0..200_u32).map(|n| 1 + (n % 8).count_ones() as usize).sum();
     assert_eq!(complete.len(), tags);
-
-    let versions = h.state();
-    forget_index(&mut h);
-    h.apply_payload(quorate_raft::Payload::Noop);
-    assert!(index(&h).is_empty(), "an entry of the log decides when the index begins");
-    begin_index(&mut h);
-    let mut entries = 0;
-    while index(&h) != complete {
-        h.apply_payload(quorate_raft::Payload::Noop);
-        entries += 1;
-        assert!(entries < 20, "old events are added entry by entry");
-    }
-    assert!(entries > 1, "not all at once");
-    let rows = |state: Map| state.into_iter().filter(|(key, _)| key[0] != Table::Timer as u8);
-    assert!(rows(h.state()).eq(rows(versions)), "the state is as if it always had the index");
-    h.now_ms += 1_000;
-    h.apply_payload(quorate_raft::Payload::Noop);
-    assert_eq!(h.machine.next_timer(), None, "nothing is left over");
 
     run(&mut h, &[0, 1, 2].map(|stream| Step::Trim { stream }));
     for _ in 0..20 {

@@ -7,7 +7,7 @@ use crate::{
     limits::{check_text, too_many},
     outcome::{Decision, invalid},
     store::StoreError,
-    stream::load_kept,
+    stream::load_kept_counting,
     tables::last_number,
     timers::GROUP,
     write_buffer::WriteBuffer,
@@ -35,6 +35,8 @@ const FETCHED_BYTES_MAX: usize = 1 << 20;
 const TAKEN_BYTES_MAX: usize = 4 << 20;
 /// How many events a fetch takes in at least, because some may have to wait for others.
 const TAKEN_MIN: usize = 32;
+/// The most bytes of events that one fetch reads to deliver them or pass over them, approximately.
+const READ_BYTES_MAX: usize = 4 << 20;
 /// How many events that were removed from their streams a fetch passes over.
 const REMOVED_PER_FETCH: usize = 256;
 
@@ -70,11 +72,16 @@ impl Command for FetchRequest {
             group.take_in(buffer, (max - ready).max(TAKEN_MIN))?;
         }
         let (mut deliveries, mut bytes, mut removed) = (Vec::new(), 0, 0);
+        let mut read_bytes = 0;
         loop {
             let (removed_before, left) = (removed, max - deliveries.len());
             for position in group.row.first(buffer, List::Ready, left)? {
                 let entry = group.row.entry(buffer, position)?.expect("a ready event has a row");
-                let Some((_, size)) = load_kept(buffer, Position::new(position))? else {
+                if read_bytes > READ_BYTES_MAX {
+                    break;
+                }
+                let kept = load_kept_counting(buffer, Position::new(position), &mut read_bytes)?;
+                let Some((_, size)) = kept else {
                     // It was removed from its stream. Another one may have waited for it.
                     group.release(buffer, position, &entry, false)?;
                     removed += 1;

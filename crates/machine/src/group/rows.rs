@@ -8,7 +8,7 @@ use bytes::Bytes;
 use crate::{
     duration,
     store::{Reader, StoreError},
-    stream::load_kept,
+    stream::load_kept_counting,
     tables::{Key, Table, last_number},
     timers::GROUP,
     write_buffer::{self, WriteBuffer},
@@ -25,6 +25,8 @@ use quorate_types::{Duration, LogTime, Position};
 pub(super) const HELD_MAX: u64 = if cfg!(test) { 250 } else { 10_000 };
 /// How many parked events a full group looks at to find removed ones.
 const PARKED_CHECKED: usize = 256;
+/// The most bytes of events that this reads, approximately.
+const PARKED_CHECKED_BYTES: usize = 4 << 20;
 
 /// A group as it is stored.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -156,10 +158,13 @@ impl GroupRow {
     /// Some of the parked events that were removed from their streams. They must not fill a group,
     /// because no request lists them.
     pub(super) fn parked_and_removed(&self, reader: &dyn Reader) -> Result<Vec<u64>, StoreError> {
-        let mut removed = Vec::new();
+        let (mut removed, mut read_bytes) = (Vec::new(), 0);
         for position in self.first(reader, List::Parked, PARKED_CHECKED)? {
-            if load_kept(reader, Position::new(position))?.is_none() {
+            if load_kept_counting(reader, Position::new(position), &mut read_bytes)?.is_none() {
                 removed.push(position);
+            }
+            if read_bytes > PARKED_CHECKED_BYTES {
+                break;
             }
         }
         Ok(removed)

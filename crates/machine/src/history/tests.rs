@@ -98,7 +98,7 @@ fn the_versions_before_are_loaded_only_on_request_and_only_of_what_is_wanted() {
     // Without their rows, loading a version that is not needed fails.
     let row = |revision| {
         (
-            keyspace::ChangeId { revision: Revision::new(revision), ..Default::default() }
+            keyspace::ChangeId { revision: Revision::new(revision), sub: 0, in_kv_table: true }
                 .key()
                 .to_vec()
                 .into(),

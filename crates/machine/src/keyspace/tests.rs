@@ -157,7 +157,7 @@ fn changes_come_in_order_with_the_versions_before_them() {
     assert_eq!((revisions, covered), (vec![], 4));
     let locks = ChangeFilter::new(Keyspace::Locks, KeyRange::prefix(b""));
     let list = view.changes(&locks, ChangePlace::default(), 1).unwrap().unwrap();
-    assert_eq!((list.changes, list.place), (vec![], ChangePlace::after(Revision::new(1))));
+    assert_eq!((list.changes, list.place), (vec![], ChangePlace::default()));
 }
 
 #[test]
@@ -193,7 +193,7 @@ fn a_write_under_a_lock_or_a_session_that_is_not_there_changes_nothing() {
     });
     assert_eq!(harness.refused(op).reason(), Reason::WrongFencingToken);
     assert_eq!(one(&harness, "a", 0).unwrap().value, "1");
-    assert_eq!(harness.machine.head().revision, Revision::new(1));
+    assert_eq!(harness.machine.head().kv.revision, Revision::new(1));
 }
 
 #[test]
@@ -203,7 +203,7 @@ fn what_cannot_be_read_changes_nothing() {
     let applied = harness.apply_payload(Payload::Command((&b"\xff\xff\xff"[..]).into()));
     assert!(applied.outcomes.is_empty() && applied.changes.is_empty());
     let unknown = quorate_proto::command::v1::Command {
-        version: 2,
+        version: 0,
         origin: Some(harness.next_origin()),
         op: Some(put("a", "2")),
     };

@@ -2,13 +2,15 @@
 
 use std::sync::Arc;
 
+use prost::Message as _;
+
 use super::*;
 use crate::{
     ApplyError, Machine, MachineConfig,
     testing::{Harness, put},
 };
 use quorate_proto::{
-    command::v1::{FoundCluster, RaiseStateFormat},
+    command::v1::{Command, RaiseStateFormat, TestCommand},
     discovery::v1::SetInstanceStateRequest,
     event::v1::{AppendRequest, Event},
 };
@@ -23,6 +25,10 @@ fn encode(op: Op) -> Vec<u8> {
 
 fn raise(state_format: u32) -> Op {
     Op::RaiseStateFormat(RaiseStateFormat { state_format })
+}
+
+fn newer() -> MachineConfig {
+    MachineConfig { supported_level: TEST_LEVEL, ..MachineConfig::default() }
 }
 
 #[test]
@@ -45,7 +51,7 @@ fn commands_fields_values_and_limits_each_have_their_level() {
     assert_eq!(needs(&set_state), (9, "NEW_STATE"));
     assert_eq!(needs(&encode(put("k", "1234"))), (10, "value"));
     assert_eq!(needs(&append(3)), (11, "events"));
-    assert_eq!([needs(&encode(put("k", "123"))).0, needs(&append(2)).0], [BASE_LEVEL; 2]);
+    assert_eq!([needs(&encode(put("k", "123"))).0, needs(&append(2)).0], [FIRST_LEVEL; 2]);
     assert_eq!(need(&set_state).unwrap_err(), "value 99 of discovery.v1.InstanceState");
 }
 
@@ -57,40 +63,34 @@ fn a_committed_command_or_field_that_is_unknown_stops_the_machine() {
         (b"\x08\x02", "version 2 of commands"),
     ] {
         let mut h = Harness::new();
-        h.apply(raise(BASE_LEVEL));
-        h.try_apply(Payload::Command(data.into())).expect("as the release of this level does");
         h.apply(raise(FEATURE_LEVEL));
         let before = h.store.rows();
         let error = h.try_apply(Payload::Command(data.into())).unwrap_err().to_string();
-        assert!(error.starts_with(&format!("entry 4 has {part}")), "{error}");
+        assert!(error.starts_with(&format!("entry 2 has {part}")), "{error}");
         assert_eq!(h.store.rows(), before);
     }
 }
 
 #[test]
-fn a_command_above_the_level_is_refused_like_the_previous_release_does() {
-    let mut h = Harness::new();
-    h.apply(raise(BASE_LEVEL));
-    assert_eq!(h.refused(Op::RetireMembers(Default::default())).message, "unknown command");
+fn a_command_above_the_level_is_refused_until_the_raise() {
+    let mut h = Harness::with(newer());
+    h.apply(raise(FEATURE_LEVEL));
+    let before = h.state();
+    assert_eq!(h.refused(Op::TestCommand(TestCommand {})).message, "unknown command");
+    assert_eq!(h.state(), before);
+    h.apply(raise(TEST_LEVEL));
+    h.apply(Op::TestCommand(TestCommand {}));
+    assert_ne!(h.state(), before);
 }
 
 #[test]
 fn an_old_machine_stops_at_the_raise_and_continues_after_an_upgrade() {
-    let old = MachineConfig { supported_level: BASE_LEVEL, ..MachineConfig::default() };
-    let mut h = Harness::with(old.clone());
-    let entry = Payload::Command(encode(raise(FEATURE_LEVEL)).into());
+    let mut h = Harness::new();
+    let entry = Payload::Command(encode(raise(TEST_LEVEL)).into());
     assert!(matches!(h.try_apply(entry.clone()), Err(ApplyError::Unknown { .. })));
-    h.machine = Machine::open(Arc::clone(&h.store) as _, MachineConfig::default()).unwrap();
-    assert_eq!(h.apply_payload(entry).feature_level, FEATURE_LEVEL);
-    assert_eq!(h.apply(raise(BASE_LEVEL)).feature_level, FEATURE_LEVEL, "it never falls");
-    let error = Machine::open(h.store, old).unwrap_err();
-    assert_eq!(error.0, too_old(FEATURE_LEVEL, BASE_LEVEL));
-}
-
-#[test]
-fn entries_that_leave_the_base_level_are_recognized() {
-    let found =
-        |state_format| Op::FoundCluster(FoundCluster { state_format, ..Default::default() });
-    let ops = [raise(6), found(6), raise(5), found(5), put("k", "v")];
-    assert_eq!(ops.map(|op| raised_level(&encode(op))), [Some(6), Some(6), None, None, None]);
+    h.machine = Machine::open(Arc::clone(&h.store) as _, newer()).unwrap();
+    assert_eq!(h.apply_payload(entry).feature_level, TEST_LEVEL);
+    assert_eq!(h.apply(raise(FEATURE_LEVEL)).feature_level, TEST_LEVEL, "it never falls");
+    let error = Machine::open(h.store, MachineConfig::default()).unwrap_err();
+    assert_eq!(error.0, too_old(TEST_LEVEL, FEATURE_LEVEL));
 }

@@ -92,7 +92,7 @@ fn a_node_joins_once_under_the_id_that_is_reserved_for_its_address() {
     assert_eq!(states(&h), [(1, Voter), (2, CatchingUp), (7, Learner)]);
     h.apply(promote(7));
     assert_eq!(states(&h)[2], (7, CatchingUp));
-    let old = Op::Join(JoinRequest { feature_level: 1, ..join_request(0, 30, 3) });
+    let old = Op::Join(JoinRequest { feature_level: 0, ..join_request(0, 30, 3) });
     assert!(h.refused(old).message.contains("newer version"));
 }
 

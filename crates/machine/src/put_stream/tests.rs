@@ -50,7 +50,7 @@ fn a_batch_is_the_same_as_its_puts_one_by_one() {
     let applied = all.apply(Op::PutBatch(batch(7, 1, &puts)));
     assert_eq!(applied.changes, changes, "watchers see the same");
     assert_eq!(keys(&all), keys(&one));
-    assert_eq!(all.machine.head().revision, one.machine.head().revision);
+    assert_eq!(all.machine.head().kv.revision, one.machine.head().kv.revision);
 }
 
 #[test]
@@ -185,7 +185,7 @@ fn compaction_keeps_up_with_batches() {
     for round in 0..10 {
         done(&mut h, batch(1, 1 + round * 200, &puts));
     }
-    let changes = Key::of(Table::Change).prefix();
+    let changes = Key::of(Table::KvChange).prefix();
     let kept = h.state().keys().filter(|key| key.starts_with(&changes.start)).count();
     assert!(kept < 500, "{kept} of 2000 changes are kept");
 }

@@ -214,7 +214,7 @@ proptest! {
                 };
                 prop_assert_eq!(&seen.kvs, &model.now.values().cloned().collect::<Vec<_>>());
             }
-            prop_assert_eq!(harness.machine.head().revision.value(), model.revision);
+            prop_assert_eq!(harness.machine.head().kv.revision.value(), model.revision);
         }
         let view = harness.view();
         for revision in 0..=model.revision {

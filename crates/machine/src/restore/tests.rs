@@ -216,14 +216,14 @@ fn the_leap_waits_for_an_entry_with_a_clock() {
 #[test]
 fn a_watcher_of_the_old_cluster_is_told_that_history_is_gone() {
     let old = old();
-    let newest = old.machine.head().revision;
+    let newest = old.machine.head().kv.revision;
     let new = begun(&old);
     let changes = |view: &View, from: Revision| changes(view, from.value(), 1_000);
     for from in [Revision::new(2), newest, newest.next(), Revision::new(newest.value() + 500)] {
         let refused = changes(&new.view(), from).expect_err("history is gone");
         assert_eq!(refused.reason(), Reason::Compacted, "{from:?}");
     }
-    let next = new.machine.head().compact_revision.next();
+    let next = new.machine.head().kv.compact_revision.next();
     changes(&new.view(), next).expect("what comes is there");
 }
 
@@ -235,9 +235,10 @@ fn every_node_restores_the_same_rows_and_history_is_swept() {
     for turn in 0..20 {
         new.apply(put("k", &turn.to_string()));
     }
-    let newest = old.machine.head().revision;
-    let (head, first) = (new.machine.head(), (Revision::new(1), 0));
-    let left = keyspace::changes(&*new.store, head, crate::Keyspace::Locks, first, newest).count();
+    let newest = old.machine.head().revision.max(old.machine.head().kv.revision);
+    let left_of =
+        |part| keyspace::changes(&*new.store, part, (Revision::new(1), 0), newest).count();
+    let left: usize = HISTORIES.map(left_of).iter().sum();
     let of_old = |row: &Row| Current::decode(&row.1).unwrap().id.revision <= newest;
     let range = Key::of(Table::Current).prefix();
     let rows = new.store.scan(&range.start, range.end.as_deref()).map(Result::unwrap);

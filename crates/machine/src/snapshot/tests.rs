@@ -86,7 +86,7 @@ fn another_format_is_named() {
     let mut bytes = chunks(&small().store).concat();
     bytes[11] = 9;
     let error = load(&bytes, usize::MAX).unwrap_err();
-    assert_eq!(error.to_string(), "the snapshot has format 9, this program knows format 1");
+    assert_eq!(error.to_string(), "the snapshot has format 9, this program knows format 2");
     let error = load(b"GIF89a, certainly not a snapshot", usize::MAX).unwrap_err();
     assert!(error.to_string().contains("does not start like a snapshot"));
 }
@@ -97,12 +97,11 @@ fn a_state_before_the_first_entry_is_no_snapshot() {
     assert!(load(&bytes, usize::MAX).is_err());
 }
 
-/// The format may not move by accident. When it moves on purpose, raise its version and put the
-/// text that the failure prints into the file.
+/// The format must not change by accident. After a release, a change needs a new version.
 #[test]
 fn the_format_is_the_golden_one() {
     let bytes = chunks(&small().store).concat();
     let text = crate::testing::hex_lines(&bytes);
-    let golden = include_str!("../../../../tests/golden/snapshot-v1.hex");
-    assert_eq!(text, golden, "the snapshot is now\n{text}");
+    let golden = include_str!("../../../../tests/golden/snapshot.hex");
+    assert!(text == golden, "the snapshot is now\n{text}");
 }

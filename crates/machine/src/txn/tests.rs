@@ -86,7 +86,7 @@ fn it_takes_no_revision_where_it_changes_nothing() {
     let success = vec![op(delete("x", "")), reads(range("a", "", 0))];
     let response = run(&mut harness, TxnRequest { success, ..TxnRequest::default() });
     assert_eq!(response.revision, 1);
-    assert_eq!(harness.machine.head().revision.value(), 1);
+    assert_eq!(harness.machine.head().kv.revision.value(), 1);
 }
 
 /// Fills a harness with 300 keys, of which a command may read or change 1,000.

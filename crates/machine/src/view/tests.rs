@@ -56,7 +56,7 @@ fn the_hash_does_not_see_how_far_the_sweep_is() {
             harness.put(["a", "b", "c"][round % 3], &round.to_string());
             harness.outcome(delete("b", ""));
         }
-        let compacted = harness.machine.head().revision.value() - kept;
+        let compacted = harness.machine.head().kv.revision.value() - kept;
         let request = CompactRequest { revision: compacted, ..CompactRequest::default() };
         harness.outcome(Op::Compact(request));
         let before = [hash(&harness, 0).hash, hash(&harness, compacted).hash];

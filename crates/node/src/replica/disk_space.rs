@@ -102,9 +102,12 @@ impl Replica {
             return;
         }
         let space = match own.filter(|_| !self.is_catching_up()) {
-            Some(Shortage { free, reusable, needed, .. }) => {
-                Space { free_bytes: free, reusable_bytes: reusable, needed_bytes: needed }
-            }
+            Some(Shortage { free, reusable, needed, .. }) => Space {
+                free_bytes: free,
+                reusable_bytes: reusable,
+                needed_bytes: needed,
+                ..Space::default()
+            },
             None => Space::default(),
         };
         let request = ForwardRequest { space: Some(space), ..ForwardRequest::default() };

@@ -301,9 +301,6 @@ pub fn timeout_now_from_pb(
 pub fn entry_to_pb(entry: &Entry) -> pb::Entry {
     let (kind, data) = match &entry.payload {
         Payload::Noop => (pb::entry::Kind::Noop, Bytes::new()),
-        Payload::Command(data) if quorate_machine::raised_level(data).is_some() => {
-            (pb::entry::Kind::FeatureLevel, data.clone())
-        }
         Payload::Command(data) => (pb::entry::Kind::Command, data.clone()),
         Payload::Membership(membership) => {
             (pb::entry::Kind::Membership, encode_membership(membership))
@@ -322,9 +319,7 @@ pub fn entry_from_pb(index: LogIndex, entry: &pb::Entry) -> Result<Entry, String
         pb::entry::Kind::Command if entry.data.len() < COPIED_PAYLOAD_BYTES_MAX => {
             Payload::Command(Bytes::copy_from_slice(&entry.data))
         }
-        pb::entry::Kind::Command | pb::entry::Kind::FeatureLevel => {
-            Payload::Command(entry.data.clone())
-        }
+        pb::entry::Kind::Command => Payload::Command(entry.data.clone()),
         pb::entry::Kind::Membership => Payload::Membership(decode_membership(&entry.data)?),
         pb::entry::Kind::Unspecified => {
             return Err(format!("entry {index} is of unknown kind {}", entry.kind));
@@ -439,15 +434,6 @@ mod tests {
             commit: LogIndex::new(5),
             round: 12,
         }
-    }
-
-    #[test]
-    fn an_entry_that_raises_the_level_has_a_kind_that_level_5_refuses() {
-        let payload = Payload::Command(Bytes::from_static(b"\x08\x01\xca\x02\x02\x08\x06"));
-        let entry =
-            Entry { index: LogIndex::new(1), term: Term::new(1), time: LogTime::ZERO, payload };
-        assert_eq!(entry_to_pb(&entry).kind(), pb::entry::Kind::FeatureLevel);
-        assert_eq!(entry_from_pb(entry.index, &entry_to_pb(&entry)), Ok(entry));
     }
 
     #[test]

@@ -13,23 +13,24 @@ pub(crate) fn check_revisions(
     retained: u64,
 ) -> Result<(), Broken> {
     let head = &applied.head;
-    let split = head.kv.map_or(u64::MAX, |kv| kv.split.value());
     for part in [Keyspace::User, Keyspace::Locks] {
-        let own = applied.changes.iter().filter(|change| {
-            change.kv.mod_revision <= split
-                || (change.keyspace == Keyspace::User) == (part == Keyspace::User)
-        });
+        let own = applied
+            .changes
+            .iter()
+            .filter(|change| (change.keyspace == Keyspace::User) == (part == Keyspace::User));
         let mut used: Vec<_> = own.map(|change| change.kv.mod_revision).collect();
         used.dedup();
         let (old, new) = (before.revision_of(part).value(), head.revision_of(part).value());
-        if new < old || !used.iter().copied().eq(old + 1..=new) {
+        // The founding takes revision 1 of keys without a change.
+        let is_founded = part == Keyspace::User && old == 0 && used.first() != Some(&1);
+        if new < old || !used.iter().copied().eq(old + 1 + u64::from(is_founded)..=new) {
             let message = format!("the revision of {part:?} went from {old} to {new} by {used:?}");
             return Err(Broken::new("revisions-dense", message));
         }
     }
     // Simulated clients compact only keys.
     let kept = head.revision.value() - head.compact_revision.value();
-    let is_compacted = before.kv.is_some() && head.compact_revision != before.compact_revision;
+    let is_compacted = head.compact_revision != before.compact_revision;
     if is_compacted && (retained == 0 || kept < retained) {
         let message = format!("only {kept} coordination revisions are kept");
         return Err(Broken::new("compaction-separate", message));
@@ -40,9 +41,16 @@ pub(crate) fn check_revisions(
     if revision < head.compact_revision_of(Keyspace::User).value().max(1) {
         return Ok(());
     }
-    let read = view.range(&RangeRequest { key: key.clone(), revision, ..Default::default() });
-    let read = read.expect("memory is readable");
-    let found = read.map(|page| page.kvs.first().map_or(0, |kv| kv.mod_revision));
+    let read = |keys_only| {
+        let request = RangeRequest { key: key.clone(), revision, keys_only, ..Default::default() };
+        view.range(&request).expect("memory is readable")
+    };
+    // A key that is a slice of its row shares that with the empty value.
+    if read(true).is_ok_and(|page| page.kvs.iter().any(|kv| !kv.key.is_unique())) {
+        let message = format!("{key:?} at revision {revision} keeps its row in memory");
+        return Err(Broken::new("answer-keeps-no-row", message));
+    }
+    let found = read(false).map(|page| page.kvs.first().map_or(0, |kv| kv.mod_revision));
     if found != Ok(change.replaced.value()) {
         let message =
             format!("at revision {revision}, {key:?} is of {found:?}, not {}", change.replaced);

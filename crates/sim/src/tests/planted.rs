@@ -94,6 +94,7 @@ planted! {
     a_lock_that_takes_a_revision_of_keys: LockTakesKvRevision within 12 by ["revisions-dense"];
     a_compaction_of_keys_that_takes_locks: KvCompactionTakesLocks within 30 by ["compaction-separate"];
     a_waypoint_that_is_not_written: WaypointNotWritten within 12 by ["past-is-readable"];
+    a_key_that_keeps_its_row: KeyKeepsItsRow within 12 by ["answer-keeps-no-row"];
     a_watch_that_skips_a_revision: WatchSkipsRevision within 30 by ["watch-gap", "watch-replaced"];
     a_watch_that_resumes_inside_a_revision: WatchResumesInsideRevision within 30 by ["watch-replaced", "watch-atomic", "watch-gap"];
     a_stream_that_catches_up_without_a_quorum: CaughtUpWithoutQuorum within 12 by ["caught-up-is-current"];

@@ -153,7 +153,7 @@ impl Node {
         let mut rng = rng.stream(&format!("node {id}"));
         Self {
             clock: Clock::new(of(&settings.drift_ppm), of(&settings.skew_ms)),
-            support: Support::held_at(0),
+            support: Support::new(quorate_machine::FEATURE_LEVEL, 0),
             has_allowed: 0,
             files: MemoryFiles::new(),
             store: Arc::default(),

@@ -1,28 +1,28 @@
 //! Mixed versions: nodes are upgraded, hold the feature level, and go back, sometimes too late.
 //! Meanwhile they receive commands of the new level, and a broken peer forwards unknown ones.
 //!
-//! An old node is the shipped code with a lower supported level. No handshake refuses it here, so
+//! A new node is the shipped code with the level for tests. No handshake refuses an old one here, so
 //! that it meets entries and snapshots that it does not know.
 
 use prost::Message as _;
 
 use super::{World, WorldEvent, node::place, state::Phase};
 use crate::invariants::Broken;
-use quorate_machine::{BASE_LEVEL, FEATURE_LEVEL, need};
+use quorate_machine::{FEATURE_LEVEL, TEST_LEVEL, need};
 use quorate_node::{
     Support,
     replica::{Event, Jobs, WalJob},
 };
 use quorate_proto::{
-    command::v1::{Command, RaiseStateFormat, RetireMembers, command::Op},
+    command::v1::{Command, RaiseStateFormat, TestCommand, command::Op},
     raft::v1::{ForwardRequest, forward_request::Propose},
 };
 use quorate_raft::{Payload, RoleKind};
 use quorate_types::{Duration, NodeId, Rng};
 
-const OLD: Support = Support { supported: BASE_LEVEL, allowed: BASE_LEVEL };
-const HELD: Support = Support { supported: FEATURE_LEVEL, allowed: BASE_LEVEL };
-const NEW: Support = Support { supported: FEATURE_LEVEL, allowed: FEATURE_LEVEL };
+const OLD: Support = Support { supported: FEATURE_LEVEL, allowed: FEATURE_LEVEL };
+const HELD: Support = Support { supported: TEST_LEVEL, allowed: FEATURE_LEVEL };
+const NEW: Support = Support { supported: TEST_LEVEL, allowed: TEST_LEVEL };
 
 impl World {
     pub(super) fn begin_upgrades(&mut self, mut rng: Rng) {
@@ -44,7 +44,7 @@ impl World {
             (1..8, _) => self.change_program(node, NEW, pause),
             (8 | 9, _) => self.forward_unknown(&mut rng),
             (_, OLD) => {}
-            _ => drop(self.propose(node, Op::RetireMembers(RetireMembers::default()))),
+            _ => drop(self.propose(node, Op::TestCommand(TestCommand {}))),
         }
         let pause = rng.between(Duration::ZERO, Duration::from_millis(800));
         self.after(pause, WorldEvent::UpgradeDue(rng));
@@ -65,7 +65,7 @@ impl World {
 
     fn forward_unknown(&mut self, rng: &mut Rng) {
         let Some(leader) = self.leader().filter(|_| self.nodes.len() > 1) else { return };
-        let op = Some(Op::RaiseStateFormat(RaiseStateFormat { state_format: FEATURE_LEVEL + 1 }));
+        let op = Some(Op::RaiseStateFormat(RaiseStateFormat { state_format: TEST_LEVEL + 1 }));
         let command = match rng.below(2) {
             0 => Command { version: 1, origin: None, op }.encode_to_vec(),
             _ => b"\x08\x01\xfa\x7f\x00".to_vec(),
@@ -104,7 +104,7 @@ impl World {
         if !self.plan.settings.upgrades || status.role != RoleKind::Leader {
             return Ok(());
         }
-        let level = process.machine.feature_level().max(BASE_LEVEL);
+        let level = process.machine.feature_level().max(FEATURE_LEVEL);
         let mut raises = false;
         for job in &jobs.wal {
             let WalJob::Append(append) = job else { continue };
@@ -144,7 +144,7 @@ impl World {
     /// In the end all nodes are new, so only a lost member may hold the level back.
     pub(super) fn check_final_level(&self) -> Result<(), Broken> {
         let mut running = self.nodes.iter().filter_map(|node| node.process.as_deref());
-        let is_raised = running.any(|process| process.machine.feature_level() == FEATURE_LEVEL);
+        let is_raised = running.any(|process| process.machine.feature_level() == TEST_LEVEL);
         if is_raised || self.nodes.iter().any(|node| node.lost) {
             return Ok(());
         }

@@ -34,10 +34,10 @@ pub enum BackupError {
         /// What is wrong there.
         what: String,
     },
-    /// A newer program wrote the file.
+    /// A newer program wrote the file, or one from before the first release.
     #[error(
-        "{} has backup format {version}, this program knows format {VERSION}: use the program \
-         that wrote it, or a newer one",
+        "{} has backup format {version}, this program reads only format {VERSION}: use the \
+         program that wrote it",
         path.display()
     )]
     Version {

@@ -22,8 +22,8 @@ use quorate_proto::cluster::v1::SnapshotHeader;
 
 const MAGIC: &[u8; 8] = b"QRBACKUP";
 
-/// The format's version.
-pub(super) const VERSION: u32 = 1;
+/// The format's version. Version 1 is from before the first release.
+pub(super) const VERSION: u32 = 2;
 
 const HEADER: u8 = b'H';
 const CHUNK: u8 = b'C';

@@ -24,7 +24,7 @@ fn read(input: &[u8]) {
 
 #[test]
 fn fuzz_backups() {
-    let good = include_bytes!("../../../../tests/golden/backup-v1.bin").to_vec();
+    let good = include_bytes!("../../../../tests/golden/backup-v2.bin").to_vec();
     Target::new("backups", 2_000).allocating(64, 1 << 20).damaged(&[good], read);
 }
 
@@ -34,9 +34,9 @@ fn fuzz_backups_with_whole_checksums() {
         let header = SnapshotHeader::default();
         let mut writer = BackupWriter::begin(Vec::new(), &header).expect("a vector takes it");
         for _ in 0..rng.below(4) {
-            let golden = include_bytes!("../../../../tests/golden/backup-v1.bin");
+            let golden = include_bytes!("../../../../tests/golden/backup-v2.bin");
             let chunk =
-                fuzz::mutate(&[golden[64..].to_vec(), b"QRSNAP\r\n\0\0\0\x01".to_vec()], rng);
+                fuzz::mutate(&[golden[64..].to_vec(), b"QRSNAP\r\n\0\0\0\x02".to_vec()], rng);
             writer.chunk(&chunk).expect("a vector takes it");
         }
         writer.finish().expect("a vector takes it")

@@ -156,10 +156,17 @@ fn an_unknown_format_is_refused_by_its_number() {
     let path = dir.path().join("backup");
     save(&path, &header()).unwrap();
     let mut bytes = fs::read(&path).unwrap();
-    bytes[11] = 2;
-    fs::write(&path, bytes).unwrap();
-    let words = verify(&path).expect_err("a newer one").to_string();
-    assert!(words.contains("format 2") && words.contains("format 1"), "{words}");
+    for other in [1, 3] {
+        bytes[11] = other;
+        fs::write(&path, &bytes).unwrap();
+        let store = MemoryStore::new();
+        let words = load(&path, &store).expect_err("an older or newer one").to_string();
+        assert!(
+            words.contains(&format!("format {other}")) && words.contains("format 2"),
+            "{words}"
+        );
+        assert!(store.scan(&[], None).next().is_none() && fs::read(&path).unwrap() == bytes);
+    }
 }
 
 #[test]

@@ -6,7 +6,6 @@
 pub mod conformance;
 mod engine;
 mod memory;
-pub(crate) mod redb;
 
 pub use engine::{Engine, EngineOptions};
 pub use memory::MemoryStore;

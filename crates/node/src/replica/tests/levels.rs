@@ -2,15 +2,18 @@
 
 use super::*;
 use crate::Support;
-use quorate_machine::{BASE_LEVEL, FEATURE_LEVEL};
+use quorate_machine::{FIRST_LEVEL, TEST_LEVEL};
 use quorate_proto::{
-    command::v1::RetireMembers,
+    command::v1::TestCommand,
     raft::v1::{ForwardRequest, forward_request::Propose},
 };
 
-/// A cluster at the base level, its leader and its followers.
+const HELD: Support = Support { supported: TEST_LEVEL, allowed: FIRST_LEVEL };
+const NEW: Support = Support { supported: TEST_LEVEL, allowed: TEST_LEVEL };
+
+/// A cluster at the first level, its leader and its followers.
 fn held() -> (World, NodeId, [NodeId; 2]) {
-    let mut world = World::with(|config| config.support = Support::held_at(BASE_LEVEL));
+    let mut world = World::with(|config| config.support = HELD);
     let leader = world.wait_for_leader();
     let others = world.others(leader);
     (world, leader, others)
@@ -23,12 +26,12 @@ fn announce(world: &mut World, node: NodeId, support: Support) {
     }
 }
 
-fn of_level_6() -> command::Op {
-    command::Op::RetireMembers(RetireMembers::default())
+fn of_test_level() -> command::Op {
+    command::Op::TestCommand(TestCommand {})
 }
 
 fn refusal_at(world: &mut World, node: NodeId) -> String {
-    let sequence = world.propose(node, of_level_6());
+    let sequence = world.propose(node, of_test_level());
     world.until("it is refused", |world| world.nodes[&node].replies.contains_key(&sequence));
     assert_eq!(refused(world, node, sequence).reason(), Reason::FeatureLevelTooLow);
     refused(world, node, sequence).message.clone()
@@ -37,22 +40,22 @@ fn refusal_at(world: &mut World, node: NodeId) -> String {
 #[test]
 fn the_level_rises_only_when_no_member_is_old_held_or_silent() {
     let (mut world, leader, [one, other]) = held();
-    announce(&mut world, leader, Support::held_at(0));
-    announce(&mut world, one, Support::held_at(0));
+    announce(&mut world, leader, NEW);
+    announce(&mut world, one, NEW);
     announce(&mut world, other, None.into());
-    assert!(refusal_at(&mut world, one).ends_with(&format!("level 5: upgrade node {other}")));
-    announce(&mut world, other, Support::held_at(BASE_LEVEL));
+    assert!(refusal_at(&mut world, one).ends_with(&format!("level 1: upgrade node {other}")));
+    announce(&mut world, other, HELD);
     assert!(refusal_at(&mut world, leader).ends_with(&format!("_max on node {other}")));
-    announce(&mut world, other, Support::held_at(0));
+    announce(&mut world, other, NEW);
     world.tell(leader, Event::Disconnected { peer: other });
     world.pass_for(Duration::from_secs(2));
-    assert!(refusal_at(&mut world, one).contains(&format!("5: start node {other}")));
+    assert!(refusal_at(&mut world, one).contains(&format!("1: start node {other}")));
 
     // A command that arrives during the raise waits for it.
     world.tell(leader, Event::Connected { peer: other });
-    let sequence = world.propose(leader, of_level_6());
+    let sequence = world.propose(leader, of_test_level());
     world.outcome(leader, sequence);
-    assert_eq!(world.nodes[&leader].machine.feature_level(), FEATURE_LEVEL);
+    assert_eq!(world.nodes[&leader].machine.feature_level(), TEST_LEVEL);
 }
 
 #[test]
@@ -64,10 +67,10 @@ fn a_follower_refuses_for_an_old_leader_but_not_because_it_lags() {
     world.swallow = false;
 
     world.standing.insert(follower);
-    (1..=3).for_each(|id| announce(&mut world, n(id), Support::held_at(0)));
-    world.until("the raise", |world| world.nodes[&leader].machine.feature_level() > BASE_LEVEL);
-    announce(&mut world, follower, Support::held_at(BASE_LEVEL));
-    let sequence = world.propose(follower, of_level_6());
+    (1..=3).for_each(|id| announce(&mut world, n(id), NEW));
+    world.until("the raise", |world| world.nodes[&leader].machine.feature_level() > FIRST_LEVEL);
+    announce(&mut world, follower, HELD);
+    let sequence = world.propose(follower, of_test_level());
     world.pass_for(Duration::from_millis(200));
     world.standing.clear();
     world.outcome(follower, sequence);

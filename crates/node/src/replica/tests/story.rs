@@ -11,9 +11,7 @@ use crate::{
     calls::{Reply, is_internal},
     replica::Status,
 };
-use quorate_machine::{
-    Applied, ChangeKind, Keyspace, Machine, MachineConfig, SessionEffect, testing::MapStore,
-};
+use quorate_machine::{Applied, ChangeKind, Keyspace, Machine, SessionEffect, testing::MapStore};
 use quorate_proto::{
     command::v1::{Command, Origin, Outcome, Reason, Refusal, command::Op, outcome},
     event::v1::{ExpectedState, append_request::Expected},
@@ -38,7 +36,7 @@ pub(super) struct Story {
 impl Story {
     pub(super) fn new() -> Self {
         let store = Arc::new(MapStore::default());
-        let machine = Machine::open(store, MachineConfig::default()).expect("an empty store");
+        let machine = Machine::open(store, super::world::machine_config()).expect("an empty store");
         let (zero, now) = (Instant::ZERO, Instant::ZERO);
         Self { lines: Vec::new(), zero, now, machine, sessions: BTreeMap::new(), told: false }
     }

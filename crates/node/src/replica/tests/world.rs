@@ -245,7 +245,7 @@ impl World {
             installed = Some(head.index);
             self.story.tell(format!("{from:?} sends {to:?} a snapshot of {:?}", head.index));
             if head.index > target.machine.head().index {
-                target.machine = Machine::open(store, MachineConfig::default()).expect("it opens");
+                target.machine = Machine::open(store, machine_config()).expect("it opens");
                 let event = Event::Installed(target.installed(from, term));
                 target.inbox.push_back(event);
             }
@@ -419,7 +419,7 @@ impl Node {
         let store = Arc::new(MapStore::default());
         Self {
             replica: Replica::new(config.clone(), recovered, Instant::from_nanos(1)),
-            machine: Machine::open(store, MachineConfig::default()).expect("an empty store"),
+            machine: Machine::open(store, machine_config()).expect("an empty store"),
             inbox: VecDeque::new(),
             outcomes: BTreeMap::new(),
             unapplied: Vec::new(),
@@ -580,4 +580,9 @@ pub(super) fn put(key: &'static str, value: &'static str) -> command::Op {
 pub(super) fn acquire(name: &str) -> command::Op {
     let ttl = Some(prost_types::Duration { seconds: 5, nanos: 0 });
     command::Op::Acquire(AcquireRequest { name: name.into(), ttl, ..AcquireRequest::default() })
+}
+
+/// The replica decides whether the level for tests is used.
+pub(super) fn machine_config() -> MachineConfig {
+    MachineConfig { supported_level: quorate_machine::TEST_LEVEL, ..MachineConfig::default() }
 }

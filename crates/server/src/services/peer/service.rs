@@ -244,10 +244,7 @@ impl RaftService for PeerService {
         if !kept || self.shared.turns_away(from, Way::From) {
             return Err(cut());
         }
-        // Programs of level 5 name the address that they listen on, such as 0.0.0.0.
-        if request.levels.is_some() {
-            directory.heard_at(from, &request.peer_address);
-        }
+        directory.heard_at(from, &request.peer_address);
         if let Some(link) = self.shared.link(from) {
             let mut announcements = lock(&link.announcements);
             *announcements += 1;

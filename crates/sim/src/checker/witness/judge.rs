@@ -23,8 +23,7 @@ pub(super) struct Floor {
     op: Option<usize>,
 }
 
-/// The revision counters. What holds for each of them also holds if they are one, as they are below
-/// feature level 7.
+/// The revision counters. What holds for each of them also holds if a history has only one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Counter {
     Keys,
