@@ -18,6 +18,9 @@ use quorate_types::Duration;
 /// The refresh interval of `--watch`.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The share of the largest replaceable state from which on there is a warning, in percent.
+const STATE_WARNING_PERCENT: u64 = 80;
+
 /// Clears a terminal and moves the cursor to the top.
 const CLEAR: &[u8] = b"\x1b[2J\x1b[H";
 
@@ -39,6 +42,7 @@ impl StatusArgs {
             let members = members(context).await;
             let shown = context.show.answer(&answer, |answer| table(answer, &members).into());
             shown.or_else(Error::unless_closed)?;
+            answer.nodes.iter().filter_map(size_warning).for_each(|warning| say(&warning));
             return trouble(&answer).map_or(Ok(()), |what| Err(Error::failed(what)));
         }
         let mut turns = interval_at(Instant::now(), WATCH_INTERVAL);
@@ -51,7 +55,8 @@ impl StatusArgs {
             }
             match answer {
                 Ok(answer) => {
-                    context.show.message(&answer, |answer| table(answer, &members).into())?
+                    context.show.message(&answer, |answer| table(answer, &members).into())?;
+                    answer.nodes.iter().filter_map(size_warning).for_each(|warning| say(&warning));
                 }
                 Err(error) => say(&format!("error: {error}")),
             }
@@ -80,6 +85,20 @@ fn trouble(answer: &StatusResponse) -> Option<String> {
         answering().map(|node| node.state_difference.clone()).filter(|text| !text.is_empty());
     let all: Vec<_> = leaderless.into_iter().chain(silent).chain(damaged).collect();
     (!all.is_empty()).then(|| all.join(", "))
+}
+
+/// The warning for a node whose state is nearly too large for a successor with the same disk.
+fn size_warning(node: &NodeStatus) -> Option<String> {
+    let (state, largest) = (node.state_bytes, node.replaceable_state_bytes);
+    (largest > 0 && state >= largest / 100 * STATE_WARNING_PERCENT).then(|| {
+        format!(
+            "warning: node {} has {} MiB of state, and a replacement with a disk of its size can \
+             receive {} MiB at most: enlarge the disks, or delete data",
+            node.node_id,
+            state >> 20,
+            largest >> 20
+        )
+    })
 }
 
 fn table(answer: &StatusResponse, members: &[Member]) -> Table {

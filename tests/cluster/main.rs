@@ -14,6 +14,7 @@ mod commands;
 mod damage;
 mod deploy;
 mod directories;
+mod disk_full;
 mod drain;
 mod events;
 mod failover;

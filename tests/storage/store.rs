@@ -88,11 +88,15 @@ fn what_was_deleted_is_room_for_more() {
         rows: (0..ROWS).map(|n| (key(n), value.map(bytes::Bytes::from_static))).collect(),
     };
     store.commit(rows(Some(&[7; 4_000]))).expect("commits");
-    let before = store.reusable_bytes().expect("reads");
+    // The store keeps a part of the space, and returns the rest to the file system.
+    let used = || {
+        let reusable = store.reusable_bytes().expect("reads");
+        let file = std::fs::metadata(directory.path().join("rows")).expect("it is there");
+        std::os::unix::fs::MetadataExt::blocks(&file) * 512 - reusable
+    };
+    let (taken, before) = (u64::from(ROWS) * 4_000, used());
     store.commit(rows(None)).expect("commits");
-    let after = store.reusable_bytes().expect("reads");
-    let (taken, freed) = (u64::from(ROWS) * 4_000, after.saturating_sub(before));
-    let shrunk = before.saturating_sub(after);
-    assert!(freed >= taken / 2 || shrunk > 0, "{taken} bytes went, {freed} are room again");
+    let freed = before - used();
+    assert!(freed >= taken * 9 / 10, "{taken} bytes were deleted, and {freed} are free again");
     assert_eq!(store.scan(b"", None).count(), 0);
 }

@@ -66,7 +66,7 @@ pub trait Store: Reader + fmt::Debug + 'static {
     /// If the store cannot be synced.
     fn persist(&self) -> Result<(), StoreError>;
 
-    /// How many bytes of its files the store will reuse before it grows them. It first frees what
+    /// How many bytes the store can write before its files take more disk space. It first frees what
     /// it can of deleted rows, also in memory. That may rewrite a large part, so call it rarely.
     ///
     /// # Errors
@@ -78,6 +78,12 @@ pub trait Store: Reader + fmt::Debug + 'static {
     /// The first damage that any read has met since the last call, through any snapshot.
     fn take_damage(&self) -> Option<String> {
         None
+    }
+
+    /// The approximate size of a snapshot of the rows, in bytes, as of the last persist. Deleted rows
+    /// count until they are merged away. It costs nothing.
+    fn state_bytes(&self) -> u64 {
+        0
     }
 
     /// The memory that the index of keys takes when all of it is loaded, in bytes, as of the last

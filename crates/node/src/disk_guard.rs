@@ -14,8 +14,9 @@ use crate::{
     disk_space::{Guard, Shortage},
     replica::Event,
     shared::Shared,
+    snapshot_space::Installation,
 };
-use quorate_storage::free_bytes;
+use quorate_storage::{disk_bytes, free_bytes};
 use quorate_types::Duration;
 
 /// The interval between checks.
@@ -27,8 +28,14 @@ const LOG_MARGIN_BYTES: u64 = 256 << 20;
 /// While the index is full, the store is merged at every so many checks, so that deletions show.
 const MERGE_LOOKS: u64 = 5;
 
+/// The space that is kept for one more segment of the log, in bytes.
+const LOG_RESERVE_BYTES: u64 = 16 << 20;
+
 /// Checks until the other end of `stop` is dropped.
 pub(crate) fn run(shared: &Arc<Shared>, stop: &Receiver<()>) {
+    let releases_blocks = shared.data.can_release_blocks();
+    shared.space.releases_blocks.store(releases_blocks, Relaxed);
+    let mut was_limited = false;
     let mut guard = Guard::new(shared.directory.node_id, 0);
     let mut needs = 0;
     for look in 0.. {
@@ -44,7 +51,24 @@ pub(crate) fn run(shared: &Arc<Shared>, stop: &Receiver<()>) {
                 shared.try_send(Event::LogHeadroom(signed(free) - signed(reserved)));
                 let ask = || reusable(shared);
                 let shortage = guard.look(shared.clock.now(), free, ask);
-                tell(shared, free, shortage);
+                let limit = guard.deletion_limit(free);
+                let reports_limit = limit.is_some() || was_limited;
+                was_limited = limit.is_some();
+                if reports_limit {
+                    shared.send(Event::DeletionLimit(limit));
+                }
+                // The end of a shortage is reported only once, so the event must not be lost.
+                if publish(shared, free, shortage) || reports_limit {
+                    shared.send(Event::Space(shortage));
+                }
+                if guard.needed > 0 && free > guard.needed.saturating_add(2 * LOG_RESERVE_BYTES) {
+                    // Without it, the log only stops earlier on a disk that others have filled.
+                    let _ = shared.data.reserve_for_log(LOG_RESERVE_BYTES);
+                }
+                let disk = disk_bytes(shared.data.path()).unwrap_or(0);
+                let largest =
+                    Installation::of_new_member(releases_blocks).largest(disk, guard.needed);
+                shared.space.replaceable.store(largest, Relaxed);
                 needs = report_catch_up(shared, free, needs);
             }
             Err(error) => tracing::warn!(%error, "cannot read the free disk space"),
@@ -76,7 +100,8 @@ fn reusable(shared: &Shared) -> u64 {
     })
 }
 
-fn tell(shared: &Shared, free: u64, shortage: Option<Shortage>) {
+/// Stores the result of a check, and logs a change. Returns whether there is or was a shortage.
+fn publish(shared: &Shared, free: u64, shortage: Option<Shortage>) -> bool {
     let before = shared.space.set(free, shortage);
     shared.metrics.set_disk_space(free, shared.min_free_disk.load(Relaxed), shortage.is_some());
     match (before, shortage) {
@@ -91,9 +116,7 @@ fn tell(shared: &Shared, free: u64, shortage: Option<Shortage>) {
         (Some(_), None) => {
             tracing::info!(free, "enough disk space again: all commands are accepted")
         }
-        (None, None) => return,
-        (Some(_), Some(_)) => {}
+        (None, None) | (Some(_), Some(_)) => {}
     }
-    // The end of a shortage is reported only once, so the event must not be lost.
-    shared.send(Event::Space(shortage));
+    before.is_some() || shortage.is_some()
 }

@@ -17,16 +17,21 @@ use prost::Message as _;
 
 use arc_swap::ArcSwapOption;
 
-use quorate_machine::properties;
+use quorate_machine::{limit_deletion, properties};
 use quorate_proto::{
     command::v1::{Command, Reason, Refusal, command},
     refusal,
 };
 use quorate_types::{Duration, Instant, NodeId};
 
-/// How often it measures the free space in the state's file while that matters; this reads a large
-/// part of the file.
-const REUSABLE_INTERVAL: Duration = Duration::from_secs(10);
+/// How often it measures the free space in the state's file while that matters; this persists the
+/// state, and merges what frees space.
+const REUSABLE_INTERVAL: Duration = Duration::from_secs(2);
+/// Deletions of keys are limited while less than this is free beyond the required space. A burst of
+/// them can take that much between two checks.
+const DELETION_MARGIN_BYTES: u64 = 512 << 20;
+/// Deletions may always take so many bytes, which the state's file has reserved.
+const DELETION_BYTES_MIN: u64 = 2 << 20;
 /// The most additional free space that is required before writes are accepted again.
 const CLEAR_BYTES_MAX: u64 = 16 << 20;
 
@@ -47,8 +52,9 @@ impl Shortage {
     /// The refusal for commands that need space.
     pub(crate) fn refusal(&self) -> Refusal {
         let sentence = format!(
-            "node {} has {} bytes left on its disk and needs {}: trim streams, delete and compact \
-             keys, or free disk space there; reads, renewals and deletes still work",
+            "node {} has {} bytes left on its disk and needs {}: trim or delete streams, delete \
+             keys and run `quorate kv compact` with the revision of the deletion, or free disk \
+             space there; reads, renewals and deletions still work",
             self.node,
             self.free.saturating_add(self.reusable),
             self.needed
@@ -70,6 +76,10 @@ pub(crate) struct Shortages {
     pub(crate) own: Option<Shortage>,
     /// The reports of other nodes, and when they arrived.
     pub(crate) heard: BTreeMap<NodeId, (Shortage, Instant)>,
+    /// The space that deletions of keys may take on this node's disk, in bytes; `None` is no limit.
+    pub(crate) own_deletion_limit: Option<u64>,
+    /// The same for other nodes, and when they reported it.
+    pub(crate) deletion_limits: BTreeMap<NodeId, (u64, Instant)>,
     /// Whether this node had all committed entries after the leader's last append.
     pub(crate) is_level: bool,
     /// The bytes of entries that it has accepted while it was short and behind.
@@ -92,10 +102,23 @@ impl Shortages {
         properties(&op).needs_space.then(|| shortage.refusal())
     }
 
+    /// The command to propose: with the lowest limit of all nodes, if it deletes keys.
+    pub(crate) fn limited(&self, command: Bytes) -> Bytes {
+        let limits = self.deletion_limits.values().map(|(limit, _)| *limit);
+        let limited = limits.chain(self.own_deletion_limit).min().and_then(|limit| {
+            let Command { version, origin, op } = Command::decode(command.clone()).ok()?;
+            Some(Command { version, origin, op: Some(limit_deletion(op?, limit)?) })
+        });
+        limited.map_or(command, |limited| limited.encode_to_vec().into())
+    }
+
     /// Forgets nodes that have not repeated their report.
     pub(crate) fn forget_silent(&mut self, now: Instant) {
         if !self.heard.is_empty() {
             self.heard.retain(|_, (_, at)| now < at.after(REPORT_VALID));
+        }
+        if !self.deletion_limits.is_empty() {
+            self.deletion_limits.retain(|_, (_, at)| now < at.after(REPORT_VALID));
         }
     }
 }
@@ -109,6 +132,10 @@ pub(crate) struct Seen {
     catching_up: AtomicBool,
     /// The free space that a refused snapshot needs, in bytes; 0 if there is none.
     pub(crate) snapshot_needs: AtomicU64,
+    /// The largest state that a successor on an empty disk of this size could receive, in bytes.
+    pub(crate) replaceable: AtomicU64,
+    /// Whether the file system can free a part of a file.
+    pub(crate) releases_blocks: AtomicBool,
 }
 
 impl Seen {
@@ -200,10 +227,20 @@ impl Guard {
         self.short = free < log || free.saturating_add(reusable) < wanted;
         self.short.then_some(Shortage { node: self.node, free, reusable, needed })
     }
+
+    /// The space that deletions of keys may take until they are compacted, in bytes, after a look at
+    /// this free space: all but half of the required space. `None` while much is free.
+    pub(crate) fn deletion_limit(&self, free: u64) -> Option<u64> {
+        let available = free.saturating_add(self.reusable.map_or(0, |(_, bytes)| bytes));
+        let is_near = self.needed > 0 && free < self.needed.saturating_add(DELETION_MARGIN_BYTES);
+        is_near.then(|| available.saturating_sub(self.needed / 2).max(DELETION_BYTES_MIN))
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::MetadataExt as _;
+
     use prost::Message as _;
 
     use super::*;
@@ -246,6 +283,16 @@ mod tests {
         assert!(guard.look(at(3), NEEDED / 4 - 1, || 0).is_some(), "the log has too little");
         assert!(guard.look(at(20), NEEDED / 2, || NEEDED / 2).is_some());
         assert_eq!(guard.look(at(40), NEEDED / 2, || NEEDED), None, "freed space counts");
+    }
+
+    #[test]
+    fn deletions_are_limited_before_a_shortage_and_small_ones_are_always_possible() {
+        let needed = 256 << 20;
+        let guard = Guard::new(NodeId::new(1), needed);
+        assert_eq!(guard.deletion_limit(needed + DELETION_MARGIN_BYTES), None);
+        assert_eq!(guard.deletion_limit(2 * needed), Some(needed * 3 / 2));
+        assert_eq!(guard.deletion_limit(0), Some(DELETION_BYTES_MIN));
+        assert_eq!(Guard::new(NodeId::new(1), 0).deletion_limit(0), None);
     }
 
     #[test]
@@ -296,14 +343,15 @@ mod tests {
             apply(&mut machine, Op::Put(PutRequest { key, value, ..Default::default() }));
         }
         let reusable = |store: &Engine| store.reusable_bytes().expect("it is readable");
-        let needed = 2 * (reusable(&store) + NEEDED);
+        let reserved = reusable(&store);
+        let needed = reserved * 3 / 2;
         let mut guard = Guard::new(NodeId::new(2), needed);
-        let size = || std::fs::metadata(&path).expect("a file").len();
+        let size = || std::fs::metadata(&path).expect("a file").blocks() * 512;
         let size_before = size();
         let mut look = |seconds, store| {
             let reusable = reusable(store);
             // Space that the file returned is free in the file system.
-            let free = needed / 2 + size_before.saturating_sub(size());
+            let free = needed - reserved - 1 + size_before.saturating_sub(size());
             guard.look(at(seconds), free, || reusable)
         };
         assert!(look(10, &store).is_some(), "the disk is short");

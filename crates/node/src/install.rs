@@ -13,6 +13,9 @@ use quorate_host as host;
 use quorate_machine::{Chunks as _, Delta, Head, SnapshotError, SnapshotLoader, is_delta};
 use quorate_storage::{ChunkFile, Step, free_bytes, reached};
 
+/// The file of a full snapshot is freed after every so many chunks that are loaded.
+const RELEASED_CHUNKS: usize = 4;
+
 type Failure = Box<dyn std::error::Error>;
 
 /// Loads the snapshot, passes it to the applier, and waits until it is installed.
@@ -90,6 +93,9 @@ fn load(shared: &Shared, chunks: &ChunkFile) -> Result<(Head, NewState), Failure
     for number in 0..chunks.count() {
         check_space(shared, 0)?;
         loader.feed(&chunks.read(number)?)?;
+        if number % RELEASED_CHUNKS == RELEASED_CHUNKS - 1 {
+            chunks.release_through(number);
+        }
         reached(Step::Loading);
     }
     let head = loader.finish()?;

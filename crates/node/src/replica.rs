@@ -228,6 +228,7 @@ impl Replica {
             Event::LogHeadroom(bytes) => self.trim_stored(now, Some(bytes), jobs),
             Event::DiskStalled(stalled) => self.step(now, Input::DiskStalled(stalled), jobs),
             Event::Damaged(damaged) => self.step(now, Input::Damaged(damaged), jobs),
+            Event::DeletionLimit(limit) => self.shortages.own_deletion_limit = limit,
             Event::Space(own) => self.on_disk_space(own, jobs),
             Event::Leaving => self.on_leaving(jobs),
         }

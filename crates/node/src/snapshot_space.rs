@@ -5,8 +5,40 @@
 
 use quorate_types::{Duration, Instant};
 
-/// The disk space per byte of a snapshot: its file, and its rows beside those that they replace.
-const SPACE_FACTOR: u64 = 3;
+/// The space that the log and the reserves of a new member take before its snapshot, in bytes.
+const NEW_MEMBER_BYTES: u64 = 64 << 20;
+
+/// The disk space that a snapshot takes until it is installed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Installation {
+    /// Its file, and its rows beside those that they replace.
+    OverState,
+    /// Its file and its rows, on a member without a state.
+    BesideFile,
+    /// Only its rows, because the file is freed while it is loaded.
+    InPlaceOfFile,
+}
+
+impl Installation {
+    /// On a member without a state, by whether its file system can free a part of a file.
+    pub(crate) const fn of_new_member(releases_blocks: bool) -> Self {
+        if releases_blocks { Self::InPlaceOfFile } else { Self::BesideFile }
+    }
+
+    /// The bytes of disk space for 8 bytes of a snapshot. Stored rows take up to an eighth more.
+    const fn eighths(self) -> u64 {
+        match self {
+            Self::OverState => 24,
+            Self::BesideFile => 17,
+            Self::InPlaceOfFile => 9,
+        }
+    }
+
+    /// The largest snapshot that fits on an empty disk of `disk` bytes, of which `reserve` stay free.
+    pub(crate) const fn largest(self, disk: u64, reserve: u64) -> u64 {
+        disk.saturating_sub(reserve).saturating_sub(NEW_MEMBER_BYTES) / self.eighths() * 8
+    }
+}
 
 /// How long a size is used for further offers. Measuring it reads the whole state.
 const SIZE_VALID: Duration = Duration::from_secs(300);
@@ -49,7 +81,7 @@ impl SnapshotSpace {
     pub(crate) fn admit(
         &mut self,
         now: Instant,
-        size: SnapshotSize,
+        (size, installation): (SnapshotSize, Installation),
         free: u64,
         reserve: u64,
     ) -> Result<(), NoSpace> {
@@ -58,7 +90,7 @@ impl SnapshotSpace {
             self.size.filter(|(_, until)| size == SnapshotSize::default() && now < *until);
         let (size, until) = earlier.unwrap_or((size, now.after(SIZE_VALID)));
         let bytes = size.total.max(size.stored);
-        let needed = bytes.saturating_mul(SPACE_FACTOR).saturating_add(reserve);
+        let needed = (bytes.saturating_mul(installation.eighths()) / 8).saturating_add(reserve);
         if reserve == 0 || free >= needed {
             *self = Self::default();
             return Ok(());
@@ -83,7 +115,8 @@ mod tests {
         let mut space = SnapshotSpace::default();
         let mut admit = |seconds, stored, total, free| {
             let now = Instant::ZERO.after(Duration::from_secs(seconds));
-            let refusal = space.admit(now, SnapshotSize { stored, total }, free, 100).err();
+            let snapshot = (SnapshotSize { stored, total }, Installation::OverState);
+            let refusal = space.admit(now, snapshot, free, 100).err();
             assert_eq!(space.needed(now), refusal.map_or(0, |refusal| refusal.needed));
             refusal.map(|refusal| (refusal.needed, refusal.wants_size))
         };
@@ -94,5 +127,24 @@ mod tests {
         assert_eq!(admit(300, 0, 0, 1_599), Some((1_600, false)));
         assert_eq!(admit(302, 0, 0, 400), None, "the state may have shrunk");
         assert_eq!(admit(303, 0, 500, 1_600), None);
+    }
+
+    #[test]
+    fn a_new_member_admits_the_documented_share_of_its_disk() {
+        const MIB: u64 = 1 << 20;
+        for (releases_blocks, disk, reserve, percent) in
+            [(true, 400, 256, 45), (true, 1_024, 256, 80), (false, 2_048, 256, 45)]
+        {
+            let (disk, reserve) = (disk * MIB, reserve * MIB);
+            let installation = Installation::of_new_member(releases_blocks);
+            let total = installation.largest(disk, reserve);
+            assert!(total >= (disk - reserve) * percent / 100, "{total} of {disk}");
+            let snapshot = (SnapshotSize { stored: 0, total }, installation);
+            let free = disk - NEW_MEMBER_BYTES;
+            assert_eq!(
+                SnapshotSpace::default().admit(Instant::ZERO, snapshot, free, reserve),
+                Ok(())
+            );
+        }
     }
 }

@@ -13,7 +13,7 @@ use crate::{
     Support,
     replica::Event,
     shared::Shared,
-    snapshot_space::{NoSpace, SnapshotSize},
+    snapshot_space::{Installation, NoSpace, SnapshotSize},
 };
 use quorate_machine::store::{Reader, StoreError};
 use quorate_proto::raft::v1::{
@@ -150,8 +150,14 @@ impl Mailbox {
     pub fn admit_snapshot(&self, size: SnapshotSize) -> Result<(), NoSpace> {
         let shared = &self.shared;
         let (now, free) = (shared.clock.now(), free_bytes(shared.data.path()).unwrap_or(u64::MAX));
+        let installation = if shared.feed.head().index.is_zero() {
+            Installation::of_new_member(shared.space.releases_blocks.load(Relaxed))
+        } else {
+            Installation::OverState
+        };
         let mut space = shared.snapshot_space.lock().unwrap_or_else(PoisonError::into_inner);
-        let admitted = space.admit(now, size, free, shared.min_free_disk.load(Relaxed));
+        let admitted =
+            space.admit(now, (size, installation), free, shared.min_free_disk.load(Relaxed));
         shared.space.snapshot_needs.store(space.needed(now), Relaxed);
         admitted
     }

@@ -4,7 +4,8 @@
 //! here.
 
 use std::{
-    fs, io,
+    fs,
+    io::{self, Write as _},
     net::SocketAddr,
     path::{Path, PathBuf},
 };
@@ -29,12 +30,18 @@ pub struct Addresses {
 }
 
 impl Addresses {
-    /// Writes `addresses` into a data directory, atomically.
+    /// Writes `addresses` into a data directory, atomically. On a full disk it overwrites the file,
+    /// which needs no space.
     pub(crate) fn write(&self, data_dir: &Path) -> io::Result<()> {
-        let text = serde_json::to_string(self).expect("addresses become JSON");
+        let text = serde_json::to_string(self).expect("addresses become JSON") + "\n";
         let (file, fresh) = (Self::file(data_dir), data_dir.join("addresses.new"));
-        fs::write(&fresh, text + "\n")?;
-        fs::rename(fresh, file)
+        if fs::write(&fresh, &text).and_then(|()| fs::rename(&fresh, &file)).is_ok() {
+            return Ok(());
+        }
+        let _ = fs::remove_file(fresh);
+        let mut file = fs::File::options().write(true).open(file)?;
+        file.write_all(text.as_bytes())?;
+        file.set_len(text.len() as u64)
     }
 
     /// Reads the addresses that the node in this data directory wrote at its last start.

@@ -154,10 +154,11 @@ impl Server {
             opened.await.map_err(|error| Error::Start(error.to_string()))??;
         let handle = running.handle().clone();
         transport.start(&handle);
-        addresses.write(&config.data_dir).map_err(|why| Error::Io {
-            what: format!("cannot write the addresses in {}", config.data_dir.display()),
-            why,
-        })?;
+        // The node does not need the file, and must start on a full disk.
+        if let Err(error) = addresses.write(&config.data_dir) {
+            let dir = config.data_dir.display();
+            tracing::warn!(%dir, %error, "cannot write the file with the addresses");
+        }
         tracing::info!(
             node = %config.id, client = %addresses.client, peer = %addresses.peer,
             admin = %addresses.admin, tls = certificates.client.is_some(),

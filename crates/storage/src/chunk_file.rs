@@ -10,6 +10,7 @@ use std::{
 
 use bytes::Bytes;
 
+use crate::files::blocks;
 use quorate_machine::{Chunks, store::StoreError};
 
 /// The largest chunk that is accepted, in bytes.
@@ -47,6 +48,15 @@ impl ChunkFile {
             Ok(Self { path: path.into(), file, chunks })
         };
         open().map_err(|error| StoreError(format!("{}: {error}", path.display())))
+    }
+
+    /// Frees the disk space of a chunk and of those before it, if the file system can do that. They
+    /// cannot be read afterwards.
+    pub fn release_through(&self, number: usize) {
+        let (offset, length, _) = &self.chunks[number];
+        let file = File::options().write(true).open(&self.path);
+        // If this fails, the caller sees that less space is free.
+        let _ = file.and_then(|file| blocks::release(&file, 0, offset + u64::from(*length)));
     }
 }
 

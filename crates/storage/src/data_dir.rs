@@ -5,6 +5,7 @@
 //! identity    node, disk incarnation, cluster
 //! disks       the disks of other members that this node has met
 //! joined      the members when this node joined; founders do not have it
+//! reserve     empty, but holds the disk space for one more segment of the log
 //! wal/        the log of all groups
 //! state/      the state store: rows, and incoming or delta during an installation
 //! snapshots/  snapshots on their way in
@@ -22,7 +23,7 @@ use rustix::fs::{FlockOperation, flock};
 
 use crate::{
     ChunkFile, Disks, Error, Identity, LOST_MEMBER, RecoveredGroup, Step, Wal, WalOptions,
-    files::{DiskFiles, sync_directory},
+    files::{DiskFiles, blocks, sync_directory},
     joined::{self, JOINED_FILE},
     reached,
     store::Engine,
@@ -35,6 +36,7 @@ use quorate_machine::{
 use quorate_types::{ClusterId, GroupId, Incarnation, NodeId};
 
 const LOCK_FILE: &str = "lock";
+const RESERVE_FILE: &str = "reserve";
 const WAL_DIRECTORY: &str = "wal";
 const STATE_DIRECTORY: &str = "state";
 const SNAPSHOT_DIRECTORY: &str = "snapshots";
@@ -77,7 +79,7 @@ struct Inner {
     path: PathBuf,
     identity: Mutex<Identity>,
     disks: Mutex<Disks>,
-    _lock: Lock,
+    lock: Lock,
 }
 
 /// A lock on the directory, released when it is dropped. Closing the file is not enough: a forked
@@ -146,7 +148,7 @@ impl DataDir {
                 .map_err(|error| Error::io("create", shown(), error))?;
         }
         let disks = Disks::read(path)?.into();
-        let this = Inner { path: path.into(), identity: identity.into(), disks, _lock: lock };
+        let this = Inner { path: path.into(), identity: identity.into(), disks, lock };
         this.remove_leftovers().map_err(|error| Error::io("clean", shown(), error))?;
         Ok(Self { inner: Arc::new(this) })
     }
@@ -262,6 +264,7 @@ impl DataDir {
         let path = self.inner.path.join(WAL_DIRECTORY);
         let files = DiskFiles::open(&path)
             .map_err(|error| Error::io("open", path.display().to_string(), error))?;
+        let files = files.with_reserve(self.inner.path.join(RESERVE_FILE));
         let begun = self.identity().log_begun;
         let options = WalOptions { salt: salt(), begun, ..options };
         let opened = Wal::open_loading(files, options, loaded)?;
@@ -270,6 +273,23 @@ impl DataDir {
             Ok(())
         })?;
         Ok(opened)
+    }
+
+    /// Keeps `bytes` of disk space, which the log uses for a segment if nothing else is free.
+    ///
+    /// # Errors
+    /// If there is no such space, or the file system cannot reserve it.
+    pub fn reserve_for_log(&self, bytes: u64) -> io::Result<()> {
+        let file =
+            File::options().append(true).create(true).open(self.path().join(RESERVE_FILE))?;
+        if blocks::allocated(&file)? < bytes { blocks::reserve(&file, 0, bytes) } else { Ok(()) }
+    }
+
+    /// Whether the file system can free a part of a file, as [`ChunkFile::release_through`] asks.
+    #[must_use]
+    pub fn can_release_blocks(&self) -> bool {
+        // The file is far shorter, so it does not change.
+        blocks::release(&self.inner.lock.0, 1 << 20, 1 << 12).is_ok()
     }
 
     /// Opens the state store. It holds all batches up to some point that is not before the last
@@ -425,6 +445,16 @@ pub fn free_bytes(path: &Path) -> io::Result<u64> {
     Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
 }
 
+/// How many bytes this process could write to the file system of a path if that were empty.
+///
+/// # Errors
+/// If the file system does not report it.
+pub fn disk_bytes(path: &Path) -> io::Result<u64> {
+    let stat = rustix::fs::statvfs(path)?;
+    let for_root = stat.f_bfree.saturating_sub(stat.f_bavail);
+    Ok(stat.f_blocks.saturating_sub(for_root).saturating_mul(stat.f_frsize))
+}
+
 /// A random salt for the log, never 0, which means no salt.
 fn salt() -> u32 {
     let seed = host::seed();
@@ -475,9 +505,12 @@ fn lock(path: &Path) -> Result<Lock, Error> {
         Err(error) => return Err(io(error.into())),
     }
     let mut lock = Lock(lock);
-    // For people only; the lock does not depend on it.
+    // For people only; the lock does not depend on it, and the disk may be full.
     let pid = format!("{}\n", std::process::id());
-    lock.0.set_len(0).and_then(|()| lock.0.write_all(pid.as_bytes())).map_err(io)?;
+    let written = lock.0.write_all(pid.as_bytes()).and_then(|()| lock.0.set_len(pid.len() as u64));
+    if let Err(error) = written {
+        tracing::warn!(file = %file.display(), %error, "cannot record the id of this process");
+    }
     Ok(lock)
 }
 

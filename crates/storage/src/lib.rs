@@ -20,7 +20,9 @@ pub mod store;
 mod wal;
 
 pub use chunk_file::ChunkFile;
-pub use data_dir::{Bootstrap, DataDir, PendingState, WeakDataDir, free_bytes, with_advice};
+pub use data_dir::{
+    Bootstrap, DataDir, PendingState, WeakDataDir, disk_bytes, free_bytes, with_advice,
+};
 pub use disks::Disks;
 pub use error::Error;
 pub use error::LOST_MEMBER;

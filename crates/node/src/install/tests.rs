@@ -169,13 +169,15 @@ fn start(dir: &Path) -> Running {
     .expect("it starts")
 }
 
+/// Offers a copy of the file, because an installation uses it up.
 fn offer(dir: &Path) -> SnapshotOffer {
+    fs::copy(dir.join("snapshot"), dir.join("offered")).expect("it is copied");
     SnapshotOffer {
         from: NodeId::new(2),
         term: TERM,
         index: LogIndex::new(NEW),
         last_term: TERM,
-        file: dir.join("snapshot"),
+        file: dir.join("offered"),
     }
 }
 

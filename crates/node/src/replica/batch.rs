@@ -24,6 +24,7 @@ impl Replica {
         if term != self.batch.term || self.batch.bytes >= BATCH_BYTES {
             self.propose_batch(now, time, jobs);
         }
+        let command = self.shortages.limited(command);
         let ticket = self.ticket(route);
         self.batch.term = term;
         self.batch.bytes += command.len();

@@ -4,7 +4,8 @@
 //! A follower with too little disk space reports it to its leader every second. While any node has
 //! too little, the leader proposes no command that needs space. The report of a node that stops
 //! answering expires: such a node stores nothing either, and reports again when it returns.
-//! Rejected commands were not proposed.
+//! Rejected commands were not proposed. Well before that, nodes report in the same way how much space
+//! deletions of keys may take, and the leader adds the lowest limit to each of them.
 //!
 //! A learner, or a member that is catching up, does not stop the cluster. It protects its disk by
 //! accepting no entries until it has space. A voter first uses three quarters of its reserve, because
@@ -101,29 +102,35 @@ impl Replica {
         if self.status.role == RoleKind::Leader {
             return;
         }
-        let space = match own.filter(|_| !self.is_catching_up()) {
-            Some(Shortage { free, reusable, needed, .. }) => Space {
-                free_bytes: free,
-                reusable_bytes: reusable,
-                needed_bytes: needed,
-                ..Space::default()
-            },
-            None => Space::default(),
-        };
+        let mut space = Space::default();
+        if !self.is_catching_up() {
+            space.deletion_bytes_max = self.shortages.own_deletion_limit.unwrap_or(0);
+            if let Some(own) = own {
+                space.free_bytes = own.free;
+                space.reusable_bytes = own.reusable;
+                space.needed_bytes = own.needed;
+            }
+        }
         let request = ForwardRequest { space: Some(space), ..ForwardRequest::default() };
         jobs.forwards.push((leader, request));
     }
 
     /// A follower reports its free disk space.
     pub(super) fn on_space_report(&mut self, now: Instant, node: NodeId, space: &Space) {
+        // A member does not know that it needs a snapshot, because it receives no appends.
+        let counts = self.status.membership.is_voter(node) && !self.raft.needs_snapshot(node);
+        if counts && space.deletion_bytes_max > 0 {
+            self.shortages.deletion_limits.insert(node, (space.deletion_bytes_max, now));
+        } else {
+            self.shortages.deletion_limits.remove(&node);
+        }
         if space.needed_bytes == 0 {
             if self.shortages.heard.remove(&node).is_some() {
                 tracing::info!(peer = node.value(), "node has enough disk space again");
             }
             return;
         }
-        // A member does not know that it needs a snapshot, because it receives no appends.
-        if !self.status.membership.is_voter(node) || self.raft.needs_snapshot(node) {
+        if !counts {
             self.shortages.heard.remove(&node);
             return;
         }

@@ -135,7 +135,11 @@ pub enum Event {
     DiskStalled(bool),
     /// Whether this node's data has failed a checksum or differs from that of the others.
     Damaged(bool),
-    /// Whether this node's disk has too little free space; repeated every second while it has.
+    /// The bytes that deletions of keys may take on this node's disk; `None` is no limit. The next
+    /// [`Event::Space`] reports it to the leader.
+    DeletionLimit(Option<u64>),
+    /// Whether this node's disk has too little free space; repeated every second while it has, or
+    /// while deletions are limited.
     Space(Option<Shortage>),
     /// This node will stop soon: its waiting calls continue on another node.
     Leaving,

@@ -4,6 +4,7 @@
 #[path = "../../../../tests/scenarios/script.rs"]
 mod script;
 mod clocks;
+mod deletions;
 mod lag;
 mod levels;
 mod scenarios;

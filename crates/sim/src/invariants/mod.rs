@@ -3,6 +3,7 @@
 //!
 //! Each rule has a name, which identifies the violation when a plan is shrunk.
 
+mod deletions;
 mod documents;
 mod durable;
 mod events;
@@ -17,6 +18,7 @@ mod raft;
 mod revisions;
 mod state;
 
+pub(crate) use deletions::check_deletions;
 pub(crate) use documents::check_documents;
 pub(crate) use durable::{DurableChange, DurableLog};
 pub(crate) use events::{ONCE, SECOND, second_event};

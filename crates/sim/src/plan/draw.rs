@@ -35,6 +35,8 @@ pub(crate) const QUERIES_FROM: u64 = 3_000;
 pub(crate) const MEMBERS_FROM: u64 = 4_000;
 /// From this seed on, free disk space may hover around its limit.
 pub(crate) const HOVERING_FROM: u64 = 15_000;
+/// The first seed in which a shortage of disk space also limits deletions of keys.
+pub(crate) const DELETION_LIMITS_FROM: u64 = 4_500;
 /// The start of the faults: the cluster exists by then.
 const FAULTS_FROM_MS: u64 = 1_500;
 /// The number of intents if each write takes a second.

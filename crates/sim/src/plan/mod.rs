@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 #[cfg(test)]
 pub(crate) use contenders::CONTENDERS_FROM;
 pub use damage::{Damage, DataFile};
+pub(crate) use draw::DELETION_LIMITS_FROM;
 pub use draw::draw;
 #[cfg(test)]
 pub(crate) use draw::{

@@ -7,8 +7,9 @@
 use crate::{
     Broken,
     plan::{
-        CONTENDERS_FROM, DELTAS_FROM, DOCUMENTS_FROM, Fault, HOVERING_FROM, MEMBERS_FROM,
-        PROBES_FROM, QUERIES_FROM, SMALL_LIMITS_FROM, STORED_LOG_FROM, UPGRADES_FROM, draw,
+        CONTENDERS_FROM, DELETION_LIMITS_FROM, DELTAS_FROM, DOCUMENTS_FROM, Fault, HOVERING_FROM,
+        MEMBERS_FROM, PROBES_FROM, QUERIES_FROM, SMALL_LIMITS_FROM, STORED_LOG_FROM, UPGRADES_FROM,
+        draw,
     },
     run,
 };
@@ -374,9 +375,23 @@ fn reads_from_disk_hold_where_nothing_is_planted() {
     assert!(read > 0);
 }
 
+fn is_short(seed: u64) -> bool {
+    draw(seed).faults.iter().any(|it| matches!(it.fault, Fault::Short { .. }))
+}
+
+#[test]
+fn a_deletion_beyond_its_limit() {
+    let rules = ["deletions-within-limit"];
+    finds_among(Planted::DeletionLimitIgnored, DELETION_LIMITS_FROM, 80, &rules, is_short);
+}
+
+#[test]
+fn limited_deletions_hold_where_nothing_is_planted() {
+    let found = sweep((DELETION_LIMITS_FROM..).filter(|&seed| is_short(seed)).take(8));
+    assert!(found.is_none(), "{found:?}");
+}
+
 #[test]
 fn a_batch_that_drops_a_report() {
-    let is_short =
-        |seed| draw(seed).faults.iter().any(|it| matches!(it.fault, Fault::Short { .. }));
     finds_among(Planted::BatchDropsSpace, HOVERING_FROM, 80, &["forwards-are-whole"], is_short);
 }

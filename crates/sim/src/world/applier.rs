@@ -111,6 +111,7 @@ impl World {
         self.checks.applied(node, &head, hash)?;
         let view = View::new(process.store.snapshot());
         self.checks.changed(entries, &applied, &view)?;
+        crate::invariants::check_deletions(entries, &applied, &view)?;
         crate::invariants::check_documents(&applied, &view)?;
         let retained = self.plan.settings.retained_revisions;
         crate::invariants::check_revisions(&before, &applied, &view, retained)?;

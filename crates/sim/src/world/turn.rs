@@ -1,7 +1,7 @@
 //! Simulates the driver: it wakes up for events and timers, runs a turn of the replica, and
 //! executes its jobs. The invariants are checked after each turn.
 
-use crate::invariants::Broken;
+use crate::{invariants::Broken, plan::DELETION_LIMITS_FROM};
 use quorate_node::{
     calls::Reply,
     disk_space::Shortage,
@@ -26,6 +26,9 @@ const SLEEP_MAX: Duration = Duration::from_millis(500);
 const DISK_STALL: Duration = Duration::from_secs(2);
 /// The interval at which the free disk space is checked.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The space for deletions of keys during a shortage, in bytes: enough for about five keys.
+const DELETION_BYTES_MAX: u64 = 1_000;
 
 impl World {
     /// Wakes a node's driver after a while, unless it wakes earlier.
@@ -161,6 +164,9 @@ impl World {
             reusable: 0,
             needed: 2,
         });
+        if self.plan.settings.seed >= DELETION_LIMITS_FROM {
+            self.give(node, Event::DeletionLimit(short.then_some(DELETION_BYTES_MAX)));
+        }
         self.give(node, Event::Space(shortage));
         if self.plan.settings.stored_log_bytes.is_some() {
             self.give(node, Event::LogHeadroom(if short { i64::MIN } else { i64::MAX }));

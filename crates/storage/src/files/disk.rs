@@ -13,7 +13,7 @@ use std::{
 
 use rustix::fs::{FallocateFlags, fallocate};
 
-use crate::files::{File, Files};
+use crate::files::{File, Files, blocks};
 
 /// How much is written at a time while a new file is filled, in bytes.
 const FILL_BYTES: usize = 64 << 10;
@@ -22,6 +22,8 @@ const FILL_BYTES: usize = 64 << 10;
 #[derive(Clone, Debug)]
 pub struct DiskFiles {
     directory: PathBuf,
+    /// A file that is emptied if a new one does not fit otherwise.
+    reserve: Option<PathBuf>,
 }
 
 impl DiskFiles {
@@ -36,7 +38,12 @@ impl DiskFiles {
                 sync_directory(parent)?;
             }
         }
-        Ok(Self { directory: directory.into() })
+        Ok(Self { directory: directory.into(), reserve: None })
+    }
+
+    /// Empties the file `reserve` when a new file does not fit otherwise.
+    pub(crate) fn with_reserve(self, reserve: PathBuf) -> Self {
+        Self { reserve: Some(reserve), ..self }
     }
 }
 
@@ -51,7 +58,16 @@ impl Files for DiskFiles {
     fn create(&self, name: &str, len: u64) -> io::Result<Box<dyn File>> {
         let path = self.directory.join(name);
         let file = OpenOptions::new().read(true).write(true).create_new(true).open(path)?;
-        match fallocate(&file, FallocateFlags::empty(), 0, len) {
+        let allocate = || fallocate(&file, FallocateFlags::empty(), 0, len);
+        let allocated = allocate().or_else(|error| match &self.reserve {
+            Some(reserve) if error == rustix::io::Errno::NOSPC => {
+                // A truncation frees the blocks before it returns; a removal may do that later.
+                fs::File::create(reserve).and_then(|file| file.sync_all()).map_err(|_| error)?;
+                allocate()
+            }
+            _ => Err(error),
+        });
+        match allocated {
             // Some file systems do not support this; writing the zeroes below allocates the blocks
             // too.
             Err(rustix::io::Errno::OPNOTSUPP) => {}
@@ -125,6 +141,20 @@ impl File for DiskFile {
     fn free_bytes(&self) -> io::Result<u64> {
         let stat = rustix::fs::fstatvfs(&self.0)?;
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
+    }
+
+    fn reserve(&mut self, offset: u64, len: u64) {
+        // A write fails by itself if it has no space.
+        let _ = blocks::reserve(&self.0, offset, len);
+    }
+
+    fn release(&mut self, offset: u64, len: u64) {
+        // Blocks that stay are reused.
+        let _ = blocks::release(&self.0, offset, len);
+    }
+
+    fn allocated_bytes(&self) -> io::Result<u64> {
+        blocks::allocated(&self.0)
     }
 
     fn write_at(&mut self, bytes: &[u8], offset: u64) -> io::Result<()> {

@@ -5,6 +5,7 @@
 
 use std::{fmt, io};
 
+pub(crate) mod blocks;
 mod disk;
 mod memory;
 
@@ -93,6 +94,22 @@ pub trait File: fmt::Debug + Send + Sync {
     /// # Errors
     /// The error of the system.
     fn free_bytes(&self) -> io::Result<u64>;
+
+    /// Takes the blocks of a range from the file system, so that writing it needs no free space. The
+    /// length and content stay as they are. It does nothing if the file system cannot do that.
+    fn reserve(&mut self, _offset: u64, _len: u64) {}
+
+    /// Returns the blocks of a range to the file system, if it can do that. The content is lost.
+    fn release(&mut self, _offset: u64, _len: u64) {}
+
+    /// The bytes that it takes in its file system: with those that are reserved, without those that
+    /// are released.
+    ///
+    /// # Errors
+    /// The error of the system.
+    fn allocated_bytes(&self) -> io::Result<u64> {
+        self.len()
+    }
 
     /// Whether the file is empty.
     ///

@@ -136,12 +136,38 @@ impl Space {
         lock(&self.free).end
     }
 
-    /// How many bytes can be written before the file grows.
+    /// How many bytes can be written before the file takes more space in its file system.
     pub(super) fn reusable(&self) -> Result<u64> {
-        let len = self.file(|file| file.len())?;
+        let allocated = self.file(|file| file.allocated_bytes())?;
         let free = lock(&self.free);
         let holes: u64 = free.holes.values().filter(|len| **len >= self.piece_min).sum();
-        Ok(holes + len.saturating_sub(free.end))
+        // Blocks may be missing where they were released, or be reserved beyond the file's end.
+        Ok(allocated.saturating_sub(free.end - holes))
+    }
+
+    /// Reserves the blocks of the `bytes` that are written next, so that other programs cannot take
+    /// them. With `releases`, it first returns those of all other free pages to the file system. No
+    /// other thread may write meanwhile.
+    pub(super) fn reserve(&self, bytes: u64, releases: bool) -> Result<()> {
+        let len = self.file(|file| file.len())?;
+        let free = lock(&self.free);
+        let holes = free.holes.iter().filter(|(_, len)| **len >= self.piece_min);
+        let end = (free.end, len.saturating_sub(free.end).max(bytes));
+        let ranges: Vec<_> = holes.map(|(offset, len)| (*offset, *len)).chain([end]).collect();
+        drop(free);
+        self.file(|file| {
+            let (mut left, mut reserved) = (bytes, Vec::new());
+            for (offset, len) in ranges {
+                let kept = len.min(left);
+                left -= kept;
+                reserved.extend((kept > 0).then_some((offset, kept)));
+                if releases && kept < len {
+                    file.release(offset + kept, len - kept);
+                }
+            }
+            reserved.into_iter().for_each(|(offset, len)| file.reserve(offset, len));
+            Ok(())
+        })
     }
 
     /// The bytes of all extents, in whole pages.

@@ -40,7 +40,12 @@ const MERGE_SEGMENTS: (u64, u64) = (8, 512);
 /// of a merge.
 const CHECKPOINT_SEGMENTS: u64 = 32;
 /// Old segments that snapshots keep may bring the free space down to so many segments, but not further.
+/// A disk with less free space is short.
 const RESERVE_SEGMENTS: u64 = 512;
+/// The write buffer may take this fraction of the space that is left, so that it always fits.
+const BUFFER_DIVISOR: u64 = 4;
+/// What a row takes in a snapshot beyond its size in a block, in bytes.
+const SNAPSHOT_ROW_BYTES: u64 = 5;
 
 /// A store in one file. It has no threads, and is deterministic if one thread uses it.
 pub struct Engine {
@@ -53,6 +58,9 @@ pub struct Engine {
     /// state of the disk is unknown.
     durable: Mutex<core::result::Result<Checkpoint, String>>,
     index_bytes: AtomicU64,
+    state_bytes: AtomicU64,
+    /// The space that was left after the last checkpoint, in bytes.
+    available: AtomicU64,
 }
 
 #[derive(Default)]
@@ -89,9 +97,12 @@ impl Engine {
         let context = Arc::new(Context { space, options, cache: Mutex::default() });
         let checkpoint = Checkpoint::open(&context)?;
         let tables = Arc::clone(&checkpoint.tables);
-        let (live, persisted, index_bytes) = Default::default();
-        let engine = Self { context, live, persisted, durable: Ok(checkpoint).into(), index_bytes };
+        let (live, persisted, index_bytes, state_bytes, available) = Default::default();
+        let durable = Ok(checkpoint).into();
+        let engine =
+            Self { context, live, persisted, durable, index_bytes, state_bytes, available };
         engine.publish(tables);
+        engine.reserve_space(false)?;
         Ok(engine)
     }
 
@@ -116,6 +127,9 @@ impl Engine {
     fn publish(&self, tables: Arc<Tables>) {
         let index = tables.get(&INDEX_TABLE).into_iter().flat_map(|table| table.segments());
         self.index_bytes.store(index.map(|segment| segment.resident_bytes()).sum(), Relaxed);
+        let segments = tables.values().flat_map(|table| table.segments());
+        let bytes = segments.map(|it| it.about.bytes + it.about.rows * SNAPSHOT_ROW_BYTES);
+        self.state_bytes.store(bytes.sum(), Relaxed);
         let mut live = lock(&self.live);
         let view = View {
             active: mem::take(&mut Arc::make_mut(&mut live.view).active),
@@ -143,7 +157,9 @@ impl Engine {
             }
         });
         live.bytes = live.bytes + added - freed;
-        let (held, max) = (live.bytes, self.context.options.buffer);
+        let fitting = usize::try_from(self.available.load(Relaxed) / BUFFER_DIVISOR);
+        let fitting = fitting.unwrap_or(usize::MAX).max(self.context.options.segment);
+        let (held, max) = (live.bytes, self.context.options.buffer.min(fitting));
         match live.persisting.filter(|_| held > max / 2) {
             Some(since) => {
                 let delay = delay(added, max.saturating_sub(held), since.elapsed());
@@ -154,7 +170,8 @@ impl Engine {
         if held > max { self.persist() } else { Ok(()) }
     }
 
-    /// Persists; `thorough` also merges runs that would free little space.
+    /// Persists. With `thorough`, and on a short disk, it also merges runs that would free little
+    /// space, and returns free pages to the file system.
     #[expect(
         clippy::disallowed_methods,
         reason = "it measures the real disk, only to delay commits"
@@ -176,6 +193,8 @@ impl Engine {
 
     fn advance(&self, checkpoint: &mut Checkpoint, frozen: Changes, thorough: bool) -> Result<()> {
         let (context, segment) = (&self.context, self.context.options.segment as u64);
+        let free = context.space.file(|file| file.free_bytes())?;
+        let thorough = thorough || free < RESERVE_SEGMENTS * segment;
         let mut tables = Tables::clone(&checkpoint.tables);
         let mut credits: BTreeMap<u8, u64> = tables.keys().map(|id| (*id, 0)).collect();
         let (mut changes, mut changed) =
@@ -189,7 +208,8 @@ impl Engine {
         let mut save = |tables: &Tables| {
             let tables = Arc::new(tables.clone());
             self.publish(Arc::clone(&tables));
-            checkpoint.advance(context, tables)
+            checkpoint.advance(context, tables)?;
+            self.reserve_space(thorough)
         };
         let (least, most) = (MERGE_SEGMENTS.0 * segment, MERGE_SEGMENTS.1 * segment);
         let (step, mut unsaved) = (CHECKPOINT_SEGMENTS * segment, 0);
@@ -217,7 +237,18 @@ impl Engine {
             tables.retain(|_, table| table.segments().next().is_some());
             save(&tables)?;
         }
-        context.space.shrink(4 * step)
+        context.space.shrink(4 * step)?;
+        self.reserve_space(thorough)
+    }
+
+    /// Keeps the space for one step of a merge allocated, so that deletions still work after another
+    /// program has filled the disk.
+    fn reserve_space(&self, releases: bool) -> Result<()> {
+        let space = &self.context.space;
+        space.reserve(CHECKPOINT_SEGMENTS * self.context.options.segment as u64, releases)?;
+        let free = space.file(|file| file.free_bytes())?;
+        self.available.store(free.saturating_add(space.reusable()?), Relaxed);
+        Ok(())
     }
 
     /// How many bytes a merge may write now. It frees nothing while a snapshot, such as a backup, keeps
@@ -277,6 +308,10 @@ impl Store for Engine {
 
     fn take_damage(&self) -> Option<String> {
         lock(&self.context.space.damage).take()
+    }
+
+    fn state_bytes(&self) -> u64 {
+        self.state_bytes.load(Relaxed)
     }
 
     fn index_bytes(&self) -> u64 {
