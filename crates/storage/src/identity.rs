@@ -66,7 +66,7 @@ impl Identity {
         let corrupt = |what: String| Error::Corrupt { file: file.into(), offset: 0, what };
         let fields: Fields =
             sealed::open(text, file, FORMAT_VERSION).map_err(|error| match error {
-                Error::UnknownVersion { file, version } if is_obsolete(text, &file, version) => {
+                Error::UnknownVersion { file, version } if version < FORMAT_VERSION => {
                     Error::Obsolete { file, version }
                 }
                 error => error,
@@ -95,9 +95,4 @@ impl Identity {
     pub(crate) fn write(&self, directory: &Path) -> Result<(), Error> {
         sealed::replace(directory, IDENTITY_FILE, &self.encode())
     }
-}
-
-/// Whether a file has an earlier format. One whose number was damaged does not.
-fn is_obsolete(text: &str, file: &str, version: u64) -> bool {
-    version < FORMAT_VERSION && sealed::open::<toml::Table>(text, file, version).is_ok()
 }
