@@ -17,7 +17,7 @@ use quorate::pb::{
 };
 use quorate_machine::{Change, ChangeFilter, ChangeKind, ChangePlace, Keyspace, store::StoreError};
 use quorate_node::{
-    Feed, FeedHead, Published,
+    Feed, FeedHead, Needs, Outages, Published,
     streaming::{Cursor, Piece, Source, Terms, Update, follow, gather},
 };
 use quorate_observe::{Metrics, ReaderKind};
@@ -115,7 +115,9 @@ async fn watch(source: Live, seen: Arc<Seen>, watchers: u64) {
     let head = source.feed.subscribe();
     let cursor = Cursor::caught_up(source, head, ChangePlace::default()).measured(&metrics);
     let drain = CancellationToken::new();
-    let terms = Terms { drain, deadline: None, permit: None, memory: None, metrics };
+    let (outages, needs) = (Outages::default(), Needs::Nothing);
+    let terms =
+        Terms { drain, outages, needs, deadline: None, permit: None, memory: None, metrics };
     let mut updates = follow(terms, Vec::new(), cursor, respond);
     while let Some(Ok(response)) = updates.next().await {
         seen.bytes.fetch_add(response.encode_to_vec().len() as u64, Ordering::Relaxed);

@@ -27,7 +27,7 @@ const CLEAR: &[u8] = b"\x1b[2J\x1b[H";
 /// Flags of `status`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  quorate status\n  quorate status --watch\n\nExit code: 0 if there is a leader and all nodes answer, 1 if not, 78 if no node can be reached."
+    after_help = "Examples:\n  quorate status\n  quorate status --watch\n\nExit code: 0 if there is a leader and all nodes answer, can vote and keep up, 1 if not, 78 if no node can be reached."
 )]
 pub struct StatusArgs {
     /// Refresh every second
@@ -73,7 +73,8 @@ async fn members(context: &Context) -> Vec<Member> {
     list.unwrap_or_default().members
 }
 
-/// The problems that make the exit code 1: no leader, or nodes that do not answer or are damaged.
+/// The problems that make the exit code 1: no leader, or nodes that do not answer, cannot serve
+/// or are damaged.
 fn trouble(answer: &StatusResponse) -> Option<String> {
     let answering = || answer.nodes.iter().filter(|node| node.reachable);
     let term = answering().map(|node| node.term).max();
@@ -83,7 +84,10 @@ fn trouble(answer: &StatusResponse) -> Option<String> {
     let leaderless = (!is_led).then(|| "the cluster has no leader".to_owned());
     let damaged =
         answering().map(|node| node.state_difference.clone()).filter(|text| !text.is_empty());
-    let all: Vec<_> = leaderless.into_iter().chain(silent).chain(damaged).collect();
+    // Without a leader no node can serve, and that is reported once.
+    let unfit = answering().filter(|node| is_led && !node.problem.is_empty());
+    let unfit = unfit.map(|node| format!("node {} {}", node.node_id, node.problem));
+    let all: Vec<_> = leaderless.into_iter().chain(silent).chain(unfit).chain(damaged).collect();
     (!all.is_empty()).then(|| all.join(", "))
 }
 
@@ -163,6 +167,11 @@ fn role(node: &NodeStatus, members: &[Member]) -> Cell {
         Role::Candidate => ("candidate", Paint::Bad),
         Role::Unspecified => ("unknown", Paint::Bad),
     };
+    let is_unfit = !node.problem.is_empty() && node.catch_up_needs_bytes == 0;
+    let (text, paint) = match node.role() {
+        Role::Follower if is_unfit => (format!("{text}, not ready"), Paint::Bad),
+        _ => (text.to_owned(), paint),
+    };
     let draining = if node.draining { ", draining" } else { "" };
     let short = node.alarms.contains(&Alarm::NoSpace.into());
     let (space, paint) = if short { (", no space", Paint::Bad) } else { ("", paint) };
@@ -216,6 +225,17 @@ mod tests {
         assert!(lines[1].starts_with("1   leader       3     127.0.0.1:7401"), "{text}");
         assert!(lines[2].contains("unreachable") && lines[2].ends_with("connection refused"));
         assert_eq!(trouble(&answer).as_deref(), Some("node 2 does not answer"));
+    }
+
+    #[test]
+    fn a_member_that_cannot_serve_is_marked_and_named() {
+        let up = NodeStatus { reachable: true, ..Default::default() };
+        let leader = NodeStatus { node_id: 1, role: Role::Leader.into(), ..up.clone() };
+        let problem = "does not catch up".to_owned();
+        let stuck = NodeStatus { node_id: 2, role: Role::Follower.into(), problem, ..up };
+        let answer = StatusResponse { nodes: vec![leader, stuck], ..Default::default() };
+        assert!(table(&answer, &[]).render(false).contains("2   follower, not ready"));
+        assert_eq!(trouble(&answer).as_deref(), Some("node 2 does not catch up"));
     }
 
     #[test]

@@ -19,6 +19,7 @@ mod lab;
 mod locks;
 mod malformed;
 mod observability;
+mod outages;
 mod overload;
 mod pipes;
 #[path = "../cluster/ports.rs"]

@@ -191,7 +191,7 @@ async fn a_select_fails_exactly_if_removed_events_belong_to_its_result() {
 }
 
 #[tokio::test]
-async fn a_query_reports_whether_its_node_has_a_leader() {
+async fn a_live_query_ends_if_its_node_has_no_leader() {
     let mut cluster = settled().await;
     let client = cluster.client_at(1);
     client.sql(SOURCE).await.unwrap();
@@ -199,10 +199,8 @@ async fn a_query_reports_whether_its_node_has_a_leader() {
     caught_up(&mut result).await;
     cluster.kill(2).await;
     cluster.kill(3).await;
-    timeout(LIMIT, result.next()).await.expect("in time").unwrap();
-    assert!(!result.progress().unwrap().caught_up);
-    cluster.restart(2).await;
-    caught_up(&mut result).await;
+    let ended = timeout(LIMIT, result.next_row()).await.expect("in time").unwrap_err();
+    assert_eq!(ended.reason_name(), "NO_QUORUM", "{ended}");
 }
 
 #[tokio::test]

@@ -31,6 +31,7 @@ const DETERMINISTIC: &[&str] = &[
     "crates/node/src/replica.rs",
     "crates/node/src/replica/",
     "crates/node/src/calls.rs",
+    "crates/node/src/grant.rs",
     "crates/node/src/lag.rs",
     "crates/node/src/lessor.rs",
     "crates/node/src/levels.rs",

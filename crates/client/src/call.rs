@@ -53,6 +53,12 @@ const ESTABLISHED_AFTER: Duration = Duration::from_secs(1);
 /// Decodes a response. An error counts as one of the node that sent it.
 type Take<'a> = dyn FnMut(Bytes) -> Result<(), Status> + Send + 'a;
 
+/// Encodes the request for an attempt.
+type Encode<'a> = dyn FnMut() -> Bytes + Send + 'a;
+
+/// The field of a request that limits its wait; `None` if it has no such limit.
+pub(crate) type Wait<Q> = fn(&mut Q) -> Option<&mut prost_types::Duration>;
+
 /// The time limit of a call.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Limit {
@@ -102,7 +108,39 @@ impl Client {
         limit: Limit,
         request: &impl prost::Message,
     ) -> Result<R, Error> {
-        let request = request.encode_to_vec().into();
+        let request = Bytes::from(request.encode_to_vec());
+        self.call_encoded(method, effect, limit, &mut || request.clone()).await
+    }
+
+    /// Calls a method whose request may wait. A repeated attempt waits only for the
+    /// rest of that time, so that it ends before the call's deadline.
+    pub(crate) async fn call_waiting<Q: Unary>(
+        &self,
+        effect: Effect,
+        limit: Limit,
+        request: &mut Q,
+        wait: Wait<Q>,
+    ) -> Result<Q::Response, Error> {
+        let mut sent_at = None;
+        let mut encode = || {
+            let now = Instant::now();
+            if let (Some(before), Some(wait)) = (sent_at.replace(now), wait(request))
+                && let Ok(span) = Duration::try_from(*wait)
+            {
+                *wait = span.saturating_sub(now - before).try_into().expect("it has not grown");
+            }
+            Bytes::from(request.encode_to_vec())
+        };
+        self.call_encoded(Q::METHOD, effect, limit, &mut encode).await
+    }
+
+    async fn call_encoded<R: prost::Message + Default>(
+        &self,
+        method: Method,
+        effect: Effect,
+        limit: Limit,
+        request: &mut Encode<'_>,
+    ) -> Result<R, Error> {
         let mut answer = R::default();
         let mut take = |encoded: Bytes| {
             answer = R::decode(encoded)
@@ -121,7 +159,7 @@ impl Client {
         effect: Effect,
         limit: Limit,
         method: Method,
-        request: Bytes,
+        request: &'a mut Encode<'a>,
         take: &'a mut Take<'a>,
     ) -> Pin<Box<dyn Future<Output = Result<(), Error>> + Send + 'a>> {
         Box::pin(self.attempts(effect, limit, method, request, take))
@@ -132,7 +170,7 @@ impl Client {
         effect: Effect,
         limit: Limit,
         method: Method,
-        request: Bytes,
+        encode: &mut Encode<'_>,
         take: &mut Take<'_>,
     ) -> Result<(), Error> {
         self.retries.called();
@@ -146,7 +184,7 @@ impl Client {
                     continue;
                 }
             };
-            let started = Instant::now();
+            let (started, request) = (Instant::now(), encode());
             let send_to = |node: &Picked, attempts: &Attempts<'_>| {
                 let message = self.message(request.clone(), attempts);
                 raw::unary(attempts.through(node.clone()), method, message)

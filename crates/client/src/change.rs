@@ -2,8 +2,13 @@
 
 use tokio::time::Instant;
 
-use crate::{Client, Error, call::Limit, router::Effect};
+use crate::{
+    Client, Error,
+    call::{Limit, Wait},
+    router::Effect,
+};
 use quorate_proto::{Unary, cluster, config, discovery, election, event, group, kv, lock, session};
+use quorate_types::Duration;
 
 /// A request with an id.
 pub(crate) trait Identified: Unary {
@@ -16,25 +21,30 @@ const IDS_MAX: u32 = 4;
 impl Client {
     /// Sends a change with its request id, or with a generated one; all attempts have the same id.
     pub(super) async fn change<Q: Identified>(&self, request: Q) -> Result<Q::Response, Error> {
-        self.change_within(Limit::Within(self.timeout), request).await
+        self.change_within(Limit::Within(self.timeout), request, |_| None).await
     }
 
-    /// The same, with another time limit.
+    /// The same, with another time limit, for a request that may wait.
     pub(super) async fn change_within<Q: Identified>(
         &self,
         limit: Limit,
         mut request: Q,
+        wait: Wait<Q>,
     ) -> Result<Q::Response, Error> {
         if !request.request_id_mut().is_empty() {
-            return self.call(Effect::Write, limit, &request).await;
+            return self.call_waiting(Effect::Write, limit, &mut request, wait).await;
         }
         let began = Instant::now();
+        let whole = wait(&mut request).and_then(|wait| Duration::try_from(*wait).ok());
         let mut drawn = 0;
         loop {
             *request.request_id_mut() = self.ids.draw();
             drawn += 1;
             let left = limit.after(began.elapsed());
-            match self.call(Effect::Write, left, &request).await {
+            if let (Some(wait), Some(whole), true) = (wait(&mut request), whole, drawn > 1) {
+                *wait = whole.saturating_sub(began.elapsed()).try_into().expect("it has not grown");
+            }
+            match self.call_waiting(Effect::Write, left, &mut request, wait).await {
                 Err(error) if self.ids.may_draw_again(&error) && drawn < IDS_MAX => {}
                 settled => return settled,
             }

@@ -92,7 +92,7 @@ impl Groups {
     /// # Errors
     /// NOT_FOUND if there is no such group; DEADLINE_EXCEEDED with an unknown outcome; UNAVAILABLE
     /// if nothing was proposed.
-    pub async fn fetch(&self, request: FetchRequest) -> Result<FetchResponse, Error> {
+    pub async fn fetch(&self, mut request: FetchRequest) -> Result<FetchResponse, Error> {
         let wait = match request.wait {
             None => Duration::ZERO,
             Some(wait) => {
@@ -100,7 +100,7 @@ impl Groups {
             }
         };
         let limit = Limit::Waiting(self.client.timeout.saturating_add(wait));
-        self.client.call(Effect::Once, limit, &request).await
+        self.client.call_waiting(Effect::Once, limit, &mut request, |it| it.wait.as_mut()).await
     }
 
     /// Settles events of a consumer. The response names those whose delivery was over.

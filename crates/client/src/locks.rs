@@ -95,7 +95,7 @@ impl Locks {
                 Limit::Waiting(bounded(timeout.saturating_add(wait)))
             }
         };
-        self.client.change_within(limit, request).await
+        self.client.change_within(limit, request, |request| request.wait.as_mut()).await
     }
 
     /// Extends a held lock by its TTL. Count the response's `ttl` from before the call.

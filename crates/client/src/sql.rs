@@ -184,7 +184,8 @@ impl SqlResult {
     /// # Errors
     /// FAILED_PRECONDITION if the query fails on an event or exceeds its limit; RESOURCE_EXHAUSTED
     /// if the node's memory for queries is full; OUT_OF_RANGE if events were removed before it read
-    /// them; UNAVAILABLE if its node stopped. A new query starts with the first row again.
+    /// them; UNAVAILABLE if its node stopped or cannot serve. A new query starts with the first row
+    /// again.
     pub async fn next(&mut self) -> Result<Option<Part>, Error> {
         poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await.transpose()
     }

@@ -114,6 +114,14 @@ enum State {
     Parked { session: SessionId, renew_at: Instant },
 }
 
+/// How far a call has got: its `State` without the details.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Stage {
+    Queued,
+    Sent,
+    Parked,
+}
+
 #[derive(Clone, Debug)]
 struct Tracked {
     call: Call,
@@ -355,19 +363,19 @@ impl Calls {
         self.change(sequence, State::Parked { session, renew_at });
     }
 
-    /// Removes and returns the proposals with a cancellation that wait for a leader or in the state
-    /// machine, and whether they are in the state machine.
-    pub(crate) fn take_waiters(&mut self) -> Vec<(Call, bool)> {
-        let waiters = self.calls.iter().filter_map(|(&sequence, tracked)| {
-            let is_parked = matches!(tracked.state, State::Parked { .. });
-            let is_cancellable =
-                matches!(tracked.call.kind, CallKind::Propose { cancellation: Some(_), .. });
-            let waits = is_parked || tracked.state == State::Queued;
-            (is_cancellable && waits).then_some((sequence, is_parked))
+    /// Removes and returns the wanted calls, each with its stage.
+    pub(crate) fn take(&mut self, wanted: impl Fn(&Call, Stage) -> bool) -> Vec<(Call, Stage)> {
+        let found = self.calls.iter().filter_map(|(&sequence, tracked)| {
+            let stage = match tracked.state {
+                State::Queued => Stage::Queued,
+                State::Sent { .. } => Stage::Sent,
+                State::Parked { .. } => Stage::Parked,
+            };
+            wanted(&tracked.call, stage).then_some((sequence, stage))
         });
-        let waiters: Vec<_> = waiters.collect();
-        let take = |(sequence, is_parked)| Some((self.finish(sequence)?, is_parked));
-        waiters.into_iter().filter_map(take).collect()
+        let found: Vec<_> = found.collect();
+        let take = |(sequence, stage)| Some((self.finish(sequence)?, stage));
+        found.into_iter().filter_map(take).collect()
     }
 
     /// The parked sessions that are due for renewal; the next renewal is `interval` later.

@@ -112,7 +112,7 @@ impl Directory {
         let peers = self.peers.load();
         let others = peers.iter().filter(|(node, _)| **node != self.node_id);
         let met = others.filter_map(|(node, peer)| Some((*node, peer.incarnation?))).collect();
-        Disks { accepted: self.accepted.load(Ordering::Acquire), met }
+        Disks { accepted: self.is_accepted(), met }
     }
 
     /// Accepts the introduction of a member whose identity was checked, and remembers its disk: from
@@ -147,11 +147,18 @@ impl Directory {
         enough
     }
 
-    /// Whether this node may ask for votes and give its own: enough other members remember its
-    /// disk, it founded the cluster alone, or it has joined, so that the log names its disk.
+    /// Whether enough other members remember this node's disk, or the log does. A founder that starts
+    /// late needs the log, because the other founders may have been removed.
+    fn is_accepted(&self) -> bool {
+        self.accepted.load(Ordering::Acquire)
+            || self.is_registered() && !planted(Planted::LateFounderNeverVotes)
+    }
+
+    /// Whether this node may ask for votes and give its own: its disk is accepted, it founded the
+    /// cluster alone, or it has joined, so that the log names its disk.
     #[must_use]
     pub fn may_vote(&self) -> bool {
-        self.accepted.load(Ordering::Acquire)
+        self.is_accepted()
             || self
                 .voters
                 .get()

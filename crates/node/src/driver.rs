@@ -105,7 +105,12 @@ impl Driver {
         self.shared.metrics.observe_turn(events.len());
         let mut jobs = Jobs::default();
         self.replica.handle(now, wall, events.drain(..), &mut jobs);
+        // First, so that a caller whose call has ended because of an outage finds it.
+        let outage_changed = self.publish_outage(jobs.role_changed);
         self.carry_out(now, jobs);
+        if outage_changed {
+            self.publish_status();
+        }
         self.clocks.look(now, &self.replica, &self.shared);
     }
 
@@ -214,6 +219,28 @@ impl Driver {
         if jobs.role_changed || was_far != is_far {
             self.publish_status();
         }
+    }
+
+    /// Notifies streams and waiting calls if this node cannot serve. Returns whether that changed.
+    fn publish_outage(&self, role_changed: bool) -> bool {
+        let outage = self.replica.outage();
+        let changed = self.shared.outage.borrow().as_ref().map(|notice| notice.0) != outage;
+        match outage {
+            Some(outage) if changed => tracing::warn!(?outage, "cannot serve: ending streams"),
+            None if changed => tracing::info!("serves again"),
+            // The refusal names the leader.
+            Some(_) if role_changed => {}
+            Some(_) | None => return false,
+        }
+        self.shared.outage.send_replace(outage.map(|outage| {
+            let refusal = self.replica.refusal_in(outage);
+            let leader = self.replica.status().leader;
+            match leader.and_then(|leader| self.shared.directory.client_address_of(leader)) {
+                Some(address) => (outage, refusal.with("leader_address", address)),
+                None => (outage, refusal),
+            }
+        }));
+        changed
     }
 
     /// Counts the entries that a leader appends as proposed.

@@ -9,14 +9,16 @@ use prost::Message as _;
 use tokio::{sync::watch, time::Instant as Deadline};
 
 use crate::{
-    Directory, Feed, FeedHead, Mailbox, Support,
+    Directory, Feed, FeedHead, Mailbox, Outages, Support,
     calls::{Call, CallKind, Cancellation, Reply},
+    confirm_grant::Unreported,
+    grant::Grant,
     pending::{Marks, Settled},
     replica::Event,
     shared::Shared,
     stamps::{SentKind, SlotId},
 };
-use quorate_machine::{View, cancellation, may_wait};
+use quorate_machine::{View, cancellation, may_wait, properties};
 use quorate_observe as observe;
 use quorate_observe::{Metrics, ReadStage};
 use quorate_proto::{
@@ -42,7 +44,7 @@ impl Handle {
     /// Proposes a command, here or at the leader, and waits until this node has applied it, and for
     /// the later command that completes it if its caller has to wait. The outcome may contain a
     /// refusal by the state machine. Dropping the future ends such a wait, and takes back what was
-    /// granted but not received.
+    /// granted but not received. A grant that has ended is never returned (`grant.rs`).
     ///
     /// # Errors
     /// A refusal by the node. Its reason tells whether the command was not proposed or its outcome
@@ -61,12 +63,25 @@ impl Handle {
             Open::begin(shared, &shared.open_calls, tuning.calls_max)?
         };
         open.cancellation = cancellation(&op, self.origin(open.sequence)).map(Box::new);
-        let command = self.encode(open.sequence, op);
-        let kind = CallKind::Propose { command, cancellation: open.cancellation.clone() };
-        match open.call(kind, deadline).await? {
-            Settled::Outcome(outcome) => Ok(outcome),
-            Settled::Reply(reply) => Err(refused(reply)),
+        let (sequence, cancellation) = (open.sequence, open.cancellation.clone());
+        let is_identified = !properties(&op).request_id.is_empty();
+        let service = match &op {
+            command::Op::Register(request) => request.service.clone(),
+            _ => String::new(),
+        };
+        let command = self.encode(sequence, op);
+        let kind = CallKind::Propose { command, cancellation: cancellation.clone() };
+        let began = Deadline::now();
+        let outcome = match open.call(kind, deadline).await? {
+            Settled::Outcome(outcome) => outcome,
+            Settled::Reply(reply) => return Err(refused(reply)),
+        };
+        if let Some(grant) = Grant::to_confirm(&outcome, &service, began.elapsed()) {
+            let call = Unreported { shared, sequence, cancellation, is_identified };
+            // Boxed, so that the future of every other command stays small.
+            Box::pin(self.confirm_grant(grant, call, deadline)).await?;
         }
+        Ok(outcome)
     }
 
     /// A unique command without an effect, and a future that proposes it and waits until it is applied.
@@ -96,7 +111,10 @@ impl Handle {
     }
 
     /// An index that was committed when this was called.
-    pub(super) async fn read_index(&self, deadline: Option<Deadline>) -> Result<LogIndex, Refusal> {
+    ///
+    /// # Errors
+    /// If no leader confirms it in time.
+    pub async fn read_index(&self, deadline: Option<Deadline>) -> Result<LogIndex, Refusal> {
         let open =
             Open::begin(&self.shared, &self.shared.open_calls, self.shared.tuning.calls_max)?;
         match open.call(CallKind::Read, deadline).await? {
@@ -106,7 +124,11 @@ impl Handle {
         }
     }
 
-    async fn wait_applied(
+    /// Waits until this node has applied the log up to `index`.
+    ///
+    /// # Errors
+    /// If the deadline passes or the node stops first.
+    pub async fn wait_applied(
         &self,
         index: LogIndex,
         deadline: Option<Deadline>,
@@ -223,7 +245,13 @@ impl Handle {
         self.shared.is_far_behind.load(Ordering::Relaxed)
     }
 
-    /// The status of this node, with notifications when role, leader or term change.
+    /// Reports when this node cannot serve.
+    #[must_use]
+    pub fn outages(&self) -> Outages {
+        Outages(Some(self.shared.outage.subscribe()))
+    }
+
+    /// The status of this node, with notifications when role, leader, term or problem change.
     #[must_use]
     pub fn watch_status(&self) -> watch::Receiver<NodeStatus> {
         self.shared.status_changes.subscribe()
@@ -434,7 +462,10 @@ impl Drop for Open<'_> {
     }
 }
 
-async fn within<T>(deadline: Option<Deadline>, future: impl Future<Output = T>) -> Option<T> {
+pub(super) async fn within<T>(
+    deadline: Option<Deadline>,
+    future: impl Future<Output = T>,
+) -> Option<T> {
     match deadline {
         Some(deadline) => tokio::time::timeout_at(deadline, future).await.ok(),
         None => Some(future.await),

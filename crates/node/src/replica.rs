@@ -12,6 +12,7 @@ mod leaving;
 mod levels;
 mod log_keeper;
 mod members;
+mod outage;
 mod routing;
 mod state;
 mod stored_log;
@@ -33,11 +34,11 @@ use quorate_types::{Duration, Instant, LogIndex, LogTime};
 
 pub use self::{
     interface::{AppliedReport, Event, Installed, Jobs, Recovered, ReplicaConfig, WalJob},
-    state::Replica,
+    state::{Outage, Replica},
 };
 use self::{
     log_keeper::LogKeeper,
-    state::{Batch, Leaving, Members},
+    state::{Batch, Leaving, Members, Service},
     stored_log::StoredLog,
 };
 
@@ -87,6 +88,7 @@ impl Replica {
             retry_at: Instant::FAR,
             shortages: Shortages::default(),
             leaving: Leaving::default(),
+            service: Service::default(),
             lag: Lag::default(),
             is_far_behind: false,
             members: Members { roster: recovered.roster, ..Members::default() },
@@ -198,6 +200,10 @@ impl Replica {
             Event::Abandoned { sequence, cancellation } => {
                 self.on_abandoned(now, sequence, cancellation);
             }
+            Event::Unconfirmed { sequence, cancellation } => {
+                self.leave(now, sequence);
+                self.on_abandoned(now, sequence, cancellation);
+            }
             Event::Forwarded { from, request } => {
                 let time = self.turn_log_clock(now);
                 self.on_forwarded(now, time, from, request, jobs);
@@ -230,7 +236,7 @@ impl Replica {
             Event::Damaged(damaged) => self.step(now, Input::Damaged(damaged), jobs),
             Event::DeletionLimit(limit) => self.shortages.own_deletion_limit = limit,
             Event::Space(own) => self.on_disk_space(own, jobs),
-            Event::Leaving => self.on_leaving(jobs),
+            Event::Leaving => self.on_leaving(now, jobs),
         }
     }
 
@@ -332,7 +338,7 @@ impl Replica {
                 self.call_own(now, cancellation);
             }
         }
-        self.send_waiters_away(jobs);
+        self.send_waiters_away(now, jobs);
         self.calls.resolve_older(now, report.term);
         if self.next_timer != report.next_timer || report.timers_left {
             self.next_timer = report.next_timer;
@@ -411,6 +417,8 @@ impl Replica {
         let silence = now.since(self.woken_at);
         if silence > duties::PAUSE_MIN {
             self.applier_moved_at = now;
+            self.service.unanswered_since = None;
+            self.service.behind = self.service.behind.filter(|_| self.service.outage.is_some());
         }
         if silence > duties::PAUSE_MIN && self.lessor.leading() {
             tracing::warn!(pause_ms = silence.as_millis(), "the process was paused");

@@ -15,8 +15,8 @@ use tokio::sync::{oneshot, watch};
 
 use crate::{
     Directory, Feed, NodeFaults, Support, Tuning, capacity::Capacity, confirm::Confirmations,
-    disk_space::Seen, inputs::Inputs, pending::Pending, replica::Event, scrub_state::ScrubState,
-    snapshot_space::SnapshotSpace, stamps::Stamps,
+    disk_space::Seen, inputs::Inputs, outages::Notice, pending::Pending, replica::Event,
+    scrub_state::ScrubState, snapshot_space::SnapshotSpace, stamps::Stamps,
 };
 use quorate_host::Clock;
 use quorate_machine::{Delta, Head, View, store::Store};
@@ -140,6 +140,7 @@ pub(crate) struct Shared {
     pub(crate) installing: tokio::sync::Mutex<()>,
     pub(crate) status: Mutex<Status>,
     pub(crate) status_changes: watch::Sender<NodeStatus>,
+    pub(crate) outage: watch::Sender<Notice>,
     pub(crate) fatal: watch::Sender<Option<String>>,
 }
 
@@ -212,6 +213,15 @@ impl Shared {
         short.into_iter().chain(full).chain(ahead).chain(differs)
     }
 
+    /// Why this node cannot serve or vote, to follow its name.
+    fn problem(&self) -> Option<&'static str> {
+        let stranger = (!self.directory.may_vote())
+            .then_some("may not vote before its first contact with the other members");
+        let outage = self.outage.borrow().as_ref().map(|(outage, _)| outage.describe());
+        let is_far = self.is_far_behind.load(Ordering::Relaxed);
+        stranger.or(outage).or(is_far.then_some("is far behind the leader"))
+    }
+
     /// The status of this node.
     pub(crate) fn node_status(&self) -> NodeStatus {
         let status = self.status.lock().unwrap_or_else(PoisonError::into_inner).clone();
@@ -251,6 +261,7 @@ impl Shared {
             catch_up_needs_bytes: self.space.catch_up_needs(),
             state_difference: self.scrub.difference.load().as_deref().cloned().unwrap_or_default(),
             alarms: self.alarms().map(i32::from).collect(),
+            problem: self.problem().unwrap_or_default().to_owned(),
             clock: Some(self.faults.wall().to_timestamp()),
         }
     }

@@ -203,6 +203,7 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
         installing: tokio::sync::Mutex::default(),
         status: Mutex::new(no_status()),
         status_changes: watch::Sender::new(NodeStatus::default()),
+        outage: watch::Sender::new(None),
         fatal: watch::Sender::new(None),
         tuning,
     });

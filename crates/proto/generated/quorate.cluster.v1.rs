@@ -86,6 +86,10 @@ pub struct NodeStatus {
     /// With ALARM_STATE_DIFFERS: the difference and the next step, as text.
     #[prost(string, tag = "100")]
     pub state_difference: ::prost::alloc::string::String,
+    /// Why it cannot serve or vote, as text: it has known no leader for some election timeouts, does not
+    /// catch up, or waits for its first contact with other members. Empty if none of these applies.
+    #[prost(string, tag = "140")]
+    pub problem: ::prost::alloc::string::String,
     /// The time of its wall clock.
     #[prost(message, optional, tag = "40")]
     pub clock: ::core::option::Option<::prost_types::Timestamp>,
@@ -1322,7 +1326,8 @@ pub mod cluster_service_client {
             self.inner.unary(req, path, codec).await
         }
         /// Reserves a new id for the successor of a member. Once the successor has joined and caught up,
-        /// it takes the member's vote and the member is removed. NOT_FOUND for an unknown member.
+        /// it takes the member's vote and the member is removed. NOT_FOUND for an unknown member;
+        /// FAILED_PRECONDITION if the successor needs the member's address and the quorum needs the member.
         pub async fn replace_member(
             &mut self,
             request: impl tonic::IntoRequest<super::ReplaceMemberRequest>,
@@ -1603,7 +1608,8 @@ pub mod cluster_service_server {
             tonic::Status,
         >;
         /// Reserves a new id for the successor of a member. Once the successor has joined and caught up,
-        /// it takes the member's vote and the member is removed. NOT_FOUND for an unknown member.
+        /// it takes the member's vote and the member is removed. NOT_FOUND for an unknown member;
+        /// FAILED_PRECONDITION if the successor needs the member's address and the quorum needs the member.
         async fn replace_member(
             &self,
             request: tonic::Request<super::ReplaceMemberRequest>,

@@ -62,7 +62,8 @@ pub struct AcquireResponse {
     pub session_id: u64,
     /// The effective TTL. Count it from the arrival of the response minus the duration of the call;
     /// after a retry, of the last call. If the request named a session, it counts from that session's
-    /// last renewal.
+    /// last renewal. After a wait the node renews the grant before it responds, so at least half of the
+    /// TTL is left then.
     #[prost(message, optional, tag = "4")]
     pub ttl: ::core::option::Option<::prost_types::Duration>,
     /// The coordination revision at the grant.
@@ -657,13 +658,13 @@ pub mod lock_service_client {
         }
         /// Acquires a lock, or waits in the lock's queue until it is granted. Cancelling the call removes
         /// the waiter from the queue. Errors: FAILED_PRECONDITION (LOCK_HELD) if `wait` elapsed or the
-        /// session already holds the lock; FAILED_PRECONDITION (GRANT_ENDED) if an earlier attempt of the
-        /// same request was granted the lock and has lost it since: retry with a new `request_id`;
-        /// UNAVAILABLE (DRAINING) if the node shuts down: retry at another node with the same
-        /// `request_id`; NOT_FOUND if the session does not exist; RESOURCE_EXHAUSTED if 10,000 callers
-        /// already wait; CANCELLED if a retry of the same request replaced this call; DEADLINE_EXCEEDED
-        /// if the call's deadline expired; FAILED_PRECONDITION (PERMITS_DIFFER) if the lock's holders or
-        /// waiters have asked for another number of permits.
+        /// session already holds the lock; FAILED_PRECONDITION (GRANT_ENDED) if the request was granted
+        /// the lock and lost it before the response: retry with a new `request_id`; UNAVAILABLE or UNKNOWN
+        /// if the node shuts down or cannot serve: retry at another node with the same `request_id`, which
+        /// keeps the position in the queue; NOT_FOUND if the session does not exist; RESOURCE_EXHAUSTED if
+        /// 10,000 callers already wait; CANCELLED if a retry of the same request replaced this call;
+        /// DEADLINE_EXCEEDED if the call's deadline expired; FAILED_PRECONDITION (PERMITS_DIFFER) if the
+        /// lock's holders or waiters have asked for another number of permits.
         pub async fn acquire(
             &mut self,
             request: impl tonic::IntoRequest<super::AcquireRequest>,
@@ -850,13 +851,13 @@ pub mod lock_service_server {
     pub trait LockService: std::marker::Send + std::marker::Sync + 'static {
         /// Acquires a lock, or waits in the lock's queue until it is granted. Cancelling the call removes
         /// the waiter from the queue. Errors: FAILED_PRECONDITION (LOCK_HELD) if `wait` elapsed or the
-        /// session already holds the lock; FAILED_PRECONDITION (GRANT_ENDED) if an earlier attempt of the
-        /// same request was granted the lock and has lost it since: retry with a new `request_id`;
-        /// UNAVAILABLE (DRAINING) if the node shuts down: retry at another node with the same
-        /// `request_id`; NOT_FOUND if the session does not exist; RESOURCE_EXHAUSTED if 10,000 callers
-        /// already wait; CANCELLED if a retry of the same request replaced this call; DEADLINE_EXCEEDED
-        /// if the call's deadline expired; FAILED_PRECONDITION (PERMITS_DIFFER) if the lock's holders or
-        /// waiters have asked for another number of permits.
+        /// session already holds the lock; FAILED_PRECONDITION (GRANT_ENDED) if the request was granted
+        /// the lock and lost it before the response: retry with a new `request_id`; UNAVAILABLE or UNKNOWN
+        /// if the node shuts down or cannot serve: retry at another node with the same `request_id`, which
+        /// keeps the position in the queue; NOT_FOUND if the session does not exist; RESOURCE_EXHAUSTED if
+        /// 10,000 callers already wait; CANCELLED if a retry of the same request replaced this call;
+        /// DEADLINE_EXCEEDED if the call's deadline expired; FAILED_PRECONDITION (PERMITS_DIFFER) if the
+        /// lock's holders or waiters have asked for another number of permits.
         async fn acquire(
             &self,
             request: tonic::Request<super::AcquireRequest>,

@@ -136,6 +136,14 @@ pub enum Planted {
     DiskUnknownUntilRegistered,
     /// A client resumes a watch after a revision of which it received only a part.
     WatchResumesInsideRevision,
+    /// A node without a leader keeps its streams open.
+    StreamsOutliveLeader,
+    /// A node without a leader keeps its parked calls.
+    WaitersOutliveLeader,
+    /// A grant is reported without a confirmation, however late its node applies it.
+    LateGrantUnconfirmed,
+    /// A founder that the log has registered still waits for removed founders before it votes.
+    LateFounderNeverVotes,
     /// A stream reports that it caught up although no quorum confirmed it.
     CaughtUpWithoutQuorum,
     /// A recycled segment returns its old records (rule 25).

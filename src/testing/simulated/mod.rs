@@ -7,6 +7,7 @@
 mod calls;
 mod clocks;
 mod guards;
+mod outages;
 mod peers;
 mod streams;
 mod sweep;

@@ -145,7 +145,7 @@ fn readers_at_a_node_that_is_cut_off_from_its_peers_get_the_rest_when_it_is_back
         for reader in readers {
             let (seen, breaks) = soon("the watch", reader).await.expect("no panic");
             assert_eq!(seen, written);
-            assert_eq!(breaks, 0, "its connection stood all the time");
+            assert_eq!(breaks, 3, "the node ended the stream each time");
         }
     });
 }
@@ -176,11 +176,9 @@ fn nobody_has_caught_up_at_a_node_that_is_cut_off() {
             (update.events.len(), update.caught_up)
         };
         assert_eq!((keys().await, events().await), ((1, false), (1, false)), "what the node has");
-        for _ in 0..2 {
-            let more = async { tokio::join!(keys(), events()) };
-            let more = tokio::time::timeout(Duration::from_secs(20), more).await;
-            assert!(more.is_err(), "nothing is known of what the others have: {more:?}");
-        }
+        let more = async { tokio::join!(keys(), events()) };
+        let more = tokio::time::timeout(Duration::from_secs(20), more).await;
+        assert!(more.is_err(), "nothing is known of what the others have: {more:?}");
         world.rejoin(3);
         // Everything that was acknowledged before arrives first.
         assert_eq!(soon("the change", count_to_live_end(keys)).await, 1);

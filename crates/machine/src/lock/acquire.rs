@@ -300,6 +300,10 @@ fn attach_again(
     let call = caller.attachment.expect("an acquire comes with its call");
     let before = waiter.caller.attachment;
     queue::attach(buffer, slot, &mut waiter, call, deadline_ms(buffer, wait));
+    if waiter.own_session {
+        // The earlier call's node may have failed to renew it for most of its TTL.
+        session::restart(buffer, waiter.session())?;
+    }
     park(buffer, &call, waiter.session());
     if let Some(before) = before.filter(|before| *before != call) {
         let message = "replaced by a retry of the same request";

@@ -118,6 +118,29 @@ fn rule_20_a_member_votes_once_more_than_half_of_the_others_remember_its_disk() 
 }
 
 #[test]
+fn rule_20_a_late_founder_votes_once_the_log_has_registered_its_disk() {
+    let start = |disks| {
+        let member = directory(None);
+        member.start_with((1..=5).map(NodeId::new).collect());
+        member.remember(disks);
+        member
+    };
+    let registration = |disk| {
+        let incarnation = Uuid::from_u128(disk).to_string();
+        [RegisterMember { node_id: 1, incarnation, ..RegisterMember::default() }]
+    };
+    let member = start(Disks::new());
+    // Founders 2 and 3 were removed.
+    member.accepted_by(NodeId::new(4));
+    member.accepted_by(NodeId::new(5));
+    member.registered(&registration(99));
+    assert!(!member.may_vote(), "the log names another disk");
+    member.registered(&registration(11));
+    assert!(member.may_vote());
+    assert!(start(member.disks()).may_vote(), "even if the state was not durable yet");
+}
+
+#[test]
 fn a_node_is_registered_once_the_log_names_its_disk() {
     let directory = directory(None);
     assert!(!directory.is_registered(), "its own word is not enough");

@@ -32,7 +32,14 @@ const SESSIONS_PER_ENTRY_MAX: usize = 256;
 
 impl Replica {
     pub(super) fn perform_duties(&mut self, now: Instant, time: LogTime, jobs: &mut Jobs) {
+        self.watch_service(now, jobs);
+        self.end_reservations(now);
+        let is_overdue = |since: &mut Instant| now.since(*since) >= PARKED_RENEWAL_INTERVAL;
+        if self.service.unanswered_since.take_if(is_overdue).is_some() {
+            self.send_unrenewed_away(now, jobs);
+        }
         for session in self.calls.renewals(now, PARKED_RENEWAL_INTERVAL) {
+            self.service.unanswered_since.get_or_insert(now);
             let sequence = self.calls.internal_sequence();
             let deadline = now.after(PARKED_RENEWAL_INTERVAL);
             let (kind, slot) = (CallKind::Renew { session }, SlotId::NONE);
@@ -42,7 +49,8 @@ impl Replica {
         self.watch_applier(now, jobs);
         if let Some(leader) = self.status.leader {
             let is_far = self.lag.observe(now, self.applied, self.raft.group_commit());
-            self.is_far_behind = is_far && leader != self.config.raft.id;
+            let is_stalled = self.service.outage.is_some();
+            self.is_far_behind = (is_far || is_stalled) && leader != self.config.raft.id;
         }
         self.follow_roster(now, time, jobs);
         self.shortages.forget_silent(now);

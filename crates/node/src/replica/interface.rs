@@ -63,6 +63,14 @@ pub enum Event {
         /// The command that takes back what the call may be granted.
         cancellation: Cancellation,
     },
+    /// A call with a request id was granted something, but its caller got an unknown outcome. The
+    /// grant is reserved for a retry.
+    Unconfirmed {
+        /// The call's number.
+        sequence: u64,
+        /// The command that takes the grant back.
+        cancellation: Cancellation,
+    },
     /// A follower forwarded requests.
     Forwarded {
         /// The follower.

@@ -3,7 +3,7 @@
 use prost::Message as _;
 
 use crate::{
-    calls::{Call, CallKind, Cancellation, Reply, is_internal},
+    calls::{Call, CallKind, Reply, is_internal},
     replica::{Jobs, Replica, levels::Admission, state::Route},
     stamps::{Sent, SlotId},
 };
@@ -384,6 +384,10 @@ impl Replica {
     }
 
     pub(super) fn reply(&mut self, sequence: u64, reply: Reply, jobs: &mut Jobs) {
+        if self.calls.call(sequence).is_some_and(|call| matches!(call.kind, CallKind::Renew { .. }))
+        {
+            self.service.unanswered_since = None;
+        }
         if is_internal(sequence) && matches!(reply, Reply::Refused(_)) && self.is_own(sequence) {
             // The node's own commands are proposed until they are applied.
             self.calls.queue_again(sequence);
@@ -420,7 +424,8 @@ impl Replica {
                 continue;
             }
             let refusal = refusal(Reason::OutcomeUnknown, message);
-            if let CallKind::Propose { cancellation: Some(cancellation), .. } = call.kind {
+            if let CallKind::Propose { command, cancellation: Some(cancellation) } = call.kind {
+                self.leave_if_identified(now, call.sequence, &command);
                 jobs.refused_waiters.push((call.sequence, refusal, cancellation));
             } else {
                 jobs.replies.push((call.sequence, Reply::Refused(refusal)));
@@ -480,16 +485,6 @@ impl Replica {
             let refusal =
                 refusal.with("node_id", self.config.raft.id).with("term", self.status.term);
             jobs.replies.push((call.sequence, Reply::Refused(refusal)));
-        }
-    }
-
-    /// No caller waits for a call any more. If it is parked, may still be granted, or was just
-    /// granted, it is cancelled.
-    pub(super) fn on_abandoned(&mut self, now: Instant, sequence: u64, cancellation: Cancellation) {
-        let queued = self.calls.is_queued(sequence);
-        self.calls.finish(sequence);
-        if let (Some(cancellation), false) = (cancellation, queued) {
-            self.call_own(now, *cancellation);
         }
     }
 

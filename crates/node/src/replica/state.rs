@@ -1,7 +1,7 @@
 //! The state of a replica. The other files contain the functions that change it.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, VecDeque},
     sync::Arc,
 };
 
@@ -16,6 +16,7 @@ use crate::{
     reconcile::Reconciler,
 };
 use quorate_machine::Roster;
+use quorate_proto::command::v1::command;
 use quorate_raft::{HardMark, Held, LogMark, Raft, Status, Ticket};
 use quorate_types::{Instant, LogIndex, LogTime, NodeId, SessionId, Term};
 
@@ -54,6 +55,7 @@ pub struct Replica {
     pub(super) retry_at: Instant,
     pub(super) shortages: Shortages,
     pub(super) leaving: Leaving,
+    pub(super) service: Service,
     pub(super) lag: Lag,
     pub(super) is_far_behind: bool,
     pub(super) members: Members,
@@ -103,18 +105,49 @@ pub(super) struct Members {
     pub(super) attempts: u32,
 }
 
-/// The waiters that a stopping node has sent to other nodes.
+/// Why a node cannot serve.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outage {
+    /// It has known no leader for several election timeouts.
+    NoLeader,
+    /// It lacks committed entries, and has applied none for several seconds.
+    Stalled,
+}
+
+/// Whether this node can serve (`outage.rs`).
+#[derive(Debug, Default)]
+pub(super) struct Service {
+    pub(super) outage: Option<Outage>,
+    pub(super) leaderless_since: Option<Instant>,
+    /// Since when it has lacked committed entries at this applied index.
+    pub(super) behind: Option<(Instant, LogIndex)>,
+    /// Since when the leader has answered no renewal of a parked call.
+    pub(super) unanswered_since: Option<Instant>,
+}
+
+/// The waiters that this node has sent to other nodes (`leaving.rs`).
 #[derive(Debug, Default)]
 pub(super) struct Leaving {
+    /// Whether the node is stopping.
     pub(super) has_begun: bool,
     /// Calls whose position, or grant, is reserved for a retry.
-    pub(super) left: BTreeSet<u64>,
+    pub(super) left: BTreeMap<u64, Left>,
+    /// When they are next checked for their age.
+    pub(super) review_at: Instant,
+}
+
+/// A call that is left to its retry.
+#[derive(Debug)]
+pub(super) struct Left {
+    pub(super) since: Instant,
+    /// Set once it is certain that the caller has not received a grant.
+    pub(super) cancellation: Option<Box<command::Op>>,
 }
 
 impl Leaving {
     /// Whether a grant for a call that no longer waits belongs to its retry.
     pub(super) fn is_left_to_retry(&self, sequence: u64) -> bool {
-        self.left.contains(&sequence)
+        self.left.contains_key(&sequence)
     }
 }
 

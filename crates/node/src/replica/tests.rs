@@ -7,6 +7,7 @@ mod clocks;
 mod deletions;
 mod lag;
 mod levels;
+mod outages;
 mod scenarios;
 mod story;
 mod world;

@@ -1,8 +1,8 @@
 //! Turns a cursor into a gRPC stream: a task that produces only while the queue has free slots, a
 //! small queue, and an end status that needs no slot.
 //!
-//! The task ends with the call, with the call's deadline, or when the node drains. Queued responses
-//! are delivered before the end status.
+//! The task ends with the call, with the call's deadline, or when the node drains or cannot serve.
+//! Queued responses are delivered before the end status.
 
 use core::{
     pin::Pin,
@@ -18,10 +18,13 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-use crate::streaming::{
-    cursor::Cursor,
-    queue::{Queue, Queued},
-    steps::{Source, Update},
+use crate::{
+    Needs, Outages,
+    streaming::{
+        cursor::Cursor,
+        queue::{Queue, Queued},
+        steps::{Source, Update},
+    },
 };
 use quorate_net::{Permit, Share};
 use quorate_observe::Metrics;
@@ -40,6 +43,10 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 pub struct Terms {
     /// Cancelled when the node drains.
     pub drain: CancellationToken,
+    /// The node's outages.
+    pub outages: Outages,
+    /// Decides which of them end the stream.
+    pub needs: Needs,
     /// The call's deadline.
     pub deadline: Option<Instant>,
     /// The permit for an open stream.
@@ -70,11 +77,12 @@ where
     let (sender, queue) = Queue::new(QUEUED_RESPONSES_MAX, terms.memory.clone());
     let (end_sender, end) = oneshot::channel();
     tokio::spawn(async move {
-        let Terms { drain, deadline, permit, metrics: _, memory: _ } = terms;
+        let Terms { drain, outages, needs, deadline, permit, metrics: _, memory: _ } = terms;
         let end = tokio::select! {
             biased;
             () = sender.closed() => return,
             () = drain.cancelled() => Err(draining()),
+            refusal = outages.wait(needs) => Err(from_refusal(refusal)),
             () = expired(deadline) => Err(deadline_exceeded()),
             end = quorate_host::may_step_aside(Box::pin(produce(sender.clone()))) => end,
         };

@@ -15,7 +15,7 @@ use crate::services::{
 };
 use quorate_machine as machine;
 use quorate_machine::{Decision, Keyspace, View, store::StoreError};
-use quorate_node::{Directory, Handle, from_store_error, streaming::Terms};
+use quorate_node::{Directory, Handle, Needs, from_store_error, streaming::Terms};
 use quorate_observe as observe;
 use quorate_observe::Subject;
 use quorate_proto::{
@@ -72,12 +72,15 @@ impl Context {
         stale: bool,
         call: &Call,
     ) -> Result<ReadSource<A>, Status> {
-        let here = self.view(stale, call);
         match (&self.peer_reads, call.method) {
             (Some(peer_reads), Some(method)) if method.any_node && !stale => {
+                // It keeps waiting if this node's state has stalled, because another node answers.
+                let here = async {
+                    self.catch_up(call.deadline, Needs::Leader).await.map(|()| self.node.view())
+                };
                 peer_reads::find(&**peer_reads, method, request, call, here).await
             }
-            _ => here.await.map(ReadSource::Here),
+            _ => self.view(stale, call).await.map(ReadSource::Here),
         }
     }
 
@@ -115,7 +118,19 @@ impl Context {
 
     /// Waits until this node's state includes everything acknowledged before the call.
     pub(crate) async fn barrier(&self, deadline: Option<Instant>) -> Result<(), Status> {
-        self.node.read_barrier(deadline).await.map_err(|refusal| self.refused(refusal))
+        self.catch_up(deadline, Needs::CurrentState).await
+    }
+
+    /// The same, but the wait for the state ends only with the outages that `needs` names.
+    async fn catch_up(&self, deadline: Option<Instant>, needs: Needs) -> Result<(), Status> {
+        let index =
+            self.node.read_index(deadline).await.map_err(|refusal| self.refused(refusal))?;
+        // The usual case does without the subscription to outages.
+        if self.node.feed().head().index >= index {
+            return Ok(());
+        }
+        let applied = self.node.outages().guard(needs, self.node.wait_applied(index, deadline));
+        applied.await.flatten().map_err(|refusal| self.refused(refusal))
     }
 
     /// Converts a refusal by the node to a status, and adds the leader's address if it names the
@@ -128,6 +143,8 @@ impl Context {
     pub(crate) fn terms(&self, call: Call) -> Terms {
         Terms {
             drain: self.drain.clone(),
+            outages: self.node.outages(),
+            needs: call.method.map_or(Needs::CurrentState, |method| method.needs),
             deadline: call.deadline,
             memory: call.queued_bytes(),
             permit: call.permit,

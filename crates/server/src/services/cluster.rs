@@ -14,7 +14,7 @@ use crate::services::{
     peer::PeerTransport,
 };
 use quorate_machine as machine;
-use quorate_node::{Peer, ScrubPeers, from_store_error, streaming::Updates};
+use quorate_node::{Needs, Peer, ScrubPeers, from_store_error, streaming::Updates};
 use quorate_proto::{
     cluster::v1::{
         AddMemberRequest, AddMemberResponse, ListMembersRequest, ListMembersResponse, MemberState,
@@ -94,8 +94,14 @@ impl<P: Peers> Cluster<P> {
         nodes
     }
 
-    /// Refuses to remove a voter if the others could not continue without it.
-    async fn check_majority_without(&self, node_id: u64, call: &Call) -> Result<(), Status> {
+    /// Refuses a change that stops a voter if the others could not continue without it. `successor`
+    /// is the peer address in a request to replace the voter.
+    async fn check_majority_without(
+        &self,
+        node_id: u64,
+        successor: Option<&str>,
+        call: &Call,
+    ) -> Result<(), Status> {
         let view = self.context.view(false, call).await?;
         let roster = view.roster().map_err(|error| from_store_error(&error))?;
         let voters = roster.members().filter(|member| member.state() == MemberState::Voter);
@@ -105,6 +111,17 @@ impl<P: Peers> Cluster<P> {
         if leaving.is_empty() || rest.is_empty() {
             return Ok(());
         }
+        if let Some(address) = successor {
+            let old = roster.get(NodeId::new(node_id));
+            let is_freed = address.is_empty() || old.is_some_and(|old| old.peer_address == address);
+            // The command itself refuses to free the address of one of two voters.
+            if !is_freed || rest.len() < 2 {
+                return Ok(());
+            }
+        }
+        // A replaced voter counts in quorums until its successor has caught up.
+        let voters = rest.len() + usize::from(successor.is_some());
+        let lacks_majority = |silent: &[u64]| (rest.len() - silent.len()) * 2 <= voters;
         // A node whose disk hangs still responds, so each must apply a new entry.
         self.context.change(Op::AdvanceTime(AdvanceTime {}), call).await?;
         let index = self
@@ -117,22 +134,23 @@ impl<P: Peers> Cluster<P> {
         let me = self.context.node.directory().node_id.value();
         let mut silent: Vec<u64> = rest.iter().copied().filter(|id| *id != me).collect();
         let until = Instant::now() + 2 * PATIENCE;
-        while silent.len() * 2 >= rest.len() && Instant::now() < until {
+        while lacks_majority(&silent) && Instant::now() < until {
             tokio::time::sleep_until(Instant::now() + PATIENCE / 20).await;
             let others: Vec<_> =
                 silent.iter().map(|id| (NodeId::new(*id), Peer::default())).collect();
             let answers = ask(&self.peers, others.into_iter(), call.deadline).await;
-            let behind = answers.iter().filter(|it| it.applied_index < index.value());
+            let behind = answers
+                .iter()
+                .filter(|it| it.applied_index < index.value() || !it.problem.is_empty());
             silent = behind.map(|it| it.node_id).collect();
         }
-        let Some(first) = silent.iter().min().filter(|_| silent.len() * 2 >= rest.len()) else {
+        let Some(first) = silent.iter().min().filter(|_| lacks_majority(&silent)) else {
             return Ok(());
         };
         let message = format!(
-            "without node {node_id}, only {} of {} voters would respond: start, replace or remove \
+            "without node {node_id}, only {} of {voters} voters would respond: start, replace or remove \
              node {first} first",
             rest.len() - silent.len(),
-            rest.len()
         );
         Err(from_refusal(refusal(Reason::MembershipConflict, message).with("node_id", node_id)))
     }
@@ -214,7 +232,7 @@ impl<P: Peers + ScrubPeers> ClusterService for Cluster<P> {
         mut request: Request<RemoveMemberRequest>,
     ) -> Result<Response<RemoveMemberResponse>, Status> {
         let call = Call::of(&mut request);
-        self.check_majority_without(request.get_ref().node_id, &call).await?;
+        self.check_majority_without(request.get_ref().node_id, None, &call).await?;
         let op = Op::RemoveMember(request.into_inner());
         expect_result!(self.context.change(op, &call).await?, RemoveMember)
     }
@@ -224,6 +242,8 @@ impl<P: Peers + ScrubPeers> ClusterService for Cluster<P> {
         mut request: Request<ReplaceMemberRequest>,
     ) -> Result<Response<ReplaceMemberResponse>, Status> {
         let call = Call::of(&mut request);
+        let ReplaceMemberRequest { node_id, peer_address, .. } = request.get_ref();
+        self.check_majority_without(*node_id, Some(peer_address), &call).await?;
         let op = Op::ReplaceMember(request.into_inner());
         expect_result!(self.context.change(op, &call).await?, ReplaceMember)
     }
@@ -247,7 +267,9 @@ impl<P: Peers + ScrubPeers> ClusterService for Cluster<P> {
     }
 
     async fn scrub(&self, _: Request<ScrubRequest>) -> Result<Response<ScrubResponse>, Status> {
-        let report = self.context.node.scrub(&self.peers).await;
+        let node = &self.context.node;
+        let scrub = Box::pin(node.scrub(&self.peers));
+        let report = node.outages().guard(Needs::CurrentState, scrub).await.flatten();
         report.map(Response::new).map_err(|refusal| self.context.refused(refusal))
     }
 

@@ -1,5 +1,6 @@
 //! The gate that every client call passes. It determines the kind of call, rejects calls when
-//! limits are reached (see `overload.rs`) or the node drains, and enforces deadlines.
+//! limits are reached (see `overload.rs`) or the node drains or cannot serve, and enforces
+//! deadlines.
 //!
 //! A rejected call was certainly not proposed. Every response names the leader.
 
@@ -19,6 +20,7 @@ use crate::services::{
 };
 use quorate_machine::COMMAND_BYTES_MAX;
 use quorate_net::{Caller, Permit, Share};
+use quorate_node::Outages;
 use quorate_observe::Metrics;
 use quorate_proto::{command::v1::Reason, refusal, status::from_refusal};
 use quorate_resilience::layers::{code_in, concurrency_limit};
@@ -187,13 +189,20 @@ pub(crate) struct Gate {
     admission: Admission,
     quotas: Arc<Quotas>,
     message_bytes_max: usize,
+    outages: Outages,
 }
 
 impl Gate {
     pub(crate) fn new(limits: Limits, admission: Admission, metrics: Metrics) -> Self {
         let quotas = admission.quotas.clone();
         let quotas = quotas.unwrap_or_else(|| Arc::new(Quotas::new(&limits, metrics)));
-        Self { admission, quotas, message_bytes_max: limits.message_bytes_max }
+        let outages = Outages::default();
+        Self { admission, quotas, message_bytes_max: limits.message_bytes_max, outages }
+    }
+
+    /// Refuses streams and waiting calls during these outages.
+    pub(crate) fn closed_during(self, outages: Outages) -> Self {
+        Self { outages, ..self }
     }
 
     /// Admits a call, `judged` or not yet. Forwarded calls were admitted by the node that
@@ -212,6 +221,9 @@ impl Gate {
         if self.admission.drain.is_cancelled() {
             let sentence = "this node is shutting down; use another node";
             return Err(from_refusal(refusal(Reason::Draining, sentence)));
+        }
+        if let Some(refusal) = self.outages.current(method.needs) {
+            return Err(from_refusal(refusal));
         }
         let overload = self.admission.overload.as_ref().filter(|_| !passed_on);
         let Some(overload) = overload else {

@@ -18,7 +18,7 @@ use crate::services::{
 };
 use quorate_machine as machine;
 use quorate_machine::{Seen, Supply, View};
-use quorate_node::from_store_error;
+use quorate_node::{Needs, from_store_error};
 use quorate_proto::{
     command::v1::{Deliveries, command::Op, outcome},
     group::v1::{
@@ -83,6 +83,7 @@ impl Groups {
         self.context.barrier(call.deadline).await?;
         let turn = self.turns.of(&request.group);
         let mut head = self.context.node.feed().subscribe();
+        let mut outage = core::pin::pin!(self.context.node.outages().wait(Needs::CurrentState));
         loop {
             head.borrow_and_update();
             let deliveries = self.try_deliver(&request, &mut *turn.lock().await, call).await?;
@@ -98,6 +99,7 @@ impl Groups {
                 biased;
                 () = sleep_until(until) => return Ok(Vec::new()),
                 () = self.context.drain.cancelled() => return Ok(Vec::new()),
+                refusal = &mut outage => return Err(from_refusal(refusal)),
                 () = changed => {}
             }
         }

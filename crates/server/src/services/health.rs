@@ -22,11 +22,14 @@ fn outcomes(status: &NodeStatus, registered: bool) -> [Outcome; CHECKS.len()] {
     let short = (1..status.disk_min_free_bytes).contains(&status.disk_free_bytes);
     [
         (status.leader_id == 0).then(|| Outcome::failing("no leader is known")),
-        (!registered).then(|| {
-            Outcome::failing(
-                "this node is not registered with the cluster, or has not caught up yet",
-            )
-        }),
+        match &*status.problem {
+            "" => (!registered).then(|| {
+                Outcome::failing(
+                    "this node is not registered with the cluster, or has not caught up yet",
+                )
+            }),
+            problem => Some(Outcome::failing(format!("this node {problem}"))),
+        },
         (lag > LAG_ENTRIES_MAX)
             .then(|| Outcome::failing(format!("{lag} committed log entries are not applied yet"))),
         // Clients must still reach the node, to read and to delete, unless it is behind.
@@ -69,8 +72,7 @@ impl NodeHealth {
         let mut reporters = self.reporters.lock().unwrap_or_else(PoisonError::into_inner);
         let status = self.handle.status();
         let directory = self.handle.directory();
-        let is_behind = is_catching_up(directory) || self.handle.is_far_behind();
-        let outcomes = outcomes(&status, directory.is_registered() && !is_behind);
+        let outcomes = outcomes(&status, directory.is_registered() && !is_catching_up(directory));
         for (reporter, outcome) in reporters.iter_mut().zip(outcomes) {
             reporter.report(outcome);
         }
@@ -118,6 +120,7 @@ mod tests {
         assert_eq!(problems(good(), false), [("member", Verdict::Failing)]);
         for (status, problem) in [
             (NodeStatus { leader_id: 0, ..good() }, ("leader", Verdict::Failing)),
+            (NodeStatus { problem: "is stuck".into(), ..good() }, ("member", Verdict::Failing)),
             (NodeStatus { commit_index: 2_000, ..good() }, ("applied", Verdict::Failing)),
             (NodeStatus { disk_free_bytes: 99, ..good() }, ("disk", Verdict::Degraded)),
         ] {

@@ -10,7 +10,7 @@ use crate::services::{
 };
 use quorate_machine::{Keyspace, View, only_reads, validate, validate_range};
 use quorate_node::{
-    from_store_error,
+    Needs, from_store_error,
     streaming::{Changes, Terms, Updates, follow, updates},
 };
 use quorate_proto::{
@@ -64,8 +64,10 @@ impl KvService for Kv {
     ) -> Result<Response<Self::PutStreamStream>, Status> {
         let call = Call::of(&mut request);
         let (context, requests) = (self.0.clone(), request.into_inner());
-        // The stream ends itself when the node drains, after acknowledging the puts in flight.
-        let terms = Terms { drain: CancellationToken::new(), ..self.0.terms(call) };
+        // The stream ends itself when the node drains or cannot serve, once the puts in flight have
+        // their outcomes.
+        let terms =
+            Terms { drain: CancellationToken::new(), needs: Needs::Nothing, ..self.0.terms(call) };
         let run = move |queue| PutStream::new(context, requests, queue).run();
         Ok(Response::new(updates(terms, run)))
     }

@@ -4,6 +4,8 @@
 //! default: a call without a row is answered with UNIMPLEMENTED, and the tests compare the table
 //! with the protos.
 
+use quorate_node::Needs;
+
 /// The kind of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -75,11 +77,17 @@ pub(crate) struct Rpc {
     /// Whether it gets time to complete when the node drains, because its outcome would otherwise
     /// be unknown. Other calls end immediately, and clients continue at another node.
     pub(crate) completes: bool,
+    /// Decides during which outages of the node it is refused at once, and ended if it is open.
+    pub(crate) needs: Needs,
 }
 
 impl Rpc {
     const fn new(path: &'static str, kind: Kind, class: Class) -> Self {
-        Self { path, kind, class, any_node: false, completes: true }
+        let needs = match kind {
+            Kind::Wait | Kind::Stream => Needs::CurrentState,
+            Kind::Read | Kind::Change | Kind::Foreign | Kind::HealthWatch => Needs::Nothing,
+        };
+        Self { path, kind, class, any_node: false, completes: true, needs }
     }
 
     /// The names of its service and of the method, such as `quorate.kv.v1.KvService` and `Put`.
@@ -110,6 +118,16 @@ const fn stream(path: &'static str, class: Class) -> Rpc {
     Rpc { completes: false, ..Rpc::new(path, Kind::Stream, class) }
 }
 
+/// A stream of what the state has when it begins. It ends by itself, and needs no leader for that.
+const fn finite_stream(path: &'static str, class: Class) -> Rpc {
+    Rpc { needs: Needs::Nothing, ..stream(path, class) }
+}
+
+/// A stream of renewals, which the leader answers however far behind this node's state is.
+const fn renewal_stream(path: &'static str, class: Class) -> Rpc {
+    Rpc { needs: Needs::Leader, ..stream(path, class) }
+}
+
 /// A stream of changes, which acknowledges those that it received before it ends.
 const fn change_stream(path: &'static str, class: Class) -> Rpc {
     Rpc::new(path, Kind::Stream, class)
@@ -137,7 +155,7 @@ pub(crate) static METHODS: &[Rpc] = &[
     Rpc { completes: false, ..wait("/quorate.cluster.v1.ClusterService/Scrub", Class::Lists) },
     change("/quorate.cluster.v1.ClusterService/TransferLeadership", Class::Sessions),
     change("/quorate.cluster.v1.ClusterService/RepairTime", Class::Sessions),
-    stream("/quorate.cluster.v1.ClusterService/SaveSnapshot", Class::Lists),
+    finite_stream("/quorate.cluster.v1.ClusterService/SaveSnapshot", Class::Lists),
     change("/quorate.config.v1.ConfigService/Publish", Class::Keys),
     change("/quorate.config.v1.ConfigService/Rollback", Class::Keys),
     change("/quorate.config.v1.ConfigService/Delete", Class::Keys),
@@ -161,7 +179,7 @@ pub(crate) static METHODS: &[Rpc] = &[
     read("/quorate.election.v1.ElectionService/Leader", Class::Keys),
     stream("/quorate.election.v1.ElectionService/Observe", Class::Keys),
     change("/quorate.event.v1.EventService/Append", Class::Keys),
-    stream("/quorate.event.v1.EventService/Read", Class::Keys),
+    finite_stream("/quorate.event.v1.EventService/Read", Class::Keys),
     stream("/quorate.event.v1.EventService/Subscribe", Class::Keys),
     read("/quorate.event.v1.EventService/ListStreams", Class::Lists),
     read("/quorate.event.v1.EventService/DescribeStream", Class::Keys),
@@ -190,7 +208,7 @@ pub(crate) static METHODS: &[Rpc] = &[
     read("/quorate.lock.v1.LockService/List", Class::Lists),
     stream("/quorate.lock.v1.LockService/Watch", Class::Keys),
     change("/quorate.session.v1.SessionService/OpenSession", Class::Locks),
-    stream("/quorate.session.v1.SessionService/KeepAlive", Class::Sessions),
+    renewal_stream("/quorate.session.v1.SessionService/KeepAlive", Class::Sessions),
     change("/quorate.session.v1.SessionService/CloseSession", Class::Locks),
     read("/quorate.session.v1.SessionService/List", Class::Lists),
     read("/quorate.session.v1.SessionService/Describe", Class::Keys),

@@ -5,7 +5,11 @@
 //! that overtook another one, and the entry is proposed again here. While the window is full or
 //! acknowledgements are not read, no more messages are read, so the memory of a stream is bounded.
 
-use core::{future::poll_fn, pin::Pin, task::Poll};
+use core::{
+    future::poll_fn,
+    pin::{Pin, pin},
+    task::Poll,
+};
 use std::collections::VecDeque;
 
 use bytes::Bytes;
@@ -21,7 +25,7 @@ use uuid::Uuid;
 use crate::services::call::{Context, invalid};
 use quorate_host as host;
 use quorate_machine::{COMMAND_BYTES_MAX, validate_streamed_put};
-use quorate_node::{Proposal, streaming::Queue};
+use quorate_node::{Needs, Proposal, streaming::Queue};
 use quorate_proto::{
     command::v1::{Outcome, PutBatch, PutBatchDone, Reason, Refusal, command::Op, outcome},
     kv::v1::{PutStreamRequest, PutStreamResponse, StreamedPut},
@@ -147,6 +151,7 @@ where
     /// Runs until the client has finished and everything is acknowledged, or a put is refused.
     pub(crate) async fn run(mut self) -> Result<(), Status> {
         let drain = self.context.drain.clone();
+        let mut outage = pin!(self.context.node.outages().wait(Needs::CurrentState));
         loop {
             self.propose();
             if self.window.is_empty() && self.requests.is_none() && !self.crowded {
@@ -157,6 +162,11 @@ where
                 biased;
                 outcome = outcome(&mut self.window) => self.settle(outcome).await?,
                 () = drain.cancelled(), if self.requests.is_some() => self.finish(Err(draining())),
+                refusal = &mut outage, if self.requests.is_some() => {
+                    self.waiting.clear();
+                    self.waiting_bytes = 0;
+                    self.finish(Err(from_refusal(refusal)));
+                }
                 () = self.context.node.capacity(), if self.crowded => {}
                 request = next(&mut self.requests), if room => self.take(request),
             }
@@ -352,7 +362,8 @@ where
         entry.unknown |= unknown;
         let since = *entry.troubled.get_or_insert_with(Instant::now);
         let again = overtook || unknown || reason == Reason::Overloaded;
-        if !again || since.elapsed() >= PATIENCE {
+        let serves = self.context.node.outages().current(Needs::CurrentState).is_none();
+        if !again || !serves || since.elapsed() >= PATIENCE {
             return Err(self.context.refused(self.told_of(refusal)));
         }
         if !overtook {

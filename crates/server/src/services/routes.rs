@@ -89,7 +89,7 @@ pub(crate) fn client_side(
     let leader = LeaderHint::default();
     let metrics = node.metrics().clone();
     let admission = Admission::new(&limits, drain.clone(), leader.clone(), &metrics);
-    let gate = Gate::new(limits, admission.clone(), metrics);
+    let gate = Gate::new(limits, admission.clone(), metrics).closed_during(node.outages());
     let context = Context { node, drain, peer_reads, reads: Reads::default() };
     let health = NodeHealth::new(context.node.clone());
 

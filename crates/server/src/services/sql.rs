@@ -20,7 +20,7 @@ use crate::{
 };
 use quorate_machine::View;
 use quorate_node::{
-    from_store_error,
+    Needs, from_store_error,
     streaming::{Updates, updates},
 };
 use quorate_proto::{
@@ -70,6 +70,10 @@ impl SqlService for Sql {
         let mut terms = context.terms(call.clone());
         // A drain ends only a SELECT: DRAINING would deny a change that has taken effect.
         let drain = mem::take(&mut terms.drain);
+        if !matches!(&planned, Planned::Select(query) if query.is_continuous()) {
+            // It ends by itself, with what the state has.
+            terms.needs = Needs::Nothing;
+        }
         let (parts, lease) = match planned {
             Planned::Answer(parts, lease) => (parts, lease),
             Planned::Change(op, lease) => {

@@ -145,7 +145,7 @@ impl Input {
                     node.propose(Op::AdvanceTime(AdvanceTime {}), Some(Instant::now() + TICK)).await
                 });
             }
-            if timeout(TICK.checked_sub(rested).unwrap_or(TICK), grown).await.is_ok() {
+            if timeout(if rested < TICK { TICK - rested } else { TICK }, grown).await.is_ok() {
                 return;
             }
         }

@@ -119,6 +119,11 @@ impl Interactive {
         Self { pool, header, selections: query.selections(), work: Some(Box::new(work)) }
     }
 
+    /// Whether it follows new events until the client leaves.
+    pub(crate) const fn is_continuous(&self) -> bool {
+        self.header.continuous
+    }
+
     /// Sends the result. The last part is the progress, also if the query fails.
     pub(crate) async fn run(
         mut self,

@@ -8,8 +8,8 @@ use crate::{
     Broken,
     plan::{
         CONTENDERS_FROM, DELETION_LIMITS_FROM, DELTAS_FROM, DOCUMENTS_FROM, Fault, HOVERING_FROM,
-        MEMBERS_FROM, PROBES_FROM, QUERIES_FROM, SMALL_LIMITS_FROM, STORED_LOG_FROM, UPGRADES_FROM,
-        draw,
+        MEMBERS_FROM, PROBES_FROM, QUERIES_FROM, SMALL_LIMITS_FROM, STORED_LOG_FROM, Timed,
+        UPGRADES_FROM, draw,
     },
     run,
 };
@@ -99,6 +99,9 @@ planted! {
     a_watch_that_skips_a_revision: WatchSkipsRevision within 30 by ["watch-gap", "watch-replaced"];
     a_watch_that_resumes_inside_a_revision: WatchResumesInsideRevision within 30 by ["watch-replaced", "watch-atomic", "watch-gap"];
     a_stream_that_catches_up_without_a_quorum: CaughtUpWithoutQuorum within 12 by ["caught-up-is-current"];
+    a_stream_that_outlives_the_leader: StreamsOutliveLeader within 12 by ["outage-ends-streams"];
+    a_waiter_that_outlives_the_leader: WaitersOutliveLeader within 30 by ["outage-ends-calls"];
+    a_late_grant_that_is_not_confirmed: LateGrantUnconfirmed within 80 by ["grant-is-current"];
     a_recycled_segment_that_is_read_as_new: RecycledSegmentReadAsNew within 12 by ["disk-opens", "durable-is-kept"];
     a_checkpoint_that_is_not_synced: CheckpointNotSynced within 30 by ["disk-opens", "state-is-kept"];
     a_woken_watch_that_skips_its_batch: WokenWatchSkipsBatch within 12 by ["watch-gap", "watch-replaced", "subscription-gap", "projection-replay"];
@@ -339,6 +342,24 @@ fn a_disk_that_members_know_only_from_the_log() {
     drop(planting);
     let (seed, rule) = found.expect("it is found");
     assert_eq!((rule.as_str(), rule_with_timing(seed)), ("votes-are-durable", None));
+}
+
+#[test]
+fn a_late_founder_that_never_votes() {
+    // Drawn plans have no faults in their first second, so every founder meets the others there.
+    let late = |seed| {
+        let mut plan = draw(seed);
+        let for_ms = plan.settings.faults_until_ms;
+        plan.faults = vec![Timed { at_ms: 0, fault: Fault::Kill { node: 5, for_ms } }];
+        run(&plan, false).broken.map(|broken| broken.rule)
+    };
+    let mut seeds = (MEMBERS_FROM..).filter(|&seed| draw(seed).settings.founders == 5).take(30);
+    let planting = Planting::of(Planted::LateFounderNeverVotes);
+    let found = seeds.find_map(|seed| Some((seed, late(seed)?)));
+    drop(planting);
+    let (seed, rule) = found.expect("it is found");
+    println!("| `LateFounderNeverVotes` | `{rule}` | {seed} | 30 |");
+    assert_eq!((rule.as_str(), late(seed)), ("members-may-vote", None));
 }
 
 #[test]

@@ -73,6 +73,17 @@ pub(super) struct Open {
     pub(super) renewing: bool,
     /// Whether an attempt had an unknown outcome.
     pub(super) doubtful: bool,
+    pub(super) confirming: Option<Confirming>,
+}
+
+/// A late grant that a node confirms before it responds.
+#[derive(Debug)]
+pub(super) struct Confirming {
+    pub(super) grant: quorate_node::grant::Grant,
+    pub(super) answer: crate::history::Answer,
+    /// The number of the call that got it.
+    pub(super) sequence: u64,
+    pub(super) since: Instant,
 }
 
 impl Clients {

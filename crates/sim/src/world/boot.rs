@@ -216,6 +216,8 @@ impl World {
             owners: super::owners::Owners::default(),
             grown,
             has_alarm: false,
+            leaderless_since: None,
+            must_refuse: false,
         })
     }
 

@@ -120,6 +120,7 @@ impl World {
             at: None,
             renewing: false,
             doubtful: false,
+            confirming: None,
         });
         if guarded {
             // Sometimes this takes so long that the lock is lost in the meantime.
@@ -203,7 +204,7 @@ impl World {
     }
 
     /// Opens a call at a node, like its handle. Returns its number there.
-    fn open_call(
+    pub(super) fn open_call(
         &mut self,
         node: usize,
         at: Attempt,
@@ -243,6 +244,7 @@ impl World {
     /// Switches to another node for the next attempt: a call with a request id, or without an
     /// effect, can be retried even if the outcome of the previous attempt is unknown.
     pub(super) fn elsewhere(&mut self, client: usize) {
+        self.leave_unconfirmed(client);
         let nodes = self.nodes.len();
         let actor = &mut self.clients.clients[client];
         // An auditor only uses its own node.
@@ -271,7 +273,7 @@ impl World {
         }
         let op = answers::op(&open.call, &open.request_id);
         open.doubtful = true;
-        if let Some((node, boot, sequence)) = open.at.take()
+        if let Some((node, boot, sequence)) = open.at
             && let Some(process) = self.nodes[node].running(boot)
         {
             process.pending.remove(&sequence);
@@ -315,7 +317,9 @@ impl World {
                     let since = open.map_or(Term::ZERO, |open| open.committed.1);
                     self.check_renewal(node, since);
                 }
-                self.answered(at, Outcome::Ok(Answer::Renewed));
+                if !self.grant_renewed(at) {
+                    self.answered(at, Outcome::Ok(Answer::Renewed));
+                }
             }
             Reply::Transferred(_) => self.answered(at, Outcome::Ok(Answer::Renewed)),
         }
@@ -351,10 +355,13 @@ impl World {
             if (open.id, open.attempt) != (at.call, at.attempt) {
                 continue;
             }
-            let call = open.call.clone();
+            let (call, grant) =
+                (open.call.clone(), open.confirming.as_ref().map(|it| it.grant.clone()));
             let process = self.nodes[node].process.as_deref().expect("it runs");
             let view = View::new(process.store.snapshot());
-            if let Call::RenewLock { lock, fencing_token, .. } = &call {
+            if let Some(grant) = grant {
+                self.look_for_grant(node, at, &grant, &view);
+            } else if let Call::RenewLock { lock, fencing_token, .. } = &call {
                 self.renew_lock(node, at, &view, lock, *fencing_token);
             } else {
                 let answer = answers::read(&view, &call);
@@ -374,16 +381,16 @@ impl World {
         let open = self.clients.clients[at.client].open.as_mut().expect("it is open");
         open.renewing = true;
         let call = open.call.clone();
-        let sequence = self.open_call(node, at, None, &call);
-        let boot = self.nodes[node].boots;
-        let open = self.clients.clients[at.client].open.as_mut().expect("as above");
-        open.at = Some((node, boot, sequence));
+        self.ask_for(node, at, &call);
     }
 
     /// Handles a proposal that was applied at the node that received it.
     pub(super) fn settled(&mut self, node: usize, sequence: u64, outcome: Applied) {
         let Some(process) = self.nodes[node].process.as_deref_mut() else { return };
         let Some(at) = process.pending.remove(&sequence) else { return };
+        if self.confirms(node, at, &outcome) {
+            return;
+        }
         match outcome.result {
             Some(outcome::Result::Refusal(refusal)) => self.refused(at, &refusal),
             Some(_) if self.loses_answer(at) => {}
@@ -396,7 +403,7 @@ impl World {
         }
     }
 
-    fn refused(&mut self, at: Attempt, refusal: &Refusal) {
+    pub(super) fn refused(&mut self, at: Attempt, refusal: &Refusal) {
         let Some(open) = self.clients.clients[at.client].open.as_mut() else { return };
         if (open.id, open.attempt) != (at.call, at.attempt) {
             return;
@@ -421,7 +428,7 @@ impl World {
         }
     }
 
-    fn answered(&mut self, at: Attempt, outcome: Outcome) {
+    pub(super) fn answered(&mut self, at: Attempt, outcome: Outcome) {
         let Some(open) = self.clients.clients[at.client].open.as_ref() else { return };
         if (open.id, open.attempt) != (at.call, at.attempt) {
             return;
@@ -443,7 +450,8 @@ impl World {
             actor.answered_at = Some((node, boot));
         }
         if let Outcome::Ok(answer) = &outcome {
-            let broken = self.promises.answered(open.asked, &open.call, answer).err();
+            let current = self.promises.reported(self.now, answer);
+            let broken = current.and(self.promises.answered(open.asked, &open.call, answer)).err();
             self.found = broken.or(self.found.take());
         }
         if self.phase.is_audit() && !matches!(outcome, Outcome::Ok(_)) {

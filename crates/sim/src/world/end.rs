@@ -234,6 +234,12 @@ impl World {
             return Err(Broken::new("state-equal", "the nodes' states differ at the end"));
         }
         drop(hashes);
+        let mut directories = whole().filter_map(|node| Some(&node.process.as_ref()?.directory));
+        if let Some(mute) = directories.find(|directory| !directory.may_vote()) {
+            let message = format!("n{} has caught up and may not vote", mute.node_id);
+            return Err(Broken::new("members-may-vote", message));
+        }
+        drop(directories);
         if let Some(process) = self.nodes.iter().find_map(|node| node.process.as_ref()) {
             let view = View::new(process.store.snapshot());
             Checks::filters_agree(&view)?;

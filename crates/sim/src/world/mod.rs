@@ -25,6 +25,7 @@ mod promises;
 mod queries;
 mod readers;
 mod requests;
+mod service;
 mod state;
 mod streams;
 mod turn;

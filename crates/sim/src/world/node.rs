@@ -122,6 +122,10 @@ pub(super) struct Process {
     pub(super) owners: Owners,
     /// Whether it has raised the alarm for damaged data.
     pub(super) has_alarm: bool,
+    /// Since when it has known no leader: in real time, and on its own clock.
+    pub(super) leaderless_since: Option<(Instant, Instant)>,
+    /// Whether that was too long for serving, at its last turn.
+    pub(super) must_refuse: bool,
 }
 
 /// Work for an applier, in order.

@@ -22,6 +22,10 @@ use quorate_proto::command::v1::{Command, command::Op};
 use quorate_raft::{Append, Entry, Payload};
 use quorate_types::{Duration, Instant, LogIndex, Term};
 
+/// How long ago a session may have been closed when a client gets a grant with it. A break or a
+/// close may always overtake the response.
+const ENDED_AGO_MAX: Duration = quorate_node::grant::CONFIRMATION_MAX;
+
 /// The sessions known to clients, and those that have ended.
 #[derive(Debug)]
 pub(super) struct Promises {
@@ -32,6 +36,8 @@ pub(super) struct Promises {
     sessions: BTreeMap<u64, Promise>,
     /// When an expiry ended a session.
     expired: BTreeMap<u64, Instant>,
+    /// When a session ended in any way.
+    ended: BTreeMap<u64, Instant>,
     /// Renewals in transit, by receiver, sender and call: the term of the last committed entry at
     /// their arrival.
     pub(super) asked: BTreeMap<(usize, usize, u64), Term>,
@@ -63,8 +69,23 @@ impl Promises {
             through: LogIndex::ZERO,
             sessions: BTreeMap::new(),
             expired: BTreeMap::new(),
+            ended: BTreeMap::new(),
             asked: BTreeMap::new(),
             led: BTreeMap::new(),
+        }
+    }
+
+    /// Checks that a response does not report a grant that has ended.
+    pub(super) fn reported(&self, now: Instant, answer: &Answer) -> Result<(), Broken> {
+        let (Answer::Opened { session, .. } | Answer::Acquired { session, .. }) = answer else {
+            return Ok(());
+        };
+        match self.ended.get(session) {
+            Some(&at) if now.since(at) > ENDED_AGO_MAX => {
+                let message = format!("{answer:?} is reported at {now:?}; it ended at {at:?}");
+                Err(Broken::new("grant-is-current", message))
+            }
+            _ => Ok(()),
         }
     }
 
@@ -111,6 +132,9 @@ impl Promises {
             SessionEffect::Started { .. } => None,
         });
         let closed: BTreeSet<u64> = closed.collect();
+        for &session in &closed {
+            self.ended.entry(session).or_insert(now);
+        }
         let before = core::mem::replace(&mut self.through, applied.head.index);
         if closed.is_empty() {
             return Ok(());

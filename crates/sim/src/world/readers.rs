@@ -62,6 +62,9 @@ impl World {
         let place =
             NodeState { store: Arc::clone(&process.current), feed: Arc::clone(&process.feed) };
         self.readers.readers[at].boot = process.boot;
+        if self.refuses_reader(at)? {
+            return Ok(());
+        }
         if !self.readers.readers[at].what.is_open() {
             self.open_reader(at, place.clone());
         }

@@ -89,6 +89,7 @@ impl World {
             self.promises.led(now, (node, term), &renewed, &appends(&jobs))?;
         }
         self.carry_out(node, jobs);
+        self.check_leaderless(node, shown)?;
         // A failed persist ends the process.
         let Some(process) = self.nodes[node].process.as_deref() else { return Ok(()) };
         let deadline = process.replica.next_deadline(shown);

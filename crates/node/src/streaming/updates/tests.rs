@@ -13,6 +13,8 @@ const PATIENCE: Duration = Duration::from_secs(10);
 fn terms() -> Terms {
     Terms {
         drain: CancellationToken::new(),
+        outages: Outages::default(),
+        needs: Needs::Nothing,
         deadline: None,
         permit: None,
         memory: None,

@@ -1,0 +1,72 @@
+//! Lets streams and waiting calls end when their node cannot serve.
+//!
+//! The replica decides that (`replica/outage.rs`), and the driver publishes it here together with
+//! the refusal.
+
+use tokio::sync::watch;
+
+use crate::replica::Outage;
+use quorate_proto::command::v1::Refusal;
+
+/// The current outage and its refusal.
+pub(crate) type Notice = Option<(Outage, Refusal)>;
+
+/// What a call that stays open needs from its node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Needs {
+    /// Nothing: it ends by itself.
+    Nothing,
+    /// A leader.
+    Leader,
+    /// A leader, and a state that follows the log.
+    CurrentState,
+}
+
+impl Needs {
+    fn refusal(self, notice: &Notice) -> Option<Refusal> {
+        match (self, notice.as_ref()?) {
+            (Self::Nothing, _) | (Self::Leader, (Outage::Stalled, _)) => None,
+            (_, (_, refusal)) => Some(refusal.clone()),
+        }
+    }
+}
+
+/// The outages of a node. The default has none. Cheap to clone.
+#[derive(Clone, Debug, Default)]
+pub struct Outages(pub(crate) Option<watch::Receiver<Notice>>);
+
+impl Outages {
+    /// The refusal for a call with these needs, if the node cannot serve it now.
+    #[must_use]
+    pub fn current(&self, needs: Needs) -> Option<Refusal> {
+        let notices = self.0.as_ref().filter(|_| needs != Needs::Nothing)?;
+        needs.refusal(&notices.borrow())
+    }
+
+    /// Waits until the node cannot serve a call with these needs, and returns the refusal.
+    pub async fn wait(self, needs: Needs) -> Refusal {
+        if let Some(mut notices) = self.0.filter(|_| needs != Needs::Nothing) {
+            loop {
+                if let Some(refusal) = needs.refusal(&notices.borrow_and_update()) {
+                    return refusal;
+                }
+                if notices.changed().await.is_err() {
+                    break;
+                }
+            }
+        }
+        core::future::pending().await
+    }
+
+    /// Runs `work` until the node cannot serve a call with these needs. A result that is ready wins.
+    ///
+    /// # Errors
+    /// The refusal of the outage; `work` is dropped then.
+    pub async fn guard<F: Future>(self, needs: Needs, work: F) -> Result<F::Output, Refusal> {
+        tokio::select! {
+            biased;
+            done = work => Ok(done),
+            refusal = self.wait(needs) => Err(refusal),
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! Notices that this node cannot serve, and ends the calls that would wait for it.
+//!
+//! Such a node still answers pings, so its clients cannot notice the problem themselves. Calls that
+//! were never proposed are refused; those that may be in the log get an unknown outcome. The driver
+//! publishes the outage, which ends the streams (`outages.rs`).
+
+use crate::{
+    calls::{CallKind, Reply, Stage, is_internal},
+    replica::{Jobs, Replica, state::Outage},
+};
+use quorate_proto::{
+    command::v1::{Reason, Refusal},
+    refusal,
+};
+use quorate_types::{Duration, Instant, Planted, planted};
+
+/// A node waits for a leader for this many of the longest election timeouts, and at least as long
+/// as a call does.
+const ELECTION_TIMEOUTS: u32 = 3;
+
+/// A follower that lacks committed entries must apply one within this time.
+const STALL_MAX: Duration = Duration::from_secs(5);
+
+impl Outage {
+    /// What is wrong with the node, to follow its name.
+    #[must_use]
+    pub const fn describe(self) -> &'static str {
+        match self {
+            Self::NoLeader => "has known no leader for several election timeouts",
+            Self::Stalled => "lacks committed entries and does not catch up",
+        }
+    }
+}
+
+impl Replica {
+    /// Why this node cannot serve, if that is so.
+    pub fn outage(&self) -> Option<Outage> {
+        self.service.outage.filter(|_| !planted(Planted::StreamsOutliveLeader))
+    }
+
+    /// The refusal of a stream, or of a call that was not proposed, during an outage.
+    pub(crate) fn refusal_in(&self, outage: Outage) -> Refusal {
+        let me = self.config.raft.id;
+        let message = format!("node {me} {}: continue at another node", outage.describe());
+        let refused = match self.status.leader {
+            Some(leader) => refusal(Reason::NotLeader, message).with("leader_id", leader),
+            None => refusal(Reason::NoQuorum, format!("no leader has a quorum, or {message}")),
+        };
+        refused.with("node_id", me).with("term", self.status.term)
+    }
+
+    /// Decides whether this node can serve, and ends its open calls when an outage begins.
+    pub(super) fn watch_service(&mut self, now: Instant, jobs: &mut Jobs) {
+        let (raft, service) = (&self.config.raft, &mut self.service);
+        let limit = raft.election_timeout_max.saturating_mul(ELECTION_TIMEOUTS);
+        let limit = limit.max(self.config.patience);
+        service.leaderless_since =
+            self.status.leader.is_none().then(|| service.leaderless_since.unwrap_or(now));
+        let lacks = self.applied < self.raft.group_commit();
+        let unmoved = service.behind.filter(|&(_, applied)| applied == self.applied);
+        service.behind = lacks.then(|| unmoved.unwrap_or((now, self.applied)));
+        // A leader whose state machine has stalled hands over instead (`duties.rs`).
+        let is_stalled = self.status.leader != Some(raft.id)
+            && service.behind.is_some_and(|(since, _)| now.since(since) >= limit.max(STALL_MAX));
+        let outage = match service.leaderless_since {
+            Some(since) if now.since(since) >= limit => Some(Outage::NoLeader),
+            _ => is_stalled.then_some(Outage::Stalled),
+        };
+        if core::mem::replace(&mut service.outage, outage) != outage
+            && let Some(outage) = outage
+            && !planted(Planted::WaitersOutliveLeader)
+        {
+            self.end_calls(now, outage, jobs);
+        }
+    }
+
+    /// Later calls need no such step: they wait for a leader only briefly, and a stalled node refuses
+    /// commands.
+    fn end_calls(&mut self, now: Instant, outage: Outage, jobs: &mut Jobs) {
+        let ended = self.calls.take(|call, _| {
+            let needs_state = matches!(call.kind, CallKind::Propose { .. });
+            !is_internal(call.sequence) && (needs_state || outage == Outage::NoLeader)
+        });
+        let mut unknown = Vec::new();
+        for (call, stage) in ended {
+            let changes = matches!(call.kind, CallKind::Propose { .. } | CallKind::Transfer { .. });
+            if changes && stage != Stage::Queued {
+                unknown.push(call);
+            } else {
+                jobs.replies.push((call.sequence, Reply::Refused(self.refusal_in(outage))));
+            }
+        }
+        let message = format!(
+            "node {} {}, so the outcome is unknown: retry at another node with the same request id",
+            self.config.raft.id,
+            outage.describe()
+        );
+        self.end_as_unknown(now, unknown, &message, jobs);
+    }
+}

@@ -1,0 +1,71 @@
+//! Tests of members that cannot serve, as operators see them: readiness, `status` and `replace`.
+
+use std::net::SocketAddr;
+
+use quorate::{
+    pb::lab::v1::{Direction, LinkFault, MessageKind},
+    testing::Cluster,
+};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpStream,
+};
+
+use crate::{LIMIT, PROGRAM, cli::Cli, eventually, settle, settled};
+
+async fn readiness(address: SocketAddr) -> String {
+    let mut stream = TcpStream::connect(address).await.expect("the node listens");
+    let request = b"GET /readyz HTTP/1.1\r\nHost: quorate\r\nConnection: close\r\n\r\n";
+    stream.write_all(request).await.expect("it is sent");
+    let mut page = String::new();
+    stream.read_to_string(&mut page).await.expect("it is text");
+    page
+}
+
+#[tokio::test]
+async fn a_member_that_does_not_catch_up_is_not_ready_and_its_watchers_move() {
+    let mut cluster = settle(Cluster::builder(3).program(PROGRAM).lab().start().await).await;
+    let leader = cluster.wait_for_leader().await;
+    let stuck = cluster.ids().into_iter().find(|id| *id != leader).expect("there are three");
+    let cli = Cli::of(&cluster);
+    cli.ok_at_last(&["kv", "put", "k", "before"]).await;
+    let mut watch = Cli::at(cluster.endpoint(stuck)).start(&["kv", "watch", "k", "--from", "1"]);
+    while !watch.line().await.expect("it runs").contains("before") {}
+    // It hears heartbeats, and gets no entries.
+    for peer_id in cluster.ids().into_iter().filter(|id| *id != stuck) {
+        let (direction, kinds) = (Direction::FromPeer.into(), vec![MessageKind::Append.into()]);
+        let fault = LinkFault { peer_id, direction, kinds, drop: 1.0, ..Default::default() };
+        cluster.break_link(stuck, fault, 4 * LIMIT).await.expect("it has a lab");
+    }
+    Cli::at(cluster.endpoint(leader)).ok_at_last(&["kv", "put", "k", "after"]).await;
+    while !watch.line().await.expect("it resumes").contains("after") {}
+
+    let page = readiness(cluster.admin_address(stuck)).await;
+    assert!(page.starts_with("HTTP/1.1 503") && page.contains("does not catch up"), "{page}");
+    let named = format!("node {stuck} lacks committed entries and does not catch up");
+    eventually("status to name the member", async || {
+        let status = cli.run(&["status"]).await;
+        (status.code == 1 && status.stderr.contains(&named)).then_some(())
+    })
+    .await;
+    cluster.heal_links().await;
+    cluster.wait_until_ready().await;
+    let is_well = async || (cli.run(&["status"]).await.code == 0).then_some(());
+    eventually("status to succeed", is_well).await;
+}
+
+#[tokio::test]
+async fn a_voter_that_the_quorum_needs_is_not_replaced_at_its_address() {
+    let mut cluster = settled().await;
+    cluster.kill(2).await;
+    cluster.wait_for_leader().await;
+    let cli = Cli::of(&cluster);
+    let address = cluster.peer_address(3).to_string();
+    for more in [&[][..], &["--peer-address", &address]] {
+        let args = [&["--timeout", "20s", "cluster", "replace", "3"], more].concat();
+        let refused = cli.fails(&args, 73).await;
+        assert!(refused.contains("only 1 of 3 voters") && refused.contains("node 2"), "{refused}");
+    }
+    let replaced = cli.run(&["--timeout", "20s", "cluster", "replace", "2"]).await;
+    assert_eq!(replaced.code, 0, "{replaced:?}");
+}
