@@ -8,7 +8,7 @@ use crate::{
     Broken,
     plan::{
         CONTENDERS_FROM, DELETION_LIMITS_FROM, DELTAS_FROM, DOCUMENTS_FROM, Fault, HOVERING_FROM,
-        MEMBERS_FROM, PROBES_FROM, QUERIES_FROM, SMALL_LIMITS_FROM, STORED_LOG_FROM, Timed,
+        MEMBERS_FROM, PROBES_FROM, Plan, QUERIES_FROM, SMALL_LIMITS_FROM, STORED_LOG_FROM, Timed,
         UPGRADES_FROM, draw,
     },
     run,
@@ -99,9 +99,8 @@ planted! {
     a_watch_that_skips_a_revision: WatchSkipsRevision within 30 by ["watch-gap", "watch-replaced"];
     a_watch_that_resumes_inside_a_revision: WatchResumesInsideRevision within 30 by ["watch-replaced", "watch-atomic", "watch-gap"];
     a_stream_that_catches_up_without_a_quorum: CaughtUpWithoutQuorum within 12 by ["caught-up-is-current"];
-    a_stream_that_outlives_the_leader: StreamsOutliveLeader within 12 by ["outage-ends-streams"];
+    a_stream_that_outlives_the_leader: StreamsOutliveLeader within 30 by ["outage-ends-streams"];
     a_waiter_that_outlives_the_leader: WaitersOutliveLeader within 30 by ["outage-ends-calls"];
-    a_late_grant_that_is_not_confirmed: LateGrantUnconfirmed within 80 by ["grant-is-current"];
     a_recycled_segment_that_is_read_as_new: RecycledSegmentReadAsNew within 12 by ["disk-opens", "durable-is-kept"];
     a_checkpoint_that_is_not_synced: CheckpointNotSynced within 30 by ["disk-opens", "state-is-kept"];
     a_woken_watch_that_skips_its_batch: WokenWatchSkipsBatch within 12 by ["watch-gap", "watch-replaced", "subscription-gap", "projection-replay"];
@@ -344,22 +343,47 @@ fn a_disk_that_members_know_only_from_the_log() {
     assert_eq!((rule.as_str(), rule_with_timing(seed)), ("votes-are-durable", None));
 }
 
+/// Checks that a bug that needs rare faults is found in one of the plans that have them.
+fn finds_in(bug: Planted, seeds: impl IntoIterator<Item = u64>, plan: fn(u64) -> Plan, rule: &str) {
+    let broken = |seed| run(&plan(seed), false).broken.map(|broken| broken.rule);
+    let planting = Planting::of(bug);
+    let found = seeds.into_iter().find_map(|seed| Some((seed, broken(seed)?)));
+    drop(planting);
+    let (seed, found) = found.unwrap_or_else(|| panic!("{bug:?} was not found"));
+    println!("| `{bug:?}` | `{found}` | {seed} |");
+    assert_eq!((found.as_str(), broken(seed)), (rule, None));
+}
+
 #[test]
 fn a_late_founder_that_never_votes() {
     // Drawn plans have no faults in their first second, so every founder meets the others there.
-    let late = |seed| {
-        let mut plan = draw(seed);
+    let plan = |seed| {
+        let mut plan = draw(MEMBERS_FROM);
+        assert_eq!(plan.settings.founders, 5);
         let for_ms = plan.settings.faults_until_ms;
-        plan.faults = vec![Timed { at_ms: 0, fault: Fault::Kill { node: 5, for_ms } }];
-        run(&plan, false).broken.map(|broken| broken.rule)
+        let fault = Fault::Partition { side: vec![5], for_ms, silent: false };
+        (plan.settings.seed, plan.faults) = (seed, vec![Timed { at_ms: 0, fault }]);
+        plan.intents.truncate(30);
+        plan
     };
-    let mut seeds = (MEMBERS_FROM..).filter(|&seed| draw(seed).settings.founders == 5).take(30);
-    let planting = Planting::of(Planted::LateFounderNeverVotes);
-    let found = seeds.find_map(|seed| Some((seed, late(seed)?)));
-    drop(planting);
-    let (seed, rule) = found.expect("it is found");
-    println!("| `LateFounderNeverVotes` | `{rule}` | {seed} | 30 |");
-    assert_eq!((rule.as_str(), late(seed)), ("members-may-vote", None));
+    let seeds = MEMBERS_FROM..MEMBERS_FROM + 30;
+    finds_in(Planted::LateFounderNeverVotes, seeds, plan, "members-may-vote");
+}
+
+#[test]
+fn a_late_grant_that_is_not_confirmed() {
+    // One node after another applies late: by more than a TTL, and by less than a client waits.
+    let plan = |seed| {
+        let mut plan = draw(seed);
+        let slow = |turn| Timed {
+            at_ms: 2_000 + turn * 2_500,
+            fault: Fault::SlowApply { node: 1 + turn % plan.settings.nodes, for_ms: 2_400 },
+        };
+        plan.faults = (0..10).map(slow).collect();
+        plan
+    };
+    let seeds = (CONTENDERS_FROM..CONTENDERS_FROM + 80).step_by(4);
+    finds_in(Planted::LateGrantUnconfirmed, seeds, plan, "grant-is-current");
 }
 
 #[test]

@@ -450,7 +450,7 @@ impl World {
             actor.answered_at = Some((node, boot));
         }
         if let Outcome::Ok(answer) = &outcome {
-            let current = self.promises.reported(self.now, answer);
+            let current = self.promises.reported(self.now, &open.call, answer);
             let broken = current.and(self.promises.answered(open.asked, &open.call, answer)).err();
             self.found = broken.or(self.found.take());
         }

@@ -76,12 +76,20 @@ impl Promises {
     }
 
     /// Checks that a response does not report a grant that has ended.
-    pub(super) fn reported(&self, now: Instant, answer: &Answer) -> Result<(), Broken> {
+    pub(super) fn reported(
+        &self,
+        now: Instant,
+        call: &Call,
+        answer: &Answer,
+    ) -> Result<(), Broken> {
         let (Answer::Opened { session, .. } | Answer::Acquired { session, .. }) = answer else {
             return Ok(());
         };
+        // A session that the request names may have been about to expire.
+        let is_given = matches!(call, Call::Acquire { session: Some(_), .. });
+        let has_expired = !is_given && self.expired.contains_key(session);
         match self.ended.get(session) {
-            Some(&at) if now.since(at) > ENDED_AGO_MAX => {
+            Some(&at) if has_expired || now.since(at) > ENDED_AGO_MAX => {
                 let message = format!("{answer:?} is reported at {now:?}; it ended at {at:?}");
                 Err(Broken::new("grant-is-current", message))
             }
