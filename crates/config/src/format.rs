@@ -18,6 +18,8 @@ use crate::{
 
 /// The most levels of nested tables and lists.
 const DEPTH_MAX: usize = 32;
+/// The most tables in TOML. A dotted key makes one with two bytes, which takes more than 1 KiB.
+const TOML_TABLES_MAX: usize = 50_000;
 /// The most bytes in the keys that lead to one value, and their sum over all values.
 const PATH_BYTES_MAX: usize = 1_024;
 const PATHS_BYTES_MAX: usize = 16 << 20;
@@ -90,7 +92,21 @@ fn too_deep() -> String {
 fn check_toml_nesting(text: &str) -> Result<(), String> {
     let mut open = Vec::new();
     let mut level = 0;
+    let (mut is_key, mut tables) = (true, 0);
     for token in toml_parser::Source::new(text).lex() {
+        match (token.kind(), open.last()) {
+            (TokenKind::LeftCurlyBracket, _) => (is_key, tables) = (true, tables + 1),
+            (TokenKind::Dot | TokenKind::LeftSquareBracket, _) if is_key => tables += 1,
+            (TokenKind::Equals, _) => is_key = false,
+            (TokenKind::Comma, Some((closing, _))) => {
+                is_key = *closing == TokenKind::RightCurlyBracket
+            }
+            (TokenKind::Newline, None) => is_key = true,
+            _ => {}
+        }
+        if tables > TOML_TABLES_MAX {
+            return Err(format!("it has more than {TOML_TABLES_MAX} tables and dots in keys"));
+        }
         match (token.kind(), open.last().copied()) {
             (TokenKind::Dot, _) => level += 1,
             (TokenKind::LeftCurlyBracket, _) => open.push((TokenKind::RightCurlyBracket, level)),
