@@ -2,13 +2,15 @@
 //! handshake.
 //!
 //! A handshake never blocks accepting the next connection, and counts in the limit from its first
-//! packet. Rejected connections are counted, and logged at a limited rate. In plaintext, a
-//! connection is the socket itself behind one match.
+//! packet. Handshakes take turns with the other tasks, so a burst of them delays only handshakes.
+//! Rejected connections are counted, and logged at a limited rate. In plaintext, a connection is
+//! the socket itself behind one match.
 
 use std::{
+    future::poll_fn,
     io,
     net::SocketAddr,
-    pin::Pin,
+    pin::{Pin, pin},
     sync::Arc,
     task::{Context, Poll, ready},
 };
@@ -25,6 +27,7 @@ use tonic::transport::server::Connected;
 
 use crate::{
     Caller, Fault, ListenOptions,
+    authority::AuthorityMask,
     first_bytes::FirstBytes,
     gather::{Gather, Writer},
     listener::Shared,
@@ -114,10 +117,7 @@ async fn accept(
         match &shared.options.tls {
             None => {
                 let first = Some(FirstBytes::new(&shared, from, true));
-                let caller = Caller::default();
-                let connection =
-                    Connection { io: Io::Plain(tcp), first, caller, gather: None, _open: open };
-                if sender.send(connection).await.is_err() {
+                if sender.send(Connection::new(Io::Plain(tcp), first, open)).await.is_err() {
                     return;
                 }
             }
@@ -172,17 +172,11 @@ async fn shake_hands(
         }
         return None;
     }
-    match timeout_at(deadline, acceptor.accept(tcp).into_fallible()).await {
+    let handshake = in_turns(&shared.handshake_steps, acceptor.accept(tcp).into_fallible());
+    match timeout_at(deadline, handshake).await {
         Ok(Ok(stream)) => {
             let first = Some(FirstBytes::new(shared, from, false));
-            let caller = Caller::default();
-            Some(Connection {
-                io: Io::Tls(Box::new(stream)),
-                first,
-                caller,
-                gather: None,
-                _open: open,
-            })
+            Some(Connection::new(Io::Tls(Box::new(stream)), first, open))
         }
         Ok(Err((error, tcp))) => {
             shared.refuse(from, Fault::of_handshake(&error, true), &error.to_string());
@@ -193,6 +187,25 @@ async fn shake_hands(
         Err(_) => {
             shared.refuse(from, Fault::TooSlow, "");
             None
+        }
+    }
+}
+
+/// Runs a future whose polls compute much. Each poll takes a permit, and holds it while the
+/// runtime runs its other ready tasks. Waiting for the client needs none.
+pub(crate) async fn in_turns<F: Future>(turns: &Semaphore, future: F) -> F::Output {
+    let mut future = pin!(future);
+    loop {
+        let turn = turns.acquire().await;
+        tokio::task::yield_now().await;
+        let mut turn = Some(turn);
+        // The second poll only learns that the future was woken.
+        let step = poll_fn(|context| match turn.take() {
+            Some(_turn) => future.as_mut().poll(context).map(Some),
+            None => Poll::Ready(None),
+        });
+        if let Some(output) = step.await {
+            return output;
         }
     }
 }
@@ -237,6 +250,7 @@ pub struct Connection {
     first: Option<Box<FirstBytes>>,
     caller: Caller,
     gather: Option<Gather>,
+    authority: Option<AuthorityMask>,
     _open: Open,
 }
 
@@ -284,11 +298,25 @@ impl AsyncRead for Connection {
                 }
             }
         }
+        if let Some(authority) = &mut this.authority {
+            authority.apply(&mut buffer.filled_mut()[before..]);
+        }
         polled
     }
 }
 
 impl Connection {
+    fn new(io: Io, first: Option<Box<FirstBytes>>, open: Open) -> Self {
+        Self { io, first, caller: Caller::default(), gather: None, authority: None, _open: open }
+    }
+
+    /// Overwrites the `:authority` of requests, so that h2 accepts any, also a list of addresses.
+    /// Only for HTTP/2, before the first read.
+    #[must_use]
+    pub fn ignoring_authority(self) -> Self {
+        Self { authority: Some(AuthorityMask::default()), ..self }
+    }
+
     /// Makes one write of the answers that are ready at about the same time. Only for HTTP/2: a flush
     /// no longer writes at once, but when the connection's task flushes again in its next turn.
     #[must_use]

@@ -5,6 +5,7 @@
 //! first request; [`Dial`] opens outgoing connections. This crate does not depend on gRPC methods
 //! or Raft.
 
+mod authority;
 mod bundle;
 mod client_config;
 mod dial;

@@ -3,7 +3,7 @@
 
 use std::{net::SocketAddr, sync::Arc};
 
-use tokio::time::Instant;
+use tokio::{sync::Semaphore, time::Instant};
 
 use crate::{Fault, Meter, Tls};
 use quorate_host::Clock;
@@ -17,10 +17,13 @@ const LOGGED_PER_SECOND: u32 = 1;
 /// The maximum number of such messages at once.
 const LOGGED_AT_ONCE: u32 = 20;
 
+/// The most steps of handshakes that a listener computes before the other ready tasks run.
+const HANDSHAKE_STEPS_MAX: usize = 2;
+
 /// The options of a listener.
 #[derive(Clone, Debug)]
 pub struct ListenOptions {
-    /// The listener's name in logs and metrics: `client`, `peer` or `web`.
+    /// The listener's name in logs and metrics: `client`, `peer`, `admin` or `web`.
     pub listener: &'static str,
     /// The maximum number of connections; more are accepted and closed immediately.
     pub connections_max: usize,
@@ -36,6 +39,7 @@ pub struct ListenOptions {
 #[derive(Debug)]
 pub(super) struct Shared {
     pub(super) options: ListenOptions,
+    pub(super) handshake_steps: Semaphore,
     clock: Clock,
     limit: LogLimit,
 }
@@ -43,7 +47,8 @@ pub(super) struct Shared {
 impl Shared {
     pub(super) fn new(options: ListenOptions) -> Self {
         let limit = LogLimit::new(LOGGED_PER_SECOND, LOGGED_AT_ONCE);
-        Self { options, clock: Clock::start(), limit }
+        let handshake_steps = Semaphore::new(HANDSHAKE_STEPS_MAX);
+        Self { options, handshake_steps, clock: Clock::start(), limit }
     }
 
     /// The deadline of a handshake that begins now.

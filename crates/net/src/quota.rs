@@ -38,7 +38,7 @@ pub enum Resource {
     KeepAlives,
     /// Calls of health checks and reflection.
     Foreign,
-    /// Bytes of unsent responses and incomplete requests.
+    /// Bytes of unsent responses and unanswered requests.
     Bytes,
     /// Bytes that streams have read ahead of their readers.
     Queued,

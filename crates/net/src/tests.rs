@@ -219,3 +219,27 @@ fn files_that_do_not_go_together_are_named() {
     let why = Tls::for_clients(missing, Vec::new()).expect_err("there is none").to_string();
     assert!(why.starts_with("nowhere.pem: cannot be read"), "{why}");
 }
+
+#[tokio::test]
+async fn other_tasks_run_between_the_steps_of_a_burst_of_handshakes() {
+    use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+    let (turns, steps) = (Arc::new(tokio::sync::Semaphore::new(2)), Arc::new(AtomicUsize::new(0)));
+    for _ in 0..1_000 {
+        let (turns, steps) = (Arc::clone(&turns), Arc::clone(&steps));
+        // A client that stalls after its first step.
+        let handshake = async move {
+            steps.fetch_add(1, Relaxed);
+            std::future::pending::<()>().await;
+        };
+        tokio::spawn(async move { incoming::in_turns(&turns, handshake).await });
+    }
+    let other = async move {
+        while let before @ ..1_000 = steps.load(Relaxed) {
+            tokio::task::yield_now().await;
+            assert!(steps.load(Relaxed) - before <= 4);
+        }
+    };
+    let other = tokio::time::timeout(Duration::from_secs(60), tokio::spawn(other));
+    other.await.expect("a stalled handshake holds no turn").expect("few steps are in a row");
+}
