@@ -216,7 +216,7 @@ fn hint_of(error: &client::Error) -> Option<String> {
         }
         (_, Code::DeadlineExceeded) => "see `quorate status`, or increase --timeout",
         (_, Code::Unimplemented) => {
-            "the node runs an older or newer version than this program; choose another with --endpoints"
+            "check that --endpoints names ports for clients, and that the node runs this program's version"
         }
         _ => return None,
     };

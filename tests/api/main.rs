@@ -16,6 +16,7 @@ mod groups;
 mod grpcurl;
 mod guides;
 mod lab;
+mod listeners;
 mod locks;
 mod malformed;
 mod observability;

@@ -147,3 +147,15 @@ async fn requests_that_are_never_finished_take_a_share_of_the_memory_and_no_more
     eventually("all to be given back", async || (buffered(&cluster).await == 0).then_some(()))
         .await;
 }
+
+#[tokio::test]
+async fn a_stream_counts_with_its_request_until_it_ends() {
+    let cluster = one().await;
+    let watch = quorate::pb::discovery::v1::WatchRequest { service: "s".repeat(500_000) };
+    let (requests, connection) = closed_window(&cluster).await;
+    let open = send(&requests, "discovery.v1.DiscoveryService/Watch", &framed(&watch), true).await;
+    let _stream = open.0.await.expect("it is open");
+    assert!(buffered(&cluster).await >= 500_000);
+    connection.abort();
+    eventually("it to be given back", async || (buffered(&cluster).await == 0).then_some(())).await;
+}

@@ -1,8 +1,8 @@
 //! Long work inside a task, without delaying the other tasks of its thread.
 //!
-//! A node's driver shares its thread with the connections (decision 32). If that thread waited for a
-//! disk or decoded a huge request, the node would miss its heartbeats. So another thread takes the
-//! other tasks over meanwhile. That costs a few wake-ups, which short work must not pay.
+//! Many connections share a thread (decision 32). If it waited for a disk or decoded a huge request,
+//! renewals of sessions or heartbeats would be late. So another thread takes the other tasks over
+//! meanwhile. That costs a few wake-ups, which short work must not pay.
 
 use std::{
     cell::Cell,

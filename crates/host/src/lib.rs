@@ -8,6 +8,7 @@
 mod aside;
 mod background;
 mod clock;
+mod dedicated;
 #[cfg(feature = "simulated")]
 pub mod simulated;
 mod suspended;
@@ -16,6 +17,7 @@ pub mod tcp;
 pub use aside::{aside, may_step_aside, step_aside};
 pub use background::Background;
 pub use clock::Clock;
+pub use dedicated::Dedicated;
 pub use suspended::suspended;
 
 use tokio::{sync::mpsc, task::JoinError};

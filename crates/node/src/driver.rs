@@ -1,7 +1,7 @@
 //! The task that runs the replica: it passes events in batches and carries out the resulting jobs.
 //!
-//! It runs beside the connections' tasks, so a call or a message reaches it without waking a thread
-//! (decision 32). It never waits for a disk, a store or the network.
+//! It shares its thread only with the connections to peers, so that their messages wake no other
+//! thread and never wait for clients (decision 32). It never waits for a disk, a store or the network.
 
 use std::{
     collections::VecDeque,

@@ -391,7 +391,7 @@ impl<'a> Open<'a> {
         self.slot = self.shared.stamps.claim(self.sequence, self.taken);
         observe::note(|trace| trace.taken = Some(moment));
         let call = Call { sequence: self.sequence, deadline: until, slot: self.slot, kind };
-        if !self.shared.try_send(Event::Call(call)) {
+        if !self.shared.try_call(call) {
             self.settled = true;
             self.shared.pending.forget(self.sequence);
             return Err(overloaded(self.shared.tuning.calls_max));

@@ -2,9 +2,13 @@
 //!
 //! Each sender names how long the queue may be for its input. Inputs that must not be lost have no
 //! such limit: their senders bound their number.
+//!
+//! Calls come from other threads than the driver's. They wake it through a task on their own
+//! runtime, so that all calls that are ready cost one wake-up of a thread (decision 32).
 
 use std::{
     collections::VecDeque,
+    future::poll_fn,
     sync::{Mutex, MutexGuard, PoisonError},
     task::{Context, Poll, Waker},
 };
@@ -18,26 +22,80 @@ struct Queue<T> {
     /// `None` once the receiver has ended.
     inputs: Option<VecDeque<T>>,
     receiver: Option<Waker>,
+    relay: Relay,
+}
+
+/// The state of [`Inputs::relay`].
+#[derive(Debug)]
+enum Relay {
+    Absent,
+    Waiting(Waker),
+    /// It will wake the receiver.
+    Woken,
 }
 
 impl<T> Default for Inputs<T> {
     fn default() -> Self {
-        Self(Mutex::new(Queue { inputs: Some(VecDeque::new()), receiver: None }))
+        Self(Mutex::new(Queue {
+            inputs: Some(VecDeque::new()),
+            receiver: None,
+            relay: Relay::Absent,
+        }))
     }
 }
 
 impl<T> Inputs<T> {
     /// Adds an input, unless `max` are waiting or the receiver has ended.
     pub(crate) fn offer(&self, input: T, max: usize) -> bool {
+        self.push(input, max, |queue| queue.receiver.take())
+    }
+
+    /// As [`Inputs::offer`], but a running [`Inputs::relay`] wakes the receiver.
+    pub(crate) fn offer_relayed(&self, input: T, max: usize) -> bool {
+        self.push(input, max, |queue| match core::mem::replace(&mut queue.relay, Relay::Woken) {
+            Relay::Waiting(relay) => Some(relay),
+            Relay::Woken => None,
+            Relay::Absent => {
+                queue.relay = Relay::Absent;
+                queue.receiver.take()
+            }
+        })
+    }
+
+    fn push(&self, input: T, max: usize, waker: fn(&mut Queue<T>) -> Option<Waker>) -> bool {
         let mut queue = self.lock();
         let Some(inputs) = queue.inputs.as_mut().filter(|inputs| inputs.len() < max) else {
             return false;
         };
         inputs.push_back(input);
-        let receiver = queue.receiver.take();
+        let waker = waker(&mut queue);
         drop(queue);
-        receiver.into_iter().for_each(Waker::wake);
+        waker.into_iter().for_each(Waker::wake);
         true
+    }
+
+    /// Wakes the receiver for relayed inputs, once the other ready tasks of this runtime have
+    /// added theirs. Ends with the receiver.
+    pub(crate) async fn relay(&self) {
+        loop {
+            let mut has_waited = false;
+            let is_open = poll_fn(|context| {
+                let mut queue = self.lock();
+                let Some(inputs) = &queue.inputs else { return Poll::Ready(false) };
+                if core::mem::replace(&mut has_waited, true) {
+                    return Poll::Ready(true);
+                }
+                let receiver = if inputs.is_empty() { None } else { queue.receiver.take() };
+                queue.relay = Relay::Waiting(context.waker().clone());
+                drop(queue);
+                receiver.into_iter().for_each(Waker::wake);
+                Poll::Pending
+            });
+            if !is_open.await {
+                return;
+            }
+            tokio::task::yield_now().await;
+        }
     }
 
     /// Adds an input that must not be lost while the receiver runs.
@@ -66,6 +124,10 @@ impl<T> Inputs<T> {
     pub(crate) fn close(&self) {
         let inputs = self.lock().inputs.take();
         drop(inputs);
+        let relay = core::mem::replace(&mut self.lock().relay, Relay::Absent);
+        if let Relay::Waiting(relay) = relay {
+            relay.wake();
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, Queue<T>> {
@@ -89,5 +151,25 @@ mod tests {
         assert_eq!(taken, [0, 1, 3, 4]);
         inputs.close();
         assert!(!inputs.offer(5, 2));
+    }
+
+    #[test]
+    fn only_relayed_inputs_wait_for_the_relay() {
+        let (inputs, context) = (Inputs::default(), &mut Context::from_waker(Waker::noop()));
+        let mut relay = std::pin::pin!(inputs.relay());
+        let is_asleep = || inputs.lock().receiver.is_some();
+        assert!(relay.as_mut().poll(context).is_pending());
+        for _ in 0..2 {
+            assert!(inputs.poll_ready(context).is_pending());
+            assert!(inputs.offer_relayed(0, 9) && is_asleep());
+            assert!(relay.as_mut().poll(context).is_pending() && is_asleep(), "it yields first");
+            assert!(inputs.offer_relayed(1, 9) && is_asleep());
+            assert!(relay.as_mut().poll(context).is_pending() && !is_asleep());
+            inputs.take(9, &mut Vec::new());
+        }
+        assert!(inputs.poll_ready(context).is_pending());
+        assert!(inputs.offer_relayed(0, 9) && inputs.offer(1, 9) && !is_asleep());
+        inputs.close();
+        assert!(relay.as_mut().poll(context).is_ready());
     }
 }

@@ -66,7 +66,7 @@ impl Handle {
         let mut proposal =
             Proposal { shared: Arc::clone(shared), sequence, answer, slot, settled: false };
         let kind = CallKind::Propose { command: self.encode(sequence, op), cancellation: None };
-        if !shared.try_send(Event::Call(Call { sequence, deadline: Instant::FAR, slot, kind })) {
+        if !shared.try_call(Call { sequence, deadline: Instant::FAR, slot, kind }) {
             proposal.settled = true;
             shared.pending.forget(sequence);
             return Err(overloaded(max));

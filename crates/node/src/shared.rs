@@ -14,9 +14,9 @@ use arc_swap::ArcSwap;
 use tokio::sync::{oneshot, watch};
 
 use crate::{
-    Directory, Feed, NodeFaults, Support, Tuning, capacity::Capacity, confirm::Confirmations,
-    disk_space::Seen, inputs::Inputs, outages::Notice, pending::Pending, replica::Event,
-    scrub_state::ScrubState, snapshot_space::SnapshotSpace, stamps::Stamps,
+    Directory, Feed, NodeFaults, Support, Tuning, calls::Call, capacity::Capacity,
+    confirm::Confirmations, disk_space::Seen, inputs::Inputs, outages::Notice, pending::Pending,
+    replica::Event, scrub_state::ScrubState, snapshot_space::SnapshotSpace, stamps::Stamps,
 };
 use quorate_host::Clock;
 use quorate_machine::{Delta, Head, View, store::Store};
@@ -26,10 +26,12 @@ use quorate_raft::{Entry, HardMark, LogMark, RoleKind, SendSnapshot, Status};
 use quorate_storage::{DataDir, PendingState};
 use quorate_types::{Instant, NodeId, Term};
 
-/// The length of the driver's queue from which calls are refused and Raft messages are dropped.
+/// The length of the driver's queue from which calls are refused.
 pub(crate) const DRIVER_QUEUE: usize = 4_096;
 /// The same for what peers forward and answer.
 const FORWARDS_QUEUE: usize = DRIVER_QUEUE + 16_384;
+/// The same for Raft messages. It is the longest, so that calls never displace a heartbeat.
+const MESSAGES_QUEUE: usize = FORWARDS_QUEUE + 4_096;
 
 /// Inputs of the driver.
 #[derive(Debug)]
@@ -153,7 +155,12 @@ impl fmt::Debug for Shared {
 impl Shared {
     /// Passes an event to the driver; `false` if its queue is full or it has stopped.
     pub(crate) fn try_send(&self, event: Event) -> bool {
-        self.driver.offer(DriverInput::Event(event), DRIVER_QUEUE)
+        self.driver.offer(DriverInput::Event(event), MESSAGES_QUEUE)
+    }
+
+    /// Passes a call to the driver; `false` if its queue is full or it has stopped.
+    pub(crate) fn try_call(&self, call: Call) -> bool {
+        self.driver.offer_relayed(DriverInput::Event(Event::Call(call)), DRIVER_QUEUE)
     }
 
     /// Passes an event on that must not be lost. The events of this node's own calls, threads and

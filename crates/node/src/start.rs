@@ -61,6 +61,8 @@ pub struct NodeOptions {
     pub restore: Option<PathBuf>,
     /// The connections to its peers.
     pub transport: Arc<dyn Transport>,
+    /// The runtime of the driver: that of the transport, without tasks of clients.
+    pub consensus: tokio::runtime::Handle,
     /// Its settings.
     pub tuning: Tuning,
     /// Its metrics.
@@ -129,7 +131,7 @@ impl Running {
 }
 
 /// Starts a node: opens log and state, and starts the threads that own them. Must be called within
-/// a tokio runtime, which will run the driver.
+/// the tokio runtime that will make the calls.
 ///
 /// # Errors
 /// If the directory cannot be read, is damaged, or is inconsistent.
@@ -141,6 +143,7 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
         joined,
         restore: backup,
         transport,
+        consensus,
         tuning,
         metrics,
     } = options;
@@ -268,7 +271,9 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
         thread(&shared, format!("applier-{id}"), move || applier.run(&applier_jobs))?,
         thread(&shared, format!("space-{id}"), move || disk_guard::run(&watched, &stop))?,
     ];
-    tokio::spawn(driver.run());
+    consensus.spawn(driver.run());
+    let relayed = Arc::clone(&shared);
+    tokio::spawn(async move { relayed.driver.relay().await });
     let fatal = shared.fatal.subscribe();
     Ok(Running {
         handle: Handle { shared },

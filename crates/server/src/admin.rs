@@ -3,23 +3,56 @@
 //! `/livez` reports that the process responds, independent of a quorum, because restarting a node
 //! that has lost its quorum makes things worse. `/readyz`, or `/health`, reports whether clients
 //! should use this node.
+//!
+//! Anyone may reach this port, so a connection gets one request and a time limit. A new connection
+//! replaces the oldest one: if idle ones could lock a supervisor out, it would restart the node.
+
+use std::{collections::VecDeque, convert::Infallible};
 
 use axum::{
     Router,
     extract::State,
-    http::{StatusCode, header},
+    http::{Request, StatusCode, Version, header},
     response::{IntoResponse, Response},
     routing::get,
 };
+use hyper::{body::Incoming, service::service_fn};
+use hyper_util::{
+    rt::{TokioExecutor, TokioIo, TokioTimer},
+    server::conn::auto,
+};
 use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+use tokio_stream::StreamExt as _;
+use tokio_util::task::AbortOnDropHandle;
+use tonic::Status;
+use tower::ServiceExt as _;
 
 use crate::services::health::{CHECKS, NodeHealth};
 use quorate_health::Report;
+use quorate_host::tcp::TcpListener;
+use quorate_net::ListenOptions;
 use quorate_observe::CONTENT_TYPE;
 use quorate_proto::{
     cluster::v1::{NodeStatus, Role},
     group::v1::ListRequest,
 };
+use quorate_types::Duration;
+
+/// The most connections that are served.
+const SERVED_MAX: usize = 64;
+
+/// The most sockets: those that are served, and those that are about to replace them.
+pub(crate) const CONNECTIONS_MAX: usize = 2 * SERVED_MAX;
+
+/// The most bytes in the head of a request.
+const HEAD_BYTES_MAX: u32 = 16 << 10;
+
+/// The most concurrent calls of a gRPC client that has chosen the wrong port.
+const STREAMS_MAX: u32 = 8;
+
+/// The time limit of a connection.
+const CONNECTION_LIMIT: Duration = Duration::from_secs(15);
 
 /// The list of pages, for users who open the address.
 const PAGES: &str = "/livez    whether the process answers\n\
@@ -71,8 +104,45 @@ impl Readiness {
     }
 }
 
+/// Serves the pages until it is dropped.
+pub(crate) async fn serve(listener: TcpListener, options: ListenOptions, health: NodeHealth) {
+    let mut server = auto::Builder::new(TokioExecutor::new());
+    server
+        .http1()
+        .timer(TokioTimer::new())
+        .header_read_timeout(options.handshake_timeout)
+        .max_buf_size(HEAD_BYTES_MAX as usize)
+        .keep_alive(false);
+    server.http2().max_header_list_size(HEAD_BYTES_MAX).max_concurrent_streams(STREAMS_MAX);
+    let wrong_port = Status::unimplemented(format!(
+        "this is a node's admin port, which serves only HTTP/1.1; its port for clients is {}",
+        health.handle.directory().client_address
+    ));
+    let pages = router(health);
+    let service = service_fn(move |request: Request<Incoming>| {
+        let (pages, wrong_port) = (pages.clone(), wrong_port.clone());
+        async move {
+            match request.version() {
+                Version::HTTP_2 => Ok::<Response, Infallible>(wrong_port.into_http()),
+                _ => pages.oneshot(request).await,
+            }
+        }
+    });
+    let mut incoming = quorate_net::incoming(listener, options);
+    let mut served = VecDeque::<AbortOnDropHandle<()>>::new();
+    while let Some(Ok(connection)) = incoming.next().await {
+        served.retain(|task| !task.is_finished());
+        if served.len() == SERVED_MAX {
+            served.pop_front();
+        }
+        let answered = server.serve_connection(TokioIo::new(connection), service.clone());
+        let answered = timeout(CONNECTION_LIMIT, answered.into_owned());
+        served.push_back(AbortOnDropHandle::new(tokio::spawn(async { drop(answered.await) })));
+    }
+}
+
 /// The pages: the registry's probes, with more fields in `/readyz`.
-pub(crate) fn router(health: NodeHealth) -> Router {
+fn router(health: NodeHealth) -> Router {
     Router::new()
         .route("/", get(async || PAGES))
         .route("/readyz", get(readyz))

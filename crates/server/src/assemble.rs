@@ -3,7 +3,7 @@
 //! All checks run before the node participates in the cluster: addresses are bound and the data
 //! directory is locked first.
 
-use std::{collections::BTreeMap, future::IntoFuture as _, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc};
 
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
@@ -25,7 +25,7 @@ use crate::{
     sql::{persistent::Persistent, pool::Pool},
 };
 use quorate_host as host;
-use quorate_host::tcp::TcpListener;
+use quorate_host::{Dedicated, tcp::TcpListener};
 use quorate_net::{ListenOptions, Tls};
 use quorate_node as node;
 use quorate_node::{Directory, Handle, NodeOptions, Peer, Running, Tuning};
@@ -62,6 +62,8 @@ pub struct Server {
     certificates: Certificates,
     /// The routes for reads that other nodes forward.
     _reads: Arc<services::ClientRoutes>,
+    /// Runs the driver and the connections to peers, and no task of a client (decision 32).
+    _consensus: Dedicated,
 }
 
 /// The certificates of the listeners; plaintext if `None`.
@@ -89,6 +91,7 @@ struct Opened {
     metrics: Metrics,
     lab: Option<Arc<LinkLab>>,
     certificates: Certificates,
+    consensus: Dedicated,
 }
 
 /// The limits of the client listener.
@@ -120,7 +123,11 @@ impl Server {
             (false, true) => Bootstrap::No,
         };
         let data = DataDir::open(&config.data_dir, config.id, bootstrap)?;
-        let bound = bind(&config).await?;
+        let consensus = Dedicated::start("consensus").map_err(|why| Error::Io {
+            what: "cannot start the thread for consensus".to_owned(),
+            why,
+        })?;
+        let bound = bind(&config, &consensus).await?;
         if data.identity().node_id.is_zero() {
             join(&config, &data, bound.addresses, certificates.peer.as_ref()).await?;
         }
@@ -147,13 +154,13 @@ impl Server {
             lab: lab.clone(),
             data: data.downgrade(),
         };
-        let settings = config.clone();
+        let (settings, driver) = (config.clone(), consensus.handle().clone());
         // Recovery reads the whole log, which may take long.
-        let opened = host::blocking(move || open(&settings, data, addresses, options));
+        let opened = host::blocking(move || open(&settings, data, addresses, options, driver));
         let (running, transport) =
             opened.await.map_err(|error| Error::Start(error.to_string()))??;
         let handle = running.handle().clone();
-        transport.start(&handle);
+        consensus.within(|| transport.start(&handle));
         // The node does not need the file, and must start on a full disk.
         if let Err(error) = addresses.write(&config.data_dir) {
             let dir = config.data_dir.display();
@@ -165,7 +172,16 @@ impl Server {
             peer_tls = certificates.peer.is_some(), "serving"
         );
         let registration = registration(&handle, addresses, config.zone, config.weight);
-        let node = Opened { running, transport, registration, spans, metrics, lab, certificates };
+        let node = Opened {
+            running,
+            transport,
+            registration,
+            spans,
+            metrics,
+            lab,
+            certificates,
+            consensus,
+        };
         let limits = Limits {
             calls: config.limits,
             connections: config.connections,
@@ -181,7 +197,16 @@ impl Server {
     }
 
     fn serve(bound: Bound, node: Opened, limits: Limits, slow_request: Duration) -> Self {
-        let Opened { running, transport, registration, spans, metrics, lab, certificates } = node;
+        let Opened {
+            running,
+            transport,
+            registration,
+            spans,
+            metrics,
+            lab,
+            certificates,
+            consensus,
+        } = node;
         let handle = running.handle().clone();
         let tasks = scope::Scope::new();
         let closing = CancellationToken::new();
@@ -214,7 +239,8 @@ impl Server {
             activity,
         )
         .admission(side.admission);
-        let (client_options, peer_options) = certificates.options(limits.connections, &metrics);
+        let [client_options, peer_options, admin_options] =
+            certificates.options(limits.connections, &metrics);
         let clients = listeners::serve_clients(
             bound.client,
             side.routes,
@@ -224,17 +250,12 @@ impl Server {
             closing.clone(),
         );
         let peer_routes = listeners::peer_routes(&transport);
-        let peers = listeners::serve_peers(
-            bound.peer,
-            peer_routes,
-            limits.connections,
-            peer_options,
-            tasks.handle().token(),
-        );
+        let peers = consensus.within(|| {
+            let stop = tasks.handle().token();
+            listeners::serve_peers(bound.peer, peer_routes, limits.connections, peer_options, stop)
+        });
 
         let health = side.health.clone();
-        let pages = axum::serve(bound.admin, admin::router(health.clone()))
-            .with_graceful_shutdown(tasks.handle().token().cancelled_owned());
         let (status, directory) = (handle.watch_status(), Arc::clone(handle.directory()));
         tasks.spawn("leader hint", side.leader.follow(status, directory));
         leaving.spawn_with("health", move |task| side.health.follow(task));
@@ -246,7 +267,7 @@ impl Server {
         if let Some(dns) = bound.dns {
             dns.serve(handle.clone(), &tasks);
         }
-        tasks.spawn("admin pages", pages.into_future());
+        tasks.spawn("admin pages", admin::serve(bound.admin, admin_options, health.clone()));
         for tls in certificates.all() {
             tasks.spawn("certificates", tls.follow(Arc::new(metrics.clone())));
         }
@@ -269,6 +290,7 @@ impl Server {
             requests: layer,
             effective: side.effective,
             _reads: reads,
+            _consensus: consensus,
         }
     }
 
@@ -324,12 +346,8 @@ impl Certificates {
         [self.client.clone(), self.peer.clone()].into_iter().flatten()
     }
 
-    /// The options of the client listener and the peer listener.
-    fn options(
-        &self,
-        limits: ConnectionLimits,
-        metrics: &Metrics,
-    ) -> (ListenOptions, ListenOptions) {
+    /// The options of the listeners for clients, peers and administration.
+    fn options(&self, limits: ConnectionLimits, metrics: &Metrics) -> [ListenOptions; 3] {
         let options = |listener, connections_max, tls: &Option<Arc<Tls>>| ListenOptions {
             listener,
             connections_max,
@@ -337,16 +355,18 @@ impl Certificates {
             tls: tls.clone(),
             meter: Arc::new(metrics.clone()),
         };
-        (
+        [
             options("client", limits.connections_max, &self.client),
             options("peer", limits.peer_connections_max, &self.peer),
-        )
+            options("admin", admin::CONNECTIONS_MAX, &None),
+        ]
     }
 }
 
-async fn bind(config: &ValidConfig) -> Result<Bound, Error> {
+async fn bind(config: &ValidConfig, consensus: &Dedicated) -> Result<Bound, Error> {
     let (client, client_address) = listeners::bind(config.listen).await?;
-    let (peer, peer_address) = listeners::bind(config.peer_listen).await?;
+    let peer = consensus.handle().spawn(listeners::bind(config.peer_listen)).await;
+    let (peer, peer_address) = peer.map_err(|error| Error::Start(error.to_string()))??;
     let (admin, admin_address) = listeners::bind(config.admin_listen).await?;
     let dns = match config.discovery.dns_listen {
         Some(address) => {
@@ -370,6 +390,7 @@ fn open(
     data: DataDir,
     addresses: Addresses,
     options: PeerOptions,
+    consensus: tokio::runtime::Handle,
 ) -> Result<(Running, Arc<PeerTransport>), Error> {
     let directory = Arc::new(directory(config, &data, addresses));
     let joined = data.joined()?;
@@ -385,6 +406,7 @@ fn open(
         listed: config.initial_cluster.keys().copied().collect(),
         restore: config.restore.clone(),
         transport: Arc::clone(&transport) as _,
+        consensus,
         tuning: Tuning {
             heartbeat_interval: config.heartbeat_interval,
             election_timeout_min: config.election_timeout_min,

@@ -1,4 +1,4 @@
-//! Counts the memory of requests that clients are still sending and responses that they are still
+//! Counts the memory of requests that are not answered yet and of responses that clients are still
 //! reading, against quotas of the node and of each connection.
 //!
 //! hyper takes a frame of a body before the client's window has space for it, and h2 keeps it
@@ -9,7 +9,7 @@
 use std::{
     mem,
     pin::Pin,
-    sync::Arc,
+    sync::{Arc, Mutex, PoisonError},
     task::{Context, Poll, ready},
 };
 
@@ -19,7 +19,10 @@ use http_body::{Body as HttpBody, Frame, SizeHint};
 use tokio::time::{Sleep, sleep_until};
 use tonic::{Status, body::Body};
 
-use crate::services::{self, Arrival, Class, Kind, Quotas, Rpc};
+use crate::{
+    services::{self, Arrival, Class, Kind, Quotas, Rpc},
+    shape::Scanner,
+};
 use quorate_net::{Caller, Permit, Share};
 use quorate_resilience::layers::{BoxFuture, Due, deadline};
 
@@ -31,9 +34,6 @@ const INLINE_BYTES_MAX: usize = 128 << 10;
 
 /// The size of the pieces of a large response: an HTTP/2 frame as most clients accept it.
 const PIECE_BYTES: usize = 16 << 10;
-
-/// The prefix of a gRPC message: a compression flag and the length.
-const PREFIX_BYTES: usize = 5;
 
 /// The quotas that apply to a call.
 #[derive(Clone, Debug)]
@@ -51,12 +51,15 @@ impl Buffers {
         Self { quotas: Arc::clone(quotas), caller, method: arrival.method, due }
     }
 
-    /// Wraps a request so that it is counted while one of its messages is incomplete.
-    pub(super) fn count_request(&self, request: Request<Body>) -> Request<Body> {
-        request.map(|body| {
-            let (buffers, message) = (self.clone(), Unfinished::default());
-            Body::new(Incoming { body, buffers, message, held: None, large: false, delayed: None })
-        })
+    /// Wraps a request so that its messages are checked and counted. Keep the second result as
+    /// long as the handler may keep the request.
+    pub(super) fn count_request(&self, request: Request<Body>) -> (Request<Body>, Held) {
+        let (scanner, held) = (Scanner::new(request.uri().clone()), Held::default());
+        let request = request.map(|body| {
+            let (buffers, held) = (self.clone(), held.clone());
+            Body::new(Incoming { body, buffers, scanner, held, large: false, delayed: None })
+        });
+        (request, held)
     }
 
     fn share(&self) -> Share {
@@ -88,12 +91,17 @@ impl Wait {
     }
 }
 
+/// The memory of a call's largest message, from its prefix on: tonic allocates it then, and keeps
+/// it for the next message. Counted until the body and all clones are dropped.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Held(Arc<Mutex<Option<Permit>>>);
+
 /// The body of a request.
 struct Incoming {
     body: Body,
     buffers: Buffers,
-    message: Unfinished,
-    held: Option<Permit>,
+    scanner: Scanner,
+    held: Held,
     /// Whether it had a large message.
     large: bool,
     /// What the next poll returns, after the task has stepped aside.
@@ -101,20 +109,19 @@ struct Incoming {
 }
 
 impl Incoming {
-    fn hold(&mut self, bytes: usize) -> Result<(), Status> {
+    fn hold(&self, bytes: usize) -> Result<(), Status> {
         if bytes <= UNCOUNTED_MAX {
-            self.held = None;
             return Ok(());
         }
         let Buffers { quotas, method, .. } = &self.buffers;
         let refused = |full| quotas.refuse_bytes(full, method, bytes, false);
-        match &mut self.held {
-            None => self.held = Some(self.buffers.share().take(bytes).map_err(refused)?),
+        let mut held = self.held.0.lock().unwrap_or_else(PoisonError::into_inner);
+        match &mut *held {
+            None => *held = Some(self.buffers.share().take(bytes).map_err(refused)?),
             Some(held) if held.amount() < bytes => {
                 held.grow(bytes - held.amount()).map_err(refused)?;
             }
-            // The next message has begun.
-            Some(held) => drop(held.split(held.amount() - bytes)),
+            Some(_) => {}
         }
         Ok(())
     }
@@ -128,26 +135,21 @@ impl HttpBody for Incoming {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let frame = match self.delayed.take() {
-            Some(delayed) => delayed,
-            None => {
-                let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
-                let data = frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref());
-                if let Some(data) = data {
-                    self.message.read(data);
-                }
-                let decodes = mem::take(&mut self.message.finished_large);
-                self.large |= decodes;
-                // The handler of a unary call runs at the end of the body.
-                if decodes || (self.large && data.is_none()) {
-                    self.delayed = Some(frame);
-                    return quorate_host::step_aside(context);
-                }
-                frame
-            }
-        };
-        let unfinished = self.message.read;
-        self.hold(unfinished)?;
+        if let Some(delayed) = self.delayed.take() {
+            return Poll::Ready(delayed);
+        }
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
+        let data = frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref());
+        let bytes_max = self.buffers.quotas.message_bytes_max;
+        let sizes = self.scanner.read(data.map_or(&[][..], |data| &data[..]), bytes_max)?;
+        self.hold(sizes.announced)?;
+        let decodes = sizes.finished > INLINE_BYTES_MAX;
+        self.large |= decodes;
+        // The handler of a unary call runs at the end of the body.
+        if decodes || (self.large && data.is_none()) {
+            self.delayed = Some(frame);
+            return quorate_host::step_aside(context);
+        }
         Poll::Ready(frame)
     }
 
@@ -157,43 +159,6 @@ impl HttpBody for Incoming {
 
     fn size_hint(&self) -> SizeHint {
         self.body.size_hint()
-    }
-}
-
-/// Tracks the incomplete message in a stream of bytes.
-#[derive(Debug, Default)]
-struct Unfinished {
-    prefix: [u8; PREFIX_BYTES],
-    /// The number of received bytes of the message, including its prefix.
-    read: usize,
-    /// Set when a message above [`INLINE_BYTES_MAX`] is complete.
-    finished_large: bool,
-}
-
-impl Unfinished {
-    /// Processes more data, and returns the size of the incomplete message.
-    fn read(&mut self, mut data: &[u8]) -> usize {
-        while !data.is_empty() {
-            if self.read < PREFIX_BYTES {
-                let count = data.len().min(PREFIX_BYTES - self.read);
-                self.prefix[self.read..self.read + count].copy_from_slice(&data[..count]);
-                self.read += count;
-                data = &data[count..];
-            }
-            if self.read < PREFIX_BYTES {
-                break;
-            }
-            let [_, length @ ..] = self.prefix;
-            let size = PREFIX_BYTES + u32::from_be_bytes(length) as usize;
-            let count = data.len().min(size - self.read);
-            data = &data[count..];
-            self.read += count;
-            if self.read == size {
-                self.read = 0;
-                self.finished_large |= size > INLINE_BYTES_MAX;
-            }
-        }
-        self.read
     }
 }
 

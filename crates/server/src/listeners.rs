@@ -11,7 +11,7 @@ use tokio::task::JoinHandle;
 use tokio_stream::StreamExt as _;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tonic::{body::Body, codegen::BoxFuture, service::Routes, transport::server::Connected as _};
-use tower::{Layer as _, Service as _};
+use tower::{Layer as _, Service as _, util::MapRequestLayer};
 
 use crate::{
     Error,
@@ -22,6 +22,7 @@ use crate::{
         peer::{self, PeerTransport},
         reflection,
     },
+    shape,
 };
 use quorate_health::Health;
 use quorate_host::tcp::TcpListener;
@@ -92,7 +93,8 @@ fn serve_connection(
     stop: CancellationToken,
 ) -> impl Future<Output = ()> + Send + use<> {
     let service = OfCaller(connection.connect_info(), service.into());
-    let served = server.serve_connection(TokioIo::new(connection.gathering()), service);
+    let served =
+        server.serve_connection(TokioIo::new(connection.gathering().ignoring_authority()), service);
     async move {
         let mut served = pin!(served);
         let mut ended = stop.run_until_cancelled(served.as_mut()).await;
@@ -120,7 +122,8 @@ impl hyper::service::Service<http::Request<Incoming>> for OfCaller {
     }
 }
 
-/// Serves peers until `stop`, then until the last connection has closed.
+/// Serves peers until `stop`, then until the last connection has closed. Call it in the runtime that
+/// bound the listener.
 pub(crate) fn serve_peers(
     listener: TcpListener,
     routes: Routes,
@@ -129,6 +132,7 @@ pub(crate) fn serve_peers(
     stop: CancellationToken,
 ) -> JoinHandle<()> {
     let mut server = peer::server_builder()
+        .layer(MapRequestLayer::new(shape::scanned))
         .max_concurrent_streams(limits.streams_per_connection_max)
         .http2_max_header_list_size(limits.header_bytes_max);
     let incoming = net::incoming(listener, options);

@@ -25,7 +25,7 @@ use tower::{Layer, Service};
 
 use crate::{
     activity::Activity,
-    buffers::{Buffers, Outgoing},
+    buffers::{Buffers, Held, Outgoing},
     services::{Admission, Arrival, Kind, METHODS, Rpc},
     slow::{Ended, SlowLog},
     spans::Spans,
@@ -160,9 +160,9 @@ where
         let parent =
             request.headers().get(TRACEPARENT).and_then(|text| text.to_str().ok()?.parse().ok());
         let mut open = Open::new(&self.layer, measured, &request, parent);
-        let request = match &buffers {
+        let (request, held) = match &buffers {
             Some(buffers) => buffers.count_request(request),
-            None => request,
+            None => (request, Held::default()),
         };
         let answer = self.inner.call(request);
         Box::pin(async move {
@@ -175,10 +175,12 @@ where
                 }
             };
             let mut response = traced(&mut open.trace, answer).await?;
+            // A stream keeps parts of its request, such as a name.
+            let _held = (method.kind == Kind::Stream).then_some(held);
             open.note(response.headers());
             let end = Box::pin(end.cancelled_owned());
             let body = Outgoing::of(buffers, &mut response);
-            Ok(response.map(|_| Body::new(Scoped { body, end, reason, over: false, open })))
+            Ok(response.map(|_| Body::new(Scoped { body, end, reason, over: false, open, _held })))
         })
     }
 }
@@ -308,6 +310,7 @@ struct Scoped {
     reason: Reason,
     over: bool,
     open: Open,
+    _held: Option<Held>,
 }
 
 impl HttpBody for Scoped {

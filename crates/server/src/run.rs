@@ -2,18 +2,12 @@
 
 use std::{future::Future, pin::Pin};
 
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-
 use crate::{
-    Error, Scope, Server, Sources, ValidConfig,
+    Error, Scope, Server, Sources, descriptors,
     reload::Reloader,
     signals::{Signals, Stop, Told},
     supervisor, telemetry,
 };
-
-/// The number of files that a node may need in addition to its connections: its own, and those of
-/// probes and DNS.
-const FILES_BESIDE: u64 = 256 + 256 + 128;
 
 /// Runs a node until it is stopped, removed from its cluster, or fails.
 /// SIGTERM and SIGINT drain it; a second one ends the
@@ -29,8 +23,8 @@ pub fn run(sources: Sources) -> Pin<Box<dyn Future<Output = Result<(), Error>>>>
 async fn run_until_stopped(sources: Sources) -> Result<(), Error> {
     let (mut settings, config) = Reloader::start(&sources).await?;
     telemetry::init(config.log_format, &config.log_level)?;
-    let config = config.validate()?;
-    raise_open_files(&config);
+    let mut config = config.validate()?;
+    descriptors::reserve(&mut config)?;
     let mut signals = Signals::take(config.stop_on_stdin_close)
         .map_err(|why| Error::Io { what: "cannot install signal handlers".to_owned(), why })?;
     let mut server = tokio::select! {
@@ -72,25 +66,4 @@ async fn run_until_stopped(sources: Sources) -> Result<(), Error> {
         std::process::exit(1);
     }
     Ok(())
-}
-
-/// Each connection uses a file descriptor, and many systems limit them to 1,024 by default.
-/// Without a free one, the node could not even write its log.
-fn raise_open_files(config: &ValidConfig) {
-    let limit = getrlimit(Resource::Nofile);
-    if limit.current != limit.maximum {
-        // If this is refused, the existing limit must be enough, and the warning below reports it.
-        let _kept =
-            setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum });
-    }
-    let connections = config.connections;
-    let most = connections.connections_max.saturating_add(connections.peer_connections_max);
-    let wanted = u64::try_from(most).unwrap_or(u64::MAX).saturating_add(FILES_BESIDE);
-    if let Some(allowed) = getrlimit(Resource::Nofile).current.filter(|files| *files < wanted) {
-        tracing::warn!(
-            allowed,
-            wanted,
-            "the limit of open files is too low; raise it, or lower --connections-max"
-        );
-    }
 }

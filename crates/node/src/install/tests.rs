@@ -157,6 +157,7 @@ fn start(dir: &Path) -> Running {
     let (client, peer) = ("127.0.0.1:1".to_owned(), "127.0.0.1:2".to_owned());
     let directory = Directory::new(ME, disk, client, peer, None, Default::default());
     node::start(NodeOptions {
+        consensus: tokio::runtime::Handle::current(),
         joined: false,
         directory: Arc::new(directory),
         data,

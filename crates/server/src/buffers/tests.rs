@@ -7,7 +7,10 @@ use tokio::time::{advance, timeout};
 use tonic::Code;
 
 use super::*;
-use crate::services::{Kind, Limits};
+use crate::{
+    services::{Kind, Limits},
+    shape::PREFIX_BYTES,
+};
 use quorate_observe::Metrics;
 use quorate_proto::{command::v1::Reason, status::reason};
 
@@ -69,57 +72,42 @@ fn status(frame: Option<Frame<Bytes>>) -> Status {
     Status::from_header_map(&trailers).expect("a status")
 }
 
-#[test]
-fn a_message_waits_until_it_is_whole() {
-    let message = |bytes: u8| {
-        let mut message = vec![0, 0, 0, 0, bytes];
-        message.extend(vec![9; bytes.into()]);
-        message
-    };
-    let mut unfinished = Unfinished::default();
-    let waits: Vec<_> = message(3).iter().map(|byte| unfinished.read(&[*byte])).collect();
-    assert_eq!(waits, [1, 2, 3, 4, 5, 6, 7, 0]);
-    let several = [message(0), message(200), message(100)].concat();
-    assert_eq!(unfinished.read(&several[..5]), 0, "an empty one is whole");
-    assert_eq!(unfinished.read(&several[5..several.len() - 1]), 104);
-    assert_eq!(unfinished.read(&several[several.len() - 1..]), 0);
+/// The start of a message of `size` bytes, with a field that the RPC does not know.
+fn message(sent: usize, size: usize) -> Request<Body> {
+    let mut data = vec![0];
+    data.extend(u32::try_from(size).unwrap().to_be_bytes());
+    data.push(15 << 3 | 2);
+    prost::encode_length_delimiter(size - 4, &mut data).unwrap();
+    data.resize(PREFIX_BYTES + sent, 0);
+    Request::new(Body::new(Full::new(Bytes::from(data))))
 }
 
 #[tokio::test]
-async fn a_request_is_counted_until_it_is_whole_and_refused_where_that_is_too_much() {
+async fn a_request_is_counted_from_its_prefix_until_it_is_answered() {
     let node = Node::new();
-    let incoming = |sent: usize, size: u32| {
-        let mut data = vec![0; PREFIX_BYTES + sent];
-        data[1..PREFIX_BYTES].copy_from_slice(&size.to_be_bytes());
-        let request = Request::new(Body::new(Full::new(Bytes::from(data))));
-        node.buffers(PUT).count_request(request).into_body()
+    let read = async |sent, size| {
+        let (request, held) = node.buffers(PUT).count_request(message(sent, size));
+        let mut body = request.into_body();
+        let frame = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await;
+        frame.expect("a frame").map(|_| (body, held))
     };
-    let read = async |body: &mut Body| {
-        let frame = poll_fn(|context| Pin::new(&mut *body).poll_frame(context)).await;
-        frame.expect("a frame").map(drop)
-    };
-    let mut half = incoming(100_000, 200_000);
-    read(&mut half).await.expect("there is memory");
+    let (stream, _) = read(0, 100_000).await.expect("there is memory");
     assert_eq!(node.buffered(), PREFIX_BYTES + 100_000);
-    let mut whole = incoming(100_000, 100_000);
-    read(&mut whole).await.expect("it waits for nothing");
-    assert_eq!(node.buffered(), PREFIX_BYTES + 100_000);
-    let refused = read(&mut incoming(200_000, 200_001)).await.expect_err("more than a quarter");
+    let (_, handler) = read(100_000, 100_000).await.expect("there is memory");
+    assert_eq!(node.buffered(), 2 * (PREFIX_BYTES + 100_000));
+    let refused = read(0, 100_000).await.expect_err("more than a quarter");
     assert_eq!(
         (refused.code(), reason(&refused)),
         (Code::ResourceExhausted, Some(Reason::Overloaded))
     );
-    drop(half);
+    drop((stream, handler));
     assert_eq!(node.buffered(), 0);
 }
 
 #[tokio::test]
 async fn a_call_steps_aside_before_a_large_message_is_decoded_and_before_its_handler_runs() {
     for (size, steps) in [(INLINE_BYTES_MAX / 2, 0), (INLINE_BYTES_MAX, 2)] {
-        let mut data = vec![0; PREFIX_BYTES + size];
-        data[1..PREFIX_BYTES].copy_from_slice(&u32::try_from(size).unwrap().to_be_bytes());
-        let request = Request::new(Body::new(Full::new(Bytes::from(data))));
-        let mut body = Node::new().buffers(PUT).count_request(request).into_body();
+        let mut body = Node::new().buffers(PUT).count_request(message(size, size)).0.into_body();
         let (mut pending, mut bytes) = (0, 0);
         let context = &mut Context::from_waker(std::task::Waker::noop());
         loop {

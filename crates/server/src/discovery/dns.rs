@@ -22,7 +22,7 @@ use quorate_types::{Duration, Rng};
 /// The most queries that are answered at once. Other datagrams wait in the socket's buffer.
 const ANSWERS_MAX: usize = 4;
 /// The most TCP connections; more are closed.
-const CONNECTIONS_MAX: usize = 128;
+pub(crate) const CONNECTIONS_MAX: usize = 128;
 /// The longest query, in bytes.
 const QUERY_BYTES_MAX: usize = 1_232;
 /// The time for a TCP client to send its next query and read the response.

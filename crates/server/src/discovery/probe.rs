@@ -23,7 +23,7 @@ use quorate_proto::{
 use quorate_types::{Duration, Rng};
 
 /// The most probes and reports in flight on a node. Others wait, and their time limit starts later.
-const IN_FLIGHT_MAX: usize = 256;
+pub(crate) const IN_FLIGHT_MAX: usize = 256;
 /// The share of one service, so that its hanging instances do not delay the probes of others.
 const OF_SERVICE_MAX: usize = IN_FLIGHT_MAX / 4;
 

@@ -42,7 +42,7 @@ pub(crate) struct Limits {
     pub streams_max: usize,
     /// The maximum size of a message; a larger one is rejected without decoding.
     pub message_bytes_max: usize,
-    /// The maximum number of bytes in unsent responses and incomplete requests.
+    /// The maximum number of bytes in unsent responses and unanswered requests.
     pub buffer_bytes_max: usize,
     /// Whether the limits are lowered under overload.
     pub overload_control: OverloadControl,

@@ -88,7 +88,9 @@ impl KvService for Kv {
             return expect_result!(self.0.change(Op::Txn(request), &call).await?, Txn);
         }
         // A transaction without changes needs no log entry and does not delay writes.
-        validate(&Op::Txn(request.clone())).map_err(from_refusal)?;
+        let op = Op::Txn(request);
+        validate(&op).map_err(from_refusal)?;
+        let Op::Txn(request) = op else { unreachable!("it was made above") };
         call.admit_list()?;
         let view = self.0.view(false, &call).await?;
         let txn = move |view: &View| {

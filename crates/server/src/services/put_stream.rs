@@ -13,6 +13,7 @@ use core::{
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use bytes::BytesMut;
 use prost::Message as _;
 use tokio::{
     task::yield_now,
@@ -216,7 +217,7 @@ where
     }
 
     /// Validates a message and queues its puts.
-    fn admit(&mut self, request: PutStreamRequest) -> Result<(), Status> {
+    fn admit(&mut self, mut request: PutStreamRequest) -> Result<(), Status> {
         self.place(&request)?;
         let count = request.puts.len();
         if count > MESSAGE_PUTS_MAX {
@@ -237,6 +238,12 @@ where
         }
         self.next += request.puts.len() as u64;
         self.waiting_bytes += request.puts.iter().map(size).sum::<usize>();
+        // Keys and values are slices of the message, whose unknown fields may have megabytes.
+        let mut copies = BytesMut::with_capacity(bytes);
+        for part in request.puts.iter_mut().flat_map(|put| [&mut put.key, &mut put.value]) {
+            copies.extend_from_slice(part);
+            *part = copies.split().freeze();
+        }
         self.waiting.extend(request.puts);
         Ok(())
     }

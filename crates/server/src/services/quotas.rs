@@ -2,7 +2,7 @@
 //!
 //! Unary calls are limited per node only: each ends soon, and `overload.rs` limits their latency.
 //! Calls that can stay open as long as the client wants are also limited per connection
-//! (`quota.rs` of `quorate-net`), as are the bytes of unsent responses and incomplete requests.
+//! (`quota.rs` of `quorate-net`), as are the bytes of unsent responses and unanswered requests.
 
 use std::sync::Arc;
 
@@ -32,6 +32,8 @@ pub(crate) struct Quotas {
     foreign: Arc<Quota>,
     bytes: Arc<Quota>,
     queued_bytes: Arc<Quota>,
+    /// The size above which tonic refuses a request.
+    pub(crate) message_bytes_max: usize,
     metrics: Metrics,
 }
 
@@ -53,6 +55,7 @@ impl Quotas {
             // Separate from the buffers, because a message also takes some of those when it leaves
             // the queue.
             queued_bytes: Quota::new(Resource::Queued, limits.buffer_bytes_max),
+            message_bytes_max: limits.message_bytes_max,
             metrics,
         }
     }
@@ -113,12 +116,12 @@ impl Quotas {
         let (scope, limit) = scope(full);
         let sentence = match full {
             Full::Node { .. } => format!(
-                "this node has reached its limit of {limit} bytes for unread responses and incomplete \
+                "this node has reached its limit of {limit} bytes for unread responses and unanswered \
                  requests, and cannot hold {bytes} more; retry later or use another node"
             ),
             Full::Connection { .. } => format!(
                 "this connection has reached its limit of {limit} bytes for unread responses and \
-                 incomplete requests, and cannot hold {bytes} more; read responses faster or request less at once"
+                 unanswered requests, and cannot hold {bytes} more; read responses faster or request less at once"
             ),
         };
         let refusal = match method.kind {

@@ -1,17 +1,19 @@
 //! Serves reads that other nodes forward to this one. They go through the same gate and services
 //! as the reads of this node's own clients, and are never forwarded again.
 
-use std::sync::Weak;
-
 use bytes::{Buf as _, BufMut as _, Bytes};
 use http::uri::PathAndQuery;
+use tokio_util::task::AbortOnDropHandle;
 use tonic::{
     Request, Status,
     client::Grpc,
     codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
 };
 
-use crate::services::{ClientRoutes, gate::PassedOn, methods};
+use crate::{
+    services::{ClientRoutes, gate::PassedOn, methods},
+    shape,
+};
 use quorate_proto::raft::v1::{
     ServeReadRequest,
     serve_read_response::{Answer, Refused},
@@ -22,7 +24,8 @@ use super::{channel::MESSAGE_BYTES_MAX, transport::Shared};
 
 /// The response for the client.
 pub(super) async fn answer(shared: &Shared, request: ServeReadRequest) -> Result<Answer, Status> {
-    let Some(routes) = shared.reads.get().and_then(Weak::upgrade) else {
+    let reads = shared.reads.get().and_then(|(routes, clients)| Some((routes.upgrade()?, clients)));
+    let Some((routes, clients)) = reads else {
         return Err(Status::unavailable("the node does not serve clients"));
     };
     let method = methods::find(&request.method).filter(|method| method.any_node);
@@ -31,7 +34,11 @@ pub(super) async fn answer(shared: &Shared, request: ServeReadRequest) -> Result
         return Err(Status::invalid_argument(message));
     };
     let limit = Duration::from_millis(request.timeout_ms.max(1).into());
-    Ok(match run(ClientRoutes::clone(&routes), method.path, request.message, limit).await {
+    // This is a client's work, which must not delay heartbeats.
+    let read =
+        clients.spawn(run(ClientRoutes::clone(&routes), method.path, request.message, limit));
+    let read = AbortOnDropHandle::new(read).await;
+    Ok(match read.map_err(|_| Status::unavailable("the read was aborted"))? {
         Ok(message) if message.len() > MESSAGE_BYTES_MAX / 2 => {
             let bytes = message.len();
             let message = format!("a response of {bytes} bytes is too large to forward");
@@ -55,6 +62,7 @@ async fn run(
     message: Bytes,
     limit: Duration,
 ) -> Result<Bytes, Status> {
+    shape::check(method, &message)?;
     let mut request = Request::new(message);
     request.set_timeout(limit);
     request.extensions_mut().insert(PassedOn);

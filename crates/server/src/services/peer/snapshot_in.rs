@@ -338,7 +338,10 @@ impl Arrivals {
             moved: Mutex::new(Instant::now()),
             outcome: watch::Sender::new(None),
         });
-        *current = Some(Arc::clone(&arrival));
+        let replaced = current.replace(Arc::clone(&arrival));
+        // Its file is deleted without the lock.
+        drop(current);
+        drop(replaced);
         Ok(arrival)
     }
 
@@ -355,9 +358,9 @@ impl Arrivals {
 struct Arrival {
     key: Key,
     term: Term,
-    file: Incoming,
-    /// Held by the active stream.
+    /// Held by the active stream. Dropped before `file`, so that deleting frees the disk space.
     spool: AsyncMutex<Spool>,
+    file: Incoming,
     turns: AtomicU64,
     /// Cancels the active stream when the next one takes over.
     turn: Mutex<CancellationToken>,
@@ -468,8 +471,8 @@ impl Incoming {
 
 impl Drop for Incoming {
     fn drop(&mut self) {
-        // If it cannot be deleted now, the next start does it.
-        let _ = fs::remove_file(&self.0);
+        // Freeing gigabytes takes long. If it cannot be deleted now, the next start does it.
+        let _ = host::aside(|| fs::remove_file(&self.0));
     }
 }
 

@@ -1,6 +1,7 @@
 //! Tests of transports over real TCP, each in its own runtime that can be dropped like a killed
 //! process, with a recorder instead of the node.
 
+mod blocking;
 mod faults;
 mod simulated;
 mod snapshots;
@@ -492,17 +493,7 @@ async fn a_node_whose_disk_was_wiped_hears_of_it() {
 async fn rule_20_an_introduction_is_refused_until_the_disk_is_recorded() {
     let dir = TempDir::new().unwrap();
     let data = DataDir::open(dir.path(), ONE, Bootstrap::Yes).unwrap();
-    let peers = [ONE, TWO].map(|node| (node, Peer::default())).into();
-    let directory = Directory::new(ONE, disk(1), String::new(), String::new(), None, peers);
-    let options = PeerOptions {
-        incoming_dir: dir.path().to_owned(),
-        snapshot_rate: 0,
-        metrics: Metrics::new(),
-        tls: None,
-        lab: None,
-        data: data.downgrade(),
-    };
-    let transport = PeerTransport::new(Arc::new(directory), options);
+    let transport = blocking::transport_of(&data);
     let two = Identity { from_node: 2, incarnation: disk(2).to_string(), ..Identity::default() };
     // The file cannot be replaced by a directory's name.
     let blocked = dir.path().join("disks.new");

@@ -163,10 +163,11 @@ impl PeerTransport {
     }
 
     /// Serves reads that other nodes forward, through the same routes as this node's clients, as
-    /// long as the caller keeps `routes`. Call it once; until then such reads are refused.
+    /// long as the caller keeps `routes`. Call it once, in the runtime of the clients, which will
+    /// run them. Until then such reads are refused.
     pub(crate) fn serve_reads(&self, routes: &Arc<ClientRoutes>) {
         // A second call would only add a second set of routes to the same node.
-        let _ = self.shared.reads.set(Arc::downgrade(routes));
+        let _ = self.shared.reads.set((Arc::downgrade(routes), runtime::Handle::current()));
     }
 
     /// Forwards reads that this node cannot serve to other nodes.
@@ -286,9 +287,9 @@ pub(super) struct Shared {
     logged: Mutex<BTreeSet<(u64, String)>>,
     pub(super) refused: watch::Sender<Option<String>>,
     removed: CancellationToken,
-    /// The routes of this node's clients, for forwarded reads. Weak, because they refer to the
-    /// node, which refers to this transport.
-    pub(super) reads: OnceLock<Weak<ClientRoutes>>,
+    /// The routes and the runtime of this node's clients, for forwarded reads. Weak, because they
+    /// refer to the node, which refers to this transport.
+    pub(super) reads: OnceLock<(Weak<ClientRoutes>, runtime::Handle)>,
     pub(super) stop: CancellationToken,
     pub(super) tasks: TaskTracker,
 }
@@ -446,10 +447,11 @@ impl Shared {
         self.record_disks()
     }
 
-    /// Writes a small file, but only if something is new. That is rare, so it may block.
+    /// Syncs a small file if something is new. Heartbeats continue meanwhile.
     fn record_disks(&self) -> Result<(), String> {
         let Some(data) = self.options.data.upgrade() else { return Ok(()) };
-        data.record_disks(|| self.directory.disks()).map_err(|error| error.to_string())
+        host::aside(|| data.record_disks(|| self.directory.disks()))
+            .map_err(|error| error.to_string())
     }
 
     /// Records that a peer accepts this node's identity, and remembers its disk.

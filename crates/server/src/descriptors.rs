@@ -1,0 +1,74 @@
+//! Divides the process's file descriptors, so that connections never take those of the log.
+
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+use crate::{Error, ValidConfig, admin, discovery};
+
+/// For the log, the state, snapshots, certificates, runtimes and the connections that a node opens
+/// to its peers.
+const OWN: usize = 256;
+
+/// The fewest descriptors for the listeners of clients and peers with which a node starts.
+const LISTENERS_MIN: usize = 192;
+
+/// Raises the limit of open files as far as the system allows; many start at 1,024. If that is not
+/// enough, it lowers the limits of connections.
+///
+/// # Errors
+/// If too few descriptors are left for connections.
+pub(crate) fn reserve(config: &mut ValidConfig) -> Result<(), Error> {
+    let dns = config.discovery.dns_listen.map_or(0, |_| discovery::DNS_CONNECTIONS_MAX);
+    let reserved = OWN + discovery::PROBES_MAX + admin::CONNECTIONS_MAX + dns;
+    let limits = &mut config.connections;
+    let wanted = (limits.connections_max, limits.peer_connections_max);
+    let needed = reserved.saturating_add(wanted.0).saturating_add(wanted.1);
+    let allowed = raise(needed);
+    if allowed >= needed {
+        return Ok(());
+    }
+    let Some((clients, peers)) = divide(allowed.saturating_sub(reserved), wanted) else {
+        return Err(Error::Start(format!(
+            "the limit of open files is {allowed}; raise it to {needed} (ulimit -n, LimitNOFILE)"
+        )));
+    };
+    (limits.connections_max, limits.peer_connections_max) = (clients, peers);
+    tracing::warn!(
+        allowed,
+        needed,
+        connections_max = clients,
+        peer_connections_max = peers,
+        "the limit of open files is too low, so fewer connections are accepted"
+    );
+    Ok(())
+}
+
+/// Returns the limit of open files afterwards.
+fn raise(needed: usize) -> usize {
+    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
+    let set = |current| setrlimit(Resource::Nofile, Rlimit { current, maximum });
+    // macOS reports no maximum, but refuses to lift the limit entirely.
+    if set(maximum).is_err() && current.is_some_and(|current| current < needed as u64) {
+        let _kept = set(Some(needed as u64));
+    }
+    let allowed = getrlimit(Resource::Nofile).current;
+    allowed.and_then(|allowed| allowed.try_into().ok()).unwrap_or(usize::MAX)
+}
+
+/// The connections of clients and of peers that fit into `left`. Peers can claim a quarter.
+fn divide(left: usize, (clients, peers): (usize, usize)) -> Option<(usize, usize)> {
+    let peers = peers.min((left / 4).max(left.saturating_sub(clients)));
+    (left >= LISTENERS_MIN).then(|| (left - peers, peers))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clients_and_peers_share_what_is_left() {
+        assert_eq!(divide(4_000, (4_096, 256)), Some((3_744, 256)));
+        assert_eq!(divide(400, (4_096, 256)), Some((300, 100)));
+        assert_eq!(divide(200, (10, 256)), Some((10, 190)));
+        assert_eq!(divide(LISTENERS_MIN - 1, (4_096, 256)), None);
+    }
+}

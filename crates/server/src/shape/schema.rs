@@ -1,0 +1,142 @@
+//! What the scanner knows of the protos: the fields of each message, and the limits of lists.
+
+use std::{collections::BTreeMap, sync::LazyLock};
+
+use prost::Message as _;
+use prost_types::{
+    DescriptorProto, FieldDescriptorProto,
+    field_descriptor_proto::{Label, Type},
+};
+
+/// The most elements of a list in one request, summed over all messages that have that list.
+const ELEMENTS_MAX: usize = 2_048;
+
+/// The lists that may be longer, by the start of their names.
+pub(super) const LONG_LISTS: [(&str, usize); 5] = [
+    // 1,000 events have up to 64 of each, and 8,000 tags in all.
+    ("quorate.event.v1.Event.metadata", 65_536),
+    ("quorate.event.v1.Event.headers", 65_536),
+    ("quorate.event.v1.Event.tags", 32_768),
+    ("quorate.kv.v1.PutStreamRequest.puts", 16_384),
+    // Peers count 32 bytes for each element of a batch, and join batches up to 2 MiB.
+    ("quorate.raft.v1.", 131_072),
+];
+
+/// The fields of a message.
+#[derive(Debug, Default)]
+pub(super) struct Shape(pub(super) Vec<Field>);
+
+#[derive(Debug)]
+pub(super) struct Field {
+    number: u64,
+    /// With its package and message.
+    pub(super) name: String,
+    pub(super) content: Content,
+    /// `None` unless it is a list or a map.
+    pub(super) elements_max: Option<usize>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Content {
+    /// The index for [`shape`].
+    Message(usize),
+    Text,
+    Bytes,
+    Number,
+}
+
+impl Shape {
+    pub(super) fn field(&self, number: u64) -> Option<&Field> {
+        self.0.iter().find(|field| field.number == number)
+    }
+}
+
+/// The request of an RPC. Those of health checks and reflection have no lists, and get no fields.
+pub(super) fn request_of(path: &str) -> &'static Shape {
+    static OPAQUE: Shape = Shape(Vec::new());
+    SCHEMA.requests.get(path).map_or(&OPAQUE, |index| shape(*index))
+}
+
+pub(super) fn shape(index: usize) -> &'static Shape {
+    &SCHEMA.shapes[index]
+}
+
+pub(super) static SCHEMA: LazyLock<Schema> = LazyLock::new(Schema::read);
+
+/// The messages that occur in requests.
+#[derive(Debug, Default)]
+pub(super) struct Schema {
+    pub(super) shapes: Vec<Shape>,
+    /// The index of each RPC's request, by its path.
+    requests: BTreeMap<String, usize>,
+}
+
+/// A `FileDescriptorSet` without the comments, which take megabytes once they are decoded.
+#[derive(prost::Message)]
+struct Files {
+    #[prost(message, repeated, tag = "1")]
+    files: Vec<File>,
+}
+
+#[derive(prost::Message)]
+struct File {
+    #[prost(string, tag = "2")]
+    package: String,
+    #[prost(message, repeated, tag = "4")]
+    messages: Vec<DescriptorProto>,
+    #[prost(message, repeated, tag = "6")]
+    services: Vec<prost_types::ServiceDescriptorProto>,
+}
+
+type Messages<'a> = BTreeMap<String, &'a DescriptorProto>;
+
+impl Schema {
+    fn read() -> Self {
+        let Files { files } = Files::decode(quorate_proto::DESCRIPTORS).expect("a build made them");
+        let (mut schema, mut messages) = (Self::default(), Messages::new());
+        for file in &files {
+            collect(&format!(".{}", file.package), &file.messages, &mut messages);
+        }
+        for file in &files {
+            for service in &file.services {
+                for method in &service.method {
+                    let path = format!("/{}.{}/{}", file.package, service.name(), method.name());
+                    let request = schema.add(method.input_type(), &messages);
+                    schema.requests.insert(path, request);
+                }
+            }
+        }
+        schema
+    }
+
+    /// Adds a message and those in it. A recursive one would overflow the stack in every test.
+    fn add(&mut self, name: &str, messages: &Messages<'_>) -> usize {
+        let field = |field: &FieldDescriptorProto| {
+            let name = format!("{}.{}", &name[1..], field.name());
+            let long = LONG_LISTS.iter().find(|(start, _)| name.starts_with(start));
+            let max = long.map_or(ELEMENTS_MAX, |(_, max)| *max);
+            Field {
+                number: field.number().unsigned_abs().into(),
+                name,
+                content: match field.r#type() {
+                    Type::Message => Content::Message(self.add(field.type_name(), messages)),
+                    Type::String => Content::Text,
+                    Type::Bytes => Content::Bytes,
+                    _ => Content::Number,
+                },
+                elements_max: (field.label() == Label::Repeated).then_some(max),
+            }
+        };
+        let shape = Shape(messages[name].field.iter().map(field).collect());
+        self.shapes.push(shape);
+        self.shapes.len() - 1
+    }
+}
+
+fn collect<'a>(scope: &str, within: &'a [DescriptorProto], messages: &mut Messages<'a>) {
+    for message in within {
+        let name = format!("{scope}.{}", message.name());
+        collect(&name, &message.nested_type, messages);
+        messages.insert(name, message);
+    }
+}

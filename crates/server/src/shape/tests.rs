@@ -1,0 +1,101 @@
+//! Tests of what the scanner admits and refuses.
+
+use prost::Message as _;
+
+use super::*;
+use quorate_proto::{
+    event::v1::{AppendCondition, AppendRequest, Event, EventFilter, Header},
+    group::v1::SettleParkedRequest,
+    kv::v1::{PutStreamRequest, StreamedPut},
+    status::reason,
+};
+
+const TXN: &str = "/quorate.kv.v1.KvService/Txn";
+const APPEND: &str = "/quorate.event.v1.EventService/Append";
+
+fn framed(message: &[u8]) -> Vec<u8> {
+    [&[0], &u32::try_from(message.len()).unwrap().to_be_bytes()[..], message].concat()
+}
+
+/// The reason of the refusal, which must not depend on how the bytes arrive.
+fn refusal_of(path: &str, message: &[u8]) -> Option<Reason> {
+    let body = [framed(&[]), framed(message)].concat();
+    let [whole, in_pieces] = [usize::MAX, 3].map(|bytes| {
+        let mut scanner = Scanner::new(path.parse().unwrap());
+        let refused = body.chunks(bytes).find_map(|data| scanner.read(data, 8 << 20).err());
+        refused.map(|status| reason(&status).unwrap())
+    });
+    assert_eq!(whole, in_pieces);
+    whole
+}
+
+#[test]
+fn a_message_counts_from_its_prefix_with_its_whole_size() {
+    let mut scanner = Scanner::new(Uri::from_static(TXN));
+    let mut read = |data: &[u8]| {
+        let Sizes { announced, finished } = scanner.read(data, 200).unwrap();
+        (announced, finished)
+    };
+    let sizes: Vec<_> = framed(&[9; 2]).chunks(1).map(&mut read).collect();
+    assert_eq!(sizes, [(0, 0), (0, 0), (0, 0), (0, 0), (7, 0), (7, 0), (7, 7)]);
+    let several = [framed(&[]), framed(&[9; 100]), framed(&[9; 200])].concat();
+    assert_eq!(read(&several[..several.len() - 1]), (205, 105));
+    assert_eq!(read(&[9]), (205, 205));
+    assert_eq!(read(&framed(&[9; 201])), (0, 0), "tonic refuses it");
+}
+
+#[test]
+fn the_longest_lists_of_the_api_are_admitted() {
+    let event = Event {
+        metadata: (0..64).map(|key| (key.to_string(), "v".to_owned())).collect(),
+        headers: vec![Header { name: "h".to_owned(), value: "v".into() }; 64],
+        tags: vec!["t".to_owned(); 8],
+        ..Event::default()
+    };
+    let labels = vec!["l".to_owned(); 32];
+    let filter = EventFilter { types: labels.clone(), tags: labels, ..Default::default() };
+    let condition = Some(AppendCondition { none_match: vec![filter; 32], ..Default::default() });
+    let append = AppendRequest { events: vec![event; 1_000], condition, ..Default::default() };
+    assert_eq!(refusal_of(APPEND, &append.encode_to_vec()), None);
+    let puts =
+        PutStreamRequest { puts: vec![StreamedPut::default(); 10_000], ..Default::default() };
+    assert_eq!(refusal_of("/quorate.kv.v1.KvService/PutStream", &puts.encode_to_vec()), None);
+}
+
+#[test]
+fn elements_are_counted_however_they_are_encoded() {
+    let too_large = Some(Reason::TooLarge);
+    assert_eq!(refusal_of(TXN, &b"\x0a\x00\x12\x00".repeat(2_048)), None);
+    assert_eq!(refusal_of(TXN, &b"\x0a\x00\x12\x00".repeat(2_049)), too_large);
+    assert_eq!(refusal_of(TXN, &b"\x8a\x80\x00\x80\x00".repeat(2_049)), too_large, "long varints");
+    let condition = AppendCondition { none_match: vec![Default::default()], ..Default::default() };
+    let part = AppendRequest { condition: Some(condition), ..Default::default() }.encode_to_vec();
+    assert_eq!(refusal_of(APPEND, &part.repeat(2_049)), too_large, "a message in parts");
+    let packed = SettleParkedRequest { positions: vec![300; 3_000], ..Default::default() };
+    let path = "/quorate.group.v1.GroupService/SettleParked";
+    assert_eq!(refusal_of(path, &packed.encode_to_vec()), too_large);
+    assert_eq!(refusal_of(TXN, &b"\x78\x00".repeat(FIELDS_MAX + 1)), too_large, "unknown fields");
+}
+
+#[test]
+fn what_a_decoder_could_read_in_another_way_is_refused() {
+    for (what, part) in [
+        ("a message with the key of a number", &b"\x08\x00"[..]),
+        ("a group", b"\x7b"),
+        ("a field beyond its message", b"\x0a\x02\x0a\x01\x00"),
+        ("a varint beyond its message", b"\x0a\x02\x18\x80\x00"),
+        ("a varint without an end", b"\x80"),
+    ] {
+        assert_eq!(refusal_of(TXN, &part.repeat(5_000)), Some(Reason::InvalidArgument), "{what}");
+    }
+}
+
+#[test]
+fn each_longer_limit_is_of_a_list() {
+    let fields = || schema::SCHEMA.shapes.iter().flat_map(|shape| &shape.0);
+    for (start, max) in schema::LONG_LISTS {
+        let is_it =
+            |field: &Field| field.name.starts_with(start) && field.elements_max == Some(max);
+        assert!(fields().any(is_it), "{start}");
+    }
+}

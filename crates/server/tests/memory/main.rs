@@ -1,0 +1,234 @@
+//! No request makes a node allocate much more than it carries (docs/memory.md).
+//!
+//! A real node runs in this process, under an allocator that counts the bytes of all threads. It
+//! gets the requests of `cases.txt`, which build a large state and ask little of it. On a new node,
+//! each RPC of both listeners then gets its first case, with each list and text grown to the extremes.
+//! `--nocapture` prints every measurement.
+
+mod protos;
+
+use std::{net::SocketAddr, time::Duration};
+
+use bytes::Bytes;
+use h2::client::SendRequest;
+use peak_alloc::PeakAlloc;
+use serde_json::Value;
+use tempfile::TempDir;
+use tokio::{net::TcpStream, time::timeout};
+use tonic::{Code, Status};
+
+use protos::{Protos, Rpc};
+use quorate_server::{Config, Scope, Server};
+
+#[global_allocator]
+static ALLOCATOR: PeakAlloc = PeakAlloc;
+
+/// The documented bound: this multiple of the largest messages of request and response, and a
+/// fixed part for what a node reads ahead and for its buffers.
+const MULTIPLE: usize = 6;
+const FIXED_BYTES: usize = 16 << 20;
+/// What a parsed document may take in addition.
+const DOCUMENT_BYTES: usize = 112 << 20;
+
+const LIMIT: Duration = Duration::from_secs(120);
+
+/// A line of `cases.txt`.
+struct Case {
+    times: usize,
+    rpc: String,
+    code: String,
+    /// How much of a stream is read.
+    stream_bytes: usize,
+    json: String,
+}
+
+fn cases() -> Vec<Case> {
+    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/memory/cases.txt");
+    let text = std::fs::read_to_string(file).expect("it is in the repository");
+    let lines = text.lines().filter(|line| !line.is_empty() && !line.starts_with("//"));
+    let case = |line: &str| {
+        let (rpc, rest) = line.split_once(' ')?;
+        let (code, json) = rest.split_once(' ')?;
+        let (rpc, times) = rpc.split_once('*').unwrap_or((rpc, "1"));
+        let (code, bytes) = code.split_once(':').unwrap_or((code, "1"));
+        let (times, stream_bytes) = (times.parse().ok()?, bytes.parse().ok()?);
+        Some(Case { times, rpc: rpc.into(), code: code.into(), stream_bytes, json: json.into() })
+    };
+    lines.map(|line| case(line).expect(line)).collect()
+}
+
+struct Node {
+    server: Server,
+    _dir: TempDir,
+    client: SendRequest<Bytes>,
+    peer: SendRequest<Bytes>,
+    calls: usize,
+    faults: Vec<String>,
+}
+
+async fn connect(address: SocketAddr) -> SendRequest<Bytes> {
+    let tcp = TcpStream::connect(address).await.expect("the node listens");
+    tcp.set_nodelay(true).expect("it is open");
+    let (requests, connection) = h2::client::handshake(tcp).await.expect("it speaks HTTP/2");
+    tokio::spawn(connection);
+    requests
+}
+
+impl Node {
+    /// The request of a case. It fills in the ids of the cluster and of the newest session.
+    fn encode(&self, protos: &Protos, rpc: &Rpc, case: &Case, number: usize) -> Vec<u8> {
+        let node = self.server.handle();
+        let cluster = node.directory().cluster_id().expect("it is founded");
+        let sessions = node.view().sessions().expect("the state is readable");
+        let session =
+            sessions.iter().map(|session| session.session.value()).max().unwrap_or_default();
+        let json = case.json.replace('#', &number.to_string());
+        let json = json.replace("$cluster", &cluster.to_string());
+        let json: Value = serde_json::from_str(&json.replace("$session", &session.to_string()))
+            .expect(&case.json);
+        protos.encode(&rpc.request, &json)
+    }
+
+    /// Makes a call, and records a fault if its peak exceeds the bound. Returns its status.
+    async fn measure(&mut self, rpc: &Rpc, what: &str, message: &[u8], read: usize) -> Status {
+        let length = u32::try_from(message.len()).expect("it is small").to_be_bytes();
+        // A stream must not keep what it has received.
+        let copies = if rpc.streams_requests && message.len() > 4 << 20 { 12 } else { 1 };
+        let framed = Bytes::from([&[0], &length[..], message].concat());
+        let before = ALLOCATOR.current_usage();
+        ALLOCATOR.reset_peak_usage();
+        let called = timeout(LIMIT, self.call(rpc, &framed, copies, read)).await;
+        let peak = ALLOCATOR.peak_usage().saturating_sub(before);
+        let called = called.unwrap_or_else(|_| panic!("{} {what}: no answer", rpc.name));
+        let (status, response) =
+            called.unwrap_or_else(|error| (Status::unknown(error.to_string()), 0));
+        let report = format!(
+            "{} {what:.100}: {:?}, request {}, response {response}, peak {peak}",
+            rpc.name,
+            status.code(),
+            message.len()
+        );
+        println!("{report}");
+        self.calls += 1;
+        let document = if rpc.name == "config/Publish" { DOCUMENT_BYTES } else { 0 };
+        if peak > MULTIPLE * (message.len() + response) + FIXED_BYTES + document {
+            self.faults.push(report);
+        }
+        status
+    }
+
+    /// Returns the status and the size of the largest response, which it does not keep.
+    async fn call(
+        &self,
+        rpc: &Rpc,
+        framed: &Bytes,
+        copies: usize,
+        read: usize,
+    ) -> Result<(Status, usize), h2::Error> {
+        let listener = if rpc.name.starts_with("raft/") { &self.peer } else { &self.client };
+        let head = http::Request::post(format!("http://node{}", rpc.path))
+            .header("content-type", "application/grpc")
+            .body(())
+            .expect("it is well formed");
+        let (answer, mut body) = listener.clone().ready().await?.send_request(head, false)?;
+        for copy in 1..=copies {
+            // The node may have refused the call already.
+            let _refused = body.send_data(framed.clone(), copy == copies);
+        }
+        let (head, mut answer) = answer.await?.into_parts();
+        let (mut prefix, mut left, mut largest, mut total) = (Vec::new(), 0, 0, 0);
+        while let Some(data) = answer.data().await {
+            let mut data = data?;
+            answer.flow_control().release_capacity(data.len())?;
+            total += data.len();
+            while !data.is_empty() {
+                if left > 0 {
+                    left -= data.split_to(left.min(data.len())).len();
+                    continue;
+                }
+                prefix.extend(data.split_to(1));
+                if let [_, a, b, c, d] = prefix[..] {
+                    left = u32::from_be_bytes([a, b, c, d]) as usize;
+                    largest = largest.max(left);
+                    prefix.clear();
+                }
+            }
+            if rpc.streams_responses && !rpc.streams_requests && total >= read {
+                return Ok((Status::ok(""), largest));
+            }
+        }
+        let trailers = answer.trailers().await?.unwrap_or(head.headers);
+        Ok((Status::from_header_map(&trailers).expect("a status"), largest))
+    }
+}
+
+async fn start() -> Node {
+    let dir = tempfile::tempdir().expect("a directory");
+    let loopback = || "127.0.0.1:0".to_owned();
+    let config = Config {
+        id: 1,
+        data_dir: dir.path().to_owned(),
+        listen: loopback(),
+        peer_listen: loopback(),
+        admin_listen: loopback(),
+        bootstrap: true,
+        initial_cluster: "1=127.0.0.1:1".to_owned(),
+        lab: true,
+        ..Config::default()
+    };
+    let server = Server::start(config.validate().expect("it is valid")).await.expect("it starts");
+    let founded = async {
+        // Its own registration opens a session.
+        let node = server.handle();
+        let mut changes = node.feed().subscribe();
+        while node.view().sessions().expect("the state is readable").is_empty() {
+            changes.changed().await.expect("the node runs");
+        }
+        while node.directory().cluster_id().is_none() {
+            tokio::task::yield_now().await;
+        }
+    };
+    timeout(LIMIT, founded).await.expect("it leads itself");
+    let (client, peer) = (server.addresses().client, server.addresses().peer);
+    let (client, peer) = (connect(client).await, connect(peer).await);
+    Node { server, _dir: dir, client, peer, calls: 0, faults: Vec::new() }
+}
+
+/// It is the only test of this program, because the allocator counts all threads.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_worst_requests_of_each_rpc_take_a_bounded_multiple_of_their_size() {
+    let (protos, cases) = (Protos::read(), cases());
+    let mut node = start().await;
+    for case in &cases {
+        let rpc = protos.rpcs.iter().find(|rpc| rpc.name == case.rpc).expect(&case.rpc);
+        for number in 1..=case.times {
+            let message = node.encode(&protos, rpc, case, number);
+            let status = node.measure(rpc, &case.json, &message, case.stream_bytes).await;
+            if format!("{:?}", status.code()) != case.code {
+                let (code, message) = (status.code(), status.message());
+                node.faults.push(format!("{} {}: {code:?}: {message}", case.rpc, case.json));
+                break;
+            }
+        }
+    }
+    node.server.stop(Scope::Cluster).await;
+    let mut node = Node { calls: node.calls, faults: node.faults, ..start().await };
+    for rpc in &protos.rpcs {
+        let Some(case) = cases.iter().find(|case| case.rpc == rpc.name) else {
+            node.faults.push(format!("{} needs a line in cases.txt", rpc.name));
+            continue;
+        };
+        let valid = node.encode(&protos, rpc, case, 1);
+        for extreme in protos.extremes(&rpc.request) {
+            for size in extreme.sizes {
+                let (what, message) = (format!("{} x {size}", extreme.what), extreme.encode(*size));
+                let status = node.measure(rpc, &what, &[&valid[..], &message].concat(), 1).await;
+                if status.code() == Code::Unknown {
+                    node.faults.push(format!("{} {what}: {}", rpc.name, status.message()));
+                }
+            }
+        }
+    }
+    println!("{} calls of {} RPCs", node.calls, protos.rpcs.len());
+    assert!(node.faults.is_empty(), "\n{}", node.faults.join("\n"));
+}

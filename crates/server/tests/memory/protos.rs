@@ -1,0 +1,186 @@
+//! The RPCs according to the protos, and requests for them that are made from the descriptors.
+
+use std::collections::BTreeMap;
+
+use prost::{
+    Message as _,
+    encoding::{WireType, encode_key, encode_varint},
+};
+use prost_types::{
+    DescriptorProto, FieldDescriptorProto, FileDescriptorSet,
+    field_descriptor_proto::{Label, Type},
+};
+use serde_json::Value;
+use tonic_reflection::pb::{v1, v1alpha};
+
+/// The largest message, less some space for the valid part of a request.
+const LARGEST: usize = (8 << 20) - (64 << 10);
+
+/// Numbers of elements: just below each limit of the scanner, and far above them.
+const ELEMENTS: &[usize] = &[2_000, 16_000, 32_000, 65_000, 131_000, 2_000_000];
+
+/// Lengths of texts and bytes: just below the limits of keys and of values, and the largest.
+const LENGTHS: &[usize] = &[8_000, 1_048_000, LARGEST];
+
+/// A field number that no message has.
+const UNKNOWN: u32 = 2_000;
+
+pub(crate) struct Rpc {
+    /// The area and the method, such as `kv/Put`.
+    pub(crate) name: String,
+    pub(crate) path: String,
+    pub(crate) request: String,
+    pub(crate) streams_requests: bool,
+    pub(crate) streams_responses: bool,
+}
+
+pub(crate) struct Protos {
+    pub(crate) rpcs: Vec<Rpc>,
+    messages: BTreeMap<String, DescriptorProto>,
+}
+
+/// A part of a request that can have several sizes.
+pub(crate) struct Extreme {
+    pub(crate) what: String,
+    pub(crate) sizes: &'static [usize],
+    /// The numbers of the fields around it, from the innermost.
+    around: Vec<u32>,
+    unit: Vec<u8>,
+}
+
+impl Extreme {
+    pub(crate) fn encode(&self, size: usize) -> Vec<u8> {
+        let inner = self.unit.repeat(size);
+        self.around.iter().fold(inner, |inner, number| delimited(*number, &inner))
+    }
+}
+
+fn delimited(number: u32, content: &[u8]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    encode_key(number, WireType::LengthDelimited, &mut bytes);
+    encode_varint(content.len() as u64, &mut bytes);
+    bytes.extend_from_slice(content);
+    bytes
+}
+
+impl Protos {
+    pub(crate) fn read() -> Self {
+        let mut protos = Self { rpcs: Vec::new(), messages: BTreeMap::new() };
+        let sets = [
+            quorate_proto::DESCRIPTORS,
+            quorate_health::pb::DESCRIPTORS,
+            v1::FILE_DESCRIPTOR_SET,
+            v1alpha::FILE_DESCRIPTOR_SET,
+        ];
+        for file in sets.iter().flat_map(|set| FileDescriptorSet::decode(*set).expect("valid").file)
+        {
+            let package = file.package();
+            protos.add(&format!(".{package}"), &file.message_type);
+            let area = package.split('.').nth(1).unwrap_or_default();
+            for service in &file.service {
+                protos.rpcs.extend(service.method.iter().map(|method| Rpc {
+                    name: format!("{area}/{}", method.name()),
+                    path: format!("/{package}.{}/{}", service.name(), method.name()),
+                    request: method.input_type().to_owned(),
+                    streams_requests: method.client_streaming(),
+                    streams_responses: method.server_streaming(),
+                }));
+            }
+        }
+        protos
+    }
+
+    fn add(&mut self, scope: &str, messages: &[DescriptorProto]) {
+        for message in messages {
+            let name = format!("{scope}.{}", message.name());
+            self.add(&name, &message.nested_type);
+            self.messages.insert(name, message.clone());
+        }
+    }
+
+    /// Each list, text and bytes of a request at any depth, and fields that it does not know.
+    pub(crate) fn extremes(&self, request: &str) -> Vec<Extreme> {
+        let unknown = |what: &str, sizes, around: &[u32], unit: &[u8]| Extreme {
+            what: what.to_owned(),
+            sizes,
+            around: around.to_vec(),
+            unit: unit.to_vec(),
+        };
+        let mut extremes = vec![
+            unknown("unknown bytes", &[LARGEST], &[UNKNOWN], b"x"),
+            unknown("nested groups", &[1_000, 1_000_000], &[], b"\x83\x7d"),
+        ];
+        self.grow(request, "", &[], &mut extremes);
+        extremes
+    }
+
+    fn grow(&self, message: &str, path: &str, around: &[u32], extremes: &mut Vec<Extreme>) {
+        for field in &self.messages[message].field {
+            let (path, number) =
+                (format!("{path}.{}", field.name()), field.number().unsigned_abs());
+            let within = [&[number], around].concat();
+            let mut add = |what: &str, sizes, around: &[u32], unit: Vec<u8>| {
+                let (what, around) = (format!("{what} in {path}"), around.to_vec());
+                extremes.push(Extreme { what, sizes, around, unit });
+            };
+            let is_text = matches!(field.r#type(), Type::String | Type::Bytes);
+            let is_message = field.r#type() == Type::Message;
+            match field.label() {
+                Label::Repeated if is_text || is_message => {
+                    add("empty elements", ELEMENTS, around, delimited(number, &[]));
+                }
+                Label::Repeated => add("packed numbers", ELEMENTS, &within, vec![1]),
+                _ => {}
+            }
+            if is_text {
+                // A refusal that quotes a control character needs five bytes for it.
+                add("control characters", LENGTHS, &within, vec![1]);
+            }
+            if is_message {
+                self.grow(field.type_name(), &path, &within, extremes);
+            }
+        }
+    }
+
+    /// Encodes a request in the notation of `cases.txt`.
+    pub(crate) fn encode(&self, message: &str, json: &Value) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        for (name, value) in json.as_object().expect("a message is an object") {
+            let field = self.messages[message].field.iter().find(|field| field.name() == name);
+            let field = field.unwrap_or_else(|| panic!("{message} has no field {name}"));
+            self.encode_field(field, value, &mut bytes);
+        }
+        bytes
+    }
+
+    fn encode_field(&self, field: &FieldDescriptorProto, value: &Value, bytes: &mut Vec<u8>) {
+        let number = field.number().unsigned_abs();
+        match value {
+            Value::Array(list) => list.iter().for_each(|it| self.encode_field(field, it, bytes)),
+            Value::Object(list) if list.contains_key("*") => {
+                let element = list["of"].to_string();
+                for index in 1..=list["*"].as_u64().expect("a count") {
+                    let element = element.replace("\"@\"", "@").replace('@', &index.to_string());
+                    self.encode_field(field, &serde_json::from_str(&element).expect("JSON"), bytes);
+                }
+            }
+            Value::Object(_) => {
+                bytes.extend(delimited(number, &self.encode(field.type_name(), value)));
+            }
+            Value::String(text) => bytes.extend(delimited(number, expanded(text).as_bytes())),
+            _ => {
+                encode_key(number, WireType::Varint, bytes);
+                let value = value.as_u64().or(value.as_bool().map(u64::from));
+                encode_varint(value.expect("a number or a bool"), bytes);
+            }
+        }
+    }
+}
+
+/// Replaces each `<TEXT*COUNT>` by so many copies.
+fn expanded(text: &str) -> String {
+    let Some((before, rest)) = text.split_once('<') else { return text.to_owned() };
+    let (copies, after) = rest.split_once('>').expect("it is closed");
+    let (unit, count) = copies.rsplit_once('*').expect("it has a count");
+    [before, &unit.repeat(count.parse().expect("a count")), &expanded(after)].concat()
+}
