@@ -166,3 +166,35 @@ fn an_interrupted_join_keeps_its_disk_and_a_finished_one_its_answer() {
     let written = fs::read_to_string(directory.path().join("joined")).expect("it is there");
     assert_eq!(written, include_str!("../golden/joined-v1.toml"));
 }
+
+#[test]
+fn any_cut_or_flipped_bit_of_a_small_file_is_harmless_or_refused_with_the_remedy() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let path = directory.path();
+    let cluster = ClusterId::parse(CLUSTER).expect("a UUID");
+    let data = DataDir::open(path, NodeId::ZERO, Bootstrap::Join).expect("it is empty");
+    data.join(ONE, cluster, &[(NodeId::new(2), "peer:1".to_owned())].into()).expect("written");
+    drop(data);
+    let open = || {
+        let data = DataDir::open(path, ONE, Bootstrap::No)?;
+        Ok::<_, Error>((data.identity(), data.disks(), data.joined()?))
+    };
+    let intact = open().expect("it opens");
+    for file in ["identity", "disks", "joined"].map(|name| path.join(name)) {
+        let whole = fs::read(&file).expect("it exists");
+        let cut = (0..whole.len()).map(|len| whole[..len].to_vec());
+        let flipped = (0..8 * whole.len()).map(|bit| {
+            let mut bytes = whole.clone();
+            bytes[bit / 8] ^= 1 << (bit % 8);
+            bytes
+        });
+        for bytes in cut.chain(flipped) {
+            fs::write(&file, &bytes).expect("written");
+            match open() {
+                Ok(found) => assert_eq!(found, intact),
+                Err(error) => assert!(error.to_string().contains("cluster replace"), "{error}"),
+            }
+        }
+        fs::write(&file, whole).expect("written");
+    }
+}

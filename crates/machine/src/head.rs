@@ -203,7 +203,9 @@ pub(crate) fn load(reader: &dyn Reader) -> Result<(Head, Counters), StoreError> 
 pub(crate) fn decode(row: &[u8]) -> Result<(Head, Counters), StoreError> {
     // The row is empty during a merge (`delta/read.rs`).
     if row.is_empty() {
-        return Err(StoreError("an incremental snapshot is only partly merged".to_owned()));
+        return Err(StoreError(
+            "corrupt: state/delta is gone, and was only partly merged".to_owned(),
+        ));
     }
     let row = HeadRow::decode(row)
         .map_err(|error| StoreError(format!("the head row is malformed: {error}")))?;

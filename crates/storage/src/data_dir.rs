@@ -307,7 +307,8 @@ impl DataDir {
         if file.exists() {
             tracing::info!("completing the installation of a snapshot");
             let damaged = |error| StoreError(format!("{}: {error}; {LOST_MEMBER}", file.display()));
-            let delta = Delta::open(ChunkFile::open(&file)?).map_err(damaged)?;
+            let delta = ChunkFile::open(&file).map_err(Into::into).and_then(Delta::open);
+            let delta = delta.map_err(damaged)?;
             // The store may have been lost or replaced since the snapshot was verified.
             delta.verify_result(store.snapshot()).map_err(damaged)?;
             delta.merge(&store, || {}).map_err(unmerged)?;

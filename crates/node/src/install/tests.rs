@@ -237,22 +237,47 @@ async fn after_changes_with_a_wrong_result_the_node_requests_a_full_snapshot() {
     node.stop().await;
 }
 
+#[test]
+fn a_damaged_delta_of_an_interrupted_merge_is_refused_with_the_remedy() {
+    let dir = died_at(Step::Merging, &changes_since(&*state(OLD)));
+    let file = dir.path().join("node/state/delta");
+    let whole = fs::read(&file).expect("the merge has not ended");
+    let places = || (0..whole.len()).step_by(whole.len().div_ceil(20)).chain([whole.len() - 1]);
+    let cut = places().map(|len| whole[..len].to_vec());
+    let flipped = places().map(|at| [&whole[..at], &[whole[at] ^ 4], &whole[at + 1..]].concat());
+    let data = DataDir::open(&dir.path().join("node"), ME, Bootstrap::No).expect("it opens");
+    for damaged in cut.chain(flipped).map(Some).chain([None]) {
+        match damaged {
+            Some(bytes) => fs::write(&file, bytes).expect("writes"),
+            None => fs::remove_file(&file).expect("it is there"),
+        }
+        let open = || Ok(Machine::open(data.open_state()?, MachineConfig::default())?);
+        let error: node::Error = open().expect_err("the state is incomplete");
+        assert!(error.to_string().contains("quorate cluster replace"), "{error}");
+    }
+}
+
+/// The directory of a process that died at a step of the installation of a snapshot.
+fn died_at(step: Step, snapshot: &[u8]) -> tempfile::TempDir {
+    let dir = tempfile::tempdir().expect("a directory");
+    prepare_dir(dir.path());
+    fs::write(dir.path().join("snapshot"), snapshot).expect("writes");
+    let child = Command::new(env::current_exe().expect("this program"))
+        .args(["install::tests::dies_at_a_step", "--exact", "--ignored"])
+        .env(STEP, format!("{step:?}"))
+        .env(DIR, dir.path())
+        .output()
+        .expect("it runs");
+    let words = String::from_utf8_lossy(&child.stderr);
+    let aborted = child.status.signal() == Some(rustix::process::Signal::ABORT.as_raw());
+    assert!(aborted, "{step:?}: {:?} {words}", child.status);
+    dir
+}
+
 async fn crash_at(steps: &[Step], snapshot: &[u8]) {
     let (old, new) = (rows(&*state(OLD)), rows(&*state(NEW)));
     for &step in steps {
-        let dir = tempfile::tempdir().expect("a directory");
-        prepare_dir(dir.path());
-        fs::write(dir.path().join("snapshot"), snapshot).expect("writes");
-        let child = Command::new(env::current_exe().expect("this program"))
-            .args(["install::tests::dies_at_a_step", "--exact", "--ignored"])
-            .env(STEP, format!("{step:?}"))
-            .env(DIR, dir.path())
-            .output()
-            .expect("it runs");
-        let words = String::from_utf8_lossy(&child.stderr);
-        let aborted = child.status.signal() == Some(rustix::process::Signal::ABORT.as_raw());
-        assert!(aborted, "{step:?}: {:?} {words}", child.status);
-
+        let dir = died_at(step, snapshot);
         let data = DataDir::open(&dir.path().join("node"), ME, Bootstrap::No).expect("it opens");
         let found = rows(&*data.open_state().expect("the state opens"));
         let expected = if step < Step::Renamed { &old } else { &new };
