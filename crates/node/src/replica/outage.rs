@@ -6,7 +6,7 @@
 
 use crate::{
     calls::{CallKind, Reply, Stage, is_internal},
-    replica::{Jobs, Replica, state::Outage},
+    replica::{Jobs, Replica, routing::no_quorum, state::Outage},
 };
 use quorate_proto::{
     command::v1::{Reason, Refusal},
@@ -41,10 +41,12 @@ impl Replica {
     /// The refusal of a stream, or of a call that was not proposed, during an outage.
     pub(crate) fn refusal_in(&self, outage: Outage) -> Refusal {
         let me = self.config.raft.id;
-        let message = format!("node {me} {}: continue at another node", outage.describe());
         let refused = match self.status.leader {
-            Some(leader) => refusal(Reason::NotLeader, message).with("leader_id", leader),
-            None => refusal(Reason::NoQuorum, format!("no leader has a quorum, or {message}")),
+            Some(leader) => {
+                let message = format!("node {me} {}: use another node", outage.describe());
+                refusal(Reason::NotLeader, message).with("leader_id", leader)
+            }
+            None => no_quorum(),
         };
         refused.with("node_id", me).with("term", self.status.term)
     }

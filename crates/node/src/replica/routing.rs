@@ -476,11 +476,7 @@ impl Replica {
                     );
                     refusal(Reason::NotLeader, message).with("leader_id", leader)
                 }
-                None => refusal(
-                    Reason::NoQuorum,
-                    "no leader has a quorum: check that a majority of the nodes runs and that \
-                     they reach each other",
-                ),
+                None => no_quorum(),
             };
             let refusal =
                 refusal.with("node_id", self.config.raft.id).with("term", self.status.term);
@@ -498,6 +494,12 @@ impl Replica {
         let slot = SlotId::NONE;
         self.calls.insert(now, Call { sequence, deadline: Instant::FAR, slot, kind });
     }
+}
+
+pub(super) fn no_quorum() -> Refusal {
+    let message = "no leader has a quorum: check that a majority of the nodes runs and that they \
+                   reach each other";
+    refusal(Reason::NoQuorum, message)
 }
 
 fn not_leader(leader: Option<NodeId>) -> Refusal {
