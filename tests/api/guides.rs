@@ -56,9 +56,12 @@ const SKIPPED: &[&str] = &[
     "--fencing-token 42",
 ];
 
-/// Programs of the reader, and what stands in for them.
-const STAND_INS: &[(&str, &str)] =
-    &[("./migrate.sh", "true"), ("python3 -m http.server -b 127.0.0.1 9000", "sleep 600")];
+/// Programs of the reader, and what stands in for them. An endless one reports its start.
+const STAND_INS: &[(&str, &str)] = &[
+    ("./migrate.sh", "true"),
+    ("python3 -m http.server -b 127.0.0.1 9000", "sleep 600"),
+    ("sleep 600", "sh -c 'echo started; sleep 600'"),
+];
 
 /// Commands that do not end. They run until the end of their page.
 const ENDLESS: &[&str] = &[" subscribe", "/Subscribe", " watch ", " consume ", "sleep 600"];
