@@ -9,7 +9,7 @@ use crate::{
         context::Context,
         event_lines,
         events::{FilterArgs, From, parse_from},
-        show::Shown,
+        show::{Shown, say},
         table::{Table, printable},
     },
     server::parse_duration,
@@ -32,7 +32,7 @@ pub enum GroupsCommand {
     /// List the groups with their progress
     #[command(after_help = "Example:\n  quorate events groups list")]
     List,
-    /// Create a group; repeating it changes nothing
+    /// Create a group; one that exists with the same settings keeps its position
     #[command(
         after_help = "Examples:\n  quorate events groups create billing --type Created\n  quorate events groups create mail --strategy ordered-by-stream --from end"
     )]
@@ -98,7 +98,7 @@ pub(super) enum How {
     RoundRobin,
     /// The events of a stream in order
     OrderedByStream,
-    /// The events with the same key in order
+    /// The events with the same key in order; those without a key in any order
     OrderedByKey,
     /// All to one consumer, until it stops
     SingleConsumer,
@@ -116,6 +116,9 @@ pub struct ConsumeArgs {
     /// Stop after this number of events; 0 to continue indefinitely
     #[arg(long, default_value_t = 0, hide_default_value = true)]
     limit: u64,
+    /// Most events to fetch at once; they must be printed within the group's --ack-timeout
+    #[arg(long, default_value_t = 100, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000))]
+    batch_size: u32,
 }
 
 impl GroupsCommand {
@@ -146,9 +149,19 @@ async fn list(context: &Context) -> Result<(), Error> {
         }
         request.page_token = page.next_page_token;
     }
+    for progress in &all.groups {
+        let name = progress.group.as_ref().map(|group| printable(&group.name)).unwrap_or_default();
+        if progress.full {
+            say(&format!("{name} is full: it gets new events when some are settled or dropped"));
+        }
+        if progress.provisional {
+            say(&format!("{name} is still counting events: its lag may be lower"));
+        }
+    }
     context.show.answer(&all, |all| {
-        let mut table =
-            Table::new(&["GROUP", "STREAM", "STRATEGY", "THROUGH", "LAST", "OPEN", "PARKED"]);
+        let mut table = Table::new(&[
+            "GROUP", "STREAM", "STRATEGY", "THROUGH", "LAST", "LAG", "OPEN", "PARKED", "MISSED",
+        ]);
         for progress in &all.groups {
             let group = progress.group.clone().unwrap_or_default();
             let stream = if group.stream.is_empty() { "(all)" } else { &group.stream };
@@ -158,8 +171,10 @@ async fn list(context: &Context) -> Result<(), Error> {
                 strategy_name(group.strategy()).into(),
                 progress.through.into(),
                 progress.last.into(),
+                progress.lag.into(),
                 progress.open_count.into(),
                 progress.parked_count.into(),
+                progress.missed_count.into(),
             ]);
         }
         table.into()
@@ -196,7 +211,8 @@ async fn create(context: &Context, args: CreateArgs) -> Result<(), Error> {
     let answer = context.client.groups().create(request).await?;
     context.show.answer(&answer, |answer| {
         let name = answer.group.as_ref().map(|group| printable(&group.name)).unwrap_or_default();
-        format!("{name}: created").into()
+        let what = if answer.created { "created" } else { "exists; its position is unchanged" };
+        format!("{name}: {what}").into()
     })
 }
 
@@ -231,6 +247,9 @@ async fn settle_parked(
     action: ParkedAction,
 ) -> Result<(), Error> {
     let ParkedArgs { group, mut positions } = args;
+    positions.sort_unstable();
+    positions.dedup();
+    let named = positions.len() as u64;
     if positions.is_empty() {
         // Only those that are parked now: replayed events may be parked again meanwhile.
         let collect = |page: &ListParkedResponse| {
@@ -254,16 +273,22 @@ async fn settle_parked(
     }
     context.show.answer(&all, |all| {
         format!("{} settled, {} still parked", all.settled_count, all.parked_count).into()
-    })
+    })?;
+    if all.settled_count < named {
+        let what = format!("{} of {named} events were not parked", named - all.settled_count);
+        return Err(Error::with_hint(what, "`quorate events groups parked GROUP` lists them"));
+    }
+    Ok(())
 }
 
 /// Prints events, and acknowledges them once they are printed.
 pub(super) async fn consume(context: &Context, args: ConsumeArgs) -> Result<(), Error> {
-    let ConsumeArgs { group, name: consumer, limit } = args;
+    let ConsumeArgs { group, name: consumer, limit, batch_size } = args;
     let groups = context.client.groups();
     let mut left = limit;
     loop {
-        let max = if limit == 0 { 0 } else { u32::try_from(left.min(100)).unwrap_or(100) };
+        let wanted = u32::try_from(left).ok().filter(|_| limit > 0);
+        let max = wanted.map_or(batch_size, |wanted| wanted.min(batch_size));
         let request = FetchRequest {
             group: group.clone(),
             consumer: consumer.clone(),
@@ -276,7 +301,14 @@ pub(super) async fn consume(context: &Context, args: ConsumeArgs) -> Result<(), 
         }
         context.show.message(&answer, |answer: &FetchResponse| lines(&answer.deliveries))?;
         let this = groups.consumer(group.as_str(), consumer.as_str());
-        this.settle(&answer.deliveries, Action::Acknowledge).await?;
+        let expired = this.settle(&answer.deliveries, Action::Acknowledge).await?;
+        if let Some(first) = expired.first() {
+            say(&format!(
+                "{} events, from position {first}, were acknowledged too late and may be processed \
+                 twice; use a smaller --batch-size, or a group with a longer --ack-timeout",
+                expired.len()
+            ));
+        }
         left = left.saturating_sub(u64::try_from(answer.deliveries.len()).unwrap_or(left));
         if limit > 0 && left == 0 {
             return Ok(());

@@ -175,6 +175,9 @@ pub struct StateArgs {
     name: String,
     /// The instance's id
     instance_id: String,
+    /// Act only on this registration, as in `service register -o json` [default: any]
+    #[arg(long, value_name = "ID", default_value_t = 0, hide_default_value = true)]
+    registration_id: u64,
 }
 
 /// Flags of `service report`.
@@ -197,6 +200,9 @@ pub struct DeregisterArgs {
     name: String,
     /// The instance's id
     instance_id: String,
+    /// Act only on this registration, as in `service register -o json` [default: any]
+    #[arg(long, value_name = "ID", default_value_t = 0, hide_default_value = true)]
+    registration_id: u64,
 }
 
 /// Flags of `service resolve`.
@@ -313,7 +319,7 @@ async fn run_while_registered(
                 RegistrationState::Registered { again } if again == known => {}
                 RegistrationState::Registered { again } => {
                     known = again;
-                    say("the registration had expired; registered again");
+                    say("the registration had ended; registered again");
                 }
                 RegistrationState::Missing(error) => say(&format!("registration lost: {error}")),
                 RegistrationState::Unconfirmed(error) => {
@@ -327,16 +333,20 @@ async fn run_while_registered(
 
 async fn let_go(registration: Registration) {
     if let Err(error) = registration.deregister().await
-        && error.code() != Code::NotFound
+        && !matches!(error.code(), Code::NotFound | Code::FailedPrecondition)
     {
         say(&format!("cannot deregister the instance, it expires after its TTL: {error}"));
     }
 }
 
 async fn deregister(context: &Context, args: DeregisterArgs) -> Result<(), Error> {
-    let DeregisterArgs { name, instance_id } = args;
-    let request =
-        DeregisterRequest { service: name, instance_id: instance_id.clone(), ..Default::default() };
+    let DeregisterArgs { name, instance_id, registration_id } = args;
+    let request = DeregisterRequest {
+        service: name,
+        instance_id: instance_id.clone(),
+        registration_id,
+        ..Default::default()
+    };
     let answer = context.client.discovery().deregister(request).await?;
     context.show.answer(&answer, |answer| {
         format!("deregistered {}, revision {}", printable(&instance_id), answer.revision).into()
@@ -344,10 +354,11 @@ async fn deregister(context: &Context, args: DeregisterArgs) -> Result<(), Error
 }
 
 async fn set_state(context: &Context, args: StateArgs, state: State) -> Result<(), Error> {
-    let StateArgs { name, instance_id } = args;
+    let StateArgs { name, instance_id, registration_id } = args;
     let request = SetInstanceStateRequest {
         service: name,
         instance_id: instance_id.clone(),
+        registration_id,
         state: InstanceState::from(state).into(),
         ..Default::default()
     };
@@ -364,6 +375,7 @@ async fn report(context: &Context, args: ReportArgs) -> Result<(), Error> {
     let request = SetInstanceHealthRequest {
         service: args.instance.name,
         instance_id: args.instance.instance_id,
+        registration_id: args.instance.registration_id,
         health: args.health.into(),
         detail: args.detail,
         ..Default::default()

@@ -1,6 +1,6 @@
 //! Consumer groups: consumers at different nodes share the work, through failovers and restarts.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, process::Stdio};
 
 use quorate::{
     client::{Append, Groups},
@@ -8,10 +8,12 @@ use quorate::{
         Action, CreateRequest, DeleteRequest, Delivery, FetchRequest, Group, ListRequest, Progress,
         Strategy,
     },
+    testing::Cluster,
 };
 use tonic::Code;
 
 use crate::{
+    PROGRAM,
     cli::Cli,
     eventually, settled,
     speech::{refused, span},
@@ -102,6 +104,9 @@ async fn groups_are_managed_and_consumed_from_the_command_line() {
     let cli = Cli::of(&cluster);
     let create = ["events", "groups", "create", "mail", "--type", "Sent", "--max-attempts", "1"];
     assert_eq!(cli.ok(&create).await, "mail: created\n");
+    assert_eq!(cli.ok(&create).await, "mail: exists; its position is unchanged\n");
+    cli.fails(&["events", "groups", "create", "late", "--from", "9"], 64 + 11).await;
+    cli.fails(&["events", "subscribe", "--from", "9"], 64 + 11).await;
     let lines =
         "{\"type\":\"Sent\",\"data\":1}\n{\"type\":\"Read\"}\n{\"type\":\"Sent\",\"data\":2}\n";
     cli.run_with(&["events", "append", "s"], lines).await;
@@ -111,7 +116,11 @@ async fn groups_are_managed_and_consumed_from_the_command_line() {
     let groups = cluster.client().groups();
     let consumer = groups.consumer("mail", "me");
     let deliveries = consumer.fetch().await.expect("fetched");
+    assert!(consumer.extend(&deliveries).await.expect("extended").is_empty());
     consumer.settle(&deliveries, Action::Park).await.expect("settled");
+    assert_eq!(consumer.extend(&deliveries).await.expect("answered"), [3]);
+    let wrong = cli.run(&["events", "groups", "drop", "mail", "1"]).await;
+    assert!(wrong.code == 1 && wrong.stderr.contains("1 of 1 events were not parked"), "{wrong:?}");
     let parked = cli.ok(&["events", "groups", "parked", "mail"]).await;
     assert!(parked.contains("\"position\":3"), "{parked}");
     let list = cli.ok(&["events", "groups", "list"]).await;
@@ -123,9 +132,38 @@ async fn groups_are_managed_and_consumed_from_the_command_line() {
         page.contains("quorate_group_lag{group=\"mail\"} 1").then_some(())
     })
     .await;
+    cli.ok(&["events", "delete", "s"]).await;
+    eventually("the metrics to show the loss", async || {
+        let page = metrics(cluster.admin_address(1)).await;
+        let has = |line| page.contains(line);
+        let missed = has("quorate_group_missed_total{group=\"mail\"} 1");
+        (missed && has("quorate_group_lag{group=\"mail\"} 0")).then_some(())
+    })
+    .await;
     cli.ok(&["events", "groups", "delete", "mail"]).await;
     let line = cli.fails(&["events", "consume", "mail"], 69).await;
     assert!(line.contains("no consumer group \"mail\""), "{line}");
+}
+
+#[tokio::test]
+async fn consume_warns_of_events_that_it_acknowledges_too_late() {
+    let cluster = Cluster::processes(PROGRAM, 1).await;
+    let client = cluster.client();
+    client.groups().create(Group { ack_timeout: span(1, 0), ..group("g") }).await.expect("created");
+    // More than a pipe holds, so the command blocks until its output is read.
+    client
+        .events()
+        .append(Append::to("s").event("T", "1".repeat(900_000)))
+        .await
+        .expect("appended");
+    let mut command = Cli::of(&cluster).command(&["events", "consume", "g", "--limit", "1"]);
+    let slow = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it starts");
+    let groups = client.groups();
+    eventually("its fetch", async || (progress(&groups).await.open_count == 1).then_some(())).await;
+    let other = groups.consumer("g", "other").batch_size(1).fetch().await.expect("fetched");
+    assert_eq!(other[0].attempt, 2);
+    let stderr = slow.wait_with_output().await.expect("it ends").stderr;
+    assert!(String::from_utf8_lossy(&stderr).contains("acknowledged too late"), "{stderr:?}");
 }
 
 #[tokio::test]

@@ -15,6 +15,7 @@ mod filters;
 mod groups;
 mod grpcurl;
 mod guides;
+mod handles;
 mod lab;
 mod listeners;
 mod locks;

@@ -10,7 +10,7 @@ const DASHBOARD: &str = include_str!("../../docs/grafana-dashboard.json");
 /// The exported metrics by their names in queries, with their types.
 fn exported() -> BTreeSet<(String, String)> {
     let metrics = Metrics::new();
-    metrics.set_groups([("a group".to_owned(), 0, 0)]);
+    metrics.set_groups([("a group".to_owned(), Default::default())]);
     quorate_net::Meter::certificate_expires(&metrics, "client", "ca", 0);
     let health = quorate::health::Health::new();
     health.reporter("check", Default::default()).expect("it is new");

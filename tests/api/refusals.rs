@@ -151,8 +151,11 @@ async fn what_does_not_exist_is_not_found() {
         refused("register", node.discovery.register(register).await, missing, session);
 
         let instance_id = "none".to_owned();
-        let renew =
-            RenewInstanceRequest { service: service.clone(), instance_id: instance_id.clone() };
+        let renew = RenewInstanceRequest {
+            service: service.clone(),
+            instance_id: instance_id.clone(),
+            registration_id: 0,
+        };
         let answer = node.discovery.renew(renew).await;
         let info = refused("renew", answer, missing, "INSTANCE_NOT_FOUND");
         assert_eq!((info.metadata["service"].as_str(), info.metadata.len()), ("web", 2));

@@ -108,7 +108,11 @@ async fn only_the_nodes_change_the_instances_of_their_service() {
         };
         let answer = node.discovery.set_instance_state(drain).await;
         refused("set state", answer, Code::InvalidArgument, malformed);
-        let renew = RenewRequest { service: service.clone(), instance_id: instance_id.clone() };
+        let renew = RenewRequest {
+            service: service.clone(),
+            instance_id: instance_id.clone(),
+            registration_id: 0,
+        };
         refused("renew", node.discovery.renew(renew).await, Code::InvalidArgument, malformed);
         let gone =
             DeregisterRequest { service: service.clone(), instance_id, ..Default::default() };

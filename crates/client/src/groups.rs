@@ -2,9 +2,10 @@
 
 use crate::{Client, Error, call::Limit, router::Effect};
 use quorate_proto::group::v1::{
-    Action, CreateRequest, CreateResponse, DeleteRequest, DeleteResponse, Delivery, FetchRequest,
-    FetchResponse, ListParkedRequest, ListParkedResponse, ListRequest, ListResponse,
-    SettleParkedRequest, SettleParkedResponse, SettleRequest, SettleResponse, Settlement,
+    Action, CreateRequest, CreateResponse, DeleteRequest, DeleteResponse, Delivery, ExtendRequest,
+    ExtendResponse, Extension, FetchRequest, FetchResponse, ListParkedRequest, ListParkedResponse,
+    ListRequest, ListResponse, SettleParkedRequest, SettleParkedResponse, SettleRequest,
+    SettleResponse, Settlement,
 };
 use quorate_types::Duration;
 
@@ -28,6 +29,7 @@ const FETCH_WAIT: Duration = Duration::from_secs(30);
 /// let consumer = groups.consumer("billing", "worker-1");
 /// let deliveries = consumer.fetch().await?;
 /// assert_eq!(deliveries.len(), 1);
+/// consumer.extend(&deliveries).await?; // still working on them
 /// consumer.settle(&deliveries, Action::Acknowledge).await?;
 /// # Ok(())
 /// # }
@@ -49,15 +51,17 @@ impl Groups {
     /// A consumer of a group. Nothing is sent yet.
     #[must_use]
     pub fn consumer(&self, group: impl Into<String>, name: impl Into<String>) -> Consumer {
-        Consumer { groups: self.clone(), group: group.into(), name: name.into() }
+        Consumer { groups: self.clone(), group: group.into(), name: name.into(), batch_size: 0 }
     }
 
-    /// Creates a group; repeating it changes nothing.
+    /// Creates a group. If it exists with the same settings, it keeps its position, and the
+    /// response's `created` is false.
     ///
     /// Not cancel-safe: if dropped, the change may or may not take effect, but never twice.
     ///
     /// # Errors
-    /// ALREADY_EXISTS if there is a group with this name and other settings; DEADLINE_EXCEEDED with
+    /// ALREADY_EXISTS if there is a group with this name and other settings; OUT_OF_RANGE if `from`
+    /// is after the next event or was removed; DEADLINE_EXCEEDED with
     /// an unknown outcome; UNAVAILABLE if nothing was proposed.
     pub async fn create(&self, request: impl Into<CreateRequest>) -> Result<CreateResponse, Error> {
         self.client.change::<CreateRequest>(request.into()).await
@@ -103,7 +107,7 @@ impl Groups {
         self.client.call_waiting(Effect::Once, limit, &mut request, |it| it.wait.as_mut()).await
     }
 
-    /// Settles events of a consumer. The response names those whose delivery was over.
+    /// Settles events of a consumer. The response names those for which nothing changed.
     ///
     /// Not cancel-safe, like [`Groups::create`].
     ///
@@ -111,6 +115,16 @@ impl Groups {
     /// As [`Groups::delete`].
     pub async fn settle(&self, request: SettleRequest) -> Result<SettleResponse, Error> {
         self.client.change(request).await
+    }
+
+    /// Starts the `ack_timeout` of deliveries again. The response names those that were not extended.
+    ///
+    /// Not cancel-safe: if dropped, they may or may not be extended; repeating it is harmless.
+    ///
+    /// # Errors
+    /// As [`Groups::delete`].
+    pub async fn extend(&self, request: ExtendRequest) -> Result<ExtendResponse, Error> {
+        self.client.write(request).await
     }
 
     /// Lists one page of the parked events of a group.
@@ -146,11 +160,20 @@ pub struct Consumer {
     groups: Groups,
     group: String,
     name: String,
+    batch_size: u32,
 }
 
 impl Consumer {
-    /// Waits until there are events for this consumer, and returns up to 100 of them. Settle them
-    /// within the group's `ack_timeout`.
+    /// The most events of one fetch; 1 to 1,000, default 100. Choose as many as the consumer
+    /// processes well within the group's `ack_timeout`.
+    #[must_use]
+    pub const fn batch_size(mut self, events: u32) -> Self {
+        self.batch_size = events;
+        self
+    }
+
+    /// Waits until there are events for this consumer, and returns a batch of them. Settle or
+    /// [extend](Consumer::extend) them within the group's `ack_timeout`.
     ///
     /// Not cancel-safe, like [`Groups::fetch`].
     ///
@@ -160,7 +183,7 @@ impl Consumer {
         let request = FetchRequest {
             group: self.group.clone(),
             consumer: self.name.clone(),
-            max: 0,
+            max: self.batch_size,
             wait: prost_types::Duration::try_from(FETCH_WAIT).ok(),
         };
         loop {
@@ -171,8 +194,25 @@ impl Consumer {
         }
     }
 
-    /// Settles events in the same way. Returns the positions of those whose delivery was over; those
-    /// that are still open are given to a consumer again.
+    /// Keeps events for another `ack_timeout`, counted from the call. Returns the positions of those
+    /// that this consumer has lost; another one may be processing them.
+    ///
+    /// Not cancel-safe, like [`Groups::extend`].
+    ///
+    /// # Errors
+    /// As [`Groups::extend`].
+    pub async fn extend(&self, events: &[Delivery]) -> Result<Vec<u64>, Error> {
+        let extension = |delivery: &Delivery| Extension {
+            position: position(delivery),
+            delivery_id: delivery.delivery_id,
+        };
+        let extensions = events.iter().map(extension).collect();
+        let request = ExtendRequest { group: self.group.clone(), extensions };
+        Ok(self.groups.extend(request).await?.expired)
+    }
+
+    /// Settles events in the same way. Returns the positions of those for which nothing changed,
+    /// usually because they timed out and were delivered again.
     ///
     /// Not cancel-safe, like [`Groups::create`].
     ///
@@ -180,7 +220,7 @@ impl Consumer {
     /// As [`Groups::settle`].
     pub async fn settle(&self, events: &[Delivery], action: Action) -> Result<Vec<u64>, Error> {
         let settlement = |delivery: &Delivery| Settlement {
-            position: delivery.event.as_ref().map_or(0, |event| event.position),
+            position: position(delivery),
             delivery_id: delivery.delivery_id,
             action: action.into(),
             delay: None,
@@ -192,4 +232,8 @@ impl Consumer {
         };
         Ok(self.groups.settle(request).await?.expired)
     }
+}
+
+fn position(delivery: &Delivery) -> u64 {
+    delivery.event.as_ref().map_or(0, |event| event.position)
 }

@@ -17,7 +17,7 @@ use tokio::sync::{Mutex, watch};
 use tonic::Code;
 
 use crate::{
-    Client, Discovery, Error,
+    Client, Discovery, Error, Reason,
     keep::{Clock, Kept, Renewable, awaited, chance},
     lease::{Lease, LostReason},
     request_ids::to_proto,
@@ -134,7 +134,8 @@ pub enum RegistrationState {
     },
     /// A renewal failed; the instance may or may not be registered.
     Unconfirmed(Error),
-    /// It was lost, and registering it again failed.
+    /// It was lost, and registering it again failed; or another registration has its id
+    /// (`INSTANCE_REPLACED`).
     Missing(Error),
 }
 
@@ -143,6 +144,10 @@ pub enum RegistrationState {
 /// A background task renews it after each third of its TTL, and registers it again with the same
 /// id if it was lost: expired while no node was reachable, or deregistered by another client. An
 /// instance that is bound to a session ends with it; see [`Registration::lost`].
+///
+/// The handle acts only on its own registration. If another process registers the same id, the state
+/// is [`RegistrationState::Missing`], and all calls fail with FAILED_PRECONDITION. The handle
+/// registers its instance again once the id is free.
 ///
 /// Dropping the handle deregisters the instance without waiting: the background task sends the
 /// request once, within the client's timeout. If the runtime has ended by then, or no node is
@@ -177,6 +182,7 @@ impl Registration {
         let clock = Clock::start();
         let sent = clock.now();
         let answer = client.discovery().register_instance(request.clone()).await?;
+        request.registration_id = answer.registration_id;
         // Each new registration is a separate request.
         request.request_id.clear();
         request.instance_id.clone_from(&answer.instance_id);
@@ -193,6 +199,7 @@ impl Registration {
         let registered = Registered {
             service: service.clone(),
             instance_id: answer.instance_id.clone(),
+            registration_id: answer.registration_id,
             shared: Arc::clone(&shared),
             standing: tell,
             again: AtomicU64::new(0),
@@ -223,6 +230,7 @@ impl Registration {
     #[must_use]
     pub fn is_confirmed(&self) -> bool {
         self.kept.claim().is_valid()
+            && !matches!(*self.standing.borrow(), RegistrationState::Missing(_))
     }
 
     /// The state after the last renewal.
@@ -295,6 +303,7 @@ impl Registration {
         let request = SetInstanceHealthRequest {
             service: self.service.clone(),
             instance_id: self.answer.instance_id.clone(),
+            registration_id: self.answer.registration_id,
             health: health.into(),
             detail: detail.into(),
             ..Default::default()
@@ -312,6 +321,7 @@ impl Registration {
         let request = SetInstanceStateRequest {
             service: self.service.clone(),
             instance_id: self.answer.instance_id.clone(),
+            registration_id: self.answer.registration_id,
             state: state.into(),
             ..Default::default()
         };
@@ -323,7 +333,8 @@ impl Registration {
     /// Cancel-safe: if dropped, the instance is still deregistered.
     ///
     /// # Errors
-    /// NOT_FOUND if the instance was not registered; other errors of [`Discovery::deregister`],
+    /// NOT_FOUND if the instance was not registered; FAILED_PRECONDITION if another registration has
+    /// replaced it, which stays; other errors of [`Discovery::deregister`],
     /// after which the instance expires after its TTL.
     pub async fn deregister(self) -> Result<Revision, Error> {
         self.kept.end().await.map(|answer| Revision::new(answer.revision))
@@ -344,6 +355,7 @@ impl fmt::Debug for Registration {
 struct Registered {
     service: String,
     instance_id: String,
+    registration_id: u64,
     shared: Arc<Shared>,
     standing: watch::Sender<RegistrationState>,
     /// How often it was registered again.
@@ -352,7 +364,14 @@ struct Registered {
 
 impl Registered {
     fn tell(&self, standing: RegistrationState) {
-        self.standing.send_replace(standing);
+        let is_replaced = |state: &RegistrationState| match state {
+            RegistrationState::Missing(error) => error.reason() == Some(Reason::InstanceReplaced),
+            _ => false,
+        };
+        // A replacement is found again at each renewal.
+        if !(is_replaced(&standing) && is_replaced(&self.standing.borrow())) {
+            self.standing.send_replace(standing);
+        }
     }
 
     /// Records that the instance is registered; with `again`, because it was registered again.
@@ -375,7 +394,8 @@ impl Renewable for Registered {
     async fn renew(&self, within: Duration) -> Result<Option<Duration>, Error> {
         let discovery = self.shared.client.for_renewals().with_timeout(within).discovery();
         let (service, instance_id) = (self.service.clone(), self.instance_id.clone());
-        let ttl = match discovery.renew(RenewRequest { service, instance_id }).await {
+        let request = RenewRequest { service, instance_id, registration_id: self.registration_id };
+        let ttl = match discovery.renew(request).await {
             Ok(answer) => {
                 self.confirm(false);
                 answer.ttl
@@ -388,6 +408,10 @@ impl Renewable for Registered {
                 let ttl = answer?.ttl;
                 self.confirm(true);
                 ttl
+            }
+            Err(error) if error.reason() == Some(Reason::InstanceReplaced) => {
+                self.tell(RegistrationState::Missing(error.clone()));
+                return Err(error);
             }
             Err(error) => {
                 self.tell(RegistrationState::Unconfirmed(error.clone()));
@@ -404,7 +428,9 @@ impl Renewable for Registered {
 
     async fn end(&self) -> Result<DeregisterResponse, Error> {
         let (service, instance_id) = (self.service.clone(), self.instance_id.clone());
-        let request = DeregisterRequest { service, instance_id, ..Default::default() };
+        let registration_id = self.registration_id;
+        let request =
+            DeregisterRequest { service, instance_id, registration_id, ..Default::default() };
         self.shared.client.discovery().deregister(request).await
     }
 }

@@ -186,6 +186,7 @@ fn apply_entry(buffer: &mut WriteBuffer<'_>, entry: &Entry) -> Result<(), ApplyE
     }
     compaction::step(buffer)?;
     group::sweep(buffer)?;
+    group::keep_counting(buffer);
     timers::keep_working(buffer);
     check_head(buffer);
     Ok(())
@@ -213,6 +214,7 @@ fn fire_timers(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
             timers::AGE => retention::grow_old(buffer, &write_buffer::text(&key)?, deadline)?,
             timers::SWEEP => retention::sweep(buffer, deadline)?,
             timers::GROUP => group::fall_due(buffer, &write_buffer::text(&key)?, deadline)?,
+            timers::GROUP_COUNT => group::count(buffer, &write_buffer::text(&key)?, deadline)?,
             timers::QUERY_SWEEP => sql::sweep(buffer, &key, deadline)?,
             timers::WORK => {
                 buffer.clear_timer(deadline, timers::WORK, &[]);

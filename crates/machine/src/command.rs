@@ -129,6 +129,7 @@ pub(crate) fn of(op: &Op) -> &dyn Command {
         Op::DeleteGroup(command) => command,
         Op::Fetch(command) => command,
         Op::Settle(command) => command,
+        Op::Extend(command) => command,
         Op::SettleParked(command) => command,
         Op::PublishConfig(command) => command,
         Op::RollbackConfig(command) => command,

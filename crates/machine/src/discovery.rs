@@ -3,8 +3,8 @@
 //!
 //! An instance with a TTL has a session of its own; one that names a session is bound to that; one
 //! with neither stays until it is deregistered. An instance id has one incarnation: registering it
-//! again replaces the old instance and closes the old one's own session. Renewals only renew the
-//! session and stay out of the log.
+//! again replaces the old instance and closes the old one's own session. A call that names a
+//! registration never acts on another one. Renewals only renew the session and stay out of the log.
 //!
 //! A row omits the state "serving" and the checked health "passing", like those written before
 //! these existed. The health that clients see is derived from both when a row is read, so a probe
@@ -81,6 +81,9 @@ impl Command for RegisterRequest {
                 check_address("probe.address", &probe.address)?;
             }
         }
+        if self.registration_id != 0 && self.instance_id.is_empty() {
+            return Err(invalid("`registration_id` needs the `instance_id` of that registration"));
+        }
         let ttl = own_ttl(self)?;
         if ttl.is_some() && self.session_id != 0 {
             let message =
@@ -108,6 +111,18 @@ impl Command for RegisterRequest {
         };
         let key = row_key(&self.service, &id);
         let before = load(buffer, &self.service, &id)?;
+        if let Some(Err(refusal)) =
+            before.as_ref().map(|old| check_registration(old, self.registration_id))
+        {
+            return Ok(Err(refusal));
+        }
+        let revision = buffer.revision_for(Keyspace::Instances, &key).value();
+        if self.registration_id >= revision {
+            let message = format!("there never was a registration {}", self.registration_id);
+            return Ok(Err(invalid(message + ": omit `registration_id`")));
+        }
+        let registration_id =
+            if self.registration_id == 0 { revision } else { self.registration_id };
         let probe = self.probe.as_ref().map(|probe| probe::complete(probe).expect(CHECKED));
         let (health, health_detail) = match &before {
             Some(old) if probe.is_some() && old.probe == probe && old.address == self.address => {
@@ -126,7 +141,8 @@ impl Command for RegisterRequest {
             metadata: self.metadata.clone(),
             ttl,
             session_id: session.value(),
-            revision: buffer.revision_for(Keyspace::Instances, &key).value(),
+            revision,
+            registration_id,
             register_time: Some(buffer.time_of_day().to_timestamp()),
             state: kept_state(self.state()).into(),
             health: Health::Unspecified.into(),
@@ -148,6 +164,7 @@ impl Command for RegisterRequest {
             session_id: session.value(),
             ttl,
             revision: revision.value(),
+            registration_id,
         })
     }
 
@@ -157,8 +174,10 @@ impl Command for RegisterRequest {
         let (service, id) = (&self.service, &registered.instance_id);
         let session = SessionId::new(registered.session_id);
         let kind = session::load(buffer, session)?.map(|row| row.kind());
-        let row = buffer.row(Keyspace::Instances, &row_key(service, id))?;
-        let is_there = row.is_some_and(|row| row.session_id == registered.session_id);
+        let is_there = load(buffer, service, id)?.is_some_and(|it| {
+            (it.registration_id, it.session_id)
+                == (registered.registration_id, registered.session_id)
+        });
         if !is_there || !session.is_zero() && kind.is_none() {
             let what = format!("registered instance \"{id}\" of service \"{service}\"");
             let refused = grant_ended(&what).with("service", service).with("instance_id", id);
@@ -183,9 +202,11 @@ impl Command for SetInstanceStateRequest {
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
-        let Some(mut instance) = load(buffer, &self.service, &self.instance_id)? else {
-            return Ok(Err(not_found(&self.service, &self.instance_id)));
-        };
+        let mut instance =
+            match find(buffer, &self.service, &self.instance_id, self.registration_id)? {
+                Ok(instance) => instance,
+                Err(refusal) => return Ok(Err(refusal)),
+            };
         let state = kept_state(self.state());
         if kept_state(instance.state()) != state {
             instance.set_state(state);
@@ -207,8 +228,9 @@ impl Command for SetInstanceHealthRequest {
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
         let id = &self.instance_id;
-        let Some(mut instance) = load(buffer, &self.service, id)? else {
-            return Ok(Err(not_found(&self.service, id)));
+        let mut instance = match find(buffer, &self.service, id, self.registration_id)? {
+            Ok(instance) => instance,
+            Err(refusal) => return Ok(Err(refusal)),
         };
         if planted(Planted::OwnReportOverridesProbe) {
             instance.probe = None;
@@ -265,6 +287,35 @@ fn load(buffer: &WriteBuffer<'_>, service: &str, id: &str) -> Result<Option<Inst
     row.map(|row| write_buffer::decode(row.value)).transpose()
 }
 
+/// The instance that a call acts on.
+fn find(
+    buffer: &WriteBuffer<'_>,
+    service: &str,
+    id: &str,
+    registration: u64,
+) -> Decision<Instance> {
+    let instance = load(buffer, service, id)?.ok_or_else(|| not_found(service, id));
+    Ok(instance.and_then(|it| check_registration(&it, registration).map(|()| it)))
+}
+
+/// Checks that an instance is the registration that a call names; 0 names any.
+///
+/// # Errors
+/// The refusal of the call.
+pub fn check_registration(instance: &Instance, registration_id: u64) -> Result<(), Refusal> {
+    if [0, instance.registration_id].contains(&registration_id)
+        || planted(Planted::FormerRegistrationActs)
+    {
+        return Ok(());
+    }
+    let Instance { service, instance_id: id, address, .. } = instance;
+    let message = format!(
+        "instance \"{id}\" of service \"{service}\" was replaced by a registration of {address}: \
+         stop this one, or give it another instance id"
+    );
+    Err(refusal(Reason::InstanceReplaced, message).with("service", service).with("instance_id", id))
+}
+
 /// Writes a changed instance with a new revision.
 fn update(buffer: &mut WriteBuffer<'_>, instance: &mut Instance) -> Result<(), StoreError> {
     let key = row_key(&instance.service, &instance.instance_id);
@@ -285,10 +336,12 @@ impl Command for DeregisterRequest {
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
         let (service, id) = (&self.service, &self.instance_id);
-        let Some(row) = buffer.delete_row(Keyspace::Instances, &row_key(service, id))? else {
-            return Ok(Err(not_found(service, id)));
+        let instance = match find(buffer, service, id, self.registration_id)? {
+            Ok(instance) => instance,
+            Err(refusal) => return Ok(Err(refusal)),
         };
-        end_own(buffer, row.session)?;
+        buffer.delete_row(Keyspace::Instances, &row_key(service, id))?;
+        end_own(buffer, SessionId::new(instance.session_id))?;
         done(DeregisterResponse { revision: buffer.head.revision.value() })
     }
 }

@@ -3,6 +3,8 @@
 //! The newest version is a row of the keyspace, for watchers. The history has its own tables, which
 //! compaction does not touch. Nothing is parsed here: the node that received the request has done
 //! that, and its result counts only if the schema is still the same (decision 19).
+//!
+//! Versions continue after a deletion, so that an expected version never matches a later document.
 
 use prost::Message as _;
 
@@ -14,6 +16,7 @@ use crate::{
     outcome::{Decision, invalid},
     page::{page_size, page_start},
     store::{Reader, StoreError},
+    stream::read_number,
     tables::{Key, Table, miscounted},
     view::View,
     write_buffer::{WriteBuffer, decode, load},
@@ -148,8 +151,11 @@ impl Command for DeleteRequest {
             return Ok(Err(refusal));
         }
         if !planted(Planted::DeletionKeepsHistory) {
-            (oldest(newest)..=newest).for_each(|version| forget(buffer, &self.name, version));
+            for version in oldest(buffer, &self.name, newest)?..=newest {
+                forget(buffer, &self.name, version);
+            }
         }
+        buffer.put(deleted_key(self.name.as_bytes()), newest.to_be_bytes().to_vec());
         let revision = buffer.next_revision(Keyspace::Configs).value();
         buffer.delete_row(Keyspace::Configs, self.name.as_bytes())?;
         done(DeleteResponse { revision })
@@ -179,7 +185,7 @@ impl Draft {
             let Document { version, revision, .. } = current;
             return Ok(Ok(PublishResponse { version, revision, unchanged: true }));
         }
-        let version = current.version + 1;
+        let version = current.version.max(deleted_at(buffer, next.name.as_bytes())?) + 1;
         let revision = buffer.next_revision(Keyspace::Configs).value();
         (next.version, next.revision) = (version, revision);
         next.publish_time = Some(buffer.time_of_day().to_timestamp());
@@ -250,13 +256,26 @@ fn forget(buffer: &mut WriteBuffer<'_>, name: &str, version: u64) {
     buffer.delete(key(Table::DocumentSummary, name.as_bytes(), version));
 }
 
-/// The newest version, which is also the version of the row; 0 if there is no such document.
-fn newest(reader: &dyn Reader, name: &str) -> Result<u64, StoreError> {
-    Ok(keyspace::current(reader, Keyspace::Configs, name.as_bytes())?.map_or(0, |row| row.version))
+fn deleted_key(name: &[u8]) -> Key {
+    Key::of(Table::DocumentDeleted).raw(name)
 }
 
-const fn oldest(newest: u64) -> u64 {
-    newest.saturating_sub(VERSIONS_MAX) + 1
+/// The version of a document when it was last deleted; 0 if it never was.
+fn deleted_at(reader: &dyn Reader, name: &[u8]) -> Result<u64, StoreError> {
+    reader.get(&deleted_key(name))?.as_deref().map_or(Ok(0), read_number)
+}
+
+/// The newest version; 0 if there is no such document. Its row counts the versions since the last
+/// deletion.
+fn newest(reader: &dyn Reader, name: &str) -> Result<u64, StoreError> {
+    match keyspace::current(reader, Keyspace::Configs, name.as_bytes())? {
+        Some(row) => Ok(deleted_at(reader, name.as_bytes())? + row.version),
+        None => Ok(0),
+    }
+}
+
+fn oldest(reader: &dyn Reader, name: &str, newest: u64) -> Result<u64, StoreError> {
+    Ok(newest.saturating_sub(VERSIONS_MAX).max(deleted_at(reader, name.as_bytes())?) + 1)
 }
 
 fn find(reader: &dyn Reader, name: &str, version: u64) -> Decision<Document> {
@@ -265,13 +284,12 @@ fn find(reader: &dyn Reader, name: &str, version: u64) -> Decision<Document> {
         return Ok(check_document_name(name).and_then(|()| Err(not_found(name))));
     }
     let version = if version == 0 { newest } else { version };
-    Ok(load(reader, &key(Table::Document, name.as_bytes(), version))?.ok_or_else(|| {
-        let message = format!(
-            "document {name:?} has the versions {} to {newest}, not {version}",
-            oldest(newest)
-        );
-        refusal(Reason::ConfigNotFound, message).with("name", name)
-    }))
+    if let Some(document) = load(reader, &key(Table::Document, name.as_bytes(), version))? {
+        return Ok(Ok(document));
+    }
+    let oldest = oldest(reader, name, newest)?;
+    let message = format!("document {name:?} has the versions {oldest} to {newest}, not {version}");
+    Ok(Err(refusal(Reason::ConfigNotFound, message).with("name", name)))
 }
 
 impl View {
@@ -319,7 +337,8 @@ impl View {
                 page.next_page_token.clone_from(&last.name);
                 break;
             }
-            let summary = load(reader, &key(Table::DocumentSummary, &name, current.version))?;
+            let version = deleted_at(reader, &name)? + current.version;
+            let summary = load(reader, &key(Table::DocumentSummary, &name, version))?;
             page.documents.push(summary.ok_or_else(|| miscounted("versions of a document"))?);
         }
         Ok(page)

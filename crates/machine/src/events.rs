@@ -19,15 +19,19 @@ use crate::{
     limits::{TAG_BYTES_MAX, check_metadata, check_size, check_text, too_many},
     outcome::{Decision, invalid},
     retention,
+    store::StoreError,
     stream::{
-        Labels, StreamRow, VersionRow, check_stream, event_key, id_key, load_version, read_number,
-        stream_key, version_key,
+        Labels, StreamRow, VersionRow, check_stream, event_key, id_key, load_event, load_version,
+        read_number, stream_key, version_key,
     },
-    write_buffer::WriteBuffer,
+    write_buffer::{self, WriteBuffer},
 };
 use quorate_proto::{
     command::v1::{Origin, Outcome, Reason, Refusal},
-    event::v1::{AppendRequest, AppendResponse, AppendedStream, Event, RecordedEvent},
+    event::v1::{
+        AppendRequest, AppendResponse, AppendedStream, Event, RecordedEvent, append_request,
+        stream_check,
+    },
     refusal,
 };
 use quorate_types::{Planted, planted};
@@ -274,8 +278,8 @@ fn record(buffer: &mut WriteBuffer<'_>, target: &mut Target<'_>, id: Uuid, event
 }
 
 /// The answer if ids of the request are already in its streams: the first answer if all of them are
-/// there, as one run in each stream, and a refusal if only some are. Ids of trimmed events are
-/// forgotten.
+/// there, as one run in each stream, and a refusal if the request is no retry. Ids of trimmed events
+/// are forgotten.
 fn answer_known(
     buffer: &WriteBuffer<'_>,
     request: &AppendRequest,
@@ -300,14 +304,21 @@ fn answer_known(
     }
     let Some((stream, id, version)) = known else { return Ok(Ok(None)) };
     if runs.len() < targets.len() {
-        let message = format!(
-            "event {id} is in stream \"{stream}\" already, but not as part of these events"
-        );
-        let refusal = refusal(Reason::EventIdExists, message)
-            .with("stream", stream)
-            .with("event_id", id)
-            .with("version", version);
-        return Ok(Err(refusal));
+        return Ok(Err(id_exists(stream, id, version, "but not as part of these events")));
+    }
+    for &(name, first, _) in &runs {
+        let events = request.events.iter().filter(|event| stream_of(request, event) == name);
+        let expected = expected_version(request, name);
+        for (version, event) in (first..).zip(events) {
+            let why = if expected >= version {
+                format!("and the expected version {expected} includes it")
+            } else if let Some(field) = difference(buffer, name, version, event)? {
+                format!("and its `{field}` differs")
+            } else {
+                continue;
+            };
+            return Ok(Err(id_exists(name, &event.id, version, &why)));
+        }
     }
     let (mut first_position, mut last_position) = (u64::MAX, 0);
     for (name, first, last) in &runs {
@@ -315,6 +326,49 @@ fn answer_known(
         last_position = last_position.max(load_version(buffer, name, *last)?.position.value());
     }
     Ok(Ok(Some(respond(runs.into_iter(), first_position, last_position, true))))
+}
+
+fn id_exists(stream: &str, id: &str, version: u64, why: &str) -> Refusal {
+    let message = format!(
+        "event {id} is in stream \"{stream}\" already, {why}: give each new event a new id"
+    );
+    refusal(Reason::EventIdExists, message)
+        .with("stream", stream)
+        .with("event_id", id)
+        .with("version", version)
+}
+
+/// The version that a request expects of a stream; 0 if it names none.
+fn expected_version(request: &AppendRequest, stream: &str) -> u64 {
+    if let Some(append_request::Expected::ExpectedVersion(version)) = request.expected
+        && request.stream == stream
+    {
+        return version;
+    }
+    match request.checks.iter().find(|check| check.stream == stream).and_then(|it| it.expected) {
+        Some(stream_check::Expected::ExpectedVersion(version)) => version,
+        _ => 0,
+    }
+}
+
+/// The first field in which an event differs from a recorded one. Metadata, headers and the event
+/// time are not compared, because a retry may have another trace or clock.
+fn difference(
+    buffer: &WriteBuffer<'_>,
+    stream: &str,
+    version: u64,
+    event: &Event,
+) -> Result<Option<&'static str>, StoreError> {
+    let position = load_version(buffer, stream, version)?.position;
+    let recorded: RecordedEvent = write_buffer::decode(load_event(buffer, position)?)?;
+    let fields = [
+        ("type", recorded.r#type == event.r#type),
+        ("data", recorded.data == event.data),
+        ("content_type", recorded.content_type == event.content_type),
+        ("key", recorded.key == event.key),
+        ("tags", BTreeSet::from_iter(&recorded.tags) == BTreeSet::from_iter(&event.tags)),
+    ];
+    Ok(fields.into_iter().find(|(_, is_equal)| !is_equal).map(|(field, _)| field))
 }
 
 /// Generates an id that is the same on every node and unique in the cluster: log time, the event's

@@ -126,6 +126,12 @@ pub(crate) struct Counters {
     pub(crate) deletion_bytes: u64,
     /// How many deleted consumer groups still have rows.
     pub(crate) deleted_groups: u64,
+    /// How many consumer groups there are.
+    pub(crate) groups: u64,
+    /// The position up to which the current or last round counts their events; 0 if it left some.
+    pub(crate) counted_position: u64,
+    /// Whether the timer for such a round is set.
+    pub(crate) counting: bool,
 }
 
 /// The encoded row.
@@ -179,6 +185,12 @@ struct HeadRow {
     deletion_bytes: u64,
     #[prost(uint64, tag = "24")]
     deleted_groups: u64,
+    #[prost(uint64, tag = "40")]
+    groups: u64,
+    #[prost(uint64, tag = "41")]
+    counted_position: u64,
+    #[prost(bool, tag = "42")]
+    counting: bool,
     #[prost(uint64, tag = "26")]
     kv_revision: u64,
     #[prost(uint64, tag = "27")]
@@ -246,6 +258,9 @@ pub(crate) fn decode(row: &[u8]) -> Result<(Head, Counters), StoreError> {
         id_base: row.id_base,
         deletion_bytes: row.deletion_bytes,
         deleted_groups: row.deleted_groups,
+        groups: row.groups,
+        counted_position: row.counted_position,
+        counting: row.counting,
     };
     Ok((head, counters))
 }
@@ -282,6 +297,9 @@ pub(crate) fn encode(head: &Head, counters: &Counters) -> Bytes {
         id_base: counters.id_base,
         deletion_bytes: counters.deletion_bytes,
         deleted_groups: counters.deleted_groups,
+        groups: counters.groups,
+        counted_position: counters.counted_position,
+        counting: counters.counting,
         time_offset_ms: duration::millis(head.time_offset),
     };
     row.encode_to_vec().into()
@@ -323,6 +341,9 @@ mod tests {
             id_base: 77,
             deletion_bytes: 5,
             deleted_groups: 8,
+            groups: 2,
+            counted_position: 3,
+            counting: true,
         };
         assert_eq!(decode(&encode(&head, &counters)).unwrap(), (head, counters));
         let error = decode(&HeadRow { format: 99, ..HeadRow::default() }.encode_to_vec());

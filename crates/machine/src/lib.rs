@@ -31,6 +31,8 @@ mod format;
 #[cfg(test)]
 mod fuzz;
 mod group;
+#[cfg(test)]
+mod handles;
 mod head;
 mod history;
 mod keyspace;
@@ -72,7 +74,7 @@ pub use command::{COMMAND_VERSION, Properties, cancellation, may_wait, propertie
 pub use config::{Limits, MachineConfig};
 pub use deletions::limit_deletion;
 pub use delta::{Chunks, Delta, DeltaStep, DeltaWriter, is_delta, summarize};
-pub use discovery::{decode_instance, validate_resolve};
+pub use discovery::{check_registration, decode_instance, validate_resolve};
 pub use documents::check_document_name;
 pub use effect::{Change, ChangeKind, Keyspace, SessionEffect};
 pub use election::{check_election, leader_of};
@@ -90,7 +92,6 @@ pub use put_stream::validate_streamed_put;
 pub use read::validate_range;
 pub use request_id::RequestId;
 pub use restore::restore;
-pub use retention::StreamBounds;
 pub use roster::Roster;
 pub use scrub::skip_newer_rows;
 pub use snapshot::{SnapshotError, SnapshotLoader, SnapshotWriter};
@@ -98,6 +99,6 @@ pub use sql::{
     Assignment, OFFER_TTL, QueryRow, REASON_BYTES_MAX, SQL_BYTES_MAX, Share, definition_not_found,
     kind_name,
 };
-pub use stream::check_stream;
+pub use stream::{StreamBounds, check_start, check_stream};
 pub use txn::only_reads;
 pub use view::{SessionInfo, View};

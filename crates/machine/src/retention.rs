@@ -8,13 +8,15 @@
 use crate::{
     command::{CHECKED, Command, client_request, done},
     conditions::{check_expectation, check_expected},
-    duration, labels,
+    duration,
+    group::{self, Readers},
+    labels,
     outcome::{Decision, invalid},
     sql::inputs,
     store::StoreError,
     stream::{
-        StreamRow, VersionRow, check_stream, event_key, first_owing, id_key, load_version,
-        owing_key, read_number, stream_key, version_key,
+        StreamBounds, StreamRow, VersionRow, check_stream, event_key, first_owing, id_key,
+        load_version, owing_key, read_number, stream_key, version_key,
     },
     timers::{AGE, SWEEP},
     view::View,
@@ -205,7 +207,7 @@ pub(crate) fn sweep(buffer: &mut WriteBuffer<'_>, deadline: LogTime) -> Result<(
     buffer.clear_timer(deadline, SWEEP, &[]);
     let mut left = SWEPT_PER_TIMER;
     while let Some(name) = first_owing(buffer)? {
-        if left == 0 {
+        if left == 0 || group::is_spent(buffer) {
             buffer.set_timer(buffer.now.after(SWEEP_INTERVAL), SWEEP, &[]);
             break;
         }
@@ -285,6 +287,7 @@ fn trim_to(
 ) -> Result<(), StoreError> {
     if version > row.trimmed {
         let last = load_version(buffer, name, version)?;
+        group::note_removal(buffer, name, row.trimmed + 1..=version)?;
         row.bytes_trimmed = last.bytes_end;
         row.trimmed = version;
         inputs::trimmed(buffer, name, last.position)?;
@@ -336,8 +339,15 @@ fn sweep_stream(
     events_max: usize,
 ) -> Result<usize, StoreError> {
     let count = usize::try_from(row.trimmed - row.swept).map_or(events_max, |n| n.min(events_max));
+    let before = row.swept;
+    let mut readers = Readers::of(name);
     for version in (row.swept + 1..=row.trimmed).take(count) {
-        let VersionRow { position, id, labels, .. } = load_version(buffer, name, version)?;
+        if group::is_spent(buffer) {
+            break;
+        }
+        let removed = load_version(buffer, name, version)?;
+        readers.remove(buffer, version, &removed)?;
+        let VersionRow { position, id, labels, .. } = removed;
         labels::remove(buffer, &labels, position);
         buffer.delete(event_key(position));
         buffer.delete(version_key(name, version));
@@ -349,6 +359,7 @@ fn sweep_stream(
         }
         row.swept = version;
     }
+    readers.save(buffer, before + 1..=row.swept)?;
     match (owed, row.owes()) {
         (false, true) => {
             if first_owing(buffer)?.is_none() {
@@ -360,44 +371,7 @@ fn sweep_stream(
         _ => {}
     }
     buffer.save(stream_key(name), &row);
-    Ok(count)
-}
-
-/// The first and last version of a stream.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct StreamBounds {
-    /// The first version that is kept; if none is, one more than `last`. At least 1.
-    pub first: u64,
-    /// The version of its last event, kept or not; 0 if there was none.
-    pub last: u64,
-    /// Whether it exists: an event was appended, and the stream was not deleted since.
-    pub exists: bool,
-}
-
-impl StreamBounds {
-    /// The first version to read for a read that starts at `from`; 0 starts at the first that is
-    /// kept.
-    ///
-    /// # Errors
-    /// The refusal for a version that was removed. It contains the first that is kept.
-    pub fn start(&self, stream: &str, from: u64) -> Result<u64, Refusal> {
-        if from == 0 {
-            return Ok(self.first);
-        }
-        if from >= self.first {
-            return Ok(from);
-        }
-        let message = format!(
-            "stream \"{stream}\" begins with version {}, because earlier events were removed: read \
-             from there, or from 0 for the first that is kept",
-            self.first
-        );
-        Err(refusal(Reason::Trimmed, message)
-            .with("stream", stream)
-            .with("from", from)
-            .with("first_version", self.first)
-            .with("last_version", self.last))
-    }
+    Ok(usize::try_from(row.swept - before).expect("at most `count`"))
 }
 
 impl View {

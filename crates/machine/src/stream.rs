@@ -19,8 +19,9 @@ use crate::{
     write_buffer,
 };
 use quorate_proto::{
-    command::v1::Refusal,
+    command::v1::{Reason, Refusal},
     event::v1::{RecordedEvent, Stream, StreamLimits},
+    refusal,
 };
 use quorate_types::{Duration, LogTime, Position};
 
@@ -115,6 +116,59 @@ impl StreamRow {
 
 fn malformed() -> StoreError {
     StoreError("a stream's figures are malformed".to_owned())
+}
+
+/// Checks that a reader starts at the latest with the next event, so that it passes over no new
+/// ones. `from` and `last` are versions of `stream`, or positions if that is empty.
+///
+/// # Errors
+/// The refusal, which contains `last`.
+pub fn check_start(stream: &str, from: u64, last: u64) -> Result<(), Refusal> {
+    if from <= last.saturating_add(1) {
+        return Ok(());
+    }
+    let what = if stream.is_empty() { "position" } else { "version" };
+    let message = format!(
+        "{what} {from} is after the next event: the last {what} is {last}; start there or at the end"
+    );
+    Err(refusal(Reason::FutureRevision, message).with(&format!("last_{what}"), last))
+}
+
+/// The first and last version of a stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StreamBounds {
+    /// The first version that is kept; if none is, one more than `last`. At least 1.
+    pub first: u64,
+    /// The version of its last event, kept or not; 0 if there was none.
+    pub last: u64,
+    /// Whether it exists: an event was appended, and the stream was not deleted since.
+    pub exists: bool,
+}
+
+impl StreamBounds {
+    /// The first version to read for a read that starts at `from`; 0 starts at the first that is
+    /// kept.
+    ///
+    /// # Errors
+    /// The refusal for a version that was removed. It contains the first that is kept.
+    pub fn start(&self, stream: &str, from: u64) -> Result<u64, Refusal> {
+        if from == 0 {
+            return Ok(self.first);
+        }
+        if from >= self.first {
+            return Ok(from);
+        }
+        let message = format!(
+            "stream \"{stream}\" begins with version {}, because earlier events were removed: read \
+             from there, or from 0 for the first that is kept",
+            self.first
+        );
+        Err(refusal(Reason::Trimmed, message)
+            .with("stream", stream)
+            .with("from", from)
+            .with("first_version", self.first)
+            .with("last_version", self.last))
+    }
 }
 
 /// The type and tags of an event.

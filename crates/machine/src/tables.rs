@@ -79,10 +79,17 @@ pub(crate) enum Table {
     GroupDetail = 0x71,
     /// Deleted groups with rows that are left (`group/settings.rs`).
     GroupSweep = 0x72,
+    /// `name(stream), group` of the groups; the name is empty for all streams (`group/removed.rs`).
+    GroupInput = 0x73,
+    /// `name(stream), last version` -> the first version and the entry of a removal that is not swept
+    /// yet (`group/removed.rs`).
+    GroupRemoval = 0x74,
     /// `name(document), version` -> a version of a document (`documents.rs`).
     Document = 0x80,
     /// The same without content and schema, for listings.
     DocumentSummary = 0x81,
+    /// `document` -> its version when it was last deleted.
+    DocumentDeleted = 0x82,
     /// `name` -> a source, view or persistent query (`sql/catalog.rs`).
     Definition = 0xa0,
     /// One row: the persistent queries and their owners (`sql/roster.rs`).

@@ -22,6 +22,8 @@ pub(crate) const LOCK_DELAY: u8 = 6;
 pub(crate) const ADMIT: u8 = 7;
 /// Chunks of a persistent query to delete; the key is its id and the range of their numbers.
 pub(crate) const QUERY_SWEEP: u8 = 8;
+/// Consumer groups have new events to count; the key is the name of the group to continue with.
+pub(crate) const GROUP_COUNT: u8 = 9;
 
 /// The interval between entries that do leftover work, in log time.
 const WORK_INTERVAL: Duration = Duration::from_millis(10);

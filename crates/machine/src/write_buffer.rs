@@ -55,6 +55,8 @@ pub(crate) struct WriteBuffer<'a> {
     pub(crate) budget: Budget,
     /// What the entry may still release of ended sessions.
     pub(crate) allowance: Allowance,
+    /// The work that the entry has spent on removed events for consumer groups.
+    pub(crate) removal_work: u64,
     /// Whether the timer for leftover work created the entry, or it is treated that way.
     pub(crate) timed: bool,
     /// The approximate size of the run's rows and outcomes, in bytes.
@@ -157,6 +159,7 @@ impl<'a> WriteBuffer<'a> {
             requests,
             budget: Budget::new(config.limits),
             allowance: Allowance::default(),
+            removal_work: 0,
             timed: false,
             weight: 0,
             changes_before: 0,
@@ -192,6 +195,7 @@ impl<'a> WriteBuffer<'a> {
         (self.index, self.term) = (entry.index, entry.term);
         (self.head.index, self.head.term, self.head.time) = (entry.index, entry.term, self.now);
         self.allowance = Allowance::new(self.config.limits.released);
+        self.removal_work = 0;
         self.timed = false;
         self.changes_before = self.applied.changes.len();
     }

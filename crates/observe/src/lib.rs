@@ -27,5 +27,6 @@ pub use methods::MethodMetrics;
 pub use metrics::{CONTENT_TYPE, Metrics, Queue};
 pub use overload::OverloadReading;
 pub use readers::{Reader, ReaderKind};
+pub use record::GroupCounts;
 pub use sql::QueryKind;
 pub use stages::{ReadStage, Stage, Subject, Trace, WalBatch, note, traced};

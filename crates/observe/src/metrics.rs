@@ -81,6 +81,7 @@ pub(super) struct Inner {
     pub(super) reader_lag: Family<KindLabel, Gauge>,
     pub(super) group_lag: Family<GroupLabel, Gauge>,
     pub(super) group_parked: Family<GroupLabel, Gauge>,
+    pub(super) group_missed: Family<GroupLabel, Counter>,
     /// The groups with rows.
     pub(super) groups: Mutex<BTreeSet<GroupLabel>>,
     pub(super) fell_behind: Counter,
@@ -200,6 +201,7 @@ impl Metrics {
             reader_lag: Family::default(),
             group_lag: Family::default(),
             group_parked: Family::default(),
+            group_missed: Family::default(),
             groups: Mutex::default(),
             fell_behind: Counter::default(),
             forwards: Counter::default(),
@@ -414,6 +416,8 @@ impl Inner {
         let (lag, parked) = (self.group_lag.clone(), self.group_parked.clone());
         self.register("group_lag", "Events that a consumer group has not settled", &lag);
         self.register("group_parked", "Parked events of a consumer group", &parked);
+        let missed = self.group_missed.clone();
+        self.register("group_missed", "Events removed before their group settled them", &missed);
         let fell_behind = self.fell_behind.clone();
         self.register(
             "stream_fell_behind",

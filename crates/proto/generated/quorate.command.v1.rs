@@ -12,7 +12,7 @@ pub struct Command {
     /// The operation.
     #[prost(
         oneof = "command::Op",
-        tags = "10, 11, 12, 200, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 30, 31, 32, 33, 34, 60, 61, 35, 36, 37, 38, 39, 50, 51, 52, 40, 41, 2046, 42, 43, 70, 71, 72, 73, 74, 75, 80, 81, 82, 83, 84, 85, 86"
+        tags = "10, 11, 12, 200, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 30, 31, 32, 33, 34, 60, 61, 35, 36, 37, 38, 39, 47, 50, 51, 52, 40, 41, 2046, 42, 43, 70, 71, 72, 73, 74, 75, 80, 81, 82, 83, 84, 85, 86"
     )]
     pub op: ::core::option::Option<command::Op>,
 }
@@ -111,6 +111,9 @@ pub mod command {
         /// Settles parked events.
         #[prost(message, tag = "39")]
         SettleParked(super::super::super::group::v1::SettleParkedRequest),
+        /// Extends deliveries.
+        #[prost(message, tag = "47")]
+        Extend(super::super::super::group::v1::ExtendRequest),
         /// Publishes a document.
         #[prost(message, tag = "50")]
         PublishConfig(super::PublishConfig),
@@ -899,7 +902,7 @@ pub struct Outcome {
     /// The result.
     #[prost(
         oneof = "outcome::Result",
-        tags = "1, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 32, 33, 34, 60, 50, 51, 52, 35, 36, 37, 38, 39, 42, 43, 70, 80, 81, 82, 83, 84, 85"
+        tags = "1, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 32, 33, 34, 60, 50, 51, 52, 35, 36, 37, 38, 39, 47, 42, 43, 70, 80, 81, 82, 83, 84, 85"
     )]
     pub result: ::core::option::Option<outcome::Result>,
 }
@@ -989,6 +992,9 @@ pub mod outcome {
         /// Of settled parked events.
         #[prost(message, tag = "39")]
         SettleParked(super::super::super::group::v1::SettleParkedResponse),
+        /// Of extended deliveries.
+        #[prost(message, tag = "47")]
+        Extend(super::super::super::group::v1::ExtendResponse),
         /// Of a broken lock.
         #[prost(message, tag = "42")]
         BreakLock(super::super::super::lock::v1::BreakResponse),
@@ -1065,11 +1071,13 @@ pub enum Reason {
     WaitCancelled = 8,
     /// The instance does not exist: NOT_FOUND.
     InstanceNotFound = 9,
+    /// The instance's id belongs to another registration: FAILED_PRECONDITION.
+    InstanceReplaced = 47,
     /// The stream does not exist: NOT_FOUND.
     StreamNotFound = 10,
     /// The stream is not at the expected version: ABORTED.
     WrongExpectedVersion = 11,
-    /// Some of the event ids already exist in the stream: ALREADY_EXISTS.
+    /// An event id exists in the stream, and the request is no retry: ALREADY_EXISTS.
     EventIdExists = 12,
     /// This node is not the leader and cannot reach it: UNAVAILABLE.
     NotLeader = 13,
@@ -1167,6 +1175,7 @@ impl Reason {
             Self::WrongFencingToken => "REASON_WRONG_FENCING_TOKEN",
             Self::WaitCancelled => "REASON_WAIT_CANCELLED",
             Self::InstanceNotFound => "REASON_INSTANCE_NOT_FOUND",
+            Self::InstanceReplaced => "REASON_INSTANCE_REPLACED",
             Self::StreamNotFound => "REASON_STREAM_NOT_FOUND",
             Self::WrongExpectedVersion => "REASON_WRONG_EXPECTED_VERSION",
             Self::EventIdExists => "REASON_EVENT_ID_EXISTS",
@@ -1224,6 +1233,7 @@ impl Reason {
             "REASON_WRONG_FENCING_TOKEN" => Some(Self::WrongFencingToken),
             "REASON_WAIT_CANCELLED" => Some(Self::WaitCancelled),
             "REASON_INSTANCE_NOT_FOUND" => Some(Self::InstanceNotFound),
+            "REASON_INSTANCE_REPLACED" => Some(Self::InstanceReplaced),
             "REASON_STREAM_NOT_FOUND" => Some(Self::StreamNotFound),
             "REASON_WRONG_EXPECTED_VERSION" => Some(Self::WrongExpectedVersion),
             "REASON_EVENT_ID_EXISTS" => Some(Self::EventIdExists),

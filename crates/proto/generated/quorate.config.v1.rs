@@ -646,7 +646,8 @@ pub mod config_service_client {
                 .insert(GrpcMethod::new("quorate.config.v1.ConfigService", "Rollback"));
             self.inner.unary(req, path, codec).await
         }
-        /// Deletes a document with its history and schema. If it is published again, it starts at version 1.
+        /// Deletes a document with its history and schema. If it is published again, it continues with the
+        /// next version, so that a version never refers to two contents.
         pub async fn delete(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteRequest>,
@@ -817,7 +818,8 @@ pub mod config_service_server {
             tonic::Response<super::RollbackResponse>,
             tonic::Status,
         >;
-        /// Deletes a document with its history and schema. If it is published again, it starts at version 1.
+        /// Deletes a document with its history and schema. If it is published again, it continues with the
+        /// next version, so that a version never refers to two contents.
         async fn delete(
             &self,
             request: tonic::Request<super::DeleteRequest>,

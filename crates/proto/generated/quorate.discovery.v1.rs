@@ -143,6 +143,9 @@ pub struct Instance {
     /// Its probe, with the default times and thresholds filled in; absent if it has none.
     #[prost(message, optional, tag = "16")]
     pub probe: ::core::option::Option<Probe>,
+    /// Distinguishes it from other registrations with this service and instance id.
+    #[prost(uint64, tag = "17")]
+    pub registration_id: u64,
 }
 impl ::prost::Name for Instance {
     const NAME: &'static str = "Instance";
@@ -202,6 +205,10 @@ pub struct RegisterRequest {
     /// and probe, whose health it keeps.
     #[prost(enumeration = "Health", tag = "13")]
     pub health: i32,
+    /// Repeats this earlier registration, for example after it has expired, and replaces no other one.
+    /// 0 begins a new registration.
+    #[prost(uint64, tag = "14")]
+    pub registration_id: u64,
 }
 impl ::prost::Name for RegisterRequest {
     const NAME: &'static str = "RegisterRequest";
@@ -228,6 +235,9 @@ pub struct RegisterResponse {
     /// The revision of the registration.
     #[prost(uint64, tag = "4")]
     pub revision: u64,
+    /// Identifies the registration in later calls; never reused.
+    #[prost(uint64, tag = "5")]
+    pub registration_id: u64,
 }
 impl ::prost::Name for RegisterResponse {
     const NAME: &'static str = "RegisterResponse";
@@ -248,6 +258,9 @@ pub struct RenewRequest {
     /// The instance's id.
     #[prost(string, tag = "2")]
     pub instance_id: ::prost::alloc::string::String,
+    /// Acts only on this registration; 0 acts on any.
+    #[prost(uint64, tag = "3")]
+    pub registration_id: u64,
 }
 impl ::prost::Name for RenewRequest {
     const NAME: &'static str = "RenewRequest";
@@ -288,6 +301,9 @@ pub struct DeregisterRequest {
     /// Makes retries safe; as in RegisterRequest.
     #[prost(string, tag = "3")]
     pub request_id: ::prost::alloc::string::String,
+    /// Acts only on this registration; 0 acts on any.
+    #[prost(uint64, tag = "4")]
+    pub registration_id: u64,
 }
 impl ::prost::Name for DeregisterRequest {
     const NAME: &'static str = "DeregisterRequest";
@@ -331,6 +347,9 @@ pub struct SetInstanceStateRequest {
     /// Makes retries safe; as in RegisterRequest.
     #[prost(string, tag = "4")]
     pub request_id: ::prost::alloc::string::String,
+    /// Acts only on this registration; 0 acts on any.
+    #[prost(uint64, tag = "5")]
+    pub registration_id: u64,
 }
 impl ::prost::Name for SetInstanceStateRequest {
     const NAME: &'static str = "SetInstanceStateRequest";
@@ -378,6 +397,9 @@ pub struct SetInstanceHealthRequest {
     /// Makes retries safe; as in RegisterRequest.
     #[prost(string, tag = "5")]
     pub request_id: ::prost::alloc::string::String,
+    /// Acts only on this registration; 0 acts on any.
+    #[prost(uint64, tag = "6")]
+    pub registration_id: u64,
 }
 impl ::prost::Name for SetInstanceHealthRequest {
     const NAME: &'static str = "SetInstanceHealthRequest";
@@ -739,6 +761,10 @@ pub mod discovery_service_client {
     /// Registers and resolves the instances of services. Renewals are not written to the log, only
     /// changes are. The instances of the service `quorate` are the nodes of the cluster: all clients
     /// can read them, but only the nodes can change them (INVALID_ARGUMENT for clients).
+    ///
+    /// A process that keeps an instance registered passes its `registration_id` with each later call. If
+    /// another process has replaced the instance, such a call changes nothing and fails with
+    /// FAILED_PRECONDITION (INSTANCE_REPLACED).
     #[derive(Debug, Clone)]
     pub struct DiscoveryServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -1132,6 +1158,10 @@ pub mod discovery_service_server {
     /// Registers and resolves the instances of services. Renewals are not written to the log, only
     /// changes are. The instances of the service `quorate` are the nodes of the cluster: all clients
     /// can read them, but only the nodes can change them (INVALID_ARGUMENT for clients).
+    ///
+    /// A process that keeps an instance registered passes its `registration_id` with each later call. If
+    /// another process has replaced the instance, such a call changes nothing and fails with
+    /// FAILED_PRECONDITION (INSTANCE_REPLACED).
     #[derive(Debug)]
     pub struct DiscoveryServiceServer<T> {
         inner: Arc<T>,

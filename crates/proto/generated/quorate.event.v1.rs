@@ -856,7 +856,9 @@ pub mod event_service_client {
         /// Appends events to one or several streams atomically. ABORTED if a stream does not have its
         /// expected version, with the actual versions of all such streams as far as they fit into 4 KiB, or
         /// if an event matches the condition. Event ids make retries safe as long as the events are retained: a retry with the
-        /// same ids gets the first response; if only some of the ids exist, ALREADY_EXISTS.
+        /// same ids gets the first response. ALREADY_EXISTS if the request is no retry: only some of the ids
+        /// exist, an event has another type, data, content type, key or tags, or the expected version
+        /// includes the event. Metadata, headers and event times are not compared.
         pub async fn append(
             &mut self,
             request: impl tonic::IntoRequest<super::AppendRequest>,
@@ -908,8 +910,8 @@ pub mod event_service_client {
         /// Streams events from a given version or position: first the retained ones, then new ones. If the
         /// stream does not exist yet, the subscription waits for it. Slow readers are served from stored
         /// history and never slow down writers. OUT_OF_RANGE with the first retained version if events
-        /// that this reader has not received yet were deleted. INVALID_ARGUMENT for a name that no stream
-        /// can have.
+        /// that this reader has not received yet were deleted; also if `from` is after the next event.
+        /// INVALID_ARGUMENT for a name that no stream can have.
         pub async fn subscribe(
             &mut self,
             request: impl tonic::IntoRequest<super::SubscribeRequest>,
@@ -1088,7 +1090,9 @@ pub mod event_service_server {
         /// Appends events to one or several streams atomically. ABORTED if a stream does not have its
         /// expected version, with the actual versions of all such streams as far as they fit into 4 KiB, or
         /// if an event matches the condition. Event ids make retries safe as long as the events are retained: a retry with the
-        /// same ids gets the first response; if only some of the ids exist, ALREADY_EXISTS.
+        /// same ids gets the first response. ALREADY_EXISTS if the request is no retry: only some of the ids
+        /// exist, an event has another type, data, content type, key or tags, or the expected version
+        /// includes the event. Metadata, headers and event times are not compared.
         async fn append(
             &self,
             request: tonic::Request<super::AppendRequest>,
@@ -1115,8 +1119,8 @@ pub mod event_service_server {
         /// Streams events from a given version or position: first the retained ones, then new ones. If the
         /// stream does not exist yet, the subscription waits for it. Slow readers are served from stored
         /// history and never slow down writers. OUT_OF_RANGE with the first retained version if events
-        /// that this reader has not received yet were deleted. INVALID_ARGUMENT for a name that no stream
-        /// can have.
+        /// that this reader has not received yet were deleted; also if `from` is after the next event.
+        /// INVALID_ARGUMENT for a name that no stream can have.
         async fn subscribe(
             &self,
             request: tonic::Request<super::SubscribeRequest>,

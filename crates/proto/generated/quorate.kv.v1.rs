@@ -395,7 +395,8 @@ pub mod compare {
     /// The field to compare.
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Target {
-        /// The key's version; 0 if it does not exist.
+        /// The key's version; 0 if it does not exist. It starts again at 1 after a deletion, so compare
+        /// `mod_revision` to make sure that a key has not changed.
         #[prost(uint64, tag = "4")]
         Version(u64),
         /// The key's creation revision; 0 if it does not exist.

@@ -310,6 +310,12 @@ impl Unary for crate::group::v1::SettleRequest {
         service: "quorate.group.v1.GroupService", name: "Settle", path: "/quorate.group.v1.GroupService/Settle",
     };
 }
+impl Unary for crate::group::v1::ExtendRequest {
+    type Response = crate::group::v1::ExtendResponse;
+    const METHOD: Method = Method {
+        service: "quorate.group.v1.GroupService", name: "Extend", path: "/quorate.group.v1.GroupService/Extend",
+    };
+}
 impl Unary for crate::group::v1::ListParkedRequest {
     type Response = crate::group::v1::ListParkedResponse;
     const METHOD: Method = Method {

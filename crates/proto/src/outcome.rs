@@ -16,7 +16,8 @@ use crate::{
         AppendResponse, DeleteStreamResponse, SetStreamLimitsResponse, TrimStreamResponse,
     },
     group::v1::{
-        CreateRequest, CreateResponse, DeleteResponse, Group, SettleParkedResponse, SettleResponse,
+        CreateRequest, CreateResponse, DeleteResponse, ExtendResponse, Group, SettleParkedResponse,
+        SettleResponse,
     },
     kv::v1::{CompactResponse, DeleteRangeResponse, PutResponse, TxnResponse},
     lock::v1::{AcquireResponse, BreakResponse, ReleaseResponse},
@@ -100,6 +101,7 @@ outcomes! {
     DeleteResponse => DeleteGroup,
     Deliveries => Fetch,
     SettleResponse => Settle,
+    ExtendResponse => Extend,
     SettleParkedResponse => SettleParked,
     config::PublishResponse => PublishConfig,
     config::RollbackResponse => RollbackConfig,

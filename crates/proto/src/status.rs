@@ -44,6 +44,7 @@ pub const fn code(reason: Reason) -> Code {
         | Reason::GroupNotFound => Code::NotFound,
         Reason::LockHeld
         | Reason::PermitsDiffer
+        | Reason::InstanceReplaced
         | Reason::WrongFencingToken
         | Reason::NotAVoter
         | Reason::SessionExpired

@@ -32,7 +32,7 @@ use crate::services::health::{CHECKS, NodeHealth};
 use quorate_health::Report;
 use quorate_host::tcp::TcpListener;
 use quorate_net::ListenOptions;
-use quorate_observe::CONTENT_TYPE;
+use quorate_observe::{CONTENT_TYPE, GroupCounts};
 use quorate_proto::{
     cluster::v1::{NodeStatus, Role},
     group::v1::ListRequest,
@@ -171,13 +171,15 @@ async fn readyz(State(health): State<NodeHealth>) -> Response {
 async fn metrics(State(health): State<NodeHealth>) -> Response {
     health.refresh();
     health.handle.measure();
-    match health.handle.view().groups(&ListRequest::default()) {
-        Ok(page) => health.handle.metrics().set_groups(page.groups.into_iter().map(|progress| {
-            let behind = progress.last - progress.through;
-            let name = progress.group.map(|group| group.name).unwrap_or_default();
-            (name, behind + progress.open_count, progress.parked_count)
+    let view = health.handle.view();
+    // It counts the newest events, which takes too long for the thread of the connections.
+    match quorate_host::blocking(move || view.groups(&ListRequest::default())).await {
+        Ok(Ok(page)) => health.handle.metrics().set_groups(page.groups.into_iter().map(|it| {
+            let name = it.group.map(|group| group.name).unwrap_or_default();
+            (name, GroupCounts { lag: it.lag, parked: it.parked_count, missed: it.missed_count })
         })),
         // The node stops for the same reason.
+        Ok(Err(error)) => tracing::warn!(%error, "consumer groups are not measured"),
         Err(error) => tracing::warn!(%error, "consumer groups are not measured"),
     }
     let text = health.registry.metrics() + &health.handle.metrics().encode();

@@ -83,6 +83,22 @@ pub enum Planted {
     DeletionKeepsHistory,
     /// An event of a consumer group is lost if its consumer does not settle it in time.
     TimedOutDeliveryLost,
+    /// Events that timed out together are delivered together again.
+    TimedOutBatchRepeated,
+    /// A timeout parks all events of a batch.
+    TimeoutParksBatch,
+    /// A settlement after the timeout is refused, although no other consumer has the event.
+    LateSettlementRefused,
+    /// An extension is confirmed, but the delivery keeps its deadline.
+    ExtensionIgnored,
+    /// A group does not count the events that were removed before it took them in.
+    MissedEventNotCounted,
+    /// The lag of a group includes events that it does not select.
+    LagCountsOtherEvents,
+    /// A parked event stays in its group after it was removed from its stream.
+    RemovedEventStaysParked,
+    /// A call of a former registration changes the instance that replaced it.
+    FormerRegistrationActs,
     /// A retry is answered with a lock, session or registration that has ended since.
     EndedGrantRepeated,
     /// An expiry has no epoch: a renewal that arrives while it is in flight is acknowledged and

@@ -113,7 +113,7 @@ fn a_retry_is_never_answered_with_a_grant_that_has_ended() {
     };
     let deregister = |_: &Outcome| {
         let (service, instance_id) = ("web".into(), "one".into());
-        Op::Deregister(DeregisterRequest { service, instance_id, request_id: String::new() })
+        Op::Deregister(DeregisterRequest { service, instance_id, ..Default::default() })
     };
     let lost = refused(acquire(&uuid(1)), &release);
     assert_eq!((&*lost.metadata["lock"], &*lost.metadata["fencing_token"]), ("l", "1"));

@@ -72,6 +72,7 @@ fn a_registered_instance_is_found_as_it_was_given() {
         ttl: seconds(10),
         session_id: response.session_id,
         revision: response.revision,
+        registration_id: response.registration_id,
         register_time: Some(quorate_types::LogTime::from_millis(h.now_ms).to_timestamp()),
         state: InstanceState::Serving.into(),
         health: Health::Passing.into(),
@@ -213,6 +214,7 @@ fn malformed_requests_are_refused_and_change_nothing() {
 fn set_state(id: &str, state: InstanceState) -> Op {
     let (service, instance_id) = ("web".to_owned(), id.to_owned());
     Op::SetInstanceState(SetInstanceStateRequest {
+        registration_id: 0,
         service,
         instance_id,
         state: state.into(),
@@ -302,7 +304,13 @@ fn a_state_that_is_none_is_refused_and_so_is_one_of_nobody() {
     let wrong = |state, service: &str, instance_id: &str| {
         let (service, instance_id) = (service.to_owned(), instance_id.to_owned());
         let request_id = String::new();
-        Op::SetInstanceState(SetInstanceStateRequest { service, instance_id, state, request_id })
+        Op::SetInstanceState(SetInstanceStateRequest {
+            service,
+            instance_id,
+            state,
+            request_id,
+            registration_id: 0,
+        })
     };
     for op in [
         wrong(0, "web", "one"),

@@ -45,7 +45,7 @@ fn the_last_hundred_versions_survive_compaction_snapshot_and_restore() {
 
     h.apply(delete("a"));
     let tables = [Table::Document as u8, Table::DocumentSummary as u8];
-    assert!(!h.state().keys().any(|key| tables.contains(&key[0])), "a deletion leaves no rows");
+    assert!(!h.state().keys().any(|key| tables.contains(&key[0])), "a deletion leaves no versions");
 }
 
 #[test]
@@ -56,7 +56,7 @@ fn a_check_of_another_schema_or_content_does_not_count() {
         h.apply(op);
     }
     let rollback = |content_revision| {
-        let request = Some(RollbackRequest { name: "a".into(), version: 1, ..Default::default() });
+        let request = Some(RollbackRequest { name: "a".into(), version: 2, ..Default::default() });
         let check = Some(ConfigCheck { schema_revision: 3, content_revision, refusal: None });
         Op::RollbackConfig(RollbackConfig { request, check })
     };
@@ -65,7 +65,7 @@ fn a_check_of_another_schema_or_content_does_not_count() {
     }
     assert_eq!(
         h.outcome(rollback(3)),
-        RollbackResponse { version: 3, revision: 5, unchanged: false }.into()
+        RollbackResponse { version: 4, revision: 5, unchanged: false }.into()
     );
 }
 

@@ -151,6 +151,32 @@ fn a_retried_append_lands_once_and_answers_as_the_first_time() {
 }
 
 #[test]
+fn a_new_event_with_a_known_id_is_refused_and_not_dropped() {
+    let mut h = Harness::new();
+    append(&mut h, request("a", &[1, 2]));
+    let second = |event: Event| AppendRequest {
+        events: vec![self::event(Some(1)), event],
+        ..request("a", &[])
+    };
+    let known = || event(Some(2));
+    for (why, request) in [
+        ("`type`", second(Event { r#type: "Other".into(), ..known() })),
+        ("`data`", second(Event { data: Some("2".into()), ..known() })),
+        ("`data`", second(Event { data: None, ..known() })),
+        ("`content_type`", second(Event { content_type: "text/plain".into(), ..known() })),
+        ("`key`", second(Event { key: "k".into(), ..known() })),
+        ("`tags`", second(Event { tags: vec!["t".into()], ..known() })),
+        ("expected version 2", expecting(2, request("a", &[2]))),
+    ] {
+        let refusal = refused(&mut h, request);
+        assert_eq!(refusal.reason(), Reason::EventIdExists, "{why}");
+        assert!(refusal.message.contains(why) && refusal.metadata["version"] == "2", "{refusal:?}");
+    }
+    let metadata = [("trace".to_owned(), "2".to_owned())].into();
+    assert!(append(&mut h, second(Event { metadata, ..known() })).duplicate);
+}
+
+#[test]
 fn a_partial_overlap_is_refused() {
     let mut h = Harness::new();
     append(&mut h, request("a", &[1, 2, 3]));
@@ -310,7 +336,8 @@ proptest! {
                 }
                 outcome::Result::Refusal(refusal) if overlap => {
                     prop_assert_eq!(refusal.reason(), Reason::EventIdExists);
-                    prop_assert_eq!(run, None);
+                    let is_read = |at| expected.is_some_and(|version| usize::from(version) > at);
+                    prop_assert!(run.is_none_or(is_read));
                 }
                 outcome::Result::Refusal(refusal) => {
                     prop_assert_eq!(refusal.reason(), Reason::WrongExpectedVersion);

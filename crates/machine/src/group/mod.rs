@@ -4,14 +4,22 @@
 //! or parked. An event that is neither has a row, so that none is lost: `rows.rs` has the states and
 //! the only function that changes them. Time is log time, and a timer makes sure that deliveries end
 //! although the cluster is idle. The contents of events stay where they are.
+//!
+//! Counts are kept, not estimated: `backlog.rs` counts the events that a group has not taken in, and
+//! `removed.rs` those that retention takes away.
 
+mod backlog;
 mod deliver;
 mod read;
+mod removed;
 mod rows;
 mod settings;
+mod settle;
 
+pub(crate) use backlog::{count, keep_counting};
 pub(crate) use deliver::fall_due;
 pub use read::{Seen, Supply};
+pub(crate) use removed::{Readers, is_spent, note_removal};
 pub(crate) use settings::{is_behind, sweep};
 
 #[cfg(test)]

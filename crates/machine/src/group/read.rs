@@ -1,12 +1,10 @@
 //! Reads of consumer groups.
 
 use crate::{
-    event_page::{Selection, read_page},
-    filter::is_indexed,
     outcome::Decision,
     page::{page_size, page_start},
     store::StoreError,
-    stream::load_kept,
+    stream::{first_owing, load_kept, owing_key},
     tables::last_number,
     view::View,
     write_buffer,
@@ -19,10 +17,17 @@ use quorate_proto::{
 };
 use quorate_types::Position;
 
-use super::rows::{EntryRow, GroupRow, HELD_MAX, List, group_key, not_found};
+use super::{
+    backlog::{Walk, last_place},
+    rows::{EntryRow, GroupRow, List, group_key, not_found},
+};
 
 /// The most bytes of events in a page of parked events, unless a single one is larger.
 const PARKED_BYTES_MAX: usize = 1 << 20;
+/// The work that a list spends on events that are not counted yet, in small rows.
+const LIST_WORK_MAX: u64 = 20_000;
+/// The same for a fetch that looks for events before it is proposed.
+const LOOK_WORK_MAX: u64 = 5_000;
 
 /// How far the waiting fetches of a group have looked for events.
 #[derive(Clone, Copy, Debug, Default)]
@@ -59,37 +64,32 @@ impl View {
         let range = group_key(&request.prefix).prefix();
         let start = page_start(range.start, &group_key(&request.page_token));
         let size = page_size(request.page_size);
-        let head = self.head()?.position.value();
+        let (reader, head) = (self.reader().as_ref(), self.head()?.position);
+        let (is_sweeping, mut work) = (first_owing(reader)?.is_some(), 0);
         let mut response = ListResponse::default();
-        for row in self.reader().scan(&start, range.end.as_deref()) {
-            let row: GroupRow = write_buffer::decode(row?.1)?;
+        for row in reader.scan(&start, range.end.as_deref()) {
+            let mut row: GroupRow = write_buffer::decode(row?.1)?;
             if response.groups.len() == size {
                 let last = response.groups.last().and_then(|last| last.group.as_ref());
                 response.next_page_token = last.map(|last| last.name.clone()).unwrap_or_default();
                 break;
             }
             let stream = &row.settings.stream;
-            let (first, last) = if stream.is_empty() {
-                (1, head)
-            } else {
-                let bounds = self.stream_bounds(stream)?;
-                (bounds.first, bounds.last)
-            };
-            let mut through = row.through.max(first - 1).min(last);
-            let filters = &row.settings.filters;
-            if is_indexed(filters) {
-                // Events that it does not get are no lag.
-                let of = Selection { stream, filters, backwards: false };
-                let page = read_page(self.reader().as_ref(), &of, through + 1, 1, 0)?;
-                if page.events.is_empty() && !page.more {
-                    through = last;
-                }
+            let is_sweeping =
+                is_sweeping && (stream.is_empty() || reader.get(&owing_key(stream))?.is_some());
+            if work < LIST_WORK_MAX {
+                work += row.count_on(reader, head, LIST_WORK_MAX - work)?.1;
             }
+            let last = last_place(reader, &row.settings, head)?;
             response.groups.push(Progress {
-                through,
+                through: row.through,
                 last,
                 open_count: row.open_count,
                 parked_count: row.parked_count,
+                lag: row.lag(last),
+                missed_count: row.missed_count,
+                provisional: is_sweeping || row.counted < last,
+                full: row.space() == 0,
                 group: Some(row.settings),
             });
         }
@@ -105,26 +105,29 @@ impl View {
         let Some(row) = write_buffer::load::<GroupRow>(reader, &group_key(name))? else {
             return Ok(Err(not_found(name)));
         };
-        if row.is_taken(consumer, self.head()?.time) {
+        let head = self.head()?;
+        if row.is_taken(consumer, head.time) {
             return Ok(Ok(Supply::Taken));
         }
         if !row.first(reader, List::Ready, 1)?.is_empty() {
             return Ok(Ok(Supply::Events));
         }
-        if row.open_count + row.parked_count >= HELD_MAX {
-            let makes_space = !row.parked_and_removed(reader)?.is_empty();
-            return Ok(Ok(if makes_space { Supply::Events } else { Supply::Nothing }));
+        if row.space() == 0 {
+            return Ok(Ok(Supply::Nothing));
         }
-        let (stream, filters) = (&row.settings.stream, &row.settings.filters);
-        let of = Selection { stream, filters, backwards: false };
+        if row.backlog > 0 {
+            return Ok(Ok(Supply::Events));
+        }
         if seen.group != row.id {
             *seen = Seen { group: row.id, through: 0 };
         }
-        let page = read_page(reader, &of, row.through.max(seen.through) + 1, 1, 0)?;
-        if !page.events.is_empty() || page.more {
+        let after = row.through.max(seen.through);
+        let walk = Walk { after, count_max: 1, work_max: LOOK_WORK_MAX };
+        let walked = walk.over(reader, &row.settings, head.position)?;
+        if !walked.found.is_empty() || walked.through < walked.last {
             return Ok(Ok(Supply::Events));
         }
-        seen.through = page.through;
+        seen.through = walked.through;
         Ok(Ok(Supply::Nothing))
     }
 

@@ -8,7 +8,6 @@ use bytes::Bytes;
 use crate::{
     duration,
     store::{Reader, StoreError},
-    stream::load_kept_counting,
     tables::{Key, Table, last_number},
     timers::GROUP,
     write_buffer::{self, WriteBuffer},
@@ -18,15 +17,11 @@ use quorate_proto::{
     group::v1::{self as pb, Strategy},
     refusal,
 };
-use quorate_types::{Duration, LogTime, Position};
+use quorate_types::{Duration, LogTime, Planted, planted};
 
 /// The most events of a group that are not settled, parked ones included. At this limit it takes no
 /// further events in. Tests reach it with few events.
 pub(super) const HELD_MAX: u64 = if cfg!(test) { 250 } else { 10_000 };
-/// How many parked events a full group looks at to find removed ones.
-const PARKED_CHECKED: usize = 256;
-/// The most bytes of events that this reads, approximately.
-const PARKED_CHECKED_BYTES: usize = 4 << 20;
 
 /// A group as it is stored.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -55,6 +50,21 @@ pub(super) struct GroupRow {
     /// When the group's timer is due, in milliseconds of log time; 0 sets no timer.
     #[prost(uint64, tag = "8")]
     pub(super) due_ms: u64,
+    /// The entry at which `active` took over. Deliveries with smaller ids are those of others.
+    #[prost(uint64, tag = "9")]
+    pub(super) active_since: u64,
+    /// The events up to this version or position are counted; at least `through`.
+    #[prost(uint64, tag = "10")]
+    pub(super) counted: u64,
+    /// How many stored events after `through`, up to `counted`, the group selects.
+    #[prost(uint64, tag = "11")]
+    pub(super) backlog: u64,
+    /// How many of its events were removed before they were settled.
+    #[prost(uint64, tag = "12")]
+    pub(super) missed_count: u64,
+    /// How many of the open events were swept while they were in flight.
+    #[prost(uint64, tag = "13")]
+    pub(super) swept_count: u64,
 }
 
 /// The state of an event that is not settled.
@@ -91,6 +101,18 @@ pub(super) struct EntryRow {
     /// What the event is ordered by.
     #[prost(bytes = "bytes", optional, tag = "4")]
     pub(super) key: Option<Bytes>,
+    /// Whether the last delivery was not settled; it may have timed out.
+    #[prost(bool, tag = "6")]
+    pub(super) unsettled: bool,
+    /// Whether the last delivery had other events too.
+    #[prost(bool, tag = "7")]
+    pub(super) batched: bool,
+    /// Whether a delivery has timed out. The event may crash its consumer, so it is delivered alone.
+    #[prost(bool, tag = "8")]
+    pub(super) timed_out: bool,
+    /// Whether it was swept while in flight. Its consumer can still settle it.
+    #[prost(bool, tag = "9")]
+    pub(super) swept: bool,
 }
 
 /// The lists of a group.
@@ -143,6 +165,12 @@ impl GroupRow {
             && self.active_until_ms > now.as_millis()
     }
 
+    /// How many more events it may take in. Swept events do not keep new ones out, up to a limit.
+    pub(super) fn space(&self) -> u64 {
+        let held = self.open_count + self.parked_count;
+        HELD_MAX.saturating_sub(held.saturating_sub(self.swept_count.min(HELD_MAX)))
+    }
+
     /// The first positions in a list.
     pub(super) fn first(
         &self,
@@ -153,21 +181,6 @@ impl GroupRow {
         let range = self.list(list).prefix();
         let rows = reader.scan(&range.start, range.end.as_deref()).take(count_max);
         rows.map(|row| last_number(&row?.0)).collect()
-    }
-
-    /// Some of the parked events that were removed from their streams. They must not fill a group,
-    /// because no request lists them.
-    pub(super) fn parked_and_removed(&self, reader: &dyn Reader) -> Result<Vec<u64>, StoreError> {
-        let (mut removed, mut read_bytes) = (Vec::new(), 0);
-        for position in self.first(reader, List::Parked, PARKED_CHECKED)? {
-            if load_kept_counting(reader, Position::new(position), &mut read_bytes)?.is_none() {
-                removed.push(position);
-            }
-            if read_bytes > PARKED_CHECKED_BYTES {
-                break;
-            }
-        }
-        Ok(removed)
     }
 
     pub(super) fn entry(
@@ -199,7 +212,7 @@ impl Group {
     }
 
     /// Moves an event to another state; `None` before it was taken in and after it was settled.
-    fn change(
+    pub(super) fn change(
         &mut self,
         buffer: &mut WriteBuffer<'_>,
         position: u64,
@@ -209,12 +222,14 @@ impl Group {
         if let Some(from) = from {
             buffer.delete(self.row.state_key(position, from));
             *self.count(from) -= 1;
+            self.row.swept_count -= u64::from(from.swept);
         }
         let entry_key = self.row.list(List::Entries).u64(position);
         if let Some(to) = to {
             buffer.put(self.row.state_key(position, to), Bytes::new());
             buffer.save(entry_key, to);
             *self.count(to) += 1;
+            self.row.swept_count += u64::from(to.swept);
         } else {
             buffer.delete(entry_key);
         }
@@ -245,7 +260,8 @@ impl Group {
             }
             None => State::Ready,
         };
-        let entry = EntryRow { state: state.into(), key, ..EntryRow::default() };
+        let timed_out = parked.is_some_and(|parked| parked.timed_out);
+        let entry = EntryRow { state: state.into(), key, timed_out, ..EntryRow::default() };
         self.change(buffer, position, parked, Some(&entry));
         Ok(())
     }
@@ -257,19 +273,22 @@ impl Group {
         position: u64,
         from: &EntryRow,
         due: LogTime,
+        batched: bool,
     ) -> EntryRow {
         let to = EntryRow {
             state: State::InFlight.into(),
             attempt: from.attempt + 1,
             delivery_id: buffer.entry_number(),
             due_ms: due.as_millis(),
-            key: from.key.clone(),
+            unsettled: true,
+            batched,
+            ..from.clone()
         };
         self.change(buffer, position, Some(from), Some(&to));
         to
     }
 
-    /// Makes an event ready, or delays it.
+    /// Makes an event ready, delays it, or extends its delivery.
     pub(super) fn hold(
         &mut self,
         buffer: &mut WriteBuffer<'_>,
@@ -282,8 +301,8 @@ impl Group {
         self.change(buffer, position, Some(from), Some(&to));
     }
 
-    /// Ends the distribution of an event: it is settled, or parked. The next event with its key
-    /// follows.
+    /// Ends the distribution of an event: it is settled, or parked. If others with its key
+    /// waited for it, the next one follows.
     pub(super) fn release(
         &mut self,
         buffer: &mut WriteBuffer<'_>,
@@ -291,9 +310,16 @@ impl Group {
         from: &EntryRow,
         park: bool,
     ) -> Result<(), StoreError> {
+        if park && from.swept {
+            return self.miss(buffer, position, from);
+        }
         let parked = EntryRow { state: State::Parked.into(), due_ms: 0, ..from.clone() };
         self.change(buffer, position, Some(from), park.then_some(&parked));
-        let Some(key) = &from.key else { return Ok(()) };
+        if park && self.row.parked_count == HELD_MAX {
+            tracing::warn!(group = ?self.row.settings.name, "consumer group is full of parked events");
+        }
+        let has_turn = !matches!(from.state(), State::Waiting | State::Parked);
+        let Some(key) = from.key.as_ref().filter(|_| has_turn) else { return Ok(()) };
         let busy = self.row.list(List::Busy).name(key);
         let waiting = self.row.list(List::Waiting).name(key);
         let next = buffer.scan_prefix(waiting).next().transpose()?;
@@ -308,9 +334,45 @@ impl Group {
         Ok(())
     }
 
-    /// Drops a parked event.
-    pub(super) fn forget(&mut self, buffer: &mut WriteBuffer<'_>, position: u64, from: &EntryRow) {
-        self.change(buffer, position, Some(from), None);
+    /// Gives up an event that was removed from its stream.
+    pub(super) fn miss(
+        &mut self,
+        buffer: &mut WriteBuffer<'_>,
+        position: u64,
+        from: &EntryRow,
+    ) -> Result<(), StoreError> {
+        self.count_missed();
+        self.release(buffer, position, from, false)
+    }
+
+    pub(super) fn count_missed(&mut self) {
+        self.row.missed_count += 1;
+        // A stream with a limit may lose an event with each append.
+        if self.row.missed_count.is_power_of_two() {
+            let (group, missed) = (&self.row.settings.name, self.row.missed_count);
+            tracing::warn!(?group, missed, "consumer group missed removed events");
+        }
+    }
+
+    /// Delivers an event again, not before `due`, or parks it if it had its last attempt.
+    pub(super) fn retry(
+        &mut self,
+        buffer: &mut WriteBuffer<'_>,
+        position: u64,
+        entry: &EntryRow,
+        due: Option<LogTime>,
+    ) -> Result<(), StoreError> {
+        if entry.swept {
+            return self.miss(buffer, position, entry);
+        }
+        // Any event of a batch may be the reason why it timed out.
+        let is_blamed = !(entry.unsettled && entry.batched) || planted(Planted::TimeoutParksBatch);
+        if is_blamed && entry.attempt >= self.row.settings.max_attempts {
+            return self.release(buffer, position, entry, true);
+        }
+        let state = if due.is_some() { State::Delayed } else { State::Ready };
+        self.hold(buffer, position, entry, state, due.unwrap_or(LogTime::ZERO));
+        Ok(())
     }
 
     /// Stores the group, and sets its timer for the next delivery or delay that ends.

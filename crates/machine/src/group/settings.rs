@@ -12,10 +12,10 @@ use crate::{
     limits::{check_size, check_text, too_many},
     outcome::{Decision, invalid},
     store::StoreError,
-    stream::{StreamRow, check_stream, stream_key},
+    stream::{StreamBounds, StreamRow, check_start, check_stream, stream_key},
     tables::{Key, Table, last_number, miscounted},
     timers::GROUP,
-    write_buffer::WriteBuffer,
+    write_buffer::{self, WriteBuffer},
 };
 use quorate_proto::{
     TTL_DEFAULT,
@@ -27,7 +27,11 @@ use quorate_proto::{
 };
 use quorate_types::LogTime;
 
-use super::rows::{Group, GroupRow, group_key, not_found};
+use super::{
+    backlog::last_place,
+    removed::input_key,
+    rows::{Group, GroupRow, group_key, not_found},
+};
 
 /// The most groups of a cluster.
 const GROUPS_MAX: usize = 1_000;
@@ -35,6 +39,8 @@ const GROUPS_MAX: usize = 1_000;
 pub(super) const NAME_BYTES_MAX: usize = 256;
 /// The largest encoded size of a group's settings, in bytes: its row is written with each delivery.
 const SETTINGS_BYTES_MAX: usize = 8 * 1024;
+/// The largest size of the settings of all groups, in bytes: a sweep of events may read them all.
+const ALL_SETTINGS_BYTES_MAX: usize = 1 << 20;
 /// After how many deliveries an event is parked, if a group does not say.
 const ATTEMPTS_DEFAULT: u32 = 10;
 /// How many rows of deleted groups an entry removes.
@@ -69,28 +75,49 @@ impl Command for CreateRequest {
         };
         if let Some(group) = Group::load(buffer, &settings.name)? {
             if group.row.settings == settings {
-                return done(CreateResponse { group: Some(settings) });
+                return done(CreateResponse { group: Some(settings), created: false });
             }
             let name = &settings.name;
             let message = format!("consumer group \"{name}\" exists with other settings");
             return Ok(Err(refusal(Reason::GroupExists, message).with("group", name)));
         }
-        if buffer.scan_prefix(Key::of(Table::Group)).take(GROUPS_MAX).count() == GROUPS_MAX {
+        if buffer.counters.groups >= GROUPS_MAX as u64 {
             return Ok(Err(too_many("the list of groups", GROUPS_MAX, GROUPS_MAX)));
         }
-        let through = if !self.from_end {
-            self.from.saturating_sub(1)
-        } else if settings.stream.is_empty() {
-            buffer.head.position.value()
-        } else {
-            let row = buffer.load::<StreamRow>(&stream_key(&settings.stream))?;
-            row.map_or(0, |row| row.version)
+        let mut bytes = settings.encoded_len();
+        for row in buffer.scan_prefix(Key::of(Table::Group)) {
+            bytes += write_buffer::decode::<GroupRow>(row?.1)?.settings.encoded_len();
+        }
+        if let Err(refusal) = check_size("the list of groups", bytes, ALL_SETTINGS_BYTES_MAX) {
+            return Ok(Err(refusal));
+        }
+        let through = match start(buffer, self, &settings)? {
+            Ok(first) => first - 1,
+            Err(refusal) => return Ok(Err(refusal)),
         };
         let id = buffer.entry_number();
-        let row = GroupRow { id, settings: settings.clone(), through, ..GroupRow::default() };
-        buffer.save(group_key(&settings.name), &row);
-        done(CreateResponse { group: Some(settings) })
+        let row = GroupRow { id, settings, through, counted: through, ..GroupRow::default() };
+        buffer.save(group_key(&row.settings.name), &row);
+        buffer.put(input_key(&row.settings), Bytes::new());
+        buffer.counters.groups += 1;
+        buffer.counters.counted_position = 0;
+        done(CreateResponse { group: Some(row.settings), created: true })
     }
+}
+
+/// The first version or position of a new group.
+fn start(buffer: &WriteBuffer<'_>, request: &CreateRequest, settings: &Settings) -> Decision<u64> {
+    let (stream, from) = (&settings.stream, request.from);
+    let last = last_place(buffer, settings, buffer.head.position)?;
+    if request.from_end {
+        return Ok(Ok(last + 1));
+    }
+    if let Err(refusal) = check_start(stream, from, last) {
+        return Ok(Err(refusal));
+    }
+    let row = buffer.load::<StreamRow>(&stream_key(stream))?.unwrap_or_default();
+    let bounds = StreamBounds { first: row.first_version()?, last, exists: row.exists() };
+    Ok(bounds.start(stream, from))
 }
 
 /// The settings with their defaults.
@@ -130,6 +157,8 @@ impl Command for DeleteRequest {
             buffer.clear_timer(LogTime::from_millis(row.due_ms), GROUP, self.group.as_bytes());
         }
         buffer.delete(group_key(&self.group));
+        buffer.delete(input_key(&row.settings));
+        buffer.counters.groups -= 1;
         buffer.put(Key::of(Table::GroupSweep).u64(row.id), Bytes::new());
         buffer.counters.deleted_groups += 1;
         done(DeleteResponse {})

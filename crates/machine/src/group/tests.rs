@@ -1,24 +1,19 @@
 //! An event of a group is settled or parked in the end, never lost, and never with two consumers at
-//! once; ordered strategies keep the order of each key.
+//! once. `crates/sim/src/tests/groups.rs` has the search with a model.
 
-use std::{
-    cell::RefCell,
-    collections::{BTreeMap, BTreeSet},
-};
+use std::{cell::RefCell, collections::BTreeMap};
 
-use proptest::prelude::*;
-
-use super::rows::HELD_MAX;
-use crate::{Seen, Supply, testing::Harness};
+use super::rows::{GroupRow, HELD_MAX, group_key};
+use crate::{Limits, MachineConfig, Seen, Supply, testing::Harness};
 use quorate_proto::{
     command::v1::{Deliveries, Reason, command::Op, outcome},
     event::v1::{
         AppendRequest, Event, EventFilter, TrimStreamRequest, trim_stream_request::Before,
     },
     group::v1::{
-        Action, CreateRequest, DeleteRequest, FetchRequest, Group, ListParkedRequest, ListRequest,
-        ParkedAction, Progress, SettleParkedRequest, SettleParkedResponse, SettleRequest,
-        Settlement, Strategy as How,
+        Action, CreateRequest, DeleteRequest, ExtendRequest, ExtendResponse, Extension,
+        FetchRequest, Group, ListParkedRequest, ListRequest, ParkedAction, Progress,
+        SettleParkedRequest, SettleParkedResponse, SettleRequest, Settlement, Strategy as How,
     },
 };
 
@@ -49,6 +44,31 @@ fn append(h: &mut Harness, stream: &str, key: &str) {
     let event = Event { r#type: "T".into(), key: key.to_owned().into(), ..Event::default() };
     let (stream, events) = (stream.into(), vec![event]);
     h.apply(Op::Append(AppendRequest { stream, events, ..AppendRequest::default() }));
+}
+
+fn append_many(h: &mut Harness, stream: &str, count: u64) {
+    let events = (0..count).map(|_| Event { r#type: "T".into(), ..Event::default() }).collect();
+    h.apply(Op::Append(AppendRequest { stream: stream.into(), events, ..Default::default() }));
+}
+
+fn trim(h: &mut Harness, stream: &str, before: u64) {
+    let (stream, before) = (stream.into(), Some(Before::BeforeVersion(before)));
+    h.apply(Op::TrimStream(TrimStreamRequest { stream, before, ..Default::default() }));
+}
+
+/// Lets all timers fire.
+fn rest(h: &mut Harness) {
+    while let Some(due) = h.machine.next_timer() {
+        h.now_ms = h.now_ms.max(due.as_millis());
+        h.apply_payload(quorate_raft::Payload::Noop);
+    }
+}
+
+/// The lag, and the numbers of parked and missed events.
+fn counts(h: &Harness) -> [u64; 3] {
+    let Progress { lag, parked_count, missed_count, provisional, .. } = progress(h);
+    assert!(!provisional);
+    [lag, parked_count, missed_count]
 }
 
 /// The position and attempt of each event that a consumer gets. `settle` finds the ids of the
@@ -116,6 +136,7 @@ fn each_event_goes_to_one_consumer_and_again_to_another_after_the_timeout() {
     for _ in 0..3 {
         append(&mut h, "s", "");
     }
+    rest(&mut h);
     assert_eq!(fetch(&mut h, "a", 2), [(1, 1), (2, 1)]);
     assert_eq!(fetch(&mut h, "b", 2), [(3, 1)]);
     assert!(fetch(&mut h, "b", 2).is_empty());
@@ -123,7 +144,7 @@ fn each_event_goes_to_one_consumer_and_again_to_another_after_the_timeout() {
     let due = h.machine.next_timer().expect("an entry ends the delivery of an idle cluster");
     assert_eq!(due.as_millis(), h.now_ms + 1_000);
     h.now_ms += 1_000;
-    assert_eq!(fetch(&mut h, "b", 9), [(2, 2), (3, 2)]);
+    assert_eq!([fetch(&mut h, "b", 9), fetch(&mut h, "b", 9)], [[(2, 2)], [(3, 2)]]);
     let late = settle(&mut h, &[(2, 1), (1, 1), (9, 1)], Action::Acknowledge);
     assert_eq!(late, [2, 1, 9], "only the current delivery counts");
     assert!(settle(&mut h, &[(2, 2), (3, 2)], Action::Skip).is_empty());
@@ -149,7 +170,8 @@ fn an_event_is_parked_after_its_last_attempt_and_can_be_replayed_or_dropped() {
     assert_eq!(parked(&h), [(1, 3), (2, 1)]);
     let replayed = settle_parked(&mut h, ParkedAction::Replay);
     assert_eq!((replayed.settled_count, replayed.parked_count), (2, 0));
-    assert_eq!(fetch(&mut h, "a", 9), [(1, 1), (2, 1)], "with all attempts");
+    let again = [fetch(&mut h, "a", 9), fetch(&mut h, "a", 9)];
+    assert_eq!(again, [[(1, 1)], [(2, 1)]], "with all attempts, and still alone");
     settle(&mut h, &[(1, 1), (2, 1)], Action::Park);
     assert_eq!(settle_parked(&mut h, ParkedAction::Drop).settled_count, 2);
     assert_eq!((fetch(&mut h, "a", 9), parked(&h)), (Vec::new(), Vec::new()));
@@ -174,23 +196,24 @@ fn a_late_answer_to_a_delivery_before_a_replay_does_not_settle_the_new_one() {
 }
 
 #[test]
-fn parked_events_that_were_removed_do_not_fill_a_group() {
-    let mut h = Harness::new();
-    create(&mut h, group(How::RoundRobin));
-    for _ in 0..HELD_MAX {
-        append(&mut h, "s", "");
+fn removed_events_do_not_fill_a_group_whether_they_are_parked_or_in_flight() {
+    for park in [true, false] {
+        let mut h = Harness::new();
+        create(&mut h, group(How::RoundRobin));
+        append_many(&mut h, "kept", HELD_MAX - 10);
+        append_many(&mut h, "gone", 10);
+        let all = fetch(&mut h, "a", 1_000);
+        if park {
+            settle(&mut h, &all, Action::Park);
+        }
+        append(&mut h, "new", "");
+        let supply =
+            |h: &Harness| h.view().supply("g", "a", &mut Seen::default()).unwrap().unwrap();
+        assert_eq!((supply(&h), progress(&h).full), (Supply::Nothing, true));
+        trim(&mut h, "gone", 11);
+        assert_eq!((supply(&h), progress(&h).full), (Supply::Events, false));
+        assert_eq!(fetch(&mut h, "a", 1), [(HELD_MAX + 1, 1)]);
     }
-    let all = fetch(&mut h, "a", 1_000);
-    assert_eq!(all.len() as u64, HELD_MAX);
-    settle(&mut h, &all, Action::Park);
-    append(&mut h, "t", "");
-    let supply = |h: &Harness| h.view().supply("g", "a", &mut Seen::default()).unwrap().unwrap();
-    assert_eq!(supply(&h), Supply::Nothing);
-    let (stream, before) = ("s".into(), Some(Before::BeforeVersion(HELD_MAX + 1)));
-    h.apply(Op::TrimStream(TrimStreamRequest { stream, before, ..Default::default() }));
-    assert_eq!(supply(&h), Supply::Events, "a fetch makes space");
-    assert!(fetch(&mut h, "a", 1).is_empty());
-    assert_eq!(fetch(&mut h, "a", 1), [(HELD_MAX + 1, 1)]);
 }
 
 #[test]
@@ -219,6 +242,7 @@ fn a_single_consumer_keeps_the_group_until_it_stops_fetching() {
     create(&mut h, group(How::SingleConsumer));
     append(&mut h, "s", "");
     append(&mut h, "s", "");
+    rest(&mut h);
     assert_eq!(fetch(&mut h, "a", 1), [(1, 1)]);
     settle(&mut h, &[(1, 1)], Action::Acknowledge);
     assert!(fetch(&mut h, "b", 1).is_empty());
@@ -242,8 +266,7 @@ fn a_group_gets_what_its_stream_and_filters_select_and_nothing_that_was_removed(
     let (stream, events) = ("s".into(), vec![event]);
     h.apply(Op::Append(AppendRequest { stream, events, ..AppendRequest::default() }));
     assert_eq!(fetch(&mut h, "a", 1), [(1, 1)]);
-    let (stream, before) = ("s".into(), Some(Before::BeforeVersion(3)));
-    h.apply(Op::TrimStream(TrimStreamRequest { stream, before, ..Default::default() }));
+    trim(&mut h, "s", 3);
     assert_eq!(fetch(&mut h, "a", 9), [(4, 1)]);
 }
 
@@ -276,84 +299,138 @@ fn creating_a_group_again_changes_nothing_and_a_deleted_one_leaves_no_rows() {
     assert_eq!(h.refused(Op::Fetch(fetch)).reason(), Reason::GroupNotFound);
 }
 
-#[derive(Clone, Debug)]
-enum Step {
-    Append(u8),
-    Fetch { consumer: u8, max: u32 },
-    Settle { nth: usize, how: u8 },
-    Replay,
-    Wait(u64),
-}
-
-fn step() -> impl Strategy<Value = Step> {
-    prop_oneof![
-        6 => (0_u8..3).prop_map(Step::Append),
-        5 => (0_u8..3, 1_u32..4).prop_map(|(consumer, max)| Step::Fetch { consumer, max }),
-        8 => (0_usize..4, 0_u8..4).prop_map(|(nth, how)| Step::Settle { nth, how }),
-        1 => Just(Step::Replay),
-        2 => (100_u64..1_500).prop_map(Step::Wait),
-    ]
-}
-
-proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
-
-    #[test]
-    fn no_event_is_lost_or_out_of_order(
-        steps in prop::collection::vec(step(), 1..80),
-        strategy in prop::sample::select(vec![How::RoundRobin, How::OrderedByKey]),
-    ) {
-        let mut h = Harness::new();
-        create(&mut h, group(strategy));
-        // The key of each event; the deliveries that are not over; the settled events.
-        let (mut keys, mut held) = (Vec::new(), BTreeMap::new());
-        let (mut settled, mut replayed) = (BTreeSet::new(), BTreeSet::new());
-        for step in steps {
-            match step {
-                Step::Append(key) => {
-                    append(&mut h, "s", &key.to_string());
-                    keys.push(key);
-                }
-                Step::Fetch { consumer, max } => {
-                    for (position, attempt) in fetch(&mut h, &consumer.to_string(), max) {
-                        let before = held.insert(position, (attempt, h.now_ms + 1_000));
-                        let is_over = before.is_none_or(|(_, due)| due <= h.now_ms);
-                        prop_assert!(is_over && !settled.contains(&position), "{} twice", position);
-                        let aside: BTreeSet<_> = parked(&h).into_iter().map(|(at, _)| at).collect();
-                        let key = keys[position as usize - 1];
-                        let earlier = (1..position).filter(|at| keys[*at as usize - 1] == key);
-                        // A parked event that is replayed waits for the current one of its key.
-                        let mut open = earlier.filter(|at| {
-                            !settled.contains(at) && !aside.contains(at) && !replayed.contains(at)
-                        });
-                        if strategy == How::OrderedByKey && attempt == 1 {
-                            prop_assert_eq!(open.next(), None, "before {}", position);
-                        }
+#[test]
+fn an_event_that_crashes_its_consumer_is_parked_and_no_other() {
+    for strategy in [How::RoundRobin, How::SingleConsumer, How::OrderedByKey] {
+        for (max_attempts, bad, crashes) in
+            [(1, 1, true), (3, 1, true), (2, 7, true), (3, 7, false)]
+        {
+            let mut h = Harness::new();
+            create(&mut h, Group { max_attempts, ..group(strategy) });
+            append_many(&mut h, "s", 10);
+            for _ in 0..30 {
+                let batch = fetch(&mut h, "a", 100);
+                if batch.iter().any(|(position, _)| *position == bad) {
+                    if !crashes {
+                        settle(&mut h, &batch, Action::Retry);
                     }
-                }
-                Step::Settle { nth, how } => {
-                    let Some((&position, &(attempt, due))) = held.iter().nth(nth) else { continue };
-                    let actions =
-                        [Action::Acknowledge, Action::Acknowledge, Action::Retry, Action::Park];
-                    let action = actions[usize::from(how)];
-                    let expired = settle(&mut h, &[(position, attempt)], action);
-                    prop_assert_eq!(expired.is_empty(), due > h.now_ms);
-                    held.remove(&position);
-                    if action == Action::Acknowledge && expired.is_empty() {
-                        settled.insert(position);
-                    }
-                }
-                Step::Replay => {
-                    replayed.extend(parked(&h).into_iter().map(|(at, _)| at));
-                    settle_parked(&mut h, ParkedAction::Replay);
-                }
-                Step::Wait(millis) => {
-                    h.now_ms += millis;
-                    h.apply_payload(quorate_raft::Payload::Noop);
+                    h.now_ms += 1_000;
+                } else if !batch.is_empty() {
+                    settle(&mut h, &batch, Action::Acknowledge);
                 }
             }
-            let Progress { through, open_count, parked_count, .. } = progress(&h);
-            prop_assert_eq!(settled.len() as u64 + open_count + parked_count, through);
+            assert_eq!(parked(&h), [(bad, max_attempts.max(2))], "{strategy:?}");
+            assert_eq!(counts(&h), [0, 1, 0]);
         }
     }
+}
+
+#[test]
+fn a_late_acknowledgement_counts_until_the_event_is_delivered_again() {
+    let mut h = Harness::new();
+    create(&mut h, Group { max_attempts: 1, ..group(How::RoundRobin) });
+    append_many(&mut h, "s", 4);
+    let (alone, batch) = (fetch(&mut h, "a", 1), fetch(&mut h, "a", 3));
+    h.now_ms += 1_000;
+    assert_eq!(fetch(&mut h, "b", 1), [(2, 2)]);
+    assert_eq!(parked(&h), alone);
+    assert!(settle(&mut h, &alone, Action::Acknowledge).is_empty());
+    assert_eq!(settle(&mut h, &batch, Action::Acknowledge), [2]);
+    assert_eq!(counts(&h), [1, 0, 0]);
+}
+
+#[test]
+fn an_extended_delivery_stays_with_its_consumer_and_costs_no_attempt() {
+    for strategy in [How::RoundRobin, How::SingleConsumer] {
+        let mut h = Harness::new();
+        create(&mut h, group(strategy));
+        append(&mut h, "s", "");
+        fetch(&mut h, "a", 1);
+        let extensions = vec![Extension { position: 1, delivery_id: h.index().value() }];
+        let extend =
+            || Op::Extend(ExtendRequest { group: "g".into(), extensions: extensions.clone() });
+        let answer = |expired| ExtendResponse { expired, ack_timeout: Some(SECOND) }.into();
+        // The last one is late, but no other consumer has asked.
+        for pause in [999, 999, 5_000] {
+            h.now_ms += pause;
+            assert_eq!(h.outcome(extend()), answer(Vec::new()));
+            assert!(fetch(&mut h, "b", 1).is_empty());
+        }
+        h.now_ms += 1_000;
+        assert_eq!(fetch(&mut h, "b", 1), [(1, 2)]);
+        assert_eq!(h.outcome(extend()), answer(vec![1]));
+    }
+}
+
+#[test]
+fn events_that_are_removed_before_they_are_settled_count_as_missed() {
+    for stream in ["", "s"] {
+        let mut h = Harness::new();
+        append_many(&mut h, "s", 100);
+        trim(&mut h, "s", 101);
+        create(&mut h, Group { stream: stream.into(), ..group(How::RoundRobin) });
+        append_many(&mut h, "s", 100);
+        rest(&mut h);
+        assert_eq!(counts(&h), [100, 0, 0], "those removed before its creation were never its own");
+        let (parked, held) = (fetch(&mut h, "a", 1), fetch(&mut h, "a", 2));
+        settle(&mut h, &parked, Action::Park);
+        trim(&mut h, "s", 199);
+        assert!(progress(&h).provisional);
+        assert!(settle(&mut h, &held[..1], Action::Acknowledge).is_empty(), "it was processed");
+        rest(&mut h);
+        assert_eq!(counts(&h), [2, 0, 97]);
+    }
+}
+
+#[test]
+fn the_lag_counts_only_what_the_group_selects_however_many_other_events_there_are() {
+    let prefix = EventFilter { stream_prefix: "order-".into(), ..EventFilter::default() };
+    for filter in [prefix.clone(), EventFilter { types: vec!["T".into()], ..prefix }] {
+        let mut h = Harness::new();
+        create(&mut h, Group { filters: vec![filter], ..group(How::RoundRobin) });
+        // More than a step counts.
+        for _ in 0..3 {
+            append_many(&mut h, "clicks", 1_000);
+        }
+        assert_eq!(counts(&h), [0, 0, 0]);
+        append(&mut h, "order-1", "");
+        assert_eq!(counts(&h), [1, 0, 0]);
+        rest(&mut h);
+        let row = crate::write_buffer::load::<GroupRow>(h.store.as_ref(), &group_key("g"));
+        let GroupRow { through, backlog, .. } = row.unwrap().unwrap();
+        assert_eq!((through, backlog), (3_000, 1), "no read has to count them again");
+    }
+}
+
+#[test]
+fn a_start_that_would_pass_over_events_is_refused_and_an_existing_group_is_reported() {
+    let mut h = Harness::new();
+    append_many(&mut h, "s", 5);
+    trim(&mut h, "s", 3);
+    let from = |stream: &str, from| {
+        let group = Group { stream: stream.into(), ..group(How::RoundRobin) };
+        Op::CreateGroup(CreateRequest { from, ..group.into() })
+    };
+    assert_eq!(h.refused(from("s", 7)).reason(), Reason::FutureRevision);
+    assert_eq!(h.refused(from("", 7)).reason(), Reason::FutureRevision);
+    assert_eq!(h.refused(from("s", 2)).reason(), Reason::Trimmed);
+    for (start, created) in [(6, true), (0, false)] {
+        let outcome = h.outcome(from("s", start)).result;
+        assert!(matches!(outcome, Some(outcome::Result::CreateGroup(it)) if it.created == created));
+        assert_eq!(progress(&h).through, 5);
+    }
+}
+
+#[test]
+fn a_sweep_for_many_groups_does_a_bounded_part_in_each_entry() {
+    let limits = Limits { keys: 50, ..Limits::default() };
+    let mut h = Harness::with(MachineConfig { limits, ..MachineConfig::default() });
+    for name in 0..25 {
+        create(&mut h, Group { name: name.to_string(), ..group(How::RoundRobin) });
+    }
+    append_many(&mut h, "s", 10);
+    trim(&mut h, "s", 11);
+    assert_eq!(progress(&h).missed_count, 1);
+    rest(&mut h);
+    assert_eq!(counts(&h), [0, 0, 10]);
 }

@@ -7,7 +7,9 @@ use crate::services::{
     call::{Context, Renewed, expect_result, invalid, revision, view_here},
     gate::Call,
 };
-use quorate_machine::{ChangeKind, Keyspace, View, decode_instance, validate, validate_resolve};
+use quorate_machine::{
+    ChangeKind, Keyspace, View, check_registration, decode_instance, validate, validate_resolve,
+};
 use quorate_node::{
     from_store_error,
     streaming::{Changes, Update, Updates, follow_rows},
@@ -56,7 +58,7 @@ impl DiscoveryService for Discovery {
         mut request: Request<RenewRequest>,
     ) -> Result<Response<RenewResponse>, Status> {
         let call = Call::of(&mut request);
-        let RenewRequest { service, instance_id } = request.into_inner();
+        let RenewRequest { service, instance_id, registration_id } = request.into_inner();
         refuse_nodes(&service)?;
         let gone = || {
             let sentence = format!(
@@ -67,12 +69,19 @@ impl DiscoveryService for Discovery {
         };
         let session = |view: &View| {
             let instance = view.instance(&service, &instance_id)?;
+            let instance = instance.filter(|it| check_registration(it, registration_id).is_ok());
             Ok(instance.map(|instance| SessionId::new(instance.session_id)))
         };
         let ttl = match self.0.renew(&call, session).await? {
             Renewed::For(ttl) => prost_types::Duration::try_from(ttl).ok(),
             Renewed::WithoutSession => None,
-            Renewed::Gone => return Err(gone()),
+            Renewed::Gone => {
+                let other = self.0.node.view().instance(&service, &instance_id);
+                if let Some(other) = other.map_err(|error| from_store_error(&error))? {
+                    check_registration(&other, registration_id).map_err(from_refusal)?;
+                }
+                return Err(gone());
+            }
         };
         Ok(Response::new(RenewResponse { ttl }))
     }

@@ -8,7 +8,9 @@ use crate::services::{
     call::{Context, expect_result, invalid, view_here},
     gate::Call,
 };
-use quorate_machine::{EventPage, Selection, StreamBounds, View, check_filters, check_stream};
+use quorate_machine::{
+    EventPage, Selection, StreamBounds, View, check_filters, check_start, check_stream,
+};
 use quorate_node::{
     from_store_error,
     streaming::{EventPlace, Events, Queue, Update, Updates, follow, updates},
@@ -89,6 +91,15 @@ impl EventService for EventStreams {
             check_stream(&request.stream).map_err(from_refusal)?;
         }
         check_filters("filters", &request.filters).map_err(from_refusal)?;
+        let check = |view: &View| {
+            let EventPlace { position, version, .. } = end(view, &request.stream)?;
+            let last = if request.stream.is_empty() { position.value() } else { version };
+            check_start(&request.stream, request.from, last).map_err(from_refusal)
+        };
+        if check(&self.0.node.view()).is_err() {
+            // This node may be behind the one at which the client has read.
+            check(&self.0.view(false, &call).await?)?;
+        }
         let events = Events::new(self.0.node.clone(), &request.stream, request.filters);
         let (cursor, opening) = if request.from_end {
             let place = end(&self.0.view(false, &call).await?, &request.stream)?;

@@ -22,10 +22,10 @@ use quorate_node::{Needs, from_store_error};
 use quorate_proto::{
     command::v1::{Deliveries, command::Op, outcome},
     group::v1::{
-        CreateRequest, CreateResponse, DeleteRequest, DeleteResponse, Delivery, FetchRequest,
-        FetchResponse, ListParkedRequest, ListParkedResponse, ListRequest, ListResponse,
-        SettleParkedRequest, SettleParkedResponse, SettleRequest, SettleResponse,
-        group_service_server::GroupService,
+        CreateRequest, CreateResponse, DeleteRequest, DeleteResponse, Delivery, ExtendRequest,
+        ExtendResponse, FetchRequest, FetchResponse, ListParkedRequest, ListParkedResponse,
+        ListRequest, ListResponse, SettleParkedRequest, SettleParkedResponse, SettleRequest,
+        SettleResponse, group_service_server::GroupService,
     },
     status::from_refusal,
 };
@@ -216,6 +216,15 @@ impl GroupService for Groups {
         let call = Call::of(&mut request);
         let op = Op::Settle(request.into_inner());
         expect_result!(self.context.change(op, &call).await?, Settle)
+    }
+
+    async fn extend(
+        &self,
+        mut request: Request<ExtendRequest>,
+    ) -> Result<Response<ExtendResponse>, Status> {
+        let call = Call::of(&mut request);
+        let op = Op::Extend(request.into_inner());
+        expect_result!(self.context.change(op, &call).await?, Extend)
     }
 
     async fn list_parked(

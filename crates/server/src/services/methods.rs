@@ -191,6 +191,7 @@ pub(crate) static METHODS: &[Rpc] = &[
     read("/quorate.group.v1.GroupService/List", Class::Lists),
     wait("/quorate.group.v1.GroupService/Fetch", Class::Keys),
     change("/quorate.group.v1.GroupService/Settle", Class::Keys),
+    change("/quorate.group.v1.GroupService/Extend", Class::Keys),
     read("/quorate.group.v1.GroupService/ListParked", Class::Lists),
     change("/quorate.group.v1.GroupService/SettleParked", Class::Keys),
     read("/quorate.kv.v1.KvService/Range", Class::Keys),

@@ -20,10 +20,15 @@ pub(crate) fn check_documents(applied: &Applied, view: &View) -> Result<(), Brok
         }
         let get = |version| view.document(&name, version).expect(readable).unwrap_or_default();
         let history = view.document_history(&name).expect(readable).unwrap_or_default();
-        let mut whole =
-            history.iter().map(|kept| kept.version).eq((1..=get(0).version).rev().take(100));
+        let (newest, oldest) = (get(0), history.last().map_or(0, |kept| kept.revision));
+        let versions = (1..=newest.version).rev().take(history.len().max(1));
+        let mut whole = history.iter().map(|kept| kept.version).eq(versions);
+        if change.kind == ChangeKind::Put && newest == new {
+            // The row counts the versions since the last deletion.
+            whole &= history.len() as u64 == change.kv.version.min(100);
+        }
         // A later entry of the run may have deleted the document.
-        if change.kind == ChangeKind::Put && (1..=new.revision).contains(&get(1).revision) {
+        if change.kind == ChangeKind::Put && (1..=new.revision).contains(&oldest) {
             whole &= get(new.version) == new;
             whole &= new.restored_version == 0 || get(new.restored_version).content == new.content;
         }

@@ -22,7 +22,7 @@ pub(crate) use deletions::check_deletions;
 pub(crate) use documents::check_documents;
 pub(crate) use durable::{DurableChange, DurableLog};
 pub(crate) use events::{ONCE, SECOND, second_event};
-pub(crate) use groups::ACK_TIMEOUT_MS;
+pub(crate) use groups::{ACK_TIMEOUT_MS, Given, Groups};
 pub(crate) use log_time::Speeds;
 pub(crate) use probes::Probed;
 pub(crate) use raft::Grown;
@@ -72,7 +72,7 @@ pub(crate) struct Checks {
     /// The state after an entry, for every entry at which a node stopped.
     states: BTreeMap<LogIndex, u64>,
     locks: locks::Locks,
-    groups: groups::Groups,
+    pub(crate) groups: Groups,
     /// The position of each tag that only one event may have.
     once: BTreeMap<String, u64>,
     times: log_time::LogTimes,

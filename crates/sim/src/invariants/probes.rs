@@ -1,5 +1,6 @@
 //! Checks the health of an instance against a model: a report counts only for the revision that was
-//! probed, it never changes the state, and an instance with a probe cannot report itself.
+//! probed, it never changes the state, and an instance with a probe cannot report itself. A call
+//! that names a registration changes no other one.
 
 use prost::Message as _;
 
@@ -29,6 +30,11 @@ impl Probed {
     /// Its revision, if it has a probe.
     pub(crate) fn revision_to_probe(&self) -> Option<u64> {
         self.0.as_ref().filter(|it| it.probe.is_some()).map(|it| it.revision)
+    }
+
+    /// Its registration; 0 if there is none.
+    pub(crate) fn registration_id(&self) -> u64 {
+        self.0.as_ref().map_or(0, |it| it.registration_id)
     }
 
     /// Checks that the entries that follow this state made exactly the changes of the model.
@@ -65,6 +71,15 @@ impl Probed {
 
     /// The status after a command; `None` if it must not change the instance.
     fn after(&self, op: &Op) -> Option<Status> {
+        let named = match op {
+            Op::Deregister(gone) => gone.registration_id,
+            Op::SetInstanceState(set) => set.registration_id,
+            Op::SetInstanceHealth(set) => set.registration_id,
+            _ => 0,
+        };
+        if ![0, self.registration_id()].contains(&named) {
+            return None;
+        }
         Some(match (op, &self.0) {
             (Op::Register(new), old) if new.service == Self::SERVICE => {
                 let health = match old {

@@ -33,6 +33,8 @@ pub(crate) const DELTAS_FROM: u64 = 4_000;
 pub(crate) const QUERIES_FROM: u64 = 3_000;
 /// From this seed on, some plans change the members.
 pub(crate) const MEMBERS_FROM: u64 = 4_000;
+/// From this seed on, some plans trim and delete the streams of consumer groups.
+pub(crate) const GROUPS_FROM: u64 = 4_200;
 /// From this seed on, free disk space may hover around its limit.
 pub(crate) const HOVERING_FROM: u64 = 15_000;
 /// The first seed in which a shortage of disk space also limits deletions of keys.
@@ -114,7 +116,11 @@ pub fn draw(seed: u64) -> Plan {
         intents.extend(publishers(&intents, &settings, &mut root.stream("publishers")));
     }
     if settings.queries {
-        (settings.readers, settings.owner_kills) = (0, seed % 3);
+        settings.owner_kills = seed % 3;
+    }
+    settings.groups = seed >= GROUPS_FROM && seed % 8 == 6 && !settings.queries;
+    if !settings.records_events() {
+        settings.readers = 0;
         intents.retain(|Planned { intent, .. }| {
             !matches!(
                 intent,
@@ -185,6 +191,7 @@ fn settings(seed: u64, rng: &mut Rng) -> Settings {
         upgrades: seed >= UPGRADES_FROM && seed % 5 == 1,
         probes: seed >= PROBES_FROM && seed.is_multiple_of(5),
         queries: seed >= QUERIES_FROM && seed % 7 == QUERIES_FROM % 7,
+        groups: false,
         owner_kills: 0,
         near_leader: rng.below(2) == 0,
         remembered_requests: 0,

@@ -21,8 +21,8 @@ pub(crate) use draw::DELETION_LIMITS_FROM;
 pub use draw::draw;
 #[cfg(test)]
 pub(crate) use draw::{
-    DELTAS_FROM, DOCUMENTS_FROM, HOVERING_FROM, MEMBERS_FROM, PROBES_FROM, QUERIES_FROM,
-    SMALL_LIMITS_FROM, STORED_LOG_FROM, UPGRADES_FROM,
+    DELTAS_FROM, DOCUMENTS_FROM, GROUPS_FROM, HOVERING_FROM, MEMBERS_FROM, PROBES_FROM,
+    QUERIES_FROM, SMALL_LIMITS_FROM, STORED_LOG_FROM, UPGRADES_FROM,
 };
 pub use fault::{DiskFault, Fault, FaultFamily, LEADER};
 pub use file::PlanError;
@@ -108,6 +108,10 @@ pub struct Settings {
     /// have no readers, and no intents that append or read events.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub queries: bool,
+    /// Whether consumer groups work on streams that are trimmed and deleted. As with `queries`, such
+    /// a plan must have no readers, and no intents that append or read events.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub groups: bool,
     /// How often at most the owner of a query loses power, in addition to the faults.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub owner_kills: u64,
@@ -128,6 +132,11 @@ impl Settings {
     /// How many nodes found the cluster.
     pub(crate) fn founding_nodes(&self) -> u64 {
         if self.founders == 0 { self.nodes } else { self.founders.min(self.nodes) }
+    }
+
+    /// Whether the history has all events.
+    pub(crate) const fn records_events(&self) -> bool {
+        !self.queries && !self.groups
     }
 
     /// The configuration of the nodes' state machines.

@@ -1,5 +1,6 @@
 //! Tests that the simulator finds bugs.
 
 mod damage;
+mod groups;
 mod planted;
 mod scenes;

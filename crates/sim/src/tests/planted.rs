@@ -7,9 +7,9 @@
 use crate::{
     Broken,
     plan::{
-        CONTENDERS_FROM, DELETION_LIMITS_FROM, DELTAS_FROM, DOCUMENTS_FROM, Fault, HOVERING_FROM,
-        MEMBERS_FROM, PROBES_FROM, Plan, QUERIES_FROM, SMALL_LIMITS_FROM, STORED_LOG_FROM, Timed,
-        UPGRADES_FROM, draw,
+        CONTENDERS_FROM, DELETION_LIMITS_FROM, DELTAS_FROM, DOCUMENTS_FROM, Fault, GROUPS_FROM,
+        HOVERING_FROM, MEMBERS_FROM, PROBES_FROM, Plan, QUERIES_FROM, SMALL_LIMITS_FROM,
+        STORED_LOG_FROM, Timed, UPGRADES_FROM, draw,
     },
     run,
 };
@@ -323,8 +323,44 @@ fn a_query_survives_ten_kills_of_its_owner_with_each_result_once() {
 
 #[test]
 fn a_delivery_that_is_lost_when_it_times_out() {
-    let rules = ["group-none-lost", "group-order"];
+    let rules = ["group-none-lost", "group-order", "group-settles"];
     finds(Planted::TimedOutDeliveryLost, SMALL_LIMITS_FROM, 30, &rules);
+}
+
+fn has_groups(seed: u64) -> bool {
+    draw(seed).settings.groups
+}
+
+macro_rules! planted_in_groups {
+    ($($name:ident: $bug:ident by $rules:expr;)*) => {
+        $(
+            #[test]
+            fn $name() {
+                finds_among(Planted::$bug, GROUPS_FROM, SWEEP, &$rules, has_groups);
+            }
+        )*
+    };
+}
+
+planted_in_groups! {
+    a_group_that_repeats_a_batch_after_its_timeout: TimedOutBatchRepeated by ["group-blame"];
+    a_group_that_parks_a_whole_batch: TimeoutParksBatch by ["group-blame", "group-order", "group-counts"];
+    a_group_that_refuses_a_late_settlement: LateSettlementRefused by ["group-settles"];
+    a_group_that_ignores_an_extension: ExtensionIgnored by ["group-once", "group-settles", "group-blame", "group-counts", "group-order"];
+    a_group_that_misses_events_without_a_trace: MissedEventNotCounted by ["group-none-lost"];
+    a_group_whose_lag_counts_other_events: LagCountsOtherEvents by ["group-counts"];
+    a_group_that_keeps_removed_events_parked: RemovedEventStaysParked by ["group-counts"];
+}
+
+#[test]
+fn groups_hold_if_nothing_is_planted() {
+    let found = sweep((GROUPS_FROM..GROUPS_FROM + 40).filter(|&seed| has_groups(seed)));
+    assert!(found.is_none(), "{found:?}");
+}
+
+#[test]
+fn a_former_registration_that_changes_its_successor() {
+    finds(Planted::FormerRegistrationActs, PROBES_FROM, 12, &["instance-health"]);
 }
 
 #[test]

@@ -108,9 +108,12 @@ pub(super) fn op(call: &Call, request_id: &str) -> Option<Op> {
             request_id,
             ..RegisterRequest::default()
         }),
-        Call::Deregister { service, instance } => {
-            Op::Deregister(DeregisterRequest { service, instance_id: instance, request_id })
-        }
+        Call::Deregister { service, instance } => Op::Deregister(DeregisterRequest {
+            service,
+            instance_id: instance,
+            request_id,
+            registration_id: 0,
+        }),
         Call::Append { stream, data, expected_version, once } => {
             let second = second_event(&data).filter(|_| once.is_some());
             let mut tags = once.map(|tag| vec![format!("{ONCE}{tag}")]).unwrap_or_default();

@@ -119,7 +119,7 @@ impl World {
         let members = applied.members_changed || head.membership != before.membership;
         self.checks.appended_once(&applied)?;
         self.readers.replay.add(&applied.events);
-        self.checks.distributed(&before, entries, &applied, &view)?;
+        self.checks.groups.check(&before, entries, &applied, &view)?;
         self.promises.applied(self.now, entries, &applied)?;
         let mut told = Told::default();
         told.waiting.extend(process.pending.keys());

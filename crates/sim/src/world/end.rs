@@ -166,7 +166,7 @@ impl World {
             intents.extend(keys.iter().map(|key| Intent::Get { key: key.clone(), stale: false }));
             intents.extend(services.iter().map(|s| Intent::Resolve { service: s.clone() }));
             intents.extend(streams.iter().map(|s| Intent::ReadStream { stream: s.clone() }));
-            if !self.plan.settings.queries {
+            if self.plan.settings.records_events() {
                 intents.push(Intent::ReadStream { stream: String::new() });
             }
             if core::mem::take(&mut first) {

@@ -14,6 +14,7 @@ mod damage;
 mod disk;
 mod end;
 mod faults;
+pub(crate) mod groups;
 mod links;
 mod net;
 mod node;
@@ -108,6 +109,9 @@ impl World {
         if world.plan.settings.probes {
             world.instance_due(rng.stream("probes"));
         }
+        if world.plan.settings.groups {
+            world.groups_due(rng.stream("groups"));
+        }
         if world.analyst.is_some() {
             world.after(Duration::ZERO, WorldEvent::QueriesDue);
         }
@@ -163,6 +167,7 @@ impl World {
             WorldEvent::Connects { a, b, epoch } => self.connects(a, b, epoch),
             WorldEvent::Client { client, due } => self.client_due(client, due)?,
             WorldEvent::UpgradeDue(rng) => self.upgrade_due(rng),
+            WorldEvent::GroupsDue(rng) => self.groups_due(rng),
             WorldEvent::InstanceDue(rng) => self.instance_due(rng),
             WorldEvent::OperatorDue(operator) => self.operator_due(operator)?,
             WorldEvent::QueriesDue => self.queries_due()?,

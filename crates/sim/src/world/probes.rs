@@ -37,8 +37,12 @@ fn draw(seen: &Probed, rng: &mut Rng) -> Op {
     let request_id = String::new();
     let detail = String::new();
     let health = 1 + rng.below(3) as i32;
+    // The registration that this node knows may be replaced before the command arrives.
+    let registration_id = if health == 1 { 0 } else { seen.registration_id() };
     match (rng.below(12), seen.revision_to_probe()) {
-        (0, _) => Op::Deregister(DeregisterRequest { service, instance_id, request_id }),
+        (0, _) => {
+            Op::Deregister(DeregisterRequest { service, instance_id, request_id, registration_id })
+        }
         (1 | 2, _) => {
             let state = 1 + rng.below(3) as i32;
             Op::SetInstanceState(SetInstanceStateRequest {
@@ -46,6 +50,7 @@ fn draw(seen: &Probed, rng: &mut Rng) -> Op {
                 instance_id,
                 state,
                 request_id,
+                registration_id,
             })
         }
         (3 | 4, _) => Op::SetInstanceHealth(SetInstanceHealthRequest {
@@ -54,6 +59,7 @@ fn draw(seen: &Probed, rng: &mut Rng) -> Op {
             health,
             detail,
             request_id,
+            registration_id,
         }),
         (7.., Some(revision)) => {
             Op::ReportProbe(ReportProbe { service, instance_id, revision, health, detail })

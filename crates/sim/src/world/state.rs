@@ -63,6 +63,8 @@ pub(super) enum WorldEvent {
     UpgradeDue(Rng),
     /// An instance is changed or probed; the generator decides how.
     InstanceDue(Rng),
+    /// A consumer, writer or operator of consumer groups acts; the generator decides how.
+    GroupsDue(Rng),
     /// The persistent queries and their user take a turn.
     QueriesDue,
     /// The operator looks at the members, and may change them.

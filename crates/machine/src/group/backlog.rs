@@ -1,0 +1,264 @@
+//! Finds and counts the events that a group has not taken in yet.
+//!
+//! An append does nothing for groups. Shortly after it, a round of timers counts the new events for
+//! one group after the other, a bounded part in each entry. A read adds what is not counted yet. A
+//! group that selects none of the new events passes them, so that no fetch reads them again.
+//!
+//! Events count as long as their rows are stored; `removed.rs` subtracts them when they are swept.
+
+use prost::Message as _;
+
+use crate::{
+    filter::{is_indexed, matches, selects},
+    labels::{Found, Search},
+    store::{Reader, StoreError},
+    stream::{
+        StreamRow, VersionRow, event_key, load_event, read_number, stream_key, version_key,
+        versions_key,
+    },
+    tables::{Key, Table, last_number},
+    timers::GROUP_COUNT,
+    write_buffer::{self, WriteBuffer},
+};
+use quorate_proto::group::v1::Group as Settings;
+use quorate_types::{Duration, LogTime, Planted, Position, planted};
+
+use super::rows::{GroupRow, group_key};
+
+/// The pause between an append and the round that counts it, in log time.
+const ROUND_INTERVAL: Duration = Duration::from_millis(200);
+/// The pause between two steps while events are left to count, in log time.
+const STEP_INTERVAL: Duration = Duration::from_millis(10);
+/// The work of a step, as a part of the keys that a command may read.
+const STEP_SHARE: u64 = 16;
+/// So many bytes of a row are as much work as reading the row.
+const ROW_BYTES_PER_WORK: usize = 1_024;
+/// The same for the settings of a group, which are decoded or compared with an event.
+const SETTINGS_BYTES_PER_WORK: usize = 128;
+
+/// The work of reading a row. The unit is a small row.
+pub(super) const fn row_work(bytes: usize) -> u64 {
+    1 + (bytes / ROW_BYTES_PER_WORK) as u64
+}
+
+/// The additional work of decoding large settings, or of comparing an event with them.
+pub(super) fn settings_work(settings: &Settings) -> u64 {
+    (settings.encoded_len() / SETTINGS_BYTES_PER_WORK) as u64
+}
+
+/// A search for the stored events that a group selects, whether they were removed or not. A *place*
+/// is a version of the group's stream, or a position if it has none.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Walk {
+    /// The place after which it begins.
+    pub(super) after: u64,
+    /// It stops when it has found so many events.
+    pub(super) count_max: u64,
+    /// It stops after so much work, but not before it has passed one place.
+    pub(super) work_max: u64,
+}
+
+/// The result of a [`Walk`].
+#[derive(Debug, Default)]
+pub(super) struct Walked {
+    /// The places and positions of the events.
+    pub(super) found: Vec<(u64, Position)>,
+    /// The last place that was passed.
+    pub(super) through: u64,
+    /// The last place there is.
+    pub(super) last: u64,
+    pub(super) work: u64,
+}
+
+impl Walk {
+    /// Searches a state whose last position is `head`.
+    pub(super) fn over(
+        self,
+        reader: &dyn Reader,
+        settings: &Settings,
+        head: Position,
+    ) -> Result<Walked, StoreError> {
+        let Settings { stream, filters, .. } = settings;
+        let last = last_place(reader, settings, head)?;
+        let mut walked = Walked { through: self.after, last, ..Walked::default() };
+        if self.after >= last {
+            return Ok(walked);
+        }
+        let matching = settings_work(settings);
+        // Returns whether to stop.
+        let mut visit = |place: u64, found: Option<Position>, work: u64| {
+            walked.found.extend(found.map(|position| (place, position)));
+            walked.through = place;
+            walked.work += work + matching;
+            walked.found.len() as u64 >= self.count_max || walked.work >= self.work_max
+        };
+        let from = self.after + 1;
+        if !stream.is_empty() {
+            let end = versions_key(stream).prefix().end;
+            for row in reader.scan(&version_key(stream, from), end.as_deref()) {
+                let (key, value) = row?;
+                let labels = VersionRow::labels_in(&value)?;
+                let is_selected = filters.is_empty()
+                    || filters.iter().any(|it| matches(it, stream, &labels.kind, &labels.tags));
+                let position = Position::new(read_number(&value)?);
+                if visit(last_number(&key)?, is_selected.then_some(position), row_work(value.len()))
+                {
+                    return Ok(walked);
+                }
+            }
+        } else if is_indexed(filters) {
+            let has_prefix = filters.iter().any(|filter| !filter.stream_prefix.is_empty());
+            let (mut search, mut at) = (Search::new(reader, filters, false), from);
+            loop {
+                let steps = search.steps();
+                let (place, mut found) = match search.next(at)? {
+                    Found::At(position) => (position, Some(Position::new(position))),
+                    Found::Interrupted(next) => (next - 1, None),
+                    Found::Nothing => (last, None),
+                };
+                let mut work = 1 + search.steps() - steps;
+                if let Some(position) = found.filter(|_| has_prefix) {
+                    let row = load_event(reader, position)?;
+                    work += row_work(row.len());
+                    found = selects(filters, &write_buffer::decode(row)?).then_some(position);
+                }
+                if visit(place, found, work) || place >= last {
+                    return Ok(walked);
+                }
+                at = place + 1;
+            }
+        } else {
+            let end = Key::of(Table::Event).prefix().end;
+            for row in reader.scan(&event_key(Position::new(from)), end.as_deref()) {
+                let (key, value) = row?;
+                let (place, work) = (last_number(&key)?, row_work(value.len()));
+                let is_selected =
+                    filters.is_empty() || selects(filters, &write_buffer::decode(value)?);
+                if visit(place, is_selected.then_some(Position::new(place)), work) {
+                    return Ok(walked);
+                }
+            }
+        }
+        Ok(Walked { through: last, ..walked })
+    }
+}
+
+/// The last version of a group's stream, or the last position.
+pub(super) fn last_place(
+    reader: &dyn Reader,
+    settings: &Settings,
+    head: Position,
+) -> Result<u64, StoreError> {
+    if settings.stream.is_empty() {
+        return Ok(head.value());
+    }
+    let row = write_buffer::load::<StreamRow>(reader, &stream_key(&settings.stream))?;
+    Ok(row.map_or(0, |row| row.version))
+}
+
+impl GroupRow {
+    /// Counts further events. Returns the last place there is, and the work that it took.
+    pub(super) fn count_on(
+        &mut self,
+        reader: &dyn Reader,
+        head: Position,
+        work_max: u64,
+    ) -> Result<(u64, u64), StoreError> {
+        let Settings { stream, filters, .. } = &self.settings;
+        if filters.is_empty() && !stream.is_empty() {
+            let row = write_buffer::load::<StreamRow>(reader, &stream_key(stream))?;
+            let StreamRow { version, swept, .. } = row.unwrap_or_default();
+            self.backlog += version.saturating_sub(self.counted.max(swept));
+            self.counted = version;
+            self.pass(swept);
+            return Ok((version, 1));
+        }
+        let walk = Walk { after: self.counted, count_max: u64::MAX, work_max };
+        let Walked { found, through, last, work } = walk.over(reader, &self.settings, head)?;
+        if let Some((first, _)) = found.first().filter(|_| self.backlog == 0) {
+            self.through = first - 1;
+        }
+        self.backlog += found.len() as u64;
+        self.counted = through;
+        self.pass(self.through);
+        Ok((last, work))
+    }
+
+    /// Notes that an event after `through` was taken in or swept.
+    pub(super) fn leave_backlog(&mut self, place: u64) {
+        if place <= self.counted {
+            self.backlog = self.backlog.checked_sub(1).expect("a counted event is in the backlog");
+        }
+    }
+
+    /// Notes that no event up to this place is left to take in.
+    pub(super) fn pass(&mut self, place: u64) {
+        self.counted = self.counted.max(place);
+        self.through = if self.backlog == 0 { self.counted } else { self.through.max(place) };
+    }
+
+    /// How many events it still has to process, at most; `last` is the last place there is.
+    pub(super) fn lag(&self, last: u64) -> u64 {
+        let mut backlog = self.backlog;
+        if planted(Planted::LagCountsOtherEvents) {
+            backlog = self.counted - self.through;
+        }
+        self.open_count + backlog + last.saturating_sub(self.counted)
+    }
+}
+
+/// Runs after each entry: sets the timer for a round if there are events to count.
+pub(crate) fn keep_counting(buffer: &mut WriteBuffer<'_>) {
+    let counters = &mut buffer.counters;
+    if counters.groups == 0
+        || counters.counting
+        || counters.counted_position == buffer.head.position.value()
+    {
+        return;
+    }
+    counters.counting = true;
+    let pause = if counters.counted_position == 0 { STEP_INTERVAL } else { ROUND_INTERVAL };
+    buffer.set_timer(buffer.now.after(pause), GROUP_COUNT, &[]);
+}
+
+/// Handles the timer of a round: counts for the groups from this name on.
+pub(crate) fn count(
+    buffer: &mut WriteBuffer<'_>,
+    from: &str,
+    deadline: LogTime,
+) -> Result<(), StoreError> {
+    buffer.clear_timer(deadline, GROUP_COUNT, from.as_bytes());
+    let head = buffer.head.position;
+    if from.is_empty() {
+        buffer.counters.counted_position = head.value();
+    }
+    let work_max = (buffer.config.limits.keys / STEP_SHARE).max(1);
+    let (mut changed, mut next, mut is_complete, mut work) = (Vec::new(), None, true, 0);
+    for row in buffer.scan(&group_key(from), group_key("").prefix().end.as_deref()) {
+        let mut row: GroupRow = write_buffer::decode(row?.1)?;
+        if work >= work_max {
+            next = Some(row.settings.name);
+            break;
+        }
+        let before = row.counted;
+        let (last, spent) = row.count_on(buffer, head, work_max - work)?;
+        work += 1 + settings_work(&row.settings) + spent;
+        is_complete &= row.counted == last;
+        if row.counted != before {
+            changed.push(row);
+        }
+    }
+    for row in changed {
+        buffer.save(group_key(&row.settings.name), &row);
+    }
+    if !is_complete {
+        buffer.counters.counted_position = 0;
+    }
+    match next {
+        Some(name) => {
+            buffer.set_timer(buffer.now.after(STEP_INTERVAL), GROUP_COUNT, name.as_bytes())
+        }
+        None => buffer.counters.counting = false,
+    }
+    Ok(())
+}

@@ -1,0 +1,202 @@
+//! Accounts for events that are removed from their streams before a group has settled them.
+//!
+//! A removal only raises a number (`retention.rs`), so a group learns of each event later, exactly
+//! once: when a fetch meets it, or when its rows are swept. It then counts as missed, unless it was
+//! removed before the group was created. A consumer that has the event can still settle it.
+
+use core::ops::RangeInclusive;
+
+use bytes::Bytes;
+
+use crate::{
+    filter::matches,
+    store::{Reader, StoreError},
+    stream::{Labels, VersionRow},
+    tables::{Fields, Key, Table, miscounted},
+    write_buffer::{self, WriteBuffer},
+};
+use quorate_proto::group::v1::Group as Settings;
+use quorate_types::{Planted, planted};
+
+use super::{
+    backlog::settings_work,
+    rows::{EntryRow, Group, State},
+};
+
+/// The row by which the sweep of a stream finds a group.
+pub(super) fn input_key(settings: &Settings) -> Key {
+    inputs_key(&settings.stream).raw(settings.name.as_bytes())
+}
+
+fn inputs_key(stream: &str) -> Key {
+    Key::of(Table::GroupInput).name(stream.as_bytes())
+}
+
+fn removals_key(stream: &str) -> Key {
+    Key::of(Table::GroupRemoval).name(stream.as_bytes())
+}
+
+/// The names of the groups that may select events of a stream.
+fn names(
+    buffer: &WriteBuffer<'_>,
+    stream: &str,
+    count_max: usize,
+) -> Result<Vec<String>, StoreError> {
+    if buffer.counters.groups == 0 {
+        return Ok(Vec::new());
+    }
+    let rows = buffer.scan_prefix(inputs_key("")).chain(buffer.scan_prefix(inputs_key(stream)));
+    let name = |key: Bytes| {
+        let mut fields = Fields::of_key(&key);
+        fields.name()?;
+        write_buffer::text(fields.rest())
+    };
+    rows.take(count_max).map(|row| name(row?.0)).collect()
+}
+
+/// Records that this entry removes versions of a stream, if a group may miss them.
+pub(crate) fn note_removal(
+    buffer: &mut WriteBuffer<'_>,
+    stream: &str,
+    versions: RangeInclusive<u64>,
+) -> Result<(), StoreError> {
+    if !names(buffer, stream, 1)?.is_empty() {
+        let row = [versions.start().to_be_bytes(), buffer.entry_number().to_be_bytes()].concat();
+        buffer.put(removals_key(stream).u64(*versions.end()), row);
+    }
+    Ok(())
+}
+
+/// The number of the entry that removed a version; 0 if no group could miss it then.
+fn removed_at(reader: &dyn Reader, stream: &str, version: u64) -> Result<u64, StoreError> {
+    let end = removals_key(stream).prefix().end;
+    let row = reader.scan(&removals_key(stream).u64(version), end.as_deref()).next().transpose()?;
+    let Some((_, row)) = row else { return Ok(0) };
+    let mut fields = Fields::of_value(&row);
+    let (first, entry) = (fields.u64()?, fields.u64()?);
+    Ok(if first <= version { entry } else { 0 })
+}
+
+/// Whether the entry must leave further removed events to a later one, because accounting for them
+/// in many groups has taken its share of work.
+pub(crate) const fn is_spent(buffer: &WriteBuffer<'_>) -> bool {
+    buffer.removal_work >= buffer.config.limits.keys
+}
+
+impl Group {
+    /// Passes a removed event that the group selects and has not taken in.
+    pub(super) fn pass_removed(
+        &mut self,
+        buffer: &WriteBuffer<'_>,
+        stream: &str,
+        version: u64,
+        place: u64,
+    ) -> Result<(), StoreError> {
+        self.row.leave_backlog(place);
+        // A timer of the entry that created the group came before the creation.
+        if removed_at(buffer, stream, version)? > self.row.id
+            && !planted(Planted::MissedEventNotCounted)
+        {
+            self.count_missed();
+        }
+        Ok(())
+    }
+
+    /// Accounts for a selected event whose rows are swept. Returns whether the group changed.
+    fn sweep(
+        &mut self,
+        buffer: &mut WriteBuffer<'_>,
+        stream: &str,
+        version: u64,
+        position: u64,
+    ) -> Result<bool, StoreError> {
+        let place = if self.row.settings.stream.is_empty() { position } else { version };
+        if place > self.row.through {
+            self.pass_removed(buffer, stream, version, place)?;
+            self.row.pass(self.row.through);
+            return Ok(true);
+        }
+        let Some(entry) = self.row.entry(buffer, position)? else { return Ok(false) };
+        match entry.state() {
+            State::Parked if planted(Planted::RemovedEventStaysParked) => {}
+            State::InFlight => {
+                let swept = EntryRow { swept: true, ..entry.clone() };
+                self.change(buffer, position, Some(&entry), Some(&swept));
+            }
+            _ => self.miss(buffer, position, &entry)?,
+        }
+        Ok(true)
+    }
+}
+
+/// The groups that may select events of a stream that is being swept.
+pub(crate) struct Readers<'a> {
+    stream: &'a str,
+    /// Loaded with the first event.
+    groups: Option<Vec<Reading>>,
+}
+
+struct Reading {
+    group: Group,
+    /// The work of loading it, and of comparing an event with its filters.
+    work: u64,
+    changed: bool,
+}
+
+impl<'a> Readers<'a> {
+    pub(crate) const fn of(stream: &'a str) -> Self {
+        Self { stream, groups: None }
+    }
+
+    fn load(buffer: &mut WriteBuffer<'_>, stream: &str) -> Result<Vec<Reading>, StoreError> {
+        let mut groups = Vec::new();
+        for name in names(buffer, stream, usize::MAX)? {
+            let group = Group::load(buffer, &name)?.ok_or_else(|| miscounted("groups"))?;
+            let work = 1 + settings_work(&group.row.settings);
+            buffer.removal_work += work;
+            groups.push(Reading { group, work, changed: false });
+        }
+        Ok(groups)
+    }
+
+    /// Accounts for an event whose rows are about to be deleted.
+    pub(crate) fn remove(
+        &mut self,
+        buffer: &mut WriteBuffer<'_>,
+        version: u64,
+        row: &VersionRow,
+    ) -> Result<(), StoreError> {
+        let stream = self.stream;
+        let groups = match &mut self.groups {
+            Some(groups) => groups,
+            empty => empty.insert(Self::load(buffer, stream)?),
+        };
+        let Labels { kind, tags } = &row.labels;
+        for Reading { group, work, changed } in groups {
+            buffer.removal_work += *work;
+            let filters = &group.row.settings.filters;
+            if filters.is_empty() || filters.iter().any(|it| matches(it, stream, kind, tags)) {
+                *changed |= group.sweep(buffer, stream, version, row.position.value())?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Stores the groups after these versions were swept.
+    pub(crate) fn save(
+        self,
+        buffer: &mut WriteBuffer<'_>,
+        swept: RangeInclusive<u64>,
+    ) -> Result<(), StoreError> {
+        let Some(groups) = self.groups else { return Ok(()) };
+        for reading in groups.into_iter().filter(|reading| reading.changed) {
+            reading.group.save(buffer)?;
+        }
+        let key = |version| removals_key(self.stream).u64(version);
+        let rows = buffer.scan(&key(*swept.start()), Some(&key(swept.end() + 1)));
+        for (key, _) in rows.collect::<Result<Vec<_>, _>>()? {
+            buffer.delete(key);
+        }
+        Ok(())
+    }
+}
