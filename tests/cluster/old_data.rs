@@ -39,7 +39,7 @@ fn a_data_directory_of_an_earlier_format_is_refused_and_left_untouched() {
         }
         let before = contents(dir.path());
         let mut node = Command::new(PROGRAM);
-        node.args(["node", "--id=1", "--bootstrap", "--data-dir"]).arg(dir.path());
+        node.args(["node", "--id=1", "--data-dir"]).arg(dir.path());
         node.args(
             ["--listen", "--peer-listen", "--admin-listen"].map(|it| format!("{it}=127.0.0.1:0")),
         );

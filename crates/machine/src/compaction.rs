@@ -6,7 +6,6 @@
 
 use crate::{
     command::{Command, client_request, done},
-    deletions,
     effect::{ChangeKind, Keyspace},
     head::{HISTORIES, Swept},
     keyspace::{self, ChangeId},
@@ -122,7 +121,7 @@ fn sweep(buffer: &mut WriteBuffer<'_>, keyspace: Keyspace) -> Result<(), StoreEr
         if row.has_waypoint {
             let key = row.kv()?.key;
             pointers.push(keyspace::waypoints(&key).u64(revision.value()).bytes());
-            freed += deletion.map_or(0, |_| deletions::space_of(&key));
+            freed += deletion.map_or(0, |_| keyspace::deletion_bytes(&key));
         }
         bytes += row.bytes();
         if step == steps || bytes > SWEEP_BYTES {

@@ -20,17 +20,6 @@ use quorate_proto::{
 };
 use quorate_types::{Planted, planted};
 
-/// How often a deletion writes its key: in the change, the waypoint, and the deletions of the pointer
-/// and of the waypoint.
-const KEY_COPIES: u64 = 4;
-/// The approximate size of these rows without the key, in bytes.
-const ROWS_BYTES: u64 = 160;
-
-/// The approximate disk space that the deletion of a key takes until it is swept, in bytes.
-pub(crate) fn space_of(key: &[u8]) -> u64 {
-    KEY_COPIES * key.len() as u64 + ROWS_BYTES
-}
-
 /// The same command, refused if the deletions that are not swept yet would then take more than
 /// `bytes_max` bytes of disk space. `None` if the command deletes no keys.
 #[must_use]
@@ -102,7 +91,7 @@ mod tests {
     use quorate_raft::Payload;
 
     /// The space for the deletion of 100 keys of three bytes.
-    const LIMIT: u64 = 100 * (KEY_COPIES * 3 + ROWS_BYTES);
+    const LIMIT: u64 = 100 * crate::keyspace::deletion_bytes(b"000");
 
     fn limited(op: Op) -> Op {
         limit_deletion(op, LIMIT).unwrap()

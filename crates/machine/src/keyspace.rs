@@ -10,7 +10,6 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use crate::{
-    deletions,
     effect::{Change, ChangeKind, Keyspace},
     store::{Reader, StoreError},
     tables::{Fields, Key, Table},
@@ -29,6 +28,17 @@ const WAYPOINT_FLAG: u8 = 0x80;
 const KV_TABLE_FLAG: u32 = 1 << 31;
 /// The size of a stored change without its row.
 const HEADER_BYTES: usize = 14;
+
+/// How often a deletion writes its key: in the change, the waypoint, and the deletions of the pointer
+/// and of the waypoint.
+const DELETION_KEY_COPIES: u64 = 4;
+/// The approximate size of these rows without the key, in bytes.
+const DELETION_ROWS_BYTES: u64 = 160;
+
+/// The approximate disk space that the deletion of a key takes until it is swept, in bytes.
+pub(crate) const fn deletion_bytes(key: &[u8]) -> u64 {
+    DELETION_KEY_COPIES * key.len() as u64 + DELETION_ROWS_BYTES
+}
 
 /// The key that points to a row's newest version.
 pub(crate) fn current_key(keyspace: Keyspace, key: &[u8]) -> Bytes {
@@ -314,7 +324,7 @@ impl WriteBuffer<'_> {
         self.rebind(keyspace, &key, before.session, SessionId::ZERO);
         self.delete(current_key(keyspace, &key));
         if keyspace == Keyspace::User {
-            self.counters.deletion_bytes += deletions::space_of(&key);
+            self.counters.deletion_bytes += deletion_bytes(&key);
         }
         let kv = KeyValue { key, mod_revision: id.revision.value(), ..KeyValue::default() };
         self.record(keyspace, ChangeKind::Delete, kv, id, Some(before))?;

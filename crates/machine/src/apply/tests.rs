@@ -1,6 +1,5 @@
 //! Determinism: the same entries give the same bytes however they are cut.
 
-use bytes::Bytes;
 use proptest::prelude::*;
 use prost::Message as _;
 use uuid::Uuid;
