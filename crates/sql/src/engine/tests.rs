@@ -133,9 +133,8 @@ fn every_kind_of_long_work_is_reported_and_stops_on_request() {
         });
         let query = catalog.query(&format!("{sql} EMIT CHANGES")).unwrap();
         let mut engine = Engine::new(&query, Limits::default()).paced(pace);
-        let error = [4_000, 1_000, 1_001, 1_003]
-            .into_iter()
-            .find_map(|time| push(&mut engine, 0, time).err());
+        let error =
+            [4_000, 500, 1_500].into_iter().find_map(|time| push(&mut engine, 0, time).err());
         assert_eq!(error, Some(RunError::Interrupted), "{sql:.60}");
         assert!(largest.load(Relaxed) < 50_000, "{largest:?} {sql:.60}");
     }

@@ -162,8 +162,8 @@ fn no_spelling_makes_a_pattern_fold_the_case_of_a_large_class() {
         r"[\x00-\x{10ffff}]",
         "[!-\u{10ffff}]",
         r"[a&&\W]",
-        "(?x:[ ] -\u{10ffff}])",
-        "(?x:#[\n[]-\u{10ffff}])",
+        "(?x:[ ]a-\u{10ffff}])",
+        "(?x:#[\n[]a-\u{10ffff}])",
         &"[!-\u{7ff}]".repeat(3),
     ];
     let call = |pattern: &str| bound(&format!("REGEXP('a', '{pattern}')"));
