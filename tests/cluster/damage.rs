@@ -142,7 +142,7 @@ async fn prepare() -> (Cluster, BTreeMap<u64, Files>, BTreeMap<u64, Files>) {
     (cluster, intact, older)
 }
 
-/// Starts all nodes, and returns what became of the damaged one.
+/// Starts all nodes, and returns the outcome for the damaged one.
 async fn judge(cluster: &mut Cluster, damaged: u64, case: &str) -> &'static str {
     let logged = cluster.log(damaged).len();
     // The only node with all entries comes last.

@@ -78,7 +78,7 @@ fn rule_27_damage_in_the_last_batch_is_a_torn_tail_and_the_cut_is_synced() {
         model.wal.sync().expect("the disk is well");
         // Damage the first sector that the last batch wrote, behind its header.
         let written = model.files.read(&name).expect("is there");
-        let Some(start) = (0..written.len())
+        let Some(start) = (0..written.len() - 512)
             .step_by(512)
             .find(|&at| written[at..at + 512] != durable[at..at + 512])
         else {
@@ -318,7 +318,9 @@ fn damage_in_the_last_batch_is_refused_once_an_idle_log_has_proven_it() {
         assert!(!model.wal.is_proven());
         model.wal.prove().expect("the disk is well");
         assert!(model.wal.is_proven());
-        let Some(at) = (0..written.len()).find(|&at| written[at] != before[at]) else { continue };
+        let Some(at) = (0..written.len() - 512).find(|&at| written[at] != before[at]) else {
+            continue;
+        };
         model.files.damage(&name, at as u64 + 60, 0x10);
         let opened = Wal::open(model.files.clone(), OPTIONS).map(|_| ());
         assert!(matches!(opened, Err(Error::Corrupt { .. })), "seed {seed}: {opened:?}");

@@ -165,7 +165,9 @@ impl Progress {
         log: &Log,
     ) {
         let stale = match self.state {
-            ProgressState::Probe { .. } => rejected != self.next.previous(),
+            ProgressState::Probe { .. } => {
+                rejected <= self.matched || rejected != self.next.previous()
+            }
             ProgressState::Replicate(_) => rejected <= self.matched || rejected >= self.next,
             ProgressState::Snapshot { .. } => true,
         };

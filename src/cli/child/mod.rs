@@ -1,4 +1,4 @@
-//! Runs the CMD of `lock acquire`, `elect` and `service register` (decision 33).
+//! Runs the CMD of `lock acquire`, `elect` and `service register` (decision 34).
 //!
 //! `quorate` starts a watchdog process, and the watchdog starts CMD. Each of the two stops CMD's
 //! processes if the other dies. `handle` is the side of `quorate`, `watchdog` the other side, and

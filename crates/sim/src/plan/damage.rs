@@ -4,64 +4,13 @@
 //! Some damage leaves a valid log. The member is then repaired only if one that holds the entries is
 //! reachable (rule 34), so these plans have no other faults that stop a node or cut a link.
 
-use serde::{Deserialize, Serialize};
-
-use crate::plan::{Fault, LEADER, Settings, Timed};
+use crate::plan::{Damage, DataFile, Fault, LEADER, Settings, Timed};
 use quorate_types::Rng;
 
 /// How long the members that are behind have been down when the file is damaged.
 const BEHIND_MS: u64 = 2_500;
 /// The times at which a plan damages a file.
 const DAMAGE_AT_MS: [u64; 3] = [5_000, 14_000, 23_000];
-
-/// A file of a data directory.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum DataFile {
-    /// The segment of the log that is written to.
-    NewestSegment,
-    /// A full segment.
-    OlderSegment,
-    /// A segment that waits to be recycled.
-    Spare,
-    /// The rows of the state.
-    State,
-}
-
-/// What happens to a file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Damage {
-    /// It is deleted.
-    Deleted,
-    /// It is cut to 0 bytes.
-    Emptied,
-    /// It is cut within its data.
-    Truncated,
-    /// A block of 4 KiB is zeroed.
-    Zeroed,
-    /// A bit is flipped.
-    Flipped,
-    /// It is replaced by a copy from up to three seconds before.
-    OlderCopy,
-}
-
-impl DataFile {
-    /// All of them.
-    pub const ALL: [Self; 4] = [Self::NewestSegment, Self::OlderSegment, Self::Spare, Self::State];
-}
-
-impl Damage {
-    /// All of them.
-    pub const ALL: [Self; 6] = [
-        Self::Deleted,
-        Self::Emptied,
-        Self::Truncated,
-        Self::Zeroed,
-        Self::Flipped,
-        Self::OlderCopy,
-    ];
-}
 
 /// Whether a seed has such a plan. The first seeds of each thousand stay as they are, because tests
 /// expect certain bugs to be found with them.

@@ -2,8 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::plan::{Damage, DataFile};
-
 /// A single failure of a disk, after a number of successful operations of the same kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -16,6 +14,55 @@ pub enum DiskFault {
     SyncDirectory,
     /// The disk is full.
     Full,
+}
+
+/// A file of a data directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum DataFile {
+    /// The segment of the log that is written to.
+    NewestSegment,
+    /// A full segment.
+    OlderSegment,
+    /// A segment that waits to be recycled.
+    Spare,
+    /// The rows of the state.
+    State,
+}
+
+/// What happens to a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Damage {
+    /// It is deleted.
+    Deleted,
+    /// It is cut to 0 bytes.
+    Emptied,
+    /// It is cut within its data.
+    Truncated,
+    /// A block of 4 KiB is zeroed.
+    Zeroed,
+    /// A bit is flipped.
+    Flipped,
+    /// It is replaced by a copy from up to three seconds before.
+    OlderCopy,
+}
+
+impl DataFile {
+    /// All of them.
+    pub const ALL: [Self; 4] = [Self::NewestSegment, Self::OlderSegment, Self::Spare, Self::State];
+}
+
+impl Damage {
+    /// All of them.
+    pub const ALL: [Self; 6] = [
+        Self::Deleted,
+        Self::Emptied,
+        Self::Truncated,
+        Self::Zeroed,
+        Self::Flipped,
+        Self::OlderCopy,
+    ];
 }
 
 /// Instead of a node's number: the leader at the time of the fault.
@@ -81,7 +128,7 @@ pub enum Fault {
         /// When it starts again.
         for_ms: u64,
     },
-    /// The node raises its alarm, as after a read that met a wrong checksum, until its process ends.
+    /// The node raises its alarm, as after a read that met a wrong checksum, also after each restart.
     Alarm {
         /// The node.
         node: u64,

@@ -16,7 +16,6 @@ use serde::{Deserialize, Serialize};
 
 #[cfg(test)]
 pub(crate) use contenders::CONTENDERS_FROM;
-pub use damage::{Damage, DataFile};
 pub(crate) use draw::DELETION_LIMITS_FROM;
 pub use draw::draw;
 #[cfg(test)]
@@ -24,7 +23,7 @@ pub(crate) use draw::{
     DELTAS_FROM, DOCUMENTS_FROM, GROUPS_FROM, HOVERING_FROM, MEMBERS_FROM, PROBES_FROM,
     QUERIES_FROM, SMALL_LIMITS_FROM, STORED_LOG_FROM, UPGRADES_FROM,
 };
-pub use fault::{DiskFault, Fault, FaultFamily, LEADER};
+pub use fault::{Damage, DataFile, DiskFault, Fault, FaultFamily, LEADER};
 pub use file::PlanError;
 pub(crate) use file::SPAN_MS_MAX;
 

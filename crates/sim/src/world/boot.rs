@@ -75,6 +75,9 @@ impl World {
                 self.checks.applied(node, process.machine.head(), process.store.hash())?;
                 self.nodes[node].process = Some(Box::new(process));
                 self.note(Some(node), "starts");
+                if self.nodes[node].has_alarm {
+                    self.give(node, Event::Damaged(true));
+                }
                 self.reconnect(node);
                 self.wake(node, Duration::ZERO);
                 Ok(())
@@ -215,7 +218,6 @@ impl World {
             reads: Vec::new(),
             owners: super::owners::Owners::default(),
             grown,
-            has_alarm: false,
             leaderless_since: None,
             must_refuse: false,
         })

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 
 use crate::plan::{Damage, DataFile, Fault};
 use quorate_node::replica::Event;
-use quorate_raft::RoleKind;
 use quorate_storage::{
     Wal,
     files::{Files as _, MemoryFiles},
@@ -74,10 +73,9 @@ impl World {
         self.start_again(node, for_ms, true, &format!("its file {name} is damaged: {how:?}"))
     }
 
-    /// Raises a node's alarm; `false` if it does not run.
+    /// Raises a node's alarm.
     pub(super) fn raise_alarm(&mut self, node: usize) -> bool {
-        let Some(process) = self.nodes[node].process.as_deref_mut() else { return false };
-        process.has_alarm = true;
+        self.nodes[node].has_alarm = true;
         self.note(Some(node), "meets a wrong checksum");
         self.give(node, Event::Damaged(true));
         true
@@ -85,14 +83,13 @@ impl World {
 
     /// Whether a node with the alarm leads although a voter without it runs.
     pub(super) fn damaged_node_leads(&self) -> bool {
-        let processes = || self.nodes.iter().filter_map(|node| node.process.as_deref());
-        processes().any(|it| {
-            let status = it.replica.status();
-            let votes = |id| status.membership.voters.contains(id);
-            it.has_alarm
-                && status.role == RoleKind::Leader
-                && processes().any(|other| !other.has_alarm && votes(&other.directory.node_id))
-        })
+        let is_intact_voter = |node: &Node| {
+            let Some(process) = &node.process else { return false };
+            let voters = &process.replica.status().membership.voters;
+            !node.has_alarm && voters.contains(&process.directory.node_id)
+        };
+        self.leader().is_some_and(|leader| self.nodes[leader].has_alarm)
+            && self.nodes.iter().any(is_intact_voter)
     }
 }
 

@@ -66,6 +66,8 @@ pub(super) struct Node {
     pub(super) damaged: bool,
     /// A fault has left a valid log that may lack its end, and the node has not started since.
     pub(super) may_lack_tail: bool,
+    /// Whether each of its processes meets a wrong checksum.
+    pub(super) has_alarm: bool,
     /// Older copies of its files, by name.
     pub(super) copies: BTreeMap<String, Vec<u8>>,
     /// Whether its log was created, as in its identity.
@@ -120,8 +122,6 @@ pub(super) struct Process {
     /// The last values of its replica that may only increase.
     pub(super) grown: crate::invariants::Grown,
     pub(super) owners: Owners,
-    /// Whether it has raised the alarm for damaged data.
-    pub(super) has_alarm: bool,
     /// Since when it has known no leader: in real time, and on its own clock.
     pub(super) leaderless_since: Option<(Instant, Instant)>,
     /// Whether that was too long for serving, at its last turn.
@@ -172,6 +172,7 @@ impl Node {
             lost: id > settings.founding_nodes(),
             damaged: false,
             may_lack_tail: false,
+            has_alarm: false,
             copies: BTreeMap::new(),
             log_begun: false,
             wiped: false,
