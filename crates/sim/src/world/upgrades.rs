@@ -51,7 +51,10 @@ impl World {
     }
 
     pub(super) fn complete_upgrades(&mut self) {
-        (0..self.nodes.len()).for_each(|node| self.change_program(node, NEW, Duration::ZERO));
+        // In other plans, a restart of all nodes would hide a member that is stuck.
+        if self.plan.settings.upgrades {
+            (0..self.nodes.len()).for_each(|node| self.change_program(node, NEW, Duration::ZERO));
+        }
     }
 
     fn change_program(&mut self, node: usize, support: Support, pause: Duration) {
@@ -145,7 +148,7 @@ impl World {
     pub(super) fn check_final_level(&self) -> Result<(), Broken> {
         let mut running = self.nodes.iter().filter_map(|node| node.process.as_deref());
         let is_raised = running.any(|process| process.machine.feature_level() == TEST_LEVEL);
-        if is_raised || self.nodes.iter().any(|node| node.lost) {
+        if is_raised || !self.plan.settings.upgrades || self.nodes.iter().any(|node| node.lost) {
             return Ok(());
         }
         Err(Broken::new("level-is-raised", "all members allow a higher level"))
