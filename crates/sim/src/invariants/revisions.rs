@@ -3,7 +3,7 @@
 
 use crate::invariants::Broken;
 use quorate_machine::{Applied, Head, Keyspace, View};
-use quorate_proto::kv::v1::RangeRequest;
+use quorate_proto::kv::v1::{KeyValue, RangeRequest};
 
 /// Checks a run of entries. Automatic compaction keeps `retained` revisions.
 pub(crate) fn check_revisions(
@@ -45,8 +45,9 @@ pub(crate) fn check_revisions(
         let request = RangeRequest { key: key.clone(), revision, keys_only, ..Default::default() };
         view.range(&request).expect("memory is readable")
     };
-    // A key that is a slice of its row shares that with the empty value.
-    if read(true).is_ok_and(|page| page.kvs.iter().any(|kv| !kv.key.is_unique())) {
+    let is_slice =
+        |kv: KeyValue| !kv.key.try_into_mut().is_ok_and(|key| key.capacity() == key.len());
+    if read(true).is_ok_and(|page| page.kvs.into_iter().any(is_slice)) {
         let message = format!("{key:?} at revision {revision} keeps its row in memory");
         return Err(Broken::new("answer-keeps-no-row", message));
     }

@@ -37,8 +37,9 @@ pub(crate) const MEMBERS_FROM: u64 = 4_000;
 pub(crate) const GROUPS_FROM: u64 = 4_200;
 /// From this seed on, free disk space may hover around its limit.
 pub(crate) const HOVERING_FROM: u64 = 15_000;
-/// The first seed in which a shortage of disk space also limits deletions of keys.
+/// In each period of seeds, the first one in which a shortage of disk space also limits deletions of keys.
 pub(crate) const DELETION_LIMITS_FROM: u64 = 4_500;
+pub(crate) const DELETION_LIMITS_PERIOD: u64 = 5_000;
 /// The start of the faults: the cluster exists by then.
 const FAULTS_FROM_MS: u64 = 1_500;
 /// The number of intents if each write takes a second.

@@ -16,8 +16,8 @@ use serde::{Deserialize, Serialize};
 
 #[cfg(test)]
 pub(crate) use contenders::CONTENDERS_FROM;
-pub(crate) use draw::DELETION_LIMITS_FROM;
 pub use draw::draw;
+pub(crate) use draw::{DELETION_LIMITS_FROM, DELETION_LIMITS_PERIOD};
 #[cfg(test)]
 pub(crate) use draw::{
     DELTAS_FROM, DOCUMENTS_FROM, GROUPS_FROM, HOVERING_FROM, MEMBERS_FROM, PROBES_FROM,

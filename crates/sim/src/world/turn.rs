@@ -1,7 +1,10 @@
 //! Simulates the driver: it wakes up for events and timers, runs a turn of the replica, and
 //! executes its jobs. The invariants are checked after each turn.
 
-use crate::{invariants::Broken, plan::DELETION_LIMITS_FROM};
+use crate::{
+    invariants::Broken,
+    plan::{DELETION_LIMITS_FROM, DELETION_LIMITS_PERIOD},
+};
 use quorate_node::{
     calls::Reply,
     disk_space::Shortage,
@@ -9,7 +12,7 @@ use quorate_node::{
 };
 use quorate_proto::raft::v1::{ForwardRequest, ForwardResponse, forward_response::answer};
 use quorate_raft::{Append, RoleKind};
-use quorate_types::{Duration, NodeId, Term};
+use quorate_types::{Duration, Instant, NodeId, Term};
 
 use super::{
     World, WorldEvent,
@@ -27,8 +30,8 @@ const DISK_STALL: Duration = Duration::from_secs(2);
 /// The interval at which the free disk space is checked.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The space for deletions of keys during a shortage, in bytes: enough for about five keys.
-const DELETION_BYTES_MAX: u64 = 1_000;
+/// The space for deletions of keys on a disk that is nearly full, in bytes: enough for three keys.
+const DELETION_BYTES_MAX: u64 = 600;
 
 impl World {
     /// Wakes a node's driver after a while, unless it wakes earlier.
@@ -165,8 +168,12 @@ impl World {
             reusable: 0,
             needed: 2,
         });
-        if self.plan.settings.seed >= DELETION_LIMITS_FROM {
-            self.give(node, Event::DeletionLimit(short.then_some(DELETION_BYTES_MAX)));
+        if self.plan.settings.seed % DELETION_LIMITS_PERIOD >= DELETION_LIMITS_FROM {
+            // Disks stay nearly full after a shortage, so that clients have keys to delete.
+            let is_limited = self.nodes.iter().any(|node| node.short_until > Instant::ZERO);
+            for node in 0..self.nodes.len() {
+                self.give(node, Event::DeletionLimit(is_limited.then_some(DELETION_BYTES_MAX)));
+            }
         }
         self.give(node, Event::Space(shortage));
         if self.plan.settings.stored_log_bytes.is_some() {
