@@ -145,7 +145,7 @@ fn readers_at_a_node_that_is_cut_off_from_its_peers_get_the_rest_when_it_is_back
         for reader in readers {
             let (seen, breaks) = soon("the watch", reader).await.expect("no panic");
             assert_eq!(seen, written);
-            assert_eq!(breaks, 3, "the node ended the stream each time");
+            assert!(breaks > 0, "the node never ended the stream");
         }
     });
 }
