@@ -25,12 +25,10 @@ const ATTEMPTS_MAX: u32 = 3;
 const OVERLOAD_PAUSE: Duration = Duration::from_millis(20);
 
 /// A call whose caller has not received its grant yet. Dropping it takes the grant back.
-pub(crate) struct Unreported<'a> {
-    pub(crate) shared: &'a Shared,
-    pub(crate) sequence: u64,
-    pub(crate) cancellation: Cancellation,
-    /// Whether the request has an id, so that a retry can find the grant.
-    pub(crate) is_identified: bool,
+struct Unreported<'a> {
+    shared: &'a Shared,
+    sequence: u64,
+    cancellation: Cancellation,
 }
 
 impl Drop for Unreported<'_> {
@@ -42,13 +40,16 @@ impl Drop for Unreported<'_> {
 }
 
 impl Handle {
-    /// Succeeds if the grant is in force, with at least half of its TTL left.
+    /// Succeeds if the grant is in force, with at least half of its TTL left. `is_identified` is
+    /// whether the call's request has an id, so that a retry can find the grant.
     pub(crate) async fn confirm_grant(
         &self,
         grant: Grant,
-        mut call: Unreported<'_>,
+        (sequence, cancellation): (u64, Cancellation),
+        is_identified: bool,
         deadline: Option<Instant>,
     ) -> Result<(), Refusal> {
+        let mut call = Unreported { shared: &self.shared, sequence, cancellation };
         let confirming = self.outages().guard(Needs::CurrentState, self.is_in_force(&grant));
         let why = match within(deadline, confirming).await {
             Some(Ok(Ok(true))) => {
@@ -63,9 +64,9 @@ impl Handle {
                 return Err(refusal(Reason::DeadlineExceeded, message));
             }
         };
-        if call.is_identified && call.cancellation.is_some() {
+        if is_identified && call.cancellation.is_some() {
             let cancellation = call.cancellation.take();
-            self.shared.send(Event::Unconfirmed { sequence: call.sequence, cancellation });
+            self.shared.send(Event::Unconfirmed { sequence, cancellation });
         }
         let message = format!(
             "this node cannot confirm that the grant is still in force: retry at another node with \

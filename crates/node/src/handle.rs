@@ -11,7 +11,6 @@ use tokio::{sync::watch, time::Instant as Deadline};
 use crate::{
     Directory, Feed, FeedHead, Mailbox, Outages, Support,
     calls::{Call, CallKind, Cancellation, Reply},
-    confirm_grant::Unreported,
     grant::Grant,
     pending::{Marks, Settled},
     replica::Event,
@@ -77,9 +76,9 @@ impl Handle {
             Settled::Reply(reply) => return Err(refused(reply)),
         };
         if let Some(grant) = Grant::to_confirm(&outcome, &service, began.elapsed()) {
-            let call = Unreported { shared, sequence, cancellation, is_identified };
+            let call = (sequence, cancellation);
             // Boxed, so that the future of every other command stays small.
-            Box::pin(self.confirm_grant(grant, call, deadline)).await?;
+            Box::pin(self.confirm_grant(grant, call, is_identified, deadline)).await?;
         }
         Ok(outcome)
     }
