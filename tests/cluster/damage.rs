@@ -1,7 +1,8 @@
 //! One file of one node is damaged while a second node is behind (Ganesan et al., FAST 2017).
 //!
 //! The node repairs itself, raises its alarm, or stops and names the remedy. No write is lost and no
-//! intact node exits. A sample of the matrix runs; with `QUORATE_DAMAGE_MATRIX=1`, all of it.
+//! intact node exits. A sample of the matrix runs; `QUORATE_DAMAGE_MATRIX` selects more: `all`,
+//! or a part of the names of files.
 
 use std::{
     collections::BTreeMap,
@@ -70,6 +71,7 @@ fn read(dir: &Path) -> Files {
     let entries = ["", "wal", "state"].map(|part| fs::read_dir(dir.join(part)).expect("listed"));
     let paths = entries.into_iter().flatten().map(|entry| entry.expect("listed").path());
     let name = |path: &PathBuf| path.strip_prefix(dir).expect("inside").display().to_string();
+    let paths = paths.filter(|path| !path.ends_with("node.log"));
     paths.filter_map(|path| Some((name(&path), fs::read(&path).ok()?))).collect()
 }
 
@@ -186,9 +188,11 @@ async fn judge(cluster: &mut Cluster, damaged: u64, case: &str) -> &'static str 
 async fn one_damaged_file_loses_no_write_and_stops_no_intact_node() {
     let (mut cluster, intact, older) = prepare().await;
     let mut cases = SAMPLE.to_vec();
-    if env::var_os("QUORATE_DAMAGE_MATRIX").is_some() {
+    if let Ok(wanted) = env::var("QUORATE_DAMAGE_MATRIX") {
         let files = [LEADER, FOLLOWER].map(|id| intact[&id].keys().map(move |name| (id, &**name)));
-        let files = files.into_iter().flatten();
+        let files = files.into_iter().flatten().filter(|&(id, name)| {
+            (wanted == "all" || name.contains(&wanted)) && !intact[&id][name].is_empty()
+        });
         cases = files.flat_map(|(id, name)| DAMAGES.map(|damage| (id, name, damage))).collect();
     }
     assert!([FULL_SEGMENT, NEWEST_SEGMENT].iter().all(|name| older[&LEADER].contains_key(*name)));
