@@ -32,7 +32,7 @@ mod format;
 mod fuzz;
 mod group;
 #[cfg(test)]
-mod handles;
+mod handle_tests;
 mod head;
 mod history;
 mod keyspace;

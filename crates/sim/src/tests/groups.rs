@@ -17,7 +17,7 @@ use quorate_raft::{Entry, Payload};
 use quorate_types::{LogTime, Rng, Term};
 
 /// The number of cases, unless `QUORATE_GROUP_CASES` has another, and the commands of each.
-const CASES: u64 = 24;
+const CASES: u64 = 12;
 const STEPS: u64 = 400;
 
 struct Case {

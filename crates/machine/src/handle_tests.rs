@@ -316,6 +316,7 @@ fn a_call_with_an_old_handle_neither_changes_the_successor_nor_succeeds() {
                 let new = create(&mut h);
                 let case = format!("{name}, end {nth}, {:?}", call(old));
                 h.now_ms += 1;
+                h.apply_payload(Payload::Noop);
                 let before = h.state();
                 let answer = done(&mut h, call(old));
                 assert!(is_success(&answer) != Some(true), "{case}: {answer:?}");
@@ -393,7 +394,7 @@ fn close(it: Handle) -> Op {
 }
 
 fn expire(it: Handle) -> Op {
-    let sessions = vec![command::ExpiredSession { session_id: it.session, epoch: 0 }];
+    let sessions = vec![command::ExpiredSession { session_id: it.session, epoch: 1 }];
     Op::ExpireSessions(command::ExpireSessions { term: 1, sessions })
 }
 
