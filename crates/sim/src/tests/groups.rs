@@ -16,7 +16,7 @@ use quorate_proto::{
 use quorate_raft::{Entry, Payload};
 use quorate_types::{LogTime, Rng, Term};
 
-/// The number of cases, unless `QUORATE_GROUP_CASES` has another, and the commands of each.
+/// The number of cases, and the commands of each.
 const CASES: u64 = 12;
 const STEPS: u64 = 400;
 
@@ -98,8 +98,7 @@ fn run(seed: u64) -> Result<(), Broken> {
 
 #[test]
 fn groups_follow_the_model_under_filters_trims_and_deletions() {
-    let cases = std::env::var("QUORATE_GROUP_CASES").ok().and_then(|cases| cases.parse().ok());
-    for seed in 0..cases.unwrap_or(CASES) {
+    for seed in 0..CASES {
         assert_eq!(run(seed), Ok(()), "case {seed}");
     }
 }
