@@ -88,8 +88,8 @@ planted! {
     requests_that_are_lost_at_a_snapshot: RequestsLostAtSnapshot within 12 by ["state-machine-safety"];
     a_retry_that_is_applied_twice: RetryAppliedTwice within 30 by ["event-acknowledged", "event-once", "refused-seen", "linearizable"];
     a_forgotten_request_that_runs_again: ForgottenRequestRunsAgain within 80 by ["compare-value", "event-acknowledged", "event-once", "refused-seen", "linearizable", "event-phantom", "write-once"];
-    a_grant_that_has_ended_and_is_answered_again: EndedGrantRepeated within 80 by ["session-lives", "session-ended", "session-lost"];
-    an_expiry_without_epoch: ExpiryWithoutEpoch within 80 by ["session-lives", "session-lost", "session-ended"];
+    a_grant_that_has_ended_and_is_answered_again: EndedGrantRepeated within 80 by ["grant-is-current", "session-lives", "session-ended", "session-lost"];
+    an_expiry_without_epoch: ExpiryWithoutEpoch within 80 by ["grant-is-current", "session-lives", "session-lost", "session-ended"];
     a_waiter_that_is_woken_twice: WaiterWokenTwice within 12 by ["one-outcome"];
     a_wrong_token_that_releases: WrongTokenReleases within 12 by ["lock-token-phantom", "lock-release", "lock-exclusive", "lock-holder", "linearizable"];
     a_lock_that_takes_a_revision_of_keys: LockTakesKvRevision within 12 by ["revisions-dense"];
