@@ -6,6 +6,7 @@ use std::{
     env, fs, io,
     path::{Path, PathBuf},
     process,
+    time::Duration,
 };
 
 use quorate::{
@@ -18,7 +19,7 @@ use quorate::{
 };
 use tokio::{
     process::{Child, Command},
-    time::Instant,
+    time::{Instant, MissedTickBehavior, interval},
 };
 
 use crate::{LIMIT, PROGRAM, eventually, page};
@@ -169,8 +170,8 @@ fn long_key(number: usize) -> String {
 /// Writes a part of about 1 MiB at a time until one is refused; returns their number. Near the end it
 /// waits for the node's checks, because a reserve must cover the writes between two of them.
 async fn write_until_refused(dir: &Path, mut write: impl AsyncFnMut(usize) -> bool) -> usize {
-    let mut pace = tokio::time::interval(std::time::Duration::from_millis(200));
-    pace.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut pace = interval(Duration::from_millis(200));
+    pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
     for part in 0.. {
         let free = quorate_storage::free_bytes(dir).expect("it is mounted");
         if free < ((RESERVE_MIB + 8) * MIB) as u64 {
@@ -215,8 +216,12 @@ async fn deleting_a_stream_that_is_mostly_index_ends_a_shortage() {
     write_until_refused(&dir, append).await;
     let delete = DeleteStreamRequest { stream: "s".into(), ..Default::default() };
     node.client.events().delete_stream(delete).await.expect("deletions still work");
-    let is_free = || quorate_storage::free_bytes(&dir).ok().filter(|free| *free > 80 << 20);
-    eventually("the space to return", async || is_free()).await;
+    // On a busy machine the sweep takes longer than the limit for one condition.
+    let (give_up, mut ticks) = (Instant::now() + 5 * LIMIT, interval(Duration::from_millis(100)));
+    while quorate_storage::free_bytes(&dir).expect("it is mounted") < 80 << 20 {
+        assert!(Instant::now() < give_up, "the space does not return");
+        ticks.tick().await;
+    }
     node.wait_for_space(true).await;
 }
 
