@@ -206,7 +206,8 @@ fn a_node_that_drains_hands_its_readers_and_callers_over() {
             world.client().locks().acquire(holder.clone()).await.expect("free");
             let waiter = world.client_of([1, 2, 3]);
             let waiter = tokio::spawn(async move { waiter.locks().acquire(holder).await });
-            for id in [1, 3] {
+            // All of them, because the readers may have chosen any.
+            for id in [1, 3, 2] {
                 pause(Duration::from_secs(2)).await;
                 let (began, leader) = (now(), world.leader(&[]).await);
                 world.stop(id);
@@ -222,7 +223,7 @@ fn a_node_that_drains_hands_its_readers_and_callers_over() {
         .await;
     });
     let in_order = trace.iter().filter(|line| line.ends_with("in order: true")).count();
-    assert_eq!(in_order, 2, "{trace:#?}");
+    assert_eq!(in_order, 3, "{trace:#?}");
 }
 
 #[test]
