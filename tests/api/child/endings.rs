@@ -19,7 +19,7 @@ enum Ending {
 }
 
 /// Starts a script with the workers and a daemon; returns when all of them run.
-async fn start(trial: &mut Trial, has_terminal: bool) {
+async fn start(trial: &mut Trial, has_terminal: bool, ttl: &str) {
     trial.write("worker", &format!("trap '' HUP; trap 'echo >>$1-term' TERM; echo $$ >$1; {LOOP}"));
     let script =
         "sh worker child & (sh worker orphan &); bash -c 'set -m; sh worker grouped &' 2>&-
@@ -27,7 +27,7 @@ async fn start(trial: &mut Trial, has_terminal: bool) {
         echo $PPID >watchdog; echo $$ >command
         while [ ! -e exit ] && [ -e run ]; do sleep 0.1; done; exit 3";
     trial.write("cmd", script);
-    trial.start(has_terminal, &format!("{} sh cmd 2>>log", trial.quorate("5s")));
+    trial.start(has_terminal, &format!("{} sh cmd 2>>log", trial.quorate(ttl)));
     for file in WORKERS.into_iter().chain(["daemon", "command"]) {
         trial.pid_in(file).await;
     }
@@ -58,7 +58,7 @@ async fn the_release_waits_for_all_processes_however_long_they_shut_down() {
         (Ending::CommandKilled, 137),
     ];
     search(with_and_without_terminal(&cases), async |mut trial, ((ending, code), has_terminal)| {
-        start(&mut trial, has_terminal).await;
+        start(&mut trial, has_terminal, "60s").await;
         match ending {
             Ending::Signal(signal) => send(trial.pid(), signal),
             Ending::CommandKilled => send(trial.pid_in("command").await, SIGKILL),
@@ -92,7 +92,7 @@ async fn all_processes_are_killed_if_the_lock_cannot_be_kept() {
         if trial.wrapper == Wrapper::Register && code == 74 {
             return;
         }
-        start(&mut trial, has_terminal).await;
+        start(&mut trial, has_terminal, "8s").await;
         match ending {
             Ending::Signal(signal) => send(trial.pid(), signal),
             Ending::WatchdogKilled => send(trial.pid_in("watchdog").await, SIGKILL),

@@ -37,7 +37,8 @@ fn every_founder_has_the_members_in_its_log_before_it_speaks() {
     assert_eq!((entry.index.value(), entry.term.value()), (1, 1));
     assert_eq!(entry.payload, Payload::Membership(first.membership.clone()));
     assert_eq!(first.hard, HardState { term: entry.term, ..HardState::default() });
-    assert_eq!(start(&one, &Head::default(), &[1, 2, 3]).expect("as it was"), first);
+    let again = start(&one, &Head::default(), &[1, 2, 3]).expect("as it was");
+    assert_eq!(again, Restored { restarted: true, ..first });
 }
 
 #[test]
