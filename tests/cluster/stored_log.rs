@@ -76,14 +76,20 @@ async fn a_member_gets_a_snapshot_if_the_log_on_disk_is_damaged() {
     let segment = cluster.data_dir(leader).join("wal/0000000000000001.wal");
     let segment = OpenOptions::new().write(true).open(segment).expect("it is held");
     segment.write_all_at(&[8; 1_024], 2_200_000).expect("written");
+    // Otherwise this member would take over, and send the entries from its own log.
+    let intact = away % 3 + 1;
+    cluster.kill(intact).await;
     cluster.restart(away).await;
     cluster.wait_until_ready().await;
-    same_state(&cluster).await;
-    assert_eq!(metric(&cluster, leader, "wal_read_failures_total"), 1);
     eventually("the snapshot to be counted", async || {
         (metric(&cluster, away, "snapshot_installed_total") == 1).then_some(())
     })
     .await;
+    assert_eq!(metric(&cluster, leader, "wal_read_failures_total"), 1);
+    assert!(cluster.log(leader).contains(&format!("the log of node {leader} is damaged")));
+    cluster.restart(intact).await;
+    cluster.wait_until_ready().await;
+    same_state(&cluster).await;
 }
 
 /// More is written during the snapshot than the log retains, so that without the log on disk each
@@ -136,7 +142,9 @@ async fn a_snapshot_outlasts_its_leader_while_the_member_sends_writers_away() {
         (metric(&cluster, away, "snapshot_received_chunks_total") > 0).then_some(())
     })
     .await;
-    assert!(page(cluster.admin_address(away), "/readyz").unwrap().1.contains("not caught up"));
+    let (code, reasons) = page(cluster.admin_address(away), "/readyz").expect("it runs");
+    let is_explained = ["far behind", "not catch up"].iter().any(|text| reasons.contains(text));
+    assert!(code == 503 && is_explained, "{reasons}");
 
     // More than the next leader would keep for itself, before and after it takes over.
     let next = away % 3 + 1;

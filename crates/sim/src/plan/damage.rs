@@ -22,7 +22,7 @@ pub(crate) const fn has_damage(settings: &Settings) -> bool {
         && !restarts_by_itself
 }
 
-/// The faults of such a plan. At its end, the leader meets a wrong checksum.
+/// The faults of such a plan. At its end, the leader may meet a wrong checksum.
 pub(super) fn draw(settings: &Settings, rng: &mut Rng) -> Vec<Timed> {
     let mut faults = Vec::new();
     for at_ms in DAMAGE_AT_MS {
@@ -35,7 +35,10 @@ pub(super) fn draw(settings: &Settings, rng: &mut Rng) -> Vec<Timed> {
         faults.extend(episode(settings, at_ms, (file, how), leader, rng));
     }
     let at_ms = settings.faults_until_ms - 500;
-    faults.push(Timed { at_ms, fault: Fault::Alarm { node: LEADER } });
+    // Not always, because the election that follows would also free a member that is stuck.
+    if rng.below(2) == 0 {
+        faults.push(Timed { at_ms, fault: Fault::Alarm { node: LEADER } });
+    }
     faults
 }
 

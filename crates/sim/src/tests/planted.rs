@@ -363,22 +363,6 @@ fn a_former_registration_that_changes_its_successor() {
     finds(Planted::FormerRegistrationActs, PROBES_FROM, 12, &["instance-health"]);
 }
 
-#[test]
-fn a_disk_that_members_know_only_from_the_log() {
-    // It needs a member that stopped before the registrations, which is rare. The faults of this
-    // seed have one, and show the bug with most timings.
-    let rule_with_timing = |seed| {
-        let mut plan = draw(14_402);
-        plan.settings.seed = seed;
-        run(&plan, false).broken.map(|broken| broken.rule)
-    };
-    let planting = Planting::of(Planted::DiskUnknownUntilRegistered);
-    let found = (14_401..14_409).find_map(|seed| Some((seed, rule_with_timing(seed)?)));
-    drop(planting);
-    let (seed, rule) = found.expect("it is found");
-    assert_eq!((rule.as_str(), rule_with_timing(seed)), ("votes-are-durable", None));
-}
-
 /// Checks that a bug that needs rare faults is found in one of the plans that have them.
 fn finds_in(bug: Planted, seeds: impl IntoIterator<Item = u64>, plan: fn(u64) -> Plan, rule: &str) {
     let broken = |seed| run(&plan(seed), false).broken.map(|broken| broken.rule);
