@@ -296,7 +296,7 @@ fn a_resumed_query_that_skips_its_backlog() {
 #[test]
 fn a_query_that_was_checked_against_a_dropped_source() {
     let rules = ["catalog-complete", "query-runs"];
-    finds_among(Planted::OutdatedStatementCounts, QUERIES_FROM + 80, 500, &rules, has_queries);
+    finds_among(Planted::OutdatedStatementCounts, QUERIES_FROM + 80, 80, &rules, has_queries);
 }
 
 #[test]
