@@ -4,7 +4,7 @@ use prost::Message as _;
 
 use crate::invariants::Broken;
 use quorate_machine::{Applied, ChangeFilter, ChangeKind, ChangePlace, Keyspace, View};
-use quorate_proto::command::v1::{Command, command::Op};
+use quorate_proto::command::v1::{Command, Outcome, command::Op, outcome};
 use quorate_raft::{Entry, Payload};
 use quorate_types::KeyRange;
 
@@ -20,6 +20,14 @@ pub(crate) fn check_deletions(
     let [Entry { payload: Payload::Command(data), .. }] = entries else { return Ok(()) };
     let op = Command::decode(data.clone()).ok().and_then(|command| command.op);
     let Some(Op::LimitedDeletion(limited)) = op else { return Ok(()) };
+    // The same entry may release keys of an ended session, which has no limit.
+    let deleted_nothing = |(_, outcome): &(_, Outcome)| match &outcome.result {
+        Some(outcome::Result::DeleteRange(response)) => response.deleted == 0,
+        result => matches!(result, Some(outcome::Result::Refusal(_))),
+    };
+    if applied.outcomes.iter().any(deleted_nothing) {
+        return Ok(());
+    }
     let mut changes = applied.changes.iter();
     if !changes.any(|it| it.keyspace == Keyspace::User && it.kind == ChangeKind::Delete) {
         return Ok(());

@@ -40,6 +40,8 @@ pub(crate) struct DurableLog {
     /// Entries up to here were included in the state and removed.
     pub(crate) start: LogIndex,
     pub(crate) entries: BTreeMap<LogIndex, Term>,
+    /// What it had before damage cut its log. A leader may still count those acknowledgements.
+    acknowledged: BTreeMap<LogIndex, Term>,
     /// The disk is lost, and counts with its last content.
     is_lost: bool,
 }
@@ -92,6 +94,11 @@ impl DurableLog {
         self.is_lost = true;
     }
 
+    /// Records that damage may remove entries; they count as if it had struck after their commit.
+    pub(crate) fn may_lose_tail(&mut self) {
+        self.acknowledged.clone_from(&self.entries);
+    }
+
     /// Whether the disk is lost and counts with its last content.
     pub(crate) const fn is_lost(&self) -> bool {
         self.is_lost
@@ -99,6 +106,7 @@ impl DurableLog {
 
     /// Whether it has an entry, in the log or included in the state.
     pub(crate) fn has(&self, index: LogIndex, term: Term) -> bool {
-        index <= self.start || self.entries.get(&index) == Some(&term)
+        let is_in = |entries: &BTreeMap<LogIndex, Term>| entries.get(&index) == Some(&term);
+        index <= self.start || is_in(&self.entries) || is_in(&self.acknowledged)
     }
 }

@@ -64,6 +64,9 @@ impl World {
             Damage::Deleted | Damage::Emptied | Damage::Truncated => false,
         };
         me.may_lack_tail = file == DataFile::NewestSegment && leaves_valid_log;
+        if me.may_lack_tail {
+            me.durable.may_lose_tail();
+        }
         if file == DataFile::State
             && matches!(how, Damage::Deleted | Damage::Emptied | Damage::OlderCopy)
         {
