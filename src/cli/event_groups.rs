@@ -226,11 +226,10 @@ async fn parked_pages(
     loop {
         let page = context.client.groups().list_parked(request.clone()).await?;
         each(&page)?;
-        let last = page.parked.last().and_then(|parked| parked.event.as_ref());
-        match last {
-            Some(last) if page.more => request.after = last.position,
-            _ => return Ok(()),
+        if page.next_after == 0 {
+            return Ok(());
         }
+        request.after = page.next_after;
     }
 }
 

@@ -13,7 +13,7 @@ use tokio::{
 
 use crate::{LIMIT, PROGRAM, cli::Cli, eventually, settle, settled};
 
-async fn readiness(address: SocketAddr) -> String {
+pub(crate) async fn readiness(address: SocketAddr) -> String {
     let mut stream = TcpStream::connect(address).await.expect("the node listens");
     let request = b"GET /readyz HTTP/1.1\r\nHost: quorate\r\nConnection: close\r\n\r\n";
     stream.write_all(request).await.expect("it is sent");

@@ -6,10 +6,12 @@ use quorate::pb::event::v1::{
     SubscribeRequest, TrimStreamRequest, append_request, delete_stream_request,
     trim_stream_request::Before,
 };
+use quorate::testing::Cluster;
 use tonic::Code;
 use uuid::Uuid;
 
 use crate::{
+    PROGRAM,
     cli::Cli,
     eventually, settled,
     speech::{Node, drained, event, first, refused, span},
@@ -209,6 +211,27 @@ async fn a_subscription_that_is_too_slow_for_a_trim_is_told() {
         (&*info.metadata["from"], &*info.metadata["first_version"]),
         (&*next.to_string(), "33")
     );
+}
+
+#[tokio::test]
+async fn a_read_backwards_that_resumes_below_the_first_event_is_complete() {
+    let mut cluster = Cluster::processes(PROGRAM, 1).await;
+    cluster.wait_until_ready().await;
+    let events = cluster.client().events();
+    // More than the connection buffers.
+    let large = Event { data: Some(vec![0; 512 << 10].into()), ..event("", "T") };
+    for _ in 0..64 {
+        let request = AppendRequest { events: vec![large.clone()], ..append("a", 0) };
+        events.append(request).await.expect("appended");
+    }
+    let mut backwards = events.read_backwards(read("a", 0));
+    backwards.next().await.expect("it begins");
+    cluster.kill(1).await;
+    cluster.restart(1).await;
+    cluster.wait_until_ready().await;
+    events.trim_stream(trim("a", Before::BeforeVersion(64))).await.expect("trimmed");
+    while backwards.next().await.expect("the removed events are the end").is_some() {}
+    assert!(backwards.breaks() > 0);
 }
 
 #[tokio::test]

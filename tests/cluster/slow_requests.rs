@@ -1,7 +1,10 @@
 //! Tests that a slow request is logged with the time of each stage, on the leader and on a node
 //! that forwards it, and that each stage is counted.
 
-use quorate::pb::TraceParent;
+use quorate::pb::{
+    TraceParent,
+    group::v1::{FetchRequest, Group},
+};
 use quorate::{client::Client, testing::Cluster};
 
 use crate::{PROGRAM, eventually, page};
@@ -70,6 +73,23 @@ async fn a_write_without_a_majority_says_what_it_waits_for() {
     let line = eventually("the line", async || told(&cluster, leader, put, "stuck")).await;
     assert_eq!(line["unfinished"], "replicate", "{line}");
     assert!(line["queue_ms"].is_number() && line["replicate_ms"].is_null(), "{line}");
+}
+
+#[tokio::test]
+async fn a_fetch_that_waits_for_events_is_not_slow() {
+    let settings = "slow_request = \"1ns\"\nlog_format = \"json\"\n";
+    let mut cluster = Cluster::builder(1).program(PROGRAM).settings(settings).start().await;
+    cluster.wait_until_ready().await;
+    let client = cluster.client();
+    let group = Group { name: "g".into(), ..Group::default() };
+    client.groups().create(group).await.expect("created");
+    let wait = Some(prost_types::Duration { seconds: 0, nanos: 200_000_000 });
+    let fetch = FetchRequest { group: "g".into(), consumer: "c".into(), max: 1, wait };
+    client.groups().fetch(fetch).await.expect("it finds nothing");
+    client.kv().set("later", "x").await.expect("written");
+    let put = "quorate.kv.v1.KvService/Put";
+    eventually("a later line", async || told(&cluster, 1, put, "later")).await;
+    assert!(!cluster.log(1).contains("GroupService/Fetch"), "{}", cluster.log(1));
 }
 
 #[tokio::test]

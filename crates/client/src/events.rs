@@ -75,7 +75,8 @@ impl Events {
         Resuming::new(self.client.clone(), request.into())
     }
 
-    /// Reads from the newest event down to the first one, or from the given version or position.
+    /// Reads from the newest event, or from the given version or position, down to the first one that
+    /// is retained when the read gets there.
     pub fn read_backwards(&self, request: impl Into<ReadRequest>) -> EventRead {
         self.read(ReadRequest { backwards: true, ..request.into() })
     }
@@ -194,6 +195,10 @@ impl Resume for ReadRequest {
 
     async fn open(self, node: Node) -> Result<Streaming<ReadResponse>, Status> {
         Ok(stub(node).read(self).await?.into_inner())
+    }
+
+    fn is_complete(&self, refusal: &Error) -> bool {
+        self.backwards && refusal.reason() == Some(crate::Reason::Trimmed)
     }
 
     fn advance(&mut self, response: &mut ReadResponse) -> Outlook {

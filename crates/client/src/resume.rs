@@ -59,6 +59,11 @@ pub trait Resume: Clone + Send + Unpin + 'static {
         false
     }
 
+    /// Whether this refusal to resume the stream means that everything was delivered.
+    fn is_complete(&self, _refusal: &Error) -> bool {
+        false
+    }
+
     /// Advances the position after a response.
     fn advance(&mut self, response: &mut Self::Response) -> Outlook;
 }
@@ -175,6 +180,9 @@ impl<Q: Resume> Stream for Resuming<Q> {
                             this.request.reopened();
                         }
                         this.state = State::Connected(Box::new(connected));
+                    }
+                    Err(error) if this.opened && this.request.is_complete(&error) => {
+                        this.state = State::Ended;
                     }
                     Err(error) => {
                         this.state = State::Ended;

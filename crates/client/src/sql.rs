@@ -264,3 +264,18 @@ impl fmt::Debug for SqlResult {
         f.debug_struct("SqlResult").field("first", &self.first).finish_non_exhaustive()
     }
 }
+
+#[cfg(all(test, feature = "serde"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_double_is_parsed_to_its_last_bit() {
+        let mut rng = quorate_types::Rng::new(1);
+        let doubles = (0..1_000).map(|_| f64::from_bits(rng.next_u64()));
+        for double in doubles.filter(|double| double.is_finite()) {
+            let row = SqlRow { kind: ChangeKind::Insert, json: format!("{double:e}") };
+            assert_eq!(row.parse::<f64>().unwrap().to_bits(), double.to_bits());
+        }
+    }
+}

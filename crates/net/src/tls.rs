@@ -163,6 +163,12 @@ impl Tls {
         &self.purpose.files
     }
 
+    /// Whether the certificate in use has expired, so that callers reject new connections.
+    #[must_use]
+    pub fn has_expired(&self) -> bool {
+        now() > self.current.load().own.expiry()
+    }
+
     /// The name that every peer's certificate must be valid for, if set.
     pub(crate) const fn name(&self) -> Option<&ServerName<'static>> {
         self.purpose.name.as_ref()

@@ -433,7 +433,7 @@ impl<'a> Open<'a> {
         }
         observe::note(|trace| {
             trace.settled = Some(marks.settled.since(self.taken));
-            trace.waited = marks.waited;
+            trace.waited |= marks.waited;
             match asked {
                 SentKind::Write if marks.committed != Instant::ZERO => {
                     trace.replicate = after(marks.committed);

@@ -431,9 +431,9 @@ pub struct ListParkedResponse {
     /// The events in the order of their positions, with their last attempts.
     #[prost(message, repeated, tag = "1")]
     pub parked: ::prost::alloc::vec::Vec<Delivery>,
-    /// Whether more events follow.
-    #[prost(bool, tag = "2")]
-    pub more: bool,
+    /// `after` for the next page; 0 if this is the last. A page may be empty while removed events are swept.
+    #[prost(uint64, tag = "2")]
+    pub next_after: u64,
 }
 impl ::prost::Name for ListParkedResponse {
     const NAME: &'static str = "ListParkedResponse";

@@ -216,7 +216,7 @@ impl Server {
         if lab.is_some() {
             tasks.spawn("log time", services::repair_log_time(handle.clone()));
         }
-        let side = services::client_side(
+        let mut side = services::client_side(
             handle.clone(),
             Arc::clone(&transport),
             ending.streams.clone(),
@@ -228,6 +228,7 @@ impl Server {
             lab,
             Some(transport.peer_reads(&handle)),
         );
+        side.health.tls.clone_from(&certificates.client);
         let reads = Arc::new(side.routes.clone());
         transport.serve_reads(&reads);
         let activity = transport.activity();

@@ -13,12 +13,25 @@ use super::{
 use crate::{
     LIMIT, PROGRAM,
     cli::{Cli, Ended},
-    eventually, settle,
+    eventually,
+    outages::readiness,
+    settle,
 };
 
 /// One node with a certificate of `server` that requires client certificates of `client_ca`, and
 /// the files of its certificate.
 async fn one_node(
+    server: &Authority,
+    change: impl FnOnce(&mut CertificateParams),
+    client_ca: Option<&str>,
+) -> (Cluster, Pair) {
+    let (mut cluster, pair) = start_node(server, change, client_ca).await;
+    cluster.wait_until_ready().await;
+    (cluster, pair)
+}
+
+/// The same, without waiting until it is ready.
+async fn start_node(
     server: &Authority,
     change: impl FnOnce(&mut CertificateParams),
     client_ca: Option<&str>,
@@ -36,7 +49,6 @@ async fn one_node(
         change(params);
     });
     cluster.restart(1).await;
-    cluster.wait_until_ready().await;
     (cluster, pair)
 }
 
@@ -146,10 +158,16 @@ async fn what_does_not_fit_is_told_on_both_sides() {
 async fn an_expired_node_and_one_by_another_name_are_not_talked_to() {
     let pki = Pki::new();
     let server = pki.authority("server");
-    let (expired, _) = one_node(&server, expired, None).await;
+    let (expired, _) = start_node(&server, expired, None).await;
     eventually("the node to report it", async || {
         let log = expired.log(1);
         (log.contains("certificate has expired") && log.contains("2021-01-01T00:00:00Z"))
+            .then_some(())
+    })
+    .await;
+    eventually("the node to be not ready", async || {
+        let page = readiness(expired.admin_address(1)).await;
+        (page.contains(" 503 ") && page.contains("certificate for clients has expired"))
             .then_some(())
     })
     .await;

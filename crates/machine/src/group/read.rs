@@ -4,7 +4,7 @@ use crate::{
     outcome::Decision,
     page::{page_size, page_start},
     store::StoreError,
-    stream::{first_owing, load_kept, owing_key},
+    stream::{first_owing, load_kept, load_kept_counting, owing_key},
     tables::last_number,
     view::View,
     write_buffer,
@@ -22,7 +22,7 @@ use super::{
     rows::{EntryRow, GroupRow, List, group_key, not_found},
 };
 
-/// The most bytes of events in a page of parked events, unless a single one is larger.
+/// The most bytes of events that a page of parked events reads, unless a single one is larger.
 const PARKED_BYTES_MAX: usize = 1 << 20;
 /// The work that a list spends on events that are not counted yet, in small rows.
 const LIST_WORK_MAX: u64 = 20_000;
@@ -161,17 +161,17 @@ impl View {
         let start = parked.clone().u64(request.after.saturating_add(1));
         let (size, mut bytes) = (page_size(request.page_size), 0);
         let mut response = ListParkedResponse::default();
-        for key in reader.scan(&start, parked.prefix().end.as_deref()) {
+        let mut after = request.after;
+        // Removed events count too: they stay on the list until they are swept.
+        for (count, key) in reader.scan(&start, parked.prefix().end.as_deref()).enumerate() {
             let position = last_number(&key?.0)?;
-            let Some((event, size_of)) = load_kept(reader, Position::new(position))? else {
-                continue;
-            };
-            bytes += size_of;
-            let is_full = bytes > PARKED_BYTES_MAX && !response.parked.is_empty();
-            if response.parked.len() == size || is_full {
-                response.more = true;
+            let kept = load_kept_counting(reader, Position::new(position), &mut bytes)?;
+            if count == size || (bytes > PARKED_BYTES_MAX && count > 0) {
+                response.next_after = after;
                 break;
             }
+            after = position;
+            let Some((event, _)) = kept else { continue };
             let entry = row.entry(reader, position)?.unwrap_or_default();
             let EntryRow { attempt, delivery_id, .. } = entry;
             response.parked.push(Delivery { event: Some(event), attempt, delivery_id });

@@ -434,3 +434,27 @@ fn a_sweep_for_many_groups_does_a_bounded_part_in_each_entry() {
     rest(&mut h);
     assert_eq!(counts(&h), [0, 0, 10]);
 }
+
+#[test]
+fn a_page_of_parked_events_reads_a_bounded_number_of_removed_ones() {
+    let mut h = Harness::new();
+    create(&mut h, group(How::RoundRobin));
+    append_many(&mut h, "s", 1_000);
+    rest(&mut h);
+    while progress(&h).parked_count < 1_000 {
+        let events = fetch(&mut h, "a", 100);
+        assert!(!events.is_empty() && settle(&mut h, &events, Action::Park).is_empty());
+    }
+    trim(&mut h, "s", 1_000);
+    let mut request = ListParkedRequest { group: "g".into(), page_size: 10, ..Default::default() };
+    let mut pages = Vec::new();
+    loop {
+        let page = h.view().parked(&request).unwrap().unwrap();
+        pages.push(page.parked.len());
+        request.after = page.next_after;
+        if request.after == 0 {
+            break;
+        }
+    }
+    assert!(pages.len() > 1 && pages.iter().sum::<usize>() == 1, "{pages:?}");
+}

@@ -90,6 +90,8 @@ impl Groups {
             if !deliveries.is_empty() {
                 return Ok(deliveries);
             }
+            // From here on, the duration of the call is no sign of a slow node.
+            quorate_observe::note(|trace| trace.waited = true);
             let changed = async {
                 if head.changed().await.is_err() {
                     core::future::pending::<()>().await;

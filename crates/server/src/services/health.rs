@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use crate::services::{joining::is_catching_up, methods};
 use quorate_health::{Health, Options, Outcome, Probe, Report, Reporter, Thresholds};
+use quorate_net::Tls;
 use quorate_node::{Handle, LAG_ENTRIES_MAX};
 use quorate_proto::cluster::v1::NodeStatus;
 use quorate_resilience::layers::scope::Task;
@@ -14,10 +15,10 @@ use quorate_resilience::layers::scope::Task;
 const OPERATOR_SERVICE: &str = "quorate.cluster.v1.ClusterService";
 
 /// The checks of the node's status. Causes come before their effects.
-pub(crate) const CHECKS: [&str; 4] = ["leader", "member", "applied", "disk"];
+pub(crate) const CHECKS: [&str; 5] = ["leader", "member", "applied", "disk", "certificate"];
 
 /// The outcomes of [`CHECKS`].
-fn outcomes(status: &NodeStatus, registered: bool) -> [Outcome; CHECKS.len()] {
+fn outcomes(status: &NodeStatus, registered: bool, has_expired: bool) -> [Outcome; CHECKS.len()] {
     let lag = status.commit_index.saturating_sub(status.applied_index);
     let short = (1..status.disk_min_free_bytes).contains(&status.disk_free_bytes);
     [
@@ -39,6 +40,7 @@ fn outcomes(status: &NodeStatus, registered: bool) -> [Outcome; CHECKS.len()] {
                 Some(Outcome::failing(format!("catching up needs {bytes} bytes of free space")))
             }
         },
+        has_expired.then(|| Outcome::failing("the certificate for clients has expired")),
     ]
     .map(|problem| problem.unwrap_or_else(Outcome::passing))
 }
@@ -48,6 +50,8 @@ fn outcomes(status: &NodeStatus, registered: bool) -> [Outcome; CHECKS.len()] {
 pub(crate) struct NodeHealth {
     pub(crate) registry: Health,
     pub(crate) handle: Handle,
+    /// The certificate of the client listener.
+    pub(crate) tls: Option<Arc<Tls>>,
     reporters: Arc<Mutex<[Reporter; CHECKS.len()]>>,
 }
 
@@ -63,7 +67,7 @@ impl NodeHealth {
                 if service == OPERATOR_SERVICE { &[] } else { &["leader", "member"] };
             registry.service(service, needs).expect("the check exists");
         }
-        Self { registry, handle, reporters: Arc::new(Mutex::new(reporters)) }
+        Self { registry, handle, tls: None, reporters: Arc::new(Mutex::new(reporters)) }
     }
 
     /// Reports the current status, and returns it with the resulting readiness.
@@ -72,7 +76,9 @@ impl NodeHealth {
         let mut reporters = self.reporters.lock().unwrap_or_else(PoisonError::into_inner);
         let status = self.handle.status();
         let directory = self.handle.directory();
-        let outcomes = outcomes(&status, directory.is_registered() && !is_catching_up(directory));
+        let registered = directory.is_registered() && !is_catching_up(directory);
+        let has_expired = self.tls.as_deref().is_some_and(Tls::has_expired);
+        let outcomes = outcomes(&status, registered, has_expired);
         for (reporter, outcome) in reporters.iter_mut().zip(outcomes) {
             reporter.report(outcome);
         }
@@ -107,7 +113,7 @@ mod tests {
     #[test]
     fn each_problem_of_a_node_has_its_own_check() {
         let problems = |status: NodeStatus, registered| {
-            let verdicts = outcomes(&status, registered).map(|outcome| outcome.verdict);
+            let verdicts = outcomes(&status, registered, false).map(|outcome| outcome.verdict);
             Vec::from_iter(CHECKS.into_iter().zip(verdicts).filter(|it| it.1 != Verdict::Passing))
         };
         let good = || NodeStatus {
