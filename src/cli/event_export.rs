@@ -24,6 +24,7 @@ use crate::cli::{
 };
 use quorate_client::{Events, Reason};
 use quorate_machine::selects;
+use quorate_proto::cluster::v1::StatusRequest;
 use quorate_proto::event::v1::{
     DescribeStreamRequest, EventFilter, ListStreamsRequest, ReadRequest, RecordedEvent,
 };
@@ -67,6 +68,8 @@ struct Last {
 /// How far an export is. Its numbers are versions for one stream, and positions for all streams.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Checkpoint {
+    /// A restored cluster has another id, and uses the same numbers for other events.
+    cluster_id: String,
     stream: String,
     filter: FilterArgs,
     /// The size of the export, in bytes. The checkpoint does not apply to a shorter file.
@@ -127,7 +130,9 @@ pub(super) async fn export(context: &Context, args: ExportArgs) -> Result<(), Er
         found.first_version..found.version + 1
     };
     let filters = filter.clone().into_filters();
-    let at = Checkpoint { stream, filter, ..Default::default() };
+    let cluster_id =
+        context.client.cluster().status(StatusRequest { local: true }).await?.cluster_id;
+    let at = Checkpoint { cluster_id, stream, filter, ..Default::default() };
     let mut export =
         Export { events, output, filters, allow_gaps, kept, at, exported: 0, gaps: 0, deleted: 0 };
     export.run().await?;
@@ -173,6 +178,9 @@ impl Export {
         if let Some(saved) = saved {
             if (&saved.stream, &saved.filter) != (&self.at.stream, &self.at.filter) {
                 return Err(self.refused("was exported with another stream or other filters"));
+            }
+            if saved.cluster_id != self.at.cluster_id {
+                return Err(self.refused("has events of another cluster"));
             }
             self.at = saved;
         }

@@ -87,7 +87,7 @@ pub struct CreateArgs {
     #[arg(long, default_value = "30s", value_name = "DURATION", value_parser = parse_timeout)]
     ack_timeout: prost_types::Duration,
     /// Number of deliveries after which an event is parked
-    #[arg(long, default_value_t = 10, value_name = "N")]
+    #[arg(long, default_value_t = 10, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     max_attempts: u32,
 }
 

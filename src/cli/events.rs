@@ -31,7 +31,7 @@ use quorate_proto::event::v1::{
 pub enum EventsCommand {
     /// Append events from standard input, one JSON object per line
     #[command(
-        after_help = "Example:\n  echo '{\"type\":\"Visited\",\"data\":{\"n\":1}}' | quorate events append visits\n\nA line is {\"type\":..., \"data\"?, \"id\"?, \"metadata\"?, \"tags\"?, \"content_type\"?, \"key\"?, \"headers\"?,\n\"event_time\"?}. data is any JSON value; for another payload, use \"data_text\" or \"data_base64\".\nWithout STREAM, each line names its stream in \"stream\". The output of `events read` is valid input;\nthe copies get new versions, positions and record times.\n\nLines are appended in atomic batches of up to 1000 events, 4 MiB, 100 streams and 8000 tags. A pause\nin a pipe also ends a batch, except with --expect and --unless-*. An error names the lines that were\nappended before it.\n\nOnly one event with a tag:\n  echo '{\"type\":\"Registered\",\"tags\":[\"email:ada@example.org\"]}' |\n    quorate events append user-7 --unless-tag email:ada@example.org"
+        after_help = "Example:\n  echo '{\"type\":\"Visited\",\"data\":{\"n\":1}}' | quorate events append visits\n\nA line is {\"type\":..., \"data\"?, \"id\"?, \"metadata\"?, \"tags\"?, \"content_type\"?, \"key\"?, \"headers\"?,\n\"event_time\"?}. data is any JSON value; for another payload, use \"data_text\" or \"data_base64\".\nWithout STREAM, each line names its stream in \"stream\". The text output of `events read` is valid input;\nthe copies get new versions, positions and record times.\n\nLines are appended in atomic batches of up to 1000 events, 4 MiB, 100 streams and 8000 tags. A pause\nin a pipe also ends a batch, except with --expect and --unless-*. An error names the lines that were\nappended before it.\n\nOnly one event with a tag:\n  echo '{\"type\":\"Registered\",\"tags\":[\"email:ada@example.org\"]}' |\n    quorate events append user-7 --unless-tag email:ada@example.org"
     )]
     Append(AppendArgs),
     /// Print the existing events of a stream, or of all streams
@@ -291,6 +291,7 @@ async fn subscribe(context: &Context, args: SubscribeArgs) -> Result<(), Error> 
         from: from.unwrap_or_default(),
         from_end: from.is_none(),
         filters: filter.into_filters(),
+        cluster_id: String::new(),
     };
     let mut subscription = context.client.events().subscribe(request).await?;
     let show = canonical(context, raw);

@@ -270,17 +270,28 @@ async fn run_while_held(
     };
     if has_delay && !status.as_ref().is_ok_and(|status| status.code() <= 128) {
         say("the command was killed; the lock expires, and its lock delay follows");
-    } else {
-        let_go(guard).await;
+    } else if let Err(lost) = release_after_command(guard).await {
+        if status.as_ref().is_ok_and(|status| status.code() == 0) {
+            return Err(Error::LockLost(lost));
+        }
+        say(&lost);
     }
     Ok(status?.pass_on())
 }
 
-async fn let_go(guard: LockGuard) {
+/// Fails if the lock had been lost, so that the command may have run without it.
+async fn release_after_command(guard: LockGuard) -> Result<(), String> {
     let name = guard.name().to_owned();
-    if let Err(error) = guard.release().await {
-        say(&format!("cannot release lock {name:?}, it expires after its TTL: {error}"));
+    match guard.release().await {
+        Ok(_) => {}
+        Err(error) if error.reason() == Some(client::Reason::WrongFencingToken) => {
+            return Err(format!("lock {name:?} was lost before the command had ended"));
+        }
+        Err(error) => {
+            say(&format!("cannot release lock {name:?}, it expires after its TTL: {error}"))
+        }
     }
+    Ok(())
 }
 
 fn grant_table(grant: &AcquireResponse) -> Shown {

@@ -159,3 +159,35 @@ async fn a_stream_counts_with_its_request_until_it_ends() {
     connection.abort();
     eventually("it to be given back", async || (buffered(&cluster).await == 0).then_some(())).await;
 }
+
+#[tokio::test]
+async fn stalled_subscribers_on_many_connections_stay_within_the_limit_and_are_closed() {
+    use quorate::pb::event::v1::{AppendRequest, Event, SubscribeRequest};
+
+    let cluster = one().await;
+    let events = cluster.client().events();
+    let event =
+        Event { r#type: "T".into(), data: Some(vec![7; 900_000].into()), ..Event::default() };
+    let append = AppendRequest { stream: "s".into(), events: vec![event], ..Default::default() };
+    events.append(append).await.expect("appended");
+    let subscribe = SubscribeRequest { stream: "s".into(), from: 1, ..Default::default() };
+    let (mut connections, mut streams) = (Vec::new(), Vec::new());
+    for _ in 0..350 {
+        let (requests, connection) = closed_window(&cluster).await;
+        streams.push(
+            send(&requests, "event.v1.EventService/Subscribe", &framed(&subscribe), true).await,
+        );
+        connections.push(connection);
+    }
+    eventually("a connection to be closed", async || {
+        let held = buffered(&cluster).await;
+        assert!(held <= 4 * SHARE, "{held} bytes are held");
+        connections.iter().any(JoinHandle::is_finished).then_some(())
+    })
+    .await;
+    let mut subscription = events.subscribe(subscribe).await.expect("it needs no call");
+    let first =
+        tokio::time::timeout(crate::LIMIT, subscription.next()).await.expect("it is served");
+    assert_eq!(first.expect("no error").expect("no end").events.len(), 1);
+    connections.iter().for_each(JoinHandle::abort);
+}

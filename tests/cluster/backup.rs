@@ -330,3 +330,40 @@ async fn a_node_that_is_cut_off_can_still_be_saved() {
     let alone = Cluster::builder(1).program(PROGRAM).restore(file).start().await;
     assert!(alone.client().kv().get("a").await.expect("read").is_some());
 }
+
+#[tokio::test]
+async fn neither_a_subscription_nor_an_export_continues_after_a_restore() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (backup, file) = (dir.path().join("backup"), dir.path().join("events.jsonl"));
+    let export = ["events", "export", file.to_str().expect("text"), "--type", "None"];
+    let old = Cluster::processes(PROGRAM, 1).await;
+    append(&old.client()).await;
+    save(&old, 1, &backup).await;
+    append(&old.client()).await;
+    assert!(quorate(&old.endpoint(1), &export).await.status.success());
+
+    let new = Cluster::builder(1).program(PROGRAM).restore(&backup).start().await;
+    for _ in 0..3 {
+        append(&new.client()).await;
+    }
+    let refused = quorate(&new.endpoint(1), &export).await;
+    assert!(told(&refused).contains("another cluster"), "{}", told(&refused));
+
+    // The client resumes at the second endpoint.
+    let client = Client::builder().endpoints([old.endpoint(1), new.endpoint(1)]);
+    let client = client.policy(quorate::client::balance::PickFirst).build().expect("it is valid");
+    let request = quorate::pb::event::v1::SubscribeRequest::default();
+    let mut subscription = client.events().subscribe(request).await.expect("it needs no call");
+    let first = subscription.next().await.expect("it begins").expect("it has no end");
+    // Either cluster may have answered.
+    drop(if first.events.len() == 2 { old } else { new });
+    let end = async {
+        loop {
+            match subscription.next().await {
+                Ok(response) => assert!(response.expect("it has no end").events.is_empty()),
+                Err(error) => return error,
+            }
+        }
+    };
+    assert_eq!(timeout(LIMIT, end).await.expect("it ends").reason_name(), "WRONG_IDENTITY");
+}

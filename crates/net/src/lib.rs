@@ -33,6 +33,6 @@ pub use files::TlsFiles;
 pub use incoming::{Connection, Incoming, incoming};
 pub use listener::ListenOptions;
 pub use meter::Meter;
-pub use quota::{Caller, Full, Permit, Quota, Resource, Share};
+pub use quota::{Caller, Full, Permit, Quota, Resource, Share, stalled};
 pub use tls::Tls;
 pub use validity::is_good_for;

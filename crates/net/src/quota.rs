@@ -2,8 +2,8 @@
 //! streams and waiting calls, and bytes of memory.
 //!
 //! A connection can use at most a quarter, and at most as much as it leaves free. So however many
-//! connections are greedy, something is left for the next one, and a connection that waits for
-//! bytes always gets a first part. Taking and releasing cost two atomic additions. Calls without a
+//! connections are greedy, something is left for the next one. A connection that waits for bytes
+//! gets a first part up to a ceiling; there, connections that read nothing are closed. Taking and releasing cost two atomic additions. Calls without a
 //! connection, such as those of the node itself and of its peers, are only counted.
 
 use std::{
@@ -14,7 +14,10 @@ use std::{
     time::Duration,
 };
 
-use tokio::{sync::Notify, time::timeout};
+use tokio::{
+    sync::Notify,
+    time::{Instant, sleep_until, timeout},
+};
 
 /// A connection can always have this many, if the node has any left.
 const ALWAYS: usize = 16;
@@ -22,6 +25,9 @@ const ALWAYS: usize = 16;
 /// How often a stream that waits for bytes checks whether other connections have released some;
 /// for its own connection it is notified.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long a connection may keep bytes without releasing any, while others wait for them.
+const STALL_MAX: Duration = Duration::from_secs(3);
 
 /// The resource of a quota.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,6 +62,8 @@ pub struct Caller(Arc<Taken>);
 #[derive(Debug, Default)]
 struct Taken {
     amounts: [AtomicUsize; RESOURCES],
+    /// How often a part was released.
+    releases: [AtomicUsize; RESOURCES],
     /// Notified when a part is released.
     returned: [Notify; RESOURCES],
 }
@@ -115,6 +123,18 @@ impl Quota {
         self.taken.load(Relaxed)
     }
 
+    /// Whether even a connection that has nothing must wait.
+    fn is_crowded(&self) -> bool {
+        let max = self.max.load(Relaxed);
+        self.taken()
+            >= match self.resource {
+                // Streams leave the rest to calls, which cannot wait.
+                Resource::Bytes => max - max / 8,
+                // Most parts are estimates, and larger than what they hold.
+                _ => max + max / 2,
+            }
+    }
+
     /// The quota from the perspective of a connection.
     #[must_use]
     pub fn of(self: &Arc<Self>, caller: Option<&Caller>) -> Share {
@@ -144,11 +164,11 @@ impl Share {
         Err(full)
     }
 
-    /// Whether the quota is used up.
+    /// Whether a stream must wait before it takes more.
     #[must_use]
     pub fn is_full(&self) -> bool {
         let own = self.own().map_or(0, |own| own.load(Relaxed));
-        own > 0 && self.limit().is_none_or(|limit| own >= limit)
+        self.quota.is_crowded() || (own > 0 && self.limit().is_none_or(|limit| own >= limit))
     }
 
     /// The connection's current share; `None` if more than the quota is in use.
@@ -192,9 +212,12 @@ impl Share {
         }
     }
 
-    /// Takes a part. A connection without any gets one even if the node's quota is used up, so
-    /// that stalled readers never block the streams of other connections.
+    /// Takes a part. A connection without any gets one up to the ceiling, so that a few stalled
+    /// readers do not block the streams of other connections.
     fn take_or_first(&self, amount: usize) -> Option<Permit> {
+        if self.quota.is_crowded() {
+            return None;
+        }
         let has_none = self.own().is_some_and(|own| own.load(Relaxed) == 0);
         self.take(amount).ok().or_else(|| has_none.then(|| self.count(amount)))
     }
@@ -207,6 +230,27 @@ impl Share {
         if let Some(caller) = &self.caller {
             caller.0.returned[self.quota.resource as usize].notify_one();
         }
+    }
+}
+
+/// Waits until a connection must be closed: the first crowded one of its `shares` makes others wait,
+/// and it has released nothing of its part for [`STALL_MAX`]. List the shares in the order in which
+/// they block each other.
+pub async fn stalled<const N: usize>(shares: [Share; N]) {
+    let progress = || {
+        let crowded = shares.iter().find(|share| share.quota.is_crowded())?;
+        let (taken, resource) = (&crowded.caller.as_ref()?.0, crowded.quota.resource);
+        let holds = taken.amounts[resource as usize].load(Relaxed) > 0;
+        holds.then(|| (resource, taken.releases[resource as usize].load(Relaxed)))
+    };
+    let mut before = None;
+    loop {
+        sleep_until(Instant::now() + STALL_MAX).await;
+        let now = progress();
+        if now.is_some() && now == before {
+            return;
+        }
+        before = now;
     }
 }
 
@@ -247,6 +291,9 @@ impl Drop for Permit {
     fn drop(&mut self) {
         if self.amount > 0 {
             self.give_back();
+            if let Some(caller) = &self.share.caller {
+                caller.0.releases[self.share.quota.resource as usize].fetch_add(1, Relaxed);
+            }
             self.share.notify();
         }
     }
@@ -306,6 +353,33 @@ mod tests {
         grown.grow(150).expect("a quarter in all");
         assert!(grown.grow(1).is_err());
         assert_eq!((grown.amount(), quota.taken()), (250, 250));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn first_parts_end_at_a_ceiling_and_only_stalled_holders_are_closed() {
+        for (resource, ceiling) in [(Resource::Bytes, 900), (Resource::Queued, 1_500)] {
+            let quota = Quota::new(resource, 1_000);
+            let connection = || quota.of(Some(&Caller::default()));
+            let mut held = Vec::from_iter(std::iter::from_fn(|| connection().take_or_first(100)));
+            assert_eq!(quota.taken(), ceiling);
+            assert!(connection().is_full());
+            let is_closed = async |share| timeout(STALL_MAX * 5, stalled([share])).await.is_ok();
+            assert!(is_closed(held[0].share.clone()).await);
+            assert!(!is_closed(connection()).await, "it holds nothing");
+            let slow = held[1].share.clone();
+            let reads = async {
+                loop {
+                    sleep_until(Instant::now() + STALL_MAX / 2).await;
+                    drop(slow.count(1));
+                }
+            };
+            tokio::select! {
+                is_closed = is_closed(slow.clone()) => assert!(!is_closed, "it reads"),
+                () = reads => {}
+            }
+            held.pop();
+            assert!(!is_closed(held[0].share.clone()).await, "no other connection waits");
+        }
     }
 
     #[tokio::test(start_paused = true)]

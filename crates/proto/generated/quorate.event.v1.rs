@@ -379,6 +379,10 @@ pub struct SubscribeRequest {
     /// responses without events report the position.
     #[prost(message, repeated, tag = "4")]
     pub filters: ::prost::alloc::vec::Vec<EventFilter>,
+    /// To resume, the `cluster_id` of the earlier subscription. Another cluster refuses it with
+    /// WRONG_IDENTITY: after a restore, the same numbers belong to other events. Empty is not checked.
+    #[prost(string, tag = "5")]
+    pub cluster_id: ::prost::alloc::string::String,
 }
 impl ::prost::Name for SubscribeRequest {
     const NAME: &'static str = "SubscribeRequest";
@@ -410,6 +414,9 @@ pub struct SubscribeResponse {
     /// delivered or were before the start. 0 in a subscription to all streams.
     #[prost(uint64, tag = "5")]
     pub version: u64,
+    /// The cluster whose numbers these are. Only the first response has it.
+    #[prost(string, tag = "6")]
+    pub cluster_id: ::prost::alloc::string::String,
 }
 impl ::prost::Name for SubscribeResponse {
     const NAME: &'static str = "SubscribeResponse";

@@ -77,7 +77,16 @@ pub(crate) fn serve_clients(
     tokio::spawn(async move {
         while let Some(Some(Ok(connection))) = stop.run_until_cancelled(incoming.next()).await {
             let service = layer.layer(routes.clone());
-            connections.spawn(serve_connection(&server, connection, service, stop.clone()));
+            let stalled =
+                layer.quotas().expect("a node has them").stalled(&connection.connect_info());
+            let served = serve_connection(&server, connection, service, stop.clone());
+            connections.spawn(async move {
+                tokio::select! {
+                    biased;
+                    () = served => {}
+                    () = stalled => tracing::warn!("closing a connection that keeps memory and reads nothing"),
+                }
+            });
         }
         // This closes the socket, so that new clients try another node.
         drop(incoming);

@@ -99,6 +99,11 @@ impl RequestLayer {
         self.reporters.slow.set_threshold(slow);
     }
 
+    /// The quotas of the clients.
+    pub(crate) fn quotas(&self) -> Option<&Arc<crate::services::Quotas>> {
+        self.admission.quotas()
+    }
+
     /// Changes the limit of open streams.
     pub(crate) fn set_streams_max(&self, max: usize) {
         if let Some(quotas) = self.admission.quotas() {

@@ -1,6 +1,6 @@
 //! `quorate.event.v1.EventService`: event streams.
 
-use std::sync::Arc;
+use std::{cell::Cell, sync::Arc};
 
 use tonic::{Request, Response, Status};
 
@@ -38,6 +38,23 @@ const READ_BYTES: usize = 256 * 1024;
 /// The service on one node.
 #[derive(Clone, Debug)]
 pub(crate) struct EventStreams(pub(crate) Context);
+
+impl EventStreams {
+    /// The id of this cluster, unless a resumed subscription began at another one.
+    async fn cluster_id(&self, expected: &str, call: &Call) -> Result<String, Status> {
+        let known = || self.0.node.directory().cluster_id();
+        if known().is_none() {
+            self.0.barrier(call.deadline).await?;
+        }
+        let id = known().map(|id| id.to_string()).unwrap_or_default();
+        if expected.is_empty() || id.is_empty() || id == expected {
+            return Ok(id);
+        }
+        let message = "the subscription began at another cluster, or before a restore; subscribe \
+                       again from a position that this cluster has";
+        Err(from_refusal(refusal(Reason::WrongIdentity, message).with("cluster_id", id)))
+    }
+}
 
 #[tonic::async_trait]
 impl EventService for EventStreams {
@@ -91,6 +108,7 @@ impl EventService for EventStreams {
             check_stream(&request.stream).map_err(from_refusal)?;
         }
         check_filters("filters", &request.filters).map_err(from_refusal)?;
+        let cluster_id = self.cluster_id(&request.cluster_id, &call).await?;
         let check = |view: &View| {
             let EventPlace { position, version, .. } = end(view, &request.stream)?;
             let last = if request.stream.is_empty() { position.value() } else { version };
@@ -101,7 +119,7 @@ impl EventService for EventStreams {
             check(&self.0.view(false, &call).await?)?;
         }
         let events = Events::new(self.0.node.clone(), &request.stream, request.filters);
-        let (cursor, opening) = if request.from_end {
+        let (cursor, mut opening) = if request.from_end {
             let place = end(&self.0.view(false, &call).await?, &request.stream)?;
             let registered = SubscribeResponse {
                 position: place.position.value(),
@@ -113,7 +131,10 @@ impl EventService for EventStreams {
         } else {
             (events.starting_at(request.from), Vec::new())
         };
-        Ok(Response::new(follow(self.0.terms(call), opening, cursor, subscribe_response)))
+        let cluster_id = Cell::new(cluster_id);
+        opening.iter_mut().for_each(|first| first.cluster_id = cluster_id.take());
+        let respond = move |update| subscribe_response(update, cluster_id.take());
+        Ok(Response::new(follow(self.0.terms(call), opening, cursor, respond)))
     }
 
     async fn list_streams(
@@ -240,12 +261,13 @@ fn bounds(view: &View, stream: &str) -> Result<StreamBounds, Status> {
     view.stream_bounds(stream).map_err(|error| from_store_error(&error))
 }
 
-fn subscribe_response(update: Update<Events>) -> SubscribeResponse {
+fn subscribe_response(update: Update<Events>, cluster_id: String) -> SubscribeResponse {
     SubscribeResponse {
         events: update.items,
         position: update.place.position.value(),
         caught_up: update.caught_up,
         fell_behind: update.fell_behind,
         version: update.place.version,
+        cluster_id,
     }
 }

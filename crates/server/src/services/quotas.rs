@@ -102,6 +102,11 @@ impl Quotas {
         self.queued_bytes.of(caller)
     }
 
+    /// Waits until a connection must be closed, because it keeps memory that others wait for.
+    pub(crate) fn stalled(&self, caller: &Caller) -> impl Future<Output = ()> + Send + use<> {
+        quorate_net::stalled([self.bytes(Some(caller)), self.queued_bytes(Some(caller))])
+    }
+
     /// The refusal if buffering `bytes` more would exceed the quota of a connection: for a
     /// response, or for a request, of which nothing was done in that case.
     pub(crate) fn refuse_bytes(

@@ -72,7 +72,7 @@ pub enum RunError {
         reason: String,
     },
     /// An expression has no value, as in a division by zero.
-    #[error("at position {position}: {reason}")]
+    #[error("{}{reason}", if *position == 0 { String::new() } else { format!("at position {position}: ") })]
     Evaluation {
         /// The position of the last event; 0 if there was none.
         position: u64,
