@@ -12,8 +12,8 @@ use quorate::pb::{
     command::v1::{Command, Origin, command::Op},
     kv::v1::{PutRequest, RangeRequest},
 };
-use quorate_machine::{COMMAND_VERSION, Machine, MachineConfig, View, store::Store};
 use quorate_raft::{Entry, Payload};
+use quorate_state_machine::{COMMAND_VERSION, Machine, MachineConfig, View, store::Store};
 use quorate_storage::store::MemoryStore;
 use quorate_types::{LogIndex, LogTime, Term};
 

@@ -15,12 +15,14 @@ use quorate::pb::{
     command::v1::Refusal,
     kv::v1::{KeyValue, KvEvent, WatchResponse, kv_event::Kind},
 };
-use quorate_machine::{Change, ChangeFilter, ChangeKind, ChangePlace, Keyspace, store::StoreError};
-use quorate_node::{
+use quorate_metrics::{Metrics, ReaderKind};
+use quorate_replica::{
     Feed, FeedHead, Needs, Outages, Published,
     streaming::{Cursor, Piece, Source, Terms, Update, follow, gather},
 };
-use quorate_observe::{Metrics, ReaderKind};
+use quorate_state_machine::{
+    Change, ChangeFilter, ChangeKind, ChangePlace, Keyspace, store::StoreError,
+};
 use quorate_types::{KeyRange, LogIndex, Revision};
 use tokio::sync::Notify;
 use tokio_stream::StreamExt as _;

@@ -9,12 +9,12 @@ use bytes::Bytes;
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use prost::Message as _;
 use quorate::pb::{command::v1::Reason, kv::v1::PutRequest, raft::v1 as pb};
-use quorate_node::wire::raft::{append_request_from_pb, append_request_to_pb};
 use quorate_proto::{
     refusal,
     status::{from_refusal, to_refusal},
 };
 use quorate_raft::{AppendRequest, Entry, Payload};
+use quorate_replica::wire::raft::{append_request_from_pb, append_request_to_pb};
 use quorate_types::{GroupId, LogIndex, LogTime, NodeId, Term};
 
 const LEADER: NodeId = NodeId::new(1);

@@ -10,13 +10,13 @@ pub mod testing;
 
 pub use quorate_client as client;
 pub use quorate_config as config;
+pub use quorate_dataflow as dataflow;
 pub use quorate_eventsourcing as eventsourcing;
 pub use quorate_health as health;
 pub use quorate_proto as pb;
 pub use quorate_resilience::{self as resilience, layers};
 pub use quorate_server as server;
 pub use quorate_sql as sql;
-pub use quorate_stream as stream;
 
 /// Runs the examples of the README as tests.
 #[cfg(doctest)]

@@ -18,11 +18,11 @@ use crate::cli::{
     file::{BYTE_ORDER_MARK, Input},
 };
 use quorate_client::Reason;
-use quorate_machine::{APPEND_BYTES_MAX, APPEND_TAGS_MAX, EVENTS_MAX, STREAMS_MAX, validate};
 use quorate_proto::{
     command::v1::command::Op,
     event::v1::{AppendRequest, Event},
 };
+use quorate_state_machine::{APPEND_BYTES_MAX, APPEND_TAGS_MAX, EVENTS_MAX, STREAMS_MAX, validate};
 use quorate_types::Duration;
 
 /// The longest line, in bytes: the largest payload with every byte escaped.

@@ -23,11 +23,11 @@ use crate::cli::{
     show::{Progress, say},
 };
 use quorate_client::{Events, Reason};
-use quorate_machine::selects;
 use quorate_proto::cluster::v1::StatusRequest;
 use quorate_proto::event::v1::{
     DescribeStreamRequest, EventFilter, ListStreamsRequest, ReadRequest, RecordedEvent,
 };
+use quorate_state_machine::selects;
 
 /// How many bytes are searched for the last line at first.
 const TAIL_BYTES: u64 = 64 << 10;

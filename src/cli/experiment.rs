@@ -13,7 +13,7 @@ use crate::cli::{
     table::{Table, printable},
 };
 use quorate_experiments::{Experiment, Variant, catalogue, find};
-use quorate_scene::{Event, Op, Verdict, What};
+use quorate_timeline::{Event, Op, Verdict, What};
 
 /// The maximum size of an experiment's file.
 const FILE_BYTES_MAX: u64 = 256 << 10;
@@ -103,7 +103,7 @@ impl RunArgs {
         for &variant in variants {
             let events = experiment.run(variant);
             if let Some(file) = &self.scene {
-                file.write(quorate_scene::lines(&events))?;
+                file.write(quorate_timeline::lines(&events))?;
             }
             runs.push(Run::new(variant, &events));
         }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_observe::Metrics;
+use quorate_metrics::Metrics;
 
 const TABLE: &str = include_str!("../../docs/metrics.md");
 const DASHBOARD: &str = include_str!("../../docs/grafana-dashboard.json");

@@ -100,7 +100,7 @@ async fn a_bit_that_rots_in_the_last_write_of_an_idle_node_is_refused_after_a_ki
 }
 
 /// The positions of the batches in a segment that was never recycled, each with its number of bytes
-/// (the layout is in `crates/storage/src/wal/format.rs`).
+/// (the layout is in `crates/server/storage/src/wal/format.rs`).
 fn batches(segment: &Path) -> Vec<(usize, u32)> {
     let bytes = fs::read(segment).unwrap_or_default();
     let number = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"));

@@ -10,7 +10,7 @@ use quorate::{
     },
     testing::Cluster,
 };
-use quorate_scene::{Event, Fault, Node, Verdict, What};
+use quorate_timeline::{Event, Fault, Node, Verdict, What};
 use quorate_web::live::{
     Action, Error, FaultKind, FaultRequest, Lab, Live, Processes, Subscription,
 };
@@ -276,7 +276,7 @@ async fn wrong_clocks_of_all_nodes_leave_nothing_broken() {
             let from = client.events().append(append).await.ok()?.first_version;
             let read = ReadRequest { stream: "time".into(), from, ..Default::default() };
             let time = client.events().read(read).next().await.ok()??.events.pop()?.record_time?;
-            let now = quorate_host::Clock::start().wall().to_timestamp();
+            let now = quorate_runtime::Clock::start().wall().to_timestamp();
             (((time.seconds - now.seconds).abs() > 600) == is_ahead).then_some(())
         })
         .await;

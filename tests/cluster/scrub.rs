@@ -9,7 +9,7 @@ use quorate::{
     },
     testing::Cluster,
 };
-use quorate_machine::store::{Batch, Row};
+use quorate_state_machine::store::{Batch, Row};
 use quorate_storage::{Bootstrap, DataDir};
 use quorate_types::NodeId;
 

@@ -10,7 +10,7 @@ use quorate::{
     pb::cluster::v1::{NodeStatus, StatusRequest, TransferLeadershipRequest},
     testing::Cluster,
 };
-use quorate_machine::{FEATURE_LEVEL, TEST_LEVEL};
+use quorate_state_machine::{FEATURE_LEVEL, TEST_LEVEL};
 use tempfile::TempDir;
 
 use crate::{

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use quorate_machine::store::{Batch, Store};
+use quorate_state_machine::store::{Batch, Store};
 use quorate_storage::{Bootstrap, DataDir, Error, WalOptions};
 use quorate_types::{ClusterId, GroupId, LogIndex, LogTime, NodeId, Term};
 

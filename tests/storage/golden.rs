@@ -10,11 +10,11 @@ use quorate::pb::{
     command::v1::{Command, command::Op},
     kv::v1::PutRequest,
 };
-use quorate_machine::{
+use quorate_raft::{Append, Entry, HardState, LogMark, Membership, Payload};
+use quorate_state_machine::{
     Machine, MachineConfig, SnapshotWriter,
     store::{Reader as _, Store as _},
 };
-use quorate_raft::{Append, Entry, HardState, LogMark, Membership, Payload};
 use quorate_storage::{
     Disks, Identity, RecoveredGroup, Wal, WalOptions,
     backup::{self, BackupFile},

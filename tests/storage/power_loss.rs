@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_machine::store::{Batch, Reader as _, Store as _, StoreError};
+use quorate_state_machine::store::{Batch, Reader as _, Store as _, StoreError};
 use quorate_storage::{
     files::{Fault, MemoryFiles},
     store::{Engine, EngineOptions},

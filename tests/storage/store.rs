@@ -1,6 +1,6 @@
 //! Every store keeps the same promises.
 
-use quorate_machine::store::{Batch, Reader as _, Store as _};
+use quorate_state_machine::store::{Batch, Reader as _, Store as _};
 use quorate_storage::{
     files::MemoryFiles,
     store::{Engine, EngineOptions, MemoryStore, conformance},

@@ -16,32 +16,32 @@ const FLOORS: &[(&str, u8)] = &[("local", 0), ("testing", 0), ("cli", 1)];
 
 /// Files and folders with deterministic code: time, randomness and I/O are passed as arguments.
 const DETERMINISTIC: &[&str] = &[
-    "crates/types/src/",
-    "crates/raft/src/",
-    "crates/machine/src/",
-    "crates/query/src/",
-    "crates/resilience/src/",
-    "crates/client/src/lease.rs",
-    "crates/health/src/report.rs",
-    "crates/health/src/state.rs",
-    "crates/sim/src/",
-    "crates/experiments/src/",
-    "crates/sql/src/",
-    "crates/stream/src/",
-    "crates/node/src/replica.rs",
-    "crates/node/src/replica/",
-    "crates/node/src/calls.rs",
-    "crates/node/src/grant.rs",
-    "crates/node/src/lag.rs",
-    "crates/node/src/lessor.rs",
-    "crates/node/src/levels.rs",
-    "crates/node/src/streaming/steps.rs",
-    "crates/node/src/streaming/changes.rs",
-    "crates/node/src/streaming/events.rs",
+    "crates/base/types/src/",
+    "crates/server/raft/src/",
+    "crates/server/state-machine/src/",
+    "crates/server/persistent-query/src/",
+    "crates/libs/resilience/src/",
+    "crates/libs/client/src/lease.rs",
+    "crates/libs/health/src/report.rs",
+    "crates/libs/health/src/state.rs",
+    "crates/lab/sim/src/",
+    "crates/lab/experiments/src/",
+    "crates/libs/sql/src/",
+    "crates/libs/dataflow/src/",
+    "crates/server/replica/src/replica.rs",
+    "crates/server/replica/src/replica/",
+    "crates/server/replica/src/calls.rs",
+    "crates/server/replica/src/grant.rs",
+    "crates/server/replica/src/lag.rs",
+    "crates/server/replica/src/lessor.rs",
+    "crates/server/replica/src/levels.rs",
+    "crates/server/replica/src/streaming/steps.rs",
+    "crates/server/replica/src/streaming/changes.rs",
+    "crates/server/replica/src/streaming/events.rs",
 ];
 
 /// A folder with I/O within a deterministic one.
-const NOT_DETERMINISTIC: &str = "crates/resilience/src/layers/";
+const NOT_DETERMINISTIC: &str = "crates/libs/resilience/src/layers/";
 
 /// What deterministic code must not use: crates, modules of `std`, and identifiers.
 const BANNED_CRATES: &[&str] = &["tokio", "tonic", "rand", "fastrand", "getrandom"];
@@ -97,7 +97,7 @@ fn no_code_of_a_node_plants_a_bug() {
     for folder in ["bin", "src", "crates"] {
         collect(root, &root.join(folder), &mut sources);
     }
-    let allowed = ["crates/types/", "crates/sim/", "crates/experiments/"];
+    let allowed = ["crates/base/types/", "crates/lab/sim/", "crates/lab/experiments/"];
     for Source { path, .. } in sources.iter().filter(|source| source.text.contains("Planting")) {
         assert!(allowed.iter().any(|folder| path.starts_with(folder)), "{path} (decision 29)");
     }
@@ -476,31 +476,33 @@ fn what_the_deterministic_floors_must_not_name_is_found() {
         "let id = Uuid::new_v4();",
     ];
     for text in bad {
-        for path in
-            ["crates/raft/src/log.rs", "crates/sim/src/world.rs", "crates/node/src/replica.rs"]
-        {
+        for path in [
+            "crates/server/raft/src/log.rs",
+            "crates/lab/sim/src/world.rs",
+            "crates/server/replica/src/replica.rs",
+        ] {
             assert_eq!(planted(path, text).len(), 1, "{path}: {text}");
         }
         assert_eq!(
-            planted("crates/resilience/src/layers/a.rs", text),
+            planted("crates/libs/resilience/src/layers/a.rs", text),
             Vec::<String>::new(),
             "{text}"
         );
     }
     let good = "use std::{collections::BTreeMap, fmt};\n// tokio, HashMap and std::time\n\
                 fn time() { log(\"tokio\") } // std::fs";
-    assert_eq!(planted("crates/raft/src/log.rs", good), Vec::<String>::new());
+    assert_eq!(planted("crates/server/raft/src/log.rs", good), Vec::<String>::new());
 }
 
 #[test]
 fn a_file_that_is_too_long_is_found_and_exceptions_only_shrink() {
     let long = |lines: usize| Source {
-        path: "crates/raft/src/raft.rs".to_owned(),
+        path: "crates/server/raft/src/raft.rs".to_owned(),
         text: "//! Long.\n".repeat(lines),
     };
     assert_eq!(problems(&[long(600)], &[]), Vec::<String>::new());
     assert!(problems(&[long(601)], &[])[0].contains("601 lines"));
-    let listed: &[(&str, usize)] = &[("crates/raft/src/raft.rs", 700)];
+    let listed: &[(&str, usize)] = &[("crates/server/raft/src/raft.rs", 700)];
     assert_eq!(problems(&[long(700)], listed), Vec::<String>::new());
     assert!(problems(&[long(701)], listed)[0].contains("at most 700"));
     assert!(problems(&[long(650)], listed)[0].contains("shrank"));
@@ -512,7 +514,8 @@ fn a_file_that_is_too_long_is_found_and_exceptions_only_shrink() {
 
 #[test]
 fn a_file_without_its_duty_is_found() {
-    let source = Source { path: "crates/raft/src/log.rs".into(), text: "use core::fmt;\n".into() };
+    let source =
+        Source { path: "crates/server/raft/src/log.rs".into(), text: "use core::fmt;\n".into() };
     assert!(problems(&[source], &[])[0].contains("must start with"));
 }
 

@@ -9,7 +9,7 @@ use std::{
 
 use bytes::Bytes;
 use prost::Message as _;
-use quorate_machine::{COMMAND_VERSION, FEATURE_LEVEL, Machine, MachineConfig};
+use quorate_state_machine::{COMMAND_VERSION, FEATURE_LEVEL, Machine, MachineConfig};
 use quorate_proto::{
     command::v1::{Command, FoundCluster, Origin, command::Op},
     kv::v1::PutRequest,

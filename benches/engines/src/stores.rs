@@ -12,7 +12,7 @@ use lsm_tree::{
     AbstractTree as _, AnyTree, Cache, Guard as _, SeqNo, SequenceNumberCounter,
     compaction::Leveled,
 };
-use quorate_machine::store::{Batch, Reader, Row, Rows, Store, StoreError};
+use quorate_state_machine::store::{Batch, Reader, Row, Rows, Store, StoreError};
 use quorate_storage::store::Engine;
 use redb::{Durability, ReadOnlyTable, ReadableDatabase as _, TableDefinition};
 

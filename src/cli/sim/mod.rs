@@ -304,7 +304,7 @@ fn record(plan: &Plan, file: &Output) -> Result<Report, Error> {
     SIMULATES.set(true);
     let (report, events) = scene(plan);
     SIMULATES.set(false);
-    file.write(quorate_scene::lines(&events))?;
+    file.write(quorate_timeline::lines(&events))?;
     Ok(report)
 }
 

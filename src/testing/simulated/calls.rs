@@ -6,13 +6,13 @@ use tonic::Code;
 
 use super::*;
 use quorate_client::Error;
-use quorate_host::tcp;
 use quorate_proto::{
     command::v1::Reason,
     kv::v1::{PutRequest, kv_service_client::KvServiceClient},
     lock::v1::{AcquireRequest, DescribeRequest},
     status,
 };
+use quorate_runtime::tcp;
 
 /// Deadlines without a common divisor.
 const DEADLINES: [u64; 6] = [37, 101, 250, 499, 1_013, 1_777];

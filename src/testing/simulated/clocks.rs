@@ -1,11 +1,11 @@
 //! Tests of wrong clocks, and of repairing log time.
 
 use super::*;
-use quorate_host::simulated::set_clocks_ahead;
 use quorate_proto::{
     cluster::v1::{Alarm, RepairTimeRequest},
     lock::v1::{AcquireRequest, DescribeRequest},
 };
+use quorate_runtime::simulated::set_clocks_ahead;
 use quorate_types::LogTime;
 
 const YEAR: Duration = Duration::from_secs(365 * 86_400);

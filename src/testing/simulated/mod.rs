@@ -2,7 +2,7 @@
 //! transport between nodes and the client library, over a simulated network and in simulated time.
 //!
 //! Only the sockets, the clock, random numbers and threads differ from a release build
-//! (`crates/host`, `stepped.rs` of `quorate-node`). The same seed gives the same run.
+//! (`crates/base/runtime`, `stepped.rs` of `quorate-replica`). The same seed gives the same run.
 
 mod calls;
 mod clocks;
@@ -29,7 +29,6 @@ use tokio::{
 
 use crate::server::{Config, Scope, Server, ValidConfig};
 use quorate_client::Client;
-use quorate_host as host;
 use quorate_proto::cluster::v1::{NodeStatus, Role, StatusRequest};
 use quorate_storage::free_bytes;
 use quorate_types::Duration;
@@ -108,7 +107,7 @@ where
     Fut: Future<Output = ()> + 'static,
 {
     let Setup { seed, nodes, latency_max, settings } = setup;
-    host::simulated::seed(Some(seed));
+    quorate_runtime::simulated::seed(Some(seed));
     let dir = scratch();
     let world = World(Rc::new(Inner {
         nodes,
@@ -152,7 +151,7 @@ where
         }
     }
     drop(sim);
-    host::simulated::seed(None);
+    quorate_runtime::simulated::seed(None);
     world.0.trace.take()
 }
 

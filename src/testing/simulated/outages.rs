@@ -9,13 +9,13 @@ use tonic_prost::ProstCodec;
 
 use super::*;
 use quorate_client::{Append, Reason, Watch};
-use quorate_host::tcp;
 use quorate_proto::{
     DESCRIPTORS,
     group::v1::Group,
     lock::v1::{AcquireRequest, DescribeRequest, ReleaseRequest},
     status::reason,
 };
+use quorate_runtime::tcp;
 
 /// How long after the cut everything must have ended: an election timeout, and the node's patience.
 const ENDED_WITHIN: Duration = Duration::from_secs(4);

@@ -46,7 +46,7 @@ async fn a_taken_base_port_starts_nothing() {
 async fn every_asset_is_served_and_other_sites_get_nothing() {
     let (page, mut up) = one_node(&["--lab"]).await;
     up.say(&format!("Web page: http://127.0.0.1:{}", page.0)).await;
-    for file in fs::read_dir("crates/web/assets").unwrap().map(Result::unwrap) {
+    for file in fs::read_dir("crates/lab/web/assets").unwrap().map(Result::unwrap) {
         let response = page.ask(&format!("GET /{}", file.file_name().display()), OWN, "").await;
         assert!(response.head.contains("script-src 'self';") && !response.head.contains("octet"));
         assert!(response.bytes().await == fs::read(file.path()).unwrap(), "{file:?}");

@@ -1,4 +1,4 @@
-<!-- Runs queries on Apache Flink, for crates/sql/tests/engines and benches/nexmark. Start it with ./run. -->
+<!-- Runs queries on Apache Flink, for crates/libs/sql/tests/engines and benches/nexmark. Start it with ./run. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>quorate</groupId>

@@ -10,7 +10,7 @@ import org.apache.flink.table.api.TableResult;
 import org.apache.flink.types.RowKind;
 import org.apache.flink.util.ExceptionUtils;
 
-/** Writes Flink's result below each query of the given files; see crates/sql/tests/engines/flink/record. */
+/** Writes Flink's result below each query of the given files; see crates/libs/sql/tests/engines/flink/record. */
 public class Expected {
     static final DateTimeFormatter TIME = DateTimeFormatter.ofPattern("uuuu-MM-dd HH:mm:ss.SSS");
 

@@ -1,0 +1,381 @@
+//! Accepts the connections of a listener, with limits on their number and on the duration of the
+//! handshake.
+//!
+//! A handshake never blocks accepting the next connection, and counts in the limit from its first
+//! packet. Handshakes take turns with the other tasks, so a burst of them delays only handshakes.
+//! Rejected connections are counted, and logged at a limited rate. In plaintext, a connection is
+//! the socket itself behind one match.
+
+use std::{
+    future::poll_fn,
+    io,
+    net::SocketAddr,
+    pin::{Pin, pin},
+    sync::Arc,
+    task::{Context, Poll, ready},
+};
+
+use tokio::{
+    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf},
+    sync::{OwnedSemaphorePermit, Semaphore, mpsc},
+    time::{Instant, sleep_until, timeout_at},
+};
+use tokio_rustls::{TlsAcceptor, server::TlsStream};
+use tokio_stream::Stream;
+use tokio_util::task::AbortOnDropHandle;
+use tonic::transport::server::Connected;
+
+use crate::{
+    Caller, Fault, ListenOptions,
+    authority::AuthorityMask,
+    first_bytes::FirstBytes,
+    gather::{Gather, Writer},
+    listener::Shared,
+};
+use quorate_runtime::tcp::{TcpListener, TcpStream};
+use quorate_types::Duration;
+
+/// The maximum number of accepted connections in the queue.
+const READY_MAX: usize = 128;
+
+/// The pause after the system could not accept a connection because there are no file descriptors
+/// left.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// How long a rejected client may take to read the reason.
+const FAREWELL_LIMIT: Duration = Duration::from_secs(1);
+
+/// How many bytes of a rejected client are read, so that it receives the reason.
+const FAREWELL_BYTES_MAX: u64 = 64 << 10;
+
+/// The first byte of a TLS handshake record.
+const TLS_HANDSHAKE: u8 = 0x16;
+
+/// The first byte of HTTP/2 in plaintext.
+const H2_PREFACE: u8 = b'P';
+
+/// The response to HTTP/2 in plaintext: empty SETTINGS, then GOAWAY with INADEQUATE_SECURITY and
+/// the reason as text, which gRPC clients show.
+const TLS_DEMANDED: &[u8] =
+    b"\0\0\0\x04\0\0\0\0\0\0\0\x1d\x07\0\0\0\0\0\0\0\0\0\0\0\0\x0cthis port demands TLS";
+
+/// Accepts connections. Must be called within a tokio runtime. Dropping the stream closes the
+/// listener, but not the accepted connections.
+#[must_use]
+pub fn incoming(listener: TcpListener, options: ListenOptions) -> Incoming {
+    let (sender, ready) = mpsc::channel(READY_MAX);
+    let permits = Arc::new(Semaphore::new(options.connections_max.min(Semaphore::MAX_PERMITS)));
+    let shared = Arc::new(Shared::new(options));
+    let task = tokio::spawn(accept(listener, shared, permits, sender));
+    Incoming { ready, _task: AbortOnDropHandle::new(task) }
+}
+
+/// The accepted connections of a listener.
+#[derive(Debug)]
+pub struct Incoming {
+    ready: mpsc::Receiver<Connection>,
+    _task: AbortOnDropHandle<()>,
+}
+
+impl Stream for Incoming {
+    type Item = io::Result<Connection>;
+
+    fn poll_next(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<io::Result<Connection>>> {
+        self.ready.poll_recv(context).map(|next| next.map(Ok))
+    }
+}
+
+async fn accept(
+    listener: TcpListener,
+    shared: Arc<Shared>,
+    permits: Arc<Semaphore>,
+    sender: mpsc::Sender<Connection>,
+) {
+    loop {
+        let (tcp, from) = match listener.accept().await {
+            Ok(accepted) => accepted,
+            Err(error) if is_of_one_connection(&error) => continue,
+            Err(error) => {
+                if let Some(left_out) = shared.may_log() {
+                    let listener = shared.options.listener;
+                    tracing::warn!(listener, %error, left_out, "accepting connections failed");
+                }
+                sleep_until(Instant::now() + ACCEPT_PAUSE).await;
+                continue;
+            }
+        };
+        let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else {
+            shared.full(from);
+            continue;
+        };
+        let open = Open::new(&shared, permit);
+        // This fails only on a closed socket.
+        let _gone = tcp.set_nodelay(true);
+        match &shared.options.tls {
+            None => {
+                let first = Some(FirstBytes::new(&shared, from, true));
+                if sender.send(Connection::new(Io::Plain(tcp), first, open)).await.is_err() {
+                    return;
+                }
+            }
+            Some(tls) => {
+                let acceptor = TlsAcceptor::from(tls.server());
+                let (shared, sender) = (Arc::clone(&shared), sender.clone());
+                tokio::spawn(async move {
+                    if let Some(connection) = shake_hands(&shared, acceptor, tcp, from, open).await
+                    {
+                        let _ended = sender.send(connection).await;
+                    }
+                });
+            }
+        }
+    }
+}
+
+fn is_of_one_connection(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        io::ErrorKind::ConnectionAborted
+            | io::ErrorKind::ConnectionReset
+            | io::ErrorKind::ConnectionRefused
+            | io::ErrorKind::Interrupted
+    )
+}
+
+async fn shake_hands(
+    shared: &Arc<Shared>,
+    acceptor: TlsAcceptor,
+    tcp: TcpStream,
+    from: SocketAddr,
+    open: Open,
+) -> Option<Connection> {
+    let deadline = shared.deadline();
+    let mut first = [0; 1];
+    match timeout_at(deadline, tcp.peek(&mut first)).await {
+        Ok(Ok(1)) => {}
+        Ok(_) => {
+            shared.refuse(from, Fault::Closed, "");
+            return None;
+        }
+        Err(_) => {
+            shared.refuse(from, Fault::TooSlow, "");
+            return None;
+        }
+    }
+    if first[0] != TLS_HANDSHAKE {
+        shared.refuse(from, Fault::Plaintext, "");
+        if first[0] == H2_PREFACE {
+            see_off(tcp, TLS_DEMANDED).await;
+        }
+        return None;
+    }
+    let handshake = in_turns(&shared.handshake_steps, acceptor.accept(tcp).into_fallible());
+    match timeout_at(deadline, handshake).await {
+        Ok(Ok(stream)) => {
+            let first = Some(FirstBytes::new(shared, from, false));
+            Some(Connection::new(Io::Tls(Box::new(stream)), first, open))
+        }
+        Ok(Err((error, tcp))) => {
+            shared.refuse(from, Fault::of_handshake(&error, true), &error.to_string());
+            // The alert with the reason is being sent.
+            see_off(tcp, &[]).await;
+            None
+        }
+        Err(_) => {
+            shared.refuse(from, Fault::TooSlow, "");
+            None
+        }
+    }
+}
+
+/// Runs a future whose polls compute much. Each poll takes a permit, and holds it while the
+/// runtime runs its other ready tasks. Waiting for the client needs none.
+pub(crate) async fn in_turns<F: Future>(turns: &Semaphore, future: F) -> F::Output {
+    let mut future = pin!(future);
+    loop {
+        let turn = turns.acquire().await;
+        tokio::task::yield_now().await;
+        let mut turn = Some(turn);
+        // The second poll only learns that the future was woken.
+        let step = poll_fn(|context| match turn.take() {
+            Some(_turn) => future.as_mut().poll(context).map(Some),
+            None => Poll::Ready(None),
+        });
+        if let Some(output) = step.await {
+            return output;
+        }
+    }
+}
+
+/// Lets a rejected client read the reason. Reads its data in the meantime: closing a socket with
+/// unread data would discard what was sent.
+async fn see_off(mut tcp: TcpStream, message: &[u8]) {
+    let told = async {
+        tcp.write_all(message).await?;
+        tcp.shutdown().await?;
+        let mut unread = tcp.take(FAREWELL_BYTES_MAX);
+        tokio::io::copy(&mut unread, &mut tokio::io::sink()).await
+    };
+    // It does not matter whether the client reads it.
+    let _told = timeout_at(Instant::now() + FAREWELL_LIMIT, told).await;
+}
+
+/// The slot of a connection, from its first packet to its end.
+#[derive(Debug)]
+struct Open {
+    shared: Arc<Shared>,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl Open {
+    fn new(shared: &Arc<Shared>, permit: OwnedSemaphorePermit) -> Self {
+        shared.options.meter.opened(shared.options.listener);
+        Self { shared: Arc::clone(shared), _permit: permit }
+    }
+}
+
+impl Drop for Open {
+    fn drop(&mut self) {
+        self.shared.options.meter.closed(self.shared.options.listener);
+    }
+}
+
+/// An accepted connection.
+#[derive(Debug)]
+pub struct Connection {
+    io: Io,
+    first: Option<Box<FirstBytes>>,
+    caller: Caller,
+    gather: Option<Gather>,
+    authority: Option<AuthorityMask>,
+    _open: Open,
+}
+
+#[derive(Debug)]
+enum Io {
+    Plain(TcpStream),
+    Tls(Box<TlsStream<TcpStream>>),
+}
+
+/// Associates requests with their connection.
+impl Connected for Connection {
+    type ConnectInfo = Caller;
+
+    fn connect_info(&self) -> Caller {
+        self.caller.clone()
+    }
+}
+
+impl AsyncRead for Connection {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let this = &mut *self;
+        let before = buffer.filled().len();
+        let polled = match &mut this.io {
+            Io::Plain(tcp) => Pin::new(tcp).poll_read(context, buffer),
+            Io::Tls(tls) => Pin::new(tls.as_mut()).poll_read(context, buffer),
+        };
+        if let (Poll::Pending, Some(gather)) = (&polled, &mut this.gather) {
+            gather.count_turn();
+        }
+        if let Some(first) = &mut this.first {
+            match &polled {
+                Poll::Pending => {
+                    let error = ready!(first.poll_patience(context));
+                    return Poll::Ready(Err(error));
+                }
+                Poll::Ready(Err(_)) => this.first = None,
+                Poll::Ready(Ok(())) => {
+                    if first.read(&buffer.filled()[before..]) {
+                        this.first = None;
+                    }
+                }
+            }
+        }
+        if let Some(authority) = &mut this.authority {
+            authority.apply(&mut buffer.filled_mut()[before..]);
+        }
+        polled
+    }
+}
+
+impl Connection {
+    fn new(io: Io, first: Option<Box<FirstBytes>>, open: Open) -> Self {
+        Self { io, first, caller: Caller::default(), gather: None, authority: None, _open: open }
+    }
+
+    /// Overwrites the `:authority` of requests, so that h2 accepts any, also a list of addresses.
+    /// Only for HTTP/2, before the first read.
+    #[must_use]
+    pub fn ignoring_authority(self) -> Self {
+        Self { authority: Some(AuthorityMask::default()), ..self }
+    }
+
+    /// Makes one write of the answers that are ready at about the same time. Only for HTTP/2: a flush
+    /// no longer writes at once, but when the connection's task flushes again in its next turn.
+    #[must_use]
+    pub fn gathering(self) -> Self {
+        Self { gather: Some(Gather::default()), ..self }
+    }
+
+    fn writer(&mut self) -> (Writer<'_>, Option<&mut Gather>) {
+        let io: Writer<'_> = match &mut self.io {
+            Io::Plain(tcp) => Pin::new(tcp),
+            Io::Tls(tls) => Pin::new(tls.as_mut()),
+        };
+        // A client of another protocol must get the greeting before its connection is dropped.
+        (io, self.gather.as_mut().filter(|_| self.first.is_none()))
+    }
+}
+
+impl AsyncWrite for Connection {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        match self.get_mut().writer() {
+            (io, Some(gather)) => gather.poll_write(io, context, &[io::IoSlice::new(bytes)]),
+            (io, None) => io.poll_write(context, bytes),
+        }
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        parts: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        match self.get_mut().writer() {
+            (io, Some(gather)) => gather.poll_write(io, context, parts),
+            (io, None) => io.poll_write_vectored(context, parts),
+        }
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        match &self.io {
+            Io::Plain(tcp) => tcp.is_write_vectored(),
+            Io::Tls(tls) => tls.is_write_vectored(),
+        }
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self.get_mut().writer() {
+            (io, Some(gather)) => gather.poll_flush(io, context),
+            (io, None) => io.poll_flush(context),
+        }
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let (mut io, gather) = self.get_mut().writer();
+        if let Some(gather) = gather {
+            ready!(gather.poll_drain(io.as_mut(), context))?;
+        }
+        io.poll_shutdown(context)
+    }
+}

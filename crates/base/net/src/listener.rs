@@ -1,0 +1,86 @@
+//! The options of a listener, and what its connections share: time limits, and the counts and log
+//! messages of rejected connections.
+
+use std::{net::SocketAddr, sync::Arc};
+
+use tokio::{sync::Semaphore, time::Instant};
+
+use crate::{Fault, Meter, Tls};
+use quorate_resilience::log_limit::LogLimit;
+use quorate_runtime::Clock;
+use quorate_types::Duration;
+
+/// The maximum number of log messages about rejected connections per second, so that attackers
+/// cannot fill the disk.
+const LOGGED_PER_SECOND: u32 = 1;
+
+/// The maximum number of such messages at once.
+const LOGGED_AT_ONCE: u32 = 20;
+
+/// The most steps of handshakes that a listener computes before the other ready tasks run.
+const HANDSHAKE_STEPS_MAX: usize = 2;
+
+/// The options of a listener.
+#[derive(Clone, Debug)]
+pub struct ListenOptions {
+    /// The listener's name in logs and metrics: `client`, `peer`, `admin` or `web`.
+    pub listener: &'static str,
+    /// The maximum number of connections; more are accepted and closed immediately.
+    pub connections_max: usize,
+    /// The time limit for a handshake, and for the first bytes after it.
+    pub handshake_timeout: Duration,
+    /// Its certificates; without them it uses plaintext.
+    pub tls: Option<Arc<Tls>>,
+    /// Counts rejected connections.
+    pub meter: Arc<dyn Meter>,
+}
+
+/// The shared state of a listener's connections.
+#[derive(Debug)]
+pub(super) struct Shared {
+    pub(super) options: ListenOptions,
+    pub(super) handshake_steps: Semaphore,
+    clock: Clock,
+    limit: LogLimit,
+}
+
+impl Shared {
+    pub(super) fn new(options: ListenOptions) -> Self {
+        let limit = LogLimit::new(LOGGED_PER_SECOND, LOGGED_AT_ONCE);
+        let handshake_steps = Semaphore::new(HANDSHAKE_STEPS_MAX);
+        Self { options, handshake_steps, clock: Clock::start(), limit }
+    }
+
+    /// The deadline of a handshake that begins now.
+    pub(super) fn deadline(&self) -> Instant {
+        Instant::now() + self.options.handshake_timeout
+    }
+
+    /// Whether another rejection may be logged; if so, the number of omitted messages.
+    pub(super) fn may_log(&self) -> Option<u64> {
+        self.limit.pass(self.clock.now())
+    }
+
+    /// Records a rejected connection.
+    pub(super) fn refuse(&self, from: SocketAddr, fault: Fault, detail: &str) {
+        let (listener, reason) = (self.options.listener, fault.name());
+        self.options.meter.handshake_failed(listener, reason);
+        if fault == Fault::Closed {
+            // Port scanners and health checks do this.
+            tracing::debug!(listener, %from, reason, detail, "connection refused");
+        } else if let Some(left_out) = self.may_log() {
+            let why = fault.told();
+            tracing::warn!(listener, %from, reason, why, detail, left_out, "connection refused");
+        }
+    }
+
+    /// Records a connection that was rejected because too many are open.
+    pub(super) fn full(&self, from: SocketAddr) {
+        let listener = self.options.listener;
+        self.options.meter.refused(listener);
+        if let Some(left_out) = self.may_log() {
+            let most = self.options.connections_max;
+            tracing::warn!(listener, %from, most, left_out, "connection refused, too many are open");
+        }
+    }
+}

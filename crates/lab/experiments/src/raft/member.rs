@@ -1,0 +1,176 @@
+//! The process of a member: the Raft core, its log on a disk that syncs at once, and the register.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use super::script::Settings;
+use quorate_raft::{
+    Config, Entry, Input, Membership, Message, Payload, ProposeOutcome, Raft, ReadOutcome, Ready,
+    Restored, RoleKind, Ticket,
+};
+use quorate_storage::{Wal, WalOptions, files::MemoryFiles};
+use quorate_timeline::Node;
+use quorate_types::{Duration, GroupId, Instant, LogIndex, NodeId, Term};
+
+/// The answer to a client.
+#[derive(Debug)]
+pub(super) enum Reply {
+    Written,
+    Read(Option<String>),
+    Refused(&'static str),
+    Unknown(&'static str),
+}
+
+/// What leaves a process.
+#[derive(Debug, Default)]
+pub(super) struct Output {
+    pub(super) messages: Vec<(NodeId, Message)>,
+    pub(super) replies: Vec<(Ticket, Reply)>,
+}
+
+#[derive(Debug)]
+pub(super) struct Member {
+    pub(super) raft: Raft,
+    pub(super) clock: Instant,
+    /// The speed of its clock.
+    pub(super) percent: u64,
+    /// While it is paused, the inputs that wait for it.
+    pub(super) paused: Option<Vec<Input>>,
+    wal: Wal,
+    value: Option<String>,
+    writes: Vec<(Ticket, LogIndex, Term)>,
+    /// When each open read arrived.
+    reads: BTreeMap<Ticket, Instant>,
+    /// Quorate has no lease reads, so they are added here.
+    lease: Duration,
+    lease_ends: Instant,
+}
+
+impl Member {
+    /// Starts with the content of its disk.
+    pub(super) fn start(id: u64, disk: &MemoryFiles, settings: &Settings) -> Self {
+        let options = WalOptions { segment_bytes: 16 << 10, ..WalOptions::default() };
+        let (wal, mut groups) = Wal::open(disk.clone(), options).expect("the disk is intact");
+        let log = groups.remove(&GroupId::SYSTEM).unwrap_or_default();
+        let voters = settings.nodes - settings.learners;
+        let mut membership = Membership::of((1..=voters).map(NodeId::new));
+        membership.learners.extend((voters + 1..=settings.nodes).map(NodeId::new));
+        let config = Config {
+            seed: settings.seed << 8 | id,
+            append_entries_max: settings.append_entries as usize,
+            ..Config::new(NodeId::new(id))
+        };
+        let restored =
+            Restored { hard: log.hard, entries: log.entries, membership, ..Restored::default() };
+        Self {
+            raft: Raft::new(config, restored, Instant::ZERO),
+            clock: Instant::ZERO,
+            percent: 100,
+            paused: None,
+            wal,
+            value: None,
+            writes: Vec::new(),
+            reads: BTreeMap::new(),
+            lease: Duration::from_millis(settings.lease_ms),
+            lease_ends: Instant::ZERO,
+        }
+    }
+
+    pub(super) fn leads(&self) -> bool {
+        self.raft.status().role == RoleKind::Leader
+    }
+
+    /// Lets a millisecond pass. Without `timers`, the clock stops just before an election timeout.
+    pub(super) fn advance(&mut self, timers: bool) {
+        let next = self.clock.after(Duration::from_micros(10 * self.percent));
+        if timers || next < self.raft.next_deadline() || self.leads() {
+            self.clock = next;
+        }
+    }
+
+    /// Handles an input, and the writes and committed entries that follow from it.
+    pub(super) fn handle(&mut self, input: Input) -> Output {
+        let mut out = Output::default();
+        if let Some(waiting) = &mut self.paused {
+            waiting.push(input);
+            return out;
+        }
+        if let Input::Read { ticket } = input {
+            if self.clock < self.lease_ends && self.leads() {
+                out.replies.push((ticket, Reply::Read(self.value.clone())));
+                return out;
+            }
+            self.reads.insert(ticket, self.clock);
+        }
+        let mut reads = Vec::new();
+        let mut inputs = VecDeque::from([input]);
+        while let Some(input) = inputs.pop_front() {
+            let mut ready = Ready::default();
+            self.raft.step(self.clock, input, &mut ready);
+            for append in &ready.appends {
+                let written = self.wal.append(GroupId::SYSTEM, append);
+                written.and_then(|()| self.wal.sync()).expect("the disk is intact");
+                inputs.push_back(Input::Persisted { hard: append.hard_mark, log: append.log_mark });
+            }
+            out.messages.extend(ready.messages);
+            out.messages.extend(ready.held.into_iter().map(|held| (held.to, held.message)));
+            for (ticket, outcome) in ready.proposals {
+                match outcome {
+                    ProposeOutcome::Accepted { index, term } => {
+                        self.writes.push((ticket, index, term))
+                    }
+                    _ => out.replies.push((ticket, Reply::Refused("not the leader"))),
+                }
+            }
+            for entry in ready.apply.into_iter().flat_map(|apply| apply.entries) {
+                self.apply(&entry, &mut out);
+                inputs.push_back(Input::Applied { index: entry.index });
+            }
+            reads.extend(ready.reads);
+        }
+        // Every committed entry is applied by now, so no read has to wait for its index.
+        for (ticket, outcome) in reads {
+            let arrived = self.reads.remove(&ticket).expect("a read has one outcome");
+            let reply = match outcome {
+                ReadOutcome::Ready { .. } => {
+                    self.lease_ends = arrived.after(self.lease);
+                    Reply::Read(self.value.clone())
+                }
+                ReadOutcome::NotLeader { .. } => Reply::Refused("not the leader"),
+            };
+            out.replies.push((ticket, reply));
+        }
+        out
+    }
+
+    fn apply(&mut self, entry: &Entry, out: &mut Output) {
+        if let Payload::Command(value) = &entry.payload {
+            self.value = Some(String::from_utf8_lossy(value).into_owned());
+        }
+        for (ticket, _, term) in self.writes.extract_if(.., |(_, index, _)| *index == entry.index) {
+            let kept = term == entry.term;
+            out.replies
+                .push((ticket, if kept { Reply::Written } else { Reply::Refused("overwritten") }));
+        }
+    }
+
+    pub(super) fn card(&self, id: u64) -> Node {
+        let mut card = quorate_sim::member_card(id, &self.raft, describe);
+        card.details.insert("x".to_owned(), self.value.as_deref().unwrap_or("nothing").to_owned());
+        if self.clock < self.lease_ends {
+            card.details.insert("lease".to_owned(), "valid by its own clock".to_owned());
+        }
+        if self.paused.is_some() {
+            card.role = "paused".to_owned();
+        }
+        card
+    }
+}
+
+pub(super) fn describe(entry: &Entry) -> String {
+    match &entry.payload {
+        Payload::Noop => "the term begins".to_owned(),
+        Payload::Command(value) => format!("x = {}", String::from_utf8_lossy(value)),
+        Payload::Membership(members) if members.is_joint() => "old and new voters".to_owned(),
+        Payload::Membership(_) => "new voters".to_owned(),
+    }
+}

@@ -1,0 +1,45 @@
+//! Checks the limit for deletions of keys while a disk is nearly full (decision 7).
+
+use prost::Message as _;
+
+use crate::invariants::Broken;
+use quorate_proto::command::v1::{Command, Outcome, command::Op, outcome};
+use quorate_raft::{Entry, Payload};
+use quorate_state_machine::{Applied, ChangeFilter, ChangeKind, ChangePlace, Keyspace, View};
+use quorate_types::KeyRange;
+
+/// The least disk space of a deletion, in bytes.
+const DELETION_BYTES_MIN: u64 = 160;
+
+/// If a single limited entry has deleted keys, recounts the deletions that are not compacted.
+pub(crate) fn check_deletions(
+    entries: &[Entry],
+    applied: &Applied,
+    view: &View,
+) -> Result<(), Broken> {
+    let [Entry { payload: Payload::Command(data), .. }] = entries else { return Ok(()) };
+    let op = Command::decode(data.clone()).ok().and_then(|command| command.op);
+    let Some(Op::LimitedDeletion(limited)) = op else { return Ok(()) };
+    // The same entry may release keys of an ended session, which has no limit.
+    let deleted_nothing = |(_, outcome): &(_, Outcome)| match &outcome.result {
+        Some(outcome::Result::DeleteRange(response)) => response.deleted == 0,
+        result => matches!(result, Some(outcome::Result::Refusal(_))),
+    };
+    if applied.outcomes.iter().any(deleted_nothing) {
+        return Ok(());
+    }
+    let mut changes = applied.changes.iter();
+    if !changes.any(|it| it.keyspace == Keyspace::User && it.kind == ChangeKind::Delete) {
+        return Ok(());
+    }
+    let all = ChangeFilter::new(Keyspace::User, KeyRange::prefix(b""));
+    let compacted = ChangePlace::after(applied.head.kv.compact_revision);
+    let kept = view.changes(&all, compacted, usize::MAX).expect("memory is readable");
+    let kept = kept.expect("history is kept after the compact revision").changes;
+    let count = kept.iter().filter(|change| change.kind == ChangeKind::Delete).count() as u64;
+    if count * DELETION_BYTES_MIN <= limited.bytes_max {
+        return Ok(());
+    }
+    let message = format!("{count} deletions are kept; the limit is {} bytes", limited.bytes_max);
+    Err(Broken::new("deletions-within-limit", message))
+}

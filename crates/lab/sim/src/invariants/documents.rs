@@ -1,0 +1,43 @@
+//! Checks configuration documents: each version satisfies its schema, and the history has every
+//! version without a gap.
+//!
+//! A simulated schema is a text with which the content must start.
+
+use prost::Message as _;
+
+use crate::invariants::Broken;
+use quorate_proto::config::v1::Document;
+use quorate_state_machine::{Applied, ChangeKind, Keyspace, View};
+
+/// Checks the documents that a run of entries has changed.
+pub(crate) fn check_documents(applied: &Applied, view: &View) -> Result<(), Broken> {
+    let readable = "memory is readable";
+    for change in applied.changes.iter().filter(|change| change.keyspace == Keyspace::Configs) {
+        let name = String::from_utf8_lossy(&change.kv.key);
+        let new = Document::decode(change.kv.value.clone()).expect("the machine wrote it");
+        if !new.content.starts_with(&new.schema) {
+            return Err(Broken::new("config-valid", format!("{new:?} violates its schema")));
+        }
+        let get = |version| view.document(&name, version).expect(readable).unwrap_or_default();
+        let history = view.document_history(&name).expect(readable).unwrap_or_default();
+        let (newest, oldest) = (get(0), history.last().map_or(0, |kept| kept.revision));
+        let versions = (1..=newest.version).rev().take(history.len().max(1));
+        let mut whole = history.iter().map(|kept| kept.version).eq(versions);
+        if change.kind == ChangeKind::Put && newest == new {
+            // The row counts the versions since the last deletion.
+            whole &= history.len() as u64 == change.kv.version.min(100);
+        }
+        // A later entry of the run may have deleted the document.
+        if change.kind == ChangeKind::Put && (1..=new.revision).contains(&oldest) {
+            whole &= get(new.version) == new;
+            whole &= new.restored_version == 0 || get(new.restored_version).content == new.content;
+        }
+        if !whole {
+            return Err(Broken::new(
+                "config-history",
+                format!("the history of {name} does not match {new:?}"),
+            ));
+        }
+    }
+    Ok(())
+}

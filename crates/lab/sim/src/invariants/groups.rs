@@ -1,0 +1,410 @@
+//! Checks consumer groups against a model that follows the log.
+//!
+//! An event is not given to two consumers at once or out of order, its consumer can settle and extend
+//! it until another one gets it, and only its own failures park it. Lag and counts equal a recount of
+//! all events. The model keeps every event, and knows nothing of sweeps, rounds or limits of work.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use prost::Message as _;
+
+use crate::invariants::Broken;
+use quorate_proto::{
+    command::v1::{Command, Deliveries, command::Op, outcome::Result as Done},
+    event::v1::RecordedEvent,
+    group::v1::{
+        Action, Group, ListParkedRequest, ListRequest, ParkedAction, Progress, Settlement, Strategy,
+    },
+};
+use quorate_raft::{Entry, Payload};
+use quorate_state_machine::{Applied, Head, View, properties, selects};
+use quorate_types::LogIndex;
+
+/// The time for a consumer of the workload to settle an event, in milliseconds.
+pub(crate) const ACK_TIMEOUT_MS: u64 = 1_000;
+
+const READABLE: &str = "memory is readable";
+const KNOWN: &str = "only a group that exists answers";
+
+/// The groups according to the log.
+#[derive(Debug, Default)]
+pub(crate) struct Groups {
+    /// The last checked entry.
+    through: LogIndex,
+    is_incomplete: bool,
+    /// The requests that have taken effect. A retry only repeats their outcomes.
+    requests: BTreeSet<String>,
+    log: Log,
+    groups: BTreeMap<String, Model>,
+}
+
+/// All events that were ever appended.
+#[derive(Debug, Default)]
+struct Log {
+    events: BTreeMap<u64, RecordedEvent>,
+    /// The last removed version of each stream.
+    trimmed: BTreeMap<String, u64>,
+    max_counts: BTreeMap<String, u64>,
+}
+
+/// What consumers of a group got and did.
+#[derive(Debug, Default)]
+struct Model {
+    settings: Group,
+    /// The last version of each stream that was removed before the group was created.
+    before: BTreeMap<String, u64>,
+    given: BTreeMap<u64, Last>,
+    /// The events that were acknowledged, skipped or dropped.
+    settled: BTreeSet<u64>,
+}
+
+/// The last delivery of an event.
+#[derive(Debug, Default)]
+struct Last {
+    id: u64,
+    consumer: String,
+    attempt: u32,
+    is_alone: bool,
+    /// When it times out; `None` once it is settled.
+    due: Option<u64>,
+    is_parked: bool,
+    was_replayed: bool,
+}
+
+/// The last delivery of an event that is not acknowledged.
+#[derive(Clone, Debug)]
+pub(crate) struct Given {
+    pub(crate) group: String,
+    pub(crate) position: u64,
+    pub(crate) delivery_id: u64,
+}
+
+fn require(holds: bool, rule: &str, message: impl FnOnce() -> String) -> Result<(), Broken> {
+    if holds { Ok(()) } else { Err(Broken::new(rule, message())) }
+}
+
+impl Groups {
+    /// The deliveries that consumers may answer.
+    pub(crate) fn deliveries(&self) -> Vec<Given> {
+        let mut all = Vec::new();
+        for (group, model) in &self.groups {
+            // Of the many removed events, those are enough whose consumers may still be working.
+            let newest = model.given.values().map(|last| last.id).max().unwrap_or(0);
+            let given = model.given.iter().filter(|(position, last)| {
+                last.id + 60 > newest || self.log.is_kept(&self.log.events[*position])
+            });
+            all.extend(given.map(|(&position, last)| Given {
+                group: group.clone(),
+                position,
+                delivery_id: last.id,
+            }));
+        }
+        all
+    }
+
+    /// Checks a run of entries, if no node has applied them before.
+    pub(crate) fn check(
+        &mut self,
+        before: &Head,
+        entries: &[Entry],
+        applied: &Applied,
+        view: &View,
+    ) -> Result<(), Broken> {
+        // Entries that no node was observed to apply leave a gap in what is known.
+        self.is_incomplete |= before.index > self.through;
+        if self.is_incomplete || applied.head.index <= self.through {
+            return Ok(());
+        }
+        let checked = core::mem::replace(&mut self.through, applied.head.index);
+        self.log.events.extend(applied.events.iter().map(|event| (event.position, event.clone())));
+        let outcomes: BTreeMap<_, _> = applied
+            .outcomes
+            .iter()
+            .map(|(call, outcome)| ((call.node_id, call.boot, call.sequence), &outcome.result))
+            .collect();
+        let mut changed = false;
+        for entry in entries.iter().filter(|entry| entry.index > checked) {
+            let Payload::Command(bytes) = &entry.payload else { continue };
+            let Ok(Command { origin: Some(call), op: Some(op), .. }) =
+                Command::decode(bytes.clone())
+            else {
+                continue;
+            };
+            if let Some(Some(done)) = outcomes.get(&(call.node_id, call.boot, call.sequence)) {
+                changed |= self.follow(&op, done, entry.time.as_millis())?;
+            }
+        }
+        if !changed || self.groups.is_empty() {
+            return Ok(());
+        }
+        self.recount(applied, view)
+    }
+
+    /// Follows a command. Returns whether it concerns groups.
+    fn follow(&mut self, op: &Op, done: &Done, now: u64) -> Result<bool, Broken> {
+        let Self { log, groups, requests, .. } = self;
+        let id = properties(op).request_id;
+        let is_of_group = matches!(done, Done::CreateGroup(_) | Done::Settle(_));
+        if is_of_group && !id.is_empty() && !requests.insert(id.to_owned()) {
+            return Ok(false);
+        }
+        match (op, done) {
+            (_, Done::Append(done)) => log.limit(&done.stream, done.last_version),
+            (_, Done::TrimStream(done)) => log.trim(&done.stream, done.first_version - 1),
+            (_, Done::DeleteStream(done)) => {
+                log.trim(&done.stream, done.last_version);
+                log.max_counts.remove(&done.stream);
+            }
+            (Op::SetStreamLimits(set), Done::SetStreamLimits(done)) => {
+                log.max_counts
+                    .insert(set.stream.clone(), set.limits.unwrap_or_default().max_count());
+                log.limit(&set.stream, done.stream.as_ref().map_or(0, |stream| stream.version));
+            }
+            (_, Done::CreateGroup(done)) => {
+                let settings = done.group.clone().unwrap_or_default();
+                require(done.created != groups.contains_key(&settings.name), "group-once", || {
+                    format!("the creation of {} answers {done:?}", settings.name)
+                })?;
+                let before = log.trimmed.clone();
+                let name = settings.name.clone();
+                groups.entry(name).or_insert(Model { settings, before, ..Model::default() });
+            }
+            (Op::DeleteGroup(delete), Done::DeleteGroup(_)) => drop(groups.remove(&delete.group)),
+            (Op::Fetch(fetch), Done::Fetch(given)) => {
+                groups.get_mut(&fetch.group).expect(KNOWN).fetched(
+                    log,
+                    &fetch.consumer,
+                    given,
+                    now,
+                )?;
+            }
+            (Op::Settle(settle), Done::Settle(done)) => {
+                let model = groups.get_mut(&settle.group).expect(KNOWN);
+                for it in &settle.settlements {
+                    model.settled(log, it, !done.expired.contains(&it.position), now)?;
+                }
+            }
+            (Op::Extend(extend), Done::Extend(done)) => {
+                let model = groups.get_mut(&extend.group).expect(KNOWN);
+                for it in &extend.extensions {
+                    let accepted = !done.expired.contains(&it.position);
+                    model.extended(it.position, it.delivery_id, accepted, now)?;
+                }
+            }
+            // The workload names one event at a time.
+            (Op::SettleParked(settle), Done::SettleParked(done)) if done.settled_count > 0 => {
+                let model = groups.get_mut(&settle.group).expect(KNOWN);
+                model.unparked(settle.positions[0], settle.action(), now)?;
+            }
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+
+    /// Compares the progress of each group with a recount of all events.
+    pub(crate) fn recount(&self, applied: &Applied, view: &View) -> Result<(), Broken> {
+        let now = applied.head.time.as_millis();
+        // An entry handles a limited number of timeouts.
+        let is_prompt = applied.next_timer.is_none_or(|next| next.as_millis() > now + 1);
+        for progress in view.groups(&ListRequest::default()).expect(READABLE).groups {
+            let name = progress.group.as_ref().map(|group| group.name.clone()).unwrap_or_default();
+            let request = ListParkedRequest { group: name.clone(), ..Default::default() };
+            let page = view.parked(&request).expect(READABLE).unwrap_or_default();
+            let listed =
+                page.parked.into_iter().filter_map(|it| Some(it.event?.position)).collect();
+            self.groups[&name].recount(&self.log, &progress, &listed, now, is_prompt)?;
+        }
+        Ok(())
+    }
+}
+
+impl Log {
+    fn is_kept(&self, event: &RecordedEvent) -> bool {
+        is_after(&self.trimmed, event)
+    }
+
+    fn trim(&mut self, stream: &str, version: u64) {
+        let trimmed = self.trimmed.entry(stream.to_owned()).or_default();
+        *trimmed = version.max(*trimmed);
+    }
+
+    fn limit(&mut self, stream: &str, last_version: u64) {
+        if let Some(&count @ 1..) = self.max_counts.get(stream) {
+            self.trim(stream, last_version.saturating_sub(count));
+        }
+    }
+}
+
+fn is_after(versions: &BTreeMap<String, u64>, event: &RecordedEvent) -> bool {
+    versions.get(&event.stream).is_none_or(|version| event.version > *version)
+}
+
+impl Model {
+    /// Whether the event is one of the group's, and is not settled.
+    fn owes(&self, event: &RecordedEvent) -> bool {
+        let Group { stream, filters, .. } = &self.settings;
+        (stream.is_empty() || *stream == event.stream)
+            && !self.settled.contains(&event.position)
+            && selects(filters, event)
+            && is_after(&self.before, event)
+    }
+
+    fn is_held(&self, position: u64, now: u64) -> bool {
+        self.given.get(&position).is_some_and(|last| last.due > Some(now))
+    }
+
+    /// Whether an event has failed by itself for the last time.
+    fn is_parked(&self, position: u64, now: u64) -> bool {
+        self.given.get(&position).is_some_and(|last| {
+            let has_failed = last.is_alone && last.due.is_some_and(|due| due <= now);
+            last.is_parked || has_failed && last.attempt >= self.settings.max_attempts
+        })
+    }
+
+    fn is_ordered(&self, earlier: &RecordedEvent, event: &RecordedEvent) -> bool {
+        match self.settings.strategy() {
+            Strategy::OrderedByStream => earlier.stream == event.stream,
+            Strategy::OrderedByKey => earlier.key == event.key && !event.key.is_empty(),
+            _ => false,
+        }
+    }
+
+    fn fetched(
+        &mut self,
+        log: &Log,
+        consumer: &str,
+        given: &Deliveries,
+        now: u64,
+    ) -> Result<(), Broken> {
+        let (name, is_alone) = (self.settings.name.clone(), given.deliveries.len() == 1);
+        for delivery in &given.deliveries {
+            let (at, event) = (delivery.position, &log.events[&delivery.position]);
+            let is_free = !self.is_held(at, now) && !self.is_parked(at, now);
+            require(self.owes(event) && log.is_kept(event) && is_free, "group-once", || {
+                format!("{name} delivers event {at} after {:?}", self.given.get(&at))
+            })?;
+            let is_shared =
+                self.given.values().any(|last| last.due > Some(now) && last.consumer != consumer);
+            require(
+                !is_shared || self.settings.strategy() != Strategy::SingleConsumer,
+                "group-once",
+                || format!("{name} delivers event {at} to a second consumer"),
+            )?;
+            // A replayed event waits for the current one of its key.
+            let open = log.events.range(..at).find(|(position, earlier)| {
+                self.is_ordered(earlier, event)
+                    && self.owes(earlier)
+                    && log.is_kept(earlier)
+                    && !self.is_parked(**position, now)
+                    && !self.given.get(position).is_some_and(|last| last.was_replayed)
+            });
+            require(open.is_none(), "group-order", || {
+                format!("{name} delivers event {at} before {:?} is settled", open.map(|it| it.0))
+            })?;
+            let last = self.given.entry(at).or_default();
+            require(is_alone || last.due.is_none(), "group-blame", || {
+                format!("{name} delivers event {at} in a batch after it has timed out")
+            })?;
+            *last = Last {
+                id: delivery.delivery_id,
+                consumer: consumer.to_owned(),
+                attempt: last.attempt + 1,
+                is_alone,
+                due: Some(now + ACK_TIMEOUT_MS),
+                ..*last
+            };
+        }
+        Ok(())
+    }
+
+    /// Checks that an answer counts only for an unsettled last delivery, and always if it `must`.
+    fn check_answer(&self, at: u64, id: u64, accepted: bool, must: bool) -> Result<(), Broken> {
+        let last = self.given.get(&at);
+        let is_current = last.is_some_and(|last| last.id == id && last.due.is_some());
+        require(if accepted { is_current } else { !(is_current && must) }, "group-settles", || {
+            let (name, verb) = (&self.settings.name, if accepted { "accepts" } else { "refuses" });
+            format!("{name} {verb} an answer to delivery {id} of event {at}; its last is {last:?}")
+        })
+    }
+
+    fn settled(
+        &mut self,
+        log: &Log,
+        it: &Settlement,
+        accepted: bool,
+        now: u64,
+    ) -> Result<(), Broken> {
+        let at = it.position;
+        let must = self.is_held(at, now) || log.is_kept(&log.events[&at]);
+        self.check_answer(at, it.delivery_id, accepted, must)?;
+        let Some(last) = self.given.get_mut(&at).filter(|_| accepted) else { return Ok(()) };
+        last.due = None;
+        match it.action() {
+            Action::Park => last.is_parked = true,
+            Action::Retry => last.is_parked = last.attempt >= self.settings.max_attempts,
+            _ => self.finish(at),
+        }
+        Ok(())
+    }
+
+    fn extended(&mut self, at: u64, id: u64, accepted: bool, now: u64) -> Result<(), Broken> {
+        self.check_answer(at, id, accepted, self.is_held(at, now))?;
+        if let Some(last) = self.given.get_mut(&at).filter(|_| accepted) {
+            last.due = Some(now + ACK_TIMEOUT_MS);
+        }
+        Ok(())
+    }
+
+    fn unparked(&mut self, at: u64, action: ParkedAction, now: u64) -> Result<(), Broken> {
+        require(self.is_parked(at, now), "group-blame", || {
+            format!("{} had parked event {at} after {:?}", self.settings.name, self.given.get(&at))
+        })?;
+        if action == ParkedAction::Drop {
+            self.finish(at);
+        } else if let Some(last) = self.given.get_mut(&at) {
+            *last = Last { id: last.id, was_replayed: true, ..Last::default() };
+        }
+        Ok(())
+    }
+
+    fn finish(&mut self, position: u64) {
+        self.given.remove(&position);
+        self.settled.insert(position);
+    }
+
+    fn recount(
+        &self,
+        log: &Log,
+        progress: &Progress,
+        listed: &BTreeSet<u64>,
+        now: u64,
+        is_prompt: bool,
+    ) -> Result<(), Broken> {
+        let name = &self.settings.name;
+        let (mut lag, mut parked, mut missed) = (0, BTreeSet::new(), 0);
+        for (&at, event) in log.events.iter().filter(|(_, event)| self.owes(event)) {
+            if !log.is_kept(event) && !self.is_held(at, now) {
+                missed += 1;
+            } else if self.is_parked(at, now) {
+                parked.insert(at);
+            } else {
+                lag += 1;
+            }
+        }
+        require(listed.is_subset(&parked), "group-blame", || {
+            format!("{name} has parked {listed:?}, but only {parked:?} have failed")
+        })?;
+        let &Progress { parked_count, missed_count, provisional, .. } = progress;
+        let (shown, counted) =
+            ([progress.lag, parked_count, missed_count], [lag, parked.len() as u64, missed]);
+        let message = || format!("{name} shows lag, parked and missed {shown:?}, not {counted:?}");
+        let sum = |counts: [u64; 3]| counts.iter().sum::<u64>();
+        require(sum(shown) >= sum(counted), "group-none-lost", message)?;
+        let is_true = match (provisional, is_prompt) {
+            (false, true) => shown == counted,
+            (false, false) => sum(shown) == sum(counted),
+            (true, _) => progress.lag >= lag && missed_count <= missed,
+        };
+        require(is_true, "group-counts", message)
+    }
+}

@@ -1,0 +1,156 @@
+//! Checks persistent queries: their output is that of a computation without the SQL engine, each
+//! result once, and the catalog has every definition that another one uses.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::invariants::Broken;
+use quorate_persistent_query::Definitions;
+use quorate_proto::{
+    event::v1::RecordedEvent,
+    sql::v1::{ListQueriesRequest, QueryState, QueryStatus},
+};
+use quorate_state_machine::View;
+
+const READABLE: &str = "memory is readable";
+
+/// The stream that the queries read.
+pub(crate) const SALES: &str = "sales";
+
+/// The names and statements of the source and the queries.
+pub(crate) const DEFINITIONS: [(&str, &str); 3] = [
+    (
+        SALES,
+        "CREATE SOURCE sales (k BIGINT, v BIGINT NOT NULL, ts TIMESTAMP(3), \
+         WATERMARK FOR ts AS ts - INTERVAL '1' SECOND) FROM STREAM 'sales'",
+    ),
+    ("totals", "INSERT INTO STREAM 'totals' SELECT k, SUM(v) AS v FROM sales GROUP BY k"),
+    (
+        "windows",
+        "CREATE QUERY `windows` WITH ('late-stream' = 'late') AS INSERT INTO STREAM 'windows' \
+         SELECT k, SUM(v) AS v FROM TABLE(TUMBLE(TABLE sales, DESCRIPTOR(ts), INTERVAL '2' SECOND)) \
+         GROUP BY k, window_start, window_end",
+    ),
+];
+
+/// The data of an input event, or of a result. Without `v` it does not fit the source.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Sale {
+    pub(crate) k: u64,
+    pub(crate) v: Option<u64>,
+    #[serde(default)]
+    pub(crate) ts: u64,
+}
+
+/// The type of an event, with `k` and `v`.
+type Line<'a> = (&'a str, u64, Option<u64>);
+
+fn read(view: &View, stream: &str) -> Vec<(RecordedEvent, Sale)> {
+    let events = view.events(stream, 0, usize::MAX, usize::MAX).expect(READABLE);
+    let sale = |event: &RecordedEvent| serde_json::from_slice(event.data()).expect("it is JSON");
+    events.iter().map(|event| (event.clone(), sale(event))).collect()
+}
+
+/// The status of all queries.
+pub(crate) fn statuses(view: &View) -> Vec<QueryStatus> {
+    view.queries(&ListQueriesRequest::default()).expect(READABLE).unwrap_or_default().queries
+}
+
+/// Checks the output of the queries. Returns whether they have processed all their input.
+pub(crate) fn check_output(view: &View) -> Result<bool, Broken> {
+    let input = read(view, SALES);
+    let mut finished = 0;
+    for query in statuses(view) {
+        if query.state() == QueryState::Paused
+            && !(query.reason.contains("PAUSE QUERY") || query.reason.contains("does not fit"))
+        {
+            return Err(Broken::new("query-runs", format!("{}: {}", query.name, query.reason)));
+        }
+        let progress = query.progress.unwrap_or_default();
+        let read = input.partition_point(|(event, _)| event.position <= progress.position);
+        let sales = input[..read].iter().map(|(_, sale)| *sale).filter(|sale| sale.v.is_some());
+        // Otherwise a part of the output may still be staged.
+        let complete = progress.caught_up;
+        match query.name.as_str() {
+            "totals" => compare(view, "totals", totals(sales), complete)?,
+            "windows" => {
+                let (results, late) = windows(sales);
+                compare(view, "windows", results, complete)?;
+                compare(view, "late", late, complete)?;
+            }
+            _ => continue,
+        }
+        finished += usize::from(complete && read == input.len());
+    }
+    Ok(finished == DEFINITIONS.len() - 1)
+}
+
+/// Compares a stream with groups of results; those of one group may come in any order.
+fn compare(
+    view: &View,
+    stream: &str,
+    groups: Vec<Vec<Line<'_>>>,
+    complete: bool,
+) -> Result<(), Broken> {
+    let broken = |message| Err(Broken::new("query-exactly-once", format!("{stream}: {message}")));
+    let (mut groups, mut due) = (groups.into_iter(), Vec::new());
+    for (event, sale) in read(view, stream) {
+        if due.is_empty() {
+            due = groups.next().unwrap_or_default();
+        }
+        let line = (event.r#type.as_str(), sale.k, sale.v);
+        let Some(at) = due.iter().position(|expected| *expected == line) else {
+            return broken(format!("version {} is {line:?}, not one of {due:?}", event.version));
+        };
+        due.remove(at);
+    }
+    match due.into_iter().chain(groups.flatten()).next() {
+        Some(missing) if complete => broken(format!("{missing:?} is missing")),
+        _ => Ok(()),
+    }
+}
+
+fn totals(sales: impl Iterator<Item = Sale>) -> Vec<Vec<Line<'static>>> {
+    let (mut sums, mut lines) = (BTreeMap::new(), Vec::new());
+    for Sale { k, v, .. } in sales {
+        let sum = sums.get(&k).unwrap_or(&0) + v.unwrap_or(0);
+        match sums.insert(k, sum) {
+            None => lines.push(("INSERT", k, v)),
+            old => lines.extend([("UPDATE_BEFORE", k, old), ("UPDATE_AFTER", k, Some(sum))]),
+        }
+    }
+    lines.into_iter().map(|line| vec![line]).collect()
+}
+
+/// The results of the closed windows, and the late events.
+fn windows(
+    sales: impl Iterator<Item = Sale>,
+) -> (Vec<Vec<Line<'static>>>, Vec<Vec<Line<'static>>>) {
+    let mut sums: BTreeMap<u64, BTreeMap<u64, u64>> = BTreeMap::new();
+    let (mut watermark, mut late) = (0, Vec::new());
+    for Sale { k, v, ts } in sales {
+        let last = ts - ts % 2_000 + 1_999;
+        if last <= watermark {
+            late.push(vec![("Sold", k, v)]);
+        } else {
+            *sums.entry(last).or_default().entry(k).or_default() += v.unwrap_or(0);
+        }
+        watermark = ts.saturating_sub(1_000).max(watermark);
+    }
+    let closed = sums.range(..=watermark).map(|(_, sums)| sums.iter());
+    (closed.map(|sums| sums.map(|(k, v)| ("INSERT", *k, Some(*v))).collect()).collect(), late)
+}
+
+/// Checks that no definition has outlived one that it uses.
+pub(crate) fn check_catalog(definitions: &Definitions) -> Result<(), Broken> {
+    for user in definitions.all() {
+        for name in &user.uses {
+            if definitions.get(name).is_none_or(|used| used.id > user.id) {
+                let message = format!("{} reads {name}, which was dropped", user.name);
+                return Err(Broken::new("catalog-complete", message));
+            }
+        }
+    }
+    Ok(())
+}

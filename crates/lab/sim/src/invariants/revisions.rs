@@ -1,0 +1,61 @@
+//! Checks the two revision counters: each numbers only its own changes, without a gap, and keeps
+//! its own history (decision 31).
+
+use crate::invariants::Broken;
+use quorate_proto::kv::v1::{KeyValue, RangeRequest};
+use quorate_state_machine::{Applied, Head, Keyspace, View};
+
+/// Checks a run of entries. Automatic compaction keeps `retained` revisions.
+pub(crate) fn check_revisions(
+    before: &Head,
+    applied: &Applied,
+    view: &View,
+    retained: u64,
+) -> Result<(), Broken> {
+    let head = &applied.head;
+    for part in [Keyspace::User, Keyspace::Locks] {
+        let own = applied
+            .changes
+            .iter()
+            .filter(|change| (change.keyspace == Keyspace::User) == (part == Keyspace::User));
+        let mut used: Vec<_> = own.map(|change| change.kv.mod_revision).collect();
+        used.dedup();
+        let (old, new) = (before.revision_of(part).value(), head.revision_of(part).value());
+        // The founding takes revision 1 of keys without a change.
+        let is_founded = part == Keyspace::User && old == 0 && used.first() != Some(&1);
+        if new < old || !used.iter().copied().eq(old + 1 + u64::from(is_founded)..=new) {
+            let message = format!("the revision of {part:?} went from {old} to {new} by {used:?}");
+            return Err(Broken::new("revisions-dense", message));
+        }
+    }
+    // Simulated clients compact only keys.
+    let kept = head.revision.value() - head.compact_revision.value();
+    let is_compacted = head.compact_revision != before.compact_revision;
+    if is_compacted && (retained == 0 || kept < retained) {
+        let message = format!("only {kept} coordination revisions are kept");
+        return Err(Broken::new("compaction-separate", message));
+    }
+    let last = applied.changes.iter().rfind(|change| change.keyspace == Keyspace::User);
+    let Some(change) = last else { return Ok(()) };
+    let (key, revision) = (&change.kv.key, change.kv.mod_revision - 1);
+    if revision < head.compact_revision_of(Keyspace::User).value().max(1) {
+        return Ok(());
+    }
+    let read = |keys_only| {
+        let request = RangeRequest { key: key.clone(), revision, keys_only, ..Default::default() };
+        view.range(&request).expect("memory is readable")
+    };
+    let is_slice =
+        |kv: KeyValue| !kv.key.try_into_mut().is_ok_and(|key| key.capacity() == key.len());
+    if read(true).is_ok_and(|page| page.kvs.into_iter().any(is_slice)) {
+        let message = format!("{key:?} at revision {revision} keeps its row in memory");
+        return Err(Broken::new("answer-keeps-no-row", message));
+    }
+    let found = read(false).map(|page| page.kvs.first().map_or(0, |kv| kv.mod_revision));
+    if found != Ok(change.replaced.value()) {
+        let message =
+            format!("at revision {revision}, {key:?} is of {found:?}, not {}", change.replaced);
+        return Err(Broken::new("past-is-readable", message));
+    }
+    Ok(())
+}

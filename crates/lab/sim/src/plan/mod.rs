@@ -1,0 +1,176 @@
+//! Plans of simulations, as data: settings, scheduled faults, and the clients' intents.
+//!
+//! A seed generates a plan, and the plan is executed, so it can be saved, edited and shrunk.
+//! Random details that it does not specify (such as the latency of each message, or the sectors
+//! that a crash tears) depend on its seed.
+
+mod contenders;
+pub(crate) mod damage;
+mod draw;
+mod fault;
+mod file;
+#[cfg(test)]
+mod tests;
+
+use serde::{Deserialize, Serialize};
+
+#[cfg(test)]
+pub(crate) use contenders::CONTENDERS_FROM;
+pub use draw::draw;
+pub(crate) use draw::{DELETION_LIMITS_FROM, DELETION_LIMITS_PERIOD};
+#[cfg(test)]
+pub(crate) use draw::{
+    DELTAS_FROM, DOCUMENTS_FROM, GROUPS_FROM, HOVERING_FROM, MEMBERS_FROM, PROBES_FROM,
+    QUERIES_FROM, SMALL_LIMITS_FROM, STORED_LOG_FROM, UPGRADES_FROM,
+};
+pub use fault::{Damage, DataFile, DiskFault, Fault, FaultFamily, LEADER};
+pub use file::PlanError;
+pub(crate) use file::SPAN_MS_MAX;
+
+use crate::workload::Planned;
+use quorate_state_machine::{Limits, MachineConfig};
+
+/// The version of the format of plans.
+pub const VERSION: u32 = 1;
+
+/// A simulation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Plan {
+    /// The settings.
+    pub settings: Settings,
+    /// The faults, ordered by time.
+    pub faults: Vec<Timed>,
+    /// The clients' intents, in the order of each client.
+    pub intents: Vec<Planned>,
+}
+
+/// The parameters of a simulation.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Settings {
+    /// The version of the format.
+    pub quorate_plan: u32,
+    /// The seed for all details that the plan does not specify.
+    pub seed: u64,
+    /// The number of nodes, from 1 to 9.
+    pub nodes: u64,
+    /// If not 0, only this many nodes found the cluster. An operator then lets the others join,
+    /// removes members, destroys and replaces disks, and sets priorities.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub founders: u64,
+    /// The number of watches, and the number of subscriptions.
+    pub readers: u64,
+    /// When faults stop, in simulated milliseconds.
+    pub faults_until_ms: u64,
+    /// The heartbeat interval.
+    pub heartbeat_ms: u64,
+    /// The minimum and maximum election timeout.
+    pub election_ms: (u64, u64),
+    /// How many bytes of applied log a node keeps.
+    pub retained_log_bytes: u64,
+    /// How many more it keeps on disk for an absent member; without it, the disk is never read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stored_log_bytes: Option<u64>,
+    /// The size of a segment of the log on disk.
+    pub segment_bytes: u64,
+    /// How many revisions automatic compaction keeps.
+    pub retained_revisions: u64,
+    /// The maximum number of keys that a command can read and change.
+    #[serde(default = "command_keys")]
+    pub command_keys: u64,
+    /// The maximum number of objects of ended sessions that an entry releases.
+    #[serde(default = "released")]
+    pub released: u64,
+    /// The minimum and maximum latency of a message, in microseconds.
+    pub latency_us: (u64, u64),
+    /// The minimum and maximum duration of a sync of the log, in microseconds.
+    pub sync_us: (u64, u64),
+    /// The minimum and maximum duration of applying a batch, in microseconds.
+    pub apply_us: (u64, u64),
+    /// How much faster than real time each node's clock runs, in parts per million.
+    pub drift_ppm: Vec<i64>,
+    /// The error of each node's wall clock at the start, in milliseconds.
+    pub skew_ms: Vec<i64>,
+    /// Whether clients prefer the leader that their node knows.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub near_leader: bool,
+    /// Whether nodes run programs of different feature levels, and change them.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub upgrades: bool,
+    /// Whether instances change their health, by probes and by their own reports.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub probes: bool,
+    /// Whether a member that has a state receives incremental snapshots.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub deltas: bool,
+    /// Whether persistent queries run. The history does not have their events, so such a plan must
+    /// have no readers, and no intents that append or read events.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub queries: bool,
+    /// Whether consumer groups work on streams that are trimmed and deleted. As with `queries`, such
+    /// a plan must have no readers, and no intents that append or read events.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub groups: bool,
+    /// How often at most the owner of a query loses power, in addition to the faults.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub owner_kills: u64,
+    /// The maximum number of remembered requests with a UUID; 0 means the default of a node. If it
+    /// is set, clients sometimes retry late.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub remembered_requests: u64,
+    /// The name of a bug that is planted in all simulated nodes; see [`Plan::set_bug`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bug: Option<String>,
+}
+
+const fn is_zero(number: &u64) -> bool {
+    *number == 0
+}
+
+impl Settings {
+    /// How many nodes found the cluster.
+    pub(crate) fn founding_nodes(&self) -> u64 {
+        if self.founders == 0 { self.nodes } else { self.founders.min(self.nodes) }
+    }
+
+    /// Whether the history has all events.
+    pub(crate) const fn records_events(&self) -> bool {
+        !self.queries && !self.groups
+    }
+
+    /// The configuration of the nodes' state machines.
+    pub(crate) fn machine(&self) -> MachineConfig {
+        MachineConfig {
+            retained_revisions: self.retained_revisions,
+            limits: Limits {
+                keys: self.command_keys,
+                released: self.released,
+                ..Limits::default()
+            },
+            remembered_requests: match self.remembered_requests {
+                0 => MachineConfig::default().remembered_requests,
+                few => few,
+            },
+            ..MachineConfig::default()
+        }
+    }
+}
+
+/// A fault and its time.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Timed {
+    /// When.
+    pub at_ms: u64,
+    /// What.
+    #[serde(flatten)]
+    pub fault: Fault,
+}
+
+/// The default for plans that were saved before this setting existed.
+fn command_keys() -> u64 {
+    Limits::default().keys
+}
+
+fn released() -> u64 {
+    Limits::default().released
+}

@@ -1,0 +1,155 @@
+//! Damages one file of a node. The node must then stop with a remedy, or start with all that it has
+//! made durable. Only damage that leaves a valid file may take data away, which the cluster repairs.
+
+use std::collections::BTreeMap;
+
+use crate::plan::{Damage, DataFile, Fault};
+use quorate_replica::replica::Event;
+use quorate_storage::{
+    Wal,
+    files::{Files as _, MemoryFiles},
+};
+use quorate_types::{Duration, Instant, LogIndex, Rng};
+
+use super::{World, WorldEvent, node::Node};
+
+/// The size of a zeroed block, in bytes.
+const BLOCK: usize = 4_096;
+/// How long before the damage the files are copied. A young file is only in the later copies.
+const COPY_AGES_MS: [u64; 3] = [3_000, 1_000, 300];
+
+impl World {
+    /// Schedules the copies that later replace files.
+    pub(super) fn plan_copies(&mut self) {
+        for timed in self.plan.faults.clone() {
+            if let Fault::Damage { how: Damage::OlderCopy, .. } = timed.fault {
+                for age in COPY_AGES_MS {
+                    let at = Duration::from_millis(timed.at_ms.saturating_sub(age).max(1));
+                    self.at(Instant::ZERO.after(at), WorldEvent::CopyFiles);
+                }
+            }
+        }
+    }
+
+    /// Copies the files of all nodes that have no copy yet.
+    pub(super) fn copy_files(&mut self) {
+        for me in &mut self.nodes {
+            for (name, bytes) in contents(&me.files).chain(contents(&me.store.files)) {
+                me.copies.entry(name).or_insert(bytes);
+            }
+        }
+    }
+
+    /// Kills a node and damages its file; `false` if it does not run or has no such file.
+    pub(super) fn damage(&mut self, node: usize, file: DataFile, how: Damage, for_ms: u64) -> bool {
+        let copies = core::mem::take(&mut self.nodes[node].copies);
+        self.nodes.iter_mut().for_each(|other| other.copies.clear());
+        if self.nodes.iter().any(|other| other.lost || !other.disks.accepted) {
+            return false;
+        }
+        let me = &mut self.nodes[node];
+        let wal = me.process.as_ref().and_then(|process| process.wal.as_ref());
+        let Some((sequence, offset)) = wal.map(Wal::proven) else { return false };
+        let Some(name) = choose(me, file, (how == Damage::OlderCopy).then_some(&copies)) else {
+            return false;
+        };
+        self.kill(node);
+        let me = &mut self.nodes[node];
+        let files = if file == DataFile::State { &me.store.files } else { &me.files };
+        let changed_to = spoil(files, &name, how, copies.get(&name), &mut me.rng);
+        let proven = if name == format!("{sequence:016x}.wal") { offset as usize } else { 0 };
+        let leaves_valid_log = match how {
+            Damage::OlderCopy => true,
+            Damage::Zeroed | Damage::Flipped => changed_to > proven,
+            Damage::Deleted | Damage::Emptied | Damage::Truncated => false,
+        };
+        me.may_lack_tail = file == DataFile::NewestSegment && leaves_valid_log;
+        if me.may_lack_tail {
+            me.durable.may_lose_tail();
+        }
+        if file == DataFile::State
+            && matches!(how, Damage::Deleted | Damage::Emptied | Damage::OlderCopy)
+        {
+            me.store.accept_any_rows();
+        }
+        (me.damaged, me.evicted) = (true, LogIndex::ZERO);
+        self.start_again(node, for_ms, true, &format!("its file {name} is damaged: {how:?}"))
+    }
+
+    /// Raises a node's alarm.
+    pub(super) fn raise_alarm(&mut self, node: usize) -> bool {
+        self.nodes[node].has_alarm = true;
+        self.note(Some(node), "meets a wrong checksum");
+        self.give(node, Event::Damaged(true));
+        true
+    }
+
+    /// Whether a node with the alarm leads although a voter without it runs.
+    pub(super) fn damaged_node_leads(&self) -> bool {
+        let is_intact_voter = |node: &Node| {
+            let Some(process) = &node.process else { return false };
+            let voters = &process.replica.status().membership.voters;
+            !node.has_alarm && voters.contains(&process.directory.node_id)
+        };
+        self.leader().is_some_and(|leader| self.nodes[leader].has_alarm)
+            && self.nodes.iter().any(is_intact_voter)
+    }
+}
+
+fn contents(files: &MemoryFiles) -> impl Iterator<Item = (String, Vec<u8>)> {
+    let names = files.list().unwrap_or_default().into_iter();
+    names.filter_map(|name| files.read(&name).map(|bytes| (name, bytes)))
+}
+
+/// The name of a file of this kind, among those that have a copy if `copies` is given.
+fn choose(
+    me: &mut Node,
+    file: DataFile,
+    copies: Option<&BTreeMap<String, Vec<u8>>>,
+) -> Option<String> {
+    let files = if file == DataFile::State { &me.store.files } else { &me.files };
+    let listed = files.list().unwrap_or_default().into_iter();
+    let (mut segments, others): (Vec<String>, _) = listed.partition(|name| name.ends_with(".wal"));
+    let newest = segments.pop();
+    let mut names = match file {
+        DataFile::NewestSegment => Vec::from_iter(newest),
+        DataFile::OlderSegment => segments,
+        DataFile::Spare | DataFile::State => others,
+    };
+    names.retain(|name| copies.is_none_or(|copies| copies.contains_key(name)));
+    (!names.is_empty()).then(|| names.swap_remove(me.rng.below(names.len() as u64) as usize))
+}
+
+/// Damages a file durably, and returns the offset up to which bytes were overwritten.
+fn spoil(
+    files: &MemoryFiles,
+    name: &str,
+    how: Damage,
+    copy: Option<&Vec<u8>>,
+    rng: &mut Rng,
+) -> usize {
+    let mut bytes = files.read(name).unwrap_or_default();
+    // Most of a file is padding, which would hide nearly every damage.
+    let used: Vec<usize> = (0..bytes.len()).filter(|&at| bytes[at] != 0).collect();
+    let at = used.get(rng.below(used.len().max(1) as u64) as usize).copied().unwrap_or(0);
+    let mut end = (at + 1).min(bytes.len());
+    match how {
+        Damage::Deleted => {
+            files.heal();
+            files.remove(name).and_then(|()| files.sync_dir()).expect("the disk has no fault");
+            return 0;
+        }
+        Damage::Emptied => bytes.clear(),
+        // File systems cut at the ends of blocks more often than elsewhere.
+        Damage::Truncated if rng.below(2) == 0 => bytes.truncate(end.next_multiple_of(512)),
+        Damage::Truncated => bytes.truncate(end),
+        Damage::Zeroed => {
+            end = end.next_multiple_of(BLOCK).min(bytes.len());
+            bytes[at - at % BLOCK..end].fill(0);
+        }
+        Damage::Flipped => bytes[at..end].iter_mut().for_each(|byte| *byte ^= 1 << rng.below(8)),
+        Damage::OlderCopy => bytes = copy.cloned().unwrap_or_default(),
+    }
+    files.put(name, &bytes);
+    end
+}

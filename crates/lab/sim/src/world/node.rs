@@ -1,0 +1,212 @@
+//! A simulated node: its disk, and its process if it is running.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    sync::{Arc, Mutex},
+};
+
+use uuid::Uuid;
+
+use crate::{
+    clock::Clock,
+    invariants::{DurableChange, DurableLog},
+    plan::Settings,
+    store::SimStore,
+};
+use quorate_raft::{Entry, SendSnapshot};
+use quorate_replica::{
+    Directory, Feed, Support,
+    replica::{Event, Replica, WalJob},
+};
+use quorate_state_machine::{Machine, MachineConfig};
+use quorate_storage::{Disks, Wal, files::MemoryFiles};
+use quorate_types::{ClusterId, Instant, LogIndex, NodeId, Rng};
+
+use super::{actors::Attempt, links::Transfer, owners::Owners};
+
+/// A process: the node, and the number of its start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Boot {
+    pub(super) node: usize,
+    pub(super) count: u64,
+}
+
+/// A node.
+#[derive(Debug)]
+pub(super) struct Node {
+    pub(super) clock: Clock,
+    /// The feature levels of its program.
+    pub(super) support: Support,
+    /// The highest level that it has ever allowed in a handshake.
+    pub(super) has_allowed: u32,
+    /// Random numbers for crashes, starts, thread wake-ups, the disk and the applier.
+    pub(super) rng: Rng,
+    pub(super) wake_rng: Rng,
+    pub(super) sync_rng: Rng,
+    pub(super) state_rng: Rng,
+    pub(super) apply_rng: Rng,
+    pub(super) files: MemoryFiles,
+    pub(super) store: Arc<SimStore>,
+    pub(super) incarnation: Uuid,
+    pub(super) cluster: Option<ClusterId>,
+    /// The disks that it has met, as in its data directory.
+    pub(super) disks: Disks,
+    /// The durable data, as tracked by the simulation.
+    pub(super) durable: DurableLog,
+    /// The data that was being written when its process ended, durable or not.
+    pub(super) in_flight: Vec<DurableChange>,
+    /// The last entry that its previous process had removed from memory.
+    pub(super) evicted: LogIndex,
+    /// The number of process starts.
+    pub(super) boots: u64,
+    pub(super) process: Option<Box<Process>>,
+    /// It is not started: its disk is permanently lost, it was removed, or it has not joined yet.
+    pub(super) lost: bool,
+    /// Its disk was damaged by a fault.
+    pub(super) damaged: bool,
+    /// A fault has left a valid log that may lack its end, and the node has not started since.
+    pub(super) may_lack_tail: bool,
+    /// Whether each of its processes meets a wrong checksum.
+    pub(super) has_alarm: bool,
+    /// Older copies of its files, by name.
+    pub(super) copies: BTreeMap<String, Vec<u8>>,
+    /// Whether its log was created, as in its identity.
+    pub(super) log_begun: bool,
+    /// Its disk was wiped.
+    pub(super) wiped: bool,
+    /// The nodes that have rejected it since then.
+    pub(super) refused_by: BTreeSet<usize>,
+    /// The members on its command line, if they are wrong.
+    pub(super) listed: Option<BTreeSet<NodeId>>,
+    pub(super) paused_until: Option<Instant>,
+    pub(super) stalled_until: Instant,
+    pub(super) slow_until: Instant,
+    pub(super) short_until: Instant,
+}
+
+/// A process of a node.
+#[derive(Debug)]
+pub(super) struct Process {
+    pub(super) boot: u64,
+    /// Its identifier in commands.
+    pub(super) name: u64,
+    pub(super) replica: Replica,
+    pub(super) machine: Machine,
+    pub(super) store: Arc<SimStore>,
+    /// The same store, for readers that continue while a snapshot replaces it.
+    pub(super) current: Arc<Mutex<Arc<SimStore>>>,
+    pub(super) feed: Arc<Feed>,
+    pub(super) directory: Directory,
+    pub(super) wal: Option<Wal>,
+    pub(super) inbox: VecDeque<Event>,
+    /// When the driver wakes up, and the number of the valid wake-up.
+    pub(super) wakes_at: Instant,
+    pub(super) wake: u64,
+    pub(super) disk: quorate_replica::disk::Disk,
+    /// The queue of the log writer.
+    pub(super) writes: VecDeque<Vec<WalJob>>,
+    /// The data that is being written.
+    pub(super) writing: Option<Writing>,
+    /// The queue of the applier.
+    pub(super) jobs: VecDeque<ApplyJob>,
+    pub(super) applying: bool,
+    /// The calls of clients.
+    pub(super) pending: BTreeMap<u64, Attempt>,
+    /// The queries for the live end, and their readers.
+    pub(super) asking: BTreeMap<u64, usize>,
+    pub(super) sequence: u64,
+    /// The calls that were completed from the log, each once.
+    pub(super) answered: BTreeSet<u64>,
+    /// Reads that wait until the state is recent enough.
+    pub(super) reads: Vec<(LogIndex, Attempt)>,
+    /// The last values of its replica that may only increase.
+    pub(super) grown: crate::invariants::Grown,
+    pub(super) owners: Owners,
+    /// Since when it has known no leader: in real time, and on its own clock.
+    pub(super) leaderless_since: Option<(Instant, Instant)>,
+    /// Whether that was too long for serving, at its last turn.
+    pub(super) must_refuse: bool,
+}
+
+/// Work for an applier, in order.
+#[derive(Debug)]
+pub(super) enum ApplyJob {
+    Apply(Vec<Entry>),
+    Install(Box<Transfer>, Arc<SimStore>),
+    Send(SendSnapshot),
+}
+
+/// A state that is being persisted.
+#[derive(Debug)]
+pub(super) struct Persist {
+    pub(super) index: LogIndex,
+    /// The store, unless it is durable already and only the report is late.
+    pub(super) store: Option<Arc<SimStore>>,
+}
+
+/// The data that a log writer is writing: the jobs of some turns of the driver.
+#[derive(Debug)]
+pub(super) struct Writing {
+    pub(super) jobs: Vec<Vec<WalJob>>,
+}
+
+impl Node {
+    pub(super) fn new(id: u64, settings: &Settings, rng: &Rng) -> Self {
+        let place = usize::try_from(id).expect("a few nodes") - 1;
+        let of = |values: &[i64]| values.get(place).copied().unwrap_or(0);
+        let mut rng = rng.stream(&format!("node {id}"));
+        Self {
+            clock: Clock::new(of(&settings.drift_ppm), of(&settings.skew_ms)),
+            support: Support::new(quorate_state_machine::FEATURE_LEVEL, 0),
+            has_allowed: 0,
+            files: MemoryFiles::new(),
+            store: Arc::default(),
+            incarnation: uuid(&mut rng),
+            cluster: None,
+            disks: Disks::new(),
+            durable: DurableLog::default(),
+            in_flight: Vec::new(),
+            evicted: LogIndex::ZERO,
+            boots: 0,
+            process: None,
+            lost: id > settings.founding_nodes(),
+            damaged: false,
+            may_lack_tail: false,
+            has_alarm: false,
+            copies: BTreeMap::new(),
+            log_begun: false,
+            wiped: false,
+            refused_by: BTreeSet::new(),
+            listed: None,
+            paused_until: None,
+            stalled_until: Instant::ZERO,
+            slow_until: Instant::ZERO,
+            short_until: Instant::ZERO,
+            wake_rng: rng.stream("wake"),
+            sync_rng: rng.stream("sync"),
+            state_rng: rng.stream("state"),
+            apply_rng: rng.stream("apply"),
+            rng,
+        }
+    }
+
+    /// The configuration of its state machine.
+    pub(super) fn machine(&self, settings: &Settings) -> MachineConfig {
+        MachineConfig { supported_level: self.support.supported, ..settings.machine() }
+    }
+
+    /// The process, if this start of it is still running.
+    pub(super) fn running(&mut self, count: u64) -> Option<&mut Process> {
+        self.process.as_deref_mut().filter(|process| process.boot == count)
+    }
+}
+
+pub(super) fn uuid(rng: &mut Rng) -> Uuid {
+    let high = u128::from(rng.next_u64()) << 64;
+    uuid::Builder::from_random_bytes((high | u128::from(rng.next_u64())).to_be_bytes()).into_uuid()
+}
+
+/// The index of a node.
+pub(super) fn place(node: NodeId) -> usize {
+    usize::try_from(node.value()).expect("a few nodes") - 1
+}

@@ -1,0 +1,157 @@
+//! Reads from the cluster for the page, in the canonical JSON of proto3.
+//!
+//! The gateway cannot change anything: it calls only the methods that [`call`] names, and passes on
+//! only SQL that the nodes' own parser recognises as a read.
+
+use std::{sync::LazyLock, time::Duration};
+
+use axum::http::StatusCode;
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
+use prost::Name;
+use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor};
+use serde_json::Value;
+use tokio::time::{Instant, timeout_at};
+use tonic::Code;
+
+use crate::answer::Failure;
+use quorate_client::{Client, Error};
+use quorate_proto::{
+    event::v1::ReadRequest,
+    kv::v1::RangeRequest,
+    sql::v1::{ExecuteRequest, ExecuteResponse},
+};
+
+/// A stream is truncated after this many messages, or after the message that exceeds this size.
+const STREAM_MESSAGES_MAX: usize = 1000;
+const STREAM_BYTES_MAX: usize = 2 << 20;
+
+/// How long a stream is read if it has an end, and if it has none.
+const FINITE_LIMIT: Duration = Duration::from_secs(10);
+const CONTINUOUS_LIMIT: Duration = Duration::from_secs(2);
+
+static POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
+    DescriptorPool::decode(quorate_proto::DESCRIPTORS).expect("the descriptors are generated")
+});
+
+/// Calls a method such as `quorate.kv.v1.KvService/Range`.
+pub(crate) async fn call(client: &Client, method: &str, body: Value) -> Result<Vec<u8>, Failure> {
+    match method.strip_prefix("quorate.").unwrap_or_default() {
+        "cluster.v1.ClusterService/Status" => print(&client.cluster().status(parse(body)?).await?),
+        "discovery.v1.DiscoveryService/ListServices" => {
+            print(&client.discovery().list_services(parse(body)?).await?)
+        }
+        "discovery.v1.DiscoveryService/Resolve" => {
+            print(&client.discovery().resolve(parse(body)?).await?)
+        }
+        "event.v1.EventService/ListStreams" => {
+            print(&client.events().list_streams(parse(body)?).await?)
+        }
+        "event.v1.EventService/Read" => {
+            collect(client.events().read(parse::<ReadRequest>(body)?), FINITE_LIMIT).await
+        }
+        "kv.v1.KvService/Range" => print(&client.kv().range(parse::<RangeRequest>(body)?).await?),
+        "lock.v1.LockService/Describe" => print(&client.locks().describe(parse(body)?).await?),
+        "lock.v1.LockService/List" => print(&client.locks().list(parse(body)?).await?),
+        "sql.v1.SqlService/Execute" => query(client, parse(body)?).await,
+        "sql.v1.SqlService/ListDefinitions" => print(&client.sql_definitions(parse(body)?).await?),
+        "sql.v1.SqlService/ListQueries" => print(&client.sql_queries(parse(body)?).await?),
+        _ => Err(Failure(StatusCode::NOT_FOUND, format!("the page cannot call {method:?}"))),
+    }
+}
+
+async fn query(client: &Client, request: ExecuteRequest) -> Result<Vec<u8>, Failure> {
+    // The parser may need most of a thread's stack.
+    let sql = request.sql.clone();
+    let parsed = quorate_runtime::blocking(move || quorate_sql::is_read_only(&sql)).await;
+    if !parsed.map_err(Failure::internal)?.map_err(Failure::invalid)? {
+        let why = "the page only reads; run this statement with `quorate sql`";
+        return Err(Failure::new(StatusCode::FORBIDDEN, why));
+    }
+    let result = client.sql_with(request).await?;
+    let continuous = result.header().is_some_and(|header| header.continuous);
+    let limit = if continuous { CONTINUOUS_LIMIT } else { FINITE_LIMIT };
+    collect(result.map_ok(|part| ExecuteResponse { part: Some(part) }), limit).await
+}
+
+/// The beginning of a stream, as `{"messages": [...], "truncated": false}`.
+async fn collect<M: Name>(
+    mut stream: impl Stream<Item = Result<M, Error>> + Unpin,
+    limit: Duration,
+) -> Result<Vec<u8>, Failure> {
+    let deadline = Instant::now() + limit;
+    let (mut messages, mut bytes) = (Vec::new(), 0);
+    let truncated = loop {
+        match timeout_at(deadline, stream.next()).await {
+            Ok(None) => break false,
+            Ok(Some(next)) if messages.len() < STREAM_MESSAGES_MAX && bytes < STREAM_BYTES_MAX => {
+                let message = print(&next?)?;
+                bytes += message.len();
+                messages.push(message);
+            }
+            Err(_) if messages.is_empty() => {
+                let why = format!("no node answered within {limit:?}");
+                return Err(Failure(StatusCode::GATEWAY_TIMEOUT, why));
+            }
+            _ => break true,
+        }
+    };
+    let head = format!(r#"{{"truncated":{truncated},"messages":["#);
+    Ok([head.as_bytes(), &messages.join(&b','), b"]}"].concat())
+}
+
+fn parse<M: Name + Default>(body: Value) -> Result<M, Failure> {
+    let message = DynamicMessage::deserialize(descriptor::<M>(), body)
+        .map_err(|why| Failure::invalid(format!("invalid {}: {why}", M::NAME)))?;
+    message.transcode_to().map_err(Failure::invalid)
+}
+
+fn print<M: Name>(message: &M) -> Result<Vec<u8>, Failure> {
+    let message = DynamicMessage::decode(descriptor::<M>(), message.encode_to_vec().as_slice());
+    serde_json::to_vec(&message.map_err(Failure::internal)?).map_err(Failure::internal)
+}
+
+fn descriptor<M: Name>() -> MessageDescriptor {
+    POOL.get_message_by_name(&M::full_name()).expect("the descriptors have all messages")
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        let status = match error.code() {
+            Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => {
+                StatusCode::BAD_REQUEST
+            }
+            Code::NotFound => StatusCode::NOT_FOUND,
+            Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+            Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
+            Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+            Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
+            _ => StatusCode::BAD_GATEWAY,
+        };
+        Self::new(status, error.message())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::stream;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stream_is_truncated_by_count_size_and_time() {
+        for (count, bytes, ends, kept, truncated) in [
+            (1000, 1, true, 1000, false),
+            (1001, 1, true, 1000, true),
+            (9, 1 << 20, true, 2, true),
+            (3, 1, false, 3, true),
+        ] {
+            let message = ExecuteRequest { sql: "x".repeat(bytes), ..Default::default() };
+            let rest = stream::pending().take(usize::from(!ends));
+            let messages = stream::repeat(message).take(count).chain(rest).map(Ok);
+            let body = collect(messages, FINITE_LIMIT).await.unwrap();
+            let body: Value = serde_json::from_slice(&body).unwrap();
+            assert_eq!(body["messages"].as_array().unwrap().len(), kept);
+            assert_eq!(body["truncated"], truncated);
+        }
+    }
+}

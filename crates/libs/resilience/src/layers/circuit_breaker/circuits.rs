@@ -1,0 +1,179 @@
+//! The breakers of a layer, which its services and handles share.
+
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use http::{HeaderMap, Request, Response};
+use tonic::{Code, body::Body};
+
+use crate::{
+    circuit_breaker::{Breaker, Reason, Refused, State, Transition, ValidConfig, Verdict, Why},
+    layers::{
+        Outcome,
+        keyed::{Idle, KeyOf, Keyed},
+        refusal::Refusal,
+    },
+};
+use quorate_runtime::Clock;
+use quorate_types::{Instant, Rng};
+
+/// The `ErrorInfo` reason of rejected calls.
+pub const CIRCUIT_OPEN: &str = "CIRCUIT_OPEN";
+
+/// When to retry while all probe slots are occupied: they have results soon.
+const PROBES_OUT_RETRY: Duration = Duration::from_millis(100);
+
+/// Evaluates the result of a call, with the headers or trailers that contain its status.
+pub(super) type Judge = Arc<dyn Fn(Outcome, &HeaderMap) -> Verdict + Send + Sync>;
+
+/// The shared state of a layer's services.
+pub(super) struct Shared {
+    pub(super) circuits: Keyed<Circuit>,
+    make: Make,
+    pub(super) judge: Judge,
+    pub(super) clock: Clock,
+    pub(super) observers: Arc<Observers>,
+    /// The state that new breakers are forced to.
+    pub(super) forced: Mutex<Option<State>>,
+}
+
+/// The parameters of new breakers.
+struct Make {
+    config: ValidConfig,
+    rng: Rng,
+    observers: Arc<Observers>,
+}
+
+/// A breaker with its key.
+pub(super) struct Circuit {
+    pub(super) key: Option<Arc<str>>,
+    pub(super) breaker: Breaker,
+}
+
+/// The receivers of state changes.
+#[derive(Default)]
+pub(super) struct Observers(Mutex<Vec<Observer>>);
+
+type Observer = Arc<dyn Fn(Option<&str>, &Transition) + Send + Sync>;
+
+impl Observers {
+    pub(super) fn add(&self, observer: Observer) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(observer);
+    }
+
+    fn tell(&self, key: Option<&str>, change: &Transition) {
+        log(key, change);
+        let observers = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        observers.iter().for_each(|observer| observer(key, change));
+    }
+}
+
+/// Logs a state change.
+fn log(key: Option<&str>, change: &Transition) {
+    let (key, reason) = (key.unwrap_or("all"), &change.reason);
+    let (from, to) = (change.from.name(), change.to.name());
+    if let Some(open_for) = change.open_for() {
+        tracing::warn!(key, from, to, %reason, ?open_for, "circuit breaker opened");
+    } else {
+        tracing::info!(key, from, to, %reason, "circuit breaker changed");
+    }
+}
+
+impl Make {
+    fn circuit(&self, key: Option<&Arc<str>>, forced: Option<State>, now: Instant) -> Arc<Circuit> {
+        let rng = key.map_or_else(|| self.rng.clone(), |key| self.rng.stream(key));
+        let breaker = Breaker::new(self.config, rng);
+        match forced {
+            Some(State::ForcedOpen) => breaker.force_open(now),
+            Some(State::ForcedClosed) => breaker.force_close(now),
+            _ => {}
+        }
+        // Observers may use the handle, so they are only notified once the breaker is registered.
+        let (observers, name) = (Arc::clone(&self.observers), key.cloned());
+        breaker.observe(move |change| observers.tell(name.as_deref(), change));
+        Arc::new(Circuit { key: key.cloned(), breaker })
+    }
+}
+
+impl Shared {
+    pub(super) fn new(
+        config: ValidConfig,
+        rng: Rng,
+        judge: Judge,
+        key_of: Option<KeyOf>,
+        keys_max: usize,
+    ) -> Self {
+        let observers = Arc::new(Observers::default());
+        let make = Make { config, rng, observers: Arc::clone(&observers) };
+        let only = make.circuit(None, None, Instant::ZERO);
+        Self {
+            circuits: Keyed::new(key_of, keys_max, only),
+            make,
+            judge,
+            clock: Clock::start(),
+            observers,
+            forced: Mutex::new(None),
+        }
+    }
+
+    /// The breaker for a request.
+    pub(super) fn circuit(&self, request: &Request<Body>, now: Instant) -> Arc<Circuit> {
+        self.circuits.of(request, now, |key| self.new_circuit(key, now))
+    }
+
+    /// The breaker of a key.
+    pub(super) fn circuit_of(&self, key: &str, now: Instant) -> Arc<Circuit> {
+        self.circuits.of_key(key, now, |key| self.new_circuit(key, now))
+    }
+
+    fn new_circuit(&self, key: &Arc<str>, now: Instant) -> Arc<Circuit> {
+        let forced = *self.forced.lock().unwrap_or_else(PoisonError::into_inner);
+        self.make.circuit(Some(key), forced, now)
+    }
+}
+
+impl Idle for Circuit {
+    fn is_idle(&self, now: Instant) -> bool {
+        self.breaker.is_idle(now)
+    }
+}
+
+impl Circuit {
+    /// The response to a rejected call.
+    pub(super) fn refusal(&self, refused: Refused, now: Instant) -> Response<Body> {
+        let of = self.key.as_deref().unwrap_or("this service");
+        let last = self.breaker.last_transition().map(|last| last.reason);
+        let retry_after = match refused.why {
+            Why::Open => refused.until.map(|until| until.since(now)),
+            Why::ProbesOut => Some(PROBES_OUT_RETRY),
+            Why::ForcedOpen => None,
+        };
+        let message = match (refused.why, last) {
+            (Why::ForcedOpen, _) => {
+                format!(
+                    "the circuit breaker of {of} was opened manually; wait until an operator closes it"
+                )
+            }
+            (Why::ProbesOut, _) => format!(
+                "the circuit breaker of {of} is half-open and waits for its probes; retry soon"
+            ),
+            (Why::Open, reason) => {
+                let reason = reason.unwrap_or(Reason::ProbeFailed);
+                let wait = retry_after.unwrap_or_default();
+                format!(
+                    "the circuit breaker of {of} is open because {reason}; retry in {wait:.0?} or \
+                     use another endpoint"
+                )
+            }
+        };
+        let mut facts = HashMap::from([("state".to_owned(), self.breaker.state().name().into())]);
+        if let Some(key) = &self.key {
+            facts.insert("key".to_owned(), key.to_string());
+        }
+        let (code, reason) = (Code::Unavailable, CIRCUIT_OPEN);
+        Refusal { code, reason, message, retry_after, facts }.into_response()
+    }
+}

@@ -1,0 +1,284 @@
+//! The layer and its service: passes calls to their breakers and evaluates the results.
+
+use std::{
+    borrow::Cow,
+    fmt,
+    sync::Arc,
+    task::{Context, Poll},
+};
+
+use http::{HeaderMap, Request, Response};
+use tonic::{Code, body::Body};
+use tower::{Layer, Service};
+
+use super::circuits::{Circuit, Judge, Shared};
+use crate::{
+    circuit_breaker::{Permit, ValidConfig, Verdict},
+    layers::{
+        BoxError, BoxFuture, Due, Outcome,
+        circuit_breaker::CircuitBreakerHandle,
+        keyed::{KEYS_MAX, KeyOf},
+        marks::RefusedHere,
+        outcome::observe_status,
+    },
+};
+use quorate_types::Rng;
+
+/// The default evaluation of results: failures are those of [`Outcome::is_failure`], with two
+/// exceptions. UNIMPLEMENTED is caused by the caller's version, so it has no meaning, like a
+/// cancellation. RESOURCE_EXHAUSTED comes from a working server that sheds less important calls:
+/// opening the breaker would also reject calls that the server still accepts. Everything else is a
+/// success.
+#[must_use]
+pub const fn verdict(outcome: Outcome) -> Verdict {
+    match outcome {
+        Outcome::Cancelled | Outcome::Status(Code::Unimplemented) => Verdict::Neutral,
+        Outcome::Status(Code::ResourceExhausted) => Verdict::Success,
+        outcome if outcome.is_failure() => Verdict::Failure,
+        _ => Verdict::Success,
+    }
+}
+
+/// Adds circuit breakers to a client or server: see [the module](crate::layers::circuit_breaker).
+///
+/// All services created by a layer or its clones share its breakers. Configure it before use: each
+/// configuration method creates new breakers.
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// use quorate_resilience::{
+///     layers::circuit_breaker::GrpcCircuitBreakerLayer,
+///     circuit_breaker::{Config, State},
+/// };
+/// use tonic::{Status, body::Body};
+/// use tower::{Layer as _, Service as _, ServiceExt as _};
+///
+/// let config = Config { consecutive_failures: Some(2), ..Config::default() };
+/// let layer = GrpcCircuitBreakerLayer::new(config.validate()?);
+/// let handle = layer.handle();
+/// // Instead of a `tonic::transport::Channel`, this example uses a service that always fails.
+/// let down = tower::service_fn(|_: http::Request<Body>| async {
+///     Ok::<_, tonic::transport::Error>(Status::unavailable("down").into_http::<Body>())
+/// });
+/// let mut client = layer.layer(down);
+/// for _ in 0..3 {
+///     let answer = client.ready().await?.call(http::Request::new(Body::empty())).await?;
+///     let status = Status::from_header_map(answer.headers()).expect("it has a status");
+///     println!("{}", status.message());
+/// }
+/// assert!(matches!(handle.state(), State::Open { .. }));
+/// assert_eq!(handle.stats().refused, 1);
+/// # Ok(()) }
+/// ```
+#[derive(Clone)]
+pub struct GrpcCircuitBreakerLayer {
+    settings: Settings,
+    shared: Arc<Shared>,
+}
+
+#[derive(Clone)]
+struct Settings {
+    config: ValidConfig,
+    key_of: Option<KeyOf>,
+    keys_max: usize,
+    judge: Judge,
+    seed: u64,
+}
+
+impl GrpcCircuitBreakerLayer {
+    /// One breaker for all calls.
+    #[must_use]
+    pub fn new(config: ValidConfig) -> Self {
+        let judge: Judge = Arc::new(|outcome, _| verdict(outcome));
+        Self::of(Settings {
+            config,
+            key_of: None,
+            keys_max: KEYS_MAX,
+            judge,
+            seed: quorate_runtime::seed(),
+        })
+    }
+
+    /// Uses one breaker per method.
+    #[must_use]
+    pub fn by_path(self) -> Self {
+        self.by(|request| request.uri().path().into())
+    }
+
+    /// Uses one breaker per key, for example the endpoint in a request's extensions.
+    #[must_use]
+    pub fn by(
+        self,
+        key_of: impl for<'a> Fn(&'a Request<Body>) -> Cow<'a, str> + Send + Sync + 'static,
+    ) -> Self {
+        Self::of(Settings { key_of: Some(Arc::new(key_of)), ..self.settings })
+    }
+
+    /// Sets the maximum number of keys with their own breaker; at least 1, default 1024. A breaker
+    /// without recorded problems is replaced; if there is none, further keys share one.
+    #[must_use]
+    pub fn keys_max(self, keys: usize) -> Self {
+        Self::of(Settings { keys_max: keys.max(1), ..self.settings })
+    }
+
+    /// Sets how results are evaluated; default [`verdict`].
+    #[must_use]
+    pub fn verdict(self, verdict: impl Fn(Outcome) -> Verdict + Send + Sync + 'static) -> Self {
+        self.judge(move |outcome, _| verdict(outcome))
+    }
+
+    /// Sets how results are evaluated, with access to the headers or trailers that contain the
+    /// status and its details; these are empty if the call ended without a status. Replaces
+    /// [`verdict`](Self::verdict).
+    #[must_use]
+    pub fn judge(
+        self,
+        judge: impl Fn(Outcome, &HeaderMap) -> Verdict + Send + Sync + 'static,
+    ) -> Self {
+        Self::of(Settings { judge: Arc::new(judge), ..self.settings })
+    }
+
+    /// Sets the random seed for the duration of the open state; by default it comes from the
+    /// system.
+    #[must_use]
+    pub fn seed(self, seed: u64) -> Self {
+        Self::of(Settings { seed, ..self.settings })
+    }
+
+    /// A handle for operators and metrics.
+    #[must_use]
+    pub fn handle(&self) -> CircuitBreakerHandle {
+        CircuitBreakerHandle::new(Arc::clone(&self.shared))
+    }
+
+    /// A service whose calls all have the same key, which is looked up once.
+    pub fn layer_for<S>(&self, key: &str, inner: S) -> GrpcCircuitBreaker<S> {
+        let shared = Arc::clone(&self.shared);
+        let only = shared.circuit_of(key, shared.clock.now());
+        GrpcCircuitBreaker { inner, shared, only: Some(only) }
+    }
+
+    fn of(settings: Settings) -> Self {
+        let Settings { config, key_of, keys_max, judge, seed } = settings.clone();
+        let shared = Shared::new(config, Rng::new(seed), judge, key_of, keys_max);
+        Self { settings, shared: Arc::new(shared) }
+    }
+}
+
+impl<S> Layer<S> for GrpcCircuitBreakerLayer {
+    type Service = GrpcCircuitBreaker<S>;
+
+    fn layer(&self, inner: S) -> Self::Service {
+        GrpcCircuitBreaker { inner, shared: Arc::clone(&self.shared), only: None }
+    }
+}
+
+impl fmt::Debug for GrpcCircuitBreakerLayer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("GrpcCircuitBreakerLayer").field(&self.handle()).finish()
+    }
+}
+
+/// A service with circuit breakers; see [`GrpcCircuitBreakerLayer`].
+#[derive(Clone)]
+pub struct GrpcCircuitBreaker<S> {
+    inner: S,
+    shared: Arc<Shared>,
+    /// The breaker of all its calls, if it was looked up before.
+    only: Option<Arc<Circuit>>,
+}
+
+impl<S> Service<Request<Body>> for GrpcCircuitBreaker<S>
+where
+    S: Service<Request<Body>, Response = Response<Body>> + Clone + Send + 'static,
+    S::Error: Into<BoxError> + Send,
+    S::Future: Send,
+{
+    type Response = Response<Body>;
+    type Error = S::Error;
+    type Future = BoxFuture<Result<Response<Body>, S::Error>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        self.inner.poll_ready(context)
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        let now = self.shared.clock.now();
+        let only = self.only.as_ref().map(Arc::clone);
+        let circuit = only.unwrap_or_else(|| self.shared.circuit(&request, now));
+        let permit = match circuit.breaker.try_acquire(now) {
+            Ok(permit) => permit,
+            Err(refused) => {
+                let response = circuit.refusal(refused, now);
+                return Box::pin(std::future::ready(Ok(response)));
+            }
+        };
+        let due = request.extensions().get::<Due>().copied();
+        let shared = Arc::clone(&self.shared);
+        let mut call = Call { circuit, shared, permit: Some(permit), due };
+        let answer = self.inner.call(request);
+        Box::pin(async move {
+            match answer.await {
+                // A rejection by an inner layer, such as a limit, says nothing about the other
+                // side.
+                Ok(response) if response.extensions().get::<RefusedHere>().is_some() => {
+                    call.end(Outcome::Cancelled, &HeaderMap::new());
+                    Ok(response)
+                }
+                Ok(response) => {
+                    call.answered();
+                    Ok(observe_status(response, due, move |outcome, status| {
+                        call.end(outcome, status)
+                    }))
+                }
+                Err(error) => {
+                    call.end(Outcome::Broken, &HeaderMap::new());
+                    Err(error)
+                }
+            }
+        })
+    }
+}
+
+impl<S> fmt::Debug for GrpcCircuitBreaker<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let handle = CircuitBreakerHandle::new(Arc::clone(&self.shared));
+        f.debug_tuple("GrpcCircuitBreaker").field(&handle).finish()
+    }
+}
+
+/// A call in flight. If it is dropped before its response, it was cancelled or reached its
+/// deadline.
+struct Call {
+    circuit: Arc<Circuit>,
+    shared: Arc<Shared>,
+    permit: Option<Permit>,
+    /// A call that ends at its deadline is simply dropped, without a reason.
+    due: Option<Due>,
+}
+
+impl Call {
+    /// Records that the response has begun: however long the stream lasts, this is the latency.
+    fn answered(&mut self) {
+        if let Some(permit) = &mut self.permit {
+            permit.answered(self.shared.clock.now());
+        }
+    }
+
+    fn end(mut self, outcome: Outcome, status: &HeaderMap) {
+        self.record(outcome, status);
+    }
+
+    fn record(&mut self, outcome: Outcome, status: &HeaderMap) {
+        if let Some(permit) = self.permit.take() {
+            let verdict = (self.shared.judge)(outcome, status);
+            self.circuit.breaker.record(permit, verdict, self.shared.clock.now());
+        }
+    }
+}
+
+impl Drop for Call {
+    fn drop(&mut self) {
+        self.record(Outcome::Cancelled.or_late(self.due), &HeaderMap::new());
+    }
+}

@@ -1,0 +1,210 @@
+//! A layer with one concurrency limit for all calls.
+//!
+//! A call holds its slot until the body of its response has ended or is dropped, so streams count
+//! as long as they are open. Its latency is the time from getting the slot until the response
+//! headers: for a unary call on a server its whole duration, and for a stream the part that
+//! depends on the load.
+
+use std::{
+    fmt,
+    future::poll_fn,
+    mem,
+    sync::Arc,
+    task::{Context, Poll},
+};
+
+use http::{Request, Response};
+use tonic::body::Body;
+use tower::{Layer, Service};
+
+use super::entry::{Arrival, ConcurrencyLimitHandle, Delays, Entry, sample_of};
+use crate::{
+    concurrency_limit::{Ended, ValidConfig},
+    layers::{BoxError, BoxFuture, Due, marks::RefusedHere, outcome::observe_status},
+};
+use quorate_runtime::Clock;
+use quorate_types::Duration;
+
+/// Returns the class of a call; 0 is the most important.
+type Classes = Arc<dyn Fn(&Request<Body>) -> u8 + Send + Sync>;
+
+/// Whether a call is excluded.
+pub(super) type Excepted = Arc<dyn Fn(&Request<Body>) -> bool + Send + Sync>;
+
+/// Limits the calls in flight, and queues or rejects the others. Clones share the limit.
+///
+/// ```
+/// use quorate_resilience::{
+///     layers::concurrency_limit::GrpcConcurrencyLimitLayer,
+///     concurrency_limit::Config,
+/// };
+/// use tonic::{Status, body::Body};
+/// use tower::{Service, ServiceBuilder, ServiceExt as _, service_fn};
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// // For a tonic server: `Server::builder().layer(limit)`; for a client, around its channel.
+/// let limit = GrpcConcurrencyLimitLayer::new(Config { queue_max: 0, ..Config::fixed(1) }.validate()?);
+/// let handle = limit.handle();
+/// let service = service_fn(async |_: http::Request<Body>| {
+///     tokio::task::yield_now().await;
+///     Ok::<_, std::convert::Infallible>(Status::ok("").into_http::<Body>())
+/// });
+/// let mut service = ServiceBuilder::new().layer(limit).service(service);
+///
+/// let request = || http::Request::new(Body::empty());
+/// let first = service.ready().await?.call(request());
+/// let second = service.ready().await?.call(request());
+/// let (first, second) = tokio::join!(first, second);
+/// assert_eq!(first?.headers()["grpc-status"], "0");
+/// assert_eq!(second?.headers()["grpc-status"], "8", "RESOURCE_EXHAUSTED");
+/// assert_eq!((handle.stats().admitted, handle.stats().refused), (1, 1));
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone)]
+pub struct GrpcConcurrencyLimitLayer {
+    entry: Arc<Entry>,
+    classes: Option<Classes>,
+    excepted: Option<Excepted>,
+}
+
+impl GrpcConcurrencyLimitLayer {
+    /// A limit without calls in flight.
+    #[must_use]
+    pub fn new(config: ValidConfig) -> Self {
+        Self::build(config, None)
+    }
+
+    /// A limit that also reports the class and the waiting time of each call, even if it is zero:
+    /// for [`LoadShedHandle::observe`](crate::layers::load_shed::LoadShedHandle::observe), which
+    /// sheds load before the queue grows.
+    #[must_use]
+    pub fn telling(
+        config: ValidConfig,
+        delays: impl Fn(u8, Duration) + Send + Sync + 'static,
+    ) -> Self {
+        Self::build(config, Some(Arc::new(delays)))
+    }
+
+    fn build(config: ValidConfig, delays: Option<Delays>) -> Self {
+        let entry = Entry::new(config, Clock::start(), "all calls".to_owned());
+        Self { entry: Arc::new(entry.telling(delays)), classes: None, excepted: None }
+    }
+
+    /// Assigns a class to each call: 0 goes first and waits least, 7 last. Default: all are equal.
+    #[must_use]
+    pub fn by_class(self, class: impl Fn(&Request<Body>) -> u8 + Send + Sync + 'static) -> Self {
+        Self { classes: Some(Arc::new(class)), ..self }
+    }
+
+    /// Excludes calls, which then need no slot: long-lived streams. They would fill an adaptive
+    /// limit without providing data by which it could grow.
+    #[must_use]
+    pub fn except(self, is: impl Fn(&Request<Body>) -> bool + Send + Sync + 'static) -> Self {
+        Self { excepted: Some(Arc::new(is)), ..self }
+    }
+
+    /// A handle for statistics.
+    #[must_use]
+    pub fn handle(&self) -> ConcurrencyLimitHandle {
+        ConcurrencyLimitHandle(Arc::clone(&self.entry))
+    }
+}
+
+impl<S> Layer<S> for GrpcConcurrencyLimitLayer {
+    type Service = GrpcConcurrencyLimit<S>;
+
+    fn layer(&self, inner: S) -> GrpcConcurrencyLimit<S> {
+        GrpcConcurrencyLimit { inner, layer: self.clone() }
+    }
+}
+
+impl fmt::Debug for GrpcConcurrencyLimitLayer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("GrpcConcurrencyLimitLayer")
+            .field("entry", &self.entry)
+            .finish_non_exhaustive()
+    }
+}
+
+/// A service with a concurrency limit.
+#[derive(Clone, Debug)]
+pub struct GrpcConcurrencyLimit<S> {
+    inner: S,
+    layer: GrpcConcurrencyLimitLayer,
+}
+
+impl<S> Service<Request<Body>> for GrpcConcurrencyLimit<S>
+where
+    S: Service<Request<Body>, Response = Response<Body>> + Clone + Send + 'static,
+    S::Error: Into<BoxError> + Send,
+    S::Future: Send,
+{
+    type Response = Response<Body>;
+    type Error = S::Error;
+    type Future = BoxFuture<Result<Response<Body>, S::Error>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        self.inner.poll_ready(context)
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        if self.layer.excepted.as_ref().is_some_and(|excepted| excepted(&request)) {
+            return Box::pin(self.inner.call(request));
+        }
+        let class = self.layer.classes.as_ref().map_or(0, |classes| classes(&request));
+        let entry = Arc::clone(&self.layer.entry);
+        Box::pin(through(entry, class, ready(&mut self.inner), request))
+    }
+}
+
+/// Takes the service that is ready, and leaves a clone in its place.
+pub(super) fn ready<S: Clone>(inner: &mut S) -> S {
+    let clone = inner.clone();
+    mem::replace(inner, clone)
+}
+
+/// Executes a call with a known limit.
+pub(super) fn through<S>(
+    entry: Arc<Entry>,
+    class: u8,
+    mut inner: S,
+    mut request: Request<Body>,
+) -> impl Future<Output = Result<Response<Body>, S::Error>>
+where
+    S: Service<Request<Body>, Response = Response<Body>> + Clone,
+{
+    let due = request.extensions().get::<Due>().copied();
+    // A block instead of an async function, which would store the request twice.
+    async move {
+        let entered = match entry.arrive(class) {
+            Arrival::Told(entered) => entered,
+            Arrival::Queued(queued) => {
+                // A service that is ready may hold a slot itself, as in a channel's buffer, and
+                // other calls need it while this one waits.
+                inner = inner.clone();
+                let told = Due::told_in(&request);
+                let entered = Box::pin(queued.turn(None)).await;
+                if entered.is_ok() {
+                    poll_fn(|context| inner.poll_ready(context)).await?;
+                    told.inspect(|due| due.tell(request.headers_mut()));
+                }
+                entered
+            }
+        };
+        let permit = match entered {
+            Ok(permit) => permit.answer_due(due),
+            Err(why) => return Ok(entry.answer(why)),
+        };
+        // Dropped on an error, which says nothing about the load.
+        let response = inner.call(request).await?;
+        // A rejection by an inner layer says nothing about the load.
+        if response.extensions().get::<RefusedHere>().is_some() {
+            permit.end(Ended::Ignored);
+            return Ok(response);
+        }
+        let latency = permit.age();
+        Ok(observe_status(response, due, move |outcome, _| permit.end(sample_of(outcome, latency))))
+    }
+}

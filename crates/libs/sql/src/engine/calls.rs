@@ -1,0 +1,294 @@
+//! COUNT, SUM, AVG, MIN and MAX, with DISTINCT and FILTER, as one aggregate function over rows.
+//!
+//! DISTINCT needs all values of a group, and so do MIN and MAX if rows can be retracted. Each such value
+//! is an entry of its own, so that a checkpoint has only those that changed.
+
+use std::{cmp::Ordering, ops::Bound};
+
+use quorate_dataflow::{Aggregate, Part, Retract, State, Weigh};
+use serde::{Deserialize, Serialize};
+
+use super::key::{Key, KeyWriter, compare};
+use super::stage::steps;
+use crate::decimal::Decimal;
+use crate::expr::{EvalError, fit_decimal};
+use crate::pace::{Pace, REPORT_STEPS};
+use crate::plan::{Aggregation, Call};
+use crate::value::{Row, Type, Value};
+
+/// The number of values, and their sum or extreme.
+type Cell = (i64, Value);
+
+/// The accumulator of a group.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Group {
+    /// Names the group's entries in `Calls::values`.
+    id: i64,
+    /// One for each call, then the values of the keys.
+    cells: Vec<Cell>,
+}
+
+impl Weigh for Group {
+    fn heap_bytes(&self) -> usize {
+        self.cells.heap_bytes()
+    }
+}
+
+/// Its result has the keys, then one value for each call.
+#[derive(Debug)]
+pub(super) struct Calls {
+    keys: Vec<usize>,
+    /// Each call, and whether it keeps all values.
+    calls: Vec<(Call, bool)>,
+    keeps_values: bool,
+    last_id: i64,
+    /// By group, call and value: how often it occurs, and the value.
+    values: State<Key, Cell>,
+    writer: KeyWriter,
+    /// The steps that merging may still take. At 0 it stops, and the stage must fail.
+    pub(super) steps_left: u64,
+    /// Where merging reports its work, and the memory of the query before it began.
+    pub(super) pace: Pace,
+    pub(super) query_bytes: usize,
+}
+
+impl Calls {
+    pub(super) fn new(keys: &[usize], calls: &[Call], retracts: bool) -> Self {
+        let keeps = |call: &Call| if is_extreme(call) { retracts } else { call.distinct };
+        Self {
+            keys: keys.to_vec(),
+            calls: calls.iter().map(|call| (call.clone(), keeps(call))).collect(),
+            keeps_values: calls.iter().any(keeps),
+            last_id: 0,
+            values: State::default(),
+            writer: KeyWriter::default(),
+            steps_left: u64::MAX,
+            pace: Pace::default(),
+            query_bytes: 0,
+        }
+    }
+
+    /// The bytes of the values that DISTINCT, MIN and MAX keep.
+    pub(super) fn kept_bytes(&self) -> usize {
+        self.values.bytes()
+    }
+
+    /// Counts the work of merging, and returns whether it may continue.
+    fn spend(&mut self, steps: u64) -> bool {
+        let before = self.steps_left;
+        self.steps_left = before.saturating_sub(steps);
+        if before / REPORT_STEPS != self.steps_left / REPORT_STEPS
+            && !self.pace.report(steps.max(REPORT_STEPS), self.query_bytes)
+        {
+            self.steps_left = 0;
+        }
+        self.steps_left > 0
+    }
+
+    /// A group without rows.
+    pub(super) fn empty(&mut self, keys: impl Iterator<Item = Cell>) -> Group {
+        self.last_id += i64::from(self.keeps_values);
+        let mut cells = Vec::with_capacity(self.calls.len() + self.keys.len());
+        cells.resize(self.calls.len(), (0, Value::Null));
+        cells.extend(keys);
+        Group { id: self.last_id, cells }
+    }
+
+    /// Adds a row if `sign` is 1, and removes it if it is -1.
+    fn apply(&mut self, group: &mut Group, row: &[Value], sign: i64) {
+        for index in 0..self.calls.len() {
+            let (call, keeps) = &self.calls[index];
+            if call.filter.is_some_and(|column| !matches!(row[column], Value::Bool(true))) {
+                continue;
+            }
+            match call.argument.map(|column| &row[column]) {
+                None => group.cells[index].0 += sign,
+                Some(Value::Null) => {}
+                Some(value) if *keeps => self.keep(group, index, value, sign),
+                Some(value) => combine(call, &mut group.cells[index], value, sign),
+            }
+        }
+    }
+
+    /// Changes how often a value occurs. The cell changes if the value appears or disappears.
+    fn keep(&mut self, group: &mut Group, index: usize, value: &Value, change: i64) {
+        let key = self.writer.start().int(group.id).int(index as i64).value(value).key();
+        let mut count = change;
+        self.values.update(key, |entry| {
+            let Some((occurs, _)) = entry else { return Some((change, value.clone())) };
+            *occurs += change;
+            count = *occurs;
+            None
+        });
+        let (call, _) = &self.calls[index];
+        let cell = &mut group.cells[index];
+        if count == change {
+            combine(call, cell, value, 1);
+        } else if count == 0 {
+            self.values.remove(&self.writer.key());
+            combine(call, cell, value, -1);
+            if is_extreme(call) && cell.1 == *value {
+                let mut rest =
+                    self.values.range(self.writer.start().int(group.id).int(index as i64).range());
+                let next =
+                    if call.function == Aggregation::Min { rest.next() } else { rest.next_back() };
+                cell.1 = next.map_or(Value::Null, |(_, (_, value))| value.clone());
+            }
+        }
+    }
+}
+
+const fn is_extreme(call: &Call) -> bool {
+    matches!(call.function, Aggregation::Min | Aggregation::Max)
+}
+
+/// Adds `count` values whose sum or extreme is `value`. A negative count removes them, but leaves an
+/// extreme to the caller.
+fn combine(call: &Call, cell: &mut Cell, value: &Value, count: i64) {
+    cell.0 += count;
+    let better = |order| count > 0 && compare(value, &cell.1) == order;
+    cell.1 = match call.function {
+        Aggregation::Count => return,
+        _ if cell.0 == 0 => Value::Null,
+        _ if cell.0 == count => value.clone(),
+        Aggregation::Min if better(Ordering::Less) => value.clone(),
+        Aggregation::Max if better(Ordering::Greater) => value.clone(),
+        Aggregation::Min | Aggregation::Max => return,
+        Aggregation::Sum | Aggregation::Avg => sum(&cell.1, value, count > 0),
+    };
+}
+
+/// An exact sum continues with 256 bits, so that only the result has to fit its type.
+fn sum(total: &Value, value: &Value, adds: bool) -> Value {
+    match (total, value) {
+        (Value::Double(a), Value::Double(b)) => {
+            return Value::Double(if adds { a + b } else { a - b });
+        }
+        (Value::Int(a), Value::Int(b)) => {
+            if let Some(sum) = if adds { a.checked_add(*b) } else { a.checked_sub(*b) } {
+                return Value::Int(sum);
+            }
+        }
+        _ => {}
+    }
+    let value = exact(value);
+    Value::Decimal(exact(total).plus(&if adds { value } else { value.negated() }))
+}
+
+fn exact(value: &Value) -> Decimal {
+    match value {
+        Value::Int(number) => (*number).into(),
+        Value::Decimal(number) => number.clone(),
+        _ => unreachable!("a sum has numbers of one type"),
+    }
+}
+
+/// The result of a call; None if it does not fit its type.
+fn finish(call: &Call, (count, value): &Cell) -> Option<Value> {
+    let divisor = match call.function {
+        Aggregation::Count => return Some(Value::Int(*count)),
+        Aggregation::Sum if *count > 0 => 1,
+        Aggregation::Avg if *count > 0 => *count,
+        _ => return Some(value.clone()),
+    };
+    let whole = match (value, &call.ty) {
+        // Adding zero removes the sign of a negative zero.
+        (Value::Double(sum), _) => {
+            return sum.is_finite().then(|| Value::Double(sum / divisor as f64 + 0.0));
+        }
+        (_, Type::Decimal(_, scale)) => {
+            let mean = match divisor {
+                1 => exact(value),
+                _ => exact(value).quotient(&divisor.into(), *scale)?,
+            };
+            return fit_decimal(mean, &call.ty).ok();
+        }
+        (Value::Int(sum), _) => sum / divisor,
+        _ => (exact(value).unscaled() / i128::from(divisor)).try_into().ok()?,
+    };
+    (call.ty != Type::Int || i32::try_from(whole).is_ok()).then_some(Value::Int(whole))
+}
+
+impl Aggregate<Row> for Calls {
+    type Accumulator = Group;
+    type Out = Result<Row, EvalError>;
+
+    fn create(&mut self, row: &Row) -> Group {
+        let mut group = self.empty(std::iter::empty());
+        group.cells.extend(self.keys.iter().map(|&column| (0, row[column].clone())));
+        self.apply(&mut group, row, 1);
+        group
+    }
+
+    fn add(&mut self, group: &mut Group, row: &Row) {
+        self.apply(group, row, 1);
+    }
+
+    fn merge(&mut self, into: &mut Group, from: &Group) {
+        // Without calls, visiting the pane is still work.
+        self.spend(u64::from(self.calls.is_empty()));
+        for (index, (count, value)) in from.cells.iter().enumerate().take(self.calls.len()) {
+            if !self.spend(1) {
+                return;
+            }
+            let (call, keeps) = &self.calls[index];
+            if *keeps {
+                let all = self.writer.start().int(from.id).int(index as i64).range();
+                let mut rest = (Bound::Included(all.start), Bound::Excluded(all.end));
+                loop {
+                    let next = self.values.range((rest.0.as_ref(), rest.1.as_ref())).next();
+                    let Some((key, entry)) = next else { break };
+                    let (count, value) = entry.clone();
+                    rest.0 = Bound::Excluded(key.clone());
+                    if !self.spend(steps(value.weight())) {
+                        return;
+                    }
+                    self.keep(into, index, &value, count);
+                }
+            } else if *count > 0 {
+                combine(call, &mut into.cells[index], value, *count);
+            }
+        }
+    }
+
+    fn result(&self, group: &Group) -> Self::Out {
+        let (cells, keys) = group.cells.split_at(self.calls.len());
+        let mut row = Vec::with_capacity(group.cells.len());
+        row.extend(keys.iter().map(|(_, value)| value.clone()));
+        for ((call, _), cell) in self.calls.iter().zip(cells) {
+            row.push(finish(call, cell).ok_or_else(|| {
+                let ty = &call.ty;
+                let advice = match ty {
+                    Type::Int | Type::BigInt => "; CAST the argument to a larger type",
+                    _ => "",
+                };
+                EvalError(format!("overflow: a sum does not fit {ty}{advice}").into())
+            })?);
+        }
+        Ok(row)
+    }
+
+    fn copy(&mut self, group: &Group) -> Group {
+        let mut copy = self.empty(group.cells[self.calls.len()..].iter().cloned());
+        self.merge(&mut copy, group);
+        copy
+    }
+
+    fn discard(&mut self, group: Group) {
+        if self.keeps_values {
+            let all = self.writer.start().int(group.id).range();
+            while self.values.pop_in(&all.start..&all.end).is_some() {}
+        }
+    }
+
+    fn parts(&mut self, visit: &mut dyn FnMut(&mut dyn Part)) {
+        visit(&mut self.last_id);
+        visit(&mut self.values);
+    }
+}
+
+impl Retract<Row> for Calls {
+    fn retract(&mut self, group: &mut Group, row: &Row) {
+        self.apply(group, row, -1);
+    }
+}

@@ -1,0 +1,268 @@
+//! Turns the tree of a plan into a graph of running operators. Equal subtrees become one.
+
+use quorate_dataflow::{Time, Weigh};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::group::{self, Grouping};
+use super::join::join;
+use super::over::Over;
+use super::scan::{Reads, Scan};
+use super::stage::Stage;
+use super::top::{Emit, Ranking, TopN};
+use crate::expr::{Expr, ExprKind};
+use crate::plan::{Call, OverCall, Plan, Query, SortKey, Step, Timing};
+use crate::value::Row;
+
+/// The version of what operators store in checkpoints.
+const FORMAT: u64 = 1;
+
+/// How a projection gets one of its values.
+pub(super) enum Projected {
+    /// It moves a column that nothing reads afterwards.
+    Taken(usize),
+    Computed(Expr),
+}
+
+pub(super) enum Work {
+    Scan(Scan),
+    Values(Vec<Row>),
+    Filter(Expr),
+    Project(Vec<Projected>),
+    Union,
+    LogTime,
+    Stage(Box<dyn Stage>),
+}
+
+pub(super) struct Node {
+    pub(super) work: Work,
+    /// The nodes whose smallest watermark is that of the input.
+    pub(super) clocks: Vec<usize>,
+    /// The nodes that read this one, each with its side.
+    pub(super) readers: Vec<(usize, usize)>,
+    /// For each side, the columns that a stage writes into keys, once for each copy. Empty unless one is
+    /// repeated, because only then can the keys be far larger than the row.
+    pub(super) copied: Vec<Vec<usize>>,
+    pub(super) input_watermark: Time,
+    pub(super) watermark: Time,
+}
+
+/// The nodes of a query, each after its inputs, and a hash of the layout of their state.
+pub(super) fn build(query: &Query) -> (Vec<Node>, u64) {
+    fn reads_log_time(plan: &Plan) -> bool {
+        plan.step == Step::LogTime && plan.updating || plan.inputs.iter().any(reads_log_time)
+    }
+    let deferred = query.table.is_some() && !reads_log_time(&query.plan);
+    let mut builder = Builder { nodes: Vec::new(), built: Vec::new(), deferred };
+    let root = builder.add(&query.plan);
+    if let Some(table) = &query.table
+        && (query.plan.updating || !table.order.is_empty())
+    {
+        let sort = TopN::new(Ranking {
+            partition: Vec::new(),
+            order: table.order.clone(),
+            latest_first: false,
+            limit: table.limit.unwrap_or(u64::MAX).saturating_add(table.offset),
+            numbered: false,
+            emit: Emit::AtEnd,
+            retracts: builder.retracts(&query.plan),
+        });
+        let copied = vec![sorted(&table.order).collect()];
+        builder.connect(Work::Stage(Box::new(sort)), &[root], copied);
+    }
+    for index in 0..builder.built.len() {
+        if let Some(reads) = builder.reads(index)
+            && let Work::Scan(scan) = &mut builder.nodes[index].work
+        {
+            scan.narrow(reads);
+        }
+    }
+    let mut layout = String::new();
+    for (plan, inputs) in &builder.built {
+        layout.extend(plan.columns.iter().map(|column| format!("{} {},", column.name, column.ty)));
+        layout.extend(inputs.iter().map(|input| format!("{input};")));
+    }
+    (builder.nodes, xxh3_64_with_seed(layout.as_bytes(), FORMAT))
+}
+
+struct Builder<'a> {
+    nodes: Vec<Node>,
+    /// The plan and the inputs of each node.
+    built: Vec<(&'a Plan, Vec<usize>)>,
+    /// Whether only the final result is needed, so that updating operators can wait for the end.
+    deferred: bool,
+}
+
+impl<'a> Builder<'a> {
+    fn add(&mut self, plan: &'a Plan) -> usize {
+        let inputs: Vec<_> = plan.inputs.iter().map(|input| self.add(input)).collect();
+        let known =
+            self.built.iter().position(|(other, its_inputs)| match (&plan.step, &other.step) {
+                (Step::Scan { source, .. }, Step::Scan { source: other, .. }) => source == other,
+                (Step::Values(_), _) => plan == *other,
+                _ => inputs == *its_inputs && plan.step == other.step,
+            });
+        let index = known.unwrap_or_else(|| {
+            self.connect(self.work(plan), &inputs, copied(&plan.step));
+            self.built.push((plan, inputs));
+            self.nodes.len() - 1
+        });
+        let node = &mut self.nodes[index];
+        match (&plan.step, &mut node.work) {
+            (Step::Scan { used, .. }, Work::Scan(scan)) => scan.also_read(used),
+            (Step::Join { timing: Timing::Latest, .. }, _) => node.clocks.truncate(1),
+            _ => {}
+        }
+        index
+    }
+
+    fn connect(&mut self, work: Work, inputs: &[usize], mut copied: Vec<Vec<usize>>) {
+        for columns in &mut copied {
+            columns.sort_unstable();
+            if columns.is_sorted_by(|a, b| a < b) {
+                columns.clear();
+            }
+        }
+        let index = self.nodes.len();
+        for (side, &input) in inputs.iter().enumerate() {
+            self.nodes[input].readers.push((index, side));
+        }
+        self.nodes.push(Node {
+            work,
+            clocks: inputs.to_vec(),
+            readers: Vec::new(),
+            copied,
+            input_watermark: Time::MIN,
+            watermark: Time::MIN,
+        });
+    }
+
+    /// What is read of a node's rows; None if they are passed on whole.
+    fn reads(&self, index: usize) -> Option<Reads> {
+        let readers = &self.nodes[index].readers;
+        let mut reads = Reads::new();
+        for &(reader, _) in readers {
+            let exprs = match &self.built.get(reader)?.0.step {
+                Step::Project(exprs) => exprs,
+                Step::Filter(condition) => {
+                    reads.extend(self.reads(reader)?);
+                    std::slice::from_ref(condition)
+                }
+                _ => return None,
+            };
+            for expr in exprs {
+                expr.read_fields(&mut |column, field| reads.extend([(column, field)]));
+            }
+        }
+        (!readers.is_empty()).then_some(reads)
+    }
+
+    /// Whether the running operator can retract rows.
+    fn retracts(&self, plan: &Plan) -> bool {
+        match plan.step {
+            Step::Aggregate { .. } | Step::TopN { .. } if self.deferred => false,
+            Step::Filter(_) | Step::Project(_) => self.retracts(&plan.inputs[0]),
+            _ => plan.updating,
+        }
+    }
+
+    fn work(&self, plan: &Plan) -> Work {
+        let deferred = self.deferred && plan.updating;
+        Work::Stage(match &plan.step {
+            Step::Scan { source, .. } => return Work::Scan(Scan::new(source.clone())),
+            Step::Values(rows) => return Work::Values(rows.clone()),
+            Step::Filter(condition) => return Work::Filter(condition.clone()),
+            Step::Project(exprs) => return Work::Project(projection(exprs, &plan.inputs[0])),
+            Step::Union => return Work::Union,
+            Step::LogTime => return Work::LogTime,
+            Step::Windows { time, window, partition } => group::windows(*time, *window, partition),
+            Step::WindowAggregate { time, window, lateness, keys, calls } => {
+                group::window_aggregate(*time, *window, *lateness, keys, calls)
+            }
+            Step::Aggregate { keys, calls } => {
+                Box::new(Grouping::new(keys, calls, self.retracts(&plan.inputs[0]), deferred))
+            }
+            Step::TopN { partition, order, latest_first, limit, numbered, window_end } => {
+                let otherwise = if deferred { Emit::AtEnd } else { Emit::Changes };
+                Box::new(TopN::new(Ranking {
+                    partition: partition.clone(),
+                    order: order.clone(),
+                    latest_first: *latest_first,
+                    limit: *limit,
+                    numbered: *numbered,
+                    emit: window_end.map_or(otherwise, Emit::AtWindowEnd),
+                    // Even if the input is deferred, so that ties are broken as with EMIT CHANGES.
+                    retracts: plan.inputs[0].updating,
+                }))
+            }
+            Step::Join { kind, keys, condition, timing } => {
+                join(&plan.inputs, *kind, keys, condition.clone(), *timing, deferred)
+            }
+            Step::Over { time, partition, frame, calls } => {
+                Box::new(Over::new(*time, partition, *frame, calls))
+            }
+        })
+    }
+}
+
+fn sorted(order: &[SortKey]) -> impl Iterator<Item = usize> {
+    order.iter().map(|key| key.column)
+}
+
+/// As `Node::copied`, with or without repetitions.
+fn copied(step: &Step) -> Vec<Vec<usize>> {
+    let argument = |call: &Call| call.argument;
+    vec![match step {
+        Step::Join { keys, .. } => {
+            let (left, right) = keys.iter().copied().unzip();
+            return vec![left, right];
+        }
+        Step::Windows { partition, .. } => partition.clone(),
+        Step::Aggregate { keys, calls } | Step::WindowAggregate { keys, calls, .. } => {
+            calls.iter().filter_map(argument).chain(keys.iter().copied()).collect()
+        }
+        Step::TopN { partition, order, .. } => {
+            sorted(order).chain(partition.iter().copied()).collect()
+        }
+        Step::Over { partition, calls, .. } => {
+            let arguments = calls.iter().filter_map(|call| match call {
+                OverCall::Aggregate(call) => argument(call),
+                _ => None,
+            });
+            arguments.chain(partition.iter().copied()).collect()
+        }
+        _ => Vec::new(),
+    }]
+}
+
+fn projection(exprs: &[Expr], input: &Plan) -> Vec<Projected> {
+    let mut last_reader = vec![0; input.columns.len()];
+    for (index, expr) in exprs.iter().enumerate() {
+        expr.read_fields(&mut |column, _| last_reader[column] = index);
+    }
+    let projected = |(index, expr): (usize, &Expr)| match expr.kind {
+        ExprKind::Column(column) if last_reader[column] == index => Projected::Taken(column),
+        _ => Projected::Computed(expr.clone()),
+    };
+    exprs.iter().enumerate().map(projected).collect()
+}
+
+/// An estimate of the memory of a running plan without its state.
+pub(super) fn plan_bytes(plan: &Plan) -> usize {
+    const NODE_BYTES: usize = 256;
+    /// The automata of a regular expression, with their caches.
+    const PATTERN_BYTES: usize = 512 << 10;
+    let (exprs, values) = match &plan.step {
+        Step::Project(exprs) => (&exprs[..], 0),
+        Step::Filter(expr) => (std::slice::from_ref(expr), 0),
+        Step::Join { condition, .. } => (condition.as_slice(), 0),
+        Step::Scan { source, .. } => (&source.computed[..], 0),
+        Step::Values(rows) => (&[][..], rows.weight()),
+        _ => (&[][..], 0),
+    };
+    let patterns = exprs.iter().flat_map(Expr::parts).filter(
+        |part| matches!(&part.kind, ExprKind::Call(function, _) if function.name().starts_with("REGEXP")),
+    );
+    let nodes = plan.columns.len() + exprs.iter().map(Expr::weight).sum::<usize>();
+    let inputs: usize = plan.inputs.iter().map(plan_bytes).sum();
+    values + nodes * NODE_BYTES + patterns.count() * PATTERN_BYTES + inputs
+}

@@ -1,0 +1,314 @@
+//! GROUP BY, with and without windows, and the window functions on their own.
+//!
+//! The operators are those of `quorate-dataflow`; these stages give them keys and times.
+
+use core::time::Duration;
+
+use quorate_dataflow::{
+    Aggregate, Change, END, KeyedAggregate, Operator, Part, Record, SessionAggregate, Stateful,
+    Time, Weigh, WindowAggregate, Windowed, Windows,
+};
+use serde::{Deserialize, Serialize};
+
+use super::calls::Calls;
+use super::key::{Key, KeyWriter};
+use super::stage::{Out, Port, Stage, Stop, time_of};
+use crate::expr::{EvalError, TIMES};
+use crate::plan::{Aggregation, Call, Window};
+use crate::rewrite::scalar::MAX_DURATION;
+use crate::value::{Row, Value};
+
+/// GROUP BY without a window.
+pub(super) struct Grouping {
+    keys: Vec<usize>,
+    operator: KeyedAggregate<Key, Row, Calls>,
+    /// Whether only final results are emitted. Then an intermediate one cannot fail the query.
+    deferred: bool,
+    /// Without keys: the result if the input is empty at its end.
+    empty: Option<Row>,
+    writer: KeyWriter,
+}
+
+impl Grouping {
+    pub(super) fn new(keys: &[usize], calls: &[Call], retracts: bool, deferred: bool) -> Self {
+        let nothing = |call: &Call| match call.function {
+            Aggregation::Count => Value::Int(0),
+            _ => Value::Null,
+        };
+        Self {
+            keys: keys.to_vec(),
+            operator: KeyedAggregate::new(Calls::new(keys, calls, retracts)),
+            deferred,
+            empty: keys.is_empty().then(|| calls.iter().map(nothing).collect()),
+            writer: KeyWriter::default(),
+        }
+    }
+}
+
+impl Stage for Grouping {
+    fn change(&mut self, _: Port, change: Change<Row>, out: &mut Out) -> Result<(), Stop> {
+        let key = self.writer.of(&change.row, &self.keys).key();
+        let emit = |Change { kind, row }: Change<Result<Row, EvalError>>| {
+            if self.deferred { Ok(()) } else { out.push(Change { kind, row: row? }) }
+        };
+        if change.kind.adds() {
+            self.operator.add(key, &change.row).try_for_each(emit)
+        } else {
+            self.operator.retract(&key, &change.row).try_for_each(emit)
+        }
+    }
+
+    fn watermark(&mut self, time: Time, out: &mut Out) -> Result<Option<Time>, Stop> {
+        if time == END {
+            if let Some(row) = self.empty.take()
+                && self.operator.get(&Key::default()).is_none()
+            {
+                out.push(Change::insert(row))?;
+            }
+            if self.deferred
+                && let Some((_, row)) = self.operator.pop()
+            {
+                out.push(Change::insert(row?))?;
+                return Ok(None);
+            }
+        }
+        Ok(Some(time))
+    }
+}
+
+impl Stateful for Grouping {
+    fn parts(&mut self, visit: &mut dyn FnMut(&mut dyn Part)) {
+        self.operator.parts(visit);
+    }
+}
+
+const fn duration(millis: i64) -> Duration {
+    Duration::from_millis(millis.unsigned_abs())
+}
+
+/// The fixed windows, or else the gap of a session.
+fn fixed(window: Window) -> Result<Windows, Duration> {
+    match window {
+        Window::Tumble { size, offset } => Ok(Windows::tumbling(duration(size)).aligned_to(offset)),
+        Window::Hop { slide, size, offset } => {
+            Ok(Windows::hopping(duration(slide), duration(size)).aligned_to(offset))
+        }
+        Window::Cumulate { step, size, offset } => {
+            Ok(Windows::cumulating(duration(step), duration(size)).aligned_to(offset))
+        }
+        Window::Session { gap } => Err(duration(gap)),
+    }
+}
+
+/// Checks that the bounds of all windows of a row are timestamps. It is done when the row arrives, so
+/// that a persistent query can skip its event.
+fn check_bounds(window: Window, time: Time, out: &mut Out) -> Result<(), Stop> {
+    let fits = |start, end| TIMES.contains(&start) && TIMES.contains(&end);
+    if fits(time - MAX_DURATION, time + MAX_DURATION) {
+        return Ok(());
+    }
+    let all_fit = match fixed(window) {
+        Ok(windows) => {
+            out.spend(windows.containing(time).count() as u64)?;
+            windows.containing(time).all(|window| fits(window.start, window.end))
+        }
+        Err(gap) => fits(time, time + gap.as_millis() as Time),
+    };
+    let message = "overflow: a bound of the window is out of range for TIMESTAMP(3)";
+    if all_fit { Ok(()) } else { Err(EvalError(message.into()).into()) }
+}
+
+fn with_window(mut row: Row, window: quorate_dataflow::Window) -> Row {
+    row.reserve_exact(3);
+    row.extend([window.start, window.end, window.end - 1].map(Value::Int));
+    row
+}
+
+/// The result of a window, as rows.
+trait Rows: Send + 'static {
+    fn rows(self) -> Result<impl IntoIterator<Item = Row>, EvalError>;
+}
+
+impl Rows for Result<Row, EvalError> {
+    fn rows(self) -> Result<impl IntoIterator<Item = Row>, EvalError> {
+        self.map(Some)
+    }
+}
+
+impl Rows for Vec<Row> {
+    fn rows(self) -> Result<impl IntoIterator<Item = Row>, EvalError> {
+        Ok(self)
+    }
+}
+
+/// A window operator as a stage.
+struct Windowing<O, T> {
+    operator: O,
+    time: usize,
+    window: Window,
+    keys: Vec<usize>,
+    calls: fn(&mut O) -> Option<&mut Calls>,
+    results: Vec<Change<Windowed<Key, T>>>,
+    writer: KeyWriter,
+}
+
+impl<O, T: Rows> Windowing<O, T> {
+    fn new(
+        operator: O,
+        time: usize,
+        window: Window,
+        keys: &[usize],
+        calls: fn(&mut O) -> Option<&mut Calls>,
+    ) -> Box<Self> {
+        let writer = KeyWriter::default();
+        Box::new(Self {
+            operator,
+            time,
+            window,
+            keys: keys.to_vec(),
+            calls,
+            results: Vec::new(),
+            writer,
+        })
+    }
+
+    /// Calls the operator within the work that is left, and emits its results.
+    fn step<R>(&mut self, out: &mut Out, call: impl FnOnce(&mut Self) -> R) -> Result<R, Stop> {
+        let allowed = out.work_max.saturating_sub(out.work) + 1;
+        if let Some(calls) = (self.calls)(&mut self.operator) {
+            (calls.steps_left, calls.query_bytes) = (allowed, out.query_bytes());
+            calls.pace.follow(&out.pace);
+        }
+        let returned = call(self);
+        out.spend((self.calls)(&mut self.operator).map_or(0, |calls| allowed - calls.steps_left))?;
+        for Change { kind, row: result } in self.results.drain(..) {
+            for row in result.value.rows()? {
+                out.push(Change { kind, row: with_window(row, result.window) })?;
+            }
+        }
+        Ok(returned)
+    }
+}
+
+impl<O, T: Rows> Stage for Windowing<O, T>
+where
+    O: Operator<In = Record<Key, Row>, Out = Change<Windowed<Key, T>>> + Stateful + Send,
+{
+    fn change(
+        &mut self,
+        _: Port,
+        Change { row, .. }: Change<Row>,
+        out: &mut Out,
+    ) -> Result<(), Stop> {
+        let time = time_of(&row, self.time)?;
+        let record = Record::new(self.writer.of(&row, &self.keys).key(), time, row);
+        match self.step(out, |this| this.operator.event(record, &mut this.results))? {
+            Ok(()) => check_bounds(self.window, time, out)?,
+            Err(_) => out.late = true,
+        }
+        Ok(())
+    }
+
+    fn watermark(&mut self, time: Time, out: &mut Out) -> Result<Option<Time>, Stop> {
+        self.step(out, |this| this.operator.watermark(time, &mut this.results))
+    }
+}
+
+impl<O: Stateful, T> Stateful for Windowing<O, T> {
+    fn parts(&mut self, visit: &mut dyn FnMut(&mut dyn Part)) {
+        self.operator.parts(visit);
+    }
+}
+
+/// GROUP BY with a window.
+pub(super) fn window_aggregate(
+    time: usize,
+    window: Window,
+    lateness: i64,
+    keys: &[usize],
+    calls: &[Call],
+) -> Box<dyn Stage> {
+    let calls = Calls::new(keys, calls, false);
+    match fixed(window) {
+        Ok(windows) => {
+            let operator =
+                WindowAggregate::new(windows, calls).allowed_lateness(duration(lateness));
+            Windowing::new(operator, time, window, keys, |operator| Some(operator.function()))
+        }
+        Err(gap) => {
+            let operator = SessionAggregate::new(gap, calls).allowed_lateness(duration(lateness));
+            Windowing::new(operator, time, window, keys, |operator| Some(operator.function()))
+        }
+    }
+}
+
+/// A window function without GROUP BY. Only sessions need state: their bounds are known when they close.
+pub(super) fn windows(time: usize, window: Window, partition: &[usize]) -> Box<dyn Stage> {
+    match fixed(window) {
+        Ok(windows) => Box::new(Assign { time, window, windows }),
+        Err(gap) => {
+            Windowing::new(SessionAggregate::new(gap, Collect), time, window, partition, |_| None)
+        }
+    }
+}
+
+struct Assign {
+    time: usize,
+    window: Window,
+    windows: Windows,
+}
+
+impl Stage for Assign {
+    fn change(&mut self, _: Port, change: Change<Row>, out: &mut Out) -> Result<(), Stop> {
+        let Change { kind, mut row } = change;
+        let time = time_of(&row, self.time)?;
+        check_bounds(self.window, time, out)?;
+        let mut windows = self.windows.containing(time).peekable();
+        while let Some(window) = windows.next() {
+            let row = if windows.peek().is_some() { row.clone() } else { std::mem::take(&mut row) };
+            out.push(Change { kind, row: with_window(row, window) })?;
+        }
+        Ok(())
+    }
+}
+
+impl Stateful for Assign {
+    fn parts(&mut self, _: &mut dyn FnMut(&mut dyn Part)) {}
+}
+
+/// Keeps the rows of a session.
+struct Collect;
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Collected {
+    rows: Vec<Row>,
+    bytes: usize,
+}
+
+impl Weigh for Collected {
+    fn heap_bytes(&self) -> usize {
+        self.bytes
+    }
+}
+
+impl Aggregate<Row> for Collect {
+    type Accumulator = Collected;
+    type Out = Vec<Row>;
+
+    fn create(&mut self, row: &Row) -> Collected {
+        Collected { rows: vec![row.clone()], bytes: row.weight() }
+    }
+
+    fn add(&mut self, into: &mut Collected, row: &Row) {
+        into.bytes += row.weight();
+        into.rows.push(row.clone());
+    }
+
+    fn merge(&mut self, into: &mut Collected, from: &Collected) {
+        from.rows.iter().for_each(|row| self.add(into, row));
+    }
+
+    fn result(&self, collected: &Collected) -> Vec<Row> {
+        collected.rows.clone()
+    }
+}

@@ -1,0 +1,355 @@
+//! Joins. A symmetric join keeps the rows of both inputs by key, and each new row probes the other side.
+//!
+//! With bounds in time, the watermark deletes the rows that can find no further partner. Joins with the
+//! latest values are the operators of `quorate-dataflow`.
+
+use quorate_dataflow::{
+    AsOfJoin, Change, ChangeKind, END, LatestJoin, Operator, Part, Record, Side, State, Stateful,
+    Time, Weigh,
+};
+
+use super::key::{Key, KeyWriter};
+use super::stage::{Out, Port, Stage, Stop, held_back, time_of};
+use crate::expr::Expr;
+use crate::plan::{JoinKind, Plan, Timing};
+use crate::value::{Row, Value};
+
+/// If `deferred`, only the final result is needed.
+pub(super) fn join(
+    inputs: &[Plan],
+    kind: JoinKind,
+    keys: &[(usize, usize)],
+    condition: Option<Expr>,
+    timing: Timing,
+    deferred: bool,
+) -> Box<dyn Stage> {
+    let pairing = Pairing {
+        keys: <(Vec<_>, Vec<_>)>::from_iter(keys.iter().copied()).into(),
+        widths: [0, 1].map(|side| inputs[side].columns.len()),
+        outer: [JoinKind::Left, JoinKind::Right].map(|side| kind == side || kind == JoinKind::Full),
+        condition,
+        writer: KeyWriter::default(),
+    };
+    let (times, lower, upper, windows) = match timing {
+        Timing::Always => {
+            let updating = [0, 1].map(|side| inputs[side].updating);
+            return Box::new(Regular {
+                pairing,
+                updating,
+                deferred,
+                arrivals: 0,
+                rows: Default::default(),
+            });
+        }
+        Timing::Latest => return Lookup::new(pairing, None, LatestJoin::default()),
+        Timing::AsOf { times } => {
+            return Lookup::new(pairing, Some(times.into()), AsOfJoin::default());
+        }
+        Timing::Interval { times, lower, upper } => (times, lower, upper, false),
+        Timing::Window { ends } => (ends, 0, 0, true),
+    };
+    Box::new(Bounded {
+        pairing,
+        times: times.into(),
+        reach: [(lower, upper), (upper.saturating_neg(), lower.saturating_neg())],
+        windows,
+        watermark: Time::MIN,
+        arrivals: 0,
+        rows: Default::default(),
+        expiries: State::default(),
+    })
+}
+
+/// What all joins share. Arrays have the left side first.
+struct Pairing {
+    keys: [Vec<usize>; 2],
+    widths: [usize; 2],
+    /// Whether a row without a partner is in the result.
+    outer: [bool; 2],
+    condition: Option<Expr>,
+    writer: KeyWriter,
+}
+
+impl Pairing {
+    fn key(&mut self, side: usize, row: &[Value]) -> &mut KeyWriter {
+        self.writer.of(row, &self.keys[side])
+    }
+
+    fn has_null_key(&self, side: usize, row: &[Value]) -> bool {
+        self.keys[side].iter().any(|&column| matches!(row[column], Value::Null))
+    }
+
+    /// A row with one of the other side, if they fulfil the condition.
+    fn pair(
+        &self,
+        side: usize,
+        row: &[Value],
+        other: &[Value],
+        out: &mut Out,
+    ) -> Result<Option<Row>, Stop> {
+        let pair = if side == 0 { [row, other] } else { [other, row] }.concat();
+        let Some(condition) = &self.condition else { return Ok(Some(pair)) };
+        out.handle(pair.weight())?;
+        Ok(out.holds(condition, &pair)?.then_some(pair))
+    }
+
+    /// Emits a row without a partner, if its side is outer.
+    fn alone(
+        &self,
+        side: usize,
+        kind: ChangeKind,
+        row: &[Value],
+        out: &mut Out,
+    ) -> Result<(), Stop> {
+        if !self.outer[side] {
+            return Ok(());
+        }
+        let mut padded = vec![Value::Null; self.widths[0] + self.widths[1]];
+        padded[side * self.widths[0]..][..row.len()].clone_from_slice(row);
+        out.push(Change { kind, row: padded })
+    }
+}
+
+/// A join without bounds in time. It keeps all rows.
+struct Regular {
+    pairing: Pairing,
+    updating: [bool; 2],
+    /// Whether rows without a partner wait for the end, so that one that finds a partner later cannot
+    /// fail an expression.
+    deferred: bool,
+    arrivals: i64,
+    /// By key, then by content if rows can be retracted, then by arrival. On an outer side, the number
+    /// is that of the row's partners.
+    rows: [State<Key, (Row, i64)>; 2],
+}
+
+impl Stage for Regular {
+    fn change(&mut self, port: Port, change: Change<Row>, out: &mut Out) -> Result<(), Stop> {
+        let (side, other) = (port.side, 1 - port.side);
+        let Change { kind, row } = change;
+        if self.pairing.has_null_key(side, &row) {
+            return self.pairing.alone(side, kind, &row, out);
+        }
+        let mut partners = 0;
+        let mut touched = Vec::new();
+        for (key, (candidate, others)) in
+            self.rows[other].range(self.pairing.key(side, &row).range())
+        {
+            let Some(pair) = self.pairing.pair(side, &row, candidate, out)? else { continue };
+            partners += 1;
+            if !self.deferred && kind.adds() && *others == 0 {
+                self.pairing.alone(other, ChangeKind::Delete, candidate, out)?;
+            }
+            out.push(Change { kind, row: pair })?;
+            if !self.deferred && !kind.adds() && *others == 1 {
+                self.pairing.alone(other, ChangeKind::Insert, candidate, out)?;
+            }
+            touched.extend(self.pairing.outer[other].then(|| key.clone()));
+        }
+        count_partner(&mut self.rows[other], touched, if kind.adds() { 1 } else { -1 });
+        if !self.deferred && partners == 0 {
+            self.pairing.alone(side, kind, &row, out)?;
+        }
+        let writer = &mut self.pairing.writer;
+        if self.updating[side] {
+            writer.values(&row);
+        }
+        if kind.adds() {
+            self.arrivals += 1;
+            self.rows[side].insert(writer.int(self.arrivals).key(), (row, partners));
+        } else {
+            self.rows[side].pop_in(writer.range());
+        }
+        Ok(())
+    }
+
+    fn watermark(&mut self, time: Time, out: &mut Out) -> Result<Option<Time>, Stop> {
+        for side in [0, 1] {
+            let is_due = self.deferred && time == END && self.pairing.outer[side];
+            if let Some((_, (row, partners))) = self.rows[side].pop_if(|_| is_due) {
+                if partners == 0 {
+                    self.pairing.alone(side, ChangeKind::Insert, &row, out)?;
+                }
+                return Ok(None);
+            }
+        }
+        Ok(Some(time))
+    }
+}
+
+fn count_partner(rows: &mut State<Key, (Row, i64)>, keys: Vec<Key>, change: i64) {
+    for key in keys {
+        rows.update(key, |entry| {
+            entry?.1 += change;
+            None
+        });
+    }
+}
+
+impl Stateful for Regular {
+    fn parts(&mut self, visit: &mut dyn FnMut(&mut dyn Part)) {
+        visit(&mut self.arrivals);
+        self.rows.iter_mut().for_each(|rows| visit(rows));
+    }
+}
+
+/// An interval join or a window join. It only inserts.
+struct Bounded {
+    pairing: Pairing,
+    times: [usize; 2],
+    /// How far from a row's time the times of its partners can be.
+    reach: [(i64, i64); 2],
+    /// Whether the times are the ends of windows.
+    windows: bool,
+    watermark: Time,
+    arrivals: i64,
+    /// By key, time and arrival. On an outer side, the number is 0 until the row has a partner.
+    rows: [State<Key, (Row, i64)>; 2],
+    /// The side and key of each row, by the last time of its partners and by arrival.
+    expiries: State<(Time, i64), (usize, Key)>,
+}
+
+impl Stage for Bounded {
+    fn change(
+        &mut self,
+        port: Port,
+        Change { row, .. }: Change<Row>,
+        out: &mut Out,
+    ) -> Result<(), Stop> {
+        let (side, other) = (port.side, 1 - port.side);
+        let time = time_of(&row, self.times[side])?;
+        // The last watermark at which a window is open is 2 before its end.
+        let (time, watermark) =
+            if self.windows { (time - 2, self.watermark) } else { (time, port.watermark) };
+        if time < watermark {
+            out.late = true;
+            return Ok(());
+        }
+        let first = time.saturating_add(self.reach[side].0);
+        let last = time.saturating_add(self.reach[side].1);
+        if first > last || self.pairing.has_null_key(side, &row) {
+            return self.pairing.alone(side, ChangeKind::Insert, &row, out);
+        }
+        let start = self.pairing.key(side, &row).int(first).key();
+        let end = self.pairing.key(side, &row).int(last).end();
+        let mut partners = 0;
+        let mut touched = Vec::new();
+        for (key, (candidate, others)) in self.rows[other].range(start..end) {
+            let Some(pair) = self.pairing.pair(side, &row, candidate, out)? else { continue };
+            partners += 1;
+            out.push(Change::insert(pair))?;
+            touched.extend((self.pairing.outer[other] && *others == 0).then(|| key.clone()));
+        }
+        count_partner(&mut self.rows[other], touched, 1);
+        if last >= self.watermark {
+            self.arrivals += 1;
+            let key = self.pairing.key(side, &row).int(time).int(self.arrivals).key();
+            self.expiries.insert((last, self.arrivals), (side, key.clone()));
+            self.rows[side].insert(key, (row, partners));
+        } else if partners == 0 {
+            self.pairing.alone(side, ChangeKind::Insert, &row, out)?;
+        }
+        Ok(())
+    }
+
+    fn watermark(&mut self, time: Time, out: &mut Out) -> Result<Option<Time>, Stop> {
+        self.watermark = time;
+        let Some((_, (side, key))) = self.expiries.pop_if(|(last, _)| *last < time || time == END)
+        else {
+            let longest = self.reach[0].1.max(self.reach[1].1).max(0);
+            return Ok(Some(if self.windows { time } else { held_back(time, longest) }));
+        };
+        if let Some((row, 0)) = self.rows[side].remove(&key) {
+            self.pairing.alone(side, ChangeKind::Insert, &row, out)?;
+        }
+        Ok(None)
+    }
+}
+
+impl Stateful for Bounded {
+    fn parts(&mut self, visit: &mut dyn FnMut(&mut dyn Part)) {
+        visit(&mut self.watermark);
+        visit(&mut self.arrivals);
+        self.rows.iter_mut().for_each(|rows| visit(rows));
+        visit(&mut self.expiries);
+    }
+}
+
+type Found = Record<Key, (Row, Option<Row>)>;
+
+/// FOR SYSTEM_TIME AS OF.
+struct Lookup<O> {
+    pairing: Pairing,
+    times: Option<[usize; 2]>,
+    operator: O,
+    found: Vec<Found>,
+    /// As of log time: the versions from the current event, which its own rows must not meet.
+    versions: Vec<Record<Key, Row>>,
+}
+
+impl<O> Lookup<O> {
+    fn new(pairing: Pairing, times: Option<[usize; 2]>, operator: O) -> Box<Self> {
+        Box::new(Self { pairing, times, operator, found: Vec::new(), versions: Vec::new() })
+    }
+
+    fn emit(&mut self, out: &mut Out) -> Result<(), Stop> {
+        for Record { value: (left, right), .. } in self.found.drain(..) {
+            match right.map_or(Ok(None), |right| self.pairing.pair(0, &left, &right, out))? {
+                Some(pair) => out.push(Change::insert(pair))?,
+                None => self.pairing.alone(0, ChangeKind::Insert, &left, out)?,
+            }
+        }
+        Ok(())
+    }
+}
+
+impl<O> Stage for Lookup<O>
+where
+    O: Operator<In = Side<Record<Key, Row>, Record<Key, Row>>, Out = Found> + Stateful + Send,
+{
+    fn change(
+        &mut self,
+        port: Port,
+        Change { row, .. }: Change<Row>,
+        out: &mut Out,
+    ) -> Result<(), Stop> {
+        let time = self.times.map_or(Ok(END), |times| time_of(&row, times[port.side]))?;
+        let key = self.pairing.key(port.side, &row).key();
+        let event = match port.side {
+            0 if time < port.watermark => {
+                out.late = true;
+                return Ok(());
+            }
+            0 => Side::Left(Record::new(key, time, row)),
+            _ if self.pairing.has_null_key(1, &row) => return Ok(()),
+            _ if self.times.is_none() => {
+                let version = Record::new(key, time, row);
+                out.bytes += version.weight();
+                out.unsettled = true;
+                self.versions.push(version);
+                return Ok(());
+            }
+            _ => Side::Right(Record::new(key, time, row)),
+        };
+        out.late |= self.operator.event(event, &mut self.found).is_err();
+        self.emit(out)
+    }
+
+    fn settle(&mut self, out: &mut Out) {
+        for version in std::mem::take(&mut self.versions) {
+            out.bytes -= version.weight();
+            out.late |= self.operator.event(Side::Right(version), &mut self.found).is_err();
+        }
+    }
+
+    fn watermark(&mut self, time: Time, out: &mut Out) -> Result<Option<Time>, Stop> {
+        let watermark = self.operator.watermark(time, &mut self.found);
+        self.emit(out).map(|()| watermark)
+    }
+}
+
+impl<O: Stateful> Stateful for Lookup<O> {
+    fn parts(&mut self, visit: &mut dyn FnMut(&mut dyn Part)) {
+        self.operator.parts(visit);
+    }
+}

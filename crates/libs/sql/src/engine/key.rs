@@ -1,0 +1,256 @@
+//! Values in the state: as keys that sort like the values, and their size and serialised form.
+//!
+//! The encoding of a value is never a prefix of another of the same type, so keys can be concatenated,
+//! and inverting the bytes reverses the order. Checkpoints contain both forms; a change needs a new
+//! `FORMAT`.
+
+use std::{borrow::Cow, cmp::Ordering, ops::Range};
+
+use ethnum::I256;
+use quorate_dataflow::Weigh;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::decimal::{Decimal, MAX_PRECISION};
+use crate::plan::SortKey;
+use crate::value::Value;
+
+const HEAD_BYTES: usize = 24;
+
+/// Encoded values. Most keys fit into the head: they need no allocation, and compare as integers.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Key {
+    head: (u64, u64, u64),
+    tail: Option<Box<[u8]>>,
+}
+
+impl Ord for Key {
+    #[inline]
+    fn cmp(&self, other: &Self) -> Ordering {
+        if self.head.0 != other.head.0 {
+            return self.head.0.cmp(&other.head.0);
+        }
+        self.head.cmp(&other.head).then_with(|| self.tail.cmp(&other.tail))
+    }
+}
+
+impl PartialOrd for Key {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Weigh for Key {
+    fn heap_bytes(&self) -> usize {
+        self.tail.as_ref().map_or(0, |tail| tail.len())
+    }
+}
+
+/// Builds keys in a buffer that it reuses. No value starts with the byte 0 or 255.
+#[derive(Debug, Default)]
+pub(super) struct KeyWriter(Vec<u8>);
+
+impl KeyWriter {
+    pub(super) fn start(&mut self) -> &mut Self {
+        self.0.clear();
+        self
+    }
+
+    /// Starts a key with some columns of a row.
+    pub(super) fn of(&mut self, row: &[Value], columns: &[usize]) -> &mut Self {
+        columns.iter().fold(self.start(), |writer, &column| writer.value(&row[column]))
+    }
+
+    pub(super) fn values(&mut self, values: &[Value]) -> &mut Self {
+        values.iter().fold(self, Self::value)
+    }
+
+    pub(super) fn sorted(&mut self, row: &[Value], order: &[SortKey]) -> &mut Self {
+        for sort in order {
+            let start = self.0.len();
+            let value = &row[sort.column];
+            self.value(value);
+            if if *value == Value::Null { !sort.nulls_first } else { sort.descending } {
+                self.0[start..].iter_mut().for_each(|byte| *byte = !*byte);
+            }
+        }
+        self
+    }
+
+    /// The sign and length, then the significant bytes.
+    pub(super) fn int(&mut self, number: i64) -> &mut Self {
+        let length = 8 - (if number < 0 { !number } else { number }).leading_zeros() / 8;
+        self.0.push(if number < 0 { 0x7f - length } else { 0x80 + length } as u8);
+        let end = self.0.len() + length as usize;
+        self.0.extend_from_slice(&number.wrapping_shl(64 - 8 * length).to_be_bytes());
+        self.0.truncate(end);
+        self
+    }
+
+    pub(super) fn value(&mut self, value: &Value) -> &mut Self {
+        match value {
+            Value::Null => self.0.push(2),
+            Value::Bool(truth) => return self.int(i64::from(*truth)),
+            Value::Int(number) => return self.int(*number),
+            Value::Double(number) => {
+                let magnitude = number.abs().to_bits() as i64;
+                return self.int(if *number < 0.0 { -magnitude } else { magnitude });
+            }
+            Value::Decimal(number) => {
+                // All values of a type have its scale, and fit 128 bits.
+                let digits = number.unscaled().as_i128();
+                self.int((digits >> 64) as i64);
+                self.int(((digits >> 32) as u32).into()).int((digits as u32).into());
+            }
+            Value::String(text) => {
+                // UTF-8 has no byte above 244, so adding 4 leaves a terminator below all characters.
+                self.0.extend(text.bytes().map(|byte| byte + 4));
+                self.0.push(3);
+            }
+            Value::List(values) => {
+                self.0.push(3);
+                self.values(values).0.push(1);
+            }
+        }
+        self
+    }
+
+    pub(super) fn key(&mut self) -> Key {
+        let length = self.0.len();
+        self.0.extend_from_slice(&[0; HEAD_BYTES]);
+        let (words, _) = self.0[..HEAD_BYTES].as_chunks();
+        let head = [0, 1, 2].map(|word| u64::from_be_bytes(words[word])).into();
+        self.0.truncate(length);
+        Key { head, tail: (length > HEAD_BYTES).then(|| self.0[HEAD_BYTES..].into()) }
+    }
+
+    /// A key above all that start with what is written.
+    pub(super) fn end(&mut self) -> Key {
+        self.0.push(u8::MAX);
+        let end = self.key();
+        self.0.pop();
+        end
+    }
+
+    /// All keys that start with what is written.
+    pub(super) fn range(&mut self) -> Range<Key> {
+        self.key()..self.end()
+    }
+}
+
+/// The order of two values of one type, which is that of their keys.
+pub(super) fn compare(a: &Value, b: &Value) -> Ordering {
+    match (a, b) {
+        (Value::Int(a), Value::Int(b)) => a.cmp(b),
+        (Value::Double(a), Value::Double(b)) => a.total_cmp(b),
+        (Value::Decimal(a), Value::Decimal(b)) => a.cmp(b),
+        (Value::String(a), Value::String(b)) => a.cmp(b),
+        _ => KeyWriter::default().value(a).0.cmp(&KeyWriter::default().value(b).0),
+    }
+}
+
+impl Weigh for Value {
+    #[inline]
+    fn heap_bytes(&self) -> usize {
+        // Without the recursion, the rest can be inlined.
+        #[inline(never)]
+        fn nested(values: &std::sync::Arc<[Value]>) -> usize {
+            values.heap_bytes()
+        }
+        match self {
+            Self::String(text) => text.heap_bytes(),
+            Self::Decimal(number) => number.heap_bytes(),
+            Self::List(values) => nested(values),
+            _ => 0,
+        }
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+enum Stored<'a> {
+    Null,
+    Bool(bool),
+    Int(i64),
+    Double(f64),
+    Decimal(i128, u8),
+    String(Cow<'a, str>),
+    List(Cow<'a, [Value]>),
+    /// A sum beyond 128 bits: its high and low half, and its scale.
+    WideSum(i128, i128, u8),
+}
+
+/// The form in checkpoints. For JSON, use `write_row`.
+impl Serialize for Value {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match self {
+            Self::Null => Stored::Null,
+            Self::Bool(truth) => Stored::Bool(*truth),
+            Self::Int(number) => Stored::Int(*number),
+            Self::Double(number) => Stored::Double(*number),
+            Self::Decimal(number) => match number.unscaled().into_words() {
+                (high, low) if high == low >> 127 => Stored::Decimal(low, number.scale()),
+                (high, low) => Stored::WideSum(high, low, number.scale()),
+            },
+            Self::String(text) => Stored::String(Cow::Borrowed(text)),
+            Self::List(values) => Stored::List(Cow::Borrowed(values)),
+        }
+        .serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Value {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Ok(match Stored::deserialize(deserializer)? {
+            Stored::Null => Self::Null,
+            Stored::Bool(truth) => Self::Bool(truth),
+            Stored::Int(number) => Self::Int(number),
+            Stored::Double(number) => Self::Double(number),
+            Stored::Decimal(_, scale) | Stored::WideSum(.., scale) if scale > MAX_PRECISION => {
+                return Err(serde::de::Error::custom("the scale of a DECIMAL is out of range"));
+            }
+            Stored::Decimal(digits, scale) => Self::Decimal(Decimal::new(digits, scale)),
+            Stored::WideSum(high, low, scale) => {
+                Self::Decimal(Decimal::wide(I256::from_words(high, low), scale))
+            }
+            Stored::String(text) => Self::String(text.into()),
+            Stored::List(values) => Self::List(values.into()),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_sort_like_their_values_whatever_follows() {
+        let long = |length, last| format!("{}{last}", "a".repeat(length));
+        let texts =
+            ["", "\0", "a", "a\0", &long(23, ""), &long(24, ""), &long(24, "b"), "\u{10ffff}"];
+        let most = 10_i128.pow(38) - 1;
+        let decimals = [-most, -1 << 64, -1 << 32, -1, 0, 1, 1 << 32, 1 << 63, 1 << 64, most]
+            .map(|digits| Decimal::new(digits, 20));
+        let lists = [vec![], vec![Value::Null], vec![Value::Int(0)], vec![Value::Int(0); 2]];
+        for values in [
+            [i64::MIN, -257, -256, -2, -1, 0, 1, 255, 256, i64::MAX].map(Value::Int).to_vec(),
+            [f64::MIN, -1.5, -1e-320, 0.0, 1e-320, f64::MAX].map(Value::Double).to_vec(),
+            decimals.map(Value::Decimal).to_vec(),
+            texts.map(|text| Value::String(text.into())).to_vec(),
+            lists.map(|list| Value::List(list.into())).to_vec(),
+        ] {
+            for (descending, nulls_first) in
+                [(false, false), (false, true), (true, false), (true, true)]
+            {
+                let mut values = values.clone();
+                if descending {
+                    values.reverse();
+                }
+                values.insert(if nulls_first { 0 } else { values.len() }, Value::Null);
+                let order = [SortKey { column: 0, descending, nulls_first }];
+                let range = |row| KeyWriter::default().sorted(row, &order).range();
+                for pair in values.windows(2) {
+                    assert!(range(pair).end <= range(&pair[1..]).start, "{pair:?}");
+                }
+            }
+        }
+    }
+}

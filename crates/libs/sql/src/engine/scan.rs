@@ -1,0 +1,105 @@
+//! Reads the events of one source as rows, and derives its watermark from the log.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use quorate_dataflow::{Time, Weigh};
+
+use super::stage::{Out, Stop};
+use crate::decode::{Decoder, Event};
+use crate::source::Source;
+use crate::value::{Row, Value};
+
+pub(super) struct Scan {
+    pub(super) source: Arc<Source>,
+    used: Vec<bool>,
+    decoder: Decoder,
+    /// The watermark that the times of the events give, and the log time of the last event, or else
+    /// of the first event of the query.
+    pub(super) last: (Time, Time),
+}
+
+/// Why an event gives no row.
+pub(super) enum Unread {
+    /// It does not fit, for this reason.
+    Invalid(String),
+    /// A limit of the query, which must not decide which events are skipped.
+    Stopped(Stop),
+}
+
+/// Columns, and single fields of ROW columns.
+pub(super) type Reads = BTreeSet<(usize, Option<usize>)>;
+
+impl Scan {
+    pub(super) fn new(source: Arc<Source>) -> Self {
+        let time = source.watermark.map(|rule| rule.column);
+        let mut used: Vec<_> = (0..source.fields.len()).map(|field| Some(field) == time).collect();
+        // Computed columns can fail, and all queries must skip the same events.
+        source
+            .computed
+            .iter()
+            .for_each(|expr| expr.read_fields(&mut |field, _| used[field] = true));
+        Self { decoder: Decoder::new(&source.fields, &used), source, used, last: (Time::MIN, 0) }
+    }
+
+    /// Adds the columns of another reader, so that an event is decoded once for all.
+    pub(super) fn also_read(&mut self, used: &[bool]) {
+        self.used.iter_mut().zip(used).for_each(|(mine, theirs)| *mine |= theirs);
+        self.decoder = Decoder::new(&self.source.fields, &self.used);
+    }
+
+    /// Builds only those fields of ROW columns that are read.
+    pub(super) fn narrow(&mut self, mut reads: Reads) {
+        for expr in &self.source.computed {
+            expr.read_fields(&mut |column, field| reads.extend([(column, field)]));
+        }
+        for column in (0..self.used.len()).filter(|&column| !reads.contains(&(column, None))) {
+            self.decoder.narrow(column, |field| reads.contains(&(column, Some(field))));
+        }
+    }
+
+    pub(super) fn read(
+        &mut self,
+        event: &Event<'_>,
+        log_time: Time,
+        out: &mut Out,
+    ) -> Result<Row, Unread> {
+        let mut row = Vec::with_capacity(self.source.fields.len() + self.source.computed.len());
+        // Decoding counts no steps, but can take milliseconds.
+        out.report().map_err(Unread::Stopped)?;
+        self.decoder.decode(event, &mut row).map_err(Unread::Invalid)?;
+        let mut bytes = out.bytes;
+        for expr in &self.source.computed {
+            let value = out.eval(expr, &row).map_err(|stop| match stop {
+                Stop::Evaluation(error) => Unread::Invalid(format!("a computed column: {error}")),
+                stop => Unread::Stopped(stop),
+            })?;
+            bytes += value.weight();
+            if bytes > out.bytes_max {
+                return Err(Unread::Stopped(Stop::Memory));
+            }
+            row.push(value);
+        }
+        if let Some(rule) = self.source.watermark {
+            let Value::Int(time) = row[rule.column] else {
+                return Err(Unread::Invalid(match self.source.fields.get(rule.column) {
+                    Some(field) => {
+                        format!("the time column `{}` is NULL or missing", field.column.name)
+                    }
+                    None => "the computed time column is NULL".to_owned(),
+                }));
+            };
+            self.last = (self.last.0.max(time.saturating_sub(rule.delay)), log_time);
+        }
+        Ok(row)
+    }
+
+    /// If the source is idle: its last watermark, continued by log time. Between two events this only
+    /// grows, so it does not matter how often it is asked.
+    pub(super) fn idle_watermark(&self, log_time: Time) -> Option<Time> {
+        let (watermark, since) = self.last;
+        let idle = log_time.saturating_sub(since);
+        let continued =
+            if watermark > Time::MIN { watermark.saturating_add(idle) } else { watermark };
+        (idle >= self.source.watermark?.idle_timeout?).then_some(continued)
+    }
+}

@@ -1,0 +1,146 @@
+//! What the engine requires of an operator over rows, and the budget under which it runs.
+
+use quorate_dataflow::{Change, END, Stateful, Time, Weigh};
+
+use crate::expr::{EvalError, Expr, Input};
+use crate::pace::{Pace, REPORT_STEPS};
+use crate::value::{Row, Value};
+
+/// Why the work on an event ends early.
+#[derive(Debug, PartialEq)]
+pub(super) enum Stop {
+    State,
+    Memory,
+    /// Also if the pace has ended the work.
+    Work,
+    Evaluation(EvalError),
+}
+
+impl From<EvalError> for Stop {
+    fn from(error: EvalError) -> Self {
+        Self::Evaluation(error)
+    }
+}
+
+/// Handling so many bytes counts as one step of work.
+const STEP_BYTES: usize = 256;
+
+/// Takes the results of stages, and counts the work and memory of the current event.
+#[derive(Debug, Default)]
+pub(super) struct Out {
+    /// The rows in flight, with their bytes. Those of later stages are on top.
+    pub(super) rows: Vec<(Change<Row>, usize)>,
+    pub(super) bytes: usize,
+    pub(super) bytes_max: usize,
+    pub(super) work: u64,
+    pub(super) work_max: u64,
+    pub(super) pace: Pace,
+    /// The steps since the last report, also those of earlier events.
+    pub(super) unreported: u64,
+    /// The bytes of the plan, and of the state when it was measured.
+    pub(super) held_bytes: usize,
+    /// Whether a stage has dropped a row of the current event as late.
+    pub(super) late: bool,
+    /// Whether a stage waits for [`Stage::settle`].
+    pub(super) unsettled: bool,
+}
+
+impl Out {
+    pub(super) fn push(&mut self, change: Change<Row>) -> Result<(), Stop> {
+        let bytes = change.weight();
+        self.rows.push((change, bytes));
+        self.bytes += bytes;
+        if self.bytes > self.bytes_max { Err(Stop::Memory) } else { self.handle(bytes) }
+    }
+
+    pub(super) fn spend(&mut self, steps: u64) -> Result<(), Stop> {
+        self.work += steps;
+        self.unreported += steps;
+        if self.work > self.work_max {
+            return Err(Stop::Work);
+        }
+        if self.unreported >= REPORT_STEPS { self.report() } else { Ok(()) }
+    }
+
+    /// Lets the caller pause or end the work.
+    pub(super) fn report(&mut self) -> Result<(), Stop> {
+        let steps = std::mem::take(&mut self.unreported);
+        if self.pace.report(steps, self.query_bytes()) { Ok(()) } else { Err(Stop::Work) }
+    }
+
+    pub(super) const fn query_bytes(&self) -> usize {
+        self.held_bytes + self.bytes
+    }
+
+    /// Checks that so many more bytes fit, and counts the work of writing them.
+    pub(super) fn reserve(&mut self, bytes: usize) -> Result<(), Stop> {
+        if self.bytes + bytes > self.bytes_max { Err(Stop::Memory) } else { self.handle(bytes) }
+    }
+
+    /// Evaluates an expression with the work that is left.
+    #[inline]
+    pub(super) fn eval(&mut self, expr: &Expr, row: &[Value]) -> Result<Value, Stop> {
+        let input = Input::new(row, self.work_max.saturating_sub(self.work));
+        let input = input.paced(&self.pace, self.query_bytes());
+        let (value, steps) = (expr.eval(&input), input.steps());
+        self.spend(steps)?;
+        Ok(value?)
+    }
+
+    /// Whether the condition is TRUE.
+    #[inline]
+    pub(super) fn holds(&mut self, condition: &Expr, row: &[Value]) -> Result<bool, Stop> {
+        Ok(matches!(self.eval(condition, row)?, Value::Bool(true)))
+    }
+
+    /// Counts the work on a row of this size.
+    pub(super) fn handle(&mut self, bytes: usize) -> Result<(), Stop> {
+        self.spend(steps(bytes))
+    }
+}
+
+pub(super) const fn steps(bytes: usize) -> u64 {
+    1 + (bytes / STEP_BYTES) as u64
+}
+
+/// The input of a stage on which a row arrives.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Port {
+    /// 0, or 1 for the right input of a join.
+    pub(super) side: usize,
+    /// The watermark of this input alone.
+    pub(super) watermark: Time,
+}
+
+/// An operator with state. Unlike `quorate_dataflow::Operator`, it can fail.
+pub(super) trait Stage: Stateful + Send {
+    fn change(&mut self, port: Port, change: Change<Row>, out: &mut Out) -> Result<(), Stop>;
+
+    /// As `Operator::watermark`: None asks for another call.
+    fn watermark(&mut self, time: Time, _out: &mut Out) -> Result<Option<Time>, Stop> {
+        Ok(Some(time))
+    }
+
+    /// All rows of an event have arrived. It must not emit.
+    fn settle(&mut self, _out: &mut Out) {}
+
+    /// The bytes of the state, and of its changes since the last checkpoint.
+    fn sizes(&mut self) -> (usize, usize) {
+        let mut sizes = (0, 0);
+        self.parts(&mut |part| sizes = (sizes.0 + part.bytes(), sizes.1 + part.changed_bytes()));
+        sizes
+    }
+}
+
+/// The value of a time column.
+pub(super) fn time_of(row: &[Value], column: usize) -> Result<Time, Stop> {
+    match row[column] {
+        Value::Int(time) => Ok(time),
+        _ => Err(EvalError("a time column is NULL; filter such rows out first".into()).into()),
+    }
+}
+
+/// The watermark of a stage that may still emit rows from `delay` before its input's watermark.
+pub(super) const fn held_back(watermark: Time, delay: i64) -> Time {
+    if watermark == END { END } else { watermark.saturating_sub(delay).saturating_sub(1) }
+}

@@ -1,0 +1,196 @@
+//! Top-N, and the final result of a query, which is a top-N that is emitted at the end of the input.
+//!
+//! Without row numbers, a change costs logarithmic time. Rows outside of the first N are kept only if
+//! a retraction could bring them back.
+
+use std::ops::Range;
+
+use quorate_dataflow::{Change, END, Part, State, Stateful, Time, Weigh};
+
+use super::key::{Key, KeyWriter};
+use super::stage::{Out, Port, Stage, Stop, time_of};
+use crate::plan::SortKey;
+use crate::value::{Row, Value};
+
+/// When the first rows are emitted.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Emit {
+    Changes,
+    /// Once, when the window closes whose end is in this column.
+    AtWindowEnd(usize),
+    AtEnd,
+}
+
+/// As `Step::TopN`.
+pub(super) struct Ranking {
+    pub(super) partition: Vec<usize>,
+    pub(super) order: Vec<SortKey>,
+    pub(super) latest_first: bool,
+    pub(super) limit: u64,
+    pub(super) numbered: bool,
+    pub(super) emit: Emit,
+    /// Whether the input has retractions. Equal rows are then ordered by content, so that they are found.
+    pub(super) retracts: bool,
+}
+
+pub(super) struct TopN {
+    ranking: Ranking,
+    arrivals: i64,
+    /// The first rows, by window, partition, order and arrival.
+    first: State<Key, Row>,
+    others: State<Key, Row>,
+    /// The number of first rows of each partition.
+    sizes: State<Key, u64>,
+    /// While a partition is emitted: the number of its last row so far, and its size.
+    emitting: (u64, u64),
+    writer: KeyWriter,
+}
+
+/// The row that left the first ones, and the row that entered.
+type Exchange = (Option<(Key, Row)>, Option<Key>);
+
+impl TopN {
+    pub(super) fn new(mut ranking: Ranking) -> Self {
+        if let Emit::AtWindowEnd(column) = ranking.emit {
+            ranking.partition.retain(|other| *other != column);
+            ranking.partition.insert(0, column);
+        }
+        Self {
+            ranking,
+            arrivals: 0,
+            first: State::default(),
+            others: State::default(),
+            sizes: State::default(),
+            emitting: (0, 0),
+            writer: KeyWriter::default(),
+        }
+    }
+
+    fn insert(&mut self, partition: &Range<Key>, key: Key, row: Row) -> Exchange {
+        let size = self.sizes.get(&partition.start).copied().unwrap_or(0);
+        if size < self.ranking.limit {
+            self.sizes.insert(partition.start.clone(), size + 1);
+            self.first.insert(key.clone(), row);
+            return (None, Some(key));
+        }
+        let Some(last) =
+            self.first.range(&key..&partition.end).next_back().map(|(key, _)| key.clone())
+        else {
+            if self.ranking.retracts {
+                self.others.insert(key, row);
+            }
+            return (None, None);
+        };
+        let displaced = self.first.remove(&last).expect("it was just found");
+        if self.ranking.retracts {
+            self.others.insert(last.clone(), displaced.clone());
+        }
+        self.first.insert(key.clone(), row);
+        (Some((last, displaced)), Some(key))
+    }
+
+    fn retract(&mut self, partition: &Range<Key>, equal: Range<Key>) -> Exchange {
+        if self.others.pop_in(&equal.start..&equal.end).is_some() {
+            return (None, None);
+        }
+        let Some(removed) = self.first.pop_in(equal) else { return (None, None) };
+        if let Some((key, row)) = self.others.pop_in(&partition.start..&partition.end) {
+            self.first.insert(key.clone(), row);
+            return (Some(removed), Some(key));
+        }
+        if let Some(size @ 2..) = self.sizes.remove(&partition.start) {
+            self.sizes.insert(partition.start.clone(), size - 1);
+        }
+        (Some(removed), None)
+    }
+
+    /// Emits a change for each number whose row differs after an exchange.
+    fn renumber(
+        &self,
+        partition: Range<Key>,
+        (left, entered): Exchange,
+        out: &mut Out,
+    ) -> Result<(), Stop> {
+        let new: Vec<_> = self.first.range(partition).collect();
+        let mut old = new.clone();
+        old.retain(|(key, _)| Some(*key) != entered.as_ref());
+        if let Some((key, row)) = &left {
+            old.insert(old.partition_point(|(other, _)| *other < key), (key, row));
+        }
+        out.spend(new.len() as u64)?;
+        for index in 0..old.len().max(new.len()) {
+            let [old, new] = [&old, &new].map(|rows| rows.get(index).map(|(_, row)| *row));
+            for Change { kind, row } in Change::between(old, new) {
+                out.push(Change {
+                    kind,
+                    row: [row, &[Value::Int(index as i64 + 1)][..]].concat(),
+                })?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Stage for TopN {
+    fn change(&mut self, port: Port, change: Change<Row>, out: &mut Out) -> Result<(), Stop> {
+        let Change { kind, row } = change;
+        if let Emit::AtWindowEnd(column) = self.ranking.emit
+            && time_of(&row, column)? - 1 <= port.watermark
+        {
+            out.late = true;
+            return Ok(());
+        }
+        let partition = self.writer.of(&row, &self.ranking.partition).range();
+        self.writer.sorted(&row, &self.ranking.order);
+        if self.ranking.retracts {
+            self.writer.values(&row);
+        }
+        let exchange = if kind.adds() {
+            self.arrivals += if self.ranking.latest_first { -1 } else { 1 };
+            let key = self.writer.int(self.arrivals).key();
+            out.handle(key.weight())?;
+            self.insert(&partition, key, row)
+        } else {
+            let equal = self.writer.range();
+            self.retract(&partition, equal)
+        };
+        match exchange {
+            (None, None) => Ok(()),
+            _ if self.ranking.emit != Emit::Changes => Ok(()),
+            _ if self.ranking.numbered => self.renumber(partition, exchange, out),
+            (left, entered) => {
+                let entered = entered.and_then(|key| self.first.get(&key).cloned());
+                Change::between(left.map(|(_, row)| row), entered)
+                    .try_for_each(|change| out.push(change))
+            }
+        }
+    }
+
+    fn watermark(&mut self, time: Time, out: &mut Out) -> Result<Option<Time>, Stop> {
+        if self.emitting.0 == self.emitting.1 {
+            let closed = match self.ranking.emit {
+                Emit::AtWindowEnd(_) => self.writer.start().int(time.saturating_add(1)).end(),
+                Emit::AtEnd if time == END => self.writer.start().end(),
+                _ => return Ok(Some(time)),
+            };
+            let Some((_, size)) = self.sizes.pop_if(|key| *key < closed) else {
+                while self.others.pop_if(|key| *key < closed).is_some() {}
+                return Ok(Some(time));
+            };
+            self.emitting = (0, size);
+        }
+        self.emitting.0 += 1;
+        let (_, mut row) = self.first.pop_if(|_| true).expect("`sizes` counts the first rows");
+        row.extend(self.ranking.numbered.then_some(Value::Int(self.emitting.0 as i64)));
+        out.push(Change::insert(row)).map(|()| None)
+    }
+}
+
+impl Stateful for TopN {
+    fn parts(&mut self, visit: &mut dyn FnMut(&mut dyn Part)) {
+        visit(&mut self.arrivals);
+        visit(&mut self.first);
+        visit(&mut self.others);
+        visit(&mut self.sizes);
+    }
+}

@@ -1,0 +1,32 @@
+//! Continuous SQL over events, in the dialect of Apache Flink. `docs/sql.md` is the reference.
+//!
+//! A [`Catalog`] turns text into a [`Query`], and an [`Engine`] runs it on the operators of
+//! `quorate-dataflow`. Nothing here reads a clock, a file or the network: the same events give the same
+//! rows in the same order.
+
+mod bind;
+mod decimal;
+mod decode;
+mod engine;
+mod error;
+mod explain;
+mod expr;
+mod pace;
+mod parse;
+mod plan;
+mod rewrite;
+mod source;
+mod value;
+
+pub use bind::{Catalog, Statement};
+pub use decimal::Decimal;
+pub use decode::{Event, write_row};
+pub use engine::{Counts, Engine, Limits, Pushed, RunError};
+pub use error::SqlError;
+pub use pace::{Pace, Usage};
+pub use parse::statement::{Object, is_read_only};
+pub use parse::{Piece, split};
+pub use plan::Query;
+pub use quorate_dataflow::{Change, ChangeKind};
+pub use source::Selection;
+pub use value::{Column, Row, Type, Value};

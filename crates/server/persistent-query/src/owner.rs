@@ -1,0 +1,215 @@
+//! The owner of a persistent query: loads its checkpoints, processes events, and commits.
+//!
+//! It never looks at the outcome of a proposal. It proposes the same command until the state shows
+//! the next sequence number or another epoch, which covers refusals and unknown outcomes alike.
+//! After an error it loads the last checkpoint again, commits the results of the events before the
+//! failing one, and pauses the query.
+
+use crate::{
+    definitions::Definitions,
+    outbox::EntrySize,
+    run::{Batch, Failure, Run},
+};
+use quorate_proto::{
+    command::v1::{CommitQuery, PauseQuery, command::Op},
+    sql::v1::Progress,
+};
+use quorate_sql::{Counts, Pace, Selection};
+use quorate_state_machine::{Assignment, QueryRow, REASON_BYTES_MAX, View, store::StoreError};
+use quorate_types::{Duration, Instant};
+
+/// The shortest time between two commits that do not fill an entry.
+const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
+/// The same if the query has only passed over events that it does not select.
+const IDLE_COMMIT_INTERVAL: Duration = Duration::from_secs(30);
+
+/// What the caller does before the next [`Owner::step`].
+#[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "it is returned, and never stored")]
+pub enum Step {
+    /// Nothing; other queries may take a turn.
+    Continue,
+    /// Passes the next events to [`Owner::deliver`], if there are any in time.
+    Read {
+        /// The position after which they start. It goes back after an error.
+        after: u64,
+        /// When the next step is due even without events.
+        until: Option<Instant>,
+        /// Whether they may come from the feed. Otherwise it could have events after this position
+        /// that were deleted before the query was created.
+        from_feed: bool,
+    },
+    /// Proposes a command, and waits until this node has applied it or some time has passed.
+    Propose(Op),
+    /// Drops the owner: the query was paused, dropped or assigned again.
+    Stop,
+}
+
+/// Runs a query for one epoch. There must never be two owners with the same epoch.
+#[derive(Debug)]
+pub struct Owner {
+    of: Assignment,
+    size: EntrySize,
+    run: Option<Run>,
+    /// The command that the state does not show yet.
+    proposed: Option<CommitQuery>,
+    /// While parts of a commit are left: its progress, and whether its checkpoint is a full one.
+    committing: Option<(Progress, bool)>,
+    committed_at: Option<Instant>,
+    failure: Option<Failure>,
+    pace: Pace,
+}
+
+impl Owner {
+    /// The owner of a query in this node's share.
+    #[must_use]
+    pub fn new(of: Assignment, size: EntrySize) -> Self {
+        Self {
+            of,
+            size,
+            run: None,
+            proposed: None,
+            committing: None,
+            committed_at: None,
+            failure: None,
+            pace: Pace::default(),
+        }
+    }
+
+    /// Reports the work of each step to `pace`. If that ends it, drop the owner.
+    #[must_use]
+    pub fn paced(self, pace: Pace) -> Self {
+        Self { pace, ..self }
+    }
+
+    /// Does a bounded amount of work. `view` is never older than in the last call, or than the one
+    /// that showed the assignment.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn step(&mut self, now: Instant, view: &View) -> Result<Step, StoreError> {
+        let Some(row) = view.owned_query(self.of.id, self.of.epoch)? else { return Ok(Step::Stop) };
+        if let Some(part) = self.next_part(&row) {
+            return Ok(Step::Propose(Op::CommitQuery(part)));
+        }
+        if let Some(failure) = self.failure.as_ref().filter(|of| of.after <= row.progress.position)
+        {
+            self.run = None;
+            return Ok(Step::Propose(Self::pause(&self.of, &failure.reason)));
+        }
+        let Some(run) = &mut self.run else {
+            self.plan(view, &row)?;
+            return Ok(Step::Continue);
+        };
+        let last = self.failure.as_ref().map(|failure| failure.after);
+        let worked = match run.loading {
+            Some(_) => run.load(view)?,
+            None => run.process(self.size, last),
+        };
+        if let Err(failure) = worked {
+            (self.run, self.failure) = (None, Some(failure));
+            return Ok(Step::Continue);
+        }
+        let has_news = !run.outbox.is_empty() || run.engine.counts().events != row.progress.events;
+        let interval = if run.loading.is_some() {
+            return Ok(Step::Continue);
+        } else if last == Some(run.position) || (has_news && run.is_full(self.size)) {
+            Some(Duration::ZERO)
+        } else if has_news || (run.caught_up && !row.progress.caught_up) {
+            Some(COMMIT_INTERVAL)
+        } else if run.position == row.progress.position {
+            None
+        } else if view.query_trimmed(self.of.id)? > row.progress.position {
+            // The next owner could not know that the deleted events were of other types.
+            Some(COMMIT_INTERVAL)
+        } else {
+            Some(IDLE_COMMIT_INTERVAL)
+        };
+        let until = interval.map(|interval| self.committed_at.map_or(now, |at| at.after(interval)));
+        if until.is_some_and(|due| due <= now) {
+            self.committing = Some(run.checkpoint(&row, self.size));
+            self.committed_at = Some(now);
+        } else if run.batch.is_none() {
+            let from_feed = run.position >= row.created_after;
+            return Ok(Step::Read { after: run.position, until, from_feed });
+        }
+        Ok(Step::Continue)
+    }
+
+    /// Takes the events that [`Step::Read`] has asked for.
+    pub fn deliver(&mut self, batch: Batch) {
+        if let Some(Err(mut failure)) = self.run.as_mut().map(|run| run.accept(batch)) {
+            if let Some(first) = &self.failure {
+                failure.reason = format!("{}; also, {}", first.reason, failure.reason);
+            }
+            self.failure = Some(failure);
+        }
+    }
+
+    /// The events that [`Step::Read`] asks for.
+    #[must_use]
+    pub fn selections(&self) -> Vec<Selection> {
+        self.run.as_ref().map(|run| run.query.selections()).unwrap_or_default()
+    }
+
+    /// Whether [`Step::Read`] also asks for batches that only have a later log time.
+    #[must_use]
+    pub fn follows_log_time(&self) -> bool {
+        self.run.as_ref().is_some_and(|run| run.engine.follows_log_time())
+    }
+
+    /// What the query has done since its first event; `None` until its checkpoints are loaded.
+    #[must_use]
+    pub fn counts(&self) -> Option<Counts> {
+        self.run.as_ref().filter(|run| run.loading.is_none()).map(|run| run.engine.counts())
+    }
+
+    /// The approximate size of the state and of the current commit, in bytes.
+    #[must_use]
+    pub fn memory_bytes(&self) -> usize {
+        self.run.as_ref().map_or(0, |run| run.memory_bytes() + run.engine.plan_bytes())
+    }
+
+    /// The command that pauses a query at its last commit, unless it has another owner by then.
+    #[must_use]
+    pub fn pause(of: &Assignment, reason: &str) -> Op {
+        Op::PauseQuery(PauseQuery {
+            name: of.name.clone(),
+            reason: reason[..reason.floor_char_boundary(REASON_BYTES_MAX)].to_owned(),
+            epoch: of.epoch,
+            request_id: String::new(),
+        })
+    }
+
+    /// The command with the state's sequence number, unless the last commit is complete.
+    fn next_part(&mut self, row: &QueryRow) -> Option<CommitQuery> {
+        self.proposed.take_if(|part| part.sequence < row.sequence);
+        if self.proposed.is_none() {
+            let mut part = CommitQuery::default();
+            if !row.owes_output() {
+                let (progress, full) = self.committing.clone()?;
+                let outbox = &mut self.run.as_mut()?.outbox;
+                part = outbox.take_part(self.size);
+                if outbox.is_empty() {
+                    (part.progress, part.full, self.committing) = (Some(progress), full, None);
+                }
+            }
+            (part.query_id, part.epoch, part.sequence) = (self.of.id, self.of.epoch, row.sequence);
+            self.proposed = Some(part);
+        }
+        self.proposed.clone()
+    }
+
+    fn plan(&mut self, view: &View, row: &QueryRow) -> Result<(), StoreError> {
+        let definitions = Definitions::read(view)?.paced(self.pace.clone());
+        let sql = definitions.get(&self.of.name).map_or("", |definition| &definition.sql);
+        match definitions.catalog().query(sql) {
+            Ok(query) => self.run = Some(Run::new(self.of.clone(), query, row, self.pace.clone())),
+            Err(error) => {
+                let reason = format!("this version of Quorate cannot run the statement: {error}");
+                self.failure = Some(Failure { after: 0, reason });
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,83 @@
+//! Why a node cannot start, or had to stop.
+
+use std::path::PathBuf;
+
+use crate::MembersError;
+use quorate_state_machine::store::StoreError;
+use quorate_storage::{self as storage, LOST_MEMBER, backup::BackupError};
+use quorate_types::LogIndex;
+
+/// Why a node cannot start, or had to stop.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// An error of the data directory.
+    #[error(transparent)]
+    Storage(#[from] storage::Error),
+    /// An error of the state store.
+    #[error(transparent)]
+    Store(StoreError),
+    /// The state and the log do not match.
+    #[error(
+        "the state ends at entry {state}, but the log begins after entry {log}: part of the state \
+         was lost; {}",
+        LOST_MEMBER
+    )]
+    Gap {
+        /// The state's last entry.
+        state: LogIndex,
+        /// The last entry that the log no longer holds.
+        log: LogIndex,
+    },
+    /// The members on the command line differ from those in the log.
+    #[error(transparent)]
+    Members(#[from] MembersError),
+    /// A backup could not be restored.
+    #[error(transparent)]
+    Restore(#[from] RestoreError),
+    /// A thread could not be started.
+    #[error("cannot start a thread: {0}")]
+    Thread(#[from] std::io::Error),
+    /// A fatal error while the node was running.
+    #[error("{0}")]
+    Fatal(String),
+}
+
+impl From<StoreError> for Error {
+    fn from(error: StoreError) -> Self {
+        Self::Store(storage::with_advice(error))
+    }
+}
+
+/// Why a backup is not restored.
+#[derive(Debug, thiserror::Error)]
+pub enum RestoreError {
+    /// The backup cannot be read.
+    #[error("--restore: {0}")]
+    Backup(#[from] BackupError),
+    /// The directory contains a state that was not restored from a backup.
+    #[error(
+        "--restore: the data directory {} was used before and not restored from a backup: give \
+         the node an empty one, or remove --restore to continue with the existing data",
+        path.display()
+    )]
+    Used {
+        /// The directory.
+        path: PathBuf,
+    },
+    /// The directory was restored from another backup.
+    #[error(
+        "--restore: the data directory {} was restored from backup {known}, {} is backup {given}: \
+         give the node an empty directory, or remove --restore to continue with the existing data",
+        path.display(), file.display()
+    )]
+    OtherBackup {
+        /// The directory.
+        path: PathBuf,
+        /// The digest of the backup that it was restored from.
+        known: String,
+        /// The given file.
+        file: PathBuf,
+        /// The digest of that file.
+        given: String,
+    },
+}

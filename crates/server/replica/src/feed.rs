@@ -1,0 +1,300 @@
+//! The applied changes for watchers: a bounded ring of recent batches.
+//!
+//! The only writer never waits for a reader. A reader that falls behind the ring catches up from
+//! the state. One that has read everything sleeps until a batch concerns it (`sleepers.rs`).
+
+mod intervals;
+mod sleepers;
+
+use std::{
+    collections::VecDeque,
+    sync::{Arc, OnceLock, PoisonError, RwLock},
+};
+
+use tokio::sync::watch;
+
+pub use self::sleepers::Sleeper;
+pub(crate) use self::sleepers::Topic;
+use self::sleepers::{Counters, Sleepers};
+use quorate_proto::{event::v1::RecordedEvent, kv::v1::KeyValue};
+use quorate_state_machine::{Change, ChangeFilter, Keyspace};
+use quorate_types::{KeyRange, LogIndex, Position, Revision};
+
+/// The most batches that the ring keeps.
+const BATCHES_MAX: usize = 4_096;
+/// The approximate number of bytes of keys, values and events that the ring keeps.
+const BYTES_MAX: usize = 8 << 20;
+/// A batch with more changes is sorted by key for its readers.
+const SCANNED_MAX: usize = 256;
+
+/// The changes of one applied batch.
+#[derive(Debug, Default)]
+pub struct Published {
+    /// The coordination revision before the batch: its changes are those after it.
+    pub revision_before: Revision,
+    /// The coordination revision after the batch.
+    pub revision: Revision,
+    /// The revision of keys before the batch.
+    pub kv_revision_before: Revision,
+    /// The revision of keys after the batch.
+    pub kv_revision: Revision,
+    /// The position before the batch.
+    pub position_before: Position,
+    /// The position after the batch.
+    pub position: Position,
+    /// The changes; those of one part of the keyspace are in revision order.
+    pub changes: Vec<Change>,
+    /// The events, in position order.
+    pub events: Vec<RecordedEvent>,
+    /// The indexes of the changes in the order of their keys, once a reader has needed them.
+    pub by_key: OnceLock<Vec<usize>>,
+}
+
+impl Published {
+    /// The changes that a filter selects, in their order. A large batch may wake as many watches as it
+    /// has changes, so a watch on a few keys searches it.
+    pub(crate) fn selected<'a>(
+        &'a self,
+        filter: &'a ChangeFilter,
+    ) -> impl Iterator<Item = &'a Change> {
+        let place = |at: &usize| (self.changes[*at].keyspace, &self.changes[*at].kv.key);
+        let (mut found, mut scanned) = (Vec::new(), &self.changes[..]);
+        if scanned.len() > SCANNED_MAX {
+            let sorted = self.by_key.get_or_init(|| {
+                let mut sorted = Vec::from_iter(0..scanned.len());
+                sorted.sort_unstable_by_key(place);
+                sorted
+            });
+            let start = (filter.keyspace, &filter.range.start);
+            let rest = &sorted[sorted.partition_point(|at| place(at) < start)..];
+            let count = rest.partition_point(|at| filter.matches(place(at).0, place(at).1));
+            if count < scanned.len() / 8 {
+                (found, scanned) = (rest[..count].to_vec(), &[]);
+                found.sort_unstable();
+            }
+        }
+        let scanned = scanned.iter().filter(|it| filter.matches(it.keyspace, &it.kv.key));
+        found.into_iter().map(|at| &self.changes[at]).chain(scanned)
+    }
+
+    /// The revision of a part of the keyspace after the batch.
+    #[must_use]
+    pub fn revision_of(&self, keyspace: Keyspace) -> Revision {
+        if keyspace == Keyspace::User { self.kv_revision } else { self.revision }
+    }
+
+    fn revision_before_of(&self, keyspace: Keyspace) -> Revision {
+        if keyspace == Keyspace::User { self.kv_revision_before } else { self.revision_before }
+    }
+
+    fn bytes(&self) -> usize {
+        let row = |kv: &KeyValue| 128 + kv.key.len() + kv.value.len();
+        let changes = self.changes.iter().map(|change| row(&change.kv));
+        let metadata = |e: &RecordedEvent| -> usize {
+            let pairs = e.metadata.iter().map(|(name, value)| 64 + name.len() + value.len());
+            let headers =
+                e.headers.iter().map(|header| 64 + header.name.len() + header.value.len());
+            let tags = e.tags.iter().map(|tag| 32 + tag.len());
+            e.key.len() + pairs.chain(headers).chain(tags).sum::<usize>()
+        };
+        let events = self.events.iter().map(|e| 256 + e.data().len() + metadata(e));
+        changes.sum::<usize>() + events.sum::<usize>()
+    }
+}
+
+/// The position of the feed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct FeedHead {
+    /// The applied index.
+    pub index: LogIndex,
+    /// The newest coordination revision.
+    pub revision: Revision,
+    /// The newest revision of keys.
+    pub kv_revision: Revision,
+    /// The last position.
+    pub position: Position,
+    /// Grows when a snapshot replaces the state: watchers then have to catch up from the state
+    /// again.
+    pub installs: u64,
+}
+
+impl FeedHead {
+    const fn counters(&self) -> Counters {
+        [self.kv_revision.value(), self.revision.value(), self.position.value()]
+    }
+
+    /// The newest revision of a part of the keyspace.
+    #[must_use]
+    pub fn revision_of(&self, keyspace: Keyspace) -> Revision {
+        if keyspace == Keyspace::User { self.kv_revision } else { self.revision }
+    }
+}
+
+#[derive(Debug, Default)]
+struct Ring {
+    batches: VecDeque<Arc<Published>>,
+    bytes: usize,
+}
+
+/// A bounded ring of recent batches.
+#[derive(Debug)]
+pub struct Feed {
+    head: watch::Sender<FeedHead>,
+    ring: RwLock<Ring>,
+    sleepers: Sleepers,
+}
+
+impl Feed {
+    /// An empty ring for an existing state.
+    #[must_use]
+    pub fn new(head: FeedHead) -> Self {
+        let sleepers = Sleepers::new(head.counters());
+        Self { head: watch::Sender::new(head), ring: RwLock::default(), sleepers }
+    }
+
+    /// Waits for a range of a topic after a revision or position; `None` if the head is past that.
+    pub(crate) fn sleep(&self, topic: Topic, range: &KeyRange, after: u64) -> Option<Sleeper> {
+        self.sleepers.add(topic, range, after)
+    }
+
+    /// The position of the feed, with notifications of changes.
+    #[must_use]
+    pub fn subscribe(&self) -> watch::Receiver<FeedHead> {
+        self.head.subscribe()
+    }
+
+    /// The position of the feed.
+    #[must_use]
+    pub fn head(&self) -> FeedHead {
+        *self.head.borrow()
+    }
+
+    /// The batches that continue without a gap after `revision`, oldest first, at most `max` of
+    /// them. Empty if there is nothing new; `None` if the ring has moved on and the reader must
+    /// catch up from the state. The first batch may begin before `revision`.
+    #[must_use]
+    pub fn after_revision(
+        &self,
+        keyspace: Keyspace,
+        revision: Revision,
+        max: usize,
+    ) -> Option<Vec<Arc<Published>>> {
+        if self.head().revision_of(keyspace) <= revision {
+            return Some(Vec::new());
+        }
+        self.after(
+            max,
+            |batch| batch.revision_before_of(keyspace) <= revision,
+            |batch| batch.revision_of(keyspace) > revision,
+        )
+    }
+
+    /// The same for positions.
+    #[must_use]
+    pub fn after_position(&self, position: Position, max: usize) -> Option<Vec<Arc<Published>>> {
+        if self.head().position <= position {
+            return Some(Vec::new());
+        }
+        self.after(
+            max,
+            |batch| batch.position_before <= position,
+            |batch| batch.position > position,
+        )
+    }
+
+    fn after(
+        &self,
+        max: usize,
+        reaches: impl Fn(&Published) -> bool,
+        is_new: impl Fn(&Published) -> bool,
+    ) -> Option<Vec<Arc<Published>>> {
+        let ring = self.ring.read().unwrap_or_else(PoisonError::into_inner);
+        if !ring.batches.front().is_some_and(|first| reaches(first)) {
+            return None;
+        }
+        let start = ring.batches.partition_point(|batch| !is_new(batch));
+        Some(ring.batches.range(start..).take(max).cloned().collect())
+    }
+
+    /// Adds a batch and notifies the readers.
+    pub fn publish(&self, index: LogIndex, batch: Published) {
+        let Published { revision, kv_revision, position, .. } = batch;
+        let batch = Arc::new(batch);
+        if !batch.changes.is_empty() || !batch.events.is_empty() {
+            let mut ring = self.ring.write().unwrap_or_else(PoisonError::into_inner);
+            ring.bytes += batch.bytes();
+            ring.batches.push_back(Arc::clone(&batch));
+            while ring.batches.len() > BATCHES_MAX
+                || (ring.bytes > BYTES_MAX && ring.batches.len() > 1)
+            {
+                let oldest = ring.batches.pop_front().expect("the ring is not empty");
+                ring.bytes -= oldest.bytes();
+            }
+        }
+        self.head.send_modify(|head| {
+            *head = FeedHead { index, revision, kv_revision, position, installs: head.installs };
+        });
+        // After the head, so that a woken reader finds the batch.
+        let changes = batch.changes.iter().map(|it| (Topic::Changes(it.keyspace), &it.kv.key[..]));
+        let events = batch.events.iter().map(|event| (Topic::Events, event.stream.as_bytes()));
+        self.sleepers.wake(changes.chain(events), self.head().counters());
+    }
+
+    /// A snapshot replaced the state: the ring starts again.
+    pub fn installed(&self, head: FeedHead) {
+        *self.ring.write().unwrap_or_else(PoisonError::into_inner) = Ring::default();
+        self.head.send_modify(|old| *old = FeedHead { installs: old.installs + 1, ..head });
+        self.sleepers.wake_all(head.counters());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn events(before: u64, count: u64) -> Published {
+        let positions = before + 1..=before + count;
+        let event = |position| RecordedEvent { position, ..RecordedEvent::default() };
+        Published {
+            position_before: Position::new(before),
+            position: Position::new(before + count),
+            events: positions.map(event).collect(),
+            ..Published::default()
+        }
+    }
+
+    #[test]
+    fn a_reader_gets_what_follows_without_a_gap() {
+        let feed = Feed::new(FeedHead { position: Position::new(5), ..FeedHead::default() });
+        feed.publish(LogIndex::new(1), events(5, 2));
+        feed.publish(LogIndex::new(2), events(7, 1));
+        let after = |position| {
+            let batches = feed.after_position(Position::new(position), 10)?;
+            Some(batches.iter().map(|batch| batch.position.value()).collect::<Vec<_>>())
+        };
+        assert_eq!(after(4), None, "the ring does not reach back that far");
+        assert_eq!(after(5), Some(vec![7, 8]));
+        assert_eq!(after(6), Some(vec![7, 8]), "the first batch may begin earlier");
+        assert_eq!(after(7), Some(vec![8]));
+        assert_eq!(after(8), Some(vec![]));
+    }
+
+    #[test]
+    fn the_ring_is_bounded_and_an_overtaken_reader_is_told() {
+        let feed = Feed::new(FeedHead::default());
+        for n in 0..BATCHES_MAX as u64 + 1 {
+            feed.publish(LogIndex::new(n + 1), events(n, 1));
+        }
+        assert!(feed.after_position(Position::ZERO, 10).is_none());
+        assert!(feed.after_position(Position::new(1), 10).is_some());
+    }
+
+    #[test]
+    fn an_install_empties_the_ring_and_counts() {
+        let feed = Feed::new(FeedHead::default());
+        feed.publish(LogIndex::new(1), events(0, 1));
+        feed.installed(FeedHead { position: Position::new(9), ..FeedHead::default() });
+        assert_eq!(feed.head().installs, 1);
+        assert!(feed.after_position(Position::new(1), 10).is_none());
+    }
+}

@@ -1,0 +1,153 @@
+//! Readers that have read everything, by the keys or the stream that they wait for.
+//!
+//! A batch wakes only the readers that it concerns. The others do not read it at all: they learn how
+//! far nothing concerned them, so they do not fall behind the ring either.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+};
+
+use bytes::Bytes;
+use tokio::sync::Notify;
+
+use super::intervals::Intervals;
+use quorate_state_machine::Keyspace;
+use quorate_types::{KeyRange, Planted, planted};
+
+/// What a reader follows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Topic {
+    /// Changes, by their keys; counted in revisions.
+    Changes(Keyspace),
+    /// Events, by the names of their streams; counted in positions.
+    Events,
+}
+
+/// The revision of keys, the coordination revision, and the position.
+pub(super) type Counters = [u64; 3];
+
+impl Topic {
+    const fn counter(self) -> usize {
+        match self {
+            Self::Changes(Keyspace::User) => 0,
+            Self::Changes(_) => 1,
+            Self::Events => 2,
+        }
+    }
+}
+
+/// All sleeping readers of a feed.
+#[derive(Clone, Debug)]
+pub(super) struct Sleepers(Arc<Mutex<Index>>);
+
+#[derive(Debug, Default)]
+struct Index {
+    /// Everything up to these has woken its readers.
+    through: Counters,
+    topics: BTreeMap<Topic, Intervals<Arc<Bell>>>,
+    next_number: u64,
+}
+
+#[derive(Debug, Default)]
+struct Bell {
+    /// Set when it rings: the counters before the batch.
+    before: OnceLock<Counters>,
+    notify: Notify,
+}
+
+/// A reader that waits for a range. It is woken once; dropping it ends the wait.
+#[derive(Debug)]
+pub struct Sleeper {
+    sleepers: Sleepers,
+    topic: Topic,
+    start: Bytes,
+    number: u64,
+    bell: Arc<Bell>,
+}
+
+impl Sleepers {
+    pub(super) fn new(through: Counters) -> Self {
+        Self(Arc::new(Mutex::new(Index { through, ..Index::default() })))
+    }
+
+    /// Waits for a range after a revision or position; `None` if later ones exist already.
+    pub(super) fn add(&self, topic: Topic, range: &KeyRange, after: u64) -> Option<Sleeper> {
+        let mut index = self.lock();
+        if after < index.through[topic.counter()] {
+            return None;
+        }
+        index.next_number += 1;
+        let (number, bell) = (index.next_number, Arc::default());
+        index.topics.entry(topic).or_default().insert(range, number, Arc::clone(&bell));
+        Some(Sleeper { sleepers: self.clone(), topic, start: range.start.clone(), number, bell })
+    }
+
+    /// Wakes the readers of the keys of a batch, which ends at `through`.
+    pub(super) fn wake<'a>(
+        &self,
+        keys: impl Iterator<Item = (Topic, &'a [u8])>,
+        through: Counters,
+    ) {
+        self.ring(through, |index, found| {
+            for (topic, key) in keys {
+                if let Some(ranges) = index.topics.get_mut(&topic) {
+                    ranges.take_containing(key, found);
+                }
+            }
+        });
+    }
+
+    /// Wakes all readers, because the changes up to `through` are unknown.
+    pub(super) fn wake_all(&self, through: Counters) {
+        self.ring(through, |index, found| {
+            core::mem::take(&mut index.topics).into_values().for_each(|all| all.take_all(found));
+        });
+    }
+
+    fn ring(&self, through: Counters, find: impl FnOnce(&mut Index, &mut Vec<Arc<Bell>>)) {
+        let (mut index, mut found) = (self.lock(), Vec::new());
+        find(&mut index, &mut found);
+        let mut before = core::mem::replace(&mut index.through, through);
+        if planted(Planted::WokenWatchSkipsBatch) {
+            before = through;
+        }
+        for bell in &found {
+            bell.before.get_or_init(|| before);
+        }
+        drop(index);
+        found.iter().for_each(|bell| bell.notify.notify_one());
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Index> {
+        // A panic of a thread ends the node.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Sleeper {
+    /// The revision or position up to which nothing was in its range, and whether it was woken.
+    pub(crate) fn quiet_through(&self) -> (u64, bool) {
+        let counter = self.topic.counter();
+        let index = self.sleepers.lock();
+        let before = self.bell.before.get();
+        (before.unwrap_or(&index.through)[counter], before.is_some())
+    }
+
+    /// Waits until it is woken.
+    pub(crate) async fn woken(&self) {
+        if self.bell.before.get().is_none() {
+            self.bell.notify.notified().await;
+        }
+    }
+}
+
+impl Drop for Sleeper {
+    fn drop(&mut self) {
+        if self.bell.before.get().is_none()
+            && let Some(ranges) = self.sleepers.lock().topics.get_mut(&self.topic)
+        {
+            ranges.remove(&self.start, self.number);
+        }
+    }
+}

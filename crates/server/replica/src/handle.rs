@@ -1,0 +1,491 @@
+//! The interface of a node for the services and for the node's own tasks.
+
+use std::sync::{
+    Arc, Weak,
+    atomic::{AtomicUsize, Ordering},
+};
+
+use prost::Message as _;
+use tokio::{sync::watch, time::Instant as Deadline};
+
+use crate::{
+    Directory, Feed, FeedHead, Mailbox, Outages, Support,
+    calls::{Call, CallKind, Cancellation, Reply},
+    grant::Grant,
+    pending::{Marks, Settled},
+    replica::Event,
+    shared::Shared,
+    stamps::{SentKind, SlotId},
+};
+use quorate_metrics::{Metrics, ReadStage};
+use quorate_proto::{
+    cluster::v1::NodeStatus,
+    command::v1::{Command, Origin, Outcome, Reason, Refusal, command},
+    refusal,
+};
+use quorate_state_machine::{View, cancellation, may_wait, properties};
+use quorate_types::{Duration, Instant, LogIndex, NodeId, SessionId, Term};
+
+/// The time limit of one read.
+const CONFIRMATION_MAX: Duration = Duration::from_secs(5);
+
+/// The pause after a read without an answer.
+const CONFIRMATION_PAUSE: Duration = Duration::from_millis(100);
+
+/// A running node. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Handle {
+    pub(crate) shared: Arc<Shared>,
+}
+
+impl Handle {
+    /// Proposes a command, here or at the leader, and waits until this node has applied it, and for
+    /// the later command that completes it if its caller has to wait. The outcome may contain a
+    /// refusal by the state machine. Dropping the future ends such a wait, and takes back what was
+    /// granted but not received. A grant that has ended is never returned (`grant.rs`).
+    ///
+    /// # Errors
+    /// A refusal by the node. Its reason tells whether the command was not proposed or its outcome
+    /// is unknown.
+    pub async fn propose(
+        &self,
+        op: command::Op,
+        deadline: Option<Deadline>,
+    ) -> Result<Outcome, Refusal> {
+        let (shared, tuning) = (&self.shared, &self.shared.tuning);
+        shared.space.admit(&op)?;
+        shared.admit_keys(&op)?;
+        let mut open = if may_wait(&op) {
+            Open::begin(shared, &shared.waiters, tuning.waiters_max)?
+        } else {
+            Open::begin(shared, &shared.open_calls, tuning.calls_max)?
+        };
+        open.cancellation = cancellation(&op, self.origin(open.sequence)).map(Box::new);
+        let (sequence, cancellation) = (open.sequence, open.cancellation.clone());
+        let is_identified = !properties(&op).request_id.is_empty();
+        let service = match &op {
+            command::Op::Register(request) => request.service.clone(),
+            _ => String::new(),
+        };
+        let command = self.encode(sequence, op);
+        let kind = CallKind::Propose { command, cancellation: cancellation.clone() };
+        let began = Deadline::now();
+        let outcome = match open.call(kind, deadline).await? {
+            Settled::Outcome(outcome) => outcome,
+            Settled::Reply(reply) => return Err(refused(reply)),
+        };
+        if let Some(grant) = Grant::to_confirm(&outcome, &service, began.elapsed()) {
+            let call = (sequence, cancellation);
+            // Boxed, so that the future of every other command stays small.
+            Box::pin(self.confirm_grant(grant, call, is_identified, deadline)).await?;
+        }
+        Ok(outcome)
+    }
+
+    /// A unique command without an effect, and a future that proposes it and waits until it is applied.
+    pub(crate) fn marker(
+        &self,
+        patience: Duration,
+    ) -> Result<(bytes::Bytes, impl Future<Output = Result<(), Refusal>>), Refusal> {
+        let open =
+            Open::begin(&self.shared, &self.shared.open_calls, self.shared.tuning.calls_max)?;
+        let command = self.encode(open.sequence, command::Op::AdvanceTime(Default::default()));
+        let kind = CallKind::Propose { command: command.clone(), cancellation: None };
+        Ok((command, async move {
+            match open.call(kind, Some(Deadline::now() + patience)).await? {
+                Settled::Outcome(_) => Ok(()),
+                Settled::Reply(reply) => Err(refused(reply)),
+            }
+        }))
+    }
+
+    /// Waits until this node's state contains everything acknowledged before the call (ReadIndex).
+    ///
+    /// # Errors
+    /// If no leader confirms it in time.
+    pub async fn read_barrier(&self, deadline: Option<Deadline>) -> Result<(), Refusal> {
+        let index = self.read_index(deadline).await?;
+        self.wait_applied(index, deadline).await
+    }
+
+    /// An index that was committed when this was called.
+    ///
+    /// # Errors
+    /// If no leader confirms it in time.
+    pub async fn read_index(&self, deadline: Option<Deadline>) -> Result<LogIndex, Refusal> {
+        let open =
+            Open::begin(&self.shared, &self.shared.open_calls, self.shared.tuning.calls_max)?;
+        match open.call(CallKind::Read, deadline).await? {
+            Settled::Reply(Reply::ReadIndex(index)) => Ok(index),
+            Settled::Reply(reply) => Err(refused(reply)),
+            Settled::Outcome(_) => Err(refusal(Reason::NoQuorum, "not an answer to a read")),
+        }
+    }
+
+    /// Waits until this node has applied the log up to `index`.
+    ///
+    /// # Errors
+    /// If the deadline passes or the node stops first.
+    pub async fn wait_applied(
+        &self,
+        index: LogIndex,
+        deadline: Option<Deadline>,
+    ) -> Result<(), Refusal> {
+        if self.shared.feed.head().index >= index {
+            return Ok(());
+        }
+        let began = Deadline::now();
+        let mut head = self.shared.feed.subscribe();
+        let applied = head.wait_for(|head| head.index >= index);
+        match within(deadline, applied).await {
+            Some(Ok(_)) => {
+                let span = began.elapsed();
+                self.shared.metrics.observe_read_stage(ReadStage::Apply, span);
+                quorate_metrics::note(|trace| trace.apply = Some(span));
+                Ok(())
+            }
+            Some(Err(_)) => Err(stopping()),
+            None => {
+                let message = format!("this node has not applied the log up to {index} in time");
+                Err(refusal(Reason::DeadlineExceeded, message).with("index", index))
+            }
+        }
+    }
+
+    /// Waits until this node has applied everything that was committed anywhere when this was
+    /// called, however long that takes, and returns the feed's position then. On a node that is cut
+    /// off, it does not return. Must be called inside a tokio runtime.
+    pub async fn confirmed_head(&self) -> FeedHead {
+        let (mut answered, wanted, starts) = self.shared.confirmations.want();
+        if starts {
+            tokio::spawn(confirm_reads(Arc::downgrade(&self.shared)));
+        }
+        let answer = answered.wait_for(|(question, _)| *question >= wanted).await.map(|of| of.1);
+        let mut head = self.feed().subscribe();
+        if let Ok(index) = answer
+            && let Ok(head) = head.wait_for(|head| head.index >= index).await
+        {
+            return *head;
+        }
+        // The node has stopped, and every stream with it.
+        core::future::pending().await
+    }
+
+    /// This node's current state, without asking other nodes.
+    #[must_use]
+    pub fn view(&self) -> View {
+        self.shared.view()
+    }
+
+    /// Renews a session with the leader, which answers after a quorum round that began after the
+    /// call (rule 29). Returns the TTL, which counts from before the call.
+    ///
+    /// # Errors
+    /// If the session has ended, or no leader confirms in time.
+    pub async fn renew(
+        &self,
+        session: SessionId,
+        deadline: Option<Deadline>,
+    ) -> Result<Duration, Refusal> {
+        let open =
+            Open::begin(&self.shared, &self.shared.open_calls, self.shared.tuning.calls_max)?;
+        match open.call(CallKind::Renew { session }, deadline).await? {
+            Settled::Reply(Reply::Renewed(ttl)) => Ok(ttl),
+            Settled::Reply(reply) => Err(refused(reply)),
+            Settled::Outcome(_) => Err(refusal(Reason::NoQuorum, "not an answer to a renewal")),
+        }
+    }
+
+    /// Transfers leadership.
+    ///
+    /// # Errors
+    /// If the target does not take over.
+    pub async fn transfer(
+        &self,
+        target: Option<NodeId>,
+        deadline: Option<Deadline>,
+    ) -> Result<(NodeId, Term), Refusal> {
+        let open =
+            Open::begin(&self.shared, &self.shared.open_calls, self.shared.tuning.calls_max)?;
+        let leader = match open.call(CallKind::Transfer { target }, deadline).await? {
+            Settled::Reply(Reply::Transferred(leader)) => leader,
+            Settled::Reply(reply) => return Err(refused(reply)),
+            Settled::Outcome(_) => {
+                return Err(refusal(Reason::TransferAborted, "not an answer to a transfer"));
+            }
+        };
+        // This node may learn of the new leader a little later than the old leader did.
+        let mut status = self.watch_status();
+        let follows = status.wait_for(|status| status.leader_id == leader.value());
+        let term = match within(deadline, follows).await {
+            Some(Ok(status)) => status.term,
+            Some(Err(_)) | None => self.status().term,
+        };
+        Ok((leader, Term::new(term)))
+    }
+
+    /// The status of this node.
+    #[must_use]
+    pub fn status(&self) -> NodeStatus {
+        self.shared.node_status()
+    }
+
+    /// The leader that this node knows, and how many committed entries it has yet to apply. Cheaper
+    /// than [`Handle::status`].
+    pub fn standing(&self) -> (Option<NodeId>, u64) {
+        self.shared.standing()
+    }
+
+    /// Whether this follower lacks more than 1,000 entries and two seconds of the log. It then
+    /// refuses commands with `NOT_LEADER`. [`Handle::watch_status`] notifies of a change.
+    #[must_use]
+    pub fn is_far_behind(&self) -> bool {
+        self.shared.is_far_behind.load(Ordering::Relaxed)
+    }
+
+    /// Reports when this node cannot serve.
+    #[must_use]
+    pub fn outages(&self) -> Outages {
+        Outages(Some(self.shared.outage.subscribe()))
+    }
+
+    /// The status of this node, with notifications when role, leader, term or problem change.
+    #[must_use]
+    pub fn watch_status(&self) -> watch::Receiver<NodeStatus> {
+        self.shared.status_changes.subscribe()
+    }
+
+    /// The applied changes, for watchers.
+    #[must_use]
+    pub fn feed(&self) -> &Arc<Feed> {
+        &self.shared.feed
+    }
+
+    /// The identity of this node and the known members.
+    #[must_use]
+    pub fn directory(&self) -> &Arc<Directory> {
+        &self.shared.directory
+    }
+
+    /// Where the transport delivers received messages.
+    #[must_use]
+    pub fn mailbox(&self) -> Mailbox {
+        Mailbox { shared: Arc::clone(&self.shared) }
+    }
+
+    /// Updates the metrics that are only computed on request.
+    pub fn measure(&self) {
+        let (status, metrics) = (self.status(), self.metrics());
+        metrics
+            .set_progress(LogIndex::new(status.commit_index), LogIndex::new(status.applied_index));
+        let open = |counter: &AtomicUsize| counter.load(Ordering::Relaxed);
+        metrics.set_calls(open(&self.shared.open_calls), open(&self.shared.waiters));
+        let head = self.shared.feed.head();
+        metrics.measure_readers(head.kv_revision, head.revision, head.position);
+        metrics.measure_overload();
+        metrics.set_feature_levels(status.feature_level, status.supported_feature_level);
+    }
+
+    /// The node's metrics.
+    #[must_use]
+    pub fn metrics(&self) -> &Metrics {
+        &self.shared.metrics
+    }
+
+    /// Sends the calls that wait for a lock to another node; those with a request id keep their
+    /// positions in the queue. From now on, no call waits here.
+    pub fn send_waiters_away(&self) {
+        self.shared.send(Event::Leaving);
+    }
+
+    /// Shows in the status that this node is about to stop.
+    pub fn set_draining(&self) {
+        self.shared.draining.store(true, Ordering::Relaxed);
+    }
+
+    fn origin(&self, sequence: u64) -> Origin {
+        let node_id = self.shared.directory.node_id.value();
+        Origin { node_id, boot: self.shared.boot, sequence }
+    }
+
+    pub(super) fn encode(&self, sequence: u64, op: command::Op) -> bytes::Bytes {
+        let origin = Some(self.origin(sequence));
+        Command { version: 1, origin, op: Some(op) }.encode_to_vec().into()
+    }
+
+    /// Sets the feature level above which the cluster is not raised; 0 is no limit. The transport
+    /// must announce it afterwards.
+    pub fn set_feature_level_max(&self, level: u32) {
+        self.shared.feature_level_max.store(level, Ordering::Relaxed);
+        self.mailbox().announced(self.shared.directory.node_id, Support::held_at(level));
+    }
+
+    /// Sets the memory of the index of keys from which new keys are rejected, in bytes; 0 is no limit.
+    pub fn set_index_memory(&self, bytes: u64) {
+        self.shared.index.max.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Sets the required free disk space in bytes, from the next check on; 0 disables the check.
+    pub fn set_min_free_disk(&self, bytes: u64) {
+        self.shared.min_free_disk.store(bytes, Ordering::Relaxed);
+    }
+}
+
+/// Sends reads until no stream waits for an answer. Does not keep a stopped node alive.
+async fn confirm_reads(node: Weak<Shared>) {
+    while let Some(shared) = node.upgrade() {
+        let Some(question) = shared.confirmations.next() else { return };
+        let node = Handle { shared: Arc::clone(&shared) };
+        let index = node.read_index(Some(Deadline::now() + CONFIRMATION_MAX)).await;
+        if let Ok(index) = index {
+            shared.confirmations.answer(question, index);
+            continue;
+        }
+        drop((node, shared));
+        tokio::time::sleep_until(Deadline::now() + CONFIRMATION_PAUSE).await;
+    }
+}
+
+/// An open call. Dropping it cancels it.
+struct Open<'a> {
+    shared: &'a Shared,
+    counter: &'a AtomicUsize,
+    sequence: u64,
+    /// What to propose if it is dropped before its answer arrives.
+    cancellation: Cancellation,
+    taken: Instant,
+    slot: SlotId,
+    settled: bool,
+}
+
+impl<'a> Open<'a> {
+    fn begin(shared: &'a Shared, counter: &'a AtomicUsize, max: usize) -> Result<Self, Refusal> {
+        if counter.fetch_add(1, Ordering::Relaxed) >= max {
+            counter.fetch_sub(1, Ordering::Relaxed);
+            return Err(overloaded(max));
+        }
+        let sequence = shared.sequence.fetch_add(1, Ordering::Relaxed) + 1;
+        Ok(Self {
+            shared,
+            counter,
+            sequence,
+            cancellation: None,
+            taken: Instant::ZERO,
+            slot: SlotId::NONE,
+            settled: false,
+        })
+    }
+
+    async fn call(
+        mut self,
+        kind: CallKind,
+        deadline: Option<Deadline>,
+    ) -> Result<Settled, Refusal> {
+        let receiver = self.shared.pending.open(self.sequence, None);
+        let until = deadline.map_or(Instant::FAR, |at| self.shared.clock.of(at));
+        let changes = matches!(kind, CallKind::Propose { .. } | CallKind::Transfer { .. });
+        let (moment, asked) = (Deadline::now(), kind.sent());
+        self.taken = self.shared.clock.of(moment);
+        self.slot = self.shared.stamps.claim(self.sequence, self.taken);
+        quorate_metrics::note(|trace| trace.taken = Some(moment));
+        let call = Call { sequence: self.sequence, deadline: until, slot: self.slot, kind };
+        if !self.shared.try_call(call) {
+            self.settled = true;
+            self.shared.pending.forget(self.sequence);
+            return Err(overloaded(self.shared.tuning.calls_max));
+        }
+        match within(deadline, receiver).await {
+            Some(Ok((settled, marks))) => {
+                self.settled = true;
+                self.note(asked, marks);
+                Ok(settled)
+            }
+            Some(Err(_)) => Err(stopping()),
+            None if changes => Err(refusal(
+                Reason::DeadlineExceeded,
+                "the deadline has passed and the outcome is unknown: retry with the same request id, or \
+                 read the state",
+            )),
+            None => Err(refusal(Reason::DeadlineExceeded, "the deadline has passed: try again")),
+        }
+    }
+
+    /// Adds how far the call got to the trace of its request.
+    fn note_sent(&self) -> Option<(Instant, NodeId)> {
+        let sent = self.shared.stamps.sent(self.slot);
+        let me = self.shared.directory.node_id;
+        quorate_metrics::note(|trace| {
+            trace.sent = sent.map(|(at, _)| at);
+            let leader = sent.map(|(_, leader)| leader).filter(|leader| *leader != me);
+            trace.passed_on_to = leader.map_or(0, NodeId::value);
+            trace.queue = sent.map(|(at, _)| at.since(self.taken));
+        });
+        sent
+    }
+
+    /// Records the stages of an answered call.
+    fn note(&self, asked: SentKind, marks: Marks) {
+        let sent = self.note_sent();
+        let after = |later: Instant| sent.map(|(at, _)| later.since(at));
+        if let (SentKind::Read, Some(confirm)) = (asked, after(marks.settled)) {
+            self.shared.metrics.observe_read_stage(ReadStage::Confirm, confirm);
+        }
+        quorate_metrics::note(|trace| {
+            trace.settled = Some(marks.settled.since(self.taken));
+            trace.waited |= marks.waited;
+            match asked {
+                SentKind::Write if marks.committed != Instant::ZERO => {
+                    trace.replicate = after(marks.committed);
+                    trace.apply = Some(marks.settled.since(marks.committed));
+                }
+                SentKind::Write => {}
+                SentKind::Read | SentKind::Other => trace.confirm = after(marks.settled),
+            }
+        });
+    }
+}
+
+impl Drop for Open<'_> {
+    fn drop(&mut self) {
+        self.counter.fetch_sub(1, Ordering::Relaxed);
+        if !self.settled {
+            self.note_sent();
+        }
+        self.shared.stamps.give_back(self.slot);
+        if !self.settled {
+            self.shared.pending.forget(self.sequence);
+            let cancellation = self.cancellation.take();
+            self.shared.send(Event::Abandoned { sequence: self.sequence, cancellation });
+        }
+    }
+}
+
+pub(super) async fn within<T>(
+    deadline: Option<Deadline>,
+    future: impl Future<Output = T>,
+) -> Option<T> {
+    match deadline {
+        Some(deadline) => tokio::time::timeout_at(deadline, future).await.ok(),
+        None => Some(future.await),
+    }
+}
+
+pub(super) fn refused(reply: Reply) -> Refusal {
+    match reply {
+        Reply::Refused(refusal) => refusal,
+        other => refusal(Reason::OutcomeUnknown, format!("an answer of another kind: {other:?}")),
+    }
+}
+
+pub(super) fn overloaded(max: usize) -> Refusal {
+    let message =
+        format!("this node has {max} open calls already: retry later, or use another node");
+    refusal(Reason::Overloaded, message).with("limit", max)
+}
+
+pub(super) fn stopping() -> Refusal {
+    refusal(
+        Reason::OutcomeUnknown,
+        "the node stopped before it knew the outcome: retry on another node with the same request id",
+    )
+}

@@ -1,0 +1,112 @@
+//! Moves Raft's membership towards the roster, one step at a time (decision 23).
+//!
+//! Everything that matters is in the replicated state, so any leader continues what another began.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use quorate_proto::cluster::v1::MemberState;
+use quorate_raft::Peer;
+use quorate_state_machine::Roster;
+use quorate_types::{Duration, Instant, LogIndex, NodeId};
+
+/// How long a removed member still receives the log, so that it can finish its calls. Longer than a
+/// node drains.
+const FAREWELL: Duration = Duration::from_secs(15);
+/// The same for one that does not answer: a new leader may not have heard it yet.
+const FAREWELL_OF_SILENT: Duration = Duration::from_secs(1);
+
+/// What a leader does next.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Step {
+    /// It changes Raft's membership.
+    Change { voters: BTreeSet<NodeId>, learners: BTreeSet<NodeId> },
+    /// It tells members without a vote to stop.
+    Retire(Vec<u64>),
+    /// It lets another voter lead, which then removes it.
+    HandOver(NodeId),
+}
+
+/// What a leader remembers between steps.
+#[derive(Debug, Default)]
+pub(crate) struct Reconciler {
+    /// Recent commit indexes, the oldest first.
+    commits: VecDeque<(Instant, LogIndex)>,
+    /// When each removed learner was first seen.
+    farewells: BTreeMap<NodeId, Instant>,
+}
+
+impl Reconciler {
+    /// Records the commit index. A member has caught up if it has what was committed `lag` ago
+    /// (thesis §4.2.1).
+    pub(crate) fn observe(&mut self, now: Instant, commit: LogIndex, lag: Duration) {
+        self.commits.retain(|(at, _)| now.since(*at) <= lag);
+        self.commits.push_back((now, commit));
+    }
+
+    /// The roster has changed. From now on only members that have stored the change count as
+    /// healthy: one whose disk hangs still answers heartbeats.
+    pub(crate) fn roster_changed(&mut self) {
+        self.commits.clear();
+    }
+
+    /// The next step of the leader `me`. The roster's membership must be in force and not joint.
+    pub(crate) fn step(
+        &mut self,
+        now: Instant,
+        me: NodeId,
+        roster: &Roster,
+        peers: &[Peer],
+    ) -> Option<Step> {
+        let current = roster.membership();
+        let ids = || roster.members().map(|member| NodeId::new(member.node_id));
+        let retired: Vec<u64> =
+            ids().filter(|&node| roster.may_retire(node)).map(NodeId::value).collect();
+        if !retired.is_empty() {
+            return Some(Step::Retire(retired));
+        }
+        let (_, goal) = *self.commits.front()?;
+        let healthy = peers.iter().filter(|peer| peer.recent && peer.matched >= goal);
+        let healthy: BTreeSet<NodeId> = healthy.map(|peer| peer.id).chain([me]).collect();
+        let state = |node| roster.get(node).map_or(MemberState::Removed, |member| member.state());
+
+        let mut voters = current.voters.clone();
+        voters.retain(|&node| state(node) == MemberState::Voter);
+        for member in healthy.iter().filter_map(|&node| roster.get(node)) {
+            if member.state() == MemberState::CatchingUp {
+                voters.insert(NodeId::new(member.node_id));
+                voters.remove(&NodeId::new(member.replaces));
+            }
+        }
+        // A leader never takes its own vote away.
+        voters.insert(me);
+        // Voters without a healthy majority would stop all writes, including the one that undoes it.
+        if voters.intersection(&healthy).count() * 2 <= voters.len() {
+            voters.clone_from(&current.voters);
+        }
+
+        self.farewells.retain(|node, _| current.learners.contains(node));
+        let mut learners: BTreeSet<NodeId> =
+            ids().filter(|&node| state(node) != MemberState::Reserved).collect();
+        for peer in peers.iter().filter(|peer| roster.is_removed(peer.id)) {
+            let since = now.since(*self.farewells.entry(peer.id).or_insert(now));
+            if since < if peer.recent { FAREWELL } else { FAREWELL_OF_SILENT } {
+                learners.insert(peer.id);
+            }
+        }
+        let learners = &learners - &voters;
+        if (&voters, &learners) != (&current.voters, &current.learners) {
+            return Some(Step::Change { voters, learners });
+        }
+        if state(me) == MemberState::Voter {
+            return None;
+        }
+        let heirs = peers
+            .iter()
+            .filter(|peer| healthy.contains(&peer.id) && state(peer.id) == MemberState::Voter);
+        let rank = |peer: &&Peer| (roster.get(peer.id).map(|member| member.priority), peer.matched);
+        heirs.max_by_key(rank).map(|peer| Step::HandOver(peer.id))
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,116 @@
+//! Sends the calls that wait for locks to other nodes, if this one stops or cannot serve. They keep
+//! their positions in the queue, because their sessions live longer than a retry takes
+//! (`machine::session::WAITING_TTL`).
+//!
+//! Only a retry with the same request id finds its position again. A waiter without an id leaves
+//! the queue at once, and one with an id if its retry does not come. The cancellation names the
+//! call, so it has no effect on a retry.
+
+use prost::Message as _;
+
+use crate::{
+    calls::{Call, CallKind, Cancellation, Reply, Stage},
+    replica::{
+        Jobs, Replica,
+        state::{Left, Outage},
+    },
+};
+use quorate_proto::{
+    command::v1::{Command, Reason},
+    refusal,
+};
+use quorate_state_machine::properties;
+use quorate_types::{Duration, Instant};
+
+/// How long a position or a grant is reserved for a retry, while there is a leader.
+const RETRY_WITHIN: Duration = Duration::from_secs(10);
+/// The interval at which these reservations are checked.
+const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
+/// The most reservations; further calls are cancelled at once.
+const LEFT_CALLS_MAX: usize = 65_536;
+
+impl Replica {
+    /// The node will stop: from now on no call waits here for a later command.
+    pub(super) fn on_leaving(&mut self, now: Instant, jobs: &mut Jobs) {
+        self.leaving.has_begun = true;
+        self.send_waiters_away(now, jobs);
+    }
+
+    /// While the node stops, rejects the calls that wait for a leader or for a later command. None
+    /// of them was granted what it waits for.
+    pub(super) fn send_waiters_away(&mut self, now: Instant, jobs: &mut Jobs) {
+        if !self.leaving.has_begun {
+            return;
+        }
+        let waits = |call: &Call, stage| {
+            stage != Stage::Sent
+                && matches!(call.kind, CallKind::Propose { cancellation: Some(_), .. })
+        };
+        for (Call { sequence, kind, .. }, stage) in self.calls.take(waits) {
+            let message = "this node is stopping: retry on another node with the same request id, \
+                         which keeps the position in the queue";
+            let refusal = refusal(Reason::Draining, message);
+            if stage == Stage::Parked
+                && let CallKind::Propose { command, cancellation: Some(cancellation) } = kind
+                && !self.leave_if_identified(now, sequence, &command)
+            {
+                jobs.refused_waiters.push((sequence, refusal, cancellation));
+            } else {
+                jobs.replies.push((sequence, Reply::Refused(refusal)));
+            }
+        }
+    }
+
+    /// This node's renewals do not get through, even if it hears the leader: the parked calls continue
+    /// at another node before their sessions expire.
+    pub(super) fn send_unrenewed_away(&mut self, now: Instant, jobs: &mut Jobs) {
+        let parked = self.calls.take(|_, stage| stage == Stage::Parked);
+        let message = "no leader answers this node: retry at another node with the same \
+                       request id, which keeps the position in the queue";
+        self.end_as_unknown(now, parked.into_iter().map(|(call, _)| call).collect(), message, jobs);
+    }
+
+    /// Reserves what a call waits for, or was granted, if a retry can find it. Returns whether it did.
+    pub(super) fn leave_if_identified(&mut self, now: Instant, call: u64, command: &[u8]) -> bool {
+        let op = Command::decode(command).ok().and_then(|command| command.op);
+        op.is_some_and(|op| !properties(&op).request_id.is_empty()) && self.leave(now, call)
+    }
+
+    /// Reserves what a call waits for, or was granted. Returns whether the limit allowed it.
+    pub(super) fn leave(&mut self, now: Instant, sequence: u64) -> bool {
+        let fits = self.leaving.left.len() < LEFT_CALLS_MAX;
+        if fits {
+            self.leaving.left.insert(sequence, Left { since: now, cancellation: None });
+        }
+        fits
+    }
+
+    /// No caller waits for a call any more. If it is parked, may still be granted, or was just
+    /// granted, it is cancelled: at once, or after the time for its retry.
+    pub(super) fn on_abandoned(&mut self, now: Instant, sequence: u64, cancellation: Cancellation) {
+        let queued = self.calls.is_queued(sequence);
+        self.calls.finish(sequence);
+        let (Some(cancellation), false) = (cancellation, queued) else { return };
+        match self.leaving.left.get_mut(&sequence) {
+            Some(left) => left.cancellation = Some(cancellation),
+            None => self.call_own(now, *cancellation),
+        }
+    }
+
+    /// Cancels the calls whose time for a retry has passed.
+    pub(super) fn end_reservations(&mut self, now: Instant) {
+        if self.service.outage == Some(Outage::NoLeader) {
+            // Perhaps no node has a leader, so that no retry can succeed yet.
+            self.leaving.review_at = now.after(RETRY_WITHIN);
+        }
+        if now < self.leaving.review_at {
+            return;
+        }
+        self.leaving.review_at = now.after(REVIEW_INTERVAL);
+        let is_old = |_: &u64, left: &mut Left| now.since(left.since) >= RETRY_WITHIN;
+        let old: Vec<_> = self.leaving.left.extract_if(.., is_old).collect();
+        for cancellation in old.into_iter().filter_map(|(_, left)| left.cancellation) {
+            self.call_own(now, *cancellation);
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! Raises the feature level, and keeps commands above it out of the log (decision 26).
+//!
+//! The leader checks every command, also those that peers forward: an unknown one would stop all
+//! nodes. A follower's own level may lag, so it refuses only for a leader that is too old to check.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use crate::{
+    calls::{CallKind, Reply, is_internal},
+    replica::{Jobs, Replica},
+};
+use quorate_proto::{
+    cluster::v1::MemberState,
+    command::v1::{RaiseStateFormat, Reason, Refusal, command::Op},
+    refusal,
+};
+use quorate_state_machine::need;
+use quorate_types::{Duration, Instant, LogTime, NodeId, Planted, planted};
+
+/// A raise is proposed again after this time, in case it was lost.
+const RAISE_RETRY: Duration = Duration::from_secs(1);
+
+/// Whether a command may be proposed or forwarded.
+pub(super) enum Admission {
+    Now,
+    /// The level is not known yet, or is being raised.
+    Later,
+    Refused(Refusal),
+}
+
+impl Replica {
+    /// The nodes that must be able to follow a level: also those that have only just joined.
+    fn followers_of_level(&self) -> BTreeSet<NodeId> {
+        let roster = self.members.roster.members();
+        let joined = roster.filter(|member| member.state() != MemberState::Reserved);
+        joined
+            .map(|member| NodeId::new(member.node_id))
+            .chain(self.status.membership.members())
+            .collect()
+    }
+
+    /// Proposes the highest level that all members allow, as the leader.
+    pub(super) fn raise_level(&mut self, now: Instant, time: LogTime, jobs: &mut Jobs) {
+        let is_newest = self.levels.applied >= self.config.support.supported;
+        if is_newest || !self.founded || now < self.raise_at {
+            return;
+        }
+        let state_format = self.levels.allowed_by(&self.followers_of_level());
+        if state_format > self.levels.applied {
+            self.raise_at = now.after(RAISE_RETRY);
+            let op = Op::RaiseStateFormat(RaiseStateFormat { state_format });
+            self.propose_own(now, time, op, jobs);
+        }
+    }
+
+    /// The queued calls that may go to `leader` now. Refused ones are answered.
+    pub(super) fn admitted(&mut self, leader: NodeId, jobs: &mut Jobs) -> Vec<u64> {
+        let mut queued = self.calls.queued();
+        queued.retain(|&sequence| {
+            let kind = self.calls.call(sequence).map(|call| &call.kind);
+            let Some(CallKind::Propose { command, .. }) = kind else { return true };
+            let admission = if self.is_far_behind && !is_internal(sequence) {
+                let message = "this node is far behind and is catching up; use another node";
+                Admission::Refused(refusal(Reason::NotLeader, message).with("leader_id", leader))
+            } else {
+                self.admit(&command.clone(), leader)
+            };
+            match admission {
+                Admission::Now => return true,
+                Admission::Later => {}
+                Admission::Refused(refusal) => self.reply(sequence, Reply::Refused(refusal), jobs),
+            }
+            false
+        });
+        queued
+    }
+
+    /// Decides on a command for `leader`, which may be this node.
+    pub(super) fn admit(&mut self, command: &Bytes, leader: NodeId) -> Admission {
+        let invalid = |message| Admission::Refused(refusal(Reason::InvalidArgument, message));
+        let me = self.config.raft.id;
+        let need = match need(command) {
+            Ok(need) if need.sets_level => {
+                return invalid("only the leader sets the feature level".to_owned());
+            }
+            Ok(need) => need,
+            Err(part) => return invalid(format!("the request has {part}, unknown to node {me}")),
+        };
+        let is_usable =
+            need.level <= self.levels.current() || planted(Planted::CommandAboveLevelProposed);
+        let knows_level = if leader == me {
+            if is_usable {
+                return self.refuse_growth(command).map_or(Admission::Now, Admission::Refused);
+            }
+            self.founded && self.lessor.leading()
+        } else {
+            let leader = self.levels.of(leader);
+            if is_usable || leader.is_some_and(|leader| leader.supported >= need.level) {
+                return Admission::Now;
+            }
+            leader.is_some()
+        };
+        let refusal = self.levels.refuse(need, &self.followers_of_level());
+        refusal.filter(|_| knows_level).map_or(Admission::Later, Admission::Refused)
+    }
+}

@@ -1,0 +1,118 @@
+//! What a replica does about the roster: the leader carries out changes of members, and a voter with
+//! a higher priority asks for the leadership.
+
+use std::sync::Arc;
+
+use crate::{
+    calls::{Call, CallKind},
+    reconcile::Step,
+    replica::{Jobs, Replica, state::Route},
+    stamps::SlotId,
+};
+use quorate_proto::{
+    cluster::v1::MemberState,
+    command::v1::{AdvanceTime, RetireMembers, command::Op},
+};
+use quorate_raft::Input;
+use quorate_state_machine::Roster;
+use quorate_types::{Duration, Instant, LogTime};
+
+/// The pause after an attempt to hand over. Writes wait during an attempt.
+const HAND_OVER_RETRY: Duration = Duration::from_secs(3);
+/// How long a preferred voter must follow one leader without trouble before it asks to lead.
+const PREFERRED_AFTER: Duration = Duration::from_secs(3);
+/// How often that time doubles at most, if the voter does not get the leadership or loses it again.
+const DOUBLINGS_MAX: u32 = 6;
+/// A node that has led for this long starts again with the shortest time.
+const PROVEN_AFTER: Duration = Duration::from_secs(60);
+/// A preferred voter must apply what is committed within this time.
+const APPLY_LAG_MAX: Duration = Duration::from_millis(500);
+
+impl Replica {
+    pub(super) fn on_roster(&mut self, roster: Arc<Roster>) {
+        if roster != self.members.roster {
+            self.members.attempts = 0;
+            self.members.reconciler.roster_changed();
+        }
+        self.members.roster = roster;
+    }
+
+    pub(super) fn follow_roster(&mut self, now: Instant, time: LogTime, jobs: &mut Jobs) {
+        if now < self.members.due {
+            return;
+        }
+        self.members.due = now.after(self.config.raft.heartbeat_interval);
+        self.status = self.raft.status();
+        if self.lessor.leading() {
+            self.change_members(now, time, jobs);
+        }
+        self.claim_leadership(now);
+    }
+
+    fn change_members(&mut self, now: Instant, time: LogTime, jobs: &mut Jobs) {
+        let (members, status) = (&mut self.members, &self.status);
+        members.reconciler.observe(now, status.commit, self.config.raft.election_timeout_min);
+        let (term, index) = members.proposed;
+        let waits = term == status.term && self.applied < index;
+        let settled =
+            *members.roster.membership() == status.membership && !status.membership.is_joint();
+        if waits || !settled || !self.raft.may_change_members() {
+            return;
+        }
+        match members.reconciler.step(now, self.config.raft.id, &members.roster, &self.raft.peers())
+        {
+            Some(Step::Change { voters, learners }) => {
+                tracing::info!(?voters, ?learners, "changing the members");
+                self.step(now, Input::ChangeMembers { voters, learners }, jobs);
+            }
+            Some(Step::Retire(node_ids)) => {
+                self.propose_own(now, time, Op::RetireMembers(RetireMembers { node_ids }), jobs);
+                self.members.proposed = (self.status.term, self.raft.status().last);
+            }
+            Some(Step::HandOver(target)) => {
+                tracing::info!(
+                    to = target.value(),
+                    "this node is being removed: transferring leadership"
+                );
+                members.due = now.after(HAND_OVER_RETRY);
+                let ticket = self.ticket(Route::Own);
+                self.step(now, Input::Transfer { ticket, target: Some(target) }, jobs);
+            }
+            None => {}
+        }
+    }
+
+    /// The preferred voter asks, not the leader, because only it knows whether it is fit to lead.
+    fn claim_leadership(&mut self, now: Instant) {
+        let (me, members, status) = (self.config.raft.id, &mut self.members, &self.status);
+        let (committed_at, commit) = members.to_apply;
+        if status.applied >= commit {
+            members.to_apply = (now, status.commit);
+        }
+        let voter = |node| members.roster.get(node).filter(|it| it.state() == MemberState::Voter);
+        let preferred = voter(me).zip(status.leader.and_then(voter));
+        let preferred = preferred.is_some_and(|(me, leader)| me.priority > leader.priority);
+        let fit = self.raft.is_fit_to_lead()
+            && !self.leaving.has_begun
+            && now.since(committed_at) <= APPLY_LAG_MAX;
+        let leads = status.leader == Some(me);
+        let (term, since) = members.steady;
+        if term != status.term || !(leads || (preferred && fit)) {
+            members.steady = (status.term, now);
+        } else if leads && now.since(since) >= PROVEN_AFTER {
+            members.attempts = 0;
+        } else if !leads && now.since(since) >= PREFERRED_AFTER * (1 << members.attempts) {
+            members.steady = (term, now);
+            if self.raft.last_sync_was_slow() {
+                // In an idle cluster, only a write shows whether the disk has recovered.
+                return self.call_own(now, Op::AdvanceTime(AdvanceTime {}));
+            }
+            members.attempts = DOUBLINGS_MAX.min(members.attempts + 1);
+            tracing::info!("this node has a higher priority than the leader: asking to lead");
+            let sequence = self.calls.internal_sequence();
+            let deadline = now.after(self.config.raft.election_timeout_max);
+            let kind = CallKind::Transfer { target: Some(me) };
+            self.calls.insert(now, Call { sequence, deadline, slot: SlotId::NONE, kind });
+        }
+    }
+}

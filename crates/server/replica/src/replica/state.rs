@@ -1,0 +1,161 @@
+//! The state of a replica. The other files contain the functions that change it.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+};
+
+use super::{interface::ReplicaConfig, log_keeper::LogKeeper, stored_log::StoredLog};
+use crate::{
+    calls::{Calls, is_internal},
+    disk_space::Shortages,
+    lag::Lag,
+    lessor::Lessor,
+    levels::Levels,
+    log_clock::LogClock,
+    reconcile::Reconciler,
+};
+use quorate_proto::command::v1::command;
+use quorate_raft::{HardMark, Held, LogMark, Raft, Status, Ticket};
+use quorate_state_machine::Roster;
+use quorate_types::{Instant, LogIndex, LogTime, NodeId, SessionId, Term};
+
+/// The replica of one group on one node.
+#[derive(Debug)]
+pub struct Replica {
+    pub(super) config: ReplicaConfig,
+    pub(super) raft: Raft,
+    pub(super) status: Status,
+    pub(super) held: VecDeque<Held>,
+    pub(super) persisted: (HardMark, LogMark),
+    pub(super) calls: Calls,
+    pub(super) routes: BTreeMap<Ticket, Route>,
+    pub(super) next_ticket: u64,
+    pub(super) batch: Batch,
+    /// Renewals that a quorum confirmed and that wait until the state has reached their index.
+    pub(super) confirmed_renewals: VecDeque<(LogIndex, Route, SessionId)>,
+    pub(super) lessor: Lessor,
+    /// The first index of this node's own term while it leads.
+    pub(super) lead_from: Option<LogIndex>,
+    pub(super) applied: LogIndex,
+    pub(super) keeper: LogKeeper,
+    pub(super) stored: Option<StoredLog>,
+    pub(super) log_clock: LogClock,
+    pub(super) levels: Levels,
+    /// From when on a higher feature level may be proposed again.
+    pub(super) raise_at: Instant,
+    pub(super) next_timer: Option<LogTime>,
+    /// When an entry that advances log time was last proposed.
+    pub(super) advanced_at: Instant,
+    pub(super) founded: bool,
+    pub(super) registered: bool,
+    /// When the founding or a registration was last proposed.
+    pub(super) introduced_at: Instant,
+    /// From when on calls that could not be forwarded are tried again.
+    pub(super) retry_at: Instant,
+    pub(super) shortages: Shortages,
+    pub(super) leaving: Leaving,
+    pub(super) service: Service,
+    pub(super) lag: Lag,
+    pub(super) is_far_behind: bool,
+    pub(super) members: Members,
+    /// When the applier last reported progress or had nothing to do.
+    pub(super) applier_moved_at: Instant,
+    pub(super) woken_at: Instant,
+}
+
+/// The origin of a request to the core, which its ticket refers to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Route {
+    /// A call of this node.
+    Local { sequence: u64 },
+    /// A call that a follower forwarded; for a proposal, with the expected term.
+    Remote { from: NodeId, sequence: u64, term: Term },
+    /// A renewal, with its origin.
+    Renewal { session: SessionId, whose: Box<Self> },
+    /// One of the leader's own commands; no caller waits for it.
+    Own,
+}
+
+impl Route {
+    /// Whether it is a renewal that this node sends itself every few seconds.
+    pub(super) fn is_internal(&self) -> bool {
+        match self {
+            Self::Renewal { whose, .. } => whose.is_internal(),
+            Self::Local { sequence } | Self::Remote { sequence, .. } => is_internal(*sequence),
+            Self::Own => false,
+        }
+    }
+}
+
+/// The roster, and what this replica has done about it.
+#[derive(Debug, Default)]
+pub(super) struct Members {
+    pub(super) roster: Arc<Roster>,
+    pub(super) reconciler: Reconciler,
+    /// When the roster is next compared with the membership.
+    pub(super) due: Instant,
+    /// The last entry with which this node retired members.
+    pub(super) proposed: (Term, LogIndex),
+    /// Since when in this term the node leads, or is preferred and fit to lead.
+    pub(super) steady: (Term, Instant),
+    /// A commit index that is not known to be applied yet, and when it was seen.
+    pub(super) to_apply: (Instant, LogIndex),
+    /// How often the node has asked to lead without leading for long.
+    pub(super) attempts: u32,
+}
+
+/// Why a node cannot serve.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outage {
+    /// It has known no leader for several election timeouts.
+    NoLeader,
+    /// It lacks committed entries, and has applied none for several seconds.
+    Stalled,
+}
+
+/// Whether this node can serve (`outage.rs`).
+#[derive(Debug, Default)]
+pub(super) struct Service {
+    pub(super) outage: Option<Outage>,
+    pub(super) leaderless_since: Option<Instant>,
+    /// Since when it has lacked committed entries at this applied index.
+    pub(super) behind: Option<(Instant, LogIndex)>,
+    /// Since when the leader has answered no renewal of a parked call.
+    pub(super) unanswered_since: Option<Instant>,
+}
+
+/// The waiters that this node has sent to other nodes (`leaving.rs`).
+#[derive(Debug, Default)]
+pub(super) struct Leaving {
+    /// Whether the node is stopping.
+    pub(super) has_begun: bool,
+    /// Calls whose position, or grant, is reserved for a retry.
+    pub(super) left: BTreeMap<u64, Left>,
+    /// When they are next checked for their age.
+    pub(super) review_at: Instant,
+}
+
+/// A call that is left to its retry.
+#[derive(Debug)]
+pub(super) struct Left {
+    pub(super) since: Instant,
+    /// Set once it is certain that the caller has not received a grant.
+    pub(super) cancellation: Option<Box<command::Op>>,
+}
+
+impl Leaving {
+    /// Whether a grant for a call that no longer waits belongs to its retry.
+    pub(super) fn is_left_to_retry(&self, sequence: u64) -> bool {
+        self.left.contains_key(&sequence)
+    }
+}
+
+/// The commands that are not passed to the core yet (`batch.rs`).
+#[derive(Debug, Default)]
+pub(super) struct Batch {
+    /// The term in which this node is expected to lead.
+    pub(super) term: Term,
+    pub(super) commands: Vec<(Ticket, bytes::Bytes)>,
+    pub(super) bytes: usize,
+}

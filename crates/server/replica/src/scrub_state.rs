@@ -1,0 +1,67 @@
+//! What a node keeps for scrubs: its alarm, and views of its state at agreed entries.
+
+use std::collections::BTreeMap;
+
+use arc_swap::ArcSwapOption;
+use bytes::Bytes;
+use tokio::sync::{Mutex, watch};
+
+use quorate_raft::{Entry, Payload};
+use quorate_state_machine::{Machine, View};
+use quorate_types::{Duration, Instant, LogIndex, NodeId};
+
+/// A view keeps the store from reusing pages, so it is dropped after this time if it is not released.
+const PIN_MAX: Duration = Duration::from_secs(60);
+
+/// A view that a member has asked for.
+#[derive(Debug)]
+pub(crate) struct Pin {
+    /// The command after which it is taken.
+    pub(crate) marker: Bytes,
+    pub(crate) since: Instant,
+    pub(crate) view: Option<(LogIndex, View)>,
+}
+
+impl Pin {
+    fn awaits(&self, entry: &Entry) -> bool {
+        self.view.is_none()
+            && matches!(&entry.payload, Payload::Command(data) if *data == self.marker)
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct ScrubState {
+    /// At most one for each member.
+    pub(crate) pins: watch::Sender<BTreeMap<NodeId, Pin>>,
+    /// The text of the alarm.
+    pub(crate) difference: ArcSwapOption<String>,
+    /// When a scrub last read this node's state.
+    pub(crate) read_at: ArcSwapOption<Instant>,
+    /// When a scrub last found it equal or different.
+    pub(crate) judged_at: ArcSwapOption<Instant>,
+    /// Held while this node runs a scrub.
+    pub(crate) running: Mutex<()>,
+}
+
+impl ScrubState {
+    /// The entries that may be applied in one batch: a marker ends it.
+    pub(crate) fn until_marker<'e>(&self, entries: &'e [Entry]) -> &'e [Entry] {
+        let pins = self.pins.borrow();
+        let markers =
+            pins.values().filter_map(|pin| entries.iter().position(|entry| pin.awaits(entry)));
+        markers.min().map_or(entries, |at| &entries[..=at])
+    }
+
+    /// Takes the views that wait for the last entry of a batch.
+    pub(crate) fn applied(&self, now: Instant, entries: &[Entry], machine: &Machine) {
+        let Some(last) = entries.last().filter(|last| last.index == machine.head().index) else {
+            return;
+        };
+        self.pins.send_if_modified(|pins| {
+            pins.retain(|_, pin| now.since(pin.since) < PIN_MAX);
+            let Some(pin) = pins.values_mut().find(|pin| pin.awaits(last)) else { return false };
+            pin.view = Some((last.index, View::new(machine.store().snapshot())));
+            true
+        });
+    }
+}

@@ -1,0 +1,282 @@
+//! The cursor of all watches and subscriptions. It reads history first, then live changes. It
+//! returns to history if the feed's ring has moved on or a snapshot replaced the state.
+//!
+//! `steps.rs` decides what comes next. This file waits for the feed, reads history on a blocking
+//! thread, has a quorum confirm the live end, and turns errors into statuses. It holds no items
+//! between two calls, so dropping a call loses nothing.
+
+use core::{fmt, future::poll_fn, pin::Pin, task::Poll};
+
+use tokio::{
+    sync::{Semaphore, watch},
+    time::{Duration, Instant, sleep_until},
+};
+use tonic::Status;
+
+use crate::{
+    FeedHead, Handle, from_store_error,
+    streaming::{
+        queue::READ_BYTES,
+        steps::{CursorCore, Piece, Source, Step, Update},
+    },
+};
+use quorate_metrics::{Metrics, Reader};
+use quorate_net::{Permit, Share};
+use quorate_proto::{command::v1::Reason, refusal, status::from_refusal};
+use quorate_state_machine::store::StoreError;
+
+/// The most readers of history in this process at the same time. Each uses a thread.
+static CATCH_UPS: Semaphore = Semaphore::const_new(16);
+
+/// How long a reader may have passed over positions before they are reported.
+const PROGRESS_PAUSE: Duration = Duration::from_millis(100);
+
+/// The position of a reader in a source.
+pub struct Cursor<S: Source> {
+    core: CursorCore<S>,
+    head: watch::Receiver<FeedHead>,
+    reader: Option<Reader>,
+    /// The node that confirms the live end.
+    node: Option<Handle>,
+    confirming: Option<Confirming>,
+    /// When to report the position although nothing was delivered.
+    report_at: Option<Instant>,
+    /// The memory limit for data read from the state; `None` for no limit.
+    pub(super) memory: Option<Share>,
+    /// The memory of the update that is being read or was last delivered.
+    pub(super) held: Option<Permit>,
+}
+
+/// The position of the feed at the live end.
+type Confirming = Pin<Box<dyn Future<Output = FeedHead> + Send>>;
+
+impl<S: Source + Send + Sync + 'static> Cursor<S> {
+    /// Starts after a position, in history. The first update that reaches the live end reports it.
+    #[must_use]
+    pub fn catching_up(source: S, head: watch::Receiver<FeedHead>, after: S::Place) -> Self {
+        let core = CursorCore::catching_up(source, &head.borrow(), after);
+        Self::new(core, head)
+    }
+
+    /// Starts after a position that the reader already knows to be the live end.
+    #[must_use]
+    pub fn caught_up(source: S, head: watch::Receiver<FeedHead>, after: S::Place) -> Self {
+        let core = CursorCore::caught_up(source, &head.borrow(), after);
+        Self::new(core, head)
+    }
+
+    /// Runs `core` while `head` changes. The end of the feed counts as the live end.
+    #[must_use]
+    pub const fn new(core: CursorCore<S>, head: watch::Receiver<FeedHead>) -> Self {
+        let (reader, node, confirming) = (None, None, None);
+        let report_at = None;
+        Self { core, head, reader, node, confirming, report_at, memory: None, held: None }
+    }
+
+    /// Runs `core` on a node. A quorum confirms the live end, and the reader's position is included
+    /// in the node's metrics.
+    #[must_use]
+    pub fn of(core: CursorCore<S>, node: &Handle) -> Self {
+        let cursor = Self::new(core, node.feed().subscribe()).measured(node.metrics());
+        Self { node: Some(node.clone()), ..cursor }
+    }
+
+    /// Sets the live end, if it is known: the position of the feed at `head`.
+    #[must_use]
+    pub fn confirmed(mut self, head: FeedHead) -> Self {
+        self.core.confirm(head);
+        self
+    }
+
+    /// Includes the reader's position in the node's metrics.
+    #[must_use]
+    pub fn measured(mut self, metrics: &Metrics) -> Self {
+        self.reader = Some(metrics.reader(self.core.source().kind(), S::number(self.core.place())));
+        self
+    }
+
+    /// Everything up to this position was delivered or is not selected by the reader.
+    #[must_use]
+    pub const fn place(&self) -> S::Place {
+        self.core.place()
+    }
+
+    /// Whether it has read everything that this node has.
+    #[must_use]
+    pub const fn is_live(&self) -> bool {
+        self.core.is_live()
+    }
+
+    /// Waits for the next update. Dropping the call loses nothing.
+    ///
+    /// # Errors
+    /// If history is no longer kept, the state cannot be read, or the node has stopped.
+    pub async fn next(&mut self) -> Result<Update<S>, Status> {
+        loop {
+            self.core.skip_quiet();
+            let head = *self.head.borrow_and_update();
+            let source = self.core.source();
+            if self.core.is_live()
+                && source.live_reads_state()
+                && source.is_behind(self.core.place(), &head)
+            {
+                self.take_memory().await;
+            }
+            let step = self.core.step(&head);
+            let found = self.find_live_end(head).await;
+            self.tell_place();
+            match step {
+                Step::Deliver(update) => return Ok(update),
+                Step::Wait if found => {}
+                Step::Wait if self.is_report_due() => return Ok(self.core.report()),
+                Step::Wait => {
+                    // Nothing was read, and the wait may be long.
+                    self.held = None;
+                    self.wait().await?;
+                }
+                Step::ReadHistory(after) => {
+                    self.take_memory().await;
+                    let piece = read_history(self.core.source().clone(), after).await?;
+                    self.find_live_end(head).await;
+                    let update = self.core.take_history(piece);
+                    self.tell_place();
+                    if let Some(update) = update {
+                        return Ok(update);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Brings the position up to date after a call of [`Cursor::next`] was dropped.
+    pub(super) fn skip_quiet(&mut self) {
+        self.core.skip_quiet();
+        self.tell_place();
+    }
+
+    /// Waits for the memory for one update that is read from the state.
+    async fn take_memory(&mut self) {
+        if let (None, Some(memory)) = (&self.held, &self.memory) {
+            self.held = Some(memory.wait(READ_BYTES).await);
+        }
+    }
+
+    fn tell_place(&self) {
+        if let Some(reader) = &self.reader {
+            reader.at(S::number(self.core.place()));
+        }
+    }
+
+    /// Whether positions were passed over for long enough that the reader is notified.
+    fn is_report_due(&mut self) -> bool {
+        if !self.core.has_unreported() {
+            self.report_at = None;
+            return false;
+        }
+        let now = Instant::now();
+        let is_due = *self.report_at.get_or_insert(now + PROGRESS_PAUSE) <= now;
+        if is_due {
+            self.report_at = None;
+        }
+        is_due
+    }
+
+    /// Waits until the feed has changed, the live end is known, or a report is due.
+    async fn wait(&mut self) -> Result<(), Status> {
+        let report_at = self.report_at;
+        let report = async {
+            match report_at {
+                Some(at) => sleep_until(at).await,
+                None => core::future::pending().await,
+            }
+        };
+        let confirming = async {
+            match &mut self.confirming {
+                Some(confirming) => confirming.await,
+                None => core::future::pending().await,
+            }
+        };
+        let changed = async {
+            let Some(sleeper) = self.core.sleeper() else { return self.head.changed().await };
+            // A reader that sleeps does not lag.
+            self.reader.iter().for_each(|reader| reader.at(u64::MAX));
+            sleeper.woken().await;
+            Ok(())
+        };
+        tokio::select! {
+            changed = changed => changed.map_err(|_| stopped()),
+            head = confirming => {
+                self.confirming = None;
+                self.core.confirm(head);
+                Ok(())
+            }
+            () = report => Ok(()),
+        }
+    }
+
+    /// Requests the live end if it is needed, without waiting for the answer. Returns whether it is
+    /// known.
+    async fn find_live_end(&mut self, head: FeedHead) -> bool {
+        if !self.core.wants_confirmation() {
+            return false;
+        }
+        let Some(node) = &self.node else {
+            self.core.confirm(head);
+            return true;
+        };
+        let confirming = self.confirming.get_or_insert_with(|| {
+            let node = node.clone();
+            Box::pin(async move { node.confirmed_head().await })
+        });
+        let answer = poll_fn(|context| Poll::Ready(confirming.as_mut().poll(context))).await;
+        let Poll::Ready(head) = answer else { return false };
+        self.confirming = None;
+        self.core.confirm(head);
+        true
+    }
+}
+
+async fn read_history<S>(source: S, after: S::Place) -> Result<Piece<S>, Status>
+where
+    S: Source + Send + Sync + 'static,
+{
+    catch_up(move || source.history(after)).await?.map_err(from_refusal)
+}
+
+/// Reads the state on a blocking thread, for a reader that catches up. The number of threads is
+/// limited.
+///
+/// # Errors
+/// If the state cannot be read.
+pub async fn catch_up<T: Send + 'static>(
+    read: impl FnOnce() -> Result<T, StoreError> + Send + 'static,
+) -> Result<T, Status> {
+    let permit = CATCH_UPS.acquire().await.expect("the semaphore is never closed");
+    let read = move || {
+        let found = read();
+        // Not earlier, because the thread continues to read after its reader has left.
+        drop(permit);
+        found
+    };
+    quorate_runtime::blocking(read)
+        .await
+        .map_err(|error| Status::internal(format!("reading history failed: {error}")))?
+        .map_err(|error| from_store_error(&error))
+}
+
+/// The feed's writer no longer exists: the node has stopped.
+fn stopped() -> Status {
+    from_refusal(refusal(
+        Reason::Draining,
+        "this node has stopped: resume on another node after the last delivered position",
+    ))
+}
+
+impl<S: Source> fmt::Debug for Cursor<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Cursor").field("core", &self.core).finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests;

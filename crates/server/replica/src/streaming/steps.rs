@@ -1,0 +1,376 @@
+//! Decides what a reader does next: read history, take live changes, or wait.
+//!
+//! It knows no time, threads or tasks. The caller provides the feed's position, reads history on
+//! request, asks a quorum for the end of the log, and waits. The streams of a node do this in
+//! `cursor.rs`; the simulator runs the same code. It holds no items between two calls.
+
+use core::{fmt, mem};
+
+use crate::{Feed, FeedHead, Handle, Sleeper};
+use quorate_metrics::ReaderKind;
+use quorate_state_machine::{Decision, View};
+use quorate_types::{Planted, planted};
+
+/// After how many positions without items a source reports its progress.
+const PROGRESS_INTERVAL: u64 = 1_000;
+
+/// The state and feed that sources read: those of a node or of a simulated one.
+pub trait Local: Clone {
+    /// The current state.
+    fn view(&self) -> View;
+
+    /// The recently applied changes.
+    fn feed(&self) -> &Feed;
+}
+
+impl Local for Handle {
+    fn view(&self) -> View {
+        Self::view(self)
+    }
+
+    fn feed(&self) -> &Feed {
+        Self::feed(self)
+    }
+}
+
+/// The data that a cursor reads.
+pub trait Source: Clone {
+    /// The delivered items.
+    type Item: Send + 'static;
+    /// The position of a reader: everything up to it was delivered.
+    type Place: Copy + PartialEq + fmt::Debug + Send + Sync + 'static;
+
+    /// The unit of positions, for metrics of how far readers are behind.
+    const KIND: ReaderKind;
+
+    /// The same for this source, if sources of one type differ.
+    fn kind(&self) -> ReaderKind {
+        Self::KIND
+    }
+
+    /// A position as a number in that unit.
+    fn number(place: Self::Place) -> u64;
+
+    /// Whether a position is within a revision, so that more of the revision follows.
+    fn splits_step(_place: Self::Place) -> bool {
+        false
+    }
+
+    /// Whether the feed's head is after a position.
+    fn is_behind(&self, place: Self::Place, head: &FeedHead) -> bool;
+
+    /// The next piece of history after a position, read from the state. This may take long. The
+    /// position of the piece is never before `after`.
+    ///
+    /// # Errors
+    /// If the state cannot be read. The inner error is the refusal for history that is no longer
+    /// kept.
+    fn history(&self, after: Self::Place) -> Decision<Piece<Self>>;
+
+    /// Whether to report the position now and then while nothing is delivered, so that a reader
+    /// that reconnects does not pass over the same history again.
+    fn reports_progress(&self) -> bool {
+        false
+    }
+
+    /// Whether pieces from the feed include values that are read from the state.
+    fn live_reads_state(&self) -> bool {
+        false
+    }
+
+    /// The next piece from the feed; `None` if the feed has moved on past `after`.
+    fn live(&self, after: Self::Place) -> Option<Piece<Self>>;
+
+    /// Asks the feed to wake the reader at the first item after a position. With `None`, the reader
+    /// looks at every batch.
+    fn sleep(&self, _after: Self::Place) -> Option<Sleeper> {
+        None
+    }
+
+    /// The position at a later number, if no item lies in between. Only for sources that sleep.
+    fn skip(place: Self::Place, _number: u64) -> Self::Place {
+        place
+    }
+}
+
+/// Items, and the position after them.
+pub struct Piece<S: Source> {
+    /// The items in order.
+    pub items: Vec<S::Item>,
+    /// The position after them.
+    pub place: S::Place,
+    /// Whether there were more items than fit.
+    pub more: bool,
+}
+
+/// An update for a reader.
+pub struct Update<S: Source> {
+    /// The items in order; empty if the update is only a notice.
+    pub items: Vec<S::Item>,
+    /// Everything up to this position was delivered.
+    pub place: S::Place,
+    /// Whether this update reaches the live end: everything was delivered that was committed when
+    /// the reader began to catch up, as a quorum confirmed.
+    pub caught_up: bool,
+    /// Whether the reader had to return to history before this update.
+    pub fell_behind: bool,
+    /// Whether this is a part of a revision that was too large for one update, and not the last
+    /// part.
+    pub fragment: bool,
+}
+
+/// The next step of a reader.
+pub enum Step<S: Source> {
+    /// Read the source's history after the position, and pass it to [`CursorCore::take_history`].
+    ReadHistory(S::Place),
+    /// Deliver this update.
+    Deliver(Update<S>),
+    /// Wait until the core's sleeper is woken, or without one until the feed's head changes.
+    Wait,
+}
+
+/// The position of a reader in a source, and the state that determines its next step.
+pub struct CursorCore<S: Source> {
+    source: S,
+    installs: u64,
+    place: S::Place,
+    /// Whether it reads the feed instead of history.
+    live: bool,
+    /// Whether the reader was notified that it is at the live end.
+    told: bool,
+    /// The position that it must reach for this notice, confirmed by a quorum since it began to
+    /// catch up.
+    confirmed: Option<FeedHead>,
+    fell_behind: bool,
+    /// The position of the last update, as a number.
+    reported: u64,
+    sleeper: Option<Sleeper>,
+}
+
+impl<S: Source> CursorCore<S> {
+    /// Starts after a position, in history. The first update that reaches the live end reports it.
+    #[must_use]
+    pub fn catching_up(source: S, head: &FeedHead, after: S::Place) -> Self {
+        Self {
+            source,
+            installs: head.installs,
+            place: after,
+            live: false,
+            told: false,
+            confirmed: None,
+            fell_behind: false,
+            reported: S::number(after),
+            sleeper: None,
+        }
+    }
+
+    /// Starts after a position that the reader already knows to be the live end.
+    #[must_use]
+    pub fn caught_up(source: S, head: &FeedHead, after: S::Place) -> Self {
+        Self { live: true, told: true, ..Self::catching_up(source, head, after) }
+    }
+
+    /// Whether to ask a quorum for the end of the log. Until [`CursorCore::confirm`] has the
+    /// answer, updates continue but none of them reaches the live end, because this node may be cut
+    /// off.
+    #[must_use]
+    pub const fn wants_confirmation(&self) -> bool {
+        !self.told && self.confirmed.is_none()
+    }
+
+    /// Sets the answer: at `head`, this node has everything that was committed when the quorum was
+    /// asked.
+    pub const fn confirm(&mut self, head: FeedHead) {
+        self.confirmed = Some(head);
+    }
+
+    /// The source.
+    #[must_use]
+    pub const fn source(&self) -> &S {
+        &self.source
+    }
+
+    /// Everything up to this position was delivered or is not selected by the reader.
+    #[must_use]
+    pub const fn place(&self) -> S::Place {
+        self.place
+    }
+
+    /// Whether it has read everything that this node has.
+    #[must_use]
+    pub const fn is_live(&self) -> bool {
+        self.live
+    }
+
+    pub(super) const fn sleeper(&self) -> Option<&Sleeper> {
+        self.sleeper.as_ref()
+    }
+
+    /// Moves past the batches that did not wake the reader.
+    pub(super) fn skip_quiet(&mut self) {
+        let Some((through, is_woken)) = self.sleeper.as_ref().map(Sleeper::quiet_through) else {
+            return;
+        };
+        if through > S::number(self.place) {
+            self.place = S::skip(self.place, through);
+        }
+        if is_woken {
+            self.sleeper = None;
+        }
+    }
+
+    /// The next step if the feed is at `head`.
+    pub fn step(&mut self, head: &FeedHead) -> Step<S> {
+        self.skip_quiet();
+        if head.installs != self.installs {
+            self.installs = head.installs;
+            self.fall_behind();
+        }
+        while self.live && self.source.is_behind(self.place, head) {
+            let Some(piece) = self.source.live(self.place) else {
+                self.fall_behind();
+                break;
+            };
+            let moved = piece.place != self.place;
+            self.place = piece.place;
+            if !piece.items.is_empty() || self.progressed() {
+                return Step::Deliver(self.update(piece.items));
+            }
+            if !moved {
+                // The head is published before the ring contains the batch; another notification
+                // follows.
+                return Step::Wait;
+            }
+        }
+        if !self.live {
+            return Step::ReadHistory(self.place);
+        }
+        if self.reaches_live_end() {
+            return Step::Deliver(self.update(Vec::new()));
+        }
+        if self.told && self.sleeper.is_none() {
+            self.sleeper = self.source.sleep(self.place);
+        }
+        Step::Wait
+    }
+
+    /// Handles the piece of history that [`Step::ReadHistory`] requested. `None` if it contains
+    /// nothing to deliver: continue with the next step.
+    pub fn take_history(&mut self, piece: Piece<S>) -> Option<Update<S>> {
+        self.place = piece.place;
+        self.live = !piece.more;
+        let tells = self.reaches_live_end() || !piece.items.is_empty() || self.progressed();
+        tells.then(|| self.update(piece.items))
+    }
+
+    /// The next update, for callers that may block while history is read; `None` if there is
+    /// nothing new at `head`. After a refusal, nothing more follows.
+    ///
+    /// # Errors
+    /// Like [`Source::history`].
+    pub fn poll(&mut self, head: &FeedHead) -> Decision<Option<Update<S>>> {
+        loop {
+            match self.step(head) {
+                Step::Deliver(update) => return Ok(Ok(Some(update))),
+                Step::Wait => return Ok(Ok(None)),
+                Step::ReadHistory(after) => match self.source.history(after)? {
+                    Ok(piece) => {
+                        if let Some(update) = self.take_history(piece) {
+                            return Ok(Ok(Some(update)));
+                        }
+                    }
+                    Err(refusal) => return Ok(Err(refusal)),
+                },
+            }
+        }
+    }
+
+    /// Whether the reader has passed positions that no update has reported.
+    #[must_use]
+    pub fn has_unreported(&self) -> bool {
+        self.live && self.source.reports_progress() && S::number(self.place) > self.reported
+    }
+
+    /// An update without items that reports the position.
+    pub fn report(&mut self) -> Update<S> {
+        self.update(Vec::new())
+    }
+
+    fn update(&mut self, items: Vec<S::Item>) -> Update<S> {
+        let caught_up = self.reaches_live_end();
+        self.told |= caught_up;
+        let fell_behind = mem::take(&mut self.fell_behind);
+        self.reported = S::number(self.place);
+        let fragment = S::splits_step(self.place);
+        Update { items, place: self.place, caught_up, fell_behind, fragment }
+    }
+
+    /// Whether the reader has come far since the last update.
+    fn progressed(&self) -> bool {
+        self.source.reports_progress()
+            && S::number(self.place).saturating_sub(self.reported) >= PROGRESS_INTERVAL
+    }
+
+    /// Whether the reader is at the live end and was not notified of it.
+    fn reaches_live_end(&self) -> bool {
+        let passed = |head: &FeedHead| !self.source.is_behind(self.place, head);
+        let mut confirmed = self.confirmed.as_ref().is_some_and(passed);
+        if planted(Planted::CaughtUpWithoutQuorum) {
+            confirmed = true;
+        }
+        self.live && !self.told && confirmed && !S::splits_step(self.place)
+    }
+
+    fn fall_behind(&mut self) {
+        self.sleeper = None;
+        self.fell_behind |= self.live;
+        self.live = false;
+        if self.told {
+            (self.told, self.confirmed) = (false, None);
+        }
+    }
+}
+
+impl<S: Source<Item: fmt::Debug>> fmt::Debug for Piece<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Piece")
+            .field("items", &self.items)
+            .field("place", &self.place)
+            .field("more", &self.more)
+            .finish()
+    }
+}
+
+impl<S: Source<Item: fmt::Debug>> fmt::Debug for Update<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Update")
+            .field("items", &self.items)
+            .field("place", &self.place)
+            .field("caught_up", &self.caught_up)
+            .field("fell_behind", &self.fell_behind)
+            .field("fragment", &self.fragment)
+            .finish()
+    }
+}
+
+impl<S: Source<Item: fmt::Debug>> fmt::Debug for Step<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::ReadHistory(after) => f.debug_tuple("ReadHistory").field(after).finish(),
+            Self::Deliver(update) => f.debug_tuple("Deliver").field(update).finish(),
+            Self::Wait => f.write_str("Wait"),
+        }
+    }
+}
+
+impl<S: Source> fmt::Debug for CursorCore<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("CursorCore")
+            .field("place", &self.place)
+            .field("live", &self.live)
+            .finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests;

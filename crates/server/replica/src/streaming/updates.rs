@@ -1,0 +1,205 @@
+//! Turns a cursor into a gRPC stream: a task that produces only while the queue has free slots, a
+//! small queue, and an end status that needs no slot.
+//!
+//! The task ends with the call, with the call's deadline, or when the node drains or cannot serve.
+//! Queued responses are delivered before the end status.
+
+use core::{
+    pin::Pin,
+    task::{Context, Poll, ready},
+};
+use std::sync::Arc;
+
+use futures_core::Stream;
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::{Instant, MissedTickBehavior, interval_at},
+};
+use tokio_util::sync::CancellationToken;
+use tonic::Status;
+
+use crate::{
+    Needs, Outages,
+    streaming::{
+        cursor::Cursor,
+        queue::{Queue, Queued},
+        steps::{Source, Update},
+    },
+};
+use quorate_metrics::Metrics;
+use quorate_net::{Permit, Share};
+use quorate_proto::{command::v1::Reason, refusal, status::from_refusal};
+use quorate_types::Duration;
+
+/// The most queued responses for a slow reader; its cursor pauses when the queue is full.
+const QUEUED_RESPONSES_MAX: usize = 2;
+
+/// How often a reader without new items is notified of its position, if that has changed. It can
+/// then resume from there and not from a much older position.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The conditions under which the server ends a stream, and the resources that the stream holds.
+#[derive(Debug)]
+pub struct Terms {
+    /// Cancelled when the node drains.
+    pub drain: CancellationToken,
+    /// The node's outages.
+    pub outages: Outages,
+    /// Decides which of them end the stream.
+    pub needs: Needs,
+    /// The call's deadline.
+    pub deadline: Option<Instant>,
+    /// The permit for an open stream.
+    pub permit: Option<Arc<Permit>>,
+    /// The memory limit for queued data from the state; `None` for no limit.
+    pub memory: Option<Share>,
+    /// Counts readers that fall behind.
+    pub metrics: Metrics,
+}
+
+/// Responses as a gRPC stream.
+#[derive(Debug)]
+pub struct Updates<R> {
+    queue: mpsc::Receiver<Queued<R>>,
+    end: Option<oneshot::Receiver<Result<(), Status>>>,
+}
+
+/// Streams the responses that a producer adds to its queue. The producer is dropped when the caller
+/// has left or the terms end the stream; an error of the producer ends the stream too.
+pub fn updates<R, F>(
+    terms: Terms,
+    produce: impl FnOnce(Queue<R>) -> F + Send + 'static,
+) -> Updates<R>
+where
+    R: Send + 'static,
+    F: Future<Output = Result<(), Status>> + Send,
+{
+    let (sender, queue) = Queue::new(QUEUED_RESPONSES_MAX, terms.memory.clone());
+    let (end_sender, end) = oneshot::channel();
+    tokio::spawn(async move {
+        let Terms { drain, outages, needs, deadline, permit, metrics: _, memory: _ } = terms;
+        let end = tokio::select! {
+            biased;
+            () = sender.closed() => return,
+            () = drain.cancelled() => Err(draining()),
+            refusal = outages.wait(needs) => Err(from_refusal(refusal)),
+            () = expired(deadline) => Err(deadline_exceeded()),
+            end = quorate_runtime::may_step_aside(Box::pin(produce(sender.clone()))) => end,
+        };
+        // The caller may have left, and then does not need the status.
+        let _ = end_sender.send(end);
+        drop((sender, permit));
+    });
+    Updates { queue, end: Some(end) }
+}
+
+/// Streams `opening`, then the updates of the cursor, each converted into a response.
+pub fn follow<S: Source + Send + Sync + 'static, R: Send + 'static>(
+    terms: Terms,
+    opening: Vec<R>,
+    cursor: Cursor<S>,
+    respond: impl Fn(Update<S>) -> R + Send + 'static,
+) -> Updates<R> {
+    let metrics = terms.metrics.clone();
+    updates(terms, async move |queue: Queue<R>| {
+        for response in opening {
+            if queue.send(response).await.is_err() {
+                return Ok(());
+            }
+        }
+        deliver(&queue, cursor, respond, &metrics).await
+    })
+}
+
+/// Adds the updates of the cursor to the queue as long as there is a reader.
+pub(super) async fn deliver<S: Source + Send + Sync + 'static, R: Send>(
+    queue: &Queue<R>,
+    cursor: Cursor<S>,
+    respond: impl Fn(Update<S>) -> R + Send,
+    metrics: &Metrics,
+) -> Result<(), Status> {
+    deliver_paced(queue, cursor, respond, metrics, PROGRESS_INTERVAL).await
+}
+
+async fn deliver_paced<S: Source + Send + Sync + 'static, R: Send>(
+    queue: &Queue<R>,
+    mut cursor: Cursor<S>,
+    respond: impl Fn(Update<S>) -> R + Send,
+    metrics: &Metrics,
+    pace: Duration,
+) -> Result<(), Status> {
+    let mut progress = interval_at(Instant::now() + pace, pace);
+    progress.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut told = cursor.place();
+    cursor.memory.clone_from(&queue.memory);
+    loop {
+        let Ok(mut slot) = queue.reserve().await else { return Ok(()) };
+        let update = loop {
+            let live = cursor.is_live();
+            tokio::select! {
+                update = cursor.next() => break update?,
+                _ = progress.tick(), if live => {
+                    cursor.skip_quiet();
+                    let place = cursor.place();
+                    if cursor.is_live() && place != told {
+                        break Update {
+                            items: Vec::new(),
+                            place,
+                            caught_up: false,
+                            fell_behind: false,
+                            fragment: false,
+                        };
+                    }
+                }
+            }
+        };
+        told = update.place;
+        if update.fell_behind {
+            metrics.record_fell_behind();
+        }
+        slot.memory = cursor.held.take();
+        slot.send(respond(update));
+    }
+}
+
+impl<R> Stream for Updates<R> {
+    type Item = Result<R, Status>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        if let Some((response, _memory)) = ready!(self.queue.poll_recv(cx)) {
+            return Poll::Ready(Some(Ok(response)));
+        }
+        let Some(end) = &mut self.end else { return Poll::Ready(None) };
+        let end = ready!(Pin::new(end).poll(cx));
+        self.end = None;
+        Poll::Ready(match end {
+            Ok(Ok(())) => None,
+            Ok(Err(status)) => Some(Err(status)),
+            Err(_) => Some(Err(Status::internal("the stream's task ended unexpectedly"))),
+        })
+    }
+}
+
+async fn expired(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => tokio::time::sleep_until(deadline).await,
+        None => core::future::pending().await,
+    }
+}
+
+fn draining() -> Status {
+    from_refusal(refusal(
+        Reason::Draining,
+        "this node is stopping: resume on another node after the last delivered position",
+    ))
+}
+
+fn deadline_exceeded() -> Status {
+    from_refusal(refusal(
+        Reason::DeadlineExceeded,
+        "the stream's deadline has passed: resume after the last delivered position",
+    ))
+}
+
+#[cfg(test)]
+mod tests;

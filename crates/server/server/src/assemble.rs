@@ -1,0 +1,524 @@
+//! Assembles a node from its data directory, membership, transport and listeners.
+//!
+//! All checks run before the node participates in the cluster: addresses are bound and the data
+//! directory is locked first.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
+
+use crate::{
+    Addresses, Boxed, Error, ValidConfig, admin,
+    discovery::{DnsSockets, ProbeTargets, probe_share},
+    join::{advertised, join},
+    listeners,
+    registration::Registration,
+    requests::{Ending, RequestLayer},
+    secure::{ConnectionLimits, dialled_hosts},
+    services::{
+        self,
+        health::NodeHealth,
+        joining::once_caught_up,
+        peer::{LinkLab, PeerOptions, PeerTransport},
+    },
+    spans::Spans,
+    sql::{persistent::Persistent, pool::Pool},
+};
+use quorate_metrics::Metrics;
+use quorate_net::{ListenOptions, Tls};
+use quorate_proto::discovery::v1::RegisterRequest;
+use quorate_replica::{Directory, Handle, NodeOptions, Peer, Running, Tuning};
+use quorate_resilience::layers::scope;
+use quorate_runtime::{Dedicated, tcp::TcpListener};
+use quorate_storage::{Bootstrap, DataDir};
+use quorate_types::Duration;
+
+/// A running node. Dropping it without [`Server::stop`] ends it like a crash.
+#[derive(Debug)]
+pub struct Server {
+    pub(super) addresses: Addresses,
+    pub(super) running: Running,
+    pub(super) transport: Arc<PeerTransport>,
+    pub(super) health: NodeHealth,
+    pub(super) spans: Spans,
+    pub(super) registration: Registration,
+    pub(super) queries: Arc<Persistent>,
+    /// Ends requests that are still running.
+    pub(super) ending: Ending,
+    /// Closed first: the node then no longer reports itself as healthy or renews its registration.
+    pub(super) leaving: scope::Scope,
+    /// Cancelled next: the client listener then accepts no more connections.
+    pub(super) closing: CancellationToken,
+    /// Closed last, parent of `leaving`: the admin pages and the node's background tasks. The peer
+    /// listener ends with it. Cancelled if one of its tasks fails.
+    pub(super) tasks: scope::Scope,
+    pub(super) clients: AbortOnDropHandle<()>,
+    pub(super) peers: AbortOnDropHandle<()>,
+    pub(super) requests: RequestLayer,
+    pub(super) effective: services::Effective,
+    metrics: Metrics,
+    certificates: Certificates,
+    /// The routes for reads that other nodes forward.
+    _reads: Arc<services::ClientRoutes>,
+    /// Runs the driver and the connections to peers, and no task of a client (decision 32).
+    _consensus: Dedicated,
+}
+
+/// The certificates of the listeners; plaintext if `None`.
+#[derive(Clone, Debug)]
+struct Certificates {
+    client: Option<Arc<Tls>>,
+    peer: Option<Arc<Tls>>,
+}
+
+/// The sockets, bound before anything else happens.
+struct Bound {
+    client: TcpListener,
+    peer: TcpListener,
+    admin: TcpListener,
+    dns: Option<DnsSockets>,
+    addresses: Addresses,
+}
+
+/// A node that is open and does not serve clients yet.
+struct Opened {
+    running: Running,
+    transport: Arc<PeerTransport>,
+    registration: Registration,
+    spans: Spans,
+    metrics: Metrics,
+    lab: Option<Arc<LinkLab>>,
+    certificates: Certificates,
+    consensus: Dedicated,
+}
+
+/// The limits of the client listener.
+struct Limits {
+    calls: services::Limits,
+    connections: ConnectionLimits,
+    probe_targets: ProbeTargets,
+    pool: Pool,
+}
+
+impl Server {
+    /// Starts a node. It serves requests when this returns; `/readyz` reports whether it is ready.
+    /// A node that joins waits until the cluster has answered.
+    ///
+    /// # Errors
+    /// If an address is in use, certificates are invalid, or the data directory is in use, belongs
+    /// to another node or is damaged.
+    pub fn start(config: ValidConfig) -> Boxed<'static, Result<Self, Error>> {
+        Box::pin(Self::assemble(config))
+    }
+
+    async fn assemble(mut config: ValidConfig) -> Result<Self, Error> {
+        let certificates = Certificates::read(&config)?;
+        // Lock the directory before binding ports: if a node is started twice, that error is more
+        // specific.
+        let bootstrap = match (config.bootstrap, config.join.is_empty()) {
+            (true, _) => Bootstrap::Yes,
+            (false, false) => Bootstrap::Join,
+            (false, true) => Bootstrap::No,
+        };
+        let data = DataDir::open(&config.data_dir, config.id, bootstrap)?;
+        let consensus = Dedicated::start("consensus").map_err(|why| Error::Io {
+            what: "cannot start the thread for consensus".to_owned(),
+            why,
+        })?;
+        let bound = bind(&config, &consensus).await?;
+        if data.identity().node_id.is_zero() {
+            join(&config, &data, bound.addresses, certificates.peer.as_ref()).await?;
+        }
+        config.id = data.identity().node_id;
+        let spans = Spans::open(&config)?;
+        let addresses = bound.addresses;
+        let metrics = Metrics::new();
+        let pool = Pool::start(config.sql, metrics.clone()).map_err(|why| Error::Io {
+            what: "cannot start the threads for SQL".to_owned(),
+            why,
+        })?;
+        let lab = config.lab.then(Arc::<LinkLab>::default);
+        if lab.is_some() {
+            tracing::warn!(
+                node = %config.id,
+                "clients can inject link faults into this node (--lab)"
+            );
+        }
+        let options = PeerOptions {
+            incoming_dir: data.incoming_path(),
+            snapshot_rate: config.snapshot_rate,
+            metrics: metrics.clone(),
+            tls: certificates.peer.clone(),
+            lab: lab.clone(),
+            data: data.downgrade(),
+        };
+        let (settings, driver) = (config.clone(), consensus.handle().clone());
+        // Recovery reads the whole log, which may take long.
+        let opened =
+            quorate_runtime::blocking(move || open(&settings, data, addresses, options, driver));
+        let (running, transport) =
+            opened.await.map_err(|error| Error::Start(error.to_string()))??;
+        let handle = running.handle().clone();
+        consensus.within(|| transport.start(&handle));
+        // The node does not need the file, and must start on a full disk.
+        if let Err(error) = addresses.write(&config.data_dir) {
+            let dir = config.data_dir.display();
+            tracing::warn!(%dir, %error, "cannot write the file with the addresses");
+        }
+        tracing::info!(
+            node = %config.id, client = %addresses.client, peer = %addresses.peer,
+            admin = %addresses.admin, tls = certificates.client.is_some(),
+            peer_tls = certificates.peer.is_some(), "serving"
+        );
+        let registration = registration(&handle, addresses, config.zone, config.weight);
+        let node = Opened {
+            running,
+            transport,
+            registration,
+            spans,
+            metrics,
+            lab,
+            certificates,
+            consensus,
+        };
+        let limits = Limits {
+            calls: config.limits,
+            connections: config.connections,
+            probe_targets: config.discovery.probe_targets,
+            pool,
+        };
+        let server = Self::serve(bound, node, limits, config.slow_request);
+        server.leaving.spawn(
+            "scrub",
+            handle.scrub_regularly(Arc::clone(&server.transport), config.scrub_interval),
+        );
+        Ok(server)
+    }
+
+    fn serve(bound: Bound, node: Opened, limits: Limits, slow_request: Duration) -> Self {
+        let Opened {
+            running,
+            transport,
+            registration,
+            spans,
+            metrics,
+            lab,
+            certificates,
+            consensus,
+        } = node;
+        let handle = running.handle().clone();
+        let tasks = scope::Scope::new();
+        let closing = CancellationToken::new();
+        let leaving = tasks.child();
+        let ending = Ending::default();
+
+        if lab.is_some() {
+            tasks.spawn("log time", services::repair_log_time(handle.clone()));
+        }
+        let mut side = services::client_side(
+            handle.clone(),
+            Arc::clone(&transport),
+            ending.streams.clone(),
+            services::ServiceLimits {
+                calls: limits.calls,
+                probe_targets: limits.probe_targets.clone(),
+                pool: limits.pool.clone(),
+            },
+            lab,
+            Some(transport.peer_reads(&handle)),
+        );
+        side.health.tls.clone_from(&certificates.client);
+        let reads = Arc::new(side.routes.clone());
+        transport.serve_reads(&reads);
+        let activity = transport.activity();
+        let layer = RequestLayer::new(
+            metrics.clone(),
+            ending.clone(),
+            slow_request,
+            spans.clone(),
+            activity,
+        )
+        .admission(side.admission);
+        let [client_options, peer_options, admin_options] =
+            certificates.options(limits.connections, &metrics);
+        let clients = listeners::serve_clients(
+            bound.client,
+            side.routes,
+            layer.clone(),
+            limits.connections,
+            client_options,
+            closing.clone(),
+        );
+        let peer_routes = listeners::peer_routes(&transport);
+        let peers = consensus.within(|| {
+            let stop = tasks.handle().token();
+            listeners::serve_peers(bound.peer, peer_routes, limits.connections, peer_options, stop)
+        });
+
+        let health = side.health.clone();
+        let (status, directory) = (handle.watch_status(), Arc::clone(handle.directory()));
+        tasks.spawn("leader hint", side.leader.follow(status, directory));
+        leaving.spawn_with("health", move |task| side.health.follow(task));
+        leaving.spawn("registration", once_caught_up(&handle, registration.clone().keep()));
+        let share = probe_share(handle.clone(), registration.instance_id(), limits.probe_targets);
+        leaving.spawn("probes", share);
+        let queries = Persistent::new(handle.clone(), limits.pool);
+        leaving.spawn("queries", once_caught_up(&handle, Arc::clone(&queries).run()));
+        if let Some(dns) = bound.dns {
+            dns.serve(handle.clone(), &tasks);
+        }
+        tasks.spawn("admin pages", admin::serve(bound.admin, admin_options, health.clone()));
+        for tls in certificates.all() {
+            tasks.spawn("certificates", tls.follow(Arc::new(metrics.clone())));
+        }
+        Self {
+            addresses: bound.addresses,
+            running,
+            transport,
+            health,
+            spans,
+            registration,
+            queries,
+            ending,
+            leaving,
+            closing,
+            tasks,
+            clients: AbortOnDropHandle::new(clients),
+            peers: AbortOnDropHandle::new(peers),
+            metrics,
+            certificates,
+            requests: layer,
+            effective: side.effective,
+            _reads: reads,
+            _consensus: consensus,
+        }
+    }
+
+    /// The addresses that it listens on.
+    #[must_use]
+    pub const fn addresses(&self) -> Addresses {
+        self.addresses
+    }
+
+    /// The interface to the node.
+    #[must_use]
+    pub const fn handle(&self) -> &Handle {
+        self.running.handle()
+    }
+
+    /// Reloads the certificates. Invalid ones are logged, and the previous ones stay in use; open
+    /// connections are not affected.
+    pub fn reload(&self) {
+        for tls in self.certificates.all() {
+            tls.reload(&self.metrics);
+        }
+    }
+
+    /// Waits until the node fails: its disk failed, its cluster rejects it, or one of its tasks
+    /// failed. Pending forever otherwise.
+    pub async fn failed(&mut self) -> Error {
+        let tasks = self.tasks.handle();
+        tokio::select! {
+            error = self.running.failed() => Error::Node(error),
+            words = self.transport.refused() => Error::Refused(words),
+            () = tasks.cancelled() => {
+                let reason = tasks.reason().expect("it is cancelled for one");
+                Error::Task(reason.to_string())
+            }
+        }
+    }
+}
+
+impl Certificates {
+    fn read(config: &ValidConfig) -> Result<Self, Error> {
+        let hosts = dialled_hosts(config.advertise.as_deref(), config.listen);
+        let client = config.tls.clone().map(|files| Tls::for_clients(files, hosts)).transpose()?;
+        let hosts = dialled_hosts(config.peer_advertise.as_deref(), config.peer_listen);
+        let peer = config.peer_tls.clone().map(|it| Tls::for_peers(it.files, hosts, it.name));
+        let peer = peer.transpose()?;
+        if let (Some(client), Some(peer)) = (&client, &peer) {
+            Tls::keep_apart(peer, client)?;
+        }
+        Ok(Self { client, peer })
+    }
+
+    fn all(&self) -> impl Iterator<Item = Arc<Tls>> {
+        [self.client.clone(), self.peer.clone()].into_iter().flatten()
+    }
+
+    /// The options of the listeners for clients, peers and administration.
+    fn options(&self, limits: ConnectionLimits, metrics: &Metrics) -> [ListenOptions; 3] {
+        let options = |listener, connections_max, tls: &Option<Arc<Tls>>| ListenOptions {
+            listener,
+            connections_max,
+            handshake_timeout: limits.handshake_timeout,
+            tls: tls.clone(),
+            meter: Arc::new(metrics.clone()),
+        };
+        [
+            options("client", limits.connections_max, &self.client),
+            options("peer", limits.peer_connections_max, &self.peer),
+            options("admin", admin::CONNECTIONS_MAX, &None),
+        ]
+    }
+}
+
+async fn bind(config: &ValidConfig, consensus: &Dedicated) -> Result<Bound, Error> {
+    let (client, client_address) = listeners::bind(config.listen).await?;
+    let peer = consensus.handle().spawn(listeners::bind(config.peer_listen)).await;
+    let (peer, peer_address) = peer.map_err(|error| Error::Start(error.to_string()))??;
+    let (admin, admin_address) = listeners::bind(config.admin_listen).await?;
+    let dns = match config.discovery.dns_listen {
+        Some(address) => {
+            let bound = DnsSockets::bind(address, &config.discovery.dns_domain).await;
+            Some(bound.map_err(|why| Error::Listen { address, why })?)
+        }
+        None => None,
+    };
+    let addresses = Addresses {
+        client: client_address,
+        peer: peer_address,
+        admin: admin_address,
+        dns: dns.as_ref().map(|dns| dns.address),
+    };
+    Ok(Bound { client, peer, admin, dns, addresses })
+}
+
+/// Starts the node with its data directory. Blocks.
+fn open(
+    config: &ValidConfig,
+    data: DataDir,
+    addresses: Addresses,
+    options: PeerOptions,
+    consensus: tokio::runtime::Handle,
+) -> Result<(Running, Arc<PeerTransport>), Error> {
+    let directory = Arc::new(directory(config, &data, addresses));
+    let joined = data.joined()?;
+    for (node, address) in joined.iter().flatten() {
+        directory.hint(*node, address);
+    }
+    let metrics = options.metrics.clone();
+    let transport = PeerTransport::new(Arc::clone(&directory), options);
+    let running = quorate_replica::start(NodeOptions {
+        joined: joined.is_some(),
+        directory,
+        data,
+        listed: config.initial_cluster.keys().copied().collect(),
+        restore: config.restore.clone(),
+        transport: Arc::clone(&transport) as _,
+        consensus,
+        tuning: Tuning {
+            heartbeat_interval: config.heartbeat_interval,
+            election_timeout_min: config.election_timeout_min,
+            election_timeout_max: config.election_timeout_max,
+            retained_log_bytes: config.retained_log_bytes,
+            min_free_disk: config.min_free_disk,
+            index_memory: config.index_memory,
+            feature_level_max: config.feature_level_max,
+            calls_max: config.limits.calls_max,
+            waiters_max: config.limits.waits_max,
+            ..Tuning::default()
+        },
+        metrics,
+    })?;
+    Ok((running, transport))
+}
+
+/// The node's own identity and its initial peers.
+fn directory(config: &ValidConfig, data: &DataDir, addresses: Addresses) -> Directory {
+    let identity = data.identity();
+    let (client_address, peer_address) = advertised(config, addresses);
+    let mut peers: BTreeMap<_, _> = config
+        .initial_cluster
+        .iter()
+        .map(|(id, address)| (*id, Peer { peer_address: address.clone(), ..Peer::default() }))
+        .collect();
+    let own = Peer {
+        peer_address: peer_address.clone(),
+        client_address: client_address.clone(),
+        incarnation: Some(identity.incarnation),
+    };
+    peers.insert(config.id, own);
+    let directory = Directory::new(
+        config.id,
+        identity.incarnation,
+        client_address,
+        peer_address,
+        identity.cluster_id,
+        peers,
+    );
+    directory.remember(data.disks());
+    directory
+}
+
+fn registration(handle: &Handle, addresses: Addresses, zone: String, weight: u32) -> Registration {
+    let directory = handle.directory();
+    let metadata = [
+        ("peer_address", directory.peer_address.clone()),
+        ("admin_address", addresses.admin.to_string()),
+        ("version", env!("CARGO_PKG_VERSION").to_owned()),
+    ];
+    let metadata = metadata.map(|(key, value)| (key.to_owned(), value)).into();
+    let address = directory.client_address.clone();
+    let instance =
+        RegisterRequest { address, zone, weight, metadata, ..RegisterRequest::default() };
+    Registration::new(handle.clone(), instance)
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::timeout;
+    use tonic::transport::Endpoint;
+    use tonic_health::pb::{
+        HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient,
+    };
+
+    use super::*;
+    use crate::Config;
+
+    const LIMIT: Duration = Duration::from_secs(30);
+
+    async fn health(server: &Server) -> ServingStatus {
+        let address = format!("http://{}", server.addresses().client);
+        let channel = Endpoint::from_shared(address).unwrap().connect().await.unwrap();
+        HealthClient::new(channel)
+            .check(HealthCheckRequest::default())
+            .await
+            .unwrap()
+            .into_inner()
+            .status()
+    }
+
+    #[tokio::test]
+    async fn a_task_that_fails_ends_the_node_and_takes_its_health_back() {
+        let dir = tempfile::tempdir().unwrap();
+        let loopback = || "127.0.0.1:0".to_owned();
+        let config = Config {
+            id: 1,
+            data_dir: dir.path().to_owned(),
+            listen: loopback(),
+            peer_listen: loopback(),
+            admin_listen: loopback(),
+            bootstrap: true,
+            initial_cluster: "1=127.0.0.1:1".to_owned(),
+            ..Config::default()
+        };
+        let mut server = Server::start(config.validate().unwrap()).await.unwrap();
+        let serving = async {
+            while health(&server).await != ServingStatus::Serving {
+                tokio::task::yield_now().await;
+            }
+        };
+        timeout(LIMIT, serving).await.expect("it leads itself");
+
+        server.leaving.spawn("broken", async { panic!("on purpose") });
+        let error = timeout(LIMIT, server.failed()).await.expect("it is reported");
+        assert_eq!(error.to_string(), "task broken failed; see the log for the cause");
+        let gone = async {
+            while health(&server).await == ServingStatus::Serving {
+                tokio::task::yield_now().await;
+            }
+        };
+        timeout(LIMIT, gone).await.expect("no calls are sent here any more");
+    }
+}

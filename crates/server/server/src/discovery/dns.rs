@@ -1,0 +1,140 @@
+//! Serves DNS over UDP and TCP from this node's own state, so it also answers without a quorum.
+
+use std::{io, net::SocketAddr, sync::Arc};
+
+use hickory_proto::rr::Name;
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::{TcpListener, TcpStream, UdpSocket},
+    sync::Semaphore,
+    task::JoinSet,
+    time::{Instant, sleep_until, timeout},
+};
+
+use super::{
+    listing::Listings,
+    records::{self, Transport},
+};
+use quorate_replica::Handle;
+use quorate_resilience::layers::scope::Scope;
+use quorate_types::{Duration, Rng};
+
+/// The most queries that are answered at once. Other datagrams wait in the socket's buffer.
+const ANSWERS_MAX: usize = 4;
+/// The most TCP connections; more are closed.
+pub(crate) const CONNECTIONS_MAX: usize = 128;
+/// The longest query, in bytes.
+const QUERY_BYTES_MAX: usize = 1_232;
+/// The time for a TCP client to send its next query and read the response.
+const EXCHANGE_LIMIT: Duration = Duration::from_secs(5);
+/// The pause after an error of a socket, such as a lack of file descriptors.
+const ERROR_PAUSE: Duration = Duration::from_millis(100);
+/// How many ports are tried if the system chooses one: a free TCP port may be taken for UDP.
+const BIND_ATTEMPTS: u32 = 16;
+
+/// A port that is bound for UDP and TCP, and the domain to serve on it.
+#[derive(Debug)]
+pub(crate) struct DnsSockets {
+    pub(crate) address: SocketAddr,
+    domain: Name,
+    udp: UdpSocket,
+    tcp: TcpListener,
+}
+
+struct Dns {
+    sockets: DnsSockets,
+    node: Handle,
+    answers: Arc<Semaphore>,
+    listings: Arc<Listings>,
+}
+
+impl DnsSockets {
+    pub(crate) async fn bind(wanted: SocketAddr, domain: &Name) -> io::Result<Self> {
+        let mut attempt = 1;
+        loop {
+            let tcp = TcpListener::bind(wanted).await?;
+            let address = tcp.local_addr()?;
+            match UdpSocket::bind(address).await {
+                Err(_) if wanted.port() == 0 && attempt < BIND_ATTEMPTS => attempt += 1,
+                udp => return Ok(Self { address, domain: domain.clone(), udp: udp?, tcp }),
+            }
+        }
+    }
+
+    /// Answers queries until `tasks` ends.
+    pub(crate) fn serve(self, node: Handle, tasks: &Scope) {
+        tracing::info!(address = %self.address, domain = %self.domain, "answering DNS queries");
+        let answers = Arc::new(Semaphore::new(ANSWERS_MAX));
+        let dns = Arc::new(Dns { sockets: self, node, answers, listings: Arc::default() });
+        for _ in 0..ANSWERS_MAX {
+            tasks.spawn("dns over udp", Arc::clone(&dns).serve_udp());
+        }
+        tasks.spawn("dns over tcp", dns.serve_tcp());
+    }
+}
+
+impl Dns {
+    async fn serve_udp(self: Arc<Self>) -> ! {
+        loop {
+            let mut query = Vec::with_capacity(QUERY_BYTES_MAX);
+            let Ok((_, from)) = self.sockets.udp.recv_buf_from(&mut query).await else {
+                sleep_until(Instant::now() + ERROR_PAUSE).await;
+                continue;
+            };
+            if let Some(response) = self.answer(query, Transport::Udp).await {
+                let _client_retries = self.sockets.udp.send_to(&response, from).await;
+            }
+        }
+    }
+
+    async fn serve_tcp(self: Arc<Self>) -> ! {
+        let mut connections = JoinSet::new();
+        loop {
+            let Ok((mut stream, _)) = self.sockets.tcp.accept().await else {
+                sleep_until(Instant::now() + ERROR_PAUSE).await;
+                continue;
+            };
+            while connections.try_join_next().is_some() {}
+            if connections.len() < CONNECTIONS_MAX {
+                let dns = Arc::clone(&self);
+                connections.spawn(async move {
+                    while let Ok(Some(())) =
+                        timeout(EXCHANGE_LIMIT, dns.exchange(&mut stream)).await
+                    {
+                    }
+                });
+            }
+        }
+    }
+
+    /// Answers one query; each message follows its length (RFC 1035 §4.2.2). `None` closes the
+    /// connection.
+    async fn exchange(&self, stream: &mut TcpStream) -> Option<()> {
+        let length = usize::from(stream.read_u16().await.ok()?);
+        let mut query = (length <= QUERY_BYTES_MAX).then(|| vec![0; length])?;
+        stream.read_exact(&mut query).await.ok()?;
+        let response = self.answer(query, Transport::Tcp).await?;
+        let length = u16::try_from(response.len()).ok()?.to_be_bytes();
+        stream.write_all(&[&length, response.as_slice()].concat()).await.ok()
+    }
+
+    async fn answer(&self, query: Vec<u8>, transport: Transport) -> Option<Vec<u8>> {
+        let permit = Arc::clone(&self.answers).acquire_owned().await;
+        self.node.metrics().record_dns_query();
+        let view = self.node.view();
+        let domain = self.sockets.domain.clone();
+        let listings = Arc::clone(&self.listings);
+        let respond = move || {
+            let _permit = permit;
+            let services = |name: &str| listings.get(&view, name);
+            records::respond(
+                &services,
+                &domain,
+                &query,
+                transport,
+                &mut Rng::new(quorate_runtime::seed()),
+            )
+        };
+        quorate_runtime::blocking(respond).await.ok()?
+    }
+}

@@ -1,0 +1,98 @@
+//! The instances of a service for DNS. Those of large services are kept for a second, so that a
+//! small query does not cause much work each time.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, PoisonError},
+};
+
+use prost::Message as _;
+use tokio::time::Instant;
+
+use quorate_proto::discovery::v1::{Instance, ResolveRequest};
+use quorate_state_machine::View;
+use quorate_types::Duration;
+
+/// A service is large if its instances have more bytes than this.
+const LARGE_BYTES: usize = 32 << 10;
+const KEPT_FOR: Duration = Duration::from_secs(1);
+/// The most instances that are kept, and about the most that are read for one service.
+const INSTANCES_MAX: usize = 50_000;
+/// The most pages of `Resolve` that are read for one service.
+const PAGES_MAX: usize = 16;
+
+/// Instances with only their address, zone, weight and health.
+#[derive(Debug)]
+pub(super) struct Listing {
+    pub(super) instances: Vec<Instance>,
+    /// Whether these are all instances of the service.
+    pub(super) is_complete: bool,
+}
+
+/// The listings of large services, each with its expiry.
+#[derive(Debug, Default)]
+pub(super) struct Listings(Mutex<BTreeMap<String, (Instant, Arc<Listing>)>>);
+
+impl Listings {
+    /// `None` if the state cannot be read.
+    pub(super) fn get(&self, view: &View, service: &str) -> Option<Arc<Listing>> {
+        let kept = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((until, listing)) = kept().get(service)
+            && Instant::now() < *until
+        {
+            return Some(Arc::clone(listing));
+        }
+        let mut request = ResolveRequest { service: service.into(), ..Default::default() };
+        let mut instances = Vec::new();
+        let mut bytes = 0;
+        for _ in 0..PAGES_MAX {
+            let page = view.resolve(&request).ok()?;
+            bytes += page.encoded_len();
+            for Instance { address, zone, weight, health, .. } in page.instances {
+                instances.push(Instance { address, zone, weight, health, ..Instance::default() });
+            }
+            request.page_token = page.next_page_token;
+            if request.page_token.is_empty() || instances.len() >= INSTANCES_MAX {
+                break;
+            }
+        }
+        let listing = Arc::new(Listing { instances, is_complete: request.page_token.is_empty() });
+        if bytes > LARGE_BYTES {
+            let now = Instant::now();
+            let mut kept = kept();
+            kept.retain(|_, (until, _)| now < *until);
+            if kept.values().map(|(_, other)| other.instances.len()).sum::<usize>() < INSTANCES_MAX
+            {
+                kept.insert(request.service, (now + KEPT_FOR, Arc::clone(&listing)));
+            }
+        }
+        Some(listing)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_proto::{command::v1::command::Op, discovery::v1::RegisterRequest};
+    use quorate_state_machine::testing::Harness;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_large_service_is_listed_from_all_pages_once_a_second() {
+        let mut h = Harness::new();
+        let listings = Listings::default();
+        let mut register = |count| {
+            for _ in 0..count {
+                h.apply(Op::Register(RegisterRequest {
+                    service: "web".into(),
+                    address: "127.0.0.1:80".into(),
+                    metadata: [("k".into(), "v".repeat(16_000))].into(),
+                    ..Default::default()
+                }));
+            }
+            listings.get(&h.view(), "web").unwrap().instances.len()
+        };
+        assert_eq!([register(1), register(249), register(1)], [1, 250, 250]);
+        tokio::time::advance(KEPT_FOR).await;
+        assert_eq!(register(0), 251);
+    }
+}

@@ -1,0 +1,150 @@
+//! Keeps this node registered as an instance of the service `quorate`.
+//!
+//! The instance's id is derived from the node's id, so a node that comes back, even at another
+//! address or while its old registration still exists, replaces its old data. A node that is about
+//! to stop first reports that it is draining, and removes its registration last. This is not a
+//! cleanup of a task, because a node that is dropped should end like a crash, which the others
+//! must detect themselves.
+//!
+//! The node behaves like any service: it registers with a TTL and renews. It registers again if
+//! the registration is lost. Failures never affect serving; they are retried.
+
+use tokio::{
+    sync::watch,
+    time::{Instant, timeout},
+};
+
+use quorate_proto::{
+    NODE_SERVICE,
+    command::v1::{Reason, Refusal, command::Op, outcome},
+    discovery::v1::{DeregisterRequest, InstanceState, RegisterRequest, SetInstanceStateRequest},
+    refusal,
+};
+use quorate_replica::Handle;
+use quorate_types::{Duration, SessionId};
+
+const SERVICE: &str = NODE_SERVICE;
+
+/// How long a crashed node stays registered.
+const TTL: Duration = Duration::from_secs(15);
+
+/// The renewal interval.
+const RENEW_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The pause after a failure.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The time limit of an attempt.
+const ATTEMPT: Duration = Duration::from_secs(4);
+
+/// This node's registration.
+#[derive(Clone, Debug)]
+pub(crate) struct Registration {
+    handle: Handle,
+    instance: watch::Sender<RegisterRequest>,
+}
+
+impl Registration {
+    /// Registers the node with the data in `instance`: address, zone, weight and metadata.
+    pub(crate) fn new(handle: Handle, instance: RegisterRequest) -> Self {
+        let instance = RegisterRequest {
+            service: SERVICE.to_owned(),
+            instance_id: format!("node-{}", handle.directory().node_id),
+            ttl: Some(prost_types::Duration { seconds: TTL.as_secs().cast_signed(), nanos: 0 }),
+            ..instance
+        };
+        Self { handle, instance: watch::Sender::new(instance) }
+    }
+
+    /// Registers the node again with this zone and weight.
+    pub(crate) fn place(&self, zone: &str, weight: u32) {
+        self.instance.send_modify(|own| (own.zone, own.weight) = (zone.to_owned(), weight));
+    }
+
+    /// Registers and renews as long as it is polled.
+    pub(crate) async fn keep(self) -> ! {
+        let mut session = None;
+        let mut instance = self.instance.subscribe();
+        loop {
+            let kept = match session {
+                Some(session) => self.renew(session).await.map(|()| session),
+                None => self.register().await,
+            };
+            let pause = match kept {
+                Ok(kept) => {
+                    session = Some(kept);
+                    RENEW_INTERVAL
+                }
+                Err(refused) if refused.reason() == Reason::SessionNotFound => {
+                    session = None;
+                    Duration::ZERO
+                }
+                Err(refused) => {
+                    tracing::debug!(error = refused.message, "registration not possible yet");
+                    RETRY_INTERVAL
+                }
+            };
+            if timeout(pause, instance.changed()).await.is_ok() {
+                session = None;
+            }
+        }
+    }
+
+    async fn register(&self) -> Result<SessionId, Refusal> {
+        let request = self.instance.borrow().clone();
+        let deadline = Instant::now() + ATTEMPT;
+        let outcome = self.handle.propose(Op::Register(request), Some(deadline)).await?;
+        match outcome.result {
+            Some(outcome::Result::Register(done)) => {
+                tracing::info!(service = SERVICE, instance = self.instance_id(), "registered");
+                Ok(SessionId::new(done.session_id))
+            }
+            Some(outcome::Result::Refusal(refused)) => Err(refused),
+            _ => Err(refusal(Reason::OutcomeUnknown, "unexpected result of a registration")),
+        }
+    }
+
+    async fn renew(&self, session: SessionId) -> Result<(), Refusal> {
+        self.handle.renew(session, Some(Instant::now() + ATTEMPT)).await?;
+        Ok(())
+    }
+
+    /// Reports that this node accepts no new calls, so that clients use other nodes. Stops trying
+    /// after `limit`.
+    pub(crate) async fn drain(&self, limit: Duration) {
+        let request = SetInstanceStateRequest {
+            service: SERVICE.to_owned(),
+            instance_id: self.instance_id(),
+            state: InstanceState::Draining.into(),
+            ..SetInstanceStateRequest::default()
+        };
+        if !self.change(Op::SetInstanceState(request), limit).await {
+            tracing::debug!("could not report this node as draining");
+        }
+    }
+
+    /// Removes the registration, so that clients no longer find this node. Stops trying after
+    /// `limit`.
+    pub(crate) async fn remove(&self, limit: Duration) {
+        let request = DeregisterRequest {
+            service: SERVICE.to_owned(),
+            instance_id: self.instance_id(),
+            ..DeregisterRequest::default()
+        };
+        if !self.change(Op::Deregister(request), limit).await {
+            tracing::debug!(
+                "could not deregister this node, the registration expires after its TTL"
+            );
+        }
+    }
+
+    /// Proposes a command once, and returns whether it was applied in time.
+    async fn change(&self, op: Op, limit: Duration) -> bool {
+        let done = self.handle.propose(op, Some(Instant::now() + limit));
+        matches!(timeout(limit, done).await, Ok(Ok(_)))
+    }
+
+    pub(crate) fn instance_id(&self) -> String {
+        self.instance.borrow().instance_id.clone()
+    }
+}

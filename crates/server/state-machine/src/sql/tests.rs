@@ -1,0 +1,302 @@
+//! Tests of the catalog, the roster and commits. Those with a real owner are in `quorate-persistent-query`.
+
+use prost::Message as _;
+
+use super::roster::{Assignment, Roster};
+use crate::{tables::Table, testing::Harness};
+use quorate_proto::{
+    command::v1::{
+        AdvanceTime, AssignQueries, CatalogChanged, CommitQuery, CreateDefinition, DropDefinition,
+        ExpireSessions, ExpiredSession, PauseQuery, QueryStreams, Reason, ResumeQuery, command::Op,
+    },
+    event::v1::{AppendRequest, DeleteStreamRequest, Event},
+    sql::v1::{Definition, ListDefinitionsRequest, ListQueriesRequest, ObjectKind, Progress},
+};
+use quorate_types::{NodeId, SessionId};
+
+fn define(kind: ObjectKind, name: &str, uses: &[(&str, u64)]) -> CreateDefinition {
+    let (uses, used_ids) = uses.iter().map(|(name, id)| ((*name).to_owned(), *id)).unzip();
+    let definition =
+        Definition { name: name.into(), kind: kind.into(), uses, ..Default::default() };
+    CreateDefinition { definition: Some(definition), used_ids, ..Default::default() }
+}
+
+fn view(name: &str, uses: &[(&str, u64)]) -> Op {
+    Op::CreateDefinition(define(ObjectKind::View, name, uses))
+}
+
+/// A query from the streams with a prefix to the stream with its name.
+fn query(prefix: &str, name: &str) -> Op {
+    let streams = Some(QueryStreams {
+        input_prefixes: vec![prefix.into()],
+        output: name.into(),
+        late: format!("late-{name}"),
+        ..Default::default()
+    });
+    Op::CreateDefinition(CreateDefinition { streams, ..define(ObjectKind::Query, name, &[]) })
+}
+
+fn remove(kind: ObjectKind, name: &str) -> Op {
+    Op::DropDefinition(DropDefinition {
+        name: name.into(),
+        kind: kind.into(),
+        ..Default::default()
+    })
+}
+
+/// Returns the entry's index, which is the id of what it creates.
+fn change(h: &mut Harness, op: Op) -> u64 {
+    assert_eq!(h.outcome(op), CatalogChanged { changed: true }.into());
+    h.index().value()
+}
+
+/// Starts a node, and returns its session.
+fn offer(h: &mut Harness, node_id: u64) -> u64 {
+    h.apply(Op::AssignQueries(AssignQueries { node_id, session_id: 0, leaves: false }));
+    h.index().value()
+}
+
+fn assignments(h: &Harness) -> Vec<Assignment> {
+    Roster::load(h.store.as_ref()).unwrap().queries
+}
+
+fn with_query() -> Harness {
+    let mut h = Harness::new();
+    change(&mut h, query("in", "q"));
+    offer(&mut h, 1);
+    h
+}
+
+/// The next command of the owner, with `text` as its state and as the type of an event.
+fn part(h: &Harness, text: &str) -> CommitQuery {
+    let Assignment { id, epoch, .. } = assignments(h)[0];
+    let event = (!text.is_empty()).then(|| Event { r#type: text.into(), ..Event::default() });
+    CommitQuery {
+        query_id: id,
+        epoch,
+        sequence: h.view().owned_query(id, epoch).unwrap().unwrap().sequence,
+        state: text.to_owned().into(),
+        events: event.into_iter().collect(),
+        ..CommitQuery::default()
+    }
+}
+
+fn last(h: &Harness, text: &str, full: bool) -> Op {
+    Op::CommitQuery(CommitQuery { progress: Some(Progress::default()), full, ..part(h, text) })
+}
+
+/// The checkpoints, and the output.
+fn committed(h: &Harness) -> [String; 2] {
+    let (mut checkpoints, mut from) = (Vec::new(), 0);
+    while let Some((bytes, next)) = h.view().query_checkpoint(1, from).unwrap() {
+        checkpoints.push(String::from_utf8_lossy(&bytes).into_owned());
+        from = next;
+    }
+    let events = h.view().events("q", 0, usize::MAX, usize::MAX).unwrap();
+    [checkpoints.join(" "), events.into_iter().map(|event| event.r#type).collect()]
+}
+
+/// Lets the timers of one entry fire, and counts the chunks that are left.
+fn sweep(h: &mut Harness) -> usize {
+    h.now_ms += 10;
+    h.apply(Op::AdvanceTime(AdvanceTime {}));
+    let chunks = [Table::QueryState as u8, Table::QueryOutput as u8];
+    h.state().keys().filter(|key| chunks.contains(&key[0])).count()
+}
+
+#[test]
+fn a_definition_never_outlives_what_it_was_checked_against() {
+    let mut h = Harness::new();
+    let old = change(&mut h, view("a", &[]));
+    change(&mut h, view("b", &[("a", old)]));
+    let refusal = h.refused(remove(ObjectKind::View, "a"));
+    assert_eq!((refusal.reason(), &*refusal.metadata["used_by"]), (Reason::DefinitionInUse, "b"));
+    assert!(h.refused(remove(ObjectKind::Source, "b")).message.contains("DROP VIEW"));
+    change(&mut h, remove(ObjectKind::View, "b"));
+    change(&mut h, remove(ObjectKind::View, "a"));
+    assert!(h.state().is_empty());
+    change(&mut h, view("a", &[]));
+    assert_eq!(h.refused(view("b", &[("a", old)])).reason(), Reason::CatalogChanged);
+}
+
+#[test]
+fn a_name_is_created_once_and_a_retry_gets_the_first_answer() {
+    let mut h = Harness::new();
+    let request_id = "6f1d7b1e-0000-4000-8000-000000000001".into();
+    let create = CreateDefinition { request_id, ..define(ObjectKind::View, "a", &[]) };
+    change(&mut h, Op::CreateDefinition(create.clone()));
+    change(&mut h, Op::CreateDefinition(create));
+    assert_eq!(h.refused(view("a", &[])).reason(), Reason::DefinitionExists);
+    let [same, other] = [ObjectKind::View, ObjectKind::Source].map(|kind| {
+        Op::CreateDefinition(CreateDefinition { if_not_exists: true, ..define(kind, "a", &[]) })
+    });
+    assert_eq!(h.outcome(same), CatalogChanged { changed: false }.into());
+    assert_eq!(h.refused(other).reason(), Reason::DefinitionExists);
+}
+
+#[test]
+fn the_catalog_is_bounded_and_listed_in_pages() {
+    let mut h = Harness::new();
+    for n in 0..100 {
+        change(&mut h, query("in", &format!("q{n:02}")));
+    }
+    assert_eq!(h.refused(query("in", "more")).metadata["limit"], "100");
+    let request = ListQueriesRequest { page_size: 2, page_token: "q07".into(), stale: false };
+    let page = h.view().queries(&request).unwrap().unwrap();
+    assert_eq!((&*page.queries[0].name, &*page.next_page_token), ("q08", "q09"));
+
+    let large = |n| {
+        let mut create = define(ObjectKind::View, &format!("v{n:02}"), &[]);
+        create.definition.as_mut().unwrap().sql = "x".repeat(64 << 10);
+        Op::CreateDefinition(create)
+    };
+    for n in 0..63 {
+        change(&mut h, large(n));
+    }
+    assert_eq!(h.refused(large(63)).reason(), Reason::CatalogFull);
+    let kind = ObjectKind::View.into();
+    let request = ListDefinitionsRequest { kind, page_token: "v03".into(), ..Default::default() };
+    let page = h.view().definitions(&request).unwrap().unwrap();
+    assert_eq!((&*page.definitions[0].name, &*page.next_page_token), ("v04", "v19"));
+}
+
+#[test]
+fn a_query_cannot_feed_itself_even_through_others() {
+    let mut h = Harness::new();
+    change(&mut h, query("a", "b"));
+    change(&mut h, query("b", "c"));
+    for (input, output) in [("x", "x1"), ("late", "x"), ("c", "a1"), ("late-c", "a")] {
+        assert!(h.refused(query(input, output)).message.contains("its own output"));
+    }
+    change(&mut h, query("a", "b2"));
+}
+
+#[test]
+fn queries_are_spread_evenly_and_only_those_of_a_lost_node_move() {
+    let mut h = Harness::new();
+    for n in 0..6 {
+        change(&mut h, query("in", &format!("q{n}")));
+    }
+    let nodes = [1, 2, 3].map(|node| (node, offer(&mut h, node)));
+    let shares = |h: &Harness| {
+        nodes.map(|(node, of)| h.view().query_share(NodeId::new(node), SessionId::new(of)).unwrap())
+    };
+    let before = shares(&h);
+    assert!(before.iter().all(|share| share.queries.len() == 2 && share.assign.is_none()));
+    let sessions = vec![ExpiredSession { session_id: nodes[2].1, epoch: 1 }];
+    h.apply(Op::ExpireSessions(ExpireSessions { term: 1, sessions }));
+    h.apply(Op::AssignQueries(shares(&h)[0].assign.unwrap()));
+    assert_eq!(shares(&h).map(|share| share.queries.len()), [3, 3, 0]);
+    let mut kept = before[..2].iter().flat_map(|share| &share.queries);
+    assert!(kept.all(|query| assignments(&h).contains(query)));
+    h.apply(Op::AssignQueries(AssignQueries { node_id: 2, session_id: nodes[1].1, leaves: true }));
+    assert_eq!(shares(&h).map(|share| share.queries.len()), [6, 0, 0]);
+}
+
+#[test]
+fn commands_of_a_former_owner_and_repeated_ones_change_nothing() {
+    let mut h = with_query();
+    let first = last(&h, "a", false);
+    h.apply(first.clone());
+    h.apply(first);
+    let (late, epoch) = (last(&h, "b", false), assignments(&h)[0].epoch);
+    offer(&mut h, 1);
+    let before = h.state();
+    h.apply(late);
+    h.apply(Op::PauseQuery(PauseQuery { name: "q".into(), epoch, ..Default::default() }));
+    assert_eq!(h.state(), before);
+    assert_eq!(committed(&h), ["a", "a"]);
+}
+
+#[test]
+fn a_commit_of_several_parts_takes_effect_with_the_last_or_never() {
+    let mut h = with_query();
+    h.apply(last(&h, "a", false));
+    h.apply(Op::CommitQuery(part(&h, "lost")));
+    offer(&mut h, 1);
+    h.apply(Op::CommitQuery(part(&h, "b")));
+    assert_eq!(committed(&h), ["a", "a"]);
+    h.apply(last(&h, "c", false));
+    assert_eq!(h.refused(last(&h, "early", false)).reason(), Reason::InvalidArgument);
+    for output in ["ab", "abc"] {
+        offer(&mut h, 1);
+        h.apply(Op::CommitQuery(part(&h, "")));
+        assert_eq!(committed(&h), ["a bc", output]);
+    }
+    assert_eq!(sweep(&mut h), 3);
+}
+
+#[test]
+fn replaced_checkpoints_are_deleted_a_few_per_entry() {
+    let mut h = with_query();
+    for _ in 0..100 {
+        h.apply(last(&h, "a", false));
+    }
+    h.apply(last(&h, "all", true));
+    assert_eq!(committed(&h)[0], "all");
+    assert_eq!([sweep(&mut h), sweep(&mut h)], [37, 1]);
+    assert_eq!(h.machine.next_timer(), None);
+}
+
+/// Arbitrary commands rarely have the right id, epoch and sequence number, so these get them.
+#[test]
+fn fuzz_commits_of_an_owner_leave_nothing_after_a_drop() {
+    let commit = |rng: &mut _| quorate_fuzz::message("quorate.command.v1.CommitQuery", rng);
+    let target = quorate_fuzz::Target::new("commits of queries", 50).allocating(256, 64 << 20);
+    target.made(commit, |input, rng| {
+        let mut h = with_query();
+        for _ in 0..30 {
+            let CommitQuery { query_id, epoch, sequence, .. } = part(&h, "");
+            let any = CommitQuery::decode(input).unwrap();
+            let op = match rng.below(6) {
+                0 => Op::CommitQuery(CommitQuery { query_id, epoch, sequence, ..any }),
+                1 => Op::CommitQuery(part(&h, "a")),
+                2 => last(&h, "b", rng.below(3) == 0),
+                3 => {
+                    h.apply(Op::PauseQuery(PauseQuery { name: "q".into(), ..Default::default() }));
+                    Op::ResumeQuery(ResumeQuery { name: "q".into(), ..Default::default() })
+                }
+                _ => Op::CommitQuery(part(&h, "")),
+            };
+            h.apply(op);
+            let before = committed(&h);
+            sweep(&mut h);
+            assert_eq!(committed(&h), before);
+        }
+        change(&mut h, remove(ObjectKind::Query, "q"));
+        assert_eq!(sweep(&mut h), 0);
+    });
+}
+
+#[test]
+fn a_trim_reaches_exactly_the_queries_that_read_the_stream() {
+    let mut h = Harness::new();
+    let inputs = [
+        ("in", true),
+        ("in", true),
+        ("in-a", true),
+        ("in-a", false),
+        ("in", false),
+        ("in-ab", true),
+    ];
+    let mut ids = Vec::new();
+    for (n, (input, is_prefix)) in inputs.into_iter().enumerate() {
+        let mut op = query(input, &format!("q{n}"));
+        if !is_prefix
+            && let Op::CreateDefinition(CreateDefinition { streams: Some(of), .. }) = &mut op
+        {
+            of.inputs.append(&mut of.input_prefixes);
+        }
+        ids.push(change(&mut h, op));
+    }
+    change(&mut h, remove(ObjectKind::Query, "q0"));
+    let events = vec![Event { r#type: "E".into(), ..Event::default() }];
+    h.apply(Op::Append(AppendRequest { stream: "in-a".into(), events, ..Default::default() }));
+    h.apply(Op::DeleteStream(DeleteStreamRequest { stream: "in-a".into(), ..Default::default() }));
+    let trimmed = Vec::from_iter(ids.iter().map(|&id| h.view().query_trimmed(id).unwrap()));
+    assert_eq!(trimmed, [0, 1, 1, 1, 0, 0]);
+    for n in 1..ids.len() {
+        change(&mut h, remove(ObjectKind::Query, &format!("q{n}")));
+    }
+    assert!(h.state().keys().all(|key| key[0] < Table::Definition as u8));
+}

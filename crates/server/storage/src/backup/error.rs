@@ -1,0 +1,60 @@
+//! Errors of backups. Each names the file and the position in it.
+
+use std::{io, path::PathBuf};
+
+use crate::backup::format::VERSION;
+use quorate_state_machine::store::StoreError;
+
+/// A failure to write, read or load a backup.
+#[derive(Debug, thiserror::Error)]
+pub enum BackupError {
+    /// An error of the operating system.
+    #[error("cannot {doing} {}: {source}", path.display())]
+    Io {
+        /// The failed operation.
+        doing: &'static str,
+        /// The file.
+        path: PathBuf,
+        /// The system's error.
+        source: io::Error,
+    },
+    /// A file exists at the backup's path.
+    #[error("{} exists already", path.display())]
+    Exists {
+        /// The file.
+        path: PathBuf,
+    },
+    /// The file is damaged, or is not a backup.
+    #[error("{} is not a complete backup: at byte {offset}: {what}", path.display())]
+    Damaged {
+        /// The file.
+        path: PathBuf,
+        /// The position, in bytes from the file's start.
+        offset: u64,
+        /// What is wrong there.
+        what: String,
+    },
+    /// A newer program wrote the file, or one from before the first release.
+    #[error(
+        "{} has backup format {version}, this program reads only format {VERSION}: use the \
+         program that wrote it",
+        path.display()
+    )]
+    Version {
+        /// The file.
+        path: PathBuf,
+        /// Its format.
+        version: u32,
+    },
+    /// The store into which it was loaded failed.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+impl BackupError {
+    /// Whether the file does not exist.
+    #[must_use]
+    pub fn is_absent(&self) -> bool {
+        matches!(self, Self::Io { source, .. } if source.kind() == io::ErrorKind::NotFound)
+    }
+}

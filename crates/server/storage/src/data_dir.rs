@@ -1,0 +1,535 @@
+//! The data directory of a node, held by one process at a time.
+//!
+//! ```text
+//! lock        held while a process works here; says which
+//! identity    node, disk incarnation, cluster
+//! disks       the disks of other members that this node has met
+//! joined      the members when this node joined; founders do not have it
+//! reserve     empty, but holds the disk space for one more segment of the log
+//! wal/        the log of all groups
+//! state/      the state store: rows, and incoming or delta during an installation
+//! snapshots/  snapshots on their way in
+//! ```
+
+use std::{
+    collections::BTreeMap,
+    fs::{self, File, OpenOptions},
+    io::{self, Read as _, Write as _},
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+};
+
+use rustix::fs::{FlockOperation, flock};
+
+use crate::{
+    ChunkFile, Disks, Error, Identity, LOST_MEMBER, RecoveredGroup, Step, Wal, WalOptions,
+    files::{DiskFiles, blocks, sync_directory},
+    joined::{self, JOINED_FILE},
+    reached,
+    store::Engine,
+};
+use quorate_state_machine::{
+    Delta,
+    store::{Store, StoreError},
+};
+use quorate_types::{ClusterId, GroupId, Incarnation, NodeId};
+
+const LOCK_FILE: &str = "lock";
+const RESERVE_FILE: &str = "reserve";
+const WAL_DIRECTORY: &str = "wal";
+const STATE_DIRECTORY: &str = "state";
+const SNAPSHOT_DIRECTORY: &str = "snapshots";
+const STATE_FILE: &str = "rows";
+const INCOMING_FILE: &str = "incoming";
+const DELTA_FILE: &str = "delta";
+
+/// Whether an empty directory may be used.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Bootstrap {
+    /// No: an empty directory is rejected.
+    No,
+    /// Yes: the operator states that this node belongs to a cluster that is being founded.
+    Yes,
+    /// Yes, for a node that joins a cluster. Its id is 0 until [`DataDir::join`].
+    Join,
+}
+
+/// A data directory that this process has locked. Clones refer to the same directory and can be
+/// used from any thread; dropping the last one unlocks it.
+#[derive(Clone, Debug)]
+pub struct DataDir {
+    inner: Arc<Inner>,
+}
+
+/// A reference to a [`DataDir`] that does not keep it locked.
+#[derive(Clone, Debug, Default)]
+pub struct WeakDataDir(Weak<Inner>);
+
+impl WeakDataDir {
+    /// The directory, if this process still has it locked.
+    #[must_use]
+    pub fn upgrade(&self) -> Option<DataDir> {
+        self.0.upgrade().map(|inner| DataDir { inner })
+    }
+}
+
+#[derive(Debug)]
+struct Inner {
+    path: PathBuf,
+    identity: Mutex<Identity>,
+    disks: Mutex<Disks>,
+    lock: Lock,
+}
+
+/// A lock on the directory, released when it is dropped. Closing the file is not enough: a forked
+/// child that has not executed its program yet holds a copy of it.
+#[derive(Debug)]
+struct Lock(File);
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        // If this fails, the end of the process releases it.
+        let _ = flock(&self.0, FlockOperation::Unlock);
+    }
+}
+
+/// A store that is being filled and is not the node's state yet. If it is dropped without
+/// [`DataDir::switch_state`], its file is deleted; after a crash, the next start deletes it.
+#[derive(Debug)]
+pub struct PendingState {
+    store: Arc<dyn Store>,
+    /// Its file; `None` once it is the node's state.
+    file: Option<PathBuf>,
+}
+
+impl Drop for PendingState {
+    fn drop(&mut self) {
+        let Some(file) = self.file.take() else { return };
+        if let Err(error) = remove(&file) {
+            tracing::warn!(file = %file.display(), %error, "could not delete an unused state");
+        }
+    }
+}
+
+impl DataDir {
+    /// Locks and opens a node's directory. An empty one is initialised if `bootstrap` permits it.
+    /// The `node_id` 0 stands for the node to which the directory belongs.
+    ///
+    /// # Errors
+    /// If another process has locked it, it belongs to another node, it is empty without a
+    /// bootstrap, a part of it is missing, or the disk fails. If it has another format; it
+    /// is then unchanged.
+    pub fn open(path: &Path, node_id: NodeId, bootstrap: Bootstrap) -> Result<Self, Error> {
+        let shown = || path.display().to_string();
+        fs::create_dir_all(path).map_err(|error| Error::io("create", shown(), error))?;
+        // Even the lock writes a file, and a directory of another format must stay as it is.
+        if let Err(error @ (Error::Obsolete { .. } | Error::UnknownVersion { .. })) =
+            Identity::read(path)
+        {
+            return Err(error);
+        }
+        let lock = lock(path)?;
+        let known = Identity::read(path)?;
+        let identity = match known {
+            // The cluster may have bound this disk already, so a repeated join keeps it.
+            Some(identity) if identity.node_id.is_zero() => match bootstrap {
+                Bootstrap::Join => identity,
+                Bootstrap::No | Bootstrap::Yes => begin(path, node_id, bootstrap)?,
+            },
+            Some(identity) if identity.node_id == node_id || node_id.is_zero() => identity,
+            Some(Identity { node_id: found, .. }) => {
+                return Err(Error::OtherNode { path: path.into(), found, wanted: node_id });
+            }
+            None => begin(path, node_id, bootstrap)?,
+        };
+        for directory in [STATE_DIRECTORY, SNAPSHOT_DIRECTORY] {
+            fs::create_dir_all(path.join(directory))
+                .map_err(|error| Error::io("create", shown(), error))?;
+        }
+        let disks = Disks::read(path)?.into();
+        let this = Inner { path: path.into(), identity: identity.into(), disks, lock };
+        this.remove_leftovers().map_err(|error| Error::io("clean", shown(), error))?;
+        Ok(Self { inner: Arc::new(this) })
+    }
+
+    /// The node, disk and cluster that the directory belongs to, as far as known.
+    #[must_use]
+    pub fn identity(&self) -> Identity {
+        *self.inner.identity()
+    }
+
+    /// A reference that does not keep the directory locked.
+    #[must_use]
+    pub fn downgrade(&self) -> WeakDataDir {
+        WeakDataDir(Arc::downgrade(&self.inner))
+    }
+
+    /// The disks of other members that this node has met.
+    #[must_use]
+    pub fn disks(&self) -> Disks {
+        self.inner.disks().clone()
+    }
+
+    /// Records durably which disks this node has met: those that `now` returns, which is called
+    /// while no other call records any.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn record_disks(&self, now: impl FnOnce() -> Disks) -> Result<(), Error> {
+        let mut disks = self.inner.disks();
+        let now = now();
+        if *disks != now {
+            now.write(&self.inner.path)?;
+            *disks = now;
+        }
+        Ok(())
+    }
+
+    /// The path of the directory.
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        &self.inner.path
+    }
+
+    /// Records durably to which cluster the directory belongs.
+    ///
+    /// # Errors
+    /// If it belongs to another one, or the disk fails.
+    pub fn set_cluster_id(&self, cluster_id: ClusterId) -> Result<(), Error> {
+        let path = &self.inner.path;
+        self.inner.change_identity(|identity| match identity.cluster_id {
+            Some(found) if found != cluster_id => {
+                Err(Error::OtherCluster { path: path.clone(), found, wanted: cluster_id })
+            }
+            _ => {
+                identity.cluster_id = Some(cluster_id);
+                Ok(())
+            }
+        })
+    }
+
+    /// Records durably what the cluster answered to a join: the ids, and the members' peer addresses.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn join(
+        &self,
+        node_id: NodeId,
+        cluster_id: ClusterId,
+        peers: &BTreeMap<NodeId, String>,
+    ) -> Result<(), Error> {
+        // The identity comes last: after a crash before it, the node joins again.
+        joined::write(&self.inner.path, peers)?;
+        self.inner.change_identity(|identity| {
+            (identity.node_id, identity.cluster_id) = (node_id, Some(cluster_id));
+            Ok(())
+        })
+    }
+
+    /// The addresses that [`DataDir::join`] recorded; `None` for a founding member.
+    ///
+    /// # Errors
+    /// If they cannot be read or are damaged.
+    pub fn joined(&self) -> Result<Option<BTreeMap<NodeId, String>>, Error> {
+        joined::read(&self.inner.path)
+    }
+
+    /// Whether a process holds the directory at `path`.
+    #[must_use]
+    pub fn is_in_use(path: &Path) -> bool {
+        matches!(lock(path), Err(Error::InUse { .. }))
+    }
+
+    /// Opens the log.
+    ///
+    /// # Errors
+    /// If it is missing, corrupt or of an unknown version, or if the disk fails.
+    pub fn open_wal(
+        &self,
+        options: WalOptions,
+    ) -> Result<(Wal, BTreeMap<GroupId, RecoveredGroup>), Error> {
+        self.open_wal_loading(options, crate::Loaded::default())
+    }
+
+    /// Like [`DataDir::open_wal`], but leaves old entries on the disk.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn open_wal_loading(
+        &self,
+        options: WalOptions,
+        loaded: crate::Loaded,
+    ) -> Result<(Wal, BTreeMap<GroupId, RecoveredGroup>), Error> {
+        let path = self.inner.path.join(WAL_DIRECTORY);
+        let files = DiskFiles::open(&path)
+            .map_err(|error| Error::io("open", path.display().to_string(), error))?;
+        let files = files.with_reserve(self.inner.path.join(RESERVE_FILE));
+        let begun = self.identity().log_begun;
+        let options = WalOptions { salt: salt(), begun, ..options };
+        let opened = Wal::open_loading(files, options, loaded)?;
+        self.inner.change_identity(|identity| {
+            identity.log_begun = true;
+            Ok(())
+        })?;
+        Ok(opened)
+    }
+
+    /// Keeps `bytes` of disk space, which the log uses for a segment if nothing else is free.
+    ///
+    /// # Errors
+    /// If there is no such space, or the file system cannot reserve it.
+    pub fn reserve_for_log(&self, bytes: u64) -> io::Result<()> {
+        let file =
+            File::options().append(true).create(true).open(self.path().join(RESERVE_FILE))?;
+        if blocks::allocated(&file)? < bytes { blocks::reserve(&file, 0, bytes) } else { Ok(()) }
+    }
+
+    /// Whether the file system can free a part of a file, as [`ChunkFile::release_through`] asks.
+    #[must_use]
+    pub fn can_release_blocks(&self) -> bool {
+        // The file is far shorter, so it does not change.
+        blocks::release(&self.inner.lock.0, 1 << 20, 1 << 12).is_ok()
+    }
+
+    /// Opens the state store. It holds all batches up to some point that is not before the last
+    /// persist. A missing store is created empty, so compare its head with the start of the log.
+    /// An interrupted merge of an incremental snapshot is completed.
+    ///
+    /// # Errors
+    /// If it is corrupt or of an unknown version, or if the disk fails.
+    pub fn open_state(&self) -> Result<Arc<dyn Store>, Error> {
+        let store = Engine::open_path(&self.inner.state(STATE_FILE)).map_err(with_advice)?;
+        // The log is cut behind the state in this file, so the file's name must survive a power
+        // loss too.
+        self.sync_state_directory()?;
+        let file = self.inner.state(DELTA_FILE);
+        if file.exists() {
+            tracing::info!("completing the installation of a snapshot");
+            let damaged = |error| StoreError(format!("{}: {error}; {LOST_MEMBER}", file.display()));
+            let delta = ChunkFile::open(&file).map_err(Into::into).and_then(Delta::open);
+            let delta = delta.map_err(damaged)?;
+            // The store may have been lost or replaced since the snapshot was verified.
+            delta.verify_result(store.snapshot()).map_err(damaged)?;
+            delta.merge(&store, || {}).map_err(unmerged)?;
+            self.remove_delta()?;
+        }
+        Ok(Arc::new(store))
+    }
+
+    /// Makes the file of a verified incremental snapshot a part of the state, by one rename. Then
+    /// calls `switched`, and merges the changes into the store, which no other thread may write. A
+    /// crash leaves the old state, or one that [`DataDir::open_state`] completes.
+    ///
+    /// # Errors
+    /// If the disk fails. Either state may be in force then, and the node must stop.
+    pub fn install_delta(
+        &self,
+        store: &dyn Store,
+        (delta, file): (&Delta, &Path),
+        switched: impl FnOnce(),
+    ) -> Result<(), Error> {
+        let failed = |error| Error::io("switch to", file.display().to_string(), error);
+        // After a crash, the changes must find the rows that they were made for.
+        store.persist()?;
+        File::open(file).and_then(|file| file.sync_all()).map_err(failed)?;
+        reached(Step::Durable);
+        fs::rename(file, self.inner.state(DELTA_FILE)).map_err(failed)?;
+        reached(Step::Renamed);
+        self.sync_state_directory()?;
+        reached(Step::Switched);
+        switched();
+        delta.merge(store, || reached(Step::Merging)).map_err(unmerged)?;
+        reached(Step::Merged);
+        self.remove_delta()
+    }
+
+    /// Durably, because a repeated merge would undo later entries.
+    fn remove_delta(&self) -> Result<(), Error> {
+        let file = self.inner.state(DELTA_FILE);
+        remove(&file).map_err(|error| Error::io("remove", file.display().to_string(), error))?;
+        self.sync_state_directory()
+    }
+
+    fn sync_state_directory(&self) -> Result<(), Error> {
+        let directory = self.inner.path.join(STATE_DIRECTORY);
+        sync_directory(&directory)
+            .map_err(|error| Error::io("sync", directory.display().to_string(), error))
+    }
+
+    /// Whether a state store exists, empty or not.
+    #[must_use]
+    pub fn has_state(&self) -> bool {
+        self.inner.state(STATE_FILE).exists()
+    }
+
+    /// Creates an empty store for a snapshot that is being installed. There is only one at a time.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn begin_state(&self) -> Result<(Arc<dyn Store>, PendingState), Error> {
+        let path = self.inner.state(INCOMING_FILE);
+        remove(&path).map_err(|error| Error::io("remove", path.display().to_string(), error))?;
+        let store: Arc<dyn Store> = Arc::new(Engine::open_path(&path)?);
+        Ok((Arc::clone(&store), PendingState { store, file: Some(path) }))
+    }
+
+    /// Persists a filled store and makes it the node's state. A crash leaves either the complete
+    /// old state or the complete new one. The store that [`DataDir::begin_state`] returned stays
+    /// open and is now the state. Views of the old state can be read until they are dropped.
+    ///
+    /// # Errors
+    /// If the disk fails. Either state may be in force then, and the node must stop.
+    pub fn switch_state(&self, mut pending: PendingState) -> Result<(), Error> {
+        pending.store.persist()?;
+        // If something fails from here on, the next start cleans up.
+        pending.file = None;
+        let (from, to) = (self.inner.state(INCOMING_FILE), self.inner.state(STATE_FILE));
+        let switched = fs::rename(&from, &to).and_then(|()| {
+            reached(Step::Renamed);
+            sync_directory(&self.inner.path.join(STATE_DIRECTORY))
+        });
+        switched.map_err(|error| Error::io("switch to", from.display().to_string(), error))?;
+        reached(Step::Switched);
+        Ok(())
+    }
+
+    /// The directory for received snapshots that are not installed yet.
+    #[must_use]
+    pub fn incoming_path(&self) -> PathBuf {
+        self.inner.path.join(SNAPSHOT_DIRECTORY)
+    }
+}
+
+impl Inner {
+    fn identity(&self) -> MutexGuard<'_, Identity> {
+        // It is only replaced as a whole.
+        self.identity.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn disks(&self) -> MutexGuard<'_, Disks> {
+        // They are only replaced as a whole.
+        self.disks.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn change_identity(
+        &self,
+        change: impl FnOnce(&mut Identity) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let mut identity = self.identity();
+        let mut changed = *identity;
+        change(&mut changed)?;
+        if changed != *identity {
+            changed.write(&self.path)?;
+            *identity = changed;
+        }
+        Ok(())
+    }
+
+    fn state(&self, file: &str) -> PathBuf {
+        self.path.join(STATE_DIRECTORY).join(file)
+    }
+
+    /// Removes the unfinished work of an earlier process.
+    fn remove_leftovers(&self) -> io::Result<()> {
+        remove(&self.state(INCOMING_FILE))?;
+        sync_directory(&self.path)
+    }
+}
+
+/// How many bytes this process can still write to the file system of a path.
+///
+/// # Errors
+/// If the file system does not report it.
+pub fn free_bytes(path: &Path) -> io::Result<u64> {
+    let stat = rustix::fs::statvfs(path)?;
+    Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
+}
+
+/// How many bytes this process could write to the file system of a path if that were empty.
+///
+/// # Errors
+/// If the file system does not report it.
+pub fn disk_bytes(path: &Path) -> io::Result<u64> {
+    let stat = rustix::fs::statvfs(path)?;
+    let for_root = stat.f_bfree.saturating_sub(stat.f_bavail);
+    Ok(stat.f_blocks.saturating_sub(for_root).saturating_mul(stat.f_frsize))
+}
+
+/// A random salt for the log, never 0, which means no salt.
+fn salt() -> u32 {
+    let seed = quorate_runtime::seed();
+    ((seed >> 32) as u32 ^ seed as u32).max(1)
+}
+
+/// Initialises an empty directory for a node.
+fn begin(path: &Path, node_id: NodeId, bootstrap: Bootstrap) -> Result<Identity, Error> {
+    for (part, found) in [(WAL_DIRECTORY, "a log"), (STATE_DIRECTORY, "state")] {
+        let full = fs::read_dir(path.join(part)).is_ok_and(|mut files| files.next().is_some());
+        if full {
+            return Err(Error::NoIdentity { path: path.into(), found });
+        }
+    }
+    if bootstrap == Bootstrap::No {
+        return Err(Error::Empty { path: path.into() });
+    }
+    let joined = path.join(JOINED_FILE);
+    remove(&joined).map_err(|error| Error::io("remove", joined.display().to_string(), error))?;
+    let node_id = if bootstrap == Bootstrap::Join { NodeId::ZERO } else { node_id };
+    let incarnation = Incarnation::new(quorate_runtime::random());
+    let identity = Identity { node_id, incarnation, cluster_id: None, log_begun: false };
+    Disks::new().write(path)?;
+    identity.write(path)?;
+    if let Some(parent) = path.parent() {
+        sync_directory(parent)
+            .map_err(|error| Error::io("sync", parent.display().to_string(), error))?;
+    }
+    Ok(identity)
+}
+
+/// Locks a directory against other processes.
+fn lock(path: &Path) -> Result<Lock, Error> {
+    let file = path.join(LOCK_FILE);
+    let io = |error| Error::io("lock", file.display().to_string(), error);
+    let open = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&file);
+    let mut lock = open.map_err(io)?;
+    match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
+        Ok(()) => {}
+        Err(rustix::io::Errno::WOULDBLOCK) => {
+            let mut holder = String::new();
+            let holder = match lock.read_to_string(&mut holder) {
+                Ok(_) if !holder.trim().is_empty() => format!(" (pid {})", holder.trim()),
+                _ => String::new(),
+            };
+            return Err(Error::InUse { path: path.into(), holder });
+        }
+        Err(error) => return Err(io(error.into())),
+    }
+    let mut lock = Lock(lock);
+    // For people only; the lock does not depend on it, and the disk may be full.
+    let pid = format!("{}\n", std::process::id());
+    let written = lock.0.write_all(pid.as_bytes()).and_then(|()| lock.0.set_len(pid.len() as u64));
+    if let Err(error) = written {
+        tracing::warn!(file = %file.display(), %error, "cannot record the id of this process");
+    }
+    Ok(lock)
+}
+
+/// Adds the operator's next step to an error that reports a damaged state.
+#[must_use]
+pub fn with_advice(error: StoreError) -> StoreError {
+    if error.is_corruption() { StoreError(format!("{}; {LOST_MEMBER}", error.0)) } else { error }
+}
+
+fn unmerged(StoreError(error): StoreError) -> StoreError {
+    StoreError(format!(
+        "{error}; the next start completes the snapshot, and needs twice the size of state/delta \
+         as free space: never delete that file"
+    ))
+}
+
+fn remove(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        result => result,
+    }
+}

@@ -1,0 +1,165 @@
+//! Errors of the disk. Each names the file and what to do.
+//!
+//! A missing file is distinguished from a corrupt one (rule 23): a missing file may be found again,
+//! but corrupt data must not be served or used for votes.
+
+use std::{io, path::PathBuf};
+
+use quorate_types::NodeId;
+
+/// Advice for a member whose data is missing or corrupt.
+pub const LOST_MEMBER: &str = "never start a node on a copy of a member's directory: it may \
+     lack writes that were acknowledged; run `quorate cluster replace ID` once, then start the \
+     node with an empty directory and --join, without --bootstrap and its old id; without a majority, found a new cluster from a backup \
+     (docs/operations.md)";
+
+/// An error of this crate. None may be retried: the node stops.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// An error of the operating system.
+    #[error("cannot {doing} {file}: {source}")]
+    Io {
+        /// The failed operation.
+        doing: &'static str,
+        /// The file.
+        file: String,
+        /// The system's error.
+        source: io::Error,
+    },
+    /// Data that was known to be durable is damaged.
+    #[error(
+        "corrupt: {file} at offset {offset}: {what}; the node must not vote with this log; {}",
+        LOST_MEMBER
+    )]
+    Corrupt {
+        /// The file.
+        file: String,
+        /// The position in it, in bytes.
+        offset: u64,
+        /// What is wrong.
+        what: String,
+    },
+    /// Required data is missing.
+    #[error("missing: {what}; if it was moved, put it back where it was; {}", LOST_MEMBER)]
+    Missing {
+        /// What is missing.
+        what: String,
+    },
+    /// A newer program wrote the file.
+    #[error(
+        "{file} has format version {version}, which this program does not know: start the \
+         program that wrote it, or a newer one"
+    )]
+    UnknownVersion {
+        /// The file.
+        file: String,
+        /// Its version.
+        version: u64,
+    },
+    /// A development version from before the first release wrote the data directory.
+    #[error(
+        "{file} has format version {version}, from a development version of Quorate that this \
+         program does not read; nothing was changed: start the program that wrote it to copy the \
+         data, or give this node an empty directory"
+    )]
+    Obsolete {
+        /// The file with the directory's identity.
+        file: String,
+        /// Its version.
+        version: u64,
+    },
+    /// An earlier write failed. The content of the disk is unknown until the next start.
+    #[error("the log accepts no more writes: an earlier one failed ({first})")]
+    Poisoned {
+        /// The failure.
+        first: String,
+    },
+    /// Another process uses the directory.
+    #[error(
+        "the data directory {path} is in use by another process{holder}: stop that one, or give \
+         this node a directory of its own"
+    )]
+    InUse {
+        /// The directory.
+        path: PathBuf,
+        /// That process, if known.
+        holder: String,
+    },
+    /// The directory belongs to another node.
+    #[error(
+        "the data directory {path} belongs to node {found}, not to node {wanted}: start it with \
+         --id {found}, or give node {wanted} its own directory"
+    )]
+    OtherNode {
+        /// The directory.
+        path: PathBuf,
+        /// The node to which it belongs.
+        found: NodeId,
+        /// The node that was started.
+        wanted: NodeId,
+    },
+    /// The directory is empty, and neither `--bootstrap` nor `--join` was given.
+    #[error(
+        "the data directory {path} is empty: to found a new cluster, start every node of it with \
+         --bootstrap; to add it to a cluster, pass --join; \
+         if this node had data, mount its disk; if that was wiped, the node must not \
+         vote under its old id; {}",
+        LOST_MEMBER
+    )]
+    Empty {
+        /// The directory.
+        path: PathBuf,
+    },
+    /// Parts of a node's data exist, but not its identity.
+    #[error(
+        "the data directory {path} holds {found} but no identity file: it was wiped in part; \
+         {}",
+        LOST_MEMBER
+    )]
+    NoIdentity {
+        /// The directory.
+        path: PathBuf,
+        /// What was found.
+        found: &'static str,
+    },
+    /// The directory belongs to another cluster.
+    #[error("the data directory {path} belongs to cluster {found}, not to cluster {wanted}")]
+    OtherCluster {
+        /// The directory.
+        path: PathBuf,
+        /// The cluster to which it belongs.
+        found: quorate_types::ClusterId,
+        /// The cluster of this node.
+        wanted: quorate_types::ClusterId,
+    },
+    /// The state store failed.
+    #[error(transparent)]
+    Store(#[from] quorate_state_machine::store::StoreError),
+}
+
+impl Error {
+    /// Wraps an error of the operating system for a file.
+    pub(crate) fn io(doing: &'static str, file: impl Into<String>, source: io::Error) -> Self {
+        Self::Io { doing, file: file.into(), source }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_about_lost_data_warn_against_starting_a_copy() {
+        let lost = [
+            Error::Corrupt { file: "f".into(), offset: 1, what: "w".into() },
+            Error::Missing { what: "w".into() },
+            Error::Empty { path: "p".into() },
+            Error::NoIdentity { path: "p".into(), found: "a log" },
+        ];
+        for error in lost.map(|error| error.to_string()) {
+            let (what, advice) = error.split_once("never start a node on a copy").expect("warned");
+            assert!(advice.contains("quorate cluster replace"), "{error}");
+            assert!(!what.contains("copy") && !what.contains("restore"), "{error}");
+        }
+    }
+}
