@@ -13,8 +13,9 @@ use quorate::pb::{
     kv::v1::{PutRequest, RangeRequest},
 };
 use quorate_raft::{Entry, Payload};
-use quorate_state_machine::{COMMAND_VERSION, Machine, MachineConfig, View, store::Store};
-use quorate_storage::store::MemoryStore;
+use quorate_state_machine::{COMMAND_VERSION, Machine, MachineConfig, View};
+use quorate_store::MemoryStore;
+use quorate_store::Store;
 use quorate_types::{LogIndex, LogTime, Term};
 
 /// How many entries a run has; what a busy leader commits at once.

@@ -6,7 +6,8 @@ use std::hint::black_box;
 use bytes::Bytes;
 use criterion::{BatchSize, BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use quorate_raft::{Append, Entry, HardMark, HardState, LogMark, Payload};
-use quorate_storage::{Wal, WalOptions, files::DiskFiles};
+use quorate_storage::{Wal, WalOptions};
+use quorate_store::files::DiskFiles;
 use quorate_types::{GroupId, LogIndex, LogTime, Term};
 
 const TERM: Term = Term::new(1);

@@ -18,11 +18,10 @@ use quorate::pb::{
 use quorate_metrics::{Metrics, ReaderKind};
 use quorate_replica::{
     Feed, FeedHead, Needs, Outages, Published,
-    streaming::{Cursor, Piece, Source, Terms, Update, follow, gather},
+    streaming::{Cursor, Piece, Source, StreamScope, Update, follow, gather},
 };
-use quorate_state_machine::{
-    Change, ChangeFilter, ChangeKind, ChangePlace, Keyspace, store::StoreError,
-};
+use quorate_state_machine::{Change, ChangeFilter, ChangeKind, ChangePlace, Keyspace};
+use quorate_store::StoreError;
 use quorate_types::{KeyRange, LogIndex, Revision};
 use tokio::sync::Notify;
 use tokio_stream::StreamExt as _;
@@ -53,7 +52,7 @@ impl Source for Live {
     }
 
     fn history(&self, _: ChangePlace) -> Result<Result<Piece<Self>, Refusal>, StoreError> {
-        Err(StoreError("a watcher fell behind, which this measures nothing of".to_owned()))
+        Err(StoreError::Failed("a watcher fell behind, which this measures nothing of".to_owned()))
     }
 
     fn live(&self, after: ChangePlace) -> Option<Piece<Self>> {
@@ -119,7 +118,7 @@ async fn watch(source: Live, seen: Arc<Seen>, watchers: u64) {
     let drain = CancellationToken::new();
     let (outages, needs) = (Outages::default(), Needs::Nothing);
     let terms =
-        Terms { drain, outages, needs, deadline: None, permit: None, memory: None, metrics };
+        StreamScope { drain, outages, needs, deadline: None, permit: None, memory: None, metrics };
     let mut updates = follow(terms, Vec::new(), cursor, respond);
     while let Some(Ok(response)) = updates.next().await {
         seen.bytes.fetch_add(response.encode_to_vec().len() as u64, Ordering::Relaxed);

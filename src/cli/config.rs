@@ -5,10 +5,11 @@ use similar::TextDiff;
 
 use crate::cli::{
     Error, OutputFormat,
-    context::Context,
-    file::Input,
-    show::{Markers, Shown, say},
-    table::{Table, id, optional, printable, time},
+    output::{
+        show::{Markers, Shown, say},
+        table::{Table, id, optional, printable, time},
+    },
+    program::{context::Context, file::Input},
 };
 use quorate_proto::config::v1::{
     DeleteRequest, Document, DocumentEvent, Format, GetRequest, HistoryRequest, ListRequest,

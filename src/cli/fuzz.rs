@@ -4,7 +4,7 @@
 use prost::Message as _;
 use prost_reflect::DynamicMessage;
 
-use crate::cli::{event_lines, json};
+use crate::cli::{event::lines, output::json};
 use quorate_fuzz as fuzz;
 use quorate_fuzz::Target;
 use quorate_proto::{cluster, discovery, event, kv, lock};
@@ -19,7 +19,7 @@ fn fuzz_event_lines() {
     let target = Target::new("event lines", 3_000).allocating(512, 256 << 10);
     target.damaged_texts(&good, |text| {
         for line in text.lines() {
-            let _ = event_lines::parse(line.trim(), "s");
+            let _ = lines::parse(line.trim(), "s");
         }
     });
 }
@@ -30,9 +30,9 @@ fn fuzz_events_shown() {
     let target = Target::new("events shown", 3_000).allocating(512, 256 << 10);
     target.made(make, |input, _| {
         let event = event::v1::RecordedEvent::decode(input).expect("it was just written");
-        let line = event_lines::render(&event);
+        let line = lines::render(&event);
         assert!(!line.contains('\n'), "one event, one line: {line}");
-        let read = event_lines::parse(&line, "").unwrap_or_else(|error| panic!("{error}: {line}"));
+        let read = lines::parse(&line, "").unwrap_or_else(|error| panic!("{error}: {line}"));
         assert_eq!((read.r#type, read.tags, read.data), (event.r#type, event.tags, event.data));
     });
 }

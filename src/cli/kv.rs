@@ -7,11 +7,12 @@ use clap::{Args, Subcommand};
 
 use crate::cli::{
     Error, OutputFormat,
-    context::Context,
-    file::Input,
-    json,
-    show::{Markers, Shown},
-    table::{Table, id, text},
+    output::{
+        json,
+        show::{Markers, Shown},
+        table::{Table, id, text},
+    },
+    program::{context::Context, file::Input},
 };
 use quorate_client::Reason;
 use quorate_proto::kv::v1::{

@@ -12,9 +12,11 @@ use crate::{
     cli::{
         Error,
         child::{Ending, Job, Watchdog},
-        context::Context,
-        show::{Markers, Shown, is_heard, say},
-        table::{self, Table, duration, optional, printable, time},
+        output::{
+            show::{Markers, Shown, is_heard, say},
+            table::{self, Table, duration, optional, printable, time},
+        },
+        program::context::Context,
     },
     server::parse_duration,
 };

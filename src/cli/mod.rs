@@ -4,49 +4,29 @@
 //! gRPC code. Commands use only [`quorate_client`] to talk to a cluster; `node` and `up` call the
 //! server and the lab. No command implements cluster logic.
 
-mod args;
 mod bench;
-mod check;
 mod child;
 mod cluster;
-mod completions;
 mod config;
-mod context;
-mod elect;
-mod error;
-mod event_batches;
-mod event_export;
-mod event_groups;
-mod event_import;
-mod event_lines;
-mod event_retention;
-mod events;
-mod experiment;
-mod file;
+mod discovery;
+mod election;
+mod event;
 #[cfg(test)]
 mod fuzz;
-mod globals;
-mod json;
+mod group;
 mod kv;
 mod lab;
 mod lock;
-mod members;
 mod node;
-mod run;
-mod service;
+mod output;
+mod program;
 mod session;
-mod show;
-mod sim;
-mod snapshot;
 mod sql;
-mod status;
-mod table;
 #[cfg(test)]
 mod tests;
 mod up;
-mod web;
 
-pub use args::{Cli, Command};
-pub use error::Error;
-pub use globals::{Globals, OutputFormat};
-pub use run::main;
+pub use program::args::{Cli, Command};
+pub use program::error::Error;
+pub use program::globals::{Globals, OutputFormat};
+pub use program::run::main;

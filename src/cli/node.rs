@@ -12,7 +12,7 @@ use clap::{Args, ValueEnum};
 use crate::{
     cli::{
         Error,
-        file::{Input, backup_to_restore},
+        program::file::{Input, backup_to_restore},
     },
     server::{self, LogFormat, OverloadControl, Settings, Sources, parse_bytes, parse_duration},
 };

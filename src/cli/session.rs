@@ -4,9 +4,11 @@ use clap::{Args, Subcommand};
 
 use crate::cli::{
     Error,
-    context::Context,
-    show::Shown,
-    table::{Table, duration, optional, printable, text},
+    output::{
+        show::Shown,
+        table::{Table, duration, optional, printable, text},
+    },
+    program::context::Context,
 };
 use quorate_proto::session::v1::{
     DescribeRequest, DescribeResponse, ListRequest, ListResponse, Session, session::Purpose,

@@ -7,8 +7,8 @@ use clap::Args;
 use crate::{
     cli::{
         Error,
-        file::{Input, backup_to_restore},
         lab::LabCommand,
+        program::file::{Input, backup_to_restore},
     },
     local::up::{self, LabOptions, UpOptions},
 };

@@ -9,8 +9,8 @@ use tonic::Code;
 use crate::{
     LIMIT,
     cli::Cli,
+    raw_grpc::{Node, drained, event, refused},
     settled,
-    speech::{Node, drained, event, refused},
 };
 
 fn tagged(kind: &str, tag: &str) -> Event {

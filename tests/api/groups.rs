@@ -15,8 +15,9 @@ use tonic::Code;
 use crate::{
     PROGRAM,
     cli::Cli,
-    eventually, settled,
-    speech::{refused, span},
+    eventually,
+    raw_grpc::{refused, span},
+    settled,
     tls::metrics,
 };
 

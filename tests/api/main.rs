@@ -5,39 +5,25 @@
 
 mod child;
 mod cli;
-mod commands;
+mod command_line;
 mod config;
 mod discovery;
 mod dns;
-mod elections;
-mod files;
+mod errors;
 mod filters;
 mod groups;
 mod grpcurl;
-mod guides;
-mod handles;
 mod lab;
-mod listeners;
-mod locks;
-mod malformed;
+mod limits;
 mod observability;
-mod outages;
-mod overload;
-mod pipes;
 #[path = "../cluster/ports.rs"]
 mod ports;
-mod quorum;
-mod refusals;
+mod raw_grpc;
 mod reload;
 mod retention;
-mod retries;
 mod shell;
-mod speech;
 mod sql;
-mod sql_shell;
 mod tls;
-mod unread;
-mod watching;
 
 use std::time::Duration;
 

@@ -13,8 +13,9 @@ use uuid::Uuid;
 use crate::{
     PROGRAM,
     cli::Cli,
-    eventually, settled,
-    speech::{Node, drained, event, first, refused, span},
+    eventually,
+    raw_grpc::{Node, drained, event, first, refused, span},
+    settled,
 };
 
 /// An invalid value for an expected state.

@@ -15,9 +15,10 @@ use tonic::Code;
 use crate::{
     LIMIT, PROGRAM,
     cli::Cli,
-    eventually, settle, settled,
+    eventually,
+    limits::unread::{closed_window, framed, send},
+    settle, settled,
     tls::metrics,
-    unread::{closed_window, framed, send},
 };
 
 const SOURCE: &str = "CREATE SOURCE t (n INT, text STRING) FROM STREAM 't'";

@@ -8,11 +8,11 @@
 
 mod driver;
 mod judge;
-mod lives;
 mod load;
 mod record;
 mod scenario;
 mod snapshots;
+mod stale_responses;
 
 use std::time::Duration;
 

@@ -20,7 +20,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use crate::{CALM, LIMIT, PROGRAM, eventually, upgrades::previous};
+use crate::{CALM, LIMIT, PROGRAM, eventually, operations::upgrades::previous};
 
 /// What a page knows.
 struct Page {

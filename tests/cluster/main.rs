@@ -3,47 +3,17 @@
 //! All tests wait for conditions, with a time limit of ten times the expected duration, so that
 //! they also pass on a slow machine.
 
-mod backup;
-mod bank;
 mod basics;
 mod browser;
-mod catch_up;
-mod changes;
-mod circuits;
 mod commands;
-mod damage;
-mod deploy;
-mod directories;
-mod disk_full;
-mod drain;
-mod events;
-mod failover;
-mod guards;
+mod disk;
+mod failures;
 mod leader_hint;
 mod live;
 mod load;
-mod locks;
-mod members;
-mod moves;
-mod old_data;
-mod passed_reads;
-mod pauses;
+mod operations;
 mod ports;
-mod put_streams;
-mod queries;
-mod reads;
-mod registry;
-mod restarts;
-mod room;
-mod runbook;
-mod scrub;
-mod slow_requests;
-#[cfg(feature = "otel")]
-mod spans;
-mod stored_log;
-mod up;
-mod upgrades;
-mod watches;
+mod services;
 mod web;
 
 use std::{

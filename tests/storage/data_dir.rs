@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use quorate_state_machine::store::{Batch, Store};
 use quorate_storage::{Bootstrap, DataDir, Error, WalOptions};
+use quorate_store::{Batch, Store};
 use quorate_types::{ClusterId, GroupId, LogIndex, LogTime, NodeId, Term};
 
 const ONE: NodeId = NodeId::new(1);

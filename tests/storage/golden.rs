@@ -11,16 +11,13 @@ use quorate::pb::{
     kv::v1::PutRequest,
 };
 use quorate_raft::{Append, Entry, HardState, LogMark, Membership, Payload};
-use quorate_state_machine::{
-    Machine, MachineConfig, SnapshotWriter,
-    store::{Reader as _, Store as _},
-};
+use quorate_state_machine::{Machine, MachineConfig, SnapshotWriter};
 use quorate_storage::{
     Disks, Identity, RecoveredGroup, Wal, WalOptions,
     backup::{self, BackupFile},
-    files::MemoryFiles,
-    store::MemoryStore,
 };
+use quorate_store::{MemoryStore, files::MemoryFiles};
+use quorate_store::{Reader as _, Store as _};
 use quorate_types::{ClusterId, GroupId, Incarnation, LogIndex, LogTime, NodeId, Term};
 
 const OPTIONS: WalOptions =

@@ -8,10 +8,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_state_machine::store::{Batch, Reader as _, Store as _, StoreError};
-use quorate_storage::{
+use quorate_store::{Batch, Reader as _, Store as _, StoreError};
+use quorate_store::{
+    Engine, EngineOptions,
     files::{Fault, MemoryFiles},
-    store::{Engine, EngineOptions},
 };
 use quorate_types::{Planted, Planting, Rng, planted};
 

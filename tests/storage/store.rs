@@ -1,10 +1,7 @@
 //! Every store keeps the same promises.
 
-use quorate_state_machine::store::{Batch, Reader as _, Store as _};
-use quorate_storage::{
-    files::MemoryFiles,
-    store::{Engine, EngineOptions, MemoryStore, conformance},
-};
+use quorate_store::{Batch, Reader as _, Store as _};
+use quorate_store::{Engine, EngineOptions, MemoryStore, conformance, files::MemoryFiles};
 
 #[test]
 fn the_store_in_memory_keeps_its_promises() {
@@ -70,7 +67,7 @@ fn a_flipped_bit_is_never_served_and_never_merged_into_new_rows() {
         match used {
             Ok(rows) => assert!(rows == after, "{at}"),
             Err(error) => {
-                assert!(error.is_corruption() && error.0.contains("rows"), "{at}: {error}");
+                assert!(error.is_corruption() && error.message().contains("rows"), "{at}: {error}");
                 refused += 1;
             }
         }

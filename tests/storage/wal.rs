@@ -5,10 +5,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_raft::{Append, Entry, HardMark, HardState, LogMark, LogStart, Membership, Payload};
-use quorate_storage::{
-    RecoveredGroup, Wal, WalOptions,
-    files::{Fault, MemoryFiles},
-};
+use quorate_storage::{RecoveredGroup, Wal, WalOptions};
+use quorate_store::files::{Fault, MemoryFiles};
 use quorate_types::{GroupId, LogIndex, LogTime, NodeId, Rng, Term};
 
 /// Small segments, so that every run fills, frees and recycles many.
@@ -256,7 +254,7 @@ fn rule_25_segments_are_recycled_and_their_old_records_stay_dead() {
         }
         peak = peak.max(model.wal.disk_bytes());
     }
-    let names = quorate_storage::files::Files::list(&model.files).expect("lists");
+    let names = quorate_store::files::Files::list(&model.files).expect("lists");
     let newest = names.iter().filter_map(|n| u64::from_str_radix(n.strip_suffix(".wal")?, 16).ok());
     assert!(newest.max().expect("there is a segment") > 30, "many segments were filled");
     assert!(names.len() < 40 && peak < 200_000, "{} files, {peak} bytes", names.len());

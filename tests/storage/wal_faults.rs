@@ -1,10 +1,8 @@
 //! The log on a disk that fails or rots: it stops, and says what is wrong where.
 
 use quorate_raft::{Append, Entry, Payload};
-use quorate_storage::{
-    Error, Wal, WalOptions,
-    files::{Fault, Files as _, MemoryFiles},
-};
+use quorate_storage::{Error, Wal, WalOptions};
+use quorate_store::files::{Fault, Files as _, MemoryFiles};
 use quorate_types::Rng;
 
 use crate::wal::{Groups, Model, OPTIONS};

@@ -21,7 +21,7 @@ const DETERMINISTIC: &[&str] = &[
     "crates/server/state-machine/src/",
     "crates/server/persistent-query/src/",
     "crates/libs/resilience/src/",
-    "crates/libs/client/src/lease.rs",
+    "crates/libs/client/src/lease/state.rs",
     "crates/libs/health/src/report.rs",
     "crates/libs/health/src/state.rs",
     "crates/lab/sim/src/",
@@ -30,11 +30,11 @@ const DETERMINISTIC: &[&str] = &[
     "crates/libs/dataflow/src/",
     "crates/server/replica/src/replica.rs",
     "crates/server/replica/src/replica/",
-    "crates/server/replica/src/calls.rs",
-    "crates/server/replica/src/grant.rs",
-    "crates/server/replica/src/lag.rs",
-    "crates/server/replica/src/lessor.rs",
-    "crates/server/replica/src/levels.rs",
+    "crates/server/replica/src/calls/table.rs",
+    "crates/server/replica/src/calls/grant.rs",
+    "crates/server/replica/src/limits/lag.rs",
+    "crates/server/replica/src/time/lessor.rs",
+    "crates/server/replica/src/members/levels.rs",
     "crates/server/replica/src/streaming/steps.rs",
     "crates/server/replica/src/streaming/changes.rs",
     "crates/server/replica/src/streaming/events.rs",
@@ -477,7 +477,7 @@ fn what_the_deterministic_floors_must_not_name_is_found() {
     ];
     for text in bad {
         for path in [
-            "crates/server/raft/src/log.rs",
+            "crates/server/raft/src/log/entries.rs",
             "crates/lab/sim/src/world.rs",
             "crates/server/replica/src/replica.rs",
         ] {
@@ -491,7 +491,7 @@ fn what_the_deterministic_floors_must_not_name_is_found() {
     }
     let good = "use std::{collections::BTreeMap, fmt};\n// tokio, HashMap and std::time\n\
                 fn time() { log(\"tokio\") } // std::fs";
-    assert_eq!(planted("crates/server/raft/src/log.rs", good), Vec::<String>::new());
+    assert_eq!(planted("crates/server/raft/src/log/entries.rs", good), Vec::<String>::new());
 }
 
 #[test]
@@ -514,8 +514,10 @@ fn a_file_that_is_too_long_is_found_and_exceptions_only_shrink() {
 
 #[test]
 fn a_file_without_its_duty_is_found() {
-    let source =
-        Source { path: "crates/server/raft/src/log.rs".into(), text: "use core::fmt;\n".into() };
+    let source = Source {
+        path: "crates/server/raft/src/log/entries.rs".into(),
+        text: "use core::fmt;\n".into(),
+    };
     assert!(problems(&[source], &[])[0].contains("must start with"));
 }
 

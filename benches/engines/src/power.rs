@@ -15,7 +15,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use quorate_state_machine::store::{Batch, Row};
+use quorate_store::{Batch, Row};
 use quorate_types::Rng;
 use tempfile::TempDir;
 

@@ -12,8 +12,8 @@ use lsm_tree::{
     AbstractTree as _, AnyTree, Cache, Guard as _, SeqNo, SequenceNumberCounter,
     compaction::Leveled,
 };
-use quorate_state_machine::store::{Batch, Reader, Row, Rows, Store, StoreError};
-use quorate_storage::store::Engine;
+use quorate_store::{Batch, Reader, Row, Rows, Store, StoreError};
+use quorate_store::Engine;
 use redb::{Durability, ReadOnlyTable, ReadableDatabase as _, TableDefinition};
 
 pub const NAMES: [&str; 3] = ["ours", "lsm-tree", "redb"];
@@ -24,7 +24,7 @@ const CACHE_BYTES: usize = 16 << 20;
 type Result<T> = std::result::Result<T, StoreError>;
 
 fn failed(error: impl fmt::Debug) -> StoreError {
-    StoreError(format!("{error:?}"))
+    StoreError::Failed(format!("{error:?}"))
 }
 
 pub fn open(name: &str, dir: &Path) -> Result<Arc<dyn Store>> {

@@ -16,7 +16,7 @@ use crate::cli::{
         report::Report,
         soak,
     },
-    context::Context,
+    program::context::Context,
 };
 use quorate_client::Client;
 

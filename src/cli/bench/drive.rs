@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use crate::cli::{
     Error,
     bench::options::Load,
-    show::{is_heard, say},
+    output::show::{is_heard, say},
 };
 use quorate_client as client;
 use quorate_types::Duration;

@@ -11,7 +11,7 @@ use crate::cli::{
         options::{GetArgs, PutArgs, Run},
         report::Report,
     },
-    show::{is_heard, say},
+    output::show::{is_heard, say},
 };
 use quorate_client::{Client, Range};
 use quorate_proto::kv::v1::{PutRequest, RangeRequest};

@@ -7,8 +7,10 @@ use serde_json::{Map, Value, json};
 use crate::cli::{
     Error, OutputFormat,
     bench::drive::Measured,
-    show::{Show, Shown},
-    table::span_text,
+    output::{
+        show::{Show, Shown},
+        table::span_text,
+    },
 };
 use quorate_types::Duration;
 

@@ -9,8 +9,7 @@ use clap::Args;
 
 use crate::cli::{
     Error, Globals, OutputFormat,
-    context::Context,
-    file::Input,
+    program::{context::Context, file::Input},
     sql::{
         print::Style,
         script::{Runner, exit_if_stuck},

@@ -6,13 +6,17 @@
 use std::{fmt::Write as _, io, mem};
 
 use crate::cli::{
-    Error, event_lines, json,
-    show::{Show, say},
+    Error,
+    event::lines,
+    output::{
+        json,
+        show::{Show, say},
+        table::printable,
+    },
     sql::{
         grid::{Grid, cut},
         live::LiveRows,
     },
-    table::printable,
 };
 use quorate_proto::sql::v1::{
     ChangeKind, ExecuteResponse, Header, Progress, Row, execute_response::Part,
@@ -89,7 +93,7 @@ impl Printer {
             Part::Late(late) => {
                 self.write("")?;
                 for event in &late.events {
-                    say(&format!("late: {}", printable(&event_lines::render(event))));
+                    say(&format!("late: {}", printable(&lines::render(event))));
                 }
             }
             Part::Progress(progress) => {

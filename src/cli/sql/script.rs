@@ -8,10 +8,9 @@ use unicode_width::UnicodeWidthStr as _;
 
 use crate::cli::{
     Error,
-    context::Context,
-    show::say,
+    output::{show::say, table::printable},
+    program::context::Context,
     sql::print::{Printer, Style},
-    table::printable,
 };
 use quorate_proto::sql::v1::ExecuteRequest;
 use quorate_sql::{Piece, split};

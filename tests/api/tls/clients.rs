@@ -14,7 +14,7 @@ use crate::{
     LIMIT, PROGRAM,
     cli::{Cli, Ended},
     eventually,
-    outages::readiness,
+    limits::outages::readiness,
     settle,
 };
 

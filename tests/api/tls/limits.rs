@@ -18,7 +18,7 @@ use crate::{
     LIMIT, PROGRAM,
     cli::Cli,
     eventually,
-    speech::{Node, put},
+    raw_grpc::{Node, put},
 };
 
 async fn one_node(settings: &str) -> Cluster {

@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::visit::{ENTER, ONE_NODE, Visit};
-use crate::up::free_base_port;
+use crate::operations::up::free_base_port;
 
 const LEADER: &str = "[data-node][data-role=leader]";
 

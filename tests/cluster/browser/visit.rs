@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::webdriver::{Browser, http, until};
-use crate::{PROGRAM, up::free_base_port};
+use crate::{PROGRAM, operations::up::free_base_port};
 
 /// Keys, as WebDriver names them.
 pub(super) const TAB: char = '\u{e004}';

@@ -12,7 +12,7 @@ use tokio::{
 use super::http::{OWN, Page};
 use crate::{
     LIMIT, eventually,
-    up::{Up, free_base_port, refused},
+    operations::up::{Up, free_base_port, refused},
 };
 use quorate::client::Client;
 

@@ -9,7 +9,7 @@ use tokio::{process::Command, time::timeout};
 use super::http::{OWN, Page};
 use crate::{
     LIMIT, PROGRAM, eventually,
-    up::{Up, are_gone, free_base_port},
+    operations::up::{Up, are_gone, free_base_port},
 };
 
 /// A fault of this many milliseconds outlasts a test.

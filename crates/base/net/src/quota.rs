@@ -43,7 +43,7 @@ pub enum Resource {
     /// Open streams that keep sessions alive.
     KeepAlives,
     /// Calls of health checks and reflection.
-    Foreign,
+    Exempt,
     /// Bytes of unsent responses and unanswered requests.
     Bytes,
     /// Bytes that streams have read ahead of their readers.

@@ -1157,6 +1157,8 @@ pub enum Reason {
     MemberExists = 61,
     /// The change of members is not possible now: FAILED_PRECONDITION.
     MembershipConflict = 62,
+    /// The node failed, as on a damaged disk. The status has no details: INTERNAL.
+    Internal = 81,
 }
 impl Reason {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1218,6 +1220,7 @@ impl Reason {
             Self::MemberNotFound => "REASON_MEMBER_NOT_FOUND",
             Self::MemberExists => "REASON_MEMBER_EXISTS",
             Self::MembershipConflict => "REASON_MEMBERSHIP_CONFLICT",
+            Self::Internal => "REASON_INTERNAL",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1276,6 +1279,7 @@ impl Reason {
             "REASON_MEMBER_NOT_FOUND" => Some(Self::MemberNotFound),
             "REASON_MEMBER_EXISTS" => Some(Self::MemberExists),
             "REASON_MEMBERSHIP_CONFLICT" => Some(Self::MembershipConflict),
+            "REASON_INTERNAL" => Some(Self::Internal),
             _ => None,
         }
     }

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use crate::{
     cluster::v1 as cluster,
     command::v1::{
-        CatalogChanged, Deliveries, Done, Outcome, PutBatchDone, Reason, Refusal, outcome,
+        CatalogChanged, Deliveries, Done, Outcome, PublishConfig, PutBatchDone, Reason, Refusal,
+        RollbackConfig, outcome,
     },
     config::v1 as config,
     discovery::v1::{
@@ -59,6 +60,20 @@ impl config::PublishRequest {
             content: content.into(),
             ..Self::default()
         }
+    }
+}
+
+/// The command before its node has validated the document.
+impl From<config::PublishRequest> for PublishConfig {
+    fn from(request: config::PublishRequest) -> Self {
+        Self { request: Some(request), check: None }
+    }
+}
+
+/// The command before its node has validated the document.
+impl From<config::RollbackRequest> for RollbackConfig {
+    fn from(request: config::RollbackRequest) -> Self {
+        Self { request: Some(request), check: None }
     }
 }
 

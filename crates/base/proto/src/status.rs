@@ -1,6 +1,6 @@
 //! Converts refusals to gRPC statuses. This is the only place that maps a [`Reason`] to a code.
 //!
-//! Every Quorate status has an `ErrorInfo` of domain `quorate`, whose reason is the enum's name
+//! Every Quorate status but INTERNAL has an `ErrorInfo` of domain `quorate`, whose reason is the enum's name
 //! without its prefix, and a `RetryInfo` if a retry makes sense (AIP-193). UNAVAILABLE means
 //! "certainly not proposed", so that any client may retry it; a request that was lost after its
 //! proposal is never UNAVAILABLE. `docs/errors.md` documents this mapping.
@@ -75,6 +75,7 @@ pub const fn code(reason: Reason) -> Code {
         Reason::NotLeader | Reason::NoQuorum | Reason::Draining => Code::Unavailable,
         Reason::Overloaded | Reason::NoSpace => Code::ResourceExhausted,
         Reason::DeadlineExceeded => Code::DeadlineExceeded,
+        Reason::Internal => Code::Internal,
         Reason::OutcomeUnknown | Reason::Unspecified => Code::Unknown,
     }
 }
@@ -99,7 +100,10 @@ pub const fn retry_delay(reason: Reason) -> Option<Duration> {
 /// refusals are definite: the request is never applied later.
 #[must_use]
 pub const fn is_outcome_unknown(reason: Reason) -> bool {
-    matches!(reason, Reason::OutcomeUnknown | Reason::DeadlineExceeded | Reason::Unspecified)
+    matches!(
+        reason,
+        Reason::OutcomeUnknown | Reason::DeadlineExceeded | Reason::Internal | Reason::Unspecified
+    )
 }
 
 /// A reason's name on the wire: `NOT_LEADER`.
@@ -119,6 +123,10 @@ pub fn reason_of(name: &str) -> Option<Reason> {
 #[must_use]
 pub fn from_refusal(refusal: Refusal) -> Status {
     let reason = refusal.reason();
+    if reason == Reason::Internal {
+        // Clients treat it like the failure of a proxy, and try another node.
+        return Status::internal(shortened(refusal.message, MESSAGE_BYTES_MAX));
+    }
     let metadata: HashMap<String, String> = refusal
         .metadata
         .into_iter()
@@ -130,6 +138,12 @@ pub fn from_refusal(refusal: Refusal) -> Status {
     }
     let message = shortened(refusal.message, MESSAGE_BYTES_MAX);
     Status::with_error_details(code(reason), message, details)
+}
+
+impl From<Refusal> for Status {
+    fn from(refusal: Refusal) -> Self {
+        from_refusal(refusal)
+    }
 }
 
 /// The refusal in a Quorate status; `None` if the status was created by something else, such as a
@@ -164,11 +178,21 @@ fn shortened(mut text: String, bytes_max: usize) -> String {
 mod tests {
     use super::*;
     use crate::refusal;
+    use prost::Message as _;
+    use quorate_fuzz as fuzz;
 
     const PAGE: &str = include_str!("../../../../docs/errors.md");
 
+    /// The reasons that clients see.
     fn reasons() -> impl Iterator<Item = Reason> {
-        (1..100).filter_map(|number| Reason::try_from(number).ok())
+        let all = (1..100).filter_map(|number| Reason::try_from(number).ok());
+        all.filter(|reason| *reason != Reason::Internal)
+    }
+
+    #[test]
+    fn a_failure_of_the_node_has_no_details() {
+        let status = from_refusal(refusal(Reason::Internal, "a block is damaged"));
+        assert_eq!((status.code(), status.details()), (Code::Internal, &[][..]));
     }
 
     #[test]
@@ -217,7 +241,7 @@ mod tests {
                 comment = line;
             } else if let Some((name, _)) = line.split_once(" = ")
                 && let Some(reason) = Reason::from_str_name(name)
-                && reason != Reason::Unspecified
+                && !matches!(reason, Reason::Unspecified | Reason::Internal)
             {
                 let written = comment.rsplit([' ', ':']).next().unwrap().trim_end_matches('.');
                 assert_eq!(written, code_name(code(reason)), "{reason:?}");
@@ -274,5 +298,27 @@ mod tests {
             name.push(letter.to_ascii_uppercase());
         }
         name
+    }
+
+    #[test]
+    fn fuzz_refusals() {
+        let target = fuzz::Target::new("refusals", 2_000).allocating(512, 256 << 10);
+        let make = |rng: &mut _| {
+            let bytes = fuzz::message("quorate.command.v1.Refusal", rng);
+            if quorate_types::Rng::below(rng, 2) == 0 { bytes } else { fuzz::mutate(&[bytes], rng) }
+        };
+        target.made(make, |input, rng| {
+            if let Ok(refusal) = Refusal::decode(input) {
+                let status = from_refusal(refusal.clone());
+                let back = reason(&status).unwrap_or(Reason::Internal);
+                assert_eq!(back, refusal.reason());
+                // As it comes from a server that is not ours, or from a broken proxy.
+                let details = fuzz::mutate(&[status.details().to_vec()], rng);
+                let other = Status::with_details(Code::Aborted, "no", details.into());
+                let _ = (to_refusal(&other), reason(&other));
+            }
+            let noise = Status::with_details(Code::Unknown, "", input.to_vec().into());
+            let _ = to_refusal(&noise);
+        });
     }
 }

@@ -8,10 +8,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use quorate_state_machine::store::{Batch, Reader, Rows, Store, StoreError};
-use quorate_storage::{
+use quorate_store::{Batch, Reader, Rows, Store, StoreError};
+use quorate_store::{
+    Engine, EngineOptions,
     files::{Fault, MemoryFiles},
-    store::{Engine, EngineOptions},
 };
 use quorate_types::Rng;
 

@@ -9,16 +9,18 @@ use tonic::{metadata::MetadataMap, service::Interceptor};
 
 use crate::{
     Client, Error, Tls,
-    balance::{
-        Balancer, BalancerBuilder, Endpoint, Http2Connector, Interceptors, KEEPALIVE_INTERVAL,
-        LeastRequests, Policy,
+    call::{
+        request_ids::RequestIds,
+        retries::{self, Retries},
+        router::Router,
+        stack::{Settings, Stack},
     },
     client::{Following, bounded},
-    registry::follow_registry,
-    request_ids::RequestIds,
-    retries::{self, Retries},
-    router::Router,
-    stack::{Settings, Stack},
+    discovery::registry::follow_registry,
+};
+use quorate_balance::{
+    Balancer, BalancerBuilder, Endpoint, Http2Connector, Interceptors, KEEPALIVE_INTERVAL,
+    LeastRequests, Policy,
 };
 use quorate_resilience::{
     backoff, circuit_breaker, concurrency_limit, outlier, retry, retry_budget,

@@ -12,12 +12,14 @@ use tonic::{metadata::MetadataMap, service::Interceptor};
 
 use crate::{
     Error,
-    balance::{Balancer, BalancerView, Endpoint, Interceptors},
-    request_ids::RequestIds,
-    retries::{Retries, RetryStats},
-    router::Router,
-    stack::{Settings, Stack},
+    call::{
+        request_ids::RequestIds,
+        retries::{Retries, RetryStats},
+        router::Router,
+        stack::{Settings, Stack},
+    },
 };
+use quorate_balance::{Balancer, BalancerView, Endpoint, Interceptors};
 use quorate_proto::TraceParent;
 use quorate_resilience::layers::{CircuitBreakerHandle, ConcurrencyLimitHandle};
 use quorate_types::Duration;

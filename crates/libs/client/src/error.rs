@@ -13,6 +13,7 @@ use std::{
 use tonic::{Code, ConnectError, Status, TimeoutExpired};
 use tonic_types::{ErrorDetails, StatusExt as _};
 
+use quorate_balance::NotConnected;
 use quorate_net::Fault;
 use quorate_proto::{
     command::v1::Reason,
@@ -59,12 +60,6 @@ pub struct Error {
     /// Whether an endpoint neither refused nor completed a connection in time.
     slow_connection: bool,
 }
-
-/// The time limit for connecting was reached: the endpoint neither refused nor completed the
-/// connection.
-#[derive(Debug, thiserror::Error)]
-#[error("connection not established within {0:?}")]
-pub(crate) struct NotConnected(pub(crate) Duration);
 
 /// What is known about the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -174,7 +169,7 @@ impl Error {
     }
 
     /// No endpoints are known.
-    pub fn unresolved(message: String) -> Self {
+    pub(crate) fn unresolved(message: String) -> Self {
         Self::new(Code::Unavailable, message, Standing::NotProposed)
     }
 
@@ -252,6 +247,15 @@ impl Error {
             standing,
             tls_fault: None,
             slow_connection: false,
+        }
+    }
+}
+
+impl From<quorate_balance::Error> for Error {
+    fn from(error: quorate_balance::Error) -> Self {
+        match error {
+            quorate_balance::Error::InvalidEndpoint(message) => Self::invalid(message),
+            other => Self::unresolved(other.to_string()),
         }
     }
 }

@@ -2,7 +2,10 @@
 //!
 //! Each node applies faults to its own links, disk and clock. Choose it with [`Client::at`].
 
-use crate::{Client, Error, call::Limit, router::Effect};
+use crate::{
+    Client, Error,
+    call::{Limit, router::Effect},
+};
 use quorate_proto::lab::v1::{
     AddLinkFaultRequest, AddLinkFaultResponse, AddNodeFaultRequest, AddNodeFaultResponse,
     ClearLinkFaultsRequest, ClearLinkFaultsResponse, ClearNodeFaultsRequest,

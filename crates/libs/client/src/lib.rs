@@ -36,75 +36,58 @@
 //!   effect twice, because it has a request id. To find out, send the request with your own
 //!   `request_id` both times: the second call returns the response of the first.
 
-mod backup;
-pub mod balance;
 mod builder;
 mod call;
-mod change;
 mod client;
 mod cluster;
-mod configs;
+mod config;
 mod discovery;
-mod elections;
+mod election;
 mod error;
-mod events;
-mod groups;
-mod keep;
+mod event;
+mod group;
 mod kv;
 mod lab;
 mod lease;
-mod lock_guard;
-mod locks;
-mod put_stream;
-mod raw;
-mod reconcile;
-mod registration;
-mod registry;
-mod request_ids;
+mod lock;
 mod requests;
-mod resume;
-mod retries;
-mod router;
-mod session_guard;
-mod sessions;
+mod session;
 mod sql;
-mod stack;
 #[cfg(test)]
 mod tests;
 mod tls;
 
-pub use backup::SnapshotParts;
 pub use builder::ClientBuilder;
+pub use call::resume::Resuming;
+pub use call::retries::RetryStats;
 pub use client::Client;
 pub use cluster::ClusterAdmin;
-pub use configs::{ConfigWatch, Configs};
+pub use cluster::backup::SnapshotParts;
+pub use config::{ConfigWatch, Configs};
+pub use discovery::registration::{Registration, RegistrationRequest, RegistrationState};
+pub use discovery::registry::Registry;
 pub use discovery::{Discovery, InstanceWatch};
-pub use elections::{Campaign, ElectionWatch, Elections, Leadership};
+pub use election::{Campaign, ElectionWatch, Elections, Leadership};
 pub use error::Error;
-pub use events::{EventRead, EventSubscription, Events};
-pub use groups::{Consumer, Groups};
+pub use event::{EventRead, EventSubscription, Events};
+pub use group::{Consumer, Groups};
+pub use kv::put_stream::{PutAck, PutAcks, PutStream};
 pub use kv::{Kv, KvWatch};
 pub use lab::Lab;
 pub use lease::LostReason;
-pub use lock_guard::{LockGuard, LockRequest};
-pub use locks::{LockWatch, Locks};
-pub use put_stream::{PutAck, PutAcks, PutStream};
-pub use registration::{Registration, RegistrationRequest, RegistrationState};
-pub use registry::Registry;
+pub use lock::guard::{LockGuard, LockRequest};
+pub use lock::{LockWatch, Locks};
 pub use requests::{Append, Condition, Delete, EventsOf, Filter, Put, Range, Txn, Watch};
-pub use resume::Resuming;
-pub use retries::RetryStats;
-pub use session_guard::{SessionGuard, SessionRequest};
-pub use sessions::Sessions;
+pub use session::Sessions;
+pub use session::guard::{SessionGuard, SessionRequest};
 pub use sql::{SqlResult, SqlRow};
 pub use tls::Tls;
 
+pub use quorate_balance as balance;
 pub use quorate_proto::command::v1::Reason;
 pub use quorate_types::{FencingToken, KeyRange, Revision, SessionId};
 
+pub use call::resume::{Outlook, Resume};
 /// How watches resume, for the simulator. Not part of the API.
 #[doc(hidden)]
-pub use {
-    kv::Watching,
-    resume::{Outlook, Resume},
-};
+pub use kv::Watching;

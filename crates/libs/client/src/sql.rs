@@ -18,9 +18,7 @@ use tonic::{Status, Streaming};
 
 use crate::{
     Client, Error,
-    call::{ANSWER_BYTES_MAX, Attempts, Limit},
-    router::Effect,
-    stack::Node,
+    call::{ANSWER_BYTES_MAX, Attempts, Limit, router::Effect, stack::Node},
 };
 use quorate_proto::sql::v1::{
     ChangeKind, ExecuteRequest, ExecuteResponse, Header, ListDefinitionsRequest,

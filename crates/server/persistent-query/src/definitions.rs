@@ -15,7 +15,8 @@ use quorate_proto::{
     sql::v1::{Definition, ListDefinitionsRequest, ObjectKind},
 };
 use quorate_sql::{Catalog, Column, Object, Pace, Query, Statement};
-use quorate_state_machine::{SQL_BYTES_MAX, View, kind_name, store::StoreError, validate};
+use quorate_state_machine::{SQL_BYTES_MAX, View, kind_name, validate};
+use quorate_store::StoreError;
 
 /// The sources, views and persistent queries of one state.
 #[derive(Debug, Default)]
@@ -33,7 +34,8 @@ impl Definitions {
         let mut read = Self::default();
         let mut request = ListDefinitionsRequest::default();
         loop {
-            let page = view.definitions(&request)?.map_err(|wrong| StoreError(wrong.message))?;
+            let page =
+                view.definitions(&request)?.map_err(|wrong| StoreError::Failed(wrong.message))?;
             read.all.extend(page.definitions);
             request.page_token = page.next_page_token;
             if request.page_token.is_empty() {

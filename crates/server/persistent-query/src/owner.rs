@@ -15,7 +15,8 @@ use quorate_proto::{
     sql::v1::Progress,
 };
 use quorate_sql::{Counts, Pace, Selection};
-use quorate_state_machine::{Assignment, QueryRow, REASON_BYTES_MAX, View, store::StoreError};
+use quorate_state_machine::{Assignment, QueryRow, REASON_BYTES_MAX, View};
+use quorate_store::StoreError;
 use quorate_types::{Duration, Instant};
 
 /// The shortest time between two commits that do not fill an entry.

@@ -12,7 +12,8 @@ use quorate_proto::{
     sql::v1::{Progress, QueryOptions},
 };
 use quorate_sql::{Engine, Pace, Pushed, Query, RunError};
-use quorate_state_machine::{Assignment, DATA_BYTES_MAX, QueryRow, View, store::StoreError};
+use quorate_state_machine::{Assignment, DATA_BYTES_MAX, QueryRow, View};
+use quorate_store::StoreError;
 
 /// The most events that one step processes.
 const EVENTS_PER_STEP: usize = 512;

@@ -4,13 +4,10 @@
 //! the order in which the driver carries them out. The core has no clock and no source of
 //! randomness: time and a seed are arguments. "Rule 13" in a comment refers to `docs/rules.md`.
 
-mod backlog;
-mod clocks;
 mod commit;
 mod config;
 mod damage;
 mod election;
-mod entry;
 mod invariants;
 mod log;
 mod membership;
@@ -25,13 +22,12 @@ mod role;
 mod snapshot;
 mod state;
 mod step;
-mod stored;
-mod sync_times;
-mod timeouts;
+mod timing;
 mod transfer;
 
 pub use config::{Config, ConfigError, Restored, Stored};
-pub use entry::{Entry, HardMark, HardState, LogMark, LogStart, Membership, Payload};
+pub use log::entry::{Entry, HardMark, HardState, LogMark, LogStart, Membership, Payload};
+pub use log::stored::Need;
 pub use message::{
     AppendRequest, AppendResponse, AppendResult, Heartbeat, HeartbeatResponse, Message, Needed,
     TimeoutNow, VoteRequest, VoteResponse,
@@ -42,4 +38,3 @@ pub use ready::{
     ReadOutcome, Ready, RoleKind, SendSnapshot, Status, Ticket, TransferOutcome,
 };
 pub use state::Raft;
-pub use stored::Need;

@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::{
     Config, Entry, HardMark, HardState, LogMark, LogStart, Membership, Needed, Ticket,
-    backlog::Backlog, clocks::Clocks, log::Log, progress::Progress, sync_times::SyncTimes,
+    log::{Log, backlog::Backlog},
+    progress::Progress,
+    timing::{clocks::Clocks, sync_times::SyncTimes},
 };
 use quorate_types::{Instant, LogIndex, NodeId, Rng};
 

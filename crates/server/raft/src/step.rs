@@ -9,12 +9,10 @@ use std::collections::BTreeMap;
 use crate::{
     Append, Apply, Config, Entry, HardMark, HardState, Input, LogMark, LogStart, Message, Needed,
     Raft, Ready, Restored, Status,
-    backlog::Backlog,
-    clocks::Clocks,
-    log::Log,
+    log::{Log, backlog::Backlog},
     quorum,
     state::{Applying, Following, Role, Verification, Write},
-    sync_times::SyncTimes,
+    timing::{clocks::Clocks, sync_times::SyncTimes},
 };
 use quorate_types::{Duration, Instant, LogIndex, LogTime, NodeId, Planted, Rng, Term, planted};
 

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use crate::MembersError;
-use quorate_state_machine::store::StoreError;
 use quorate_storage::{self as storage, LOST_MEMBER, backup::BackupError};
+use quorate_store::StoreError;
 use quorate_types::LogIndex;
 
 /// Why a node cannot start, or had to stop.

@@ -10,12 +10,14 @@ use tokio::{sync::watch, time::Instant as Deadline};
 
 use crate::{
     Directory, Feed, FeedHead, Mailbox, Outages, Support,
-    calls::{Call, CallKind, Cancellation, Reply},
-    grant::Grant,
-    pending::{Marks, Settled},
+    calls::{
+        Call, CallKind, Cancellation, Reply,
+        grant::Grant,
+        pending::{Marks, Settled},
+        stamps::{SentKind, SlotId},
+    },
     replica::Event,
-    shared::Shared,
-    stamps::{SentKind, SlotId},
+    threads::shared::Shared,
 };
 use quorate_metrics::{Metrics, ReadStage};
 use quorate_proto::{

@@ -12,7 +12,7 @@ use tokio::{sync::oneshot, time::timeout};
 
 use crate::{
     Handle, NodeFaults,
-    shared::{DRIVER_QUEUE, DriverInput},
+    threads::shared::{DRIVER_QUEUE, DriverInput},
 };
 use quorate_metrics::Subject;
 use quorate_proto::{

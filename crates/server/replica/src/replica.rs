@@ -23,11 +23,9 @@ use std::collections::{BTreeMap, VecDeque};
 
 use crate::{
     calls::{Calls, Patience},
-    disk_space::Shortages,
-    lag::Lag,
-    lessor::Lessor,
-    levels::Levels,
-    log_clock::LogClock,
+    limits::{disk_space::Shortages, lag::Lag},
+    members::levels::Levels,
+    time::{lessor::Lessor, log_clock::LogClock},
 };
 use quorate_raft::{HardMark, Held, Input, LogMark, Raft, Ready, RoleKind, Status};
 use quorate_types::{Duration, Instant, LogIndex, LogTime};

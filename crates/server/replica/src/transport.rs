@@ -11,16 +11,16 @@ use bytes::Bytes;
 
 use crate::{
     Support,
+    limits::snapshot_space::{Installation, NoSpace, SnapshotSize},
     replica::Event,
-    shared::Shared,
-    snapshot_space::{Installation, NoSpace, SnapshotSize},
+    threads::shared::Shared,
 };
 use quorate_proto::raft::v1::{
     ForwardRequest, ForwardResponse, SummarizeStateRequest, SummarizeStateResponse,
 };
 use quorate_raft::Message;
-use quorate_state_machine::store::{Reader, StoreError};
 use quorate_storage::free_bytes;
+use quorate_store::{Reader, StoreError};
 use quorate_types::{GroupId, LogIndex, NodeId, Term};
 
 /// A snapshot to send: its position and its chunks.
@@ -169,7 +169,7 @@ impl Mailbox {
     /// # Errors
     /// The reason why it was not accepted.
     pub async fn snapshot_received(&self, offer: SnapshotOffer) -> Result<(), String> {
-        crate::install::receive(&self.shared, offer).await
+        crate::start::install::receive(&self.shared, offer).await
     }
 
     /// A follower forwarded requests. Refusals are sent with [`Transport::answer`].

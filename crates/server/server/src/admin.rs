@@ -28,7 +28,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 use tower::ServiceExt as _;
 
-use crate::services::health::{CHECKS, NodeHealth};
+use crate::health::{CHECKS, NodeHealth};
 use quorate_health::Report;
 use quorate_metrics::{CONTENT_TYPE, GroupCounts};
 use quorate_net::ListenOptions;

@@ -7,25 +7,25 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
+use crate::log_time::repair_log_time;
 use crate::{
     Addresses, Boxed, Error, ValidConfig, admin,
     discovery::{DnsSockets, ProbeTargets, probe_share},
+    health::NodeHealth,
     join::{advertised, join},
     listeners,
+    queries::Persistent,
     registration::Registration,
-    requests::{Ending, RequestLayer},
-    secure::{ConnectionLimits, dialled_hosts},
-    services::{
-        self,
-        health::NodeHealth,
-        joining::once_caught_up,
-        peer::{LinkLab, PeerOptions, PeerTransport},
-    },
-    spans::Spans,
-    sql::{persistent::Persistent, pool::Pool},
+    secure::dialled_hosts,
 };
+use quorate_api::{Api, ApiOptions, Drain};
+use quorate_api::{joining::once_caught_up, sql::Pool};
+use quorate_grpc::Frontend;
+use quorate_grpc::Spans;
 use quorate_metrics::Metrics;
+use quorate_net::ConnectionLimits;
 use quorate_net::{ListenOptions, Tls};
+use quorate_peer::{LinkLab, PeerOptions, PeerTransport};
 use quorate_proto::discovery::v1::RegisterRequest;
 use quorate_replica::{Directory, Handle, NodeOptions, Peer, Running, Tuning};
 use quorate_resilience::layers::scope;
@@ -43,8 +43,8 @@ pub struct Server {
     pub(super) spans: Spans,
     pub(super) registration: Registration,
     pub(super) queries: Arc<Persistent>,
-    /// Ends requests that are still running.
-    pub(super) ending: Ending,
+    pub(super) api: Arc<Api>,
+    pub(super) grpc: Frontend,
     /// Closed first: the node then no longer reports itself as healthy or renews its registration.
     pub(super) leaving: scope::Scope,
     /// Cancelled next: the client listener then accepts no more connections.
@@ -54,12 +54,8 @@ pub struct Server {
     pub(super) tasks: scope::Scope,
     pub(super) clients: AbortOnDropHandle<()>,
     pub(super) peers: AbortOnDropHandle<()>,
-    pub(super) requests: RequestLayer,
-    pub(super) effective: services::Effective,
     metrics: Metrics,
     certificates: Certificates,
-    /// The routes for reads that other nodes forward.
-    _reads: Arc<services::ClientRoutes>,
     /// Runs the driver and the connections to peers, and no task of a client (decision 32).
     _consensus: Dedicated,
 }
@@ -87,14 +83,13 @@ struct Opened {
     registration: Registration,
     spans: Spans,
     metrics: Metrics,
-    lab: Option<Arc<LinkLab>>,
     certificates: Certificates,
     consensus: Dedicated,
 }
 
 /// The limits of the client listener.
 struct Limits {
-    calls: services::Limits,
+    calls: quorate_api::Limits,
     connections: ConnectionLimits,
     probe_targets: ProbeTargets,
     pool: Pool,
@@ -130,7 +125,8 @@ impl Server {
             join(&config, &data, bound.addresses, certificates.peer.as_ref()).await?;
         }
         config.id = data.identity().node_id;
-        let spans = Spans::open(&config)?;
+        let spans = Spans::open(&config.otlp_endpoint, config.id)
+            .map_err(|why| Error::Start(format!("--otlp-endpoint: {why}")))?;
         let addresses = bound.addresses;
         let metrics = Metrics::new();
         let pool = Pool::start(config.sql, metrics.clone()).map_err(|why| Error::Io {
@@ -149,7 +145,7 @@ impl Server {
             snapshot_rate: config.snapshot_rate,
             metrics: metrics.clone(),
             tls: certificates.peer.clone(),
-            lab: lab.clone(),
+            lab,
             data: data.downgrade(),
         };
         let (settings, driver) = (config.clone(), consensus.handle().clone());
@@ -171,16 +167,8 @@ impl Server {
             peer_tls = certificates.peer.is_some(), "serving"
         );
         let registration = registration(&handle, addresses, config.zone, config.weight);
-        let node = Opened {
-            running,
-            transport,
-            registration,
-            spans,
-            metrics,
-            lab,
-            certificates,
-            consensus,
-        };
+        let node =
+            Opened { running, transport, registration, spans, metrics, certificates, consensus };
         let limits = Limits {
             calls: config.limits,
             connections: config.connections,
@@ -196,69 +184,48 @@ impl Server {
     }
 
     fn serve(bound: Bound, node: Opened, limits: Limits, slow_request: Duration) -> Self {
-        let Opened {
-            running,
-            transport,
-            registration,
-            spans,
-            metrics,
-            lab,
-            certificates,
-            consensus,
-        } = node;
+        let Opened { running, transport, registration, spans, metrics, certificates, consensus } =
+            node;
         let handle = running.handle().clone();
         let tasks = scope::Scope::new();
         let closing = CancellationToken::new();
         let leaving = tasks.child();
-        let ending = Ending::default();
 
+        let lab = transport.lab(&handle);
         if lab.is_some() {
-            tasks.spawn("log time", services::repair_log_time(handle.clone()));
+            tasks.spawn("log time", repair_log_time(handle.clone()));
         }
-        let mut side = services::client_side(
-            handle.clone(),
-            Arc::clone(&transport),
-            ending.streams.clone(),
-            services::ServiceLimits {
-                calls: limits.calls,
-                probe_targets: limits.probe_targets.clone(),
-                pool: limits.pool.clone(),
-            },
+        let api = Api::new(ApiOptions {
+            node: handle.clone(),
+            limits: limits.calls,
+            drain: Drain::default(),
+            peers: transport.peers(&handle),
+            peer_reads: transport.peer_reads(&handle),
+            probes: Arc::new(limits.probe_targets.clone()),
+            pool: limits.pool.clone(),
+            activity: transport.activity(),
+        });
+        transport.serve_reads(&api);
+        let health = NodeHealth::new(handle.clone(), certificates.client.clone());
+        let options = quorate_grpc::Options {
+            health: health.registry.clone(),
             lab,
-            Some(transport.peer_reads(&handle)),
-        );
-        side.health.tls.clone_from(&certificates.client);
-        let reads = Arc::new(side.routes.clone());
-        transport.serve_reads(&reads);
-        let activity = transport.activity();
-        let layer = RequestLayer::new(
-            metrics.clone(),
-            ending.clone(),
             slow_request,
-            spans.clone(),
-            activity,
-        )
-        .admission(side.admission);
+            spans: spans.clone(),
+        };
+        let grpc = Frontend::new(Arc::clone(&api), options);
         let [client_options, peer_options, admin_options] =
             certificates.options(limits.connections, &metrics);
-        let clients = listeners::serve_clients(
-            bound.client,
-            side.routes,
-            layer.clone(),
-            limits.connections,
-            client_options,
-            closing.clone(),
-        );
+        let clients = grpc.serve(bound.client, limits.connections, client_options, closing.clone());
         let peer_routes = listeners::peer_routes(&transport);
         let peers = consensus.within(|| {
             let stop = tasks.handle().token();
             listeners::serve_peers(bound.peer, peer_routes, limits.connections, peer_options, stop)
         });
 
-        let health = side.health.clone();
-        let (status, directory) = (handle.watch_status(), Arc::clone(handle.directory()));
-        tasks.spawn("leader hint", side.leader.follow(status, directory));
-        leaving.spawn_with("health", move |task| side.health.follow(task));
+        tasks.spawn("leader hint", grpc.follow_leader());
+        let followed = health.clone();
+        leaving.spawn_with("health", move |task| followed.follow(task));
         leaving.spawn("registration", once_caught_up(&handle, registration.clone().keep()));
         let share = probe_share(handle.clone(), registration.instance_id(), limits.probe_targets);
         leaving.spawn("probes", share);
@@ -279,7 +246,8 @@ impl Server {
             spans,
             registration,
             queries,
-            ending,
+            api,
+            grpc,
             leaving,
             closing,
             tasks,
@@ -287,9 +255,6 @@ impl Server {
             peers: AbortOnDropHandle::new(peers),
             metrics,
             certificates,
-            requests: layer,
-            effective: side.effective,
-            _reads: reads,
             _consensus: consensus,
         }
     }

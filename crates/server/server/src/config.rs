@@ -7,12 +7,9 @@ use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    discovery::DiscoverySettings,
-    secure::{ConnectionLimits, PeerTls},
-    services::{Limits, OverloadControl},
-    sql::pool::SqlLimits,
-};
+use crate::{discovery::DiscoverySettings, secure::PeerTls};
+use quorate_api::{Limits, OverloadControl, sql::SqlLimits};
+use quorate_net::ConnectionLimits;
 use quorate_net::TlsFiles;
 use quorate_types::{Duration, NodeId};
 

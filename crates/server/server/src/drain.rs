@@ -75,11 +75,11 @@ impl Server {
         }
 
         self.handle().send_waiters_away();
-        self.ending.streams.cancel();
+        self.api.admission().drain().streams.cancel();
         self.closing.cancel();
         if timeout(REQUESTS_LIMIT, &mut self.clients).await.is_err() {
             tracing::warn!("aborting unfinished requests, their outcome is unknown to clients");
-            self.ending.requests.cancel();
+            self.api.admission().drain().requests.cancel();
             let _given_up = timeout(CLOSE_LIMIT, &mut self.clients).await;
         }
 

@@ -8,11 +8,9 @@ use std::{collections::BTreeSet, sync::Arc};
 use tokio::time::{Instant, sleep_until, timeout};
 use tonic::Code;
 
-use crate::{
-    Addresses, Error, ValidConfig,
-    services::peer::{connect, text},
-};
+use crate::{Addresses, Error, ValidConfig};
 use quorate_net::Tls;
+use quorate_peer::{connect, text};
 use quorate_proto::{
     cluster::v1::{ListMembersRequest, MemberState, cluster_service_client::ClusterServiceClient},
     command::v1::Reason,

@@ -3,11 +3,9 @@
 //! [`run`] implements `quorate node`; [`Server`] runs the same node inside another program.
 //! Everything specific to a process (signals, exit codes) is in [`run`].
 
-mod activity;
 mod addresses;
 mod admin;
 mod assemble;
-mod buffers;
 mod config;
 mod descriptors;
 mod discovery;
@@ -15,21 +13,18 @@ mod drain;
 mod error;
 #[cfg(test)]
 mod fuzz;
+mod health;
 mod join;
 mod listeners;
+mod log_time;
+mod queries;
 mod registration;
 mod reload;
-mod requests;
 mod run;
 mod secure;
-mod services;
 mod settings;
-mod shape;
 mod signals;
-mod slow;
 mod sources;
-mod spans;
-mod sql;
 mod supervisor;
 pub mod telemetry;
 
@@ -41,8 +36,8 @@ pub use assemble::Server;
 pub use config::{Config, ConfigError, LogFormat, ValidConfig};
 pub use drain::Scope;
 pub use error::Error;
+pub use quorate_api::OverloadControl;
 pub use run::run;
-pub use services::OverloadControl;
 pub use settings::{Settings, parse_bytes, parse_duration};
 pub use sources::Sources;
 

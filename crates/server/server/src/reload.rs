@@ -2,8 +2,6 @@
 //!
 //! A file counts only if all its settings are valid; otherwise none of its changes apply.
 
-use std::sync::Arc;
-
 use serde_json::Value;
 use tokio::task::JoinSet;
 
@@ -25,9 +23,9 @@ fn setter(name: &str) -> Option<fn(&Server, &Config)> {
         "index_memory" => |server, new| server.handle().set_index_memory(new.index_memory),
         "log_level" => |_, new| telemetry::set_level(&new.log_level),
         "min_free_disk" => |server, new| server.handle().set_min_free_disk(new.min_free_disk),
-        "slow_request" => |server, new| server.requests.set_slow(new.slow_request),
+        "slow_request" => |server, new| server.grpc.set_slow_request(new.slow_request),
         "snapshot_rate" => |server, new| server.transport.set_snapshot_rate(new.snapshot_rate),
-        "streams_max" => |server, new| server.requests.set_streams_max(new.streams_max),
+        "streams_max" => |server, new| server.api.admission().set_streams_max(new.streams_max),
         "weight" | "zone" => |server, new| server.registration.place(&new.zone, new.weight),
         _ => return None,
     })
@@ -105,7 +103,7 @@ impl Reloader {
         let pending = self.in_use.iter().filter(|used| used.pending_value.is_some()).count();
         server.handle().metrics().set_settings(!error.is_empty(), pending);
         let settings = self.in_use.clone();
-        server.effective.store(Arc::new(EffectiveResponse { node_id: 0, settings, error }));
+        server.api.report_settings(EffectiveResponse { node_id: 0, settings, error });
     }
 }
 

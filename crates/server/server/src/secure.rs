@@ -7,6 +7,7 @@ use std::{net::SocketAddr, path::Path};
 use rustls::pki_types::ServerName;
 
 use crate::{Config, ConfigError, config::refuse};
+use quorate_net::ConnectionLimits;
 use quorate_net::TlsFiles;
 use quorate_types::Duration;
 
@@ -16,18 +17,6 @@ pub(crate) struct PeerTls {
     pub(crate) files: TlsFiles,
     /// A name that every peer's certificate must be valid for.
     pub(crate) name: Option<ServerName<'static>>,
-}
-
-/// The limits of connections.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct ConnectionLimits {
-    pub(crate) connections_max: usize,
-    pub(crate) peer_connections_max: usize,
-    pub(crate) streams_per_connection_max: u32,
-    pub(crate) header_bytes_max: u32,
-    pub(crate) handshake_timeout: Duration,
-    pub(crate) keepalive_interval: Duration,
-    pub(crate) keepalive_timeout: Duration,
 }
 
 impl Config {

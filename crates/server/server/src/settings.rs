@@ -8,7 +8,8 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Deserializer, Serialize, de::Error as _};
 
-use crate::{Config, ConfigError, LogFormat, services::OverloadControl};
+use crate::{Config, ConfigError, LogFormat};
+use quorate_api::OverloadControl;
 use quorate_types::Duration;
 pub use quorate_types::parse_bytes;
 

@@ -3,7 +3,7 @@
 //! They are stored in whole milliseconds, like log time, and rounded up. Nothing here reads a
 //! clock.
 
-use crate::outcome::invalid;
+use crate::apply::outcome::invalid;
 use quorate_proto::{TTL_DEFAULT, command::v1::Refusal};
 use quorate_types::Duration;
 

@@ -11,8 +11,9 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::{
     Applied, ChangeFilter, ChangePlace, Keyspace, Limits, Machine, MachineConfig, RequestId,
-    SnapshotLoader, SnapshotWriter, View, level, restore,
-    store::{Batch, Store as _, StoreError},
+    SnapshotLoader, SnapshotWriter, View,
+    apply::level,
+    restore,
     testing::{Harness, MapStore},
     validate, validate_range, validate_streamed_put,
 };
@@ -26,6 +27,7 @@ use quorate_proto::{
     lock::v1::ListRequest,
 };
 use quorate_raft::{Entry, Membership, Payload};
+use quorate_store::{Batch, Store as _, StoreError};
 use quorate_types::{KeyRange, LogIndex, LogTime, NodeId, Revision, Rng, SessionId, Term};
 
 const MIB: u64 = 1 << 20;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::outcome::invalid;
+use crate::apply::outcome::invalid;
 use quorate_proto::{
     command::v1::{Reason, Refusal},
     refusal,

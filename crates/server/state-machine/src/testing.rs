@@ -11,13 +11,13 @@ use prost::Message as _;
 use crate::{
     Applied, ApplyError, COMMAND_VERSION, ChangeFilter, ChangeList, ChangePlace, Keyspace, Machine,
     MachineConfig, View,
-    store::{Batch, Reader, Row, Rows, Store, StoreError},
 };
 use quorate_proto::{
     command::v1::{Command, Origin, Outcome, Refusal, command::Op, outcome},
     kv::v1::{DeleteRangeRequest, PutRequest, RangeRequest},
 };
 use quorate_raft::{Entry, Payload};
+use quorate_store::{Batch, Reader, Row, Rows, Store, StoreError};
 use quorate_types::{KeyRange, LogIndex, LogTime, Revision, Term};
 
 /// The rows of a store.
@@ -204,7 +204,7 @@ impl Harness {
     /// All rows except the head, which changes with every entry.
     pub fn state(&self) -> Map {
         let mut rows = Map::clone(&self.store.rows());
-        rows.remove(&crate::head::key());
+        rows.remove(&crate::rows::head::key());
         rows
     }
 

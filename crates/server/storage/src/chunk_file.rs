@@ -10,8 +10,9 @@ use std::{
 
 use bytes::Bytes;
 
-use crate::files::blocks;
-use quorate_state_machine::{Chunks, store::StoreError};
+use quorate_state_machine::Chunks;
+use quorate_store::StoreError;
+use quorate_store::files::blocks;
 
 /// The largest chunk that is accepted, in bytes.
 const CHUNK_BYTES_MAX: u32 = 16 << 20;
@@ -47,7 +48,7 @@ impl ChunkFile {
             }
             Ok(Self { path: path.into(), file, chunks })
         };
-        open().map_err(|error| StoreError(format!("{}: {error}", path.display())))
+        open().map_err(|error| StoreError::Failed(format!("{}: {error}", path.display())))
     }
 
     /// Frees the disk space of a chunk and of those before it, if the file system can do that. They
@@ -66,7 +67,8 @@ impl Chunks for ChunkFile {
     }
 
     fn read(&self, number: usize) -> Result<Bytes, StoreError> {
-        let failed = |why| StoreError(format!("{}: chunk {number}: {why}", self.path.display()));
+        let failed =
+            |why| StoreError::Failed(format!("{}: chunk {number}: {why}", self.path.display()));
         let (offset, length, first) = &self.chunks[number];
         let mut chunk = vec![0; *length as usize];
         self.file.read_exact_at(&mut chunk, *offset).map_err(|error| failed(error.to_string()))?;

@@ -23,15 +23,15 @@ use rustix::fs::{FlockOperation, flock};
 
 use crate::{
     ChunkFile, Disks, Error, Identity, LOST_MEMBER, RecoveredGroup, Step, Wal, WalOptions,
-    files::{DiskFiles, blocks, sync_directory},
     joined::{self, JOINED_FILE},
     reached,
-    store::Engine,
 };
-use quorate_state_machine::{
-    Delta,
-    store::{Store, StoreError},
+use quorate_state_machine::Delta;
+use quorate_store::{
+    Engine,
+    files::{DiskFiles, blocks, sync_directory},
 };
+use quorate_store::{Store, StoreError};
 use quorate_types::{ClusterId, GroupId, Incarnation, NodeId};
 
 const LOCK_FILE: &str = "lock";
@@ -305,7 +305,8 @@ impl DataDir {
         let file = self.inner.state(DELTA_FILE);
         if file.exists() {
             tracing::info!("completing the installation of a snapshot");
-            let damaged = |error| StoreError(format!("{}: {error}; {LOST_MEMBER}", file.display()));
+            let damaged =
+                |error| StoreError::Failed(format!("{}: {error}; {LOST_MEMBER}", file.display()));
             let delta = ChunkFile::open(&file).map_err(Into::into).and_then(Delta::open);
             let delta = delta.map_err(damaged)?;
             // The store may have been lost or replaced since the snapshot was verified.
@@ -517,14 +518,14 @@ fn lock(path: &Path) -> Result<Lock, Error> {
 /// Adds the operator's next step to an error that reports a damaged state.
 #[must_use]
 pub fn with_advice(error: StoreError) -> StoreError {
-    if error.is_corruption() { StoreError(format!("{}; {LOST_MEMBER}", error.0)) } else { error }
+    if error.is_corruption() { error.with_advice(LOST_MEMBER) } else { error }
 }
 
-fn unmerged(StoreError(error): StoreError) -> StoreError {
-    StoreError(format!(
-        "{error}; the next start completes the snapshot, and needs twice the size of state/delta \
-         as free space: never delete that file"
-    ))
+fn unmerged(error: StoreError) -> StoreError {
+    error.with_advice(
+        "the next start completes the snapshot, and needs twice the size of state/delta as free \
+         space: never delete that file",
+    )
 }
 
 fn remove(path: &Path) -> io::Result<()> {

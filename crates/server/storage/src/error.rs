@@ -134,7 +134,7 @@ pub enum Error {
     },
     /// The state store failed.
     #[error(transparent)]
-    Store(#[from] quorate_state_machine::store::StoreError),
+    Store(#[from] quorate_store::StoreError),
 }
 
 impl Error {

@@ -1,7 +1,7 @@
 //! Everything that a node keeps on its disk.
 //!
-//! The [data directory](DataDir) contains the node's identity, the consensus [log](Wal), the [state
-//! store](store) of the state machine, and received snapshots. Every format has a version, and an
+//! The [data directory](DataDir) contains the node's identity, the consensus [log](Wal), the file of the
+//! [state store](quorate_store), and received snapshots. Every format has a version, and an
 //! unknown version is rejected. Errors name the file.
 
 pub mod backup;
@@ -9,14 +9,12 @@ mod chunk_file;
 mod data_dir;
 mod disks;
 mod error;
-pub mod files;
 #[cfg(test)]
 mod fuzz;
 mod identity;
 mod joined;
 mod sealed;
 mod steps;
-pub mod store;
 mod wal;
 
 pub use chunk_file::ChunkFile;

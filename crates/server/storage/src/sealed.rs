@@ -8,7 +8,8 @@ use std::{
 
 use serde::de::DeserializeOwned;
 
-use crate::{Error, files::sync_directory};
+use crate::Error;
+use quorate_store::files::sync_directory;
 
 /// Adds the last line, with the checksum of all others.
 pub(crate) fn seal(mut text: String) -> String {

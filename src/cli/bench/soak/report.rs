@@ -13,8 +13,10 @@ use crate::cli::{
             tally::{MINUTE, Minute},
         },
     },
-    show::Show,
-    table::{Table, span_text},
+    output::{
+        show::Show,
+        table::{Table, span_text},
+    },
 };
 use quorate_types::Duration;
 

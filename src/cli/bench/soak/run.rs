@@ -18,7 +18,7 @@ use crate::{
             report::{Memory, Report},
             tally::Tally,
         },
-        show::{Show, is_heard, say},
+        output::show::{Show, is_heard, say},
     },
     server::parse_duration,
 };

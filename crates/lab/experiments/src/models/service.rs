@@ -12,7 +12,7 @@ use quorate_proto::{
 };
 use quorate_raft::{Entry, Payload};
 use quorate_state_machine::{COMMAND_VERSION, Machine, MachineConfig, SessionEffect, View};
-use quorate_storage::store::MemoryStore;
+use quorate_store::MemoryStore;
 use quorate_types::{LogTime, Term};
 
 pub(super) type Answer = outcome::Result;

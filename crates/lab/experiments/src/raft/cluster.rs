@@ -9,7 +9,7 @@ use super::{
 };
 use crate::recorder::Recorder;
 use quorate_raft::{Input, Message, Ticket};
-use quorate_storage::files::MemoryFiles;
+use quorate_store::files::MemoryFiles;
 use quorate_timeline::{Node, What};
 use quorate_types::{LogTime, NodeId};
 

@@ -7,7 +7,8 @@ use quorate_raft::{
     Config, Entry, Input, Membership, Message, Payload, ProposeOutcome, Raft, ReadOutcome, Ready,
     Restored, RoleKind, Ticket,
 };
-use quorate_storage::{Wal, WalOptions, files::MemoryFiles};
+use quorate_storage::{Wal, WalOptions};
+use quorate_store::files::MemoryFiles;
 use quorate_timeline::Node;
 use quorate_types::{Duration, GroupId, Instant, LogIndex, NodeId, Term};
 

@@ -10,13 +10,14 @@ use crate::{
 use quorate_proto::command::v1::{Outcome, command};
 use quorate_raft::{Entry, SendSnapshot};
 use quorate_replica::{
-    complete::{Callers, Learned, complete, feed_head, learn},
     replica::{Event, Installed},
+    threads::complete::{Callers, Learned, complete, feed_head, learn},
 };
 use quorate_state_machine::{
     ApplyError, Delta, DeltaWriter, Head, Machine, SnapshotError, SnapshotLoader, SnapshotWriter,
-    View, is_delta, store::Store,
+    View, is_delta,
 };
+use quorate_store::Store;
 use quorate_types::{Duration, NodeId};
 
 use super::{
@@ -238,7 +239,7 @@ impl World {
         let shared: Arc<dyn Store> = Arc::clone(&store) as Arc<dyn Store>;
         process.machine = match Machine::open(shared, config) {
             Ok(machine) => machine,
-            Err(error) => return self.too_old(node, &error.0),
+            Err(error) => return self.too_old(node, error.message()),
         };
         let head = process.machine.head().clone();
         process.feed.installed(feed_head(&head));

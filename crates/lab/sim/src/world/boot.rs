@@ -16,14 +16,16 @@ use quorate_raft::Config;
 use quorate_replica::{
     Directory, Feed, Peer,
     calls::first_sequence,
-    complete::{Learned, feed_head, learn},
-    disk::Disk,
+    limits::disk::Disk,
     replica::{Event, Recovered, Replica, ReplicaConfig},
     start::restore,
+    threads::complete::{Learned, feed_head, learn},
 };
-use quorate_state_machine::{Machine, View, store::Store};
+use quorate_state_machine::{Machine, View};
 use quorate_storage as storage;
-use quorate_storage::{Loaded, Wal, WalOptions, files::Fault};
+use quorate_storage::{Loaded, Wal, WalOptions};
+use quorate_store::Store;
+use quorate_store::files::Fault;
 use quorate_types::{Duration, GroupId, Incarnation, Instant, NodeId};
 
 use super::{
@@ -97,7 +99,7 @@ impl World {
 
     fn cannot_start(&mut self, node: usize, error: &quorate_replica::Error) -> Result<(), Broken> {
         if let quorate_replica::Error::Store(error) = error {
-            return self.too_old(node, &error.0);
+            return self.too_old(node, error.message());
         }
         let failed = matches!(error, quorate_replica::Error::Storage(storage::Error::Io { .. }));
         self.cannot_open(node, failed, error)
@@ -215,7 +217,7 @@ impl World {
             sequence: first_sequence(name),
             answered: BTreeSet::new(),
             reads: Vec::new(),
-            owners: super::owners::Owners::default(),
+            owners: super::users::owners::Owners::default(),
             grown,
             leaderless_since: None,
             must_refuse: false,
@@ -267,10 +269,10 @@ impl World {
             // All of it is durable, but was not acknowledged.
             _ => {}
         }
-        let mut written = quorate_replica::wal_writer::Written::default();
+        let mut written = quorate_replica::threads::wal_writer::Written::default();
         let jobs: Vec<_> = writing.jobs.into_iter().flatten().collect();
         me.in_flight = jobs.iter().map(DurableChange::of).collect();
-        if quorate_replica::wal_writer::write(wal, jobs, &mut written).is_ok() {
+        if quorate_replica::threads::wal_writer::write(wal, jobs, &mut written).is_ok() {
             let _ = wal.sync();
         }
         true

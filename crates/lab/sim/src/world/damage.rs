@@ -5,10 +5,8 @@ use std::collections::BTreeMap;
 
 use crate::plan::{Damage, DataFile, Fault};
 use quorate_replica::replica::Event;
-use quorate_storage::{
-    Wal,
-    files::{Files as _, MemoryFiles},
-};
+use quorate_storage::Wal;
+use quorate_store::files::{Files as _, MemoryFiles};
 use quorate_types::{Duration, Instant, LogIndex, Rng};
 
 use super::{World, WorldEvent, node::Node};

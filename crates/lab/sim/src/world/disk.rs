@@ -9,9 +9,9 @@ use crate::{invariants::Broken, store::SimStore};
 use quorate_raft::{Entry, ReadLog};
 use quorate_replica::{
     replica::{Event, WalJob},
-    wal_writer::{self, Written},
+    threads::wal_writer::{self, Written},
 };
-use quorate_state_machine::store::Store as _;
+use quorate_store::Store as _;
 use quorate_types::{Duration, GroupId};
 
 use super::{

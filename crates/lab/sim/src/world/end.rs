@@ -9,7 +9,8 @@ use crate::{
     workload::{Intent, Planned},
 };
 use quorate_raft::RoleKind;
-use quorate_state_machine::{View, store::Store as _};
+use quorate_state_machine::View;
+use quorate_store::Store as _;
 use quorate_types::{Duration, SessionId};
 
 use super::{World, WorldEvent, node::Node, state::Phase};

@@ -7,10 +7,8 @@ use crate::plan::{DiskFault, Fault, LEADER};
 use quorate_proto::command::v1::{Command, command};
 use quorate_replica::calls::CallKind;
 use quorate_state_machine as machine;
-use quorate_storage::{
-    Disks,
-    files::{Fault as FileFault, Files as _},
-};
+use quorate_storage::Disks;
+use quorate_store::files::{Fault as FileFault, Files as _};
 use quorate_types::{Duration, Instant, LogTime, NodeId};
 
 use super::{World, WorldEvent, node::place, state::Phase};
@@ -259,7 +257,7 @@ impl World {
         }
         self.crash(node);
         let me = &mut self.nodes[node];
-        me.files = quorate_storage::files::MemoryFiles::new();
+        me.files = quorate_store::files::MemoryFiles::new();
         me.store = std::sync::Arc::default();
         me.incarnation = super::node::uuid(&mut me.rng);
         me.cluster = None;

@@ -3,34 +3,21 @@
 //! Events happen one at a time, ordered by time and then by scheduling. All random numbers come
 //! from named streams of the plan's seed. The invariants are checked after each turn of a replica.
 
-mod actors;
-mod answers;
 mod applier;
-mod asks;
 mod boot;
 mod camera;
-mod clients;
 mod damage;
 mod disk;
 mod end;
 mod faults;
-pub(crate) mod groups;
 mod links;
 mod net;
 mod node;
-mod operator;
-mod owners;
-mod probes;
-mod projections;
-mod promises;
-mod queries;
-mod readers;
-mod requests;
 mod service;
 mod state;
-mod streams;
 mod turn;
 mod upgrades;
+pub(crate) mod users;
 
 use std::{cmp::Reverse, collections::BinaryHeap};
 
@@ -44,14 +31,11 @@ use quorate_types::{Duration, Instant, Rng};
 
 pub(crate) use self::state::World;
 use self::{
-    actors::Clients,
     links::Net,
     node::Node,
-    owners::Analyst,
-    promises::Promises,
     state::{Phase, Scheduled, WorldEvent},
-    streams::Readers,
 };
+use users::{actors::Clients, owners::Analyst, promises::Promises, streams::Readers};
 
 /// The maximum number of events at the same time, to detect a driver that never sleeps.
 const AT_ONCE_MAX: u64 = 100_000;

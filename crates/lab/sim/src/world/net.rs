@@ -6,7 +6,7 @@ use prost::Message as _;
 use crate::{describe, invariants::Broken};
 use quorate_proto::raft::v1::{ForwardRequest, forward_request::Space};
 use quorate_raft::Message;
-use quorate_replica::{forwards::join, replica::Event};
+use quorate_replica::{calls::forwards::join, replica::Event};
 use quorate_types::{Duration, NodeId};
 
 use super::{

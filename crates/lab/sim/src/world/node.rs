@@ -19,10 +19,14 @@ use quorate_replica::{
     replica::{Event, Replica, WalJob},
 };
 use quorate_state_machine::{Machine, MachineConfig};
-use quorate_storage::{Disks, Wal, files::MemoryFiles};
+use quorate_storage::{Disks, Wal};
+use quorate_store::files::MemoryFiles;
 use quorate_types::{ClusterId, Instant, LogIndex, NodeId, Rng};
 
-use super::{actors::Attempt, links::Transfer, owners::Owners};
+use super::{
+    links::Transfer,
+    users::{actors::Attempt, owners::Owners},
+};
 
 /// A process: the node, and the number of its start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,7 +106,7 @@ pub(super) struct Process {
     /// When the driver wakes up, and the number of the valid wake-up.
     pub(super) wakes_at: Instant,
     pub(super) wake: u64,
-    pub(super) disk: quorate_replica::disk::Disk,
+    pub(super) disk: quorate_replica::limits::disk::Disk,
     /// The queue of the log writer.
     pub(super) writes: VecDeque<Vec<WalJob>>,
     /// The data that is being written.

@@ -8,14 +8,16 @@ use crate::{
     invariants::Broken,
 };
 use quorate_proto::command::v1::{Origin, Outcome as Applied};
-use quorate_replica::{grant::Grant, replica::Event};
+use quorate_replica::{calls::grant::Grant, replica::Event};
 use quorate_state_machine::View;
 use quorate_types::{Duration, Instant};
 
 use super::{
     World,
-    actors::{Attempt, Confirming},
-    answers,
+    users::{
+        actors::{Attempt, Confirming},
+        answers,
+    },
 };
 
 /// A node may be without a leader for this many of the longest election timeouts.

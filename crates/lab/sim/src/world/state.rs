@@ -16,12 +16,14 @@ use quorate_proto::command::v1::command::Op;
 use quorate_types::{Instant, NodeId, Rng};
 
 use super::{
-    actors::{Clients, Due},
     links::{Net, Packet},
     node::{Boot, Node, Persist},
-    owners::Analyst,
-    promises::Promises,
-    streams::Readers,
+    users::{
+        actors::{Clients, Due},
+        owners::Analyst,
+        promises::Promises,
+        streams::Readers,
+    },
 };
 
 /// A scheduled event.

@@ -9,7 +9,7 @@ use quorate_proto::raft::v1::{ForwardRequest, ForwardResponse, forward_response:
 use quorate_raft::{Append, RoleKind};
 use quorate_replica::{
     calls::Reply,
-    disk_space::Shortage,
+    limits::disk_space::Shortage,
     replica::{Event, Jobs, WalJob},
 };
 use quorate_types::{Duration, Instant, NodeId, Term};
@@ -18,7 +18,7 @@ use super::{
     World, WorldEvent,
     links::Cargo,
     node::{ApplyJob, Boot, place},
-    promises::renewals,
+    users::promises::renewals,
 };
 
 /// The maximum number of events per turn.

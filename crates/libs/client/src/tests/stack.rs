@@ -9,7 +9,8 @@ use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
 
 use super::{LIMIT, Node, Turn, put, unavailable, watch};
-use crate::{Client, ClientBuilder, Error, balance::RoundRobin};
+use crate::{Client, ClientBuilder, Error};
+use quorate_balance::RoundRobin;
 use quorate_resilience::{
     backoff, circuit_breaker, concurrency_limit, layers::CircuitBreakerHandle, retry,
 };

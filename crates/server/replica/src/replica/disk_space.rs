@@ -15,7 +15,7 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use crate::{
-    disk_space::Shortage,
+    limits::disk_space::Shortage,
     replica::{Jobs, Replica},
 };
 use quorate_proto::{

@@ -4,9 +4,8 @@
 use prost::Message as _;
 
 use crate::{
-    calls::{Call, CallKind},
+    calls::{Call, CallKind, stamps::SlotId},
     replica::{Jobs, Replica, state::Route},
-    stamps::SlotId,
 };
 use quorate_proto::command::v1::{
     AdvanceTime, CheckpointSessions, Command, ExpireSessions, ExpiredSession, FoundCluster,

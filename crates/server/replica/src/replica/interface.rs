@@ -5,9 +5,8 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{
     Support,
-    calls::{Call, Cancellation, Reply},
-    disk_space::Shortage,
-    stamps::Sent,
+    calls::{Call, Cancellation, Reply, stamps::Sent},
+    limits::disk_space::Shortage,
 };
 use quorate_proto::{
     command::v1::{Refusal, command},

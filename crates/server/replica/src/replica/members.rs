@@ -4,10 +4,9 @@
 use std::sync::Arc;
 
 use crate::{
-    calls::{Call, CallKind},
-    reconcile::Step,
+    calls::{Call, CallKind, stamps::SlotId},
+    members::reconcile::Step,
     replica::{Jobs, Replica, state::Route},
-    stamps::SlotId,
 };
 use quorate_proto::{
     cluster::v1::MemberState,

@@ -3,9 +3,11 @@
 use prost::Message as _;
 
 use crate::{
-    calls::{Call, CallKind, Reply, is_internal},
+    calls::{
+        Call, CallKind, Reply, is_internal,
+        stamps::{Sent, SlotId},
+    },
     replica::{Jobs, Replica, levels::Admission, state::Route},
-    stamps::{Sent, SlotId},
 };
 use quorate_proto::{
     command::v1::{Command, Origin, Reason, Refusal, command},

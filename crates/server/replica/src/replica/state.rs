@@ -8,12 +8,9 @@ use std::{
 use super::{interface::ReplicaConfig, log_keeper::LogKeeper, stored_log::StoredLog};
 use crate::{
     calls::{Calls, is_internal},
-    disk_space::Shortages,
-    lag::Lag,
-    lessor::Lessor,
-    levels::Levels,
-    log_clock::LogClock,
-    reconcile::Reconciler,
+    limits::{disk_space::Shortages, lag::Lag},
+    members::{levels::Levels, reconcile::Reconciler},
+    time::{lessor::Lessor, log_clock::LogClock},
 };
 use quorate_proto::command::v1::command;
 use quorate_raft::{HardMark, Held, LogMark, Raft, Status, Ticket};

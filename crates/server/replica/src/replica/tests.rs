@@ -20,7 +20,7 @@ use prost::Message as _;
 use self::world::{World, acquire, n, put};
 use crate::{
     calls::{CallKind, Reply},
-    disk_space::Shortage,
+    limits::disk_space::Shortage,
     replica::{Event, Installed},
 };
 use quorate_proto::{

@@ -18,8 +18,8 @@ use quorate_metrics::ReaderKind;
 use quorate_proto::kv::v1::KeyValue;
 use quorate_state_machine::{
     Change, ChangeFilter, ChangeGatherer, ChangeList, ChangePlace, Decision, Keyspace, RowList,
-    store::StoreError,
 };
+use quorate_store::StoreError;
 use quorate_types::{KeyRange, Planted, Revision, planted};
 
 /// The most bytes of changes in a piece, unless a single change is larger, up to about 2 MiB with

@@ -2,7 +2,7 @@
 //! returns to history if the feed's ring has moved on or a snapshot replaced the state.
 //!
 //! `steps.rs` decides what comes next. This file waits for the feed, reads history on a blocking
-//! thread, has a quorum confirm the live end, and turns errors into statuses. It holds no items
+//! thread, has a quorum confirm the live end, and turns errors into refusals. It holds no items
 //! between two calls, so dropping a call loses nothing.
 
 use core::{fmt, future::poll_fn, pin::Pin, task::Poll};
@@ -11,7 +11,6 @@ use tokio::{
     sync::{Semaphore, watch},
     time::{Duration, Instant, sleep_until},
 };
-use tonic::Status;
 
 use crate::{
     FeedHead, Handle, from_store_error,
@@ -22,8 +21,11 @@ use crate::{
 };
 use quorate_metrics::{Metrics, Reader};
 use quorate_net::{Permit, Share};
-use quorate_proto::{command::v1::Reason, refusal, status::from_refusal};
-use quorate_state_machine::store::StoreError;
+use quorate_proto::{
+    command::v1::{Reason, Refusal},
+    refusal,
+};
+use quorate_store::StoreError;
 
 /// The most readers of history in this process at the same time. Each uses a thread.
 static CATCH_UPS: Semaphore = Semaphore::const_new(16);
@@ -111,7 +113,7 @@ impl<S: Source + Send + Sync + 'static> Cursor<S> {
     ///
     /// # Errors
     /// If history is no longer kept, the state cannot be read, or the node has stopped.
-    pub async fn next(&mut self) -> Result<Update<S>, Status> {
+    pub async fn next(&mut self) -> Result<Update<S>, Refusal> {
         loop {
             self.core.skip_quiet();
             let head = *self.head.borrow_and_update();
@@ -182,7 +184,7 @@ impl<S: Source + Send + Sync + 'static> Cursor<S> {
     }
 
     /// Waits until the feed has changed, the live end is known, or a report is due.
-    async fn wait(&mut self) -> Result<(), Status> {
+    async fn wait(&mut self) -> Result<(), Refusal> {
         let report_at = self.report_at;
         let report = async {
             match report_at {
@@ -236,11 +238,11 @@ impl<S: Source + Send + Sync + 'static> Cursor<S> {
     }
 }
 
-async fn read_history<S>(source: S, after: S::Place) -> Result<Piece<S>, Status>
+async fn read_history<S>(source: S, after: S::Place) -> Result<Piece<S>, Refusal>
 where
     S: Source + Send + Sync + 'static,
 {
-    catch_up(move || source.history(after)).await?.map_err(from_refusal)
+    catch_up(move || source.history(after)).await?
 }
 
 /// Reads the state on a blocking thread, for a reader that catches up. The number of threads is
@@ -250,7 +252,7 @@ where
 /// If the state cannot be read.
 pub async fn catch_up<T: Send + 'static>(
     read: impl FnOnce() -> Result<T, StoreError> + Send + 'static,
-) -> Result<T, Status> {
+) -> Result<T, Refusal> {
     let permit = CATCH_UPS.acquire().await.expect("the semaphore is never closed");
     let read = move || {
         let found = read();
@@ -260,16 +262,16 @@ pub async fn catch_up<T: Send + 'static>(
     };
     quorate_runtime::blocking(read)
         .await
-        .map_err(|error| Status::internal(format!("reading history failed: {error}")))?
+        .map_err(|error| refusal(Reason::Internal, format!("reading history failed: {error}")))?
         .map_err(|error| from_store_error(&error))
 }
 
 /// The feed's writer no longer exists: the node has stopped.
-fn stopped() -> Status {
-    from_refusal(refusal(
+fn stopped() -> Refusal {
+    refusal(
         Reason::Draining,
         "this node has stopped: resume on another node after the last delivered position",
-    ))
+    )
 }
 
 impl<S: Source> fmt::Debug for Cursor<S> {

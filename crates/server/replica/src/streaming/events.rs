@@ -19,7 +19,8 @@ use crate::{
 };
 use quorate_metrics::ReaderKind;
 use quorate_proto::event::v1::{EventFilter, RecordedEvent};
-use quorate_state_machine::{Decision, Selection, View, selects, store::StoreError};
+use quorate_state_machine::{Decision, Selection, View, selects};
+use quorate_store::StoreError;
 use quorate_types::{KeyRange, Position};
 
 /// The most events that one step of history reads.

@@ -14,7 +14,7 @@ use crate::{
         cursor::catch_up,
         queue::Queue,
         steps::Update,
-        updates::{Terms, Updates, deliver, updates},
+        updates::{StreamScope, Updates, deliver, updates},
     },
 };
 use quorate_state_machine::ChangePlace;
@@ -23,13 +23,13 @@ use quorate_types::Revision;
 /// Streams the rows that existed at a revision, then the changes after it. `since` is a revision
 /// that a quorum confirmed after the call arrived.
 pub fn follow_rows<R: Send + 'static>(
-    terms: Terms,
+    scope: StreamScope,
     changes: Changes,
     since: Revision,
     respond: impl Fn(Update<Changes>) -> R + Send + 'static,
 ) -> Updates<R> {
-    let metrics = terms.metrics.clone();
-    updates(terms, async move |queue: Queue<R>| {
+    let metrics = scope.metrics.clone();
+    updates(scope, async move |queue: Queue<R>| {
         let mut next = Some(Bytes::new());
         while let Some(from) = next {
             let Ok(slot) = queue.reserve_read().await else { return Ok(()) };

@@ -1,8 +1,8 @@
-//! Turns a cursor into a gRPC stream: a task that produces only while the queue has free slots, a
-//! small queue, and an end status that needs no slot.
+//! Turns a cursor into a stream of responses: a task that produces only while the queue has free slots, a
+//! small queue, and an end that needs no slot.
 //!
 //! The task ends with the call, with the call's deadline, or when the node drains or cannot serve.
-//! Queued responses are delivered before the end status.
+//! Queued responses are delivered before the refusal that ends it.
 
 use core::{
     pin::Pin,
@@ -16,7 +16,6 @@ use tokio::{
     time::{Instant, MissedTickBehavior, interval_at},
 };
 use tokio_util::sync::CancellationToken;
-use tonic::Status;
 
 use crate::{
     Needs, Outages,
@@ -28,7 +27,10 @@ use crate::{
 };
 use quorate_metrics::Metrics;
 use quorate_net::{Permit, Share};
-use quorate_proto::{command::v1::Reason, refusal, status::from_refusal};
+use quorate_proto::{
+    command::v1::{Reason, Refusal},
+    refusal,
+};
 use quorate_types::Duration;
 
 /// The most queued responses for a slow reader; its cursor pauses when the queue is full.
@@ -40,7 +42,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The conditions under which the server ends a stream, and the resources that the stream holds.
 #[derive(Debug)]
-pub struct Terms {
+pub struct StreamScope {
     /// Cancelled when the node drains.
     pub drain: CancellationToken,
     /// The node's outages.
@@ -57,32 +59,32 @@ pub struct Terms {
     pub metrics: Metrics,
 }
 
-/// Responses as a gRPC stream.
+/// The responses of a stream, and at most one refusal, which ends it.
 #[derive(Debug)]
 pub struct Updates<R> {
     queue: mpsc::Receiver<Queued<R>>,
-    end: Option<oneshot::Receiver<Result<(), Status>>>,
+    end: Option<oneshot::Receiver<Result<(), Refusal>>>,
 }
 
 /// Streams the responses that a producer adds to its queue. The producer is dropped when the caller
-/// has left or the terms end the stream; an error of the producer ends the stream too.
+/// has left or the scope end the stream; an error of the producer ends the stream too.
 pub fn updates<R, F>(
-    terms: Terms,
+    scope: StreamScope,
     produce: impl FnOnce(Queue<R>) -> F + Send + 'static,
 ) -> Updates<R>
 where
     R: Send + 'static,
-    F: Future<Output = Result<(), Status>> + Send,
+    F: Future<Output = Result<(), Refusal>> + Send,
 {
-    let (sender, queue) = Queue::new(QUEUED_RESPONSES_MAX, terms.memory.clone());
+    let (sender, queue) = Queue::new(QUEUED_RESPONSES_MAX, scope.memory.clone());
     let (end_sender, end) = oneshot::channel();
     tokio::spawn(async move {
-        let Terms { drain, outages, needs, deadline, permit, metrics: _, memory: _ } = terms;
+        let StreamScope { drain, outages, needs, deadline, permit, metrics: _, memory: _ } = scope;
         let end = tokio::select! {
             biased;
             () = sender.closed() => return,
             () = drain.cancelled() => Err(draining()),
-            refusal = outages.wait(needs) => Err(from_refusal(refusal)),
+            refusal = outages.wait(needs) => Err(refusal),
             () = expired(deadline) => Err(deadline_exceeded()),
             end = quorate_runtime::may_step_aside(Box::pin(produce(sender.clone()))) => end,
         };
@@ -95,13 +97,13 @@ where
 
 /// Streams `opening`, then the updates of the cursor, each converted into a response.
 pub fn follow<S: Source + Send + Sync + 'static, R: Send + 'static>(
-    terms: Terms,
+    scope: StreamScope,
     opening: Vec<R>,
     cursor: Cursor<S>,
     respond: impl Fn(Update<S>) -> R + Send + 'static,
 ) -> Updates<R> {
-    let metrics = terms.metrics.clone();
-    updates(terms, async move |queue: Queue<R>| {
+    let metrics = scope.metrics.clone();
+    updates(scope, async move |queue: Queue<R>| {
         for response in opening {
             if queue.send(response).await.is_err() {
                 return Ok(());
@@ -117,7 +119,7 @@ pub(super) async fn deliver<S: Source + Send + Sync + 'static, R: Send>(
     cursor: Cursor<S>,
     respond: impl Fn(Update<S>) -> R + Send,
     metrics: &Metrics,
-) -> Result<(), Status> {
+) -> Result<(), Refusal> {
     deliver_paced(queue, cursor, respond, metrics, PROGRESS_INTERVAL).await
 }
 
@@ -127,7 +129,7 @@ async fn deliver_paced<S: Source + Send + Sync + 'static, R: Send>(
     respond: impl Fn(Update<S>) -> R + Send,
     metrics: &Metrics,
     pace: Duration,
-) -> Result<(), Status> {
+) -> Result<(), Refusal> {
     let mut progress = interval_at(Instant::now() + pace, pace);
     progress.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut told = cursor.place();
@@ -163,7 +165,7 @@ async fn deliver_paced<S: Source + Send + Sync + 'static, R: Send>(
 }
 
 impl<R> Stream for Updates<R> {
-    type Item = Result<R, Status>;
+    type Item = Result<R, Refusal>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         if let Some((response, _memory)) = ready!(self.queue.poll_recv(cx)) {
@@ -174,8 +176,8 @@ impl<R> Stream for Updates<R> {
         self.end = None;
         Poll::Ready(match end {
             Ok(Ok(())) => None,
-            Ok(Err(status)) => Some(Err(status)),
-            Err(_) => Some(Err(Status::internal("the stream's task ended unexpectedly"))),
+            Ok(Err(refusal)) => Some(Err(refusal)),
+            Err(_) => Some(Err(refusal(Reason::Internal, "the stream's task ended unexpectedly"))),
         })
     }
 }
@@ -187,18 +189,18 @@ async fn expired(deadline: Option<Instant>) {
     }
 }
 
-fn draining() -> Status {
-    from_refusal(refusal(
+fn draining() -> Refusal {
+    refusal(
         Reason::Draining,
         "this node is stopping: resume on another node after the last delivered position",
-    ))
+    )
 }
 
-fn deadline_exceeded() -> Status {
-    from_refusal(refusal(
+fn deadline_exceeded() -> Refusal {
+    refusal(
         Reason::DeadlineExceeded,
         "the stream's deadline has passed: resume after the last delivered position",
-    ))
+    )
 }
 
 #[cfg(test)]

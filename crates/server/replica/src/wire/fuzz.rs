@@ -1,15 +1,14 @@
-//! Fuzz targets of the messages from peers and servers.
+//! Fuzz targets of the messages from peers.
 //!
 //! Each message is decoded from damaged bytes and from a right shape with any values, then turned
 //! into a type of ours and back.
 
 use prost::Message as _;
-use tonic::{Code, Status};
 
 use crate::wire::raft as wire;
 use quorate_fuzz as fuzz;
 use quorate_fuzz::Target;
-use quorate_proto::{command::v1::Refusal, raft::v1 as pb, status};
+use quorate_proto::raft::v1 as pb;
 use quorate_raft::{Membership, Message};
 use quorate_types::{LogIndex, NodeId, Rng};
 
@@ -84,23 +83,5 @@ fn fuzz_entries_and_memberships() {
             let entry = pb::Entry { term: u64::MAX, time_ms: u64::MAX, kind, data };
             let _ = wire::entry_from_pb(LogIndex::new(u64::MAX), &entry);
         }
-    });
-}
-
-#[test]
-fn fuzz_refusals() {
-    let target = Target::new("refusals", 2_000).allocating(512, 256 << 10);
-    target.made(make("quorate.command.v1.Refusal"), |input, rng| {
-        if let Ok(refusal) = Refusal::decode(input) {
-            let status = status::from_refusal(refusal.clone());
-            let back = status::to_refusal(&status).expect("it is one of ours");
-            assert_eq!(back.reason(), refusal.reason());
-            // As it comes from a server that is not ours, or from a broken proxy.
-            let details = fuzz::mutate(&[status.details().to_vec()], rng);
-            let other = Status::with_details(Code::Aborted, "no", details.into());
-            let _ = (status::to_refusal(&other), status::reason(&other));
-        }
-        let noise = Status::with_details(Code::Unknown, "", input.to_vec().into());
-        let _ = status::to_refusal(&noise);
     });
 }

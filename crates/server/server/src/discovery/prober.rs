@@ -20,9 +20,8 @@ use quorate_proto::{
     discovery::v1::{Health, Instance},
 };
 use quorate_replica::Handle;
-use quorate_state_machine::{
-    Change, ChangeFilter, ChangeKind, Keyspace, View, decode_instance, store::StoreError,
-};
+use quorate_state_machine::{Change, ChangeFilter, ChangeKind, Keyspace, View, decode_instance};
+use quorate_store::StoreError;
 use quorate_types::{Duration, KeyRange, Revision};
 
 /// How often the feed is read. Waiting for it instead would wake this task at every write.

@@ -31,6 +31,12 @@ pub(crate) enum Permitted {
     Grpc(Grpc),
 }
 
+impl quorate_api::ProbePolicy for ProbeTargets {
+    fn check(&self, address: &str, probe: &Probe) -> Result<(), String> {
+        self.permit(address, probe).map(drop)
+    }
+}
+
 impl FromStr for ProbeTargets {
     type Err = String;
 

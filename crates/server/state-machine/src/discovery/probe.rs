@@ -2,7 +2,7 @@
 
 use core::ops::RangeInclusive;
 
-use crate::{duration, limits::check_text, outcome::invalid};
+use crate::{apply::outcome::invalid, duration, limits::check_text};
 use quorate_proto::{
     command::v1::Refusal,
     discovery::v1::{Probe, probe::Kind},

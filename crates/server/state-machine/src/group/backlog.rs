@@ -9,18 +9,22 @@
 use prost::Message as _;
 
 use crate::{
-    filter::{is_indexed, matches, selects},
-    labels::{Found, Search},
-    store::{Reader, StoreError},
-    stream::{
-        StreamRow, VersionRow, event_key, load_event, read_number, stream_key, version_key,
-        versions_key,
+    apply::timers::GROUP_COUNT,
+    event::{
+        filter::{is_indexed, matches, selects},
+        index::{Found, Search},
+        stream::{
+            StreamRow, VersionRow, event_key, load_event, read_number, stream_key, version_key,
+            versions_key,
+        },
     },
-    tables::{Key, Table, last_number},
-    timers::GROUP_COUNT,
-    write_buffer::{self, WriteBuffer},
+    rows::{
+        tables::{Key, Table, last_number},
+        write_buffer::{self, WriteBuffer},
+    },
 };
 use quorate_proto::group::v1::Group as Settings;
+use quorate_store::{Reader, StoreError};
 use quorate_types::{Duration, LogTime, Planted, Position, planted};
 
 use super::rows::{GroupRow, group_key};

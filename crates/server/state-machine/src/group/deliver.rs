@@ -1,21 +1,25 @@
 //! Gives events to consumers, and takes them back after their timeout.
 
 use crate::{
-    command::{Command, Properties, done},
+    apply::{
+        command::{Command, Properties, done},
+        outcome::Decision,
+        timers::GROUP,
+    },
     duration,
+    event::stream::{Trims, load_event, load_kept_counting},
     limits::{check_text, too_many},
-    outcome::Decision,
-    store::StoreError,
-    stream::{Trims, load_event, load_kept_counting},
-    tables::last_number,
-    timers::GROUP,
-    write_buffer::{self, WriteBuffer},
+    rows::{
+        tables::last_number,
+        write_buffer::{self, WriteBuffer},
+    },
 };
 use quorate_proto::{
     command::v1::{Deliveries, Delivery, Origin, Outcome, Refusal},
     event::v1::RecordedEvent,
     group::v1::{FetchRequest, Strategy},
 };
+use quorate_store::StoreError;
 use quorate_types::{LogTime, Planted, Position, planted};
 
 use super::{

@@ -1,13 +1,14 @@
 //! Reads of consumer groups.
 
 use crate::{
-    outcome::Decision,
-    page::{page_size, page_start},
-    store::StoreError,
-    stream::{first_owing, load_kept, load_kept_counting, owing_key},
-    tables::last_number,
-    view::View,
-    write_buffer,
+    apply::outcome::Decision,
+    event::stream::{first_owing, load_kept, load_kept_counting, owing_key},
+    rows::{
+        page::{page_size, page_start},
+        tables::last_number,
+        view::View,
+        write_buffer,
+    },
 };
 use quorate_proto::{
     command::v1::Deliveries,
@@ -15,6 +16,7 @@ use quorate_proto::{
         Delivery, ListParkedRequest, ListParkedResponse, ListRequest, ListResponse, Progress,
     },
 };
+use quorate_store::StoreError;
 use quorate_types::Position;
 
 use super::{

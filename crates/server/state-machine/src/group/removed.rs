@@ -9,13 +9,17 @@ use core::ops::RangeInclusive;
 use bytes::Bytes;
 
 use crate::{
-    filter::matches,
-    store::{Reader, StoreError},
-    stream::{Labels, VersionRow},
-    tables::{Fields, Key, Table, miscounted},
-    write_buffer::{self, WriteBuffer},
+    event::{
+        filter::matches,
+        stream::{Labels, VersionRow},
+    },
+    rows::{
+        tables::{Fields, Key, Table, miscounted},
+        write_buffer::{self, WriteBuffer},
+    },
 };
 use quorate_proto::group::v1::Group as Settings;
+use quorate_store::{Reader, StoreError};
 use quorate_types::{Planted, planted};
 
 use super::{

@@ -6,17 +6,19 @@
 use bytes::Bytes;
 
 use crate::{
+    apply::timers::GROUP,
     duration,
-    store::{Reader, StoreError},
-    tables::{Key, Table, last_number},
-    timers::GROUP,
-    write_buffer::{self, WriteBuffer},
+    rows::{
+        tables::{Key, Table, last_number},
+        write_buffer::{self, WriteBuffer},
+    },
 };
 use quorate_proto::{
     command::v1::{Reason, Refusal},
     group::v1::{self as pb, Strategy},
     refusal,
 };
+use quorate_store::{Reader, StoreError};
 use quorate_types::{Duration, LogTime, Planted, planted};
 
 /// The most events of a group that are not settled, parked ones included. At this limit it takes no

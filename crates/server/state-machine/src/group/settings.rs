@@ -6,16 +6,21 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use crate::{
-    command::{Command, client_request, done},
+    apply::{
+        command::{Command, client_request, done},
+        outcome::{Decision, invalid},
+        timers::GROUP,
+    },
     duration,
-    filter::check_filters,
+    event::{
+        filter::check_filters,
+        stream::{StreamBounds, StreamRow, check_start, check_stream, stream_key},
+    },
     limits::{check_size, check_text, too_many},
-    outcome::{Decision, invalid},
-    store::StoreError,
-    stream::{StreamBounds, StreamRow, check_start, check_stream, stream_key},
-    tables::{Key, Table, last_number, miscounted},
-    timers::GROUP,
-    write_buffer::{self, WriteBuffer},
+    rows::{
+        tables::{Key, Table, last_number, miscounted},
+        write_buffer::{self, WriteBuffer},
+    },
 };
 use quorate_proto::{
     TTL_DEFAULT,
@@ -25,6 +30,7 @@ use quorate_proto::{
     },
     refusal,
 };
+use quorate_store::StoreError;
 use quorate_types::LogTime;
 
 use super::{

@@ -3,12 +3,13 @@
 //! A delivery can be settled once, even after its timeout, as long as it is the event's last one.
 
 use crate::{
-    command::{CHECKED, Command, Properties, client_request, done},
+    apply::{
+        command::{CHECKED, Command, Properties, client_request, done},
+        outcome::{Decision, invalid},
+    },
     duration,
     limits::{check_text, too_many},
-    outcome::{Decision, invalid},
-    store::StoreError,
-    write_buffer::WriteBuffer,
+    rows::write_buffer::WriteBuffer,
 };
 use quorate_proto::{
     command::v1::{Origin, Outcome, Refusal},
@@ -17,6 +18,7 @@ use quorate_proto::{
         SettleParkedResponse, SettleRequest, SettleResponse, Settlement, Strategy,
     },
 };
+use quorate_store::StoreError;
 use quorate_types::{Planted, planted};
 
 use super::{

@@ -10,15 +10,16 @@ use super::{
     queue::{self, Caller, QueueSlot, Waiter},
 };
 use crate::{
-    command::{CHECKED, Command, Properties},
-    dedup, duration,
+    apply::{
+        command::{CHECKED, Command, Properties},
+        dedup,
+        outcome::{Decision, grant_ended, invalid, session_not_found},
+        request_id::reused,
+    },
+    duration,
     limits::{HOLDER_VALUE_BYTES_MAX, LOCK_NAME_BYTES_MAX, check_owner, check_size, check_text},
-    outcome::{Decision, grant_ended, invalid, session_not_found},
-    request_id::reused,
+    rows::{tables::miscounted, write_buffer::WriteBuffer},
     session::{self, Kind, WAITING_TTL},
-    store::StoreError,
-    tables::miscounted,
-    write_buffer::WriteBuffer,
 };
 use quorate_proto::{
     command::v1::{
@@ -27,6 +28,7 @@ use quorate_proto::{
     lock::v1::{AcquireRequest, AcquireResponse},
     refusal,
 };
+use quorate_store::StoreError;
 use quorate_types::{Duration, Planted, SessionId, planted};
 
 /// The longest lock delay, as in Chubby (§2.4): a failed client must not block a lock for long.

@@ -11,14 +11,17 @@ use super::{
     queue::{self, Caller, QueueSlot, Waiter},
 };
 use crate::{
-    dedup, duration, effect::Keyspace, session, store::StoreError, timers::ADMIT,
-    write_buffer::WriteBuffer,
+    apply::{dedup, effect::Keyspace, timers::ADMIT},
+    duration,
+    rows::write_buffer::WriteBuffer,
+    session,
 };
 use quorate_proto::{
     command::v1::{Outcome, Reason},
     lock::v1::{AcquireResponse, Holder, Lock},
     refusal,
 };
+use quorate_store::StoreError;
 use quorate_types::{Duration, Planted, planted};
 
 /// Ends a grant, and passes the lock to the waiters that fit now.

@@ -8,13 +8,15 @@ use super::{
     queue::{self, Caller},
 };
 use crate::{
+    apply::timers::LOCK_DELAY,
+    rows::{
+        tables::{Fields, Key, Table},
+        write_buffer::{self, WriteBuffer},
+    },
     session,
-    store::{Reader, StoreError},
-    tables::{Fields, Key, Table},
-    timers::LOCK_DELAY,
-    write_buffer::{self, WriteBuffer},
 };
 use quorate_proto::command::v1::Origin;
+use quorate_store::{Reader, StoreError};
 use quorate_types::{KeyRange, LogTime, SessionId};
 
 /// The most calls that a hold records. If there were more, no cancel ends it.

@@ -6,12 +6,14 @@
 use core::fmt;
 
 use crate::{
-    outcome::invalid,
-    store::{Reader, StoreError},
-    tables::{Key, Table},
-    write_buffer::{self, WriteBuffer},
+    apply::outcome::invalid,
+    rows::{
+        tables::{Key, Table},
+        write_buffer::{self, WriteBuffer},
+    },
 };
 use quorate_proto::{ELECTION_PREFIX, command::v1::Refusal, lock::v1::AcquireRequest};
+use quorate_store::{Reader, StoreError};
 use quorate_types::{Planted, planted};
 
 /// The most holders of one lock.

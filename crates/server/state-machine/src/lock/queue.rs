@@ -7,13 +7,14 @@
 
 use super::mode::{Mode, Sharing};
 use crate::{
-    request_id::RequestId,
-    store::StoreError,
-    tables::{Fields, Key, Table},
-    timers::WAIT,
-    write_buffer::{self, WriteBuffer},
+    apply::{request_id::RequestId, timers::WAIT},
+    rows::{
+        tables::{Fields, Key, Table},
+        write_buffer::{self, WriteBuffer},
+    },
 };
 use quorate_proto::command::v1::Origin;
+use quorate_store::StoreError;
 use quorate_types::{Duration, KeyRange, LogTime, SessionId};
 
 /// The most waiters for one lock.

@@ -6,14 +6,9 @@ use super::{
     queue::{self, Queue, QueueSlot, Waiter},
 };
 use crate::{
+    apply::effect::{Change, ChangeKind, Keyspace},
     duration,
-    effect::{Change, ChangeKind, Keyspace},
-    keyspace,
-    page::page_size,
-    store::StoreError,
-    tables::Fields,
-    view::View,
-    write_buffer,
+    rows::{keyspace, page::page_size, tables::Fields, view::View, write_buffer},
 };
 use quorate_proto::{
     command::v1::Refusal,
@@ -22,6 +17,7 @@ use quorate_proto::{
         Lock, LockEvent, lock_event::Kind,
     },
 };
+use quorate_store::StoreError;
 use quorate_types::{LogTime, NodeId, SessionId};
 
 /// How many waiters a description lists.
@@ -89,7 +85,8 @@ impl View {
             let slot: QueueSlot = write_buffer::decode(slot)?;
             let waiter: Option<Waiter> =
                 write_buffer::load(self.reader().as_ref(), &queue::waiter_key(&slot))?;
-            let waiter = waiter.ok_or_else(|| StoreError(format!("{slot:?} has no waiter")))?;
+            let waiter =
+                waiter.ok_or_else(|| StoreError::Corrupt(format!("{slot:?} has no waiter")))?;
             Ok((queue::call_sequence(&key)?, waiter.session()))
         });
         calls.collect()

@@ -12,22 +12,26 @@ use super::{
     queue::{self, QueueSlot, Waiter},
 };
 use crate::{
-    command::{Command, Properties, client_request, done},
-    dedup,
-    effect::Keyspace,
-    ending::{self, End},
+    apply::{
+        command::{Command, Properties, client_request, done},
+        dedup,
+        effect::Keyspace,
+        outcome::Decision,
+        timers::LOCK_DELAY,
+    },
     limits::{OWNER_BYTES_MAX, check_text},
-    outcome::Decision,
-    store::StoreError,
-    tables::miscounted,
-    timers::LOCK_DELAY,
-    write_buffer::{self, WriteBuffer},
+    rows::{
+        tables::miscounted,
+        write_buffer::{self, WriteBuffer},
+    },
+    session::ending::{self, End},
 };
 use quorate_proto::{
     command::v1::{CancelAcquire, Done, Origin, Outcome, Reason, Refusal},
     lock::v1::{BreakRequest, BreakResponse, ReleaseRequest, ReleaseResponse},
     refusal,
 };
+use quorate_store::StoreError;
 use quorate_types::{Duration, Planted, SessionId, planted};
 
 /// Releases a lock that is held with this token. Another token changes nothing (rule L5).

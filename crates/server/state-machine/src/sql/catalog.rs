@@ -11,15 +11,18 @@ use super::{
     roster::{Assignment, Roster},
 };
 use crate::{
-    command::{CHECKED, Command, Properties, client_request, done},
+    apply::{
+        command::{CHECKED, Command, Properties, client_request, done},
+        outcome::{Decision, invalid},
+    },
+    event::stream::check_stream,
     limits::{STREAM_BYTES_MAX, check_size, check_text},
-    outcome::{Decision, invalid},
-    page::{page_size, page_start},
-    store::StoreError,
-    stream::check_stream,
-    tables::{Key, Table},
-    view::View,
-    write_buffer::{self, WriteBuffer},
+    rows::{
+        page::{page_size, page_start},
+        tables::{Key, Table},
+        view::View,
+        write_buffer::{self, WriteBuffer},
+    },
 };
 use quorate_proto::{
     command::v1::{
@@ -29,6 +32,7 @@ use quorate_proto::{
     refusal,
     sql::v1::{Definition, ListDefinitionsRequest, ListDefinitionsResponse, ObjectKind},
 };
+use quorate_store::StoreError;
 use quorate_types::{Planted, planted};
 
 /// The longest statement, in bytes.

@@ -11,19 +11,23 @@ use bytes::Bytes;
 
 use super::{inputs::trimmed_key, roster::Roster};
 use crate::{
-    command::{Command, Properties, done},
-    outcome::{Decision, invalid},
-    store::{Reader, StoreError},
-    tables::{Fields, Key, Table, last_number, miscounted},
-    timers::QUERY_SWEEP,
-    view::View,
-    write_buffer::{self, WriteBuffer},
+    apply::{
+        command::{Command, Properties, done},
+        outcome::{Decision, invalid},
+        timers::QUERY_SWEEP,
+    },
+    rows::{
+        tables::{Fields, Key, Table, last_number, miscounted},
+        view::View,
+        write_buffer::{self, WriteBuffer},
+    },
 };
 use quorate_proto::{
     command::v1::{CommitQuery, Done, Origin, Outcome, Refusal},
     event::v1::AppendRequest,
     sql::v1::{Progress, QueryOptions},
 };
+use quorate_store::{Reader, StoreError};
 use quorate_types::{Duration, LogTime, Planted, planted};
 
 /// For how many sequence numbers one timer deletes the chunks.

@@ -7,12 +7,14 @@ use std::collections::BTreeSet;
 
 use super::roster::{Assignment, Roster};
 use crate::{
-    store::{Reader, StoreError},
-    stream::read_number,
-    tables::{Key, Table},
-    view::View,
-    write_buffer::WriteBuffer,
+    event::stream::read_number,
+    rows::{
+        tables::{Key, Table},
+        view::View,
+        write_buffer::WriteBuffer,
+    },
 };
+use quorate_store::{Reader, StoreError};
 use quorate_types::Position;
 
 #[derive(Clone, PartialEq, prost::Message)]

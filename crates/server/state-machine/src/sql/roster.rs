@@ -7,19 +7,23 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    command::{Command, Properties, done},
-    outcome::{Decision, invalid},
+    apply::{
+        command::{Command, Properties, done},
+        outcome::{Decision, invalid},
+    },
+    rows::{
+        tables::{Key, Table},
+        view::View,
+        write_buffer::{self, WriteBuffer},
+    },
     session::{self, Kind},
-    store::{Reader, StoreError},
-    tables::{Key, Table},
-    view::View,
-    write_buffer::{self, WriteBuffer},
 };
 use quorate_proto::{
     NODE_SERVICE,
     command::v1::{AssignQueries, Origin, Outcome, QueryStreams, Refusal},
     session::v1::OpenSessionResponse,
 };
+use quorate_store::{Reader, StoreError};
 use quorate_types::{Duration, NodeId, SessionId};
 
 /// How long a crashed node keeps its queries.

@@ -7,12 +7,12 @@ use super::{
     roster::Roster,
 };
 use crate::{
-    command::{Command, client_request, done},
+    apply::{
+        command::{Command, client_request, done},
+        outcome::Decision,
+    },
     limits::{STREAM_BYTES_MAX, check_size, check_text},
-    outcome::Decision,
-    page::page_size,
-    view::View,
-    write_buffer::WriteBuffer,
+    rows::{page::page_size, view::View, write_buffer::WriteBuffer},
 };
 use quorate_proto::{
     command::v1::{CatalogChanged, Origin, Outcome, PauseQuery, Refusal, ResumeQuery},

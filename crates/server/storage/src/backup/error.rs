@@ -3,7 +3,7 @@
 use std::{io, path::PathBuf};
 
 use crate::backup::format::VERSION;
-use quorate_state_machine::store::StoreError;
+use quorate_store::StoreError;
 
 /// A failure to write, read or load a backup.
 #[derive(Debug, thiserror::Error)]

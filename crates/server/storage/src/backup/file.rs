@@ -10,19 +10,14 @@ use std::{
 
 use uuid::Uuid;
 
-use crate::{
-    backup::{
-        BackupError, Digest,
-        format::{BackupReader, BackupWriter, FormatError, TRAILER_BYTES, read_trailer},
-    },
-    files::sync_directory,
-    store::Engine,
+use crate::backup::{
+    BackupError, Digest,
+    format::{BackupReader, BackupWriter, FormatError, TRAILER_BYTES, read_trailer},
 };
 use quorate_proto::cluster::v1::{SnapshotHeader, SnapshotSummary};
-use quorate_state_machine::{
-    Head, Machine, MachineConfig, SnapshotError, SnapshotLoader, View,
-    store::{Store, StoreError},
-};
+use quorate_state_machine::{Head, Machine, MachineConfig, SnapshotError, SnapshotLoader, View};
+use quorate_store::{Engine, files::sync_directory};
+use quorate_store::{Store, StoreError};
 
 /// How many bytes are read and written at once.
 const BUFFER_BYTES: usize = 1 << 20;

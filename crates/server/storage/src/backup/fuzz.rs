@@ -1,11 +1,11 @@
 //! Fuzz targets of backups.
 
 use super::format::{BackupReader, BackupWriter, TRAILER_BYTES, read_trailer};
-use crate::store::MemoryStore;
 use quorate_fuzz as fuzz;
 use quorate_fuzz::Target;
 use quorate_proto::cluster::v1::SnapshotHeader;
 use quorate_state_machine::SnapshotLoader;
+use quorate_store::MemoryStore;
 
 fn read(input: &[u8]) {
     if let Some(end) = input.last_chunk::<TRAILER_BYTES>() {

@@ -2,10 +2,7 @@
 
 use std::{fs, os::unix::fs::PermissionsExt as _, path::Path};
 
-use crate::{
-    backup::{BackupError, BackupFile, digest_of, load, verify},
-    store::MemoryStore,
-};
+use crate::backup::{BackupError, BackupFile, digest_of, load, verify};
 use prost::Message as _;
 use quorate_proto::{
     cluster::v1::{SnapshotHeader, SnapshotSummary},
@@ -13,10 +10,9 @@ use quorate_proto::{
     kv::v1::PutRequest,
 };
 use quorate_raft::{Entry, Payload};
-use quorate_state_machine::{
-    Machine, MachineConfig, SnapshotWriter, View,
-    store::{Batch, Reader as _, Store as _},
-};
+use quorate_state_machine::{Machine, MachineConfig, SnapshotWriter, View};
+use quorate_store::MemoryStore;
+use quorate_store::{Batch, Reader as _, Store as _};
 use quorate_types::{LogIndex, LogTime, Term};
 
 /// A state with a few keys.

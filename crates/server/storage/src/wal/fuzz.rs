@@ -9,10 +9,10 @@ use bytes::Bytes;
 use crc32c::{crc32c, crc32c_append};
 
 use super::{Wal, WalOptions, format::SECTOR};
-use crate::files::{Files as _, MemoryFiles};
 use quorate_fuzz as fuzz;
 use quorate_fuzz::Target;
 use quorate_raft::{Append, Entry, HardMark, HardState, LogMark, LogStart, Membership, Payload};
+use quorate_store::files::{Files as _, MemoryFiles};
 use quorate_types::{GroupId, LogIndex, LogTime, NodeId, Rng, Term};
 
 const OPTIONS: WalOptions =

@@ -10,7 +10,6 @@ use std::{
 
 use crate::{
     Error,
-    files::{File, Files},
     wal::{
         format::{self, BATCH_HEADER, SECTOR, SegmentHeader, SegmentId, SegmentOffset},
         group::{Group, GroupState, Loaded, RecoveredGroup},
@@ -20,6 +19,7 @@ use crate::{
     },
 };
 use quorate_raft::{Append, LogStart, Stored};
+use quorate_store::files::{File, Files};
 use quorate_types::{GroupId, LogIndex, LogTime, Planted, Term, planted};
 
 /// A buffer larger than this is freed after the sync.

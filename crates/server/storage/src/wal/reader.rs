@@ -11,7 +11,6 @@ use std::{
 
 use crate::{
     Error,
-    files::Files,
     wal::{
         format::{BATCH_HEADER, BatchHeader, Record, SegmentId, check_record},
         group::memory_bytes,
@@ -19,6 +18,7 @@ use crate::{
     },
 };
 use quorate_raft::Entry;
+use quorate_store::files::Files;
 use quorate_types::{GroupId, LogIndex, Planted, planted};
 
 /// Batches share a row of the index up to this size.

@@ -10,7 +10,6 @@ use std::collections::{BTreeMap, VecDeque};
 
 use crate::{
     Error,
-    files::Files,
     wal::{
         format::{
             BATCH_HEADER, BatchHeader, HeaderRead, Record, SECTOR, SegmentHeader, SegmentId,
@@ -21,6 +20,7 @@ use crate::{
         segment::{Segment, Spare, Tail, segment_name},
     },
 };
+use quorate_store::files::Files;
 use quorate_types::{GroupId, LogIndex, Planted, planted};
 
 /// The result of the recovery.

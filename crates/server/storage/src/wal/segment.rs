@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use crate::{
     Error,
-    files::{File, Files},
     wal::format::{SECTOR, SegmentId},
 };
+use quorate_store::files::{File, Files};
 use quorate_types::{GroupId, LogIndex};
 
 /// A segment, with the last entry of each group in it.

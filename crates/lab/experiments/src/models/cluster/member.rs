@@ -16,10 +16,8 @@ use quorate_raft::{
     Ready, Restored,
 };
 use quorate_state_machine::Machine;
-use quorate_storage::{
-    Wal, WalOptions,
-    files::{Files as _, MemoryFiles},
-};
+use quorate_storage::{Wal, WalOptions};
+use quorate_store::files::{Files as _, MemoryFiles};
 use quorate_timeline::Node;
 use quorate_types::{GroupId, NodeId, Rng};
 

@@ -94,11 +94,7 @@ impl GrpcLoadShedLayer {
     /// Starts without shedding.
     #[must_use]
     pub fn new(config: ValidConfig) -> Self {
-        let clock = Clock::start();
-        let machine = Mutex::new(Shedder::new(config, clock.now()));
-        let (probed, runtime, told) = Default::default();
-        let shared = Arc::new(Shared { clock, machine, probed, runtime, told });
-        Self { shared, classes: None }
+        Self { shared: LoadShedHandle::new(config).0, classes: None }
     }
 
     /// Assigns a class to each call: 0 is shed last. By default all calls have class 0, which is
@@ -189,6 +185,15 @@ pub struct LoadShedStats {
 }
 
 impl LoadShedHandle {
+    /// Load shedding without a layer, for a server that admits its calls itself.
+    #[must_use]
+    pub fn new(config: ValidConfig) -> Self {
+        let clock = Clock::start();
+        let machine = Mutex::new(Shedder::new(config, clock.now()));
+        let (probed, runtime, told) = Default::default();
+        Self(Arc::new(Shared { clock, machine, probed, runtime, told }))
+    }
+
     /// Records how long a call of a class waited in a queue behind the layer; report calls that
     /// did not wait too. The layer adds the runtime's own delay.
     pub fn observe(&self, class: u8, delay: Duration) {

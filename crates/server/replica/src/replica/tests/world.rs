@@ -12,9 +12,8 @@ use prost::Message as _;
 
 use super::story::Story;
 use crate::{
-    calls::{Call, CallKind, Reply},
+    calls::{Call, CallKind, Reply, stamps::SlotId},
     replica::{AppliedReport, Event, Installed, Jobs, Recovered, Replica, ReplicaConfig, WalJob},
-    stamps::SlotId,
 };
 use quorate_proto::{
     command::v1::{

@@ -179,7 +179,10 @@ async fn history_that_is_gone_is_an_error_and_not_a_gap() {
     let numbers = Numbers::new(50, 4);
     let mut cursor = numbers.caught_up(10);
     numbers.lock().compacted = 20;
-    assert_eq!(cursor.next().await.unwrap_err().code(), tonic::Code::OutOfRange);
+    assert_eq!(
+        cursor.next().await.unwrap_err().reason(),
+        quorate_proto::command::v1::Reason::Compacted
+    );
 }
 
 #[tokio::test]
@@ -188,7 +191,10 @@ async fn a_stopped_node_ends_the_reader() {
     let (head, receiver) = watch::channel(FeedHead::default());
     let mut cursor = Cursor::caught_up(numbers, receiver, 0);
     drop(head);
-    assert_eq!(cursor.next().await.unwrap_err().code(), tonic::Code::Unavailable);
+    assert_eq!(
+        cursor.next().await.unwrap_err().reason(),
+        quorate_proto::command::v1::Reason::Draining
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,17 +1,15 @@
 //! The stream around a cursor: it is bounded, and ends for each of its reasons.
 
 use tokio_stream::StreamExt as _;
-use tonic::Code;
 
 use super::*;
 use crate::streaming::cursor::tests::Numbers;
 use quorate_net::{Quota, Resource};
-use quorate_proto::status::reason;
 
 const PATIENCE: Duration = Duration::from_secs(10);
 
-fn terms() -> Terms {
-    Terms {
+fn scope() -> StreamScope {
+    StreamScope {
         drain: CancellationToken::new(),
         outages: Outages::default(),
         needs: Needs::Nothing,
@@ -25,11 +23,15 @@ fn terms() -> Terms {
 /// A response: the items, the place, and whether it is a marker of the live end.
 type Response = (Vec<u64>, u64, bool);
 
-fn stream(terms: Terms, opening: Vec<Response>, cursor: Cursor<Numbers>) -> Updates<Response> {
-    follow(terms, opening, cursor, |update| (update.items, update.place, update.caught_up))
+fn stream(
+    scope: StreamScope,
+    opening: Vec<Response>,
+    cursor: Cursor<Numbers>,
+) -> Updates<Response> {
+    follow(scope, opening, cursor, |update| (update.items, update.place, update.caught_up))
 }
 
-async fn next(updates: &mut Updates<Response>) -> Result<Response, Status> {
+async fn next(updates: &mut Updates<Response>) -> Result<Response, Refusal> {
     let next = tokio::time::timeout(PATIENCE, updates.next());
     next.await.expect("a response comes").expect("the stream continues")
 }
@@ -46,7 +48,7 @@ async fn until(condition: impl Fn() -> bool) {
 #[tokio::test]
 async fn the_opening_comes_before_what_the_cursor_delivers() {
     let numbers = Numbers::new(2, 100);
-    let mut updates = stream(terms(), vec![(vec![], 2, true)], numbers.caught_up(2));
+    let mut updates = stream(scope(), vec![(vec![], 2, true)], numbers.caught_up(2));
     assert_eq!(next(&mut updates).await.unwrap(), (vec![], 2, true));
     numbers.append(1);
     assert_eq!(next(&mut updates).await.unwrap(), (vec![3], 3, false));
@@ -55,7 +57,7 @@ async fn the_opening_comes_before_what_the_cursor_delivers() {
 #[tokio::test]
 async fn a_reader_that_does_not_read_costs_a_few_responses_and_holds_up_nobody() {
     let numbers = Numbers::new(10_000, 4);
-    let mut updates = stream(terms(), Vec::new(), numbers.catching_up(0));
+    let mut updates = stream(scope(), Vec::new(), numbers.catching_up(0));
     until(|| numbers.reads().0 == QUEUED_RESPONSES_MAX).await;
     for _ in 0..1_000 {
         numbers.append(1);
@@ -74,15 +76,15 @@ async fn a_reader_that_does_not_read_costs_a_few_responses_and_holds_up_nobody()
 #[tokio::test]
 async fn draining_ends_the_stream_after_what_was_produced() {
     let numbers = Numbers::new(35, 4);
-    let terms = terms();
-    let drain = terms.drain.clone();
-    let mut updates = stream(terms, Vec::new(), numbers.catching_up(0));
+    let scope = scope();
+    let drain = scope.drain.clone();
+    let mut updates = stream(scope, Vec::new(), numbers.catching_up(0));
     until(|| updates.queue.len() == QUEUED_RESPONSES_MAX).await;
     drain.cancel();
     assert_eq!(next(&mut updates).await.unwrap().1, 10);
     assert_eq!(next(&mut updates).await.unwrap().1, 20);
     let end = next(&mut updates).await.unwrap_err();
-    assert_eq!((end.code(), reason(&end)), (Code::Unavailable, Some(Reason::Draining)));
+    assert_eq!(end.reason(), Reason::Draining);
     assert!(updates.next().await.is_none(), "the end is reported once");
 }
 
@@ -90,9 +92,9 @@ async fn draining_ends_the_stream_after_what_was_produced() {
 async fn the_deadline_ends_the_stream() {
     let deadline = Some(Instant::now() + Duration::from_millis(30));
     let numbers = Numbers::new(0, 4);
-    let mut updates = stream(Terms { deadline, ..terms() }, Vec::new(), numbers.caught_up(0));
+    let mut updates = stream(StreamScope { deadline, ..scope() }, Vec::new(), numbers.caught_up(0));
     let end = next(&mut updates).await.unwrap_err();
-    assert_eq!(end.code(), Code::DeadlineExceeded);
+    assert_eq!(end.reason(), Reason::DeadlineExceeded);
     assert!(Some(Instant::now()) >= deadline, "not before its time");
 }
 
@@ -101,7 +103,7 @@ async fn a_caller_that_left_frees_its_place() {
     let places = Quota::new(Resource::Streams, 1);
     let permit = Some(Arc::new(places.of(None).take(1).unwrap()));
     let numbers = Numbers::new(0, 4);
-    let updates = stream(Terms { permit, ..terms() }, Vec::new(), numbers.caught_up(0));
+    let updates = stream(StreamScope { permit, ..scope() }, Vec::new(), numbers.caught_up(0));
     assert_eq!(places.taken(), 1);
     drop(updates);
     until(|| places.taken() == 0).await;
@@ -109,7 +111,7 @@ async fn a_caller_that_left_frees_its_place() {
 
 #[tokio::test]
 async fn a_producers_own_end_ends_the_stream() {
-    let mut updates = updates(terms(), async |queue: Queue<Response>| {
+    let mut updates = updates(scope(), async |queue: Queue<Response>| {
         queue.send((vec![1], 1, false)).await.unwrap();
         Ok(())
     });
@@ -119,8 +121,8 @@ async fn a_producers_own_end_ends_the_stream() {
 
 #[tokio::test]
 async fn a_producer_that_dies_is_an_error_and_not_an_end() {
-    let mut updates = updates(terms(), async |_queue: Queue<Response>| panic!("on purpose"));
-    assert_eq!(next(&mut updates).await.unwrap_err().code(), Code::Internal);
+    let mut updates = updates(scope(), async |_queue: Queue<Response>| panic!("on purpose"));
+    assert_eq!(next(&mut updates).await.unwrap_err().reason(), Reason::Internal);
 }
 
 /// A source where everything passes by and nothing concerns the reader.
@@ -164,7 +166,7 @@ mod unconcerned {
         let cursor = Cursor::caught_up(Nothing(head.clone()), head, 0);
         let respond = |update: Update<_>| (update.items, update.place, false);
         let pace = Duration::from_millis(5);
-        let mut updates = updates(terms(), async move |queue: Queue<Response>| {
+        let mut updates = updates(scope(), async move |queue: Queue<Response>| {
             deliver_paced(&queue, cursor, respond, &Metrics::new(), pace).await
         });
         let quiet = tokio::time::timeout(4 * pace, updates.next()).await;

@@ -1,0 +1,22 @@
+//! The limits of a node's connections.
+
+use core::time::Duration;
+
+/// The limits of connections.
+#[derive(Clone, Copy, Debug)]
+pub struct ConnectionLimits {
+    /// The number of connections from clients.
+    pub connections_max: usize,
+    /// The number of connections from peers.
+    pub peer_connections_max: usize,
+    /// The number of concurrent calls on one connection.
+    pub streams_per_connection_max: u32,
+    /// The size of a call's headers, in bytes.
+    pub header_bytes_max: u32,
+    /// The time limit for a TLS handshake, and for the first bytes of a connection.
+    pub handshake_timeout: Duration,
+    /// The idle time after which a connection is probed.
+    pub keepalive_interval: Duration,
+    /// The time limit for the response to that probe.
+    pub keepalive_timeout: Duration,
+}

@@ -1,0 +1,399 @@
+//! Converts calls to commands, and outcomes and reads of the state to responses.
+
+use prost_types::Duration;
+
+use crate::{
+    history::{Answer, Call, Change, Contention, Event, Held, Versioned},
+    invariants::{ACK_TIMEOUT_MS, ONCE, SECOND, second_event},
+};
+use quorate_proto::{
+    ELECTION_PREFIX,
+    command::v1::{
+        ConfigCheck, Delivery, PublishConfig, RollbackConfig, command::Op, outcome::Result as Done,
+    },
+    config::v1::{DeleteRequest, Format, PublishRequest, RollbackRequest},
+    discovery::v1::{DeregisterRequest, RegisterRequest, ResolveRequest},
+    election::v1::ProclaimRequest,
+    event::v1::{
+        AppendCondition, AppendRequest, Event as NewEvent, EventFilter, ExpectedState,
+        append_request::Expected,
+    },
+    group::v1::{Action, CreateRequest, FetchRequest, Group, SettleRequest, Settlement, Strategy},
+    kv::v1::{
+        CompactRequest, Compare, DeleteRangeRequest, HeldLock, KeyValue, PutRequest, RangeRequest,
+        RequestOp, ResponseOp, TxnRequest, compare, request_op, response_op,
+    },
+    lock::v1::{AcquireRequest, BreakRequest, ReleaseRequest},
+    session::v1::{CloseSessionRequest, OpenSessionRequest},
+};
+use quorate_state_machine::View;
+use quorate_types::KeyRange;
+
+/// The maximum number of events in a read of a stream.
+const EVENTS_MAX: usize = 10_000;
+/// The maximum size of these events in bytes.
+const EVENTS_BYTES_MAX: usize = 1 << 20;
+
+/// Whether a call is answered without asking another node.
+pub(in crate::world) const fn is_stale(call: &Call) -> bool {
+    matches!(call, Call::Get { stale: true, .. })
+}
+
+/// What an append that requires that no event has its tag writes to a second stream, as a call of its
+/// own.
+pub(in crate::world) fn second(call: &Call) -> Option<Call> {
+    let Call::Append { data, once: Some(_), .. } = call else { return None };
+    let data = vec![second_event(data)?];
+    Some(Call::Append { stream: SECOND.to_owned(), data, expected_version: None, once: None })
+}
+
+/// The command for a call; `None` for reads and renewals.
+pub(in crate::world) fn op(call: &Call, request_id: &str) -> Option<Op> {
+    let request_id = request_id.to_owned();
+    Some(match call.clone() {
+        Call::Put { key, value, require_lock } => Op::Put(PutRequest {
+            key: key.into(),
+            value: value.into(),
+            require_lock: require_lock
+                .map(|(name, fencing_token)| HeldLock { name, fencing_token }),
+            request_id,
+            ..PutRequest::default()
+        }),
+        Call::Delete { key } => {
+            let key = key.into();
+            Op::DeleteRange(DeleteRangeRequest { key, request_id, ..DeleteRangeRequest::default() })
+        }
+        Call::Cas { key, expected, value } => {
+            let compare = vec![compare(&key, expected)];
+            let success = vec![put(&key, value)];
+            Op::Txn(TxnRequest { compare, success, failure: Vec::new(), request_id })
+        }
+        Call::Txn { compares, changes, reads } => {
+            let compare = compares.into_iter().map(|c| compare(&c.key, c.value)).collect();
+            let changes = changes.into_iter().map(|Change { key, value }| match value {
+                Some(value) => put(&key, value),
+                None => delete(&key),
+            });
+            let failure: Vec<RequestOp> = reads.iter().map(|key| range(key)).collect();
+            let success = changes.chain(failure.iter().cloned()).collect();
+            Op::Txn(TxnRequest { compare, success, failure, request_id })
+        }
+        Call::OpenSession { ttl_ms } => {
+            let ttl = Some(span(ttl_ms));
+            Op::OpenSession(OpenSessionRequest { ttl, request_id, ..OpenSessionRequest::default() })
+        }
+        Call::CloseSession { session } => {
+            Op::CloseSession(CloseSessionRequest { session_id: session, request_id })
+        }
+        Call::Acquire { lock, owner, ttl_ms, wait_ms, session } => Op::Acquire(AcquireRequest {
+            name: lock,
+            ttl: session.is_none().then(|| span(ttl_ms)),
+            wait: Some(span(wait_ms)),
+            session_id: session.unwrap_or(0),
+            owner,
+            request_id,
+            ..AcquireRequest::default()
+        }),
+        Call::Contend { lock, step, fencing_token } => {
+            contention(lock, step, fencing_token, request_id)
+        }
+        Call::Release { lock, fencing_token } => {
+            Op::Release(ReleaseRequest { name: lock, fencing_token, request_id })
+        }
+        Call::Register { service, instance, ttl_ms } => Op::Register(RegisterRequest {
+            service,
+            instance_id: instance,
+            address: "127.0.0.1:1".into(),
+            ttl: Some(span(ttl_ms)),
+            request_id,
+            ..RegisterRequest::default()
+        }),
+        Call::Deregister { service, instance } => Op::Deregister(DeregisterRequest {
+            service,
+            instance_id: instance,
+            request_id,
+            registration_id: 0,
+        }),
+        Call::Append { stream, data, expected_version, once } => {
+            let second = second_event(&data).filter(|_| once.is_some());
+            let mut tags = once.map(|tag| vec![format!("{ONCE}{tag}")]).unwrap_or_default();
+            let filter = EventFilter { tags: tags.clone(), ..EventFilter::default() };
+            let condition =
+                (!tags.is_empty()).then(|| AppendCondition { none_match: vec![filter], after: 0 });
+            let events = data.into_iter().map(|data| NewEvent {
+                r#type: if data.len() % 2 == 0 { "t".into() } else { "u".into() },
+                tags: core::mem::take(&mut tags),
+                data: Some(data.into()),
+                ..NewEvent::default()
+            });
+            let expected = expected_version.map(|version| match version {
+                0 => Expected::ExpectedState(ExpectedState::NoStream.into()),
+                version => Expected::ExpectedVersion(version),
+            });
+            let second = second.map(|data| NewEvent {
+                r#type: "t".into(),
+                stream: SECOND.to_owned(),
+                data: Some(data.into()),
+                ..NewEvent::default()
+            });
+            let events = events.chain(second).collect();
+            Op::Append(AppendRequest {
+                stream,
+                events,
+                expected,
+                condition,
+                request_id,
+                ..AppendRequest::default()
+            })
+        }
+        Call::Compact { revision } => {
+            Op::Compact(CompactRequest { revision, request_id, coordination: false })
+        }
+        Call::Bind { session, keys } => {
+            let put = |key: String| {
+                let put =
+                    PutRequest { key: key.into(), session_id: session, ..PutRequest::default() };
+                RequestOp { request: Some(request_op::Request::Put(put)) }
+            };
+            let success = keys.into_iter().map(put).collect();
+            Op::Txn(TxnRequest { success, request_id, ..TxnRequest::default() })
+        }
+        Call::Clear { prefix } => {
+            let range = KeyRange::prefix(prefix.as_bytes());
+            Op::DeleteRange(DeleteRangeRequest {
+                key: range.start,
+                range_end: range.end.unwrap_or_default(),
+                prev_kv: true,
+                request_id,
+                ..DeleteRangeRequest::default()
+            })
+        }
+        Call::Publish { document, content, schema, checked } => Op::PublishConfig(PublishConfig {
+            request: Some(PublishRequest {
+                schema,
+                request_id,
+                ..PublishRequest::new(document, Format::Text, content)
+            }),
+            check: Some(ConfigCheck { schema_revision: checked, ..ConfigCheck::default() }),
+        }),
+        Call::Rollback { document: name, version } => {
+            let request = RollbackRequest {
+                name,
+                version,
+                with_schema: true,
+                request_id,
+                ..Default::default()
+            };
+            Op::RollbackConfig(RollbackConfig { request: Some(request), check: None })
+        }
+        Call::DeleteDocument { document: name } => {
+            Op::DeleteConfig(DeleteRequest { name, expected_version: None, request_id })
+        }
+        Call::CreateGroup { group } => {
+            let strategy =
+                if group.ends_with('o') { Strategy::OrderedByStream } else { Strategy::RoundRobin };
+            let settings = Group {
+                name: group,
+                strategy: strategy.into(),
+                ack_timeout: Some(span(ACK_TIMEOUT_MS)),
+                max_attempts: 3,
+                ..Group::default()
+            };
+            let group = Some(settings);
+            Op::CreateGroup(CreateRequest { group, request_id, ..CreateRequest::default() })
+        }
+        Call::Fetch { group, consumer } => {
+            Op::Fetch(FetchRequest { group, consumer, max: 3, wait: None })
+        }
+        Call::Settle { group, events, acknowledge } => {
+            let action = if acknowledge { Action::Acknowledge } else { Action::Retry };
+            let settlement = |(position, delivery_id)| Settlement {
+                position,
+                delivery_id,
+                action: action.into(),
+                delay: None,
+            };
+            let settlements = events.into_iter().map(settlement).collect();
+            Op::Settle(SettleRequest { group, settlements, request_id })
+        }
+        Call::Get { .. }
+        | Call::RenewSession { .. }
+        | Call::RenewLock { .. }
+        | Call::Describe { .. }
+        | Call::GuardedWrite { .. }
+        | Call::Enqueue { .. }
+        | Call::Dequeue { .. }
+        | Call::Resolve { .. }
+        | Call::ReadStream { .. } => return None,
+    })
+}
+
+fn span(millis: u64) -> Duration {
+    Duration {
+        seconds: (millis / 1_000).cast_signed(),
+        nanos: i32::try_from(millis % 1_000 * 1_000_000).expect("less than a second"),
+    }
+}
+
+fn compare(key: &str, value: Option<String>) -> Compare {
+    let target = match value {
+        Some(value) => compare::Target::Value(value.into()),
+        None => compare::Target::Version(0),
+    };
+    Compare {
+        key: key.to_owned().into(),
+        operator: compare::Operator::Equal.into(),
+        target: Some(target),
+        ..Compare::default()
+    }
+}
+
+fn put(key: &str, value: String) -> RequestOp {
+    let put = PutRequest { key: key.to_owned().into(), value: value.into(), ..Default::default() };
+    RequestOp { request: Some(request_op::Request::Put(put)) }
+}
+
+fn delete(key: &str) -> RequestOp {
+    let delete = DeleteRangeRequest { key: key.to_owned().into(), ..Default::default() };
+    RequestOp { request: Some(request_op::Request::DeleteRange(delete)) }
+}
+
+fn range(key: &str) -> RequestOp {
+    let range = RangeRequest { key: key.to_owned().into(), ..Default::default() };
+    RequestOp { request: Some(request_op::Request::Range(range)) }
+}
+
+/// The response for a command's result.
+pub(in crate::world) fn answer(call: &Call, result: &Done) -> Answer {
+    let done = |revision: u64| Answer::Done { revision: Some(revision) };
+    match result {
+        Done::Put(put) => done(put.revision),
+        Done::DeleteRange(cleared) if matches!(call, Call::Clear { .. }) => done(cleared.revision),
+        Done::Txn(bound) if matches!(call, Call::Bind { .. }) => done(bound.revision),
+        Done::DeleteRange(delete) => {
+            Answer::Deleted { existed: delete.deleted > 0, revision: Some(delete.revision) }
+        }
+        Done::Txn(txn) if matches!(call, Call::Cas { .. }) => {
+            Answer::Swapped { swapped: txn.succeeded, revision: Some(txn.revision) }
+        }
+        Done::Txn(txn) => Answer::Txn {
+            succeeded: txn.succeeded,
+            reads: txn.responses.iter().filter_map(read_of).collect(),
+            revision: Some(txn.revision),
+        },
+        Done::Compact(compact) => done(compact.revision),
+        Done::OpenSession(opened) => {
+            Answer::Opened { session: opened.session_id, revision: Some(opened.revision) }
+        }
+        Done::CloseSession(closed) => done(closed.revision),
+        Done::Acquire(grant) => {
+            Answer::Acquired { fencing_token: grant.fencing_token, session: grant.session_id }
+        }
+        Done::Release(release) => done(release.revision),
+        Done::BreakLock(broken) => done(broken.revision),
+        Done::Proclaim(proclaimed) => done(proclaimed.revision),
+        Done::Register(registered) => Answer::Registered { revision: Some(registered.revision) },
+        Done::Deregister(gone) => done(gone.revision),
+        Done::Append(appended) => Answer::Appended {
+            first_version: appended.first_version,
+            first_position: appended.first_position,
+            duplicate: appended.duplicate,
+        },
+        Done::PublishConfig(new) => done(new.revision),
+        Done::RollbackConfig(new) => {
+            Answer::Done { revision: (!new.unchanged).then_some(new.revision) }
+        }
+        Done::DeleteConfig(gone) => done(gone.revision),
+        Done::CreateGroup(_) | Done::Settle(_) => Answer::Done { revision: None },
+        Done::Fetch(given) => {
+            let event = |delivery: &Delivery| (delivery.position, delivery.delivery_id);
+            Answer::Fetched { events: given.deliveries.iter().map(event).collect() }
+        }
+        other => unreachable!("no call of a workload is answered with {other:?}"),
+    }
+}
+
+fn contention(name: String, step: Contention, fencing_token: u64, request_id: String) -> Op {
+    match step {
+        Contention::Acquire { shared, permits, wait_ms, delay_ms } => Op::Acquire(AcquireRequest {
+            name,
+            shared,
+            permits,
+            ttl: Some(span(1_000)),
+            wait: Some(span(wait_ms.into())),
+            lock_delay: Some(span(delay_ms.into())),
+            request_id,
+            ..AcquireRequest::default()
+        }),
+        Contention::Release => Op::Release(ReleaseRequest { name, fencing_token, request_id }),
+        Contention::Proclaim => Op::Proclaim(ProclaimRequest {
+            name: name.trim_start_matches(ELECTION_PREFIX).to_owned(),
+            fencing_token,
+            // The value shows who has proclaimed it.
+            value: fencing_token.to_string(),
+            request_id,
+        }),
+        Contention::Break | Contention::BreakAll => Op::BreakLock(BreakRequest {
+            name,
+            fencing_token: if step == Contention::Break { fencing_token } else { 0 },
+            reason: "simulated".into(),
+            skip_delay: fencing_token.is_multiple_of(3),
+            request_id,
+            ..BreakRequest::default()
+        }),
+    }
+}
+
+fn read_of(response: &ResponseOp) -> Option<Option<Versioned>> {
+    match response.response.as_ref()? {
+        response_op::Response::Range(range) => Some(range.kvs.first().map(versioned)),
+        _ => None,
+    }
+}
+
+fn versioned(kv: &KeyValue) -> Versioned {
+    Versioned { value: text(&kv.value), mod_revision: Some(kv.mod_revision) }
+}
+
+fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}
+
+/// The response of a read from a node's state.
+pub(in crate::world) fn read(view: &View, call: &Call) -> Answer {
+    let readable = "memory is readable";
+    match call {
+        Call::Get { key, .. } => {
+            let request = RangeRequest { key: key.clone().into(), ..RangeRequest::default() };
+            let range = view.range(&request).expect(readable).expect("a plain read is served");
+            let revision = Some(range.revision);
+            Answer::Got { value: range.kvs.first().map(versioned), revision }
+        }
+        Call::Describe { lock } => {
+            let described = view.lock(lock).expect(readable);
+            let holder = described.lock.and_then(|lock| lock.holder);
+            let holder = holder
+                .map(|holder| Held { owner: holder.owner, fencing_token: holder.fencing_token });
+            Answer::Described { holder, revision: Some(described.revision) }
+        }
+        Call::Resolve { service } => {
+            let request = ResolveRequest { service: service.clone(), ..ResolveRequest::default() };
+            let resolved = view.resolve(&request).expect(readable);
+            let names = resolved.instances.into_iter().map(|instance| instance.instance_id);
+            let mut instances: Vec<String> = names.collect();
+            instances.sort();
+            Answer::Resolved { instances, revision: Some(resolved.revision) }
+        }
+        Call::ReadStream { stream, from } => {
+            let events = view.events(stream, *from, EVENTS_MAX, EVENTS_BYTES_MAX).expect(readable);
+            let events = events.into_iter().map(|event| Event {
+                data: text(event.data()),
+                stream: event.stream,
+                version: event.version,
+                position: event.position,
+            });
+            Answer::Events { events: events.collect() }
+        }
+        other => unreachable!("{other:?} is not read"),
+    }
+}

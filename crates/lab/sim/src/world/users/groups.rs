@@ -1,0 +1,124 @@
+//! Consumer groups of every strategy and kind of filter, on streams that are trimmed and deleted.
+//! Commands go to any node, and some arrive after the timeout of their deliveries.
+
+use crate::invariants::{ACK_TIMEOUT_MS, Given};
+use crate::world::{World, WorldEvent, state::Phase};
+use quorate_proto::{
+    command::v1::command::Op,
+    event::v1::{
+        AppendRequest, DeleteStreamRequest, Event, EventFilter, SetStreamLimitsRequest,
+        StreamLimits, TrimStreamRequest, trim_stream_request::Before,
+    },
+    group::v1::{
+        Action, CreateRequest, DeleteRequest, ExtendRequest, Extension, FetchRequest, Group,
+        ParkedAction, SettleParkedRequest, SettleRequest, Settlement,
+    },
+};
+use quorate_types::{Duration, Rng};
+
+const STREAMS: [&str; 3] = ["a-1", "a-2", "b"];
+const GROUPS: [&str; 3] = ["x", "y", "z"];
+
+impl World {
+    pub(in crate::world) fn groups_due(&mut self, mut rng: Rng) {
+        if self.phase != Phase::Faults {
+            return;
+        }
+        let node = rng.below(self.plan.settings.nodes) as usize;
+        let op = Box::new(command(&self.checks.groups.deliveries(), &mut rng));
+        let longest = Duration::from_millis(if rng.below(8) == 0 { 1_500 } else { 10 });
+        let delay = rng.between(Duration::ZERO, longest);
+        self.after(delay, WorldEvent::Proposes { node, op });
+        let pause = rng.between(Duration::ZERO, Duration::from_millis(60));
+        self.after(pause, WorldEvent::GroupsDue(rng));
+    }
+}
+
+fn one_of<T: Clone>(all: &[T], rng: &mut Rng) -> T {
+    all[rng.below(all.len() as u64) as usize].clone()
+}
+
+fn span(millis: u64) -> Option<prost_types::Duration> {
+    Duration::from_millis(millis).try_into().ok()
+}
+
+/// The next command.
+pub(crate) fn command(given: &[Given], rng: &mut Rng) -> Op {
+    let (stream, group) = (one_of(&STREAMS, rng).to_owned(), one_of(&GROUPS, rng).to_owned());
+    let request_id = String::new();
+    match rng.below(200) {
+        0..14 => Op::CreateGroup(CreateRequest::from(settings(group, rng))),
+        14 => Op::DeleteGroup(DeleteRequest { group, request_id }),
+        15..17 => Op::DeleteStream(DeleteStreamRequest { stream, ..Default::default() }),
+        17..21 => {
+            let before = Some(Before::BeforeVersion(1 + rng.below(200)));
+            Op::TrimStream(TrimStreamRequest { stream, before, request_id })
+        }
+        21..24 => {
+            let max_count = Some(one_of(&[0, 0, 2, 12], rng));
+            let limits = Some(StreamLimits { max_count, ..StreamLimits::default() });
+            Op::SetStreamLimits(SetStreamLimitsRequest { stream, limits, request_id })
+        }
+        24..54 => {
+            // More than one command sweeps.
+            let count = if rng.below(16) == 0 { 70 } else { 1 + rng.below(3) };
+            let events = (0..count).map(|_| event(rng)).collect();
+            Op::Append(AppendRequest { stream, events, ..AppendRequest::default() })
+        }
+        54..130 if !given.is_empty() => answer(given, rng),
+        _ => {
+            let (consumer, max) = (one_of(&["c", "d"], rng).to_owned(), one_of(&[1, 3, 8], rng));
+            Op::Fetch(FetchRequest { group, consumer, max, wait: None })
+        }
+    }
+}
+
+fn event(rng: &mut Rng) -> Event {
+    Event {
+        r#type: one_of(&["t", "u"], rng).to_owned(),
+        tags: Vec::from_iter((rng.below(2) == 0).then(|| "red".to_owned())),
+        key: one_of(&["", "k", "l", "m"], rng).into(),
+        ..Event::default()
+    }
+}
+
+fn settings(name: String, rng: &mut Rng) -> Group {
+    let filter = |rng: &mut Rng| EventFilter {
+        stream_prefix: one_of(&["", "a-"], rng).to_owned(),
+        types: Vec::from_iter((rng.below(2) == 0).then(|| one_of(&["t", "u"], rng).to_owned())),
+        tags: Vec::from_iter((rng.below(3) == 0).then(|| "red".to_owned())),
+    };
+    Group {
+        name,
+        stream: one_of(&["", "", "a-1"], rng).to_owned(),
+        filters: (0..rng.below(3)).map(|_| filter(rng)).collect(),
+        strategy: 1 + rng.below(4) as i32,
+        ack_timeout: span(ACK_TIMEOUT_MS),
+        max_attempts: 1 + rng.below(3) as u32,
+    }
+}
+
+/// What a consumer or an operator does with an event that was delivered.
+fn answer(given: &[Given], rng: &mut Rng) -> Op {
+    let Given { group, position, mut delivery_id } = one_of(given, rng);
+    delivery_id -= u64::from(rng.below(16) == 0);
+    let request_id = String::new();
+    let (action, delay) = match rng.below(16) {
+        0..3 => {
+            let extensions = vec![Extension { position, delivery_id }];
+            return Op::Extend(ExtendRequest { group, extensions });
+        }
+        3..5 => {
+            let action = one_of(&[ParkedAction::Replay, ParkedAction::Drop], rng).into();
+            let positions = vec![position];
+            return Op::SettleParked(SettleParkedRequest { group, positions, action, request_id });
+        }
+        5 => (Action::Park, None),
+        6 => (Action::Skip, None),
+        7 => (Action::Retry, None),
+        8 => (Action::Retry, span(300)),
+        _ => (Action::Acknowledge, None),
+    };
+    let settlements = vec![Settlement { position, delivery_id, action: action.into(), delay }];
+    Op::Settle(SettleRequest { group, settlements, request_id })
+}

@@ -1,0 +1,16 @@
+//! The simulated users of the cluster: clients, watchers, consumers, queries and an operator.
+
+pub(in crate::world) mod actors;
+pub(in crate::world) mod answers;
+pub(in crate::world) mod asks;
+pub(in crate::world) mod clients;
+pub(crate) mod groups;
+pub(in crate::world) mod operator;
+pub(in crate::world) mod owners;
+pub(in crate::world) mod probes;
+pub(in crate::world) mod projections;
+pub(in crate::world) mod promises;
+pub(in crate::world) mod queries;
+pub(in crate::world) mod readers;
+pub(in crate::world) mod requests;
+pub(in crate::world) mod streams;

@@ -1,0 +1,76 @@
+//! Instances that change their health. Any node probes what its own state shows, and its report
+//! may be seconds late, while the instance is registered again or taken out of service.
+
+use crate::invariants::Probed;
+use crate::world::{World, WorldEvent, state::Phase};
+use quorate_proto::{
+    command::v1::{ReportProbe, command::Op},
+    discovery::v1::{
+        DeregisterRequest, Probe, RegisterRequest, SetInstanceHealthRequest,
+        SetInstanceStateRequest,
+    },
+};
+use quorate_state_machine::View;
+use quorate_store::Store as _;
+use quorate_types::{Duration, Rng};
+
+impl World {
+    pub(in crate::world) fn instance_due(&mut self, mut rng: Rng) {
+        if self.phase != Phase::Faults {
+            return;
+        }
+        let node = rng.below(self.plan.settings.nodes) as usize;
+        if let Some(process) = self.nodes[node].process.as_deref() {
+            let seen = Probed::of(&View::new(process.store.snapshot()));
+            let op = Box::new(draw(&seen, &mut rng));
+            let longest = Duration::from_millis(if rng.below(4) == 0 { 3_000 } else { 20 });
+            let delay = rng.between(Duration::ZERO, longest);
+            self.after(delay, WorldEvent::Proposes { node, op });
+        }
+        let pause = rng.between(Duration::ZERO, Duration::from_millis(500));
+        self.after(pause, WorldEvent::InstanceDue(rng));
+    }
+}
+
+fn draw(seen: &Probed, rng: &mut Rng) -> Op {
+    let service = Probed::SERVICE.to_owned();
+    let instance_id = Probed::ID.to_owned();
+    let request_id = String::new();
+    let detail = String::new();
+    let health = 1 + rng.below(3) as i32;
+    // The registration that this node knows may be replaced before the command arrives.
+    let registration_id = if health == 1 { 0 } else { seen.registration_id() };
+    match (rng.below(12), seen.revision_to_probe()) {
+        (0, _) => {
+            Op::Deregister(DeregisterRequest { service, instance_id, request_id, registration_id })
+        }
+        (1 | 2, _) => {
+            let state = 1 + rng.below(3) as i32;
+            Op::SetInstanceState(SetInstanceStateRequest {
+                service,
+                instance_id,
+                state,
+                request_id,
+                registration_id,
+            })
+        }
+        (3 | 4, _) => Op::SetInstanceHealth(SetInstanceHealthRequest {
+            service,
+            instance_id,
+            health,
+            detail,
+            request_id,
+            registration_id,
+        }),
+        (7.., Some(revision)) => {
+            Op::ReportProbe(ReportProbe { service, instance_id, revision, health, detail })
+        }
+        _ => Op::Register(RegisterRequest {
+            service,
+            instance_id,
+            address: "host:80".to_owned(),
+            probe: (rng.below(3) > 0).then(Probe::tcp),
+            ..RegisterRequest::default()
+        }),
+    }
+}

@@ -1,0 +1,568 @@
+//! Executes a unary call: tries one node after another until there is a response or the time limit
+//! is reached.
+//!
+//! Each attempt goes through the layers of [`super::stack`]. If a node does not respond for long,
+//! another one is asked too, if repeating the call is harmless, so that a paused node does not
+//! cost the whole call. An attempt that a breaker rejected was not sent, and goes to another node
+//! immediately.
+//!
+//! Requests that were certainly not proposed are always retried, within a budget for all calls;
+//! while it is exhausted, the call waits. Requests that may have been proposed are retried only if
+//! repeating is harmless. The final error reflects this: if every attempt was rejected, it is a
+//! definite refusal, otherwise the outcome is unknown.
+
+use std::{
+    borrow::Cow,
+    future::Future,
+    pin::{Pin, pin},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tonic::{Code, Status};
+
+use crate::{
+    Client, Error,
+    call::{
+        raw,
+        router::Effect,
+        stack::{Node, judged_after, leave, unjudged},
+    },
+};
+use quorate_balance::Picked;
+use quorate_net::Fault;
+use quorate_proto::{Method, TRACEPARENT, Unary};
+use quorate_resilience::{
+    layers::{Due, circuit_breaker::CIRCUIT_OPEN, concurrency_limit::Permit},
+    retry::Pauses,
+};
+use quorate_types::{Duration, Rng};
+
+/// The maximum size of a response.
+pub(crate) const ANSWER_BYTES_MAX: usize = 64 << 20;
+
+/// A node counts as silent after this fraction of the call's remaining time.
+const SILENT_SHARE: u32 = 4;
+
+/// In the last fraction of a change's time, no attempt is started that might not complete.
+const MARGIN_SHARE: u32 = 8;
+
+/// A waiting call that lasted this long was established, and its next outage is a new one.
+const ESTABLISHED_AFTER: Duration = Duration::from_secs(1);
+
+/// Decodes a response. An error counts as one of the node that sent it.
+type Take<'a> = dyn FnMut(Bytes) -> Result<(), Status> + Send + 'a;
+
+/// Encodes the request for an attempt.
+type Encode<'a> = dyn FnMut() -> Bytes + Send + 'a;
+
+/// The field of a request that limits its wait; `None` if it has no such limit.
+pub(crate) type Wait<Q> = fn(&mut Q) -> Option<&mut prost_types::Duration>;
+
+/// The time limit of a call.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Limit {
+    /// In total.
+    Within(Duration),
+    /// In total, mostly for waiting in a queue: asking another node would not help.
+    Waiting(Duration),
+    /// No limit in total, but on the time without a node that accepts the call: at first, and
+    /// after it was established.
+    Outage { first: Duration, established: Duration },
+}
+
+impl Limit {
+    /// The remaining limit after this time.
+    pub(crate) fn after(self, elapsed: Duration) -> Self {
+        match self {
+            Self::Within(span) => Self::Within(span.saturating_sub(elapsed)),
+            Self::Waiting(span) => Self::Waiting(span.saturating_sub(elapsed)),
+            Self::Outage { .. } => self,
+        }
+    }
+}
+
+impl Client {
+    pub(crate) async fn read<Q: Unary>(&self, request: Q) -> Result<Q::Response, Error> {
+        self.call(Effect::Read, Limit::Within(self.timeout), &request).await
+    }
+
+    pub(crate) async fn write<Q: Unary>(&self, request: Q) -> Result<Q::Response, Error> {
+        self.call(Effect::Write, Limit::Within(self.timeout), &request).await
+    }
+
+    pub(crate) async fn call<Q: Unary>(
+        &self,
+        effect: Effect,
+        limit: Limit,
+        request: &Q,
+    ) -> Result<Q::Response, Error> {
+        self.call_method(Q::METHOD, effect, limit, request).await
+    }
+
+    /// Calls a method that `Unary` does not describe.
+    pub(crate) async fn call_method<R: prost::Message + Default>(
+        &self,
+        method: Method,
+        effect: Effect,
+        limit: Limit,
+        request: &impl prost::Message,
+    ) -> Result<R, Error> {
+        let request = Bytes::from(request.encode_to_vec());
+        self.call_encoded(method, effect, limit, &mut || request.clone()).await
+    }
+
+    /// Calls a method whose request may wait. A repeated attempt waits only for the
+    /// rest of that time, so that it ends before the call's deadline.
+    pub(crate) async fn call_waiting<Q: Unary>(
+        &self,
+        effect: Effect,
+        limit: Limit,
+        request: &mut Q,
+        wait: Wait<Q>,
+    ) -> Result<Q::Response, Error> {
+        let mut sent_at = None;
+        let mut encode = || {
+            let now = Instant::now();
+            if let (Some(before), Some(wait)) = (sent_at.replace(now), wait(request))
+                && let Ok(span) = Duration::try_from(*wait)
+            {
+                *wait = span.saturating_sub(now - before).try_into().expect("it has not grown");
+            }
+            Bytes::from(request.encode_to_vec())
+        };
+        self.call_encoded(Q::METHOD, effect, limit, &mut encode).await
+    }
+
+    async fn call_encoded<R: prost::Message + Default>(
+        &self,
+        method: Method,
+        effect: Effect,
+        limit: Limit,
+        request: &mut Encode<'_>,
+    ) -> Result<R, Error> {
+        let mut answer = R::default();
+        let mut take = |encoded: Bytes| {
+            answer = R::decode(encoded)
+                .map_err(|error| Status::internal(format!("malformed response: {error}")))?;
+            Ok(())
+        };
+        self.exchange(effect, limit, method, request, &mut take).await?;
+        Ok(answer)
+    }
+
+    /// Sends an encoded request until `take` accepts an encoded response.
+    ///
+    /// The future is boxed so that it is compiled once, and not for each message in each program.
+    fn exchange<'a>(
+        &'a self,
+        effect: Effect,
+        limit: Limit,
+        method: Method,
+        request: &'a mut Encode<'a>,
+        take: &'a mut Take<'a>,
+    ) -> Pin<Box<dyn Future<Output = Result<(), Error>> + Send + 'a>> {
+        Box::pin(self.attempts(effect, limit, method, request, take))
+    }
+
+    async fn attempts(
+        &self,
+        effect: Effect,
+        limit: Limit,
+        method: Method,
+        encode: &mut Encode<'_>,
+        take: &mut Take<'_>,
+    ) -> Result<(), Error> {
+        self.retries.called();
+        let mut attempts = Attempts::new(self, effect, limit);
+        loop {
+            let began = Instant::now();
+            let (place, node) = match self.place_and_node(&attempts).await {
+                Ok(found) => found,
+                Err(error) => {
+                    attempts.failed(None, began, error).await?;
+                    continue;
+                }
+            };
+            let (started, request) = (Instant::now(), encode());
+            let send_to = |node: &Picked, attempts: &Attempts<'_>| {
+                let message = self.message(request.clone(), attempts);
+                raw::unary(attempts.through(node.clone()), method, message)
+            };
+            let first = send_to(&node, &attempts);
+            let (at, answer) = match attempts.silence_max() {
+                None => (node, first.await),
+                Some(silence) => {
+                    let mut first = pin!(first);
+                    match timeout(silence, &mut first).await {
+                        Ok(answer) => (node, answer),
+                        Err(_) => match self.another(&node, &attempts) {
+                            None => (node, first.await),
+                            Some(other) => {
+                                node.is_silent();
+                                let second = pin!(send_to(&other, &attempts));
+                                attempts.sooner((node, first), (other, second), silence).await
+                            }
+                        },
+                    }
+                }
+            };
+            leave(place, &answer);
+            match answer {
+                Ok(answer) => {
+                    self.router.heard(answer.metadata());
+                    match take(answer.into_inner()) {
+                        Ok(()) => return Ok(()),
+                        Err(status) => {
+                            attempts.failed(Some(at.address()), started, status.into()).await?;
+                        }
+                    }
+                }
+                Err(status) => {
+                    self.router.heard(status.metadata());
+                    attempts.failed(Some(at.address()), started, status.into()).await?;
+                }
+            }
+        }
+    }
+
+    /// The slot of an attempt in the concurrency limit, if it needs one, and its node.
+    async fn place_and_node(
+        &self,
+        attempts: &Attempts<'_>,
+    ) -> Result<(Option<Permit>, Picked), Error> {
+        let place = match attempts.limit {
+            Limit::Within(_) => self.stack.place(attempts.deadline).await?,
+            Limit::Waiting(_) | Limit::Outage { .. } => None,
+        };
+        Ok((place, self.pick(attempts).await?))
+    }
+
+    fn message(&self, request: Bytes, attempts: &Attempts<'_>) -> tonic::Request<Bytes> {
+        let mut message = tonic::Request::new(request);
+        if let Some(left) = attempts.left() {
+            message.set_timeout(left);
+        }
+        // If it is abandoned after this time because another node responded, it counts against its
+        // node.
+        if self.stack.judges()
+            && let Some(silence) = attempts.silence_max()
+        {
+            message.extensions_mut().insert(Due::at(Instant::now() + judged_after(silence)));
+        }
+        if let Some(parent) = self.trace_parent() {
+            let text = parent.to_string().parse().expect("hexadecimal digits and dashes");
+            message.metadata_mut().insert(TRACEPARENT, text);
+        }
+        message
+    }
+
+    /// Another available node, to ask besides a silent one, if the budget allows it.
+    fn another(&self, node: &Picked, attempts: &Attempts<'_>) -> Option<Picked> {
+        let mut avoid = self.stack.refusing();
+        avoid.push(Arc::clone(node.shared_address()));
+        let useless = avoid.len();
+        avoid.extend_from_slice(&attempts.failed_at);
+        let other = self.router.try_pick(&avoid)?;
+        let is_another = !avoid[..useless].contains(other.shared_address());
+        let other = other.intercepted(&self.interceptors).for_attempt(attempts.failures + 2);
+        (is_another && self.retries.allows()).then_some(other)
+    }
+
+    /// Chooses the node for the next attempt.
+    ///
+    /// # Errors
+    /// If no node is available. Nothing was sent then.
+    pub(crate) async fn pick(&self, attempts: &Attempts<'_>) -> Result<Picked, Error> {
+        self.follow_registry();
+        let mut avoid = Cow::Borrowed(&attempts.failed_at);
+        let refusing = self.stack.refusing();
+        if !refusing.is_empty() {
+            avoid.to_mut().extend(refusing);
+        }
+        let picking = self.router.pick(attempts.effect, &avoid);
+        let began = Instant::now();
+        let picked = timeout_at(attempts.gives_up_at(began), picking).await;
+        let picked = picked.map_err(|_| Error::connecting(began.elapsed()))?;
+        let picked = picked?.intercepted(&self.interceptors);
+        Ok(picked.for_attempt(attempts.failures.saturating_add(1)))
+    }
+}
+
+/// The attempts of one call, or of one opening of a stream.
+#[derive(Debug)]
+pub(crate) struct Attempts<'a> {
+    client: &'a Client,
+    effect: Effect,
+    limit: Limit,
+    pub(crate) deadline: Option<Instant>,
+    outage_since: Option<Instant>,
+    established: bool,
+    unknown: bool,
+    last: Option<Error>,
+    failures: u32,
+    /// The call fails after this many failures.
+    failures_max: u32,
+    /// The nodes at which attempts failed, until all were tried.
+    failed_at: Vec<Arc<str>>,
+    /// The number of consecutive failures that waiting does not fix.
+    closed_doors: usize,
+    pauses: Pauses,
+}
+
+impl<'a> Attempts<'a> {
+    pub(crate) fn new(client: &'a Client, effect: Effect, limit: Limit) -> Self {
+        let deadline = match limit {
+            Limit::Within(span) | Limit::Waiting(span) => Some(Instant::now() + span),
+            Limit::Outage { .. } => None,
+        };
+        // Calls that wait for a lock, and streams, always reconnect.
+        let failures_max = match limit {
+            Limit::Within(_) => client.stack.retry().map_or(1, |retry| retry.attempts_max()),
+            Limit::Waiting(_) | Limit::Outage { .. } => u32::MAX,
+        };
+        Self {
+            client,
+            effect,
+            limit,
+            deadline,
+            outage_since: None,
+            established: false,
+            unknown: false,
+            last: None,
+            failures: 0,
+            failures_max,
+            failed_at: Vec::new(),
+            closed_doors: 0,
+            pauses: new_pauses(client),
+        }
+    }
+
+    /// The time at which the call fails, or an outage that has lasted at least since `began`.
+    fn gives_up_at(&self, began: Instant) -> Instant {
+        match self.limit {
+            Limit::Within(_) | Limit::Waiting(_) => {
+                self.deadline.expect("a call within a span has a deadline")
+            }
+            Limit::Outage { first, established } => {
+                let span = if self.established { established } else { first };
+                self.outage_since.unwrap_or(began) + span
+            }
+        }
+    }
+
+    /// The remaining time until the deadline.
+    fn left(&self) -> Option<Duration> {
+        self.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()))
+    }
+
+    /// A chosen node, wrapped in the layers of this call.
+    fn through(&self, node: Picked) -> Node {
+        match self.limit {
+            Limit::Within(_) => self.client.stack.judged(node, self.left()),
+            Limit::Waiting(_) | Limit::Outage { .. } => Node::Right(node),
+        }
+    }
+
+    /// After how long without a response another node is asked too. `None` if that could do harm,
+    /// or if the call is expected to wait.
+    fn silence_max(&self) -> Option<Duration> {
+        let may_repeat = matches!(self.limit, Limit::Within(_)) && self.effect != Effect::Once;
+        let may_repeat = may_repeat && self.client.stack.hedges();
+        self.left().filter(|_| may_repeat).map(|left| left / SILENT_SHARE)
+    }
+
+    /// The first response that settles the call. If the first response does not, the other node
+    /// has this much time left: it may stay silent until the end of the call, while further nodes
+    /// could be asked.
+    async fn sooner<R>(
+        &mut self,
+        (first_at, mut first): (Picked, Pin<&mut impl Future<Output = Result<R, Status>>>),
+        (second_at, mut second): (Picked, Pin<&mut impl Future<Output = Result<R, Status>>>),
+        silence: Duration,
+    ) -> (Picked, Result<R, Status>) {
+        let (first_is_sooner, answer) = tokio::select! {
+            biased;
+            answer = &mut first => (true, answer),
+            answer = &mut second => (false, answer),
+        };
+        let (at, other_at) =
+            if first_is_sooner { (first_at, second_at) } else { (second_at, first_at) };
+        let Err(status) = answer else { return (at, answer) };
+        let error = Error::from(status.clone());
+        // If a refusal does not determine the outcome of the other attempt, that attempt's own
+        // response is more useful.
+        if error.is_passing() || self.effect != Effect::Read && !error.settles_earlier_attempts() {
+            let other = async { if first_is_sooner { second.await } else { first.await } };
+            if let Ok(answer) = timeout(silence, other).await {
+                self.unknown |= error.outcome_unknown();
+                return (other_at, answer);
+            }
+            self.failed_at.push(Arc::clone(other_at.shared_address()));
+        }
+        // The outcome of the other attempt is unknown.
+        self.unknown = true;
+        (at, Err(status))
+    }
+
+    /// Records a failed attempt and waits for the next one.
+    ///
+    /// # Errors
+    /// If there should be no further attempt.
+    pub(crate) async fn failed(
+        &mut self,
+        at: Option<&str>,
+        started: Instant,
+        mut error: Error,
+    ) -> Result<(), Error> {
+        self.unknown |= error.outcome_unknown();
+        if error.code() == Code::DeadlineExceeded {
+            return Err(self.expired());
+        }
+        if !error.is_passing() {
+            let earlier_is_open = self.unknown && self.effect != Effect::Read;
+            let stays_open = earlier_is_open && !error.settles_earlier_attempts();
+            return Err(if stays_open { error.into_unknown() } else { error });
+        }
+        if self.effect == Effect::Once && error.outcome_unknown() {
+            return Err(error.into_unknown());
+        }
+        if at.is_none()
+            && let Some(last) = &self.last
+            && last.tls_fault().is_some_and(Fault::stays)
+        {
+            // The last error of a node explains better why no node is available.
+            error = last.clone();
+        }
+        let closed = error.tls_fault().is_some_and(Fault::stays) || error.is_fault();
+        let router = &self.client.router;
+        // If no node was available, this applies to all of them.
+        let doors = if at.is_some() { 1 } else { router.len() };
+        self.closed_doors = if closed { self.closed_doors + doors } else { 0 };
+        let now = Instant::now();
+        // A call that waited only to be refused was never established.
+        let was_cut = error.outcome_unknown() || error.reason_name() == "DRAINING";
+        if was_cut && now - started >= ESTABLISHED_AFTER {
+            self.established = true;
+            self.outage_since = None;
+            self.pauses = new_pauses(self.client);
+        }
+        let leader = error.fact("leader_address").map(str::to_owned);
+        let leader = leader.filter(|leader| router.follow(at, leader));
+        let led = leader.is_some();
+        // Nothing was sent, and the breaker's reason does not apply to other nodes.
+        let refused_here = error.reason_name() == CIRCUIT_OPEN;
+        if !refused_here {
+            self.failures = self.failures.saturating_add(1);
+        }
+        self.failed_at.extend(at.map(Arc::from));
+        // The pause that one node requests does not apply to others: it counts only after all were
+        // tried.
+        let all_asked = at.is_none() || self.failed_at.len() >= router.len();
+        if all_asked {
+            self.failed_at.clear();
+        }
+        let asked = error.retry_after().filter(|_| all_asked && !led);
+        let pause = match (refused_here, all_asked) {
+            (true, false) => Duration::ZERO,
+            // Leave time for the attempt that ignores the breakers.
+            (true, true) => {
+                self.pauses.next_pause(asked).min(self.left().map_or(Duration::MAX, unjudged))
+            }
+            (false, _) => self.pauses.next_pause(asked),
+        };
+        // An error with a node's reason is more useful than one about unreachable or avoided nodes.
+        let said =
+            |error: &Error| !error.reason_name().is_empty() && error.reason_name() != CIRCUIT_OPEN;
+        if said(&error) || !self.last.as_ref().is_some_and(said) {
+            self.last = Some(error);
+        }
+        if self.failures >= self.failures_max {
+            return Err(self.given_up(at.is_none()));
+        }
+        // The time in which no node was available is part of the outage.
+        let outage_since =
+            *self.outage_since.get_or_insert(if at.is_some() { now } else { started });
+        let give_up_at = self.gives_up_at(outage_since);
+        let locked_out = !self.established && self.closed_doors >= router.len();
+        // If the deadline interrupts an attempt, a definite refusal becomes an unknown outcome.
+        let margin = match self.limit {
+            Limit::Within(span) if at.is_some() && self.effect != Effect::Read && !self.unknown => {
+                ((now - started) * 2).min(span / MARGIN_SHARE)
+            }
+            _ => Duration::ZERO,
+        };
+        if locked_out {
+            return Err(self.given_up(true));
+        }
+        // Attempts that were not sent cost the cluster nothing, and waiting calls reconnect one by
+        // one.
+        let counts = at.is_some() && !refused_here && matches!(self.limit, Limit::Within(_));
+        self.wait(pause, counts, margin, give_up_at).await?;
+        if let Some(leader) = leader {
+            // Otherwise the next attempt would go to a node that is not the leader.
+            router.reach(&leader).await;
+        }
+        Ok(())
+    }
+
+    /// Waits for the next attempt, and for the budget if the attempt `counts`.
+    async fn wait(
+        &mut self,
+        mut pause: Duration,
+        counts: bool,
+        margin: Duration,
+        give_up_at: Instant,
+    ) -> Result<(), Error> {
+        loop {
+            let now = Instant::now();
+            if now + pause + margin >= give_up_at {
+                return Err(self.exhausted());
+            }
+            sleep_until(now + pause).await;
+            if !counts || self.client.retries.allows() {
+                return Ok(());
+            }
+            pause = self.pauses.longest();
+        }
+    }
+
+    /// The error if the deadline expired during an attempt.
+    pub(crate) fn expired(&self) -> Error {
+        let within = match self.limit {
+            Limit::Outage { established, .. } if self.established => established,
+            Limit::Within(span) | Limit::Waiting(span) | Limit::Outage { first: span, .. } => span,
+        };
+        Error::deadline(within, self.effect != Effect::Read, self.last.as_ref())
+    }
+
+    fn last_error(&mut self) -> Error {
+        let last = self.last.take().expect("set before a call is given up");
+        if self.effect == Effect::Read { last.of_read() } else { last }
+    }
+
+    /// The error after the maximum number of attempts.
+    fn given_up(&mut self, nowhere: bool) -> Error {
+        let last = self.last_error();
+        let open = self.unknown && self.effect != Effect::Read && !last.outcome_unknown();
+        match (open, nowhere) {
+            (true, _) => last.into_unknown(),
+            (false, true) => last.of_all(&self.client.router.addresses()),
+            (false, false) => last,
+        }
+    }
+
+    /// The error if the time limit was reached between two attempts. If all were rejected, nothing
+    /// has happened.
+    fn exhausted(&mut self) -> Error {
+        if self.unknown && self.effect != Effect::Read {
+            return self.expired();
+        }
+        self.last_error().of_all(&self.client.router.addresses())
+    }
+}
+
+fn new_pauses(client: &Client) -> Pauses {
+    Pauses::new(client.stack.pauses(), Rng::new(quorate_runtime::seed()))
+}

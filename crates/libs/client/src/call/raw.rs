@@ -1,0 +1,63 @@
+//! Unary calls with encoded messages. All methods share their compiled code, and all attempts of a call
+//! share one encoded request.
+
+use bytes::{Buf as _, BufMut as _, Bytes};
+use http::uri::PathAndQuery;
+use tonic::{
+    GrpcMethod, Status,
+    client::Grpc,
+    codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
+};
+
+use crate::call::{ANSWER_BYTES_MAX, stack::Node};
+use quorate_proto::Method;
+
+/// Sends an encoded request to a node.
+pub(crate) async fn unary(
+    node: Node,
+    method: Method,
+    mut request: tonic::Request<Bytes>,
+) -> Result<tonic::Response<Bytes>, Status> {
+    let mut calls = Grpc::new(node).max_decoding_message_size(ANSWER_BYTES_MAX);
+    calls.ready().await?;
+    request.extensions_mut().insert(GrpcMethod::new(method.service, method.name));
+    calls.unary(request, PathAndQuery::from_static(method.path), Raw).await
+}
+
+/// Leaves messages as they are.
+#[derive(Clone, Copy, Debug)]
+struct Raw;
+
+impl Codec for Raw {
+    type Encode = Bytes;
+    type Decode = Bytes;
+    type Encoder = Self;
+    type Decoder = Self;
+
+    fn encoder(&mut self) -> Self {
+        Self
+    }
+
+    fn decoder(&mut self) -> Self {
+        Self
+    }
+}
+
+impl Encoder for Raw {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn encode(&mut self, message: Bytes, into: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        into.put(message);
+        Ok(())
+    }
+}
+
+impl Decoder for Raw {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn decode(&mut self, from: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
+        Ok(Some(from.copy_to_bytes(from.remaining())))
+    }
+}

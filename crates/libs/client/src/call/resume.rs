@@ -1,0 +1,263 @@
+//! A stream that resumes at its position when its connection breaks.
+//!
+//! The request contains the position: each response advances it, and after an interruption a new
+//! stream is opened with it, at another node if necessary. Nothing is delivered twice and nothing
+//! is omitted.
+
+use std::{
+    fmt,
+    future::{Future, poll_fn},
+    mem,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, ready},
+};
+
+use tokio::time::{Instant, timeout_at};
+use tokio_stream::Stream;
+use tonic::{Status, Streaming};
+
+use crate::{
+    Client, Error,
+    call::{Attempts, Limit, router::Effect, stack::Node},
+};
+use quorate_resilience::layers::BoxFuture;
+
+/// What to do with a response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outlook {
+    /// Deliver it.
+    Deliver,
+    /// Skip it, because it has nothing new.
+    Skip,
+    /// Deliver it; it is the last one.
+    Last,
+}
+
+/// A request for a stream that can be resumed.
+pub trait Resume: Clone + Send + Unpin + 'static {
+    /// The type of its responses.
+    type Response: Send + 'static;
+
+    /// Whether the stream ends by itself after everything was delivered.
+    const ENDS: bool = false;
+
+    /// Opens the stream at the request's position.
+    fn open(
+        self,
+        node: Node,
+    ) -> impl Future<Output = Result<Streaming<Self::Response>, Status>> + Send;
+
+    /// Called when the stream was opened again.
+    fn reopened(&mut self) {}
+
+    /// Whether the stream starts again after this error instead of failing: the new stream makes
+    /// up for what was missed.
+    fn begins_anew(&self, _error: &Error) -> bool {
+        false
+    }
+
+    /// Whether this refusal to resume the stream means that everything was delivered.
+    fn is_complete(&self, _refusal: &Error) -> bool {
+        false
+    }
+
+    /// Advances the position after a response.
+    fn advance(&mut self, response: &mut Self::Response) -> Outlook;
+}
+
+/// A stream that resumes.
+///
+/// It implements [`Stream`], and [`Resuming::next`] waits for one response without an extension
+/// trait. It connects when it is polled for the first time, and ends after an error.
+///
+/// ```
+/// # #[tokio::main]
+/// # async fn main() -> Result<(), quorate_client::Error> {
+/// # let cluster = quorate::testing::Cluster::start(1).await;
+/// # let client = cluster.client();
+/// use quorate_client::Watch;
+/// use tokio_stream::StreamExt as _;
+///
+/// let watches = [
+///     client.kv().watch(Watch::prefix("jobs/")).await?,
+///     client.kv().watch(Watch::key("greeting")).await?,
+/// ];
+/// client.kv().set("greeting", "hello").await?;
+/// let [jobs, greeting] = watches;
+/// let changes = jobs.merge(greeting).filter_map(Result::ok);
+/// let mut changes = std::pin::pin!(changes.filter(|response| !response.events.is_empty()));
+/// assert_eq!(changes.next().await.expect("it was changed").events.len(), 1);
+/// # Ok(())
+/// # }
+/// ```
+#[must_use = "nothing is streamed before it is polled"]
+pub struct Resuming<Q: Resume> {
+    client: Client,
+    request: Q,
+    state: State<Q::Response>,
+    /// Whether it was connected before.
+    opened: bool,
+    breaks: u64,
+}
+
+enum State<R> {
+    Disconnected,
+    Connecting(BoxFuture<Result<Connected<R>, Error>>),
+    Connected(Box<Connected<R>>),
+    Ended,
+}
+
+struct Connected<R> {
+    address: Arc<str>,
+    since: Instant,
+    responses: Streaming<R>,
+}
+
+/// The end of a connection: the node, the time at which the connection was opened, and the reason.
+type Broken = (Arc<str>, Instant, Error);
+
+impl<Q: Resume> Resuming<Q> {
+    pub(crate) const fn new(client: Client, request: Q) -> Self {
+        Self { client, request, state: State::Disconnected, opened: false, breaks: 0 }
+    }
+
+    /// The next response; `None` at the end of a stream that can end, and after an error.
+    /// Cancel-safe: nothing is delivered twice, and nothing is omitted.
+    ///
+    /// # Errors
+    /// The node's refusal, such as OUT_OF_RANGE if history was compacted; UNAVAILABLE if no node
+    /// accepted the request within the client's timeout at first, or within its patience once the
+    /// stream was established.
+    pub async fn next(&mut self) -> Result<Option<Q::Response>, Error> {
+        poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await.transpose()
+    }
+
+    /// How often the stream was interrupted and resumed.
+    #[must_use]
+    pub const fn breaks(&self) -> u64 {
+        self.breaks
+    }
+
+    fn connect(&mut self, broken: Option<Broken>) {
+        let (client, request) = (self.client.clone(), self.request.clone());
+        self.state = State::Connecting(Box::pin(connect(client, request, self.opened, broken)));
+    }
+
+    /// Handles the end of a connection: the stream is resumed, or ends with the error.
+    fn broken(&mut self, broken: Broken) -> Result<(), Error> {
+        let error = &broken.2;
+        if self.request.begins_anew(error) {
+            self.breaks += 1;
+            self.state = State::Disconnected;
+            return Ok(());
+        }
+        // A stream that fails in the middle may fail at the same position repeatedly.
+        if !error.is_passing() || error.is_fault() {
+            self.state = State::Ended;
+            return Err(broken.2);
+        }
+        self.breaks += 1;
+        self.connect(Some(broken));
+        Ok(())
+    }
+}
+
+impl<Q: Resume> Stream for Resuming<Q> {
+    type Item = Result<Q::Response, Error>;
+
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let this = self.get_mut();
+        loop {
+            match &mut this.state {
+                State::Ended => return Poll::Ready(None),
+                State::Disconnected => this.connect(None),
+                State::Connecting(connecting) => match ready!(connecting.as_mut().poll(context)) {
+                    Ok(connected) => {
+                        if mem::replace(&mut this.opened, true) {
+                            this.request.reopened();
+                        }
+                        this.state = State::Connected(Box::new(connected));
+                    }
+                    Err(error) if this.opened && this.request.is_complete(&error) => {
+                        this.state = State::Ended;
+                    }
+                    Err(error) => {
+                        this.state = State::Ended;
+                        return Poll::Ready(Some(Err(error)));
+                    }
+                },
+                State::Connected(connected) => {
+                    let responses = Pin::new(&mut connected.responses);
+                    let error = match ready!(responses.poll_next(context)) {
+                        Some(Ok(mut response)) => match this.request.advance(&mut response) {
+                            Outlook::Skip => continue,
+                            Outlook::Deliver => return Poll::Ready(Some(Ok(response))),
+                            Outlook::Last => {
+                                this.state = State::Ended;
+                                return Poll::Ready(Some(Ok(response)));
+                            }
+                        },
+                        None if Q::ENDS => {
+                            this.state = State::Ended;
+                            continue;
+                        }
+                        None => Error::broken("the stream ended"),
+                        Some(Err(status)) => status.into(),
+                    };
+                    let broken = (Arc::clone(&connected.address), connected.since, error);
+                    if let Err(error) = this.broken(broken) {
+                        return Poll::Ready(Some(Err(error)));
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Opens a stream at the position of `request`, if necessary at one node after another.
+async fn connect<Q: Resume>(
+    client: Client,
+    request: Q,
+    opened: bool,
+    broken: Option<Broken>,
+) -> Result<Connected<Q::Response>, Error> {
+    let within = if opened { client.patience } else { client.timeout };
+    let limit = Limit::Outage { first: within, established: within };
+    if let Some((address, since, error)) = broken {
+        let mut attempts = Attempts::new(&client, Effect::Read, limit);
+        attempts.failed(Some(&address), since, error).await?;
+    }
+    let mut attempts = Attempts::new(&client, Effect::Read, limit);
+    loop {
+        let began = Instant::now();
+        let node = match client.pick(&attempts).await {
+            Ok(node) => node,
+            Err(error) => {
+                attempts.failed(None, began, error).await?;
+                continue;
+            }
+        };
+        let since = Instant::now();
+        let opening = request.clone().open(Node::Right(node.clone()));
+        let error = match timeout_at(since + client.timeout, opening).await {
+            Ok(Ok(responses)) => {
+                return Ok(Connected { address: node.address().into(), since, responses });
+            }
+            Ok(Err(status)) => status.into(),
+            Err(_) if opened => Error::broken("no response"),
+            Err(_) => return Err(attempts.expired()),
+        };
+        // It was never established, however long that took.
+        attempts.failed(Some(node.address()), Instant::now(), error).await?;
+    }
+}
+
+impl<Q: Resume + fmt::Debug> fmt::Debug for Resuming<Q> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Resuming")
+            .field("request", &self.request)
+            .field("breaks", &self.breaks)
+            .finish_non_exhaustive()
+    }
+}

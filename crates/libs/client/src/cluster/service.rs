@@ -1,0 +1,195 @@
+//! Status and administration of the cluster.
+
+use crate::{
+    Client, Error, SnapshotParts,
+    call::{Limit, router::Effect},
+};
+use quorate_proto::cluster::v1::{
+    AddMemberRequest, AddMemberResponse, ListMembersRequest, ListMembersResponse, ObserveRequest,
+    ObserveResponse, PromoteMemberRequest, PromoteMemberResponse, RemoveMemberRequest,
+    RemoveMemberResponse, RepairTimeRequest, RepairTimeResponse, ReplaceMemberRequest,
+    ReplaceMemberResponse, SaveSnapshotRequest, ScrubRequest, ScrubResponse, SetPriorityRequest,
+    SetPriorityResponse, StateHashRequest, StateHashResponse, StatusRequest, StatusResponse,
+    TransferLeadershipRequest, TransferLeadershipResponse,
+};
+
+/// The cluster and its nodes.
+#[derive(Clone, Debug)]
+pub struct ClusterAdmin {
+    client: Client,
+}
+
+impl Client {
+    /// Status and administration of the cluster.
+    #[must_use]
+    pub fn cluster(&self) -> ClusterAdmin {
+        ClusterAdmin { client: self.clone() }
+    }
+}
+
+impl ClusterAdmin {
+    /// Returns the status of all nodes. Works without a quorum.
+    ///
+    /// Cancel-safe.
+    ///
+    /// # Errors
+    /// UNAVAILABLE or DEADLINE_EXCEEDED if no node responded.
+    pub async fn status(&self, request: StatusRequest) -> Result<StatusResponse, Error> {
+        self.client.read(request).await
+    }
+
+    /// Samples the activity of the node that answers; choose it with [`Client::at`]. Works without a
+    /// quorum and under overload.
+    ///
+    /// Cancel-safe.
+    ///
+    /// # Errors
+    /// UNIMPLEMENTED from older releases; UNAVAILABLE or DEADLINE_EXCEEDED if no node responded.
+    pub async fn observe(&self, request: ObserveRequest) -> Result<ObserveResponse, Error> {
+        self.client.read(request).await
+    }
+
+    /// Lists the members, with the progress of their changes.
+    ///
+    /// Cancel-safe.
+    ///
+    /// # Errors
+    /// UNAVAILABLE or DEADLINE_EXCEEDED without a quorum, unless the request is `stale`.
+    pub async fn members(&self, request: ListMembersRequest) -> Result<ListMembersResponse, Error> {
+        self.client.read(request).await
+    }
+
+    /// Reserves an id for a node that will join. Quorums do not change until it has caught up.
+    ///
+    /// Not cancel-safe: if dropped, the request may or may not take effect.
+    ///
+    /// # Errors
+    /// ALREADY_EXISTS if the id was ever used or a member has the address; FAILED_PRECONDITION above
+    /// 9 voters or 32 members.
+    pub async fn add_member(&self, request: AddMemberRequest) -> Result<AddMemberResponse, Error> {
+        self.client.change(request).await
+    }
+
+    /// Starts to remove a member permanently. It is removed once [`Self::members`] omits it.
+    ///
+    /// Not cancel-safe: if dropped, the request may or may not take effect.
+    ///
+    /// # Errors
+    /// NOT_FOUND for an id that was never used; FAILED_PRECONDITION if the other voters have no
+    /// majority that responds.
+    pub async fn remove_member(
+        &self,
+        request: RemoveMemberRequest,
+    ) -> Result<RemoveMemberResponse, Error> {
+        self.client.change(request).await
+    }
+
+    /// Reserves an id for the successor of a member, which takes the member's vote once it has joined
+    /// and caught up.
+    ///
+    /// Not cancel-safe: if dropped, the request may or may not take effect.
+    ///
+    /// # Errors
+    /// NOT_FOUND for an unknown member; FAILED_PRECONDITION if it has another successor.
+    pub async fn replace_member(
+        &self,
+        request: ReplaceMemberRequest,
+    ) -> Result<ReplaceMemberResponse, Error> {
+        self.client.change(request).await
+    }
+
+    /// Lets a learner become a voter once it has caught up.
+    ///
+    /// Not cancel-safe: if dropped, the request may or may not take effect.
+    ///
+    /// # Errors
+    /// NOT_FOUND for an unknown member; FAILED_PRECONDITION above 9 voters.
+    pub async fn promote_member(
+        &self,
+        request: PromoteMemberRequest,
+    ) -> Result<PromoteMemberResponse, Error> {
+        self.client.change(request).await
+    }
+
+    /// Sets a member's priority: a healthy voter takes over from a leader with a lower one.
+    ///
+    /// Not cancel-safe: if dropped, the request may or may not take effect.
+    ///
+    /// # Errors
+    /// NOT_FOUND for an unknown member.
+    pub async fn set_priority(
+        &self,
+        request: SetPriorityRequest,
+    ) -> Result<SetPriorityResponse, Error> {
+        self.client.change(request).await
+    }
+
+    /// Returns a hash of the state of the node that answers. To choose the node, build a client
+    /// with one endpoint.
+    ///
+    /// Cancel-safe.
+    ///
+    /// # Errors
+    /// OUT_OF_RANGE for a revision that was compacted or is not applied yet.
+    pub async fn state_hash(&self, request: StateHashRequest) -> Result<StateHashResponse, Error> {
+        self.client.read(request).await
+    }
+
+    /// Compares the states of all members and returns the differences. Takes at least a minute per
+    /// GiB of state; the client's timeout limits only the search for a node.
+    ///
+    /// Cancel-safe: if dropped, the scrub ends.
+    ///
+    /// # Errors
+    /// UNAVAILABLE if there is no quorum.
+    pub async fn scrub(&self, request: ScrubRequest) -> Result<ScrubResponse, Error> {
+        let limit =
+            Limit::Outage { first: self.client.timeout(), established: self.client.timeout() };
+        self.client.call(Effect::Write, limit, &request).await
+    }
+
+    /// Streams a snapshot of the state of the node that answers. Not retried after it has begun;
+    /// see [`SnapshotParts`].
+    ///
+    /// Cancel-safe.
+    ///
+    /// # Errors
+    /// RESOURCE_EXHAUSTED if the node already streams two snapshots; UNAVAILABLE or
+    /// DEADLINE_EXCEEDED if no node responded.
+    pub async fn save_snapshot(
+        &self,
+        request: SaveSnapshotRequest,
+    ) -> Result<SnapshotParts, Error> {
+        SnapshotParts::open(&self.client, request).await
+    }
+
+    /// Transfers leadership. Retried only if the transfer was certainly not started.
+    ///
+    /// Not cancel-safe: if dropped, leadership may or may not be transferred.
+    ///
+    /// # Errors
+    /// FAILED_PRECONDITION if the target is not a voter; ABORTED if it did not take over; UNKNOWN
+    /// or DEADLINE_EXCEEDED if the outcome is unknown.
+    pub async fn transfer_leadership(
+        &self,
+        request: TransferLeadershipRequest,
+    ) -> Result<TransferLeadershipResponse, Error> {
+        let limit = Limit::Within(self.client.timeout());
+        self.client.call(Effect::Once, limit, &request).await
+    }
+
+    /// Repairs log time that is ahead of the nodes' clocks; changes nothing if it is correct.
+    ///
+    /// Not cancel-safe: if dropped, log time may or may not be repaired. Repeating it is harmless.
+    ///
+    /// # Errors
+    /// FAILED_PRECONDITION if there is no majority of nodes whose clocks agree; UNKNOWN or
+    /// DEADLINE_EXCEEDED if the outcome is unknown.
+    pub async fn repair_time(
+        &self,
+        request: RepairTimeRequest,
+    ) -> Result<RepairTimeResponse, Error> {
+        let limit = Limit::Within(self.client.timeout());
+        self.client.call(Effect::Once, limit, &request).await
+    }
+}

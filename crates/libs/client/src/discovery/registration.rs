@@ -1,0 +1,438 @@
+//! A service instance that stays registered: it is renewed, registered again if it was lost, and
+//! deregistered when its handle is dropped.
+//!
+//! A registration protects nothing, so unlike a lock it does not end if renewals are not confirmed
+//! for a while: the handle continues until it gets a response.
+
+use std::{
+    fmt,
+    future::Future,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+
+use tokio::sync::{Mutex, watch};
+use tonic::Code;
+
+use crate::{
+    Client, Discovery, Error, Reason,
+    call::request_ids::to_proto,
+    lease::{
+        Lease, LostReason,
+        renewal::{Clock, Kept, Renewable, awaited, chance},
+    },
+};
+use quorate_proto::discovery::v1::{
+    DeregisterRequest, DeregisterResponse, Health, InstanceState, Probe, RegisterRequest,
+    RegisterResponse, RenewRequest, SetInstanceHealthRequest, SetInstanceStateRequest,
+};
+use quorate_types::{Duration, Revision, SessionId};
+
+/// The default TTL.
+const TTL_DEFAULT: Duration = Duration::from_secs(10);
+
+/// A request for a registration, from [`Discovery::register`]; await it to register.
+#[derive(Clone, Debug)]
+#[must_use = "nothing is asked for before it is awaited"]
+pub struct RegistrationRequest {
+    discovery: Discovery,
+    ttl: Option<Duration>,
+    request: RegisterRequest,
+}
+
+impl RegistrationRequest {
+    pub(crate) fn new(discovery: Discovery, service: String, address: String) -> Self {
+        let request = RegisterRequest { service, address, ..Default::default() };
+        Self { discovery, ttl: None, request }
+    }
+
+    /// The instance's id, at most 256 bytes. Default: chosen by the cluster.
+    pub fn instance_id(mut self, instance_id: impl Into<String>) -> Self {
+        self.request.instance_id = instance_id.into();
+        self
+    }
+
+    /// The instance expires this long after its last renewal; 1 s to 24 h, default 10 s. Cannot be
+    /// combined with [`RegistrationRequest::session`].
+    pub const fn ttl(mut self, ttl: Duration) -> Self {
+        self.ttl = Some(ttl);
+        self
+    }
+
+    /// Binds the instance to this session: it is removed permanently when the session ends.
+    pub const fn session(mut self, session: SessionId) -> Self {
+        self.request.session_id = session.value();
+        self
+    }
+
+    /// The zone of the instance.
+    pub fn zone(mut self, zone: impl Into<String>) -> Self {
+        self.request.zone = zone.into();
+        self
+    }
+
+    /// The instance's weight in load balancing; 1 to 65,535, default 1.
+    pub const fn weight(mut self, weight: u32) -> Self {
+        self.request.weight = weight;
+        self
+    }
+
+    /// Adds metadata; can be called for each key. At most 64 entries and 16 KiB in total.
+    pub fn metadata(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
+        self.request.metadata.insert(key.into(), value.into());
+        self
+    }
+
+    /// The version of the instance, at most 256 bytes.
+    pub fn version(mut self, version: impl Into<String>) -> Self {
+        self.request.version = version.into();
+        self
+    }
+
+    /// Asks the nodes to probe the instance, for example with `Probe::http("/readyz")`.
+    pub fn probe(mut self, probe: Probe) -> Self {
+        self.request.probe = Some(probe);
+        self
+    }
+
+    /// The initial health: passing, warning or critical. Default: critical with a probe, otherwise
+    /// passing.
+    pub fn health(mut self, health: Health) -> Self {
+        self.request.set_health(health);
+        self
+    }
+
+    /// The initial state. Default: serving.
+    pub fn state(mut self, state: InstanceState) -> Self {
+        self.request.set_state(state);
+        self
+    }
+
+    /// Registers the instance; the same as awaiting the request.
+    ///
+    /// Not cancel-safe: if dropped, the instance may still be registered, and then expires after
+    /// its TTL.
+    ///
+    /// # Errors
+    /// As [`Discovery::register_guard`].
+    pub async fn register(self) -> Result<Registration, Error> {
+        let ttl = self.ttl.map(|ttl| to_proto(ttl, "ttl")).transpose()?;
+        self.discovery.register_guard(RegisterRequest { ttl, ..self.request }).await
+    }
+}
+
+awaited!(RegistrationRequest, register -> Registration);
+
+/// The known state of a registration.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum RegistrationState {
+    /// The instance is registered.
+    Registered {
+        /// How often it was lost and registered again.
+        again: u64,
+    },
+    /// A renewal failed; the instance may or may not be registered.
+    Unconfirmed(Error),
+    /// It was lost, and registering it again failed; or another registration has its id
+    /// (`INSTANCE_REPLACED`).
+    Missing(Error),
+}
+
+/// An instance that stays registered, from [`Discovery::register`] or [`Discovery::register_guard`].
+///
+/// A background task renews it after each third of its TTL, and registers it again with the same
+/// id if it was lost: expired while no node was reachable, or deregistered by another client. An
+/// instance that is bound to a session ends with it; see [`Registration::lost`].
+///
+/// The handle acts only on its own registration. If another process registers the same id, the state
+/// is [`RegistrationState::Missing`], and all calls fail with FAILED_PRECONDITION. The handle
+/// registers its instance again once the id is free.
+///
+/// Dropping the handle deregisters the instance without waiting: the background task sends the
+/// request once, within the client's timeout. If the runtime has ended by then, or no node is
+/// reachable, the instance expires after its TTL. To wait for it, use
+/// [`Registration::deregister`].
+#[must_use = "the instance is deregistered when its handle is dropped"]
+pub struct Registration {
+    answer: RegisterResponse,
+    service: String,
+    standing: watch::Receiver<RegistrationState>,
+    shared: Arc<Shared>,
+    kept: Kept<Registered>,
+}
+
+/// The shared state of the handle and its task.
+struct Shared {
+    client: Client,
+    /// The current registration. Locked during every change, so that registering it again and
+    /// changing its state cannot overtake each other.
+    request: Mutex<RegisterRequest>,
+}
+
+impl Registration {
+    /// Registers an instance and keeps it alive.
+    pub(crate) async fn register(
+        client: Client,
+        mut request: RegisterRequest,
+    ) -> Result<Self, Error> {
+        if request.session_id == 0 && request.ttl.is_none() {
+            request.ttl = Some(to_proto(TTL_DEFAULT, "ttl")?);
+        }
+        let clock = Clock::start();
+        let sent = clock.now();
+        let answer = client.discovery().register_instance(request.clone()).await?;
+        request.registration_id = answer.registration_id;
+        // Each new registration is a separate request.
+        request.request_id.clear();
+        request.instance_id.clone_from(&answer.instance_id);
+        let ttl = answer.ttl.and_then(|ttl| Duration::try_from(ttl).ok());
+        let lease = if request.session_id == 0 {
+            Lease::confirmed_since(chance(), sent, ttl)
+        } else {
+            // The session counts from its own last renewal, so the first renewal is due now.
+            Lease::unconfirmed(chance(), sent, ttl.unwrap_or(TTL_DEFAULT), sent)
+        };
+        let service = request.service.clone();
+        let shared = Arc::new(Shared { client, request: Mutex::new(request) });
+        let (tell, standing) = watch::channel(RegistrationState::Registered { again: 0 });
+        let registered = Registered {
+            service: service.clone(),
+            instance_id: answer.instance_id.clone(),
+            registration_id: answer.registration_id,
+            shared: Arc::clone(&shared),
+            standing: tell,
+            again: AtomicU64::new(0),
+        };
+        let kept = Kept::start(registered, lease.persistent(), clock);
+        Ok(Self { answer, service, standing, shared, kept })
+    }
+
+    /// The name of the service.
+    #[must_use]
+    pub fn service(&self) -> &str {
+        &self.service
+    }
+
+    /// The instance's id.
+    #[must_use]
+    pub fn instance_id(&self) -> &str {
+        &self.answer.instance_id
+    }
+
+    /// The cluster's response to the first registration, with its session and revision.
+    #[must_use]
+    pub const fn answer(&self) -> &RegisterResponse {
+        &self.answer
+    }
+
+    /// Whether the instance is registered now, according to the last confirmation.
+    #[must_use]
+    pub fn is_confirmed(&self) -> bool {
+        self.kept.claim().is_valid()
+            && !matches!(*self.standing.borrow(), RegistrationState::Missing(_))
+    }
+
+    /// The state after the last renewal.
+    #[must_use]
+    pub fn state(&self) -> RegistrationState {
+        self.standing.borrow().clone()
+    }
+
+    /// Waits for the next change of the state and returns it; pending forever once the instance is
+    /// [lost](Registration::lost). Cancel-safe: if there were several changes in the meantime,
+    /// returns the last one.
+    pub async fn changed(&mut self) -> RegistrationState {
+        if self.standing.changed().await.is_err() {
+            std::future::pending::<()>().await;
+        }
+        self.standing.borrow_and_update().clone()
+    }
+
+    /// Resolves with the reason when the instance is permanently gone: its session has ended, the
+    /// cluster refuses to register it, or the handle was dropped.
+    ///
+    /// Cancel-safe. The future borrows nothing.
+    #[must_use = "futures do nothing unless polled"]
+    pub fn lost(&self) -> impl Future<Output = LostReason> + Send + use<> {
+        self.kept.claim().lost()
+    }
+
+    /// Marks the instance as draining, so that it gets no new calls, and returns the revision of
+    /// the change. It stays draining if it is registered again.
+    ///
+    /// Not cancel-safe: if dropped, the change may or may not take effect; repeating it is
+    /// harmless.
+    ///
+    /// # Errors
+    /// NOT_FOUND if the instance is currently not registered; it will be draining when it is
+    /// registered again. DEADLINE_EXCEEDED with an unknown outcome; UNAVAILABLE if nothing was
+    /// proposed.
+    pub async fn drain(&self) -> Result<Revision, Error> {
+        self.set_state(InstanceState::Draining).await
+    }
+
+    /// Like [`Registration::drain`], but the instance gets no calls even if no other one is left.
+    ///
+    /// # Errors
+    /// As [`Registration::drain`].
+    pub async fn maintenance(&self) -> Result<Revision, Error> {
+        self.set_state(InstanceState::Maintenance).await
+    }
+
+    /// Ends draining or maintenance. Not cancel-safe either.
+    ///
+    /// # Errors
+    /// As [`Registration::drain`].
+    pub async fn resume(&self) -> Result<Revision, Error> {
+        self.set_state(InstanceState::Serving).await
+    }
+
+    /// Reports that the instance is passing, warning or critical, with a reason of at most 256
+    /// bytes. It keeps this health if it is registered again. Each call is a write, so report only
+    /// changes. Not cancel-safe; repeating it is harmless.
+    ///
+    /// # Errors
+    /// As [`Discovery::set_instance_health`].
+    pub async fn set_health(
+        &self,
+        health: Health,
+        detail: impl Into<String>,
+    ) -> Result<Revision, Error> {
+        let mut registered = self.shared.request.lock().await;
+        let request = SetInstanceHealthRequest {
+            service: self.service.clone(),
+            instance_id: self.answer.instance_id.clone(),
+            registration_id: self.answer.registration_id,
+            health: health.into(),
+            detail: detail.into(),
+            ..Default::default()
+        };
+        let answer = self.shared.client.discovery().set_instance_health(request).await;
+        if !answer.as_ref().is_err_and(|error| error.code() == Code::InvalidArgument) {
+            registered.set_health(health);
+        }
+        Ok(Revision::new(answer?.revision))
+    }
+
+    async fn set_state(&self, state: InstanceState) -> Result<Revision, Error> {
+        let mut registered = self.shared.request.lock().await;
+        registered.set_state(state);
+        let request = SetInstanceStateRequest {
+            service: self.service.clone(),
+            instance_id: self.answer.instance_id.clone(),
+            registration_id: self.answer.registration_id,
+            state: state.into(),
+            ..Default::default()
+        };
+        let answer = self.shared.client.discovery().set_instance_state(request).await?;
+        Ok(Revision::new(answer.revision))
+    }
+
+    /// Deregisters the instance, waits for the response, and returns the revision of the removal.
+    /// Cancel-safe: if dropped, the instance is still deregistered.
+    ///
+    /// # Errors
+    /// NOT_FOUND if the instance was not registered; FAILED_PRECONDITION if another registration has
+    /// replaced it, which stays; other errors of [`Discovery::deregister`],
+    /// after which the instance expires after its TTL.
+    pub async fn deregister(self) -> Result<Revision, Error> {
+        self.kept.end().await.map(|answer| Revision::new(answer.revision))
+    }
+}
+
+impl fmt::Debug for Registration {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Registration")
+            .field("service", &self.service)
+            .field("instance_id", &self.answer.instance_id)
+            .field("standing", &*self.standing.borrow())
+            .finish_non_exhaustive()
+    }
+}
+
+/// The instance, as kept by its task.
+struct Registered {
+    service: String,
+    instance_id: String,
+    registration_id: u64,
+    shared: Arc<Shared>,
+    standing: watch::Sender<RegistrationState>,
+    /// How often it was registered again.
+    again: AtomicU64,
+}
+
+impl Registered {
+    fn tell(&self, standing: RegistrationState) {
+        let is_replaced = |state: &RegistrationState| match state {
+            RegistrationState::Missing(error) => error.reason() == Some(Reason::InstanceReplaced),
+            _ => false,
+        };
+        // A replacement is found again at each renewal.
+        if !(is_replaced(&standing) && is_replaced(&self.standing.borrow())) {
+            self.standing.send_replace(standing);
+        }
+    }
+
+    /// Records that the instance is registered; with `again`, because it was registered again.
+    fn confirm(&self, again: bool) {
+        let before = self.again.fetch_add(u64::from(again), Ordering::Relaxed);
+        let times = before + u64::from(again);
+        self.standing.send_if_modified(|standing| {
+            let news = again || !matches!(standing, RegistrationState::Registered { .. });
+            if news {
+                *standing = RegistrationState::Registered { again: times };
+            }
+            news
+        });
+    }
+}
+
+impl Renewable for Registered {
+    type Ended = DeregisterResponse;
+
+    async fn renew(&self, within: Duration) -> Result<Option<Duration>, Error> {
+        let discovery = self.shared.client.for_renewals().with_timeout(within).discovery();
+        let (service, instance_id) = (self.service.clone(), self.instance_id.clone());
+        let request = RenewRequest { service, instance_id, registration_id: self.registration_id };
+        let ttl = match discovery.renew(request).await {
+            Ok(answer) => {
+                self.confirm(false);
+                answer.ttl
+            }
+            Err(error) if error.code() == Code::NotFound => {
+                let request = self.shared.request.lock().await;
+                let answer = discovery.register_instance(request.clone()).await;
+                let answer = answer
+                    .inspect_err(|error| self.tell(RegistrationState::Missing(error.clone())));
+                let ttl = answer?.ttl;
+                self.confirm(true);
+                ttl
+            }
+            Err(error) if error.reason() == Some(Reason::InstanceReplaced) => {
+                self.tell(RegistrationState::Missing(error.clone()));
+                return Err(error);
+            }
+            Err(error) => {
+                self.tell(RegistrationState::Unconfirmed(error.clone()));
+                return Err(error);
+            }
+        };
+        Ok(ttl.and_then(|ttl| Duration::try_from(ttl).ok()))
+    }
+
+    fn is_gone(error: &Error) -> bool {
+        // A lost instance is registered again; these errors mean that this is refused permanently.
+        matches!(error.code(), Code::NotFound | Code::InvalidArgument)
+    }
+
+    async fn end(&self) -> Result<DeregisterResponse, Error> {
+        let (service, instance_id) = (self.service.clone(), self.instance_id.clone());
+        let registration_id = self.registration_id;
+        let request =
+            DeregisterRequest { service, instance_id, registration_id, ..Default::default() };
+        self.shared.client.discovery().deregister(request).await
+    }
+}

@@ -1,0 +1,241 @@
+//! Services and their instances: register, renew, resolve, watch.
+
+use bytes::Bytes;
+use tonic::{Status, Streaming};
+
+use crate::{
+    Client, Error, Registration, RegistrationRequest, Resuming,
+    call::{
+        ANSWER_BYTES_MAX,
+        reconcile::{Entry, Reconciling, is_overtaken},
+        resume::{Outlook, Resume},
+        stack::Node,
+    },
+};
+use quorate_proto::discovery::v1::{
+    DeregisterRequest, DeregisterResponse, Instance, InstanceEvent, ListServicesRequest,
+    ListServicesResponse, RegisterRequest, RegisterResponse, RenewRequest, RenewResponse,
+    ResolveRequest, ResolveResponse, SetInstanceHealthRequest, SetInstanceHealthResponse,
+    SetInstanceStateRequest, SetInstanceStateResponse, WatchRequest, WatchResponse,
+    discovery_service_client::DiscoveryServiceClient, instance_event::Kind,
+};
+
+/// A watch that delivers missed changes after an interruption.
+pub type InstanceWatch = Resuming<Reconciling<WatchRequest>>;
+
+/// The services that are registered with a cluster.
+///
+/// ```
+/// # #[tokio::main]
+/// # async fn main() -> Result<(), quorate_client::Error> {
+/// # let cluster = quorate::testing::Cluster::start(1).await;
+/// # let client = cluster.client();
+/// use quorate_proto::discovery::v1::ResolveRequest;
+///
+/// let discovery = client.discovery();
+/// let registration = discovery.register("web", "127.0.0.1:9000").zone("a").weight(2).await?;
+///
+/// let web = ResolveRequest { service: "web".into(), ..Default::default() };
+/// let found = discovery.resolve(web).await?.instances;
+/// assert_eq!(found[0].address, "127.0.0.1:9000");
+///
+/// registration.drain().await?; // no new calls; current ones complete
+/// registration.deregister().await?;
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug)]
+pub struct Discovery {
+    client: Client,
+}
+
+impl Client {
+    /// Services and their instances.
+    #[must_use]
+    pub fn discovery(&self) -> Discovery {
+        Discovery { client: self.clone() }
+    }
+}
+
+impl Discovery {
+    /// Creates a request for a registration that lasts until its handle is dropped. Await it to
+    /// register, or set more options before. `address` is `host:port`, at most 512 bytes.
+    pub fn register(
+        &self,
+        service: impl Into<String>,
+        address: impl Into<String>,
+    ) -> RegistrationRequest {
+        RegistrationRequest::new(self.clone(), service.into(), address.into())
+    }
+
+    /// Registers an instance like [`Discovery::register_instance`], and keeps it registered until its
+    /// handle is dropped. Without a TTL or a session, the TTL is 10 s. Must be called within a
+    /// tokio runtime.
+    ///
+    /// Not cancel-safe: if dropped, the instance may still be registered, and then expires after
+    /// its TTL.
+    ///
+    /// # Errors
+    /// As [`Discovery::register_instance`].
+    pub async fn register_guard(&self, request: RegisterRequest) -> Result<Registration, Error> {
+        Registration::register(self.client.clone(), request).await
+    }
+
+    /// Registers an instance, or replaces the one with the same id.
+    ///
+    /// Not cancel-safe: if dropped, the change may or may not take effect, but never twice.
+    ///
+    /// # Errors
+    /// INVALID_ARGUMENT for an invalid instance; DEADLINE_EXCEEDED with an unknown outcome;
+    /// UNAVAILABLE if nothing was proposed.
+    pub async fn register_instance(
+        &self,
+        request: RegisterRequest,
+    ) -> Result<RegisterResponse, Error> {
+        self.client.change(request).await
+    }
+
+    /// Extends an instance by its TTL. Count the response's `ttl` from before the call.
+    ///
+    /// Not cancel-safe: if dropped, the renewal may or may not take effect; renewing again is
+    /// harmless.
+    ///
+    /// # Errors
+    /// NOT_FOUND if it does not exist.
+    pub async fn renew(&self, request: RenewRequest) -> Result<RenewResponse, Error> {
+        self.client.write(request).await
+    }
+
+    /// Removes an instance.
+    ///
+    /// Not cancel-safe: if dropped, the change may or may not take effect, but never twice.
+    ///
+    /// # Errors
+    /// NOT_FOUND if it does not exist.
+    pub async fn deregister(
+        &self,
+        request: DeregisterRequest,
+    ) -> Result<DeregisterResponse, Error> {
+        self.client.change(request).await
+    }
+
+    /// Sets whether an instance accepts new calls, and changes nothing else.
+    ///
+    /// Not cancel-safe: if dropped, the change may or may not take effect, but never twice.
+    ///
+    /// # Errors
+    /// NOT_FOUND if it does not exist; INVALID_ARGUMENT for an unspecified state.
+    pub async fn set_instance_state(
+        &self,
+        request: SetInstanceStateRequest,
+    ) -> Result<SetInstanceStateResponse, Error> {
+        self.client.change(request).await
+    }
+
+    /// Reports the health of an instance that checks itself.
+    ///
+    /// Not cancel-safe: if dropped, the change may or may not take effect, but never twice.
+    ///
+    /// # Errors
+    /// NOT_FOUND if it does not exist; INVALID_ARGUMENT if it has a probe, or for a health other
+    /// than passing, warning or critical.
+    pub async fn set_instance_health(
+        &self,
+        request: SetInstanceHealthRequest,
+    ) -> Result<SetInstanceHealthResponse, Error> {
+        self.client.change(request).await
+    }
+
+    /// Returns a page of the instances of a service that match the filters.
+    ///
+    /// Cancel-safe.
+    ///
+    /// # Errors
+    /// UNAVAILABLE or DEADLINE_EXCEEDED if no node responded.
+    pub async fn resolve(&self, request: ResolveRequest) -> Result<ResolveResponse, Error> {
+        self.client.read(request).await
+    }
+
+    /// Returns all pages of [`Discovery::resolve`] as one, with the revision of the first. Later
+    /// pages may show later changes.
+    ///
+    /// Cancel-safe.
+    ///
+    /// # Errors
+    /// As [`Discovery::resolve`].
+    pub async fn resolve_all(&self, request: ResolveRequest) -> Result<ResolveResponse, Error> {
+        let mut all = self.resolve(request.clone()).await?;
+        while !all.next_page_token.is_empty() {
+            let page_token = all.next_page_token;
+            let page = self.resolve(ResolveRequest { page_token, ..request.clone() }).await?;
+            all.instances.extend(page.instances);
+            all.next_page_token = page.next_page_token;
+        }
+        Ok(all)
+    }
+
+    /// Lists the services that have instances.
+    ///
+    /// Cancel-safe.
+    ///
+    /// # Errors
+    /// As [`Discovery::resolve`].
+    pub async fn list_services(
+        &self,
+        request: ListServicesRequest,
+    ) -> Result<ListServicesResponse, Error> {
+        self.client.read(request).await
+    }
+
+    /// Streams the instances of a service: first the current ones, then each change. After an
+    /// interruption, or if the reader is so slow that its history was compacted, changes that
+    /// cancelled each other out are omitted.
+    pub fn watch(&self, request: WatchRequest) -> InstanceWatch {
+        Resuming::new(self.client.clone(), Reconciling::new(request))
+    }
+}
+
+fn stub(node: Node) -> DiscoveryServiceClient<Node> {
+    DiscoveryServiceClient::new(node).max_decoding_message_size(ANSWER_BYTES_MAX)
+}
+
+impl Resume for Reconciling<WatchRequest> {
+    type Response = WatchResponse;
+
+    async fn open(self, node: Node) -> Result<Streaming<WatchResponse>, Status> {
+        Ok(stub(node).watch(self.request).await?.into_inner())
+    }
+
+    fn reopened(&mut self) {
+        self.begin();
+    }
+
+    fn begins_anew(&self, error: &Error) -> bool {
+        is_overtaken(error)
+    }
+
+    fn advance(&mut self, response: &mut WatchResponse) -> Outlook {
+        self.reconcile(&mut response.events, response.caught_up, response.revision)
+    }
+}
+
+impl Entry for InstanceEvent {
+    fn name(&self) -> Bytes {
+        let Some(instance) = &self.instance else { return Bytes::new() };
+        format!("{}\0{}", instance.service, instance.instance_id).into()
+    }
+
+    fn identity(&self) -> u64 {
+        self.instance.as_ref().map_or(0, |instance| instance.revision)
+    }
+
+    fn is_gone(&self) -> bool {
+        self.kind() == Kind::Removed
+    }
+
+    fn gone(mut self, revision: u64) -> Self {
+        let Instance { service, instance_id, .. } = self.instance.take().unwrap_or_default();
+        let instance = Some(Instance { service, instance_id, ..Default::default() });
+        Self { kind: Kind::Removed.into(), instance, revision }
+    }
+}

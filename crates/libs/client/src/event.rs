@@ -1,0 +1,300 @@
+//! Event streams: append, read, subscribe.
+
+use tonic::{Status, Streaming};
+
+use crate::{
+    Client, Error, Resuming,
+    call::{
+        ANSWER_BYTES_MAX,
+        resume::{Outlook, Resume},
+        stack::Node,
+    },
+};
+use quorate_proto::{
+    command::v1::Reason,
+    event::v1::{
+        AppendRequest, AppendResponse, DeleteStreamRequest, DeleteStreamResponse,
+        DescribeStreamRequest, DescribeStreamResponse, ListStreamsRequest, ListStreamsResponse,
+        ReadRequest, ReadResponse, RecordedEvent, SetStreamLimitsRequest, SetStreamLimitsResponse,
+        SubscribeRequest, SubscribeResponse, TrimStreamRequest, TrimStreamResponse,
+        event_service_client::EventServiceClient,
+    },
+};
+
+/// A read that continues after its last event when its connection breaks.
+pub type EventRead = Resuming<ReadRequest>;
+
+/// A subscription that continues after its last event when its connection breaks.
+pub type EventSubscription = Resuming<SubscribeRequest>;
+
+/// The event streams of a cluster.
+///
+/// ```
+/// # #[tokio::main]
+/// # async fn main() -> Result<(), quorate_client::Error> {
+/// # let cluster = quorate::testing::Cluster::start(1).await;
+/// # let client = cluster.client();
+/// use quorate_client::{Append, EventsOf};
+///
+/// let events = client.events();
+/// events.append(Append::to("orders").event("Created", "{}")).await?;
+///
+/// let mut subscription = events.subscribe(EventsOf::stream("orders")).await?;
+/// let first = subscription.next().await?.expect("a subscription has no end");
+/// assert_eq!((first.events[0].version, first.events[0].r#type.as_str()), (1, "Created"));
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug)]
+pub struct Events {
+    client: Client,
+}
+
+impl Client {
+    /// Event streams.
+    #[must_use]
+    pub fn events(&self) -> Events {
+        Events { client: self.clone() }
+    }
+}
+
+impl Events {
+    /// Appends events to one or several streams atomically.
+    ///
+    /// Not cancel-safe: if dropped, the change may or may not take effect, but never twice.
+    ///
+    /// # Errors
+    /// ABORTED if a stream does not have its expected version, or if an event matches the
+    /// condition; ALREADY_EXISTS if only some of
+    /// the ids exist in it; DEADLINE_EXCEEDED with an unknown outcome; UNAVAILABLE if nothing was
+    /// proposed.
+    pub async fn append(&self, request: impl Into<AppendRequest>) -> Result<AppendResponse, Error> {
+        self.client.change::<AppendRequest>(request.into()).await
+    }
+
+    /// Reads the existing events. Connects at the first [`Resuming::next`].
+    pub fn read(&self, request: impl Into<ReadRequest>) -> EventRead {
+        Resuming::new(self.client.clone(), request.into())
+    }
+
+    /// Reads from the newest event, or from the given version or position, down to the first one that
+    /// is retained when the read gets there.
+    pub fn read_backwards(&self, request: impl Into<ReadRequest>) -> EventRead {
+        self.read(ReadRequest { backwards: true, ..request.into() })
+    }
+
+    /// Subscribes: first the existing events, then each new one. With `from_end`, the start
+    /// position is determined before this returns, so that all later events are delivered even if
+    /// the connection breaks.
+    ///
+    /// Cancel-safe.
+    ///
+    /// # Errors
+    /// Only with `from_end`: if no node responded in time.
+    pub async fn subscribe(
+        &self,
+        request: impl Into<SubscribeRequest>,
+    ) -> Result<EventSubscription, Error> {
+        let mut request = request.into();
+        if request.from_end {
+            request.from = self.end_of(&request.stream).await? + 1;
+            request.from_end = false;
+        }
+        Ok(Resuming::new(self.client.clone(), request))
+    }
+
+    /// Lists one page of the streams.
+    ///
+    /// Cancel-safe.
+    ///
+    /// # Errors
+    /// UNAVAILABLE or DEADLINE_EXCEEDED if no node responded.
+    pub async fn list_streams(
+        &self,
+        request: ListStreamsRequest,
+    ) -> Result<ListStreamsResponse, Error> {
+        self.client.read(request).await
+    }
+
+    /// Describes a stream and its limits, even if it was deleted.
+    ///
+    /// Cancel-safe.
+    ///
+    /// # Errors
+    /// NOT_FOUND if it never existed; UNAVAILABLE or DEADLINE_EXCEEDED if no node responded.
+    pub async fn describe_stream(
+        &self,
+        request: DescribeStreamRequest,
+    ) -> Result<DescribeStreamResponse, Error> {
+        self.client.read(request).await
+    }
+
+    /// Sets the retention limits of a stream; an unset limit stays unchanged, 0 removes it.
+    ///
+    /// Not cancel-safe: if dropped, the change may or may not take effect, but never twice.
+    ///
+    /// # Errors
+    /// INVALID_ARGUMENT if no limit is set; DEADLINE_EXCEEDED with an unknown outcome; UNAVAILABLE
+    /// if nothing was proposed.
+    pub async fn set_stream_limits(
+        &self,
+        request: SetStreamLimitsRequest,
+    ) -> Result<SetStreamLimitsResponse, Error> {
+        self.client.change(request).await
+    }
+
+    /// Deletes a stream's events before a given version or position.
+    ///
+    /// Not cancel-safe: if dropped, the change may or may not take effect, but never twice.
+    ///
+    /// # Errors
+    /// NOT_FOUND if the stream does not exist; OUT_OF_RANGE if the boundary is beyond its next
+    /// event; DEADLINE_EXCEEDED with an unknown outcome; UNAVAILABLE if nothing was proposed.
+    pub async fn trim_stream(
+        &self,
+        request: TrimStreamRequest,
+    ) -> Result<TrimStreamResponse, Error> {
+        self.client.change(request).await
+    }
+
+    /// Deletes all events of a stream, and its limits.
+    ///
+    /// Not cancel-safe: if dropped, the change may or may not take effect, but never twice.
+    ///
+    /// # Errors
+    /// NOT_FOUND if the stream does not exist; ABORTED if it does not have the expected version;
+    /// DEADLINE_EXCEEDED with an unknown outcome; UNAVAILABLE if nothing was proposed.
+    pub async fn delete_stream(
+        &self,
+        request: DeleteStreamRequest,
+    ) -> Result<DeleteStreamResponse, Error> {
+        self.client.change(request).await
+    }
+
+    /// The version of a stream's last event, or the position of the last event of all streams.
+    async fn end_of(&self, stream: &str) -> Result<u64, Error> {
+        if stream.is_empty() {
+            let request = ListStreamsRequest { page_size: 1, ..Default::default() };
+            return Ok(self.list_streams(request).await?.last_position);
+        }
+        let request = DescribeStreamRequest { stream: stream.to_owned(), stale: false };
+        match self.describe_stream(request).await {
+            Ok(answer) => Ok(answer.stream.map_or(0, |stream| stream.version)),
+            Err(error) if error.reason() == Some(Reason::StreamNotFound) => Ok(0),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+fn stub(node: Node) -> EventServiceClient<Node> {
+    EventServiceClient::new(node).max_decoding_message_size(ANSWER_BYTES_MAX)
+}
+
+impl Resume for ReadRequest {
+    type Response = ReadResponse;
+
+    const ENDS: bool = true;
+
+    async fn open(self, node: Node) -> Result<Streaming<ReadResponse>, Status> {
+        Ok(stub(node).read(self).await?.into_inner())
+    }
+
+    fn is_complete(&self, refusal: &Error) -> bool {
+        self.backwards && refusal.reason() == Some(crate::Reason::Trimmed)
+    }
+
+    fn advance(&mut self, response: &mut ReadResponse) -> Outlook {
+        if let Some(next) = after(&self.stream, &response.events) {
+            self.from = if self.backwards { next - 2 } else { next };
+            if self.from == 0 {
+                return Outlook::Last;
+            }
+        }
+        if self.limit > 0 {
+            let delivered = u64::try_from(response.events.len()).unwrap_or(u64::MAX);
+            self.limit = self.limit.saturating_sub(delivered);
+            if self.limit == 0 {
+                return Outlook::Last;
+            }
+        }
+        Outlook::Deliver
+    }
+}
+
+impl Resume for SubscribeRequest {
+    type Response = SubscribeResponse;
+
+    async fn open(self, node: Node) -> Result<Streaming<SubscribeResponse>, Status> {
+        Ok(stub(node).subscribe(self).await?.into_inner())
+    }
+
+    fn advance(&mut self, response: &mut SubscribeResponse) -> Outlook {
+        if !response.cluster_id.is_empty() {
+            self.cluster_id = std::mem::take(&mut response.cluster_id);
+        }
+        // A reader that has reached the end of a stream has a position in it, even without events.
+        let passed = if self.stream.is_empty() { response.position } else { response.version };
+        let reached = passed > 0 || (response.caught_up && !self.stream.is_empty());
+        let passed =
+            reached.then_some(passed + 1).or_else(|| after(&self.stream, &response.events));
+        if let Some(next) = passed {
+            self.from = self.from.max(next);
+        }
+        Outlook::Deliver
+    }
+}
+
+/// Where to continue after these events.
+fn after(stream: &str, events: &[RecordedEvent]) -> Option<u64> {
+    let last = events.last()?;
+    Some(1 + if stream.is_empty() { last.position } else { last.version })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn event(version: u64, position: u64) -> RecordedEvent {
+        RecordedEvent { version, position, ..Default::default() }
+    }
+
+    #[test]
+    fn a_read_goes_on_behind_the_last_event_and_ends_at_its_limit() {
+        let mut read = ReadRequest { stream: "s".to_owned(), limit: 3, ..Default::default() };
+        let mut two = ReadResponse { events: vec![event(1, 10), event(2, 14)] };
+        assert_eq!(read.advance(&mut two), Outlook::Deliver);
+        assert_eq!((read.from, read.limit), (3, 1));
+        let mut third = ReadResponse { events: vec![event(3, 15)] };
+        assert_eq!(read.advance(&mut third), Outlook::Last);
+    }
+
+    #[test]
+    fn a_read_backwards_goes_on_before_the_last_event_and_ends_at_the_first() {
+        let mut read = ReadRequest { backwards: true, ..Default::default() };
+        assert_eq!(
+            read.advance(&mut ReadResponse { events: vec![event(3, 9), event(2, 4)] }),
+            Outlook::Deliver
+        );
+        assert_eq!(read.from, 3);
+        assert_eq!(read.advance(&mut ReadResponse { events: vec![event(1, 1)] }), Outlook::Last);
+    }
+
+    #[test]
+    fn a_subscription_to_all_streams_goes_by_position_and_one_to_a_stream_by_version() {
+        let response =
+            SubscribeResponse { events: vec![event(2, 14)], position: 20, ..Default::default() };
+        let mut all = SubscribeRequest::default();
+        all.advance(&mut response.clone());
+        assert_eq!(all.from, 21);
+        let mut one = SubscribeRequest { stream: "s".to_owned(), ..Default::default() };
+        one.advance(&mut response.clone());
+        assert_eq!(one.from, 3);
+        let marker =
+            SubscribeResponse { caught_up: true, position: 30, version: 2, ..Default::default() };
+        one.advance(&mut marker.clone());
+        assert_eq!(one.from, 3, "of a stream its version counts, not the position");
+        let mut none = SubscribeRequest { stream: "t".to_owned(), ..Default::default() };
+        none.advance(&mut SubscribeResponse { version: 0, ..marker });
+        assert_eq!(none.from, 1, "its first event is waited for, and missed by no reader");
+    }
+}

@@ -1,0 +1,242 @@
+//! Consumer groups: sharing the work on events.
+
+use crate::{
+    Client, Error,
+    call::{Limit, router::Effect},
+};
+use quorate_proto::group::v1::{
+    Action, CreateRequest, CreateResponse, DeleteRequest, DeleteResponse, Delivery, ExtendRequest,
+    ExtendResponse, Extension, FetchRequest, FetchResponse, ListParkedRequest, ListParkedResponse,
+    ListRequest, ListResponse, SettleParkedRequest, SettleParkedResponse, SettleRequest,
+    SettleResponse, Settlement,
+};
+use quorate_types::Duration;
+
+/// How long one call of [`Consumer::fetch`] waits at a node.
+const FETCH_WAIT: Duration = Duration::from_secs(30);
+
+/// The consumer groups of a cluster.
+///
+/// ```
+/// # #[tokio::main]
+/// # async fn main() -> Result<(), quorate_client::Error> {
+/// # let cluster = quorate::testing::Cluster::start(1).await;
+/// # let client = cluster.client();
+/// use quorate::pb::group::v1::{Action, Group};
+/// use quorate_client::Append;
+///
+/// let groups = client.groups();
+/// groups.create(Group { name: "billing".into(), ..Group::default() }).await?;
+/// client.events().append(Append::to("orders").event("Created", "{}")).await?;
+///
+/// let consumer = groups.consumer("billing", "worker-1");
+/// let deliveries = consumer.fetch().await?;
+/// assert_eq!(deliveries.len(), 1);
+/// consumer.extend(&deliveries).await?; // still working on them
+/// consumer.settle(&deliveries, Action::Acknowledge).await?;
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug)]
+pub struct Groups {
+    client: Client,
+}
+
+impl Client {
+    /// Consumer groups.
+    #[must_use]
+    pub fn groups(&self) -> Groups {
+        Groups { client: self.clone() }
+    }
+}
+
+impl Groups {
+    /// A consumer of a group. Nothing is sent yet.
+    #[must_use]
+    pub fn consumer(&self, group: impl Into<String>, name: impl Into<String>) -> Consumer {
+        Consumer { groups: self.clone(), group: group.into(), name: name.into(), batch_size: 0 }
+    }
+
+    /// Creates a group. If it exists with the same settings, it keeps its position, and the
+    /// response's `created` is false.
+    ///
+    /// Not cancel-safe: if dropped, the change may or may not take effect, but never twice.
+    ///
+    /// # Errors
+    /// ALREADY_EXISTS if there is a group with this name and other settings; OUT_OF_RANGE if `from`
+    /// is after the next event or was removed; DEADLINE_EXCEEDED with
+    /// an unknown outcome; UNAVAILABLE if nothing was proposed.
+    pub async fn create(&self, request: impl Into<CreateRequest>) -> Result<CreateResponse, Error> {
+        self.client.change::<CreateRequest>(request.into()).await
+    }
+
+    /// Deletes a group and its parked events.
+    ///
+    /// Not cancel-safe, like [`Groups::create`].
+    ///
+    /// # Errors
+    /// NOT_FOUND if there is no such group; otherwise as [`Groups::create`].
+    pub async fn delete(&self, request: DeleteRequest) -> Result<DeleteResponse, Error> {
+        self.client.change(request).await
+    }
+
+    /// Lists one page of the groups with their progress.
+    ///
+    /// Cancel-safe.
+    ///
+    /// # Errors
+    /// UNAVAILABLE or DEADLINE_EXCEEDED if no node responded.
+    pub async fn list(&self, request: ListRequest) -> Result<ListResponse, Error> {
+        self.client.read(request).await
+    }
+
+    /// Fetches events for a consumer once; [`Consumer::fetch`] waits until there are some.
+    ///
+    /// Not cancel-safe: if dropped, events may be given to the consumer without its knowledge. They
+    /// are delivered again after the group's `ack_timeout`. The same happens after an unknown
+    /// outcome.
+    ///
+    /// # Errors
+    /// NOT_FOUND if there is no such group; DEADLINE_EXCEEDED with an unknown outcome; UNAVAILABLE
+    /// if nothing was proposed.
+    pub async fn fetch(&self, mut request: FetchRequest) -> Result<FetchResponse, Error> {
+        let wait = match request.wait {
+            None => Duration::ZERO,
+            Some(wait) => {
+                Duration::try_from(wait).map_err(|_| Error::invalid("wait must not be negative"))?
+            }
+        };
+        let limit = Limit::Waiting(self.client.timeout.saturating_add(wait));
+        self.client.call_waiting(Effect::Once, limit, &mut request, |it| it.wait.as_mut()).await
+    }
+
+    /// Settles events of a consumer. The response names those for which nothing changed.
+    ///
+    /// Not cancel-safe, like [`Groups::create`].
+    ///
+    /// # Errors
+    /// As [`Groups::delete`].
+    pub async fn settle(&self, request: SettleRequest) -> Result<SettleResponse, Error> {
+        self.client.change(request).await
+    }
+
+    /// Starts the `ack_timeout` of deliveries again. The response names those that were not extended.
+    ///
+    /// Not cancel-safe: if dropped, they may or may not be extended; repeating it is harmless.
+    ///
+    /// # Errors
+    /// As [`Groups::delete`].
+    pub async fn extend(&self, request: ExtendRequest) -> Result<ExtendResponse, Error> {
+        self.client.write(request).await
+    }
+
+    /// Lists one page of the parked events of a group.
+    ///
+    /// Cancel-safe.
+    ///
+    /// # Errors
+    /// NOT_FOUND if there is no such group; otherwise as [`Groups::list`].
+    pub async fn list_parked(
+        &self,
+        request: ListParkedRequest,
+    ) -> Result<ListParkedResponse, Error> {
+        self.client.read(request).await
+    }
+
+    /// Delivers parked events again, or drops them.
+    ///
+    /// Not cancel-safe, like [`Groups::create`].
+    ///
+    /// # Errors
+    /// As [`Groups::delete`].
+    pub async fn settle_parked(
+        &self,
+        request: SettleParkedRequest,
+    ) -> Result<SettleParkedResponse, Error> {
+        self.client.change(request).await
+    }
+}
+
+/// A consumer of a group, with a name that is unique in it.
+#[derive(Clone, Debug)]
+pub struct Consumer {
+    groups: Groups,
+    group: String,
+    name: String,
+    batch_size: u32,
+}
+
+impl Consumer {
+    /// The most events of one fetch; 1 to 1,000, default 100. Choose as many as the consumer
+    /// processes well within the group's `ack_timeout`.
+    #[must_use]
+    pub const fn batch_size(mut self, events: u32) -> Self {
+        self.batch_size = events;
+        self
+    }
+
+    /// Waits until there are events for this consumer, and returns a batch of them. Settle or
+    /// [extend](Consumer::extend) them within the group's `ack_timeout`.
+    ///
+    /// Not cancel-safe, like [`Groups::fetch`].
+    ///
+    /// # Errors
+    /// As [`Groups::fetch`].
+    pub async fn fetch(&self) -> Result<Vec<Delivery>, Error> {
+        let request = FetchRequest {
+            group: self.group.clone(),
+            consumer: self.name.clone(),
+            max: self.batch_size,
+            wait: prost_types::Duration::try_from(FETCH_WAIT).ok(),
+        };
+        loop {
+            let FetchResponse { deliveries } = self.groups.fetch(request.clone()).await?;
+            if !deliveries.is_empty() {
+                return Ok(deliveries);
+            }
+        }
+    }
+
+    /// Keeps events for another `ack_timeout`, counted from the call. Returns the positions of those
+    /// that this consumer has lost; another one may be processing them.
+    ///
+    /// Not cancel-safe, like [`Groups::extend`].
+    ///
+    /// # Errors
+    /// As [`Groups::extend`].
+    pub async fn extend(&self, events: &[Delivery]) -> Result<Vec<u64>, Error> {
+        let extension = |delivery: &Delivery| Extension {
+            position: position(delivery),
+            delivery_id: delivery.delivery_id,
+        };
+        let extensions = events.iter().map(extension).collect();
+        let request = ExtendRequest { group: self.group.clone(), extensions };
+        Ok(self.groups.extend(request).await?.expired)
+    }
+
+    /// Settles events in the same way. Returns the positions of those for which nothing changed,
+    /// usually because they timed out and were delivered again.
+    ///
+    /// Not cancel-safe, like [`Groups::create`].
+    ///
+    /// # Errors
+    /// As [`Groups::settle`].
+    pub async fn settle(&self, events: &[Delivery], action: Action) -> Result<Vec<u64>, Error> {
+        let settlement = |delivery: &Delivery| Settlement {
+            position: position(delivery),
+            delivery_id: delivery.delivery_id,
+            action: action.into(),
+            delay: None,
+        };
+        let request = SettleRequest {
+            group: self.group.clone(),
+            settlements: events.iter().map(settlement).collect(),
+            request_id: String::new(),
+        };
+        Ok(self.groups.settle(request).await?.expired)
+    }
+}
+
+fn position(delivery: &Delivery) -> u64 {
+    delivery.event.as_ref().map_or(0, |event| event.position)
+}

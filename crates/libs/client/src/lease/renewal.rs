@@ -1,0 +1,275 @@
+//! Keeps a lease alive in the background: one task per handle renews it, and releases it when the
+//! handle is dropped.
+//!
+//! Whether the lease is held depends only on the lease and the clock, not on whether the task has
+//! run. The task uses the runtime on which the handle was created; if that ends, the lease expires
+//! after its TTL.
+
+use std::{future::Future, marker::PhantomData};
+
+use tokio::{
+    sync::{oneshot, watch},
+    time::{self, sleep_until, timeout_at},
+};
+
+use crate::{
+    Error,
+    lease::{Lease, LostReason, Next},
+};
+use quorate_types::{Duration, Instant, Rng};
+
+/// The maximum delay for detecting a suspension of the machine.
+const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The maximum duration of a timer: a year.
+const FAR_AHEAD: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+
+/// Lets a request be awaited, which is the same as calling this method.
+macro_rules! awaited {
+    ($request:ty, $method:ident -> $guard:ty) => {
+        impl std::future::IntoFuture for $request {
+            type Output = Result<$guard, crate::Error>;
+            type IntoFuture = quorate_resilience::layers::BoxFuture<Self::Output>;
+
+            fn into_future(self) -> Self::IntoFuture {
+                Box::pin(self.$method())
+            }
+        }
+    };
+}
+pub(crate) use awaited;
+
+/// Something that can be renewed and released.
+pub(crate) trait Renewable: Send + Sync + 'static {
+    /// The response to the release.
+    type Ended: Send + 'static;
+
+    /// Renews it once, within a time limit. Returns the confirmed TTL; `None` is unlimited.
+    fn renew(
+        &self,
+        within: Duration,
+    ) -> impl Future<Output = Result<Option<Duration>, Error>> + Send;
+
+    /// Whether the error of a renewal means that it no longer exists.
+    fn is_gone(error: &Error) -> bool;
+
+    /// Whether it is left to expire if its handle is dropped without a release.
+    fn expires_if_dropped(&self) -> bool {
+        false
+    }
+
+    /// Releases it.
+    fn end(&self) -> impl Future<Output = Result<Self::Ended, Error>> + Send;
+}
+
+/// The claim to a lease according to the clock of this process.
+#[derive(Clone, Debug)]
+pub(crate) struct Claim {
+    lease: watch::Sender<Lease>,
+    clock: Clock,
+}
+
+/// The clock of a claim: tokio's clock, counted from the start, plus the time for which the
+/// machine was suspended.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Clock {
+    origin: time::Instant,
+    /// Returns the total time for which the machine was suspended, and its value at the start.
+    suspended: fn() -> Duration,
+    suspended_before: Duration,
+}
+
+/// The random numbers of a lease.
+pub(crate) fn chance() -> Rng {
+    Rng::new(quorate_runtime::seed())
+}
+
+impl Clock {
+    pub(crate) fn start() -> Self {
+        Self::with(quorate_runtime::suspended)
+    }
+
+    fn with(suspended: fn() -> Duration) -> Self {
+        Self { origin: time::Instant::now(), suspended, suspended_before: suspended() }
+    }
+
+    fn slept(self) -> Duration {
+        (self.suspended)().saturating_sub(self.suspended_before)
+    }
+
+    pub(crate) fn now(self) -> Instant {
+        Instant::ZERO.after(self.origin.elapsed() + self.slept())
+    }
+
+    fn at(self, instant: Instant) -> time::Instant {
+        let awake = instant.since(Instant::ZERO).saturating_sub(self.slept());
+        self.origin + awake.min(self.origin.elapsed() + FAR_AHEAD)
+    }
+
+    /// When to check the clock in order to notice `instant`: tokio's timers do not advance while
+    /// the machine is suspended.
+    fn look_at(self, instant: Instant) -> time::Instant {
+        self.at(instant).min(time::Instant::now() + LOOK_INTERVAL)
+    }
+}
+
+impl Claim {
+    pub(crate) fn is_valid(&self) -> bool {
+        // The clock is read under the lock of the lease. So if one caller sees the lease as lost,
+        // all later ones do, even if a confirmation arrives late.
+        self.lease.borrow().is_valid(self.clock.now())
+    }
+
+    pub(crate) fn valid_until(&self) -> time::Instant {
+        self.clock.at(self.lease.borrow().valid_until(self.clock.now()))
+    }
+
+    pub(crate) fn loss(&self) -> Option<LostReason> {
+        self.lease.borrow().loss(self.clock.now())
+    }
+
+    /// Resolves when the lease is lost. Checks the clock itself.
+    pub(crate) fn lost(&self) -> impl Future<Output = LostReason> + Send + use<> {
+        let (changes, clock) = (self.lease.subscribe(), self.clock);
+        lost(changes, clock)
+    }
+
+    /// Waits for the first confirmation.
+    pub(crate) async fn confirmed(&self) -> Result<(), LostReason> {
+        let mut changes = self.lease.subscribe();
+        let known = async {
+            // The sender lives as long as `self`.
+            let _ = changes.wait_for(|lease| !lease.is_unconfirmed()).await;
+        };
+        tokio::select! {
+            biased;
+            () = known => {}
+            _ = self.lost() => {}
+        }
+        self.loss().map_or(Ok(()), Err)
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Lease, Instant)) {
+        self.lease.send_modify(|lease| change(lease, self.clock.now()));
+    }
+}
+
+async fn lost(mut changes: watch::Receiver<Lease>, clock: Clock) -> LostReason {
+    loop {
+        let ends_at = {
+            let lease = changes.borrow_and_update();
+            if let Some(loss) = lease.loss(clock.now()) {
+                return loss;
+            }
+            clock.look_at(lease.ends_at())
+        };
+        // If the handle and its task are gone, only the expiry remains.
+        let _ = timeout_at(ends_at, async {
+            if changes.changed().await.is_err() {
+                std::future::pending::<()>().await;
+            }
+        })
+        .await;
+    }
+}
+
+/// A request to the task to release the lease and report the result.
+type Order<T> = oneshot::Sender<Result<T, Error>>;
+
+/// A lease that is kept alive. Dropping it releases the lease in the background.
+#[derive(Debug)]
+pub(crate) struct Kept<R: Renewable> {
+    claim: Claim,
+    order: Option<oneshot::Sender<Order<R::Ended>>>,
+    kind: PhantomData<fn() -> R>,
+}
+
+impl<R: Renewable> Kept<R> {
+    /// Keeps `thing` alive according to `lease` and `clock`. Must be called within a tokio runtime.
+    pub(crate) fn start(thing: R, lease: Lease, clock: Clock) -> Self {
+        let claim = Claim { lease: watch::Sender::new(lease), clock };
+        let (order, ordered) = oneshot::channel();
+        tokio::spawn(run(thing, claim.clone(), ordered));
+        Self { claim, order: Some(order), kind: PhantomData }
+    }
+
+    pub(crate) const fn claim(&self) -> &Claim {
+        &self.claim
+    }
+
+    /// Releases the lease and waits for the result. It is released even if this future is dropped.
+    ///
+    /// # Errors
+    /// The error of the release, or of an earlier renewal.
+    pub(crate) async fn end(mut self) -> Result<R::Ended, Error> {
+        let (reply, answer) = oneshot::channel();
+        let order = self.order.take().expect("it is ended once");
+        // If the task is gone, so is its end of `reply`.
+        let _ = order.send(reply);
+        self.claim.change(|lease, _| lease.end(LostReason::Released));
+        answer
+            .await
+            .unwrap_or_else(|_| Err(Error::broken("the runtime of the handle was shut down")))
+    }
+}
+
+impl<R: Renewable> Drop for Kept<R> {
+    fn drop(&mut self) {
+        // This closes the channel, and the task then releases the lease.
+        self.claim.change(|lease, _| lease.end(LostReason::Released));
+    }
+}
+
+async fn run<R: Renewable>(
+    thing: R,
+    claim: Claim,
+    mut ordered: oneshot::Receiver<Order<R::Ended>>,
+) {
+    let order = tokio::select! {
+        biased;
+        order = &mut ordered => order,
+        () = renewals(&thing, &claim) => ordered.await,
+    };
+    if order.is_err() && thing.expires_if_dropped() {
+        return;
+    }
+    let ended = match claim.loss() {
+        Some(LostReason::Refused(error)) => Err(error),
+        _ => thing.end().await,
+    };
+    match order {
+        // The caller may have left in the meantime.
+        Ok(reply) => drop(reply.send(ended)),
+        Err(_) => {
+            if let Err(error) = ended {
+                tracing::debug!(%error, "release failed, it expires after its TTL");
+            }
+        }
+    }
+}
+
+/// Renews until it is lost.
+async fn renewals<R: Renewable>(thing: &R, claim: &Claim) {
+    let clock = claim.clock;
+    loop {
+        let next = claim.lease.borrow().next(clock.now());
+        match next {
+            Next::Over => break,
+            Next::Wait(until) => sleep_until(clock.look_at(until)).await,
+            Next::Renew { within } => {
+                let ends_at = clock.at(claim.lease.borrow().ends_at());
+                let sent = clock.now();
+                let Ok(answer) = timeout_at(ends_at, thing.renew(within)).await else { continue };
+                claim.change(|lease, now| match answer {
+                    Ok(ttl) => lease.confirmed(now, sent, ttl),
+                    Err(error) if R::is_gone(&error) => lease.refused(error),
+                    Err(error) => lease.failed(now, sent, error),
+                });
+            }
+        }
+    }
+    claim.change(Lease::settle);
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,139 @@
+//! Sessions: open, keep alive, close, list.
+
+use crate::{
+    Client, Error, SessionGuard, SessionRequest,
+    call::{Limit, router::Effect},
+};
+use quorate_proto::{
+    Method,
+    command::v1::Reason,
+    refusal,
+    session::v1::{
+        CloseSessionRequest, CloseSessionResponse, DescribeRequest, DescribeResponse,
+        KeepAliveRequest, KeepAliveResponse, ListRequest, ListResponse, OpenSessionRequest,
+        OpenSessionResponse,
+    },
+    status::from_refusal,
+};
+use quorate_types::SessionId;
+
+/// The sessions of a cluster.
+///
+/// ```
+/// # #[tokio::main]
+/// # async fn main() -> Result<(), quorate_client::Error> {
+/// # let cluster = quorate::testing::Cluster::start(1).await;
+/// # let client = cluster.client();
+/// use quorate_client::Put;
+///
+/// let session = client.sessions().start().owner("a worker").await?;
+/// client.kv().put(Put::new("here", "").session(session.id())).await?;
+/// let lock = client.locks().lock("jobs").session(session.id()).await?;
+///
+/// // Everything bound to the session ends with it.
+/// session.close().await?;
+/// assert!(client.kv().get("here").await?.is_none());
+/// lock.lost().await;
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug)]
+pub struct Sessions {
+    client: Client,
+}
+
+impl Client {
+    /// Sessions.
+    #[must_use]
+    pub fn sessions(&self) -> Sessions {
+        Sessions { client: self.clone() }
+    }
+}
+
+impl Sessions {
+    /// Creates a request for a session that is renewed until its guard is dropped. Await it, or
+    /// first set a TTL or an owner.
+    pub fn start(&self) -> SessionRequest {
+        SessionRequest::new(self.clone())
+    }
+
+    /// Opens a session like [`Sessions::open`], and renews it until its guard is dropped. Must be
+    /// called within a tokio runtime.
+    ///
+    /// Not cancel-safe: if dropped, the session may still be opened, and then expires after its
+    /// TTL.
+    ///
+    /// # Errors
+    /// As [`Sessions::open`].
+    pub async fn open_guard(&self, request: OpenSessionRequest) -> Result<SessionGuard, Error> {
+        SessionGuard::open(self.client.clone(), request).await
+    }
+
+    /// Opens a session.
+    ///
+    /// Not cancel-safe: if dropped, the session may still be opened, and then expires after its
+    /// TTL.
+    ///
+    /// # Errors
+    /// DEADLINE_EXCEEDED with an unknown outcome; UNAVAILABLE if nothing was proposed.
+    pub async fn open(&self, request: OpenSessionRequest) -> Result<OpenSessionResponse, Error> {
+        self.client.change(request).await
+    }
+
+    /// Renews a session once. Count the response's `ttl` from before the call.
+    ///
+    /// Not cancel-safe: if dropped, the renewal may or may not take effect; renewing again is
+    /// harmless.
+    ///
+    /// # Errors
+    /// NOT_FOUND if the session does not exist.
+    pub async fn keep_alive(&self, session: SessionId) -> Result<KeepAliveResponse, Error> {
+        let request = KeepAliveRequest { session_id: session.value() };
+        let limit = Limit::Within(self.client.timeout());
+        let answer: KeepAliveResponse =
+            self.client.call_method(KEEP_ALIVE, Effect::Write, limit, &request).await?;
+        if answer.expired {
+            let message = format!("session {session} has expired or was closed; open a new one");
+            let gone = refusal(Reason::SessionNotFound, message).with("session_id", session);
+            return Err(from_refusal(gone).into());
+        }
+        Ok(answer)
+    }
+
+    /// Closes a session and releases everything bound to it.
+    ///
+    /// Not cancel-safe: if dropped, the change may or may not take effect, but never twice.
+    ///
+    /// # Errors
+    /// NOT_FOUND if the session does not exist.
+    pub async fn close(&self, request: CloseSessionRequest) -> Result<CloseSessionResponse, Error> {
+        self.client.change(request).await
+    }
+
+    /// Returns one page of the open sessions, with the number of objects that are bound to each.
+    ///
+    /// Cancel-safe.
+    ///
+    /// # Errors
+    /// UNAVAILABLE or DEADLINE_EXCEEDED if no node could answer.
+    pub async fn list(&self, request: ListRequest) -> Result<ListResponse, Error> {
+        self.client.read(request).await
+    }
+
+    /// Returns one session and what is bound to it.
+    ///
+    /// Cancel-safe.
+    ///
+    /// # Errors
+    /// NOT_FOUND if the session does not exist; otherwise as [`Sessions::list`].
+    pub async fn describe(&self, request: DescribeRequest) -> Result<DescribeResponse, Error> {
+        self.client.read(request).await
+    }
+}
+
+/// A stream with one renewal looks like a unary call.
+const KEEP_ALIVE: Method = Method {
+    service: "quorate.session.v1.SessionService",
+    name: "KeepAlive",
+    path: "/quorate.session.v1.SessionService/KeepAlive",
+};

@@ -1,0 +1,219 @@
+//! The gate that every call passes. It rejects calls when limits are reached (`overload.rs`,
+//! `quotas.rs`) or the node drains or cannot serve, and enforces deadlines.
+//!
+//! A rejected call was certainly not proposed, and its request was not read.
+
+use core::pin::pin;
+use std::sync::Arc;
+
+use tokio::time::{Instant, timeout_at};
+
+use super::{
+    deadline::{self, Deadline, deadline_exceeded},
+    drain::Drain,
+    overload::{Overload, OverloadControl, Why, leave},
+    quotas::{Limits, Quotas},
+};
+use crate::{
+    call::{Call, Principal},
+    operation::{Class, Kind, Operation},
+};
+use quorate_metrics::Metrics;
+use quorate_net::{Caller, Permit};
+use quorate_proto::{
+    command::v1::{Reason, Refusal},
+    refusal,
+};
+use quorate_replica::Outages;
+use quorate_resilience::layers::concurrency_limit::Permit as Slot;
+use quorate_types::Duration;
+
+/// What a front end knows of a call before it reads the request.
+#[derive(Clone, Debug)]
+pub struct Arrival {
+    /// What is called.
+    pub operation: &'static Operation,
+    /// Who calls.
+    pub principal: Principal,
+    /// The client's connection; without one, only the node's quotas apply.
+    pub connection: Option<Caller>,
+    /// How long the caller waits. Without it, calls that wait or stream have no deadline, and others
+    /// have a minute.
+    pub timeout: Option<Duration>,
+}
+
+/// Why a call was not admitted.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Rejection {
+    /// By overload control. This allocates nothing, so a front end can prepare its responses.
+    Overloaded(Class, Why),
+    /// For any other reason.
+    Refused(Refusal),
+}
+
+impl From<Rejection> for Refusal {
+    fn from(rejection: Rejection) -> Self {
+        match rejection {
+            Rejection::Overloaded(class, why) => why.refusal(class),
+            Rejection::Refused(refusal) => refusal,
+        }
+    }
+}
+
+/// Admits the calls of all front ends of a node. Clones share the limits.
+#[derive(Clone, Debug)]
+pub struct Admission {
+    overload: Option<Arc<Overload>>,
+    quotas: Arc<Quotas>,
+    drain: Arc<Drain>,
+    outages: Outages,
+}
+
+impl Admission {
+    /// Streams and waiting calls are refused during `outages`.
+    #[must_use]
+    pub fn new(limits: &Limits, drain: Drain, outages: Outages, metrics: &Metrics) -> Self {
+        let overload = (limits.overload_control == OverloadControl::Adaptive)
+            .then(|| Arc::new(Overload::new(limits.calls_max, metrics.clone())));
+        let quotas = Arc::new(Quotas::new(limits, metrics.clone()));
+        Self { overload, quotas, drain: Arc::new(drain), outages }
+    }
+
+    /// Admits a call that arrives now. Call it as soon as the call is known, not when a future is
+    /// first polled: the deadline counts from here.
+    ///
+    /// # Errors
+    /// `DRAINING`, `NO_QUORUM` or `OVERLOADED`.
+    pub fn admit(&self, arrival: Arrival) -> Result<(Call, Ticket), Rejection> {
+        let Arrival { operation, principal, connection, timeout } = arrival;
+        let Operation { kind, class, needs, .. } = *operation;
+        let overload = self.overload.as_ref().filter(|_| !matches!(principal, Principal::Node(_)));
+        let mut slot = None;
+        if !kind.is_exempt() {
+            if self.drain.streams.is_cancelled() {
+                let message = "this node is shutting down; use another node";
+                return Err(Rejection::Refused(refusal(Reason::Draining, message)));
+            }
+            if let Some(overload) = overload {
+                slot =
+                    overload.enter(kind, class).map_err(|why| Rejection::Overloaded(class, why))?;
+            }
+            if let Some(refusal) = self.outages.current(needs) {
+                return Err(Rejection::Refused(refusal));
+            }
+        }
+        // Calls that are not subject to the adaptive limit use the fixed ones.
+        let permit = slot.is_none().then(|| self.quotas.admit(kind, class, connection.as_ref()));
+        let permit = permit.transpose().map_err(Rejection::Refused)?;
+        let at = Instant::now();
+        let deadline = Deadline::of(timeout, kind, at);
+        let ticket = Ticket {
+            operation,
+            at,
+            deadline,
+            slot,
+            // A call that may wait changes its permit after the request was read.
+            permit: permit.clone().filter(|_| kind != Kind::Wait),
+            overload: overload.cloned(),
+            drain: Arc::clone(&self.drain),
+        };
+        let call = Call {
+            operation,
+            principal,
+            deadline: deadline.map(|deadline| deadline.handler),
+            permit,
+            connection,
+            overload: overload.cloned(),
+            quotas: Arc::clone(&self.quotas),
+        };
+        Ok((call, ticket))
+    }
+
+    /// Waits until a front end must close a connection, because it keeps memory that others wait for
+    /// and reads nothing.
+    pub fn stalled(&self, connection: &Caller) -> impl Future<Output = ()> + Send + use<> {
+        self.quotas.stalled(connection)
+    }
+
+    /// The signals that end calls.
+    #[must_use]
+    pub fn drain(&self) -> &Drain {
+        &self.drain
+    }
+
+    /// The size of the largest message that may be decoded, in bytes.
+    #[must_use]
+    pub fn message_bytes_max(&self) -> usize {
+        self.quotas.message_bytes_max
+    }
+
+    /// Changes the limit of open streams; those above it stay open.
+    pub fn set_streams_max(&self, max: usize) {
+        self.quotas.set_streams_max(max);
+    }
+}
+
+/// The right to run an admitted call.
+#[derive(Debug)]
+#[must_use = "a call is held to its deadline only inside `run`"]
+pub struct Ticket {
+    operation: &'static Operation,
+    at: Instant,
+    deadline: Option<Deadline>,
+    slot: Option<Slot>,
+    permit: Option<Arc<Permit>>,
+    overload: Option<Arc<Overload>>,
+    drain: Arc<Drain>,
+}
+
+impl Ticket {
+    /// When the response must have been sent; slightly after [`Call::deadline`].
+    #[must_use]
+    pub fn deadline(&self) -> Option<Instant> {
+        self.deadline.map(|deadline| deadline.gate)
+    }
+
+    /// The call's permit, for a stream that the front end serves itself.
+    #[must_use]
+    pub fn permit(&self) -> Option<Arc<Permit>> {
+        self.permit.clone()
+    }
+
+    /// Runs everything from reading the request until the response, or a stream's first response.
+    /// The latency steers overload control, unless `is_rejection` finds that the node did no work
+    /// because it is unavailable or full.
+    ///
+    /// # Errors
+    /// If the deadline or a drain ends the call first; `work` is dropped then.
+    pub async fn run<T>(
+        self,
+        work: impl Future<Output = T> + Unpin,
+        is_rejection: impl FnOnce(&T) -> bool,
+    ) -> Result<T, Refusal> {
+        let Self { operation, at, deadline, slot, permit: _permit, overload, drain } = self;
+        if deadline.is_some_and(|deadline| deadline.has_passed()) {
+            return Err(deadline::passed());
+        }
+        if let Some(overload) = &overload {
+            overload.measure(operation.class, at).await;
+        }
+        let work = pin!(async {
+            tokio::select! {
+                biased;
+                done = quorate_runtime::may_step_aside(work) => Ok(done),
+                refusal = async { drain.ends(operation).await } => Err(refusal),
+            }
+        });
+        let done = match deadline {
+            Some(deadline) => timeout_at(deadline.gate, work)
+                .await
+                .unwrap_or_else(|_| Err(deadline_exceeded(operation.kind))),
+            None => work.await,
+        };
+        if let Some(slot) = slot {
+            let allowed = deadline.map(|deadline| deadline.gate.saturating_duration_since(at));
+            leave(slot, done.as_ref().is_ok_and(is_rejection), allowed);
+        }
+        done
+    }
+}

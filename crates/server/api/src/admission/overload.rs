@@ -1,0 +1,393 @@
+//! Overload control. An adaptive limit bounds the calls in flight: it follows their latency, and
+//! each request class can use only a part of it. In addition, calls are shed by class while
+//! runnable tasks wait too long for the CPU.
+//!
+//! Lists are shed first, then keys, then locks. Calls that keep sessions alive are never shed: a
+//! session that expires under load releases its locks and registrations, which causes more load.
+//! Rejected calls were not begun and did not wait, because a queue here would use the time that the
+//! calls behind it lack. To make rejections cheap, calls are checked before any other work, and front
+//! ends can prepare the responses. The check never reads a request; the handler of a range read
+//! does, and then asks for admission as a list.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use crate::operation::{Class, Kind};
+use quorate_metrics::{Metrics, OverloadReading};
+use quorate_proto::{
+    command::v1::{Reason, Refusal},
+    refusal,
+    status::retry_delay,
+};
+use quorate_resilience::{
+    concurrency_limit::{self, Aimd, Algorithm, CLASSES, Ended},
+    layers::{
+        concurrency_limit::{Entry, Permit},
+        load_shed::LoadShedHandle,
+    },
+    load_shed,
+};
+use quorate_runtime::Clock;
+use quorate_types::Duration;
+
+/// The limit decreases if the mean latency of reads and writes is above this. It fits session TTLs
+/// of a few seconds and deadlines of a second; a write takes a few milliseconds in a healthy
+/// cluster, and less than this between continents.
+const LATENCY_MAX: Duration = Duration::from_millis(250);
+
+/// The assumed deadline of calls. If a call has a shorter deadline, its latency gets a
+/// proportionally higher weight: the mean latency may be half of the deadline, as [`LATENCY_MAX`]
+/// is half of this.
+const PATIENCE: Duration = Duration::from_millis(500);
+
+/// Shorter deadlines count as this one: missing a few milliseconds is no sign of overload.
+const PATIENCE_MIN: Duration = Duration::from_millis(100);
+
+/// The limit is multiplied by this after a tenth of a second in which the mean latency was above
+/// [`LATENCY_MAX`] and at least [`LIMIT_MIN`] calls were in flight (not half of the limit, because
+/// calls with short deadlines end early and never fill it). The limit starts at the fixed limit, so
+/// that a burst is admitted as long as it is served quickly, and reaches its minimum within two
+/// seconds.
+const BACKOFF: f64 = 0.8;
+
+/// The limit grows by this share in a tenth of a second in which half of it was used without
+/// problems: from the minimum to the maximum in about six seconds.
+const GROWTH: f64 = 0.05;
+
+/// The minimum of the limit. Concurrent writes share an fsync and a replication round, so a low
+/// limit means low throughput; a pause of all calls, such as an election, must not cause that.
+const LIMIT_MIN: usize = 256;
+
+/// How long a runnable task may wait for the CPU. Tens of milliseconds are normal on a busy
+/// machine. This covers load that the limit does not control, such as streams or other processes.
+const DELAY_TARGET: Duration = Duration::from_millis(100);
+
+/// How long the delay must stay above [`DELAY_TARGET`].
+const DELAY_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The percentage of the limit that each class can use: keys leave a part to locks, and lists
+/// leave half to keys. The shares are not lower because the limit only grows if half of it is
+/// used. Calls that keep sessions alive are not limited.
+const SHARES: [u32; CLASSES] = [100, 100, 90, 50, 50, 50, 50, 50];
+
+/// How a node limits concurrent calls.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum OverloadControl {
+    /// An adaptive limit that follows the latency, up to the fixed one, and shedding of less
+    /// important classes.
+    #[default]
+    Adaptive,
+    /// Only the fixed limits.
+    Fixed,
+}
+
+/// Why a call was rejected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Why {
+    /// The part of the limit for its class is in use.
+    Limit,
+    /// Its class is being shed.
+    Shed,
+}
+
+impl Why {
+    /// Its name in metrics.
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Limit => "limit",
+            Self::Shed => "shed",
+        }
+    }
+
+    /// The refusal of a rejected call of this class.
+    #[must_use]
+    pub fn refusal(self, class: Class) -> Refusal {
+        let class = class.name();
+        let sentence = match self {
+            Self::Limit => format!(
+                "too many concurrent calls, no more {class} are accepted: retry later or use \
+                 another node"
+            ),
+            Self::Shed => format!(
+                "node overloaded: requests of class {class} are shed before more important ones; \
+                 retry later or use another node"
+            ),
+        };
+        refusal(Reason::Overloaded, sentence).with("class", class)
+    }
+}
+
+/// Releases a slot and reports the call's latency, relative to its deadline `allowed`, unless it
+/// was rejected.
+pub(crate) fn leave(slot: Permit, was_rejected: bool, allowed: Option<Duration>) {
+    let patience = allowed.map_or(PATIENCE, |allowed| allowed.clamp(PATIENCE_MIN, PATIENCE));
+    let took = slot.age().mul_f64(PATIENCE.as_secs_f64() / patience.as_secs_f64());
+    slot.end(if was_rejected { Ended::Ignored } else { Ended::Answered(took) });
+}
+
+/// Whether a call ended because the node is unavailable or full. Its latency means nothing then.
+pub(crate) fn is_rejection<T>(result: &Result<T, Refusal>) -> bool {
+    result.as_ref().is_err_and(|refusal| retry_delay(refusal.reason()).is_some())
+}
+
+/// The overload control of a node.
+#[derive(Debug)]
+pub(crate) struct Overload {
+    limit: Arc<Entry>,
+    shed: LoadShedHandle,
+    metrics: Metrics,
+}
+
+impl Overload {
+    pub(crate) fn new(calls_max: usize, metrics: Metrics) -> Self {
+        let limit = concurrency_limit::Config {
+            algorithm: Algorithm::Aimd(Aimd {
+                latency_max: LATENCY_MAX,
+                backoff: BACKOFF,
+                growth: GROWTH,
+                heeded_from: LIMIT_MIN,
+            }),
+            initial: calls_max,
+            min: LIMIT_MIN.min(calls_max),
+            max: calls_max.min(1_000_000),
+            shares: SHARES,
+            ..concurrency_limit::Config::default()
+        };
+        let limit = limit.validate().expect("these figures work, and a node takes at least a call");
+        let limit = Arc::new(Entry::new(limit, Clock::start(), "this node".to_owned()));
+        let shed = load_shed::Config {
+            target: DELAY_TARGET,
+            interval: DELAY_INTERVAL,
+            classes: 4,
+            never_shed: 1,
+        };
+        let shed = LoadShedHandle::new(shed.validate().expect("these figures work"));
+        let (of, read) = (Arc::clone(&limit), shed.clone());
+        metrics.read_overload(move || {
+            let stats = of.stats();
+            OverloadReading {
+                limit: stats.limit,
+                in_flight: stats.in_flight,
+                pressure: read.stats().pressure,
+            }
+        });
+        Self { limit, shed, metrics }
+    }
+
+    /// Admits or rejects a call that turned out to be a list.
+    pub(crate) fn admit_list(&self) -> Result<(), Refusal> {
+        let class = Class::Lists;
+        let judged = self.sheds(class).and_then(|()| match self.limit.fits(class as u8) {
+            true => Ok(()),
+            false => Err(self.refused(class, Why::Limit)),
+        });
+        judged.map_err(|why| why.refusal(class))
+    }
+
+    /// Measures how long an admitted call waited for the CPU, if a measurement is due.
+    pub(crate) async fn measure(&self, class: Class, arrival: Instant) {
+        self.shed.measure(class as u8, arrival).await;
+    }
+
+    /// Admits a call, with a slot if the limit applies to it.
+    pub(crate) fn enter(&self, kind: Kind, class: Class) -> Result<Option<Permit>, Why> {
+        self.sheds(class)?;
+        // The latency of calls that wait or stream says nothing about load. And calls that keep
+        // sessions alive must not wait until a new overload is over: lowering a limit takes time.
+        if !matches!(kind, Kind::Read | Kind::Change) || class == Class::Sessions {
+            return Ok(None);
+        }
+        self.acquire_slot(class).map(Some)
+    }
+
+    pub(crate) fn acquire_slot(&self, class: Class) -> Result<Permit, Why> {
+        let slot = self.limit.try_enter(class as u8);
+        let slot = slot.ok_or_else(|| self.refused(class, Why::Limit))?;
+        // If the caller cancels after this time, the call counts as too slow.
+        Ok(slot.weigh_from(LATENCY_MAX))
+    }
+
+    fn sheds(&self, class: Class) -> Result<(), Why> {
+        if self.shed.admit(class as u8) { Ok(()) } else { Err(self.refused(class, Why::Shed)) }
+    }
+
+    fn refused(&self, class: Class, why: Why) -> Why {
+        self.metrics.record_overload_refused(class.name(), why.name());
+        why
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::advance;
+
+    use super::*;
+
+    const MS: Duration = Duration::from_millis(1);
+
+    fn is_let_in(overload: &Overload, class: Class) -> bool {
+        overload.enter(Kind::Change, class).is_ok()
+    }
+
+    /// Reports a high delay until this many tenths of a class are shed.
+    async fn stand(overload: &Overload, pressure: u32) {
+        for _ in 0..5_000 {
+            if overload.shed.stats().pressure >= pressure {
+                return;
+            }
+            advance(MS).await;
+            overload.shed.observe(Class::Keys as u8, 120 * MS);
+        }
+        panic!("the pressure never came to {pressure}");
+    }
+
+    fn refused(metrics: &Metrics, class: Class, why: &str) -> String {
+        let row = format!(
+            "quorate_overload_refused_total{{class=\"{}\",reason=\"{why}\"}} ",
+            class.name()
+        );
+        let text = metrics.encode();
+        let line = text.lines().find_map(|line| line.strip_prefix(&row));
+        line.expect("the row is there from the start").to_owned()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn lists_are_shed_first_and_sessions_never() {
+        let metrics = Metrics::new();
+        let overload = Overload::new(1_000, metrics.clone());
+        let classes = [Class::Lists, Class::Keys, Class::Locks, Class::Sessions];
+        let admitted =
+            || classes.map(|class| (0..10).filter(|_| is_let_in(&overload, class)).count());
+        assert_eq!(admitted(), [10, 10, 10, 10]);
+        stand(&overload, 10).await;
+        assert_eq!(admitted(), [0, 10, 10, 10], "lists, wholly");
+        stand(&overload, 20).await;
+        assert_eq!(admitted(), [0, 0, 10, 10], "keys too");
+        stand(&overload, 30).await;
+        assert_eq!(admitted(), [0, 0, 0, 10]);
+        assert_eq!(overload.admit_list().map_err(|why| why.reason()), Err(Reason::Overloaded));
+        assert_eq!(refused(&metrics, Class::Lists, "shed"), "31");
+        assert_eq!(refused(&metrics, Class::Sessions, "shed"), "0");
+        advance(Duration::from_secs(60)).await;
+        assert_eq!(admitted(), [10, 10, 10, 10], "no call waits any more");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn each_class_fills_its_part_of_the_limit() {
+        let metrics = Metrics::new();
+        let overload = Overload::new(100, metrics.clone());
+        let fill = |class| {
+            let slots = std::iter::from_fn(|| overload.enter(Kind::Change, class).ok());
+            slots.collect::<Vec<_>>()
+        };
+        let lists = fill(Class::Lists);
+        assert_eq!(lists.len(), 50);
+        let why =
+            overload.enter(Kind::Change, Class::Lists).expect_err("there is no more for lists");
+        let message = why.refusal(Class::Lists).message;
+        assert!(message.contains("no more lists"), "{message}");
+        assert!(overload.admit_list().is_ok(), "admitted ones may continue");
+        let keys = fill(Class::Keys);
+        assert_eq!(keys.len(), 90 - 50);
+        assert!(overload.admit_list().is_err(), "a key that turns out to be a list");
+        assert_eq!(fill(Class::Locks).len(), 100 - 90);
+        let renewal = overload.enter(Kind::Change, Class::Sessions).expect("it needs no slot");
+        assert!(renewal.is_none());
+        drop(keys);
+        assert_eq!((fill(Class::Lists).len(), fill(Class::Keys).len()), (0, 40));
+        assert_eq!(refused(&metrics, Class::Lists, "limit"), "4");
+        assert_eq!(refused(&metrics, Class::Lists, "shed"), "0");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_limit_follows_the_latency_within_its_bounds() {
+        let overload = Overload::new(4_096, Metrics::new());
+        let end_all = async |count, windows, latency| {
+            for _ in 0..windows {
+                let slot = || overload.enter(Kind::Change, Class::Locks).ok()?;
+                let slots: Vec<_> = std::iter::from_fn(slot).take(count).collect();
+                advance(100 * MS).await;
+                slots.into_iter().for_each(|slot| slot.end(Ended::Answered(latency)));
+            }
+        };
+        let limit = || overload.limit.stats().limit;
+        assert_eq!(limit(), 4_096, "at the start");
+        end_all(LIMIT_MIN - 1, 30, 300 * MS).await;
+        assert_eq!(limit(), 4_096, "slow, but few");
+        end_all(1_000, 5, 300 * MS).await;
+        assert!(limit() < 2_000, "too many, though less than half of it is in use");
+        end_all(4_096, 15, 300 * MS).await;
+        assert_eq!(limit(), LIMIT_MIN, "too slow for it");
+        end_all(4_096, 80, 200 * MS).await;
+        assert_eq!(limit(), 4_096, "soon enough again");
+        let few = Overload::new(3, Metrics::new());
+        assert_eq!(few.limit.stats().limit, 3, "never more than the fixed limit");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn what_callers_give_up_late_lowers_the_limit_and_what_they_give_up_soon_does_not() {
+        let overload = Overload::new(4_096, Metrics::new());
+        let give_up_after = async |span: Duration| {
+            for _ in 0..5 {
+                let slot = || overload.enter(Kind::Change, Class::Locks).ok()?;
+                let slots: Vec<_> = std::iter::from_fn(slot).collect();
+                advance(span).await;
+                drop(slots);
+            }
+            overload.limit.stats().limit
+        };
+        assert_eq!(give_up_after(LATENCY_MAX - MS).await, 4_096);
+        assert!(give_up_after(LATENCY_MAX + MS).await < 3_000);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_latency_counts_by_the_time_that_the_call_was_given() {
+        // After ten windows of 3,000 calls, each taking `took` ms of `allowed` ms.
+        let limit_after = async |took: u32, allowed: u32| {
+            let overload = Overload::new(4_096, Metrics::new());
+            for _ in 0..10 {
+                let slot = || overload.enter(Kind::Change, Class::Locks).ok()?;
+                let slots: Vec<_> = (0..3_000).filter_map(|_| slot()).collect();
+                advance(took * MS).await;
+                slots.into_iter().for_each(|slot| leave(slot, false, Some(allowed * MS)));
+                advance(100 * MS).await;
+            }
+            overload.limit.stats().limit
+        };
+        assert_eq!(limit_after(150, 1_000).await, 4_096, "soon enough");
+        assert!(limit_after(150, 200).await < 3_500, "hardly in time");
+        assert!(limit_after(200, 200).await < 3_500);
+        assert_eq!(limit_after(10, 10).await, 4_096, "a node can do no more");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_few_calls_that_are_given_up_late_are_no_overload() {
+        let overload = Overload::new(4_096, Metrics::new());
+        for _ in 0..10 {
+            let slot = || overload.enter(Kind::Change, Class::Locks).expect("there is room");
+            let slow = slot();
+            advance(300 * MS).await;
+            let quick: Vec<_> = (0..2_500).filter_map(|_| slot()).collect();
+            advance(5 * MS).await;
+            drop(slow);
+            quick.into_iter().for_each(|slot| leave(slot, false, None));
+        }
+        assert_eq!(overload.limit.stats().limit, 4_096);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn streams_and_waiting_calls_take_no_slot() {
+        let overload = Overload::new(1, Metrics::new());
+        for kind in [Kind::Stream, Kind::Wait] {
+            assert!(
+                overload.enter(kind, Class::Keys).expect("it is admitted").is_none(),
+                "{kind:?}"
+            );
+        }
+        stand(&overload, 30).await;
+        assert!(overload.enter(Kind::Stream, Class::Keys).is_err());
+    }
+}

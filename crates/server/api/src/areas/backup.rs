@@ -1,0 +1,166 @@
+//! Backups: streams the state at one log index in chunks,
+//! at the speed of the reader.
+//!
+//! All chunks are read from one view of the state, while writes continue. A view keeps replaced
+//! pages on disk as long as it is held, so the number of views is limited, and a reader that
+//! stalls or is too slow loses its view.
+
+use std::sync::Arc;
+
+use tokio::{
+    sync::OwnedSemaphorePermit,
+    time::{Instant, timeout_at},
+};
+
+use crate::{
+    call::Call,
+    node::{Api, BACKUPS_MAX},
+    watch::Watch,
+};
+use quorate_proto::{
+    cluster::v1::{
+        SaveSnapshotRequest, SaveSnapshotResponse, SnapshotChunk, SnapshotEnd, SnapshotHeader,
+        save_snapshot_response::Part,
+    },
+    command::v1::{Reason, Refusal},
+    refusal,
+};
+use quorate_replica::{
+    from_store_error,
+    streaming::{Queue, Updates, updates},
+};
+use quorate_state_machine::{SnapshotWriter, View};
+use quorate_types::Duration;
+
+/// How long a reader may take to read a chunk.
+const STALL_MAX: Duration = Duration::from_secs(60);
+
+/// The minimum time limit of a snapshot, whatever its size.
+const GRACE: Duration = Duration::from_secs(60);
+
+/// The minimum average speed of the reader after [`GRACE`].
+const BYTES_PER_SECOND_MIN: u64 = 256 << 10;
+
+impl Watch for SaveSnapshotRequest {
+    type Response = SaveSnapshotResponse;
+
+    async fn open(
+        self,
+        api: &Arc<Api>,
+        call: Call,
+    ) -> Result<Updates<SaveSnapshotResponse>, Refusal> {
+        let permit = Arc::clone(&api.backups).try_acquire_owned().map_err(|_| {
+            let words = "this node already streams two snapshots; retry later or use another node";
+            refusal(Reason::Overloaded, words).with("limit", BACKUPS_MAX)
+        })?;
+        let difference = api.node.status().state_difference;
+        if !difference.is_empty() && !self.stale {
+            let words = format!("use another node for the backup, because {difference}");
+            return Err(refusal(Reason::NoQuorum, words));
+        }
+        let view = api.view(self.stale, &call).await?;
+        let header = header(&view)?;
+        let produce = move |queue| stream(view, header, queue, permit);
+        Ok(updates(api.scope(call), produce))
+    }
+}
+
+fn header(view: &View) -> Result<SnapshotHeader, Refusal> {
+    let read = || Ok((view.head()?, view.cluster_id()?));
+    let (head, cluster) = read().map_err(|error| from_store_error(&error))?;
+    if head.index.is_zero() {
+        let words = "this node has no state yet; retry once the cluster has a leader";
+        return Err(refusal(Reason::NoQuorum, words));
+    }
+    Ok(SnapshotHeader {
+        cluster_id: cluster.map(|id| id.to_string()).unwrap_or_default(),
+        applied_index: head.index.value(),
+        term: head.term.value(),
+        time: Some(head.time_of_day().to_timestamp()),
+        revision: head.kv_revision().value(),
+        position: head.position.value(),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+    })
+}
+
+async fn stream(
+    view: View,
+    header: SnapshotHeader,
+    queue: Queue<SaveSnapshotResponse>,
+    mut permit: OwnedSemaphorePermit,
+) -> Result<(), Refusal> {
+    let mut writer = SnapshotWriter::new(Arc::clone(view.reader()));
+    drop(view);
+    let started = Instant::now();
+    let mut end = SnapshotEnd::default();
+    send(&queue, Part::Header(header), started + allowed(0)).await?;
+    loop {
+        // The permit moves into the task: if the reader leaves, it is released after this chunk.
+        let read = quorate_runtime::blocking(move || (writer.next(), writer, permit)).await;
+        let read = read.map_err(|error| {
+            refusal(Reason::Internal, format!("cannot read the state: {error}"))
+        })?;
+        let next;
+        (next, writer, permit) = read;
+        let Some(data) = next else { break };
+        let data = data.map_err(|error| from_store_error(&error))?;
+        end.chunks += 1;
+        end.bytes += data.len() as u64;
+        let crc32c = crc32c::crc32c(&data);
+        let part = Part::Chunk(SnapshotChunk { data, crc32c });
+        send(&queue, part, started + allowed(end.bytes)).await?;
+    }
+    send(&queue, Part::End(end), started + allowed(end.bytes)).await
+}
+
+/// The time limit for reading this many bytes.
+fn allowed(bytes: u64) -> Duration {
+    GRACE + Duration::from_millis(bytes.saturating_mul(1_000) / BYTES_PER_SECOND_MIN)
+}
+
+/// Waits for space in the queue, at most until `due`. If the reader is gone, the caller ends the
+/// stream.
+async fn send(
+    queue: &Queue<SaveSnapshotResponse>,
+    part: Part,
+    due: Instant,
+) -> Result<(), Refusal> {
+    let response = SaveSnapshotResponse { part: Some(part) };
+    let stalled = Instant::now() + STALL_MAX;
+    if timeout_at(stalled.min(due), queue.send(response)).await.is_ok() {
+        return Ok(());
+    }
+    let words = if stalled < due {
+        format!("the client read nothing for {STALL_MAX:?}; start again")
+    } else {
+        format!(
+            "the client read less than {} KiB/s, which is too slow; start again, closer to the \
+             node",
+            BYTES_PER_SECOND_MIN >> 10
+        )
+    };
+    Err(refusal(Reason::DeadlineExceeded, words))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_snapshot_may_take_a_minute_and_its_size_at_the_least_rate() {
+        assert_eq!(allowed(0), Duration::from_secs(60));
+        assert_eq!(allowed(256 << 10), Duration::from_secs(61));
+        assert_eq!(allowed(10 << 30), Duration::from_secs(60 + 40_960));
+    }
+
+    #[tokio::test]
+    async fn a_reader_that_is_too_slow_in_all_is_told_so() {
+        let (queue, _reader) = Queue::new(1, None);
+        let part = || Part::End(SnapshotEnd::default());
+        let due = Instant::now();
+        send(&queue, part(), due).await.expect("there is room");
+        let refusal = send(&queue, part(), due).await.expect_err("too late");
+        assert_eq!(refusal.reason(), Reason::DeadlineExceeded);
+        assert!(refusal.message.contains("less than 256 KiB/s"), "{refusal:?}");
+    }
+}

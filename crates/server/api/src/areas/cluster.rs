@@ -1,0 +1,321 @@
+//! The cluster: its status, its members, its leader and its time.
+
+use std::sync::Arc;
+
+use tokio::{task::JoinSet, time::Instant};
+
+use crate::{call::Call, node::Api, peers::Peers, read::Read};
+use quorate_proto::{
+    cluster::v1::{
+        ListMembersRequest, ListMembersResponse, MemberState, NodeStatus, ObserveRequest,
+        ObserveResponse, RepairTimeRequest, RepairTimeResponse, ScrubRequest, ScrubResponse,
+        StateHashRequest, StateHashResponse, StatusRequest, StatusResponse,
+        TransferLeadershipRequest, TransferLeadershipResponse,
+    },
+    command::v1::{AdvanceTime, Reason, Refusal, command::Op},
+    refusal,
+};
+use quorate_replica::{Needs, Peer, from_store_error};
+use quorate_state_machine::{self as machine, View};
+use quorate_types::{Duration, LogTime, NodeId, Revision};
+
+/// The time limit for a node's status.
+const PATIENCE: Duration = Duration::from_secs(1);
+
+/// The maximum number of repairs of log time per request. In an idle log, only the first repair
+/// shows how far log time is ahead.
+const REPAIRS_MAX: u32 = 3;
+
+impl Api {
+    /// The status of this node, or of all. One that does not respond is listed with the reason.
+    ///
+    /// # Errors
+    /// None; it has the shape of the other operations.
+    pub async fn status(
+        &self,
+        request: StatusRequest,
+        call: Call,
+    ) -> Result<StatusResponse, Refusal> {
+        let local = self.node.status();
+        let (node_id, leader_id, term) = (local.node_id, local.leader_id, local.term);
+        let nodes = if request.local { vec![local] } else { self.nodes(call.deadline).await };
+        let cluster_id = self.node.directory().cluster_id();
+        let cluster_id = cluster_id.map(|id| id.to_string()).unwrap_or_default();
+        Ok(StatusResponse { cluster_id, node_id, leader_id, term, nodes })
+    }
+
+    /// What the web page shows of this node. It starts the sampling of requests and messages.
+    ///
+    /// # Errors
+    /// None; it has the shape of the other operations.
+    pub async fn observe(
+        &self,
+        _request: ObserveRequest,
+        _call: Call,
+    ) -> Result<ObserveResponse, Refusal> {
+        let mut seen = self.node.observe().await;
+        self.activity.report(&mut seen);
+        self.peers.report_faults(&mut seen);
+        Ok(seen)
+    }
+
+    /// The hash of this node's state at a revision.
+    ///
+    /// # Errors
+    /// `COMPACTED` or `FUTURE_REVISION`.
+    pub async fn state_hash(
+        &self,
+        request: StateHashRequest,
+        _call: Call,
+    ) -> Result<StateHashResponse, Refusal> {
+        let revision = Revision::new(request.revision);
+        let hash = self.reads.run_hash(self.node.view(), move |view| {
+            view.state_hash(revision).map_err(|error| from_store_error(&error))?
+        });
+        let node_id = self.node.directory().node_id.value();
+        Ok(StateHashResponse { node_id, ..hash.await? })
+    }
+
+    /// Compares the states of all members.
+    ///
+    /// # Errors
+    /// `NO_QUORUM`, or why the scrub could not finish.
+    pub async fn scrub(
+        &self,
+        _request: ScrubRequest,
+        _call: Call,
+    ) -> Result<ScrubResponse, Refusal> {
+        let report = self.node.outages().guard(Needs::CurrentState, self.peers.scrub()).await;
+        report.flatten().map_err(|refusal| self.refused(refusal))
+    }
+
+    /// Transfers leadership, and waits until this node knows the new leader.
+    ///
+    /// # Errors
+    /// `NOT_A_VOTER`, `TRANSFER_ABORTED` or `NO_QUORUM`.
+    pub async fn transfer_leadership(
+        &self,
+        request: TransferLeadershipRequest,
+        call: Call,
+    ) -> Result<TransferLeadershipResponse, Refusal> {
+        let target = NodeId::new(request.target_id);
+        let target = (!target.is_zero()).then_some(target);
+        let transferred = self.node.transfer(target, call.deadline).await;
+        let (leader, term) = transferred.map_err(|refusal| match target {
+            Some(target) if refusal.reason() == Reason::NotAVoter => not_a_voter(target),
+            _ => self.refused(refusal),
+        })?;
+        let (leader_id, term) = (leader.value(), term.value());
+        Ok(TransferLeadershipResponse { leader_id, term })
+    }
+
+    /// Sets the time of day back to the clocks of the members, after log time ran ahead.
+    ///
+    /// # Errors
+    /// `CLOCKS_DIFFER`, or as [`Api::execute`].
+    pub async fn repair_time(
+        &self,
+        _request: RepairTimeRequest,
+        call: Call,
+    ) -> Result<RepairTimeResponse, Refusal> {
+        let mut lead = Duration::ZERO;
+        // The last entry of an idle log is old; this one has the current log time.
+        self.propose(Op::AdvanceTime(AdvanceTime {}), &call).await?;
+        for _ in 0..REPAIRS_MAX {
+            let view = self.view(false, &call).await?;
+            let head = view.head().map_err(|error| from_store_error(&error))?;
+            let nodes = self.nodes(call.deadline).await;
+            let clock = |id: NodeId| {
+                let node = nodes.iter().find(|node| node.node_id == id.value());
+                let clock = node.and_then(|node| node.clock);
+                clock.map_or(LogTime::ZERO, LogTime::from_timestamp)
+            };
+            let Some(repair) = machine::repair(&head, clock)? else { break };
+            lead += Duration::from_millis(repair.offset_ms.saturating_sub(repair.expected_ms));
+            self.propose(Op::SetTimeOffset(repair), &call).await?;
+        }
+        let lead = prost_types::Duration::try_from(lead).ok();
+        Ok(RepairTimeResponse { lead })
+    }
+
+    /// The status of every node, ordered by id.
+    async fn nodes(&self, deadline: Option<Instant>) -> Vec<NodeStatus> {
+        let local = self.node.status();
+        let directory = self.node.directory();
+        let known = directory.peers();
+        let others = known
+            .iter()
+            .filter(|(id, _)| id.value() != local.node_id && !directory.is_removed(**id))
+            .map(|(id, peer)| (*id, peer.clone()));
+        let mut nodes = ask(&self.peers, others, deadline).await;
+        nodes.push(local);
+        nodes.sort_by_key(|node| node.node_id);
+        nodes
+    }
+
+    /// Refuses a change that stops a voter if the others could not continue without it. `successor`
+    /// is the peer address in a request to replace the voter.
+    pub(crate) async fn check_majority_without(
+        &self,
+        node_id: u64,
+        successor: Option<&str>,
+        call: &Call,
+    ) -> Result<(), Refusal> {
+        let view = self.view(false, call).await?;
+        let roster = view.roster().map_err(|error| from_store_error(&error))?;
+        let voters = roster.members().filter(|member| member.state() == MemberState::Voter);
+        let (leaving, rest): (Vec<u64>, Vec<u64>) =
+            voters.map(|member| member.node_id).partition(|id| *id == node_id);
+        // The command itself refuses to remove the last voter.
+        if leaving.is_empty() || rest.is_empty() {
+            return Ok(());
+        }
+        if let Some(address) = successor {
+            let old = roster.get(NodeId::new(node_id));
+            let is_freed = address.is_empty() || old.is_some_and(|old| old.peer_address == address);
+            // The command itself refuses to free the address of one of two voters.
+            if !is_freed || rest.len() < 2 {
+                return Ok(());
+            }
+        }
+        // A replaced voter counts in quorums until its successor has caught up.
+        let voters = rest.len() + usize::from(successor.is_some());
+        let lacks_majority = |silent: &[u64]| (rest.len() - silent.len()) * 2 <= voters;
+        // A node whose disk hangs still responds, so each must apply a new entry.
+        self.propose(Op::AdvanceTime(AdvanceTime {}), call).await?;
+        let index =
+            self.view(true, call).await?.head().map_err(|error| from_store_error(&error))?.index;
+        let me = self.node.directory().node_id.value();
+        let mut silent: Vec<u64> = rest.iter().copied().filter(|id| *id != me).collect();
+        let until = Instant::now() + 2 * PATIENCE;
+        while lacks_majority(&silent) && Instant::now() < until {
+            tokio::time::sleep_until(Instant::now() + PATIENCE / 20).await;
+            let others: Vec<_> =
+                silent.iter().map(|id| (NodeId::new(*id), Peer::default())).collect();
+            let answers = ask(&self.peers, others.into_iter(), call.deadline).await;
+            let behind = answers
+                .iter()
+                .filter(|it| it.applied_index < index.value() || !it.problem.is_empty());
+            silent = behind.map(|it| it.node_id).collect();
+        }
+        let Some(first) = silent.iter().min().filter(|_| lacks_majority(&silent)) else {
+            return Ok(());
+        };
+        let message = format!(
+            "without node {node_id}, only {} of {voters} voters would respond: start, replace or remove \
+             node {first} first",
+            rest.len() - silent.len(),
+        );
+        Err(refusal(Reason::MembershipConflict, message).with("node_id", node_id))
+    }
+}
+
+impl Read for ListMembersRequest {
+    fn is_short(&self) -> bool {
+        true
+    }
+
+    fn run(&self, view: &View) -> Result<ListMembersResponse, Refusal> {
+        let roster = view.roster().map_err(|error| from_store_error(&error))?;
+        let mut members: Vec<_> = roster.members().cloned().collect();
+        // While the old voters are needed too, a new one does not make up for the loss of one.
+        let membership = roster.membership();
+        for member in members.iter_mut().filter(|member| member.state() == MemberState::Voter) {
+            if membership.is_joint() && !membership.outgoing.contains(&NodeId::new(member.node_id))
+            {
+                member.set_state(MemberState::CatchingUp);
+            }
+        }
+        Ok(ListMembersResponse { members, leader_id: 0 })
+    }
+
+    fn complete(response: &mut ListMembersResponse, api: &Api) {
+        response.leader_id = api.node.status().leader_id;
+    }
+}
+
+fn not_a_voter(target: NodeId) -> Refusal {
+    let sentence =
+        format!("node {target} is not a voter of this cluster; `quorate status` lists the voters");
+    refusal(Reason::NotAVoter, sentence)
+}
+
+/// Requests the status of all nodes concurrently; a node that does not respond is listed with the
+/// reason.
+async fn ask(
+    peers: &Arc<dyn Peers>,
+    nodes: impl Iterator<Item = (NodeId, Peer)>,
+    deadline: Option<Instant>,
+) -> Vec<NodeStatus> {
+    let patience = Instant::now() + PATIENCE;
+    let deadline = deadline.map_or(patience, |deadline| deadline.min(patience));
+    let mut asked = JoinSet::new();
+    for (id, peer) in nodes {
+        let peers = Arc::clone(peers);
+        asked.spawn(async move {
+            let answer = tokio::time::timeout_at(deadline, peers.status(id, deadline));
+            match answer.await {
+                Ok(Ok(status)) => NodeStatus { reachable: true, ..status },
+                Ok(Err(error)) => silent(id, peer, error),
+                Err(_) => silent(id, peer, "no response in time".to_owned()),
+            }
+        });
+    }
+    asked.join_all().await
+}
+
+fn silent(id: NodeId, peer: Peer, error: String) -> NodeStatus {
+    NodeStatus {
+        node_id: id.value(),
+        client_address: peer.client_address,
+        peer_address: peer.peer_address,
+        error,
+        ..Default::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Node 2 responds, node 3 refuses, node 4 hangs.
+    #[derive(Debug)]
+    struct Three;
+
+    impl Peers for Three {
+        fn scrub(&self) -> crate::Pending<'_, Result<ScrubResponse, Refusal>> {
+            unreachable!("no test scrubs")
+        }
+
+        fn report_faults(&self, _: &mut ObserveResponse) {}
+
+        fn status(
+            &self,
+            node: NodeId,
+            _: Instant,
+        ) -> crate::Pending<'_, Result<NodeStatus, String>> {
+            Box::pin(async move {
+                match node.value() {
+                    2 => Ok(NodeStatus { node_id: 2, term: 7, ..Default::default() }),
+                    3 => Err("connection refused".to_owned()),
+                    _ => core::future::pending().await,
+                }
+            })
+        }
+    }
+
+    #[tokio::test]
+    async fn a_node_that_does_not_answer_is_listed_with_the_reason() {
+        let nodes = [2, 3, 4].map(|id| {
+            let peer = Peer { peer_address: format!("h{id}:1"), ..Default::default() };
+            (NodeId::new(id), peer)
+        });
+        let deadline = Some(Instant::now() + Duration::from_millis(50));
+        let mut answers = ask(&(Arc::new(Three) as _), nodes.into_iter(), deadline).await;
+        answers.sort_by_key(|node| node.node_id);
+        assert!(answers[0].reachable && answers[0].term == 7 && answers[0].error.is_empty());
+        assert!(!answers[1].reachable && answers[1].error == "connection refused");
+        assert_eq!(answers[1].peer_address, "h3:1");
+        assert!(!answers[2].reachable && answers[2].error.contains("in time"));
+    }
+}

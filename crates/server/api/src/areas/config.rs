@@ -1,0 +1,193 @@
+//! Configuration documents, and the settings of this node.
+//!
+//! Documents are parsed and validated here, on blocking threads, and never in the state machine. A
+//! violation of the stored schema is proposed with the command nevertheless: the request may be a retry
+//! whose first attempt succeeded under an earlier schema, and only the state machine knows that.
+
+use std::sync::Arc;
+
+use prost::Message as _;
+
+use crate::{
+    call::Call,
+    node::{Api, answer, invalid, revision},
+    read::Read,
+    watch::Watch,
+};
+use quorate_config::{Fault, Format, Schema};
+use quorate_proto::{
+    command::v1::{
+        ConfigCheck, PublishConfig, Reason, Refusal, RollbackConfig, command::Op, outcome,
+    },
+    config::v1::{
+        self as pb, Document, DocumentEvent, EffectiveRequest, EffectiveResponse, GetRequest,
+        GetResponse, HistoryRequest, HistoryResponse, ListRequest, ListResponse, WatchRequest,
+        WatchResponse,
+    },
+    refusal,
+};
+use quorate_replica::{
+    from_store_error,
+    streaming::{Changes, Update, Updates, follow_rows},
+};
+use quorate_state_machine::{self as machine, ChangeKind, Keyspace, View};
+use quorate_types::KeyRange;
+
+/// How often a version is validated if the schema keeps changing meanwhile.
+const VALIDATIONS_MAX: u32 = 4;
+/// The most bytes of a fault's path and of its reason in a refusal; both may quote the document.
+const FAULT_BYTES_MAX: usize = 400;
+
+impl Api {
+    /// Validates a new version and proposes it with the result.
+    pub(crate) async fn propose_document(
+        &self,
+        op: Op,
+        call: &Call,
+    ) -> Result<outcome::Result, Refusal> {
+        machine::validate(&op)?;
+        let mut validations = 0;
+        loop {
+            validations += 1;
+            let op = op.clone();
+            let view = self.view(false, call).await?;
+            let checked = self.reads.run_validation(view, |view| with_check(op, view)).await?;
+            match self.propose(checked, call).await {
+                Err(why)
+                    if why.reason() == Reason::SchemaChanged && validations < VALIDATIONS_MAX => {}
+                result => return result,
+            }
+        }
+    }
+
+    /// Sets what [`Api::settings`] returns.
+    pub fn report_settings(&self, settings: EffectiveResponse) {
+        self.settings.store(Arc::new(settings));
+    }
+
+    /// The settings of this node, with their sources.
+    ///
+    /// # Errors
+    /// None; it has the shape of the other operations.
+    pub async fn settings(
+        &self,
+        _request: EffectiveRequest,
+        _call: Call,
+    ) -> Result<EffectiveResponse, Refusal> {
+        let node_id = self.node.directory().node_id.value();
+        Ok(EffectiveResponse { node_id, ..EffectiveResponse::clone(&self.settings.load()) })
+    }
+}
+
+/// Adds the check against the stored schema. Faults that do not depend on the state are errors.
+fn with_check(mut op: Op, view: &View) -> Result<Op, Refusal> {
+    // The state machine refuses a rollback to a version that is missing.
+    let stored = |name: &str, version| match view.document(name, version) {
+        Ok(found) => Ok(found.unwrap_or_default()),
+        Err(error) => Err(from_store_error(&error)),
+    };
+    match &mut op {
+        Op::PublishConfig(PublishConfig { request: Some(request), check }) => {
+            let (format, content) = (request.format(), &request.content);
+            parse(format, content)?;
+            if let Some(schema) = &request.schema {
+                validate(schema, format, content)?;
+            } else {
+                let Document { schema, schema_revision, .. } = stored(&request.name, 0)?;
+                let refusal = validate(&schema, format, content).err();
+                *check = Some(ConfigCheck { schema_revision, content_revision: 0, refusal });
+            }
+        }
+        Op::RollbackConfig(RollbackConfig { request: Some(request), check })
+            if !request.with_schema =>
+        {
+            let Document { schema, schema_revision, .. } = stored(&request.name, 0)?;
+            let old = stored(&request.name, request.version)?;
+            let parsed = parse(old.format(), &old.content);
+            let refusal = parsed.and_then(|()| validate(&schema, old.format(), &old.content)).err();
+            *check = Some(ConfigCheck { schema_revision, content_revision: old.revision, refusal });
+        }
+        _ => {}
+    }
+    Ok(op)
+}
+
+fn parse(format: pb::Format, content: &str) -> Result<(), Refusal> {
+    let value = Format::try_from(format).and_then(|format| format.parse(content));
+    value.map(drop).map_err(|fault| refuse("content", "does not parse", fault))
+}
+
+fn validate(schema: &str, format: pb::Format, content: &str) -> Result<(), Refusal> {
+    if schema.is_empty() {
+        return Ok(());
+    }
+    let schema = Schema::parse(schema).map_err(|fault| refuse("schema", "is invalid", fault))?;
+    let value = Format::try_from(format).and_then(|format| format.parse_exact(content));
+    let value = value.map_err(|fault| refuse("content", "cannot be validated", fault))?;
+    schema.validate(&value).map_err(|fault| refuse("content", "is rejected by the schema", fault))
+}
+
+fn refuse(field: &str, what: &str, mut fault: Fault) -> Refusal {
+    for text in [&mut fault.path, &mut fault.reason] {
+        text.truncate(text.floor_char_boundary(FAULT_BYTES_MAX));
+    }
+    let message = format!("`{field}` {what}: {fault}").replace(char::is_control, " ");
+    refusal(Reason::InvalidConfig, message).with("field", field).with("path", fault.path)
+}
+
+impl Read for GetRequest {
+    fn run(&self, view: &View) -> Result<GetResponse, Refusal> {
+        Ok(GetResponse { document: Some(answer(view.document(&self.name, self.version))?) })
+    }
+}
+
+impl Read for HistoryRequest {
+    fn run(&self, view: &View) -> Result<HistoryResponse, Refusal> {
+        Ok(HistoryResponse { versions: answer(view.document_history(&self.name))? })
+    }
+}
+
+impl Read for ListRequest {
+    fn run(&self, view: &View) -> Result<ListResponse, Refusal> {
+        view.documents(self).map_err(|error| from_store_error(&error))
+    }
+}
+
+impl Watch for WatchRequest {
+    type Response = WatchResponse;
+
+    async fn open(self, api: &Arc<Api>, call: Call) -> Result<Updates<WatchResponse>, Refusal> {
+        let Self { name, prefix } = self;
+        if !name.is_empty() {
+            machine::check_document_name(&name)?;
+        } else if !prefix {
+            return Err(invalid("`name` is empty; to watch all documents, use an empty prefix"));
+        }
+        let range = if prefix {
+            KeyRange::prefix(name.as_bytes())
+        } else {
+            KeyRange::single(name.as_bytes())
+        };
+        let revision = revision(&api.view(false, &call).await?, Keyspace::Configs)?;
+        let changes = Changes::new(api.node.clone(), Keyspace::Configs, range);
+        Ok(follow_rows(api.scope(call), changes, revision, watch_response))
+    }
+}
+
+fn watch_response(update: Update<Changes>) -> WatchResponse {
+    let events = update.items.into_iter().map(|change| {
+        let document = Document {
+            name: String::from_utf8_lossy(&change.kv.key).into_owned(),
+            revision: change.kv.mod_revision,
+            // The state machine wrote this value, so it can be decoded; a deletion has none.
+            ..Document::decode(change.kv.value).unwrap_or_default()
+        };
+        DocumentEvent { document: Some(document), deleted: change.kind == ChangeKind::Delete }
+    });
+    WatchResponse {
+        events: events.collect(),
+        revision: update.place.whole().value(),
+        caught_up: update.caught_up,
+        fell_behind: update.fell_behind,
+    }
+}

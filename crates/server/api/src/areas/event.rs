@@ -1,0 +1,210 @@
+//! Event streams: reads and subscriptions.
+
+use std::{cell::Cell, sync::Arc};
+
+use crate::{
+    call::Call,
+    node::{Api, answer, invalid},
+    read::Read,
+    watch::Watch,
+};
+use quorate_proto::{
+    command::v1::{Reason, Refusal},
+    event::v1::{
+        DescribeStreamRequest, DescribeStreamResponse, ListStreamsRequest, ListStreamsResponse,
+        ReadRequest, ReadResponse, RecordedEvent, SubscribeRequest, SubscribeResponse,
+    },
+    refusal,
+};
+use quorate_replica::{
+    from_store_error,
+    streaming::{EventPlace, Events, Queue, Update, Updates, follow, updates},
+};
+use quorate_state_machine::{
+    EventPage, Selection, StreamBounds, View, check_filters, check_start, check_stream,
+};
+use quorate_types::Position;
+
+/// The maximum number of events in one response to a read.
+const READ_EVENTS_MAX: usize = 1_000;
+
+/// The approximate maximum size of the events in one response to a read.
+const READ_BYTES: usize = 256 * 1024;
+
+impl Watch for ReadRequest {
+    type Response = ReadResponse;
+
+    async fn open(self, api: &Arc<Api>, call: Call) -> Result<Updates<ReadResponse>, Refusal> {
+        check_filters("filters", &self.filters)?;
+        let view = api.view(self.stale, &call).await?;
+        let last = if self.stream.is_empty() {
+            head(&view)?.value()
+        } else {
+            let bounds = bounds(&view, &self.stream)?;
+            if !bounds.exists {
+                let sentence = format!("stream {:?} does not exist", self.stream);
+                let refusal = refusal(Reason::StreamNotFound, sentence);
+                return Err(refusal.with("stream", &self.stream));
+            }
+            bounds.start(&self.stream, self.from)?;
+            bounds.last
+        };
+        let api_of_task = Arc::clone(api);
+        let produce = move |queue| read_all(api_of_task, last, self, queue);
+        Ok(updates(api.scope(call), produce))
+    }
+}
+
+impl Watch for SubscribeRequest {
+    type Response = SubscribeResponse;
+
+    async fn open(self, api: &Arc<Api>, call: Call) -> Result<Updates<SubscribeResponse>, Refusal> {
+        if self.from_end && self.from != 0 {
+            return Err(invalid("set either from or from_end, not both"));
+        }
+        if !self.stream.is_empty() {
+            check_stream(&self.stream)?;
+        }
+        check_filters("filters", &self.filters)?;
+        let cluster_id = cluster_id(api, &self.cluster_id, &call).await?;
+        let check = |view: &View| {
+            let EventPlace { position, version, .. } = end(view, &self.stream)?;
+            let last = if self.stream.is_empty() { position.value() } else { version };
+            check_start(&self.stream, self.from, last)
+        };
+        if check(&api.node.view()).is_err() {
+            // This node may be behind the one at which the client has read.
+            check(&api.view(false, &call).await?)?;
+        }
+        let events = Events::new(api.node.clone(), &self.stream, self.filters);
+        let (cursor, mut opening) = if self.from_end {
+            let place = end(&api.view(false, &call).await?, &self.stream)?;
+            let registered = SubscribeResponse {
+                position: place.position.value(),
+                version: place.version,
+                caught_up: true,
+                ..Default::default()
+            };
+            (events.caught_up(place), vec![registered])
+        } else {
+            (events.starting_at(self.from), Vec::new())
+        };
+        let cluster_id = Cell::new(cluster_id);
+        opening.iter_mut().for_each(|first| first.cluster_id = cluster_id.take());
+        let respond = move |update| subscribe_response(update, cluster_id.take());
+        Ok(follow(api.scope(call), opening, cursor, respond))
+    }
+}
+
+impl Read for ListStreamsRequest {
+    fn run(&self, view: &View) -> Result<ListStreamsResponse, Refusal> {
+        answer(view.streams(self))
+    }
+}
+
+impl Read for DescribeStreamRequest {
+    fn is_short(&self) -> bool {
+        true
+    }
+
+    fn run(&self, view: &View) -> Result<DescribeStreamResponse, Refusal> {
+        answer(view.describe_stream(self))
+    }
+}
+
+/// The id of this cluster, unless a resumed subscription began at another one.
+async fn cluster_id(api: &Api, expected: &str, call: &Call) -> Result<String, Refusal> {
+    let known = || api.node.directory().cluster_id();
+    if known().is_none() {
+        api.barrier(call.deadline).await?;
+    }
+    let id = known().map(|id| id.to_string()).unwrap_or_default();
+    if expected.is_empty() || id.is_empty() || id == expected {
+        return Ok(id);
+    }
+    let message = "the subscription began at another cluster, or before a restore; subscribe again \
+                   from a position that this cluster has";
+    Err(refusal(Reason::WrongIdentity, message).with("cluster_id", id))
+}
+
+/// Reads events up to the current end, or backwards from there, at the speed of the reader. Each page uses a new view,
+/// because events never change and a reader that stalls must not hold a view. If events are
+/// deleted meanwhile, the read of a stream ends with an error.
+async fn read_all(
+    api: Arc<Api>,
+    last: u64,
+    request: ReadRequest,
+    queue: Queue<ReadResponse>,
+) -> Result<(), Refusal> {
+    let ReadRequest { stream, mut from, limit, filters, backwards, .. } = request;
+    if backwards {
+        from = if from == 0 { last } else { from.min(last) };
+    }
+    let of = Arc::new((stream, filters));
+    let mut left = if limit == 0 { u64::MAX } else { limit };
+    while left > 0 && from <= last && (from > 0 || !backwards) {
+        let Ok(room) = queue.reserve_read().await else { return Ok(()) };
+        let count_max =
+            usize::try_from(left).map_or(READ_EVENTS_MAX, |left| left.min(READ_EVENTS_MAX));
+        let (read_of, start) = (Arc::clone(&of), from);
+        let read = move |view: &View| {
+            let (stream, filters) = &*read_of;
+            page(view, &Selection { stream, filters, backwards }, start, count_max)
+        };
+        let page = api.reads.run(api.node.view(), read).await?;
+        let EventPage { mut events, through, more, .. } = page;
+        events.retain(|event| order_in(&of.0, event) <= last);
+        left = left.saturating_sub(events.len() as u64);
+        if !events.is_empty() {
+            room.send(ReadResponse { events });
+        }
+        if !more {
+            break;
+        }
+        from = if backwards { through.saturating_sub(1) } else { through + 1 };
+    }
+    Ok(())
+}
+
+fn page(
+    view: &View,
+    of: &Selection<'_>,
+    mut from: u64,
+    count_max: usize,
+) -> Result<EventPage, Refusal> {
+    // Backwards, events that are deleted meanwhile are simply the end.
+    if !of.stream.is_empty() && !of.backwards {
+        from = bounds(view, of.stream)?.start(of.stream, from)?;
+    }
+    view.event_page(of, from, count_max, READ_BYTES).map_err(|error| from_store_error(&error))
+}
+
+/// An event's version if one stream is read, else its position.
+const fn order_in(stream: &str, event: &RecordedEvent) -> u64 {
+    if stream.is_empty() { event.position } else { event.version }
+}
+
+/// The position after the last event.
+fn end(view: &View, stream: &str) -> Result<EventPlace, Refusal> {
+    let version = if stream.is_empty() { 0 } else { bounds(view, stream)?.last };
+    Ok(EventPlace { position: head(view)?, version, at_first: false })
+}
+
+fn head(view: &View) -> Result<Position, Refusal> {
+    Ok(view.head().map_err(|error| from_store_error(&error))?.position)
+}
+
+fn bounds(view: &View, stream: &str) -> Result<StreamBounds, Refusal> {
+    view.stream_bounds(stream).map_err(|error| from_store_error(&error))
+}
+
+fn subscribe_response(update: Update<Events>, cluster_id: String) -> SubscribeResponse {
+    SubscribeResponse {
+        events: update.items,
+        position: update.place.position.value(),
+        caught_up: update.caught_up,
+        fell_behind: update.fell_behind,
+        version: update.place.version,
+        cluster_id,
+    }
+}

@@ -1,0 +1,134 @@
+//! Consumer groups: fetches that wait for events, and lists.
+
+use tokio::{
+    select,
+    time::{Instant, sleep_until},
+};
+
+use crate::{
+    areas::fetch_turns::Looked,
+    call::Call,
+    node::{Api, answer},
+    read::Read,
+};
+use quorate_proto::{
+    command::v1::{Deliveries, Reason, Refusal, command::Op, outcome},
+    group::v1::{
+        Delivery, FetchRequest, FetchResponse, ListParkedRequest, ListParkedResponse, ListRequest,
+        ListResponse,
+    },
+    refusal,
+};
+use quorate_replica::{Needs, from_store_error};
+use quorate_state_machine::{self as machine, Supply, View};
+use quorate_types::Duration;
+
+impl Api {
+    /// Gives events to a consumer, and waits for some as long as the request allows.
+    ///
+    /// # Errors
+    /// As [`Api::execute`]; `GROUP_NOT_FOUND`.
+    pub async fn fetch(&self, request: FetchRequest, call: Call) -> Result<FetchResponse, Refusal> {
+        machine::validate(&Op::Fetch(request.clone()))?;
+        let wait = request.wait.and_then(|wait| Duration::try_from(wait).ok()).unwrap_or_default();
+        let now = Instant::now();
+        let until = now.checked_add(wait).or(call.deadline).unwrap_or(now);
+        let deliver = |call| async move { self.deliver(request, until, &call).await };
+        Ok(FetchResponse { deliveries: call.run_waiting(!wait.is_zero(), deliver).await? })
+    }
+
+    /// Gives events to a consumer as soon as there are some, but not later than `until`.
+    async fn deliver(
+        &self,
+        request: FetchRequest,
+        until: Instant,
+        call: &Call,
+    ) -> Result<Vec<Delivery>, Refusal> {
+        // Later checks read this node's state, which then has the group if it was created before.
+        self.barrier(call.deadline).await?;
+        let turn = self.fetches.of(&request.group);
+        let mut head = self.node.feed().subscribe();
+        let mut outage = core::pin::pin!(self.node.outages().wait(Needs::CurrentState));
+        loop {
+            head.borrow_and_update();
+            let deliveries = self.try_deliver(&request, &mut *turn.lock().await, call).await?;
+            if !deliveries.is_empty() {
+                return Ok(deliveries);
+            }
+            // From here on, the duration of the call is no sign of a slow node.
+            quorate_metrics::note(|trace| trace.waited = true);
+            let changed = async {
+                if head.changed().await.is_err() {
+                    core::future::pending::<()>().await;
+                }
+            };
+            select! {
+                biased;
+                () = sleep_until(until) => return Ok(Vec::new()),
+                () = self.drain().cancelled() => return Ok(Vec::new()),
+                refusal = &mut outage => return Err(refusal),
+                () = changed => {}
+            }
+        }
+    }
+
+    /// Proposes a fetch as long as this node's state shows that there are events for the consumer.
+    async fn try_deliver(
+        &self,
+        request: &FetchRequest,
+        last: &mut Looked,
+        call: &Call,
+    ) -> Result<Vec<Delivery>, Refusal> {
+        loop {
+            // The view may be newer, never older.
+            let index = self.node.feed().head().index;
+            if last.nothing_at.is_some_and(|at| at >= index) {
+                return Ok(Vec::new());
+            }
+            let FetchRequest { group, consumer, .. } = request.clone();
+            let mut seen = last.seen;
+            // It may have to pass over many events.
+            let mut look = move |view: &View| {
+                let supply = answer(view.supply(&group, &consumer, &mut seen))?;
+                Ok((supply, seen))
+            };
+            let view = self.node.view();
+            let supply;
+            (supply, last.seen) =
+                if last.seen.is_new() { self.reads.run(view, look).await? } else { look(&view)? };
+            match supply {
+                Supply::Events => {}
+                Supply::Taken => return Ok(Vec::new()),
+                Supply::Nothing => {
+                    last.nothing_at = Some(index);
+                    return Ok(Vec::new());
+                }
+            }
+            let result = self.propose(Op::Fetch(request.clone()), call).await?;
+            let outcome::Result::Fetch(given) = result else {
+                return Err(refusal(Reason::Internal, "the state machine returned another result"));
+            };
+            if !given.deliveries.is_empty() {
+                return self.contents(given).await;
+            }
+        }
+    }
+
+    async fn contents(&self, given: Deliveries) -> Result<Vec<Delivery>, Refusal> {
+        let read =
+            move |view: &View| view.deliveries(&given).map_err(|error| from_store_error(&error));
+        self.reads.run(self.node.view(), read).await
+    }
+}
+
+impl Read for ListRequest {
+    fn run(&self, view: &View) -> Result<ListResponse, Refusal> {
+        view.groups(self).map_err(|error| from_store_error(&error))
+    }
+}
+
+impl Read for ListParkedRequest {
+    fn run(&self, view: &View) -> Result<ListParkedResponse, Refusal> {
+        answer(view.parked(self))
+    }
+}

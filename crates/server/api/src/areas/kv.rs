@@ -1,0 +1,84 @@
+//! Keys: ranges, transactions that only read, and watches.
+
+use std::sync::Arc;
+
+use crate::{
+    call::Call,
+    node::{Api, about, answer, revision},
+    read::Read,
+    watch::Watch,
+};
+use quorate_proto::{
+    command::v1::{Refusal, command::Op, outcome},
+    kv::v1::{RangeRequest, RangeResponse, WatchRequest, WatchResponse},
+};
+use quorate_replica::streaming::{Changes, Updates, follow};
+use quorate_state_machine::{Keyspace, View, validate, validate_range};
+use quorate_types::{KeyRange, Revision};
+
+impl Read for RangeRequest {
+    fn check(&self, call: &Call) -> Result<(), Refusal> {
+        validate_range(self)?;
+        about(&self.key);
+        if self.is_short() { Ok(()) } else { call.admit_list() }
+    }
+
+    fn is_short(&self) -> bool {
+        self.range_end.is_empty()
+    }
+
+    fn run(&self, view: &View) -> Result<RangeResponse, Refusal> {
+        answer(view.range(self))
+    }
+}
+
+impl Watch for WatchRequest {
+    type Response = WatchResponse;
+
+    async fn open(self, api: &Arc<Api>, call: Call) -> Result<Updates<WatchResponse>, Refusal> {
+        check_watch(&self)?;
+        let range = KeyRange::from_wire(&self.key, &self.range_end);
+        let changes = Changes::new(api.node.clone(), Keyspace::User, range).with_prev(self.prev_kv);
+        let (cursor, opening) = if self.start_revision == 0 {
+            let revision = revision(&api.view(false, &call).await?, Keyspace::User)?;
+            (changes.caught_up(revision), vec![registered(revision)])
+        } else {
+            let after = Revision::new(self.start_revision).previous();
+            (changes.catching_up(after), Vec::new())
+        };
+        Ok(follow(api.scope(call), opening, cursor, WatchResponse::from))
+    }
+}
+
+impl Api {
+    /// Answers a transaction without changes. It needs no log entry, and does not delay writes.
+    pub(crate) async fn read_txn(&self, op: Op, call: &Call) -> Result<outcome::Result, Refusal> {
+        validate(&op)?;
+        let Op::Txn(request) = op else { unreachable!("the caller has matched it") };
+        call.admit_list()?;
+        let view = self.view(false, call).await?;
+        self.reads.run(view, move |view| answer(view.txn(&request))).await.map(outcome::Result::Txn)
+    }
+}
+
+/// The first response to a new watch: everything after `revision` will be delivered.
+fn registered(revision: Revision) -> WatchResponse {
+    WatchResponse { revision: revision.value(), caught_up: true, ..Default::default() }
+}
+
+fn check_watch(request: &WatchRequest) -> Result<(), Refusal> {
+    let (key, range_end) = (request.key.clone(), request.range_end.clone());
+    let range = RangeRequest { key, range_end, ..Default::default() };
+    validate_range(&range)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_watch_of_no_key_is_refused() {
+        assert!(check_watch(&WatchRequest::default()).is_err());
+        assert!(check_watch(&WatchRequest { key: "a".into(), ..Default::default() }).is_ok());
+    }
+}

@@ -1,0 +1,92 @@
+//! An admitted call: who makes it, until when, and what it holds of the node's resources.
+
+use std::sync::Arc;
+
+use tokio::time::Instant;
+
+use crate::{
+    admission::{
+        overload::{Overload, is_rejection, leave},
+        quotas::Quotas,
+    },
+    operation::{Kind, Operation},
+};
+use quorate_net::{Caller, Permit, Share};
+use quorate_proto::command::v1::Refusal;
+use quorate_resilience::layers::concurrency_limit::Permit as Slot;
+use quorate_types::NodeId;
+
+/// Who makes a call. The front end determines it, before admission.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Principal {
+    /// A client. All clients may do everything.
+    Anonymous,
+    /// A member that forwards a read which it has admitted. Such a call is not shed, and is not
+    /// forwarded again.
+    Node(NodeId),
+}
+
+/// A call that [`Admission`](crate::Admission) has admitted.
+#[derive(Clone, Debug)]
+pub struct Call {
+    /// What is called.
+    pub operation: &'static Operation,
+    /// Who calls.
+    pub principal: Principal,
+    /// The deadline of the response; `None` is unlimited.
+    pub deadline: Option<Instant>,
+    /// The permit for this kind of call; a stream holds it until it ends.
+    pub(crate) permit: Option<Arc<Permit>>,
+    /// The client's connection, which has quotas of its own.
+    pub(crate) connection: Option<Caller>,
+    /// `None` without overload control.
+    pub(crate) overload: Option<Arc<Overload>>,
+    pub(crate) quotas: Arc<Quotas>,
+}
+
+impl Call {
+    /// Runs a call of a kind that may wait. One that does not wait must not use a permit for waiting
+    /// calls, and counts for overload control like any change.
+    pub(crate) async fn run_waiting<T, F: Future<Output = Result<T, Refusal>>>(
+        mut self,
+        waits: bool,
+        run: impl FnOnce(Self) -> F,
+    ) -> Result<T, Refusal> {
+        let slot = self.classify(waits)?;
+        let allowed = self.deadline.map(|at| at.saturating_duration_since(Instant::now()));
+        let result = run(self).await;
+        if let Some(slot) = slot {
+            leave(slot, is_rejection(&result), allowed);
+        }
+        result
+    }
+
+    /// For a call of a kind that may wait, once its request has been read: takes the permit for a
+    /// call that waits, or for one that returns immediately. The latter gets a slot in the adaptive
+    /// limit if there is one.
+    fn classify(&mut self, waits: bool) -> Result<Option<Slot>, Refusal> {
+        if waits {
+            self.permit = Some(self.quotas.wait(self.connection.as_ref())?);
+            return Ok(None);
+        }
+        let class = self.operation.class;
+        if let Some(overload) = &self.overload {
+            let slot = overload.acquire_slot(class).map_err(|why| why.refusal(class))?;
+            self.permit = None;
+            return Ok(Some(slot));
+        }
+        self.permit = Some(self.quotas.admit(Kind::Change, class, None)?);
+        Ok(None)
+    }
+
+    /// The memory quota for data that this call's stream reads ahead of its reader.
+    pub(crate) fn queued_bytes(&self) -> Share {
+        self.quotas.queued_bytes(self.connection.as_ref())
+    }
+
+    /// For a call that turns out to read much: sheds it like other lists, or admits it.
+    pub(crate) fn admit_list(&self) -> Result<(), Refusal> {
+        self.overload.as_deref().map_or(Ok(()), Overload::admit_list)
+    }
+}

@@ -1,0 +1,111 @@
+//! Changes: every command that a caller asks for passes [`Api::execute`].
+//!
+//! A command is internal. It contains a public request, and may have further fields: what this
+//! node has found out about it, or options that only another protocol offers (decision 2).
+
+use crate::{call::Call, node::Api, operation::Kind};
+use quorate_proto::{
+    Unary,
+    command::v1::{Reason, Refusal, command::Op, outcome},
+    refusal,
+};
+use quorate_state_machine::{may_wait, only_reads, validate};
+
+/// A public request that is carried out by one command.
+pub trait Change: Unary {
+    /// Its command.
+    fn into_command(self) -> Op;
+
+    /// Its response, if that is what the command has returned.
+    fn response(result: outcome::Result) -> Option<Self::Response>;
+}
+
+macro_rules! changes {
+    ($($area:ident::$request:ident => $command:ident,)*) => {
+        $(impl Change for quorate_proto::$area::v1::$request {
+            fn into_command(self) -> Op {
+                Op::$command(self.into())
+            }
+
+            fn response(result: outcome::Result) -> Option<Self::Response> {
+                let outcome::Result::$command(response) = result else { return None };
+                Some(response)
+            }
+        })*
+    };
+}
+
+changes! {
+    kv::PutRequest => Put,
+    kv::DeleteRangeRequest => DeleteRange,
+    kv::TxnRequest => Txn,
+    kv::CompactRequest => Compact,
+    lock::AcquireRequest => Acquire,
+    lock::ReleaseRequest => Release,
+    lock::BreakRequest => BreakLock,
+    election::ProclaimRequest => Proclaim,
+    session::OpenSessionRequest => OpenSession,
+    session::CloseSessionRequest => CloseSession,
+    discovery::RegisterRequest => Register,
+    discovery::DeregisterRequest => Deregister,
+    discovery::SetInstanceStateRequest => SetInstanceState,
+    discovery::SetInstanceHealthRequest => SetInstanceHealth,
+    event::AppendRequest => Append,
+    event::SetStreamLimitsRequest => SetStreamLimits,
+    event::TrimStreamRequest => TrimStream,
+    event::DeleteStreamRequest => DeleteStream,
+    group::CreateRequest => CreateGroup,
+    group::DeleteRequest => DeleteGroup,
+    group::SettleRequest => Settle,
+    group::ExtendRequest => Extend,
+    group::SettleParkedRequest => SettleParked,
+    config::PublishRequest => PublishConfig,
+    config::RollbackRequest => RollbackConfig,
+    config::DeleteRequest => DeleteConfig,
+    cluster::AddMemberRequest => AddMember,
+    cluster::RemoveMemberRequest => RemoveMember,
+    cluster::ReplaceMemberRequest => ReplaceMember,
+    cluster::PromoteMemberRequest => PromoteMember,
+    cluster::SetPriorityRequest => SetPriority,
+}
+
+impl Api {
+    /// Carries out a public request.
+    ///
+    /// # Errors
+    /// As [`Api::execute`].
+    pub async fn change<C: Change>(&self, request: C, call: Call) -> Result<C::Response, Refusal> {
+        C::response(self.execute(request.into_command(), call).await?).ok_or_else(|| {
+            refusal(Reason::Internal, "the state machine returned a result of another kind")
+        })
+    }
+
+    /// Checks a command, proposes it, and waits until this node has applied it. If the future is
+    /// dropped, a command that waits for a lock leaves the queue.
+    ///
+    /// # Errors
+    /// The refusal of the node or of the state machine; its reason tells whether the outcome is
+    /// unknown.
+    pub async fn execute(&self, op: Op, call: Call) -> Result<outcome::Result, Refusal> {
+        // The rare cases are boxed, so that the future of a put stays small.
+        match &op {
+            Op::Txn(txn) if only_reads(txn) => return Box::pin(self.read_txn(op, &call)).await,
+            Op::PublishConfig(_) | Op::RollbackConfig(_) => {
+                return Box::pin(self.propose_document(op, &call)).await;
+            }
+            Op::RemoveMember(remove) => {
+                Box::pin(self.check_majority_without(remove.node_id, None, &call)).await?;
+            }
+            Op::ReplaceMember(replace) => {
+                let successor = Some(&*replace.peer_address);
+                Box::pin(self.check_majority_without(replace.node_id, successor, &call)).await?;
+            }
+            _ => self.check_instance(&op)?,
+        }
+        if call.operation.kind != Kind::Wait {
+            return self.propose(op, &call).await;
+        }
+        validate(&op)?;
+        call.run_waiting(may_wait(&op), |call| async move { self.propose(op, &call).await }).await
+    }
+}

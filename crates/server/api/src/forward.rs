@@ -1,0 +1,114 @@
+//! Reads that this node cannot serve because it knows no leader, cannot reach it, or lags behind.
+//!
+//! Such a read waits here and is sent to another node at the same time; the first response wins.
+//! Only unary linearizable reads are forwarded, and only once: a node that receives a forwarded
+//! read refuses it immediately if it would have to wait too.
+
+use std::fmt;
+
+use bytes::Bytes;
+use prost::Message as _;
+use tokio::time::{Instant, sleep_until};
+
+use crate::{
+    call::{Call, Principal},
+    peers::Pending,
+};
+use quorate_proto::{
+    Unary,
+    command::v1::{Reason, Refusal},
+    refusal,
+};
+use quorate_types::Duration;
+
+/// A larger request is not forwarded. The limit bounds the memory of decoding one, in bytes.
+pub const FORWARDED_BYTES_MAX: usize = 256 << 10;
+
+/// How long a read waits before it is forwarded although no problem is known; at most half of the
+/// read's remaining time.
+const PATIENCE: Duration = Duration::from_millis(500);
+
+/// The pause before the other nodes are asked again if none of them could answer; doubled each
+/// time.
+const PAUSE_MIN: Duration = Duration::from_millis(250);
+const PAUSE_MAX: Duration = Duration::from_secs(4);
+
+/// Another node's encoded response or refusal. `None` if no other node could answer.
+pub type PeerAnswer<'a> = Pending<'a, Option<Result<Bytes, Refusal>>>;
+
+/// Forwards reads that this node cannot serve to other nodes.
+pub trait PeerReads: fmt::Debug + Send + Sync + 'static {
+    /// Whether a read that begins now would have to wait. Cheap: sends no request.
+    fn is_needed(&self) -> bool;
+
+    /// Asks other nodes, one after another, until one has a response for the client. Dropping the
+    /// future cancels the request.
+    fn ask(
+        &self,
+        method: &'static str,
+        message: Bytes,
+        deadline: Option<Instant>,
+    ) -> PeerAnswer<'_>;
+}
+
+/// The source of a read's response.
+#[derive(Debug)]
+pub(crate) enum ReadSource<A> {
+    /// This node's state.
+    Here,
+    /// Another node's response.
+    Peer(A),
+}
+
+/// Waits for this node's state, and forwards the read if that takes long.
+pub(crate) async fn find<R: Unary>(
+    peer_reads: &dyn PeerReads,
+    request: &R,
+    call: &Call,
+    here: impl Future<Output = Result<(), Refusal>>,
+) -> Result<ReadSource<R::Response>, Refusal> {
+    if matches!(call.principal, Principal::Node(_)) {
+        if peer_reads.is_needed() {
+            let sentence = "the fallback node cannot reach the leader either";
+            return Err(refusal(Reason::NotLeader, sentence));
+        }
+        return here.await.map(|()| ReadSource::Here);
+    }
+    tokio::select! {
+        biased;
+        current = here => current.map(|()| ReadSource::Here),
+        answer = there(peer_reads, request, call.deadline) => answer.map(ReadSource::Peer),
+    }
+}
+
+/// Another node's response. Retries until a node has one.
+async fn there<R: Unary>(
+    peer_reads: &dyn PeerReads,
+    request: &R,
+    deadline: Option<Instant>,
+) -> Result<R::Response, Refusal> {
+    if request.encoded_len() > FORWARDED_BYTES_MAX {
+        return core::future::pending().await;
+    }
+    if !peer_reads.is_needed() {
+        let now = Instant::now();
+        let half = deadline.map(|deadline| deadline.saturating_duration_since(now) / 2);
+        sleep_until(now + half.map_or(PATIENCE, |half| half.min(PATIENCE))).await;
+    }
+    let (message, mut pause) = (Bytes::from(request.encode_to_vec()), PAUSE_MIN);
+    loop {
+        match peer_reads.ask(R::METHOD.path, message.clone(), deadline).await {
+            Some(Ok(answer)) => match R::Response::decode(answer) {
+                Ok(answer) => return Ok(answer),
+                Err(error) => tracing::warn!(%error, "malformed response from another node"),
+            },
+            Some(Err(refused)) => return Err(refused),
+            None => {}
+        }
+        sleep_until(Instant::now() + pause).await;
+        pause = (pause * 2).min(PAUSE_MAX);
+    }
+}
+
+#[cfg(test)]
+mod tests;

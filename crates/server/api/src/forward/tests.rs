@@ -1,0 +1,154 @@
+//! Tests of which reads are forwarded, and their results; the node and its peers are fakes.
+
+use std::sync::Mutex;
+
+use tokio::time::timeout;
+
+use super::*;
+use crate::{Admission, Arrival, Class, Drain, Kind, Limits, Operation};
+use quorate_proto::kv::v1::{RangeRequest, RangeResponse};
+
+const RANGE: &str = "/quorate.kv.v1.KvService/Range";
+
+/// The peers.
+#[derive(Debug, Default)]
+struct Others {
+    needed: bool,
+    answers: Mutex<Vec<Option<Result<Bytes, Refusal>>>>,
+    asked: Mutex<Vec<(&'static str, Bytes)>>,
+}
+
+impl Others {
+    fn new(needed: bool, mut answers: Vec<Option<Result<Bytes, Refusal>>>) -> Self {
+        answers.reverse();
+        Self { needed, answers: Mutex::new(answers), asked: Mutex::default() }
+    }
+
+    fn asked(&self) -> usize {
+        self.asked.lock().unwrap().len()
+    }
+}
+
+impl PeerReads for Others {
+    fn is_needed(&self) -> bool {
+        self.needed
+    }
+
+    fn ask(&self, method: &'static str, message: Bytes, _: Option<Instant>) -> PeerAnswer<'_> {
+        self.asked.lock().unwrap().push((method, message));
+        let answer = self.answers.lock().unwrap().pop().flatten();
+        Box::pin(async move { answer })
+    }
+}
+
+fn call() -> Call {
+    static READ: Operation = Operation::new(RANGE, Kind::Read, Class::Keys);
+    let metrics = quorate_metrics::Metrics::new();
+    let admission =
+        Admission::new(&Limits::default(), Drain::default(), Default::default(), &metrics);
+    let arrival = Arrival {
+        operation: &READ,
+        principal: Principal::Anonymous,
+        connection: None,
+        timeout: None,
+    };
+    Call { deadline: None, ..admission.admit(arrival).unwrap().0 }
+}
+
+fn range() -> RangeRequest {
+    RangeRequest { key: "a".into(), ..RangeRequest::default() }
+}
+
+fn answer() -> RangeResponse {
+    RangeResponse { count: 1, revision: 9, ..RangeResponse::default() }
+}
+
+fn given() -> Option<Result<Bytes, Refusal>> {
+    Some(Ok(answer().encode_to_vec().into()))
+}
+
+fn refused_here() -> Refusal {
+    refusal(Reason::NoQuorum, "no leader in time")
+}
+
+async fn find_with(
+    others: &Others,
+    call: &Call,
+    here: impl Future<Output = Result<(), Refusal>>,
+) -> Result<RangeResponse, Refusal> {
+    match find(others, &range(), call, here).await? {
+        ReadSource::Here => panic!("there is no state here"),
+        ReadSource::Peer(answer) => Ok(answer),
+    }
+}
+
+/// The result of `find` if this node never responds; `None` if there is none.
+async fn find_without_here(others: &Others, call: &Call) -> Option<Result<RangeResponse, Refusal>> {
+    let found = find_with(others, call, std::future::pending());
+    timeout(Duration::from_secs(60), found).await.ok()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_read_that_could_only_wait_is_passed_on_at_once() {
+    let (others, began) = (Others::new(true, vec![given()]), Instant::now());
+    let found = find_without_here(&others, &call()).await.expect("an answer");
+    assert_eq!(found.expect("not a refusal"), answer());
+    assert_eq!(Instant::now(), began);
+    let asked = others.asked.lock().unwrap();
+    assert_eq!(asked[..], [(RANGE, range().encode_to_vec().into())]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_read_that_waits_for_long_is_passed_on_although_nothing_seems_wrong() {
+    for (left, patience) in [(None, PATIENCE), (Some(100), Duration::from_millis(50))] {
+        let (others, began) = (Others::new(false, vec![given()]), Instant::now());
+        let deadline = left.map(|left| began + Duration::from_millis(left));
+        let call = Call { deadline, ..call() };
+        find_without_here(&others, &call).await.expect("an answer").expect("not a refusal");
+        let waited = began.elapsed();
+        assert!((patience..patience * 2).contains(&waited), "{left:?}: {waited:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_read_is_never_passed_on_twice() {
+    let call = Call { principal: Principal::Node(quorate_types::NodeId::new(2)), ..call() };
+    let needed = Others::new(true, vec![given()]);
+    let refused = find_without_here(&needed, &call).await.expect("at once").expect_err("refused");
+    let reason = Some(refused.reason());
+    assert_eq!(reason, Some(Reason::NotLeader), "{refused:?}");
+    assert_eq!(needed.asked(), 0);
+    let slow = Others::new(false, vec![given()]);
+    assert!(find_without_here(&slow, &call).await.is_none(), "it waits here, and only here");
+    assert_eq!(slow.asked(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn where_nobody_else_can_say_this_node_refuses_as_ever() {
+    let others = Others::new(true, Vec::new());
+    let here = async {
+        sleep_until(Instant::now() + Duration::from_secs(2)).await;
+        Err(refused_here())
+    };
+    let refused = find_with(&others, &call(), here).await.expect_err("refused");
+    assert_eq!(refused.message, refused_here().message);
+    assert!(others.asked() > 1, "asked once only");
+}
+
+#[tokio::test(start_paused = true)]
+async fn others_are_asked_again_until_one_can_say() {
+    let damaged = Some(Ok(Bytes::from_static(b"\xff")));
+    let others = Others::new(true, vec![None, damaged, given()]);
+    let found = find_without_here(&others, &call()).await.expect("an answer");
+    assert_eq!(found.expect("not a refusal"), answer());
+    assert_eq!(others.asked(), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_verdict_on_the_read_is_the_clients() {
+    let compacted = refusal(Reason::Compacted, "revision 3 was compacted");
+    let others = Others::new(true, vec![Some(Err(compacted))]);
+    let refused = find_without_here(&others, &call()).await.expect("an answer");
+    let refused = refused.expect_err("a refusal");
+    assert_eq!(Some(refused.reason()), Some(Reason::Compacted));
+}

@@ -1,0 +1,45 @@
+//! Keeps clients and work away from a node that has joined, until it has caught up.
+
+use std::sync::Arc;
+
+use quorate_proto::{
+    cluster::v1::{Member, MemberState},
+    command::v1::{Reason, Refusal},
+    refusal,
+};
+use quorate_replica::{Directory, Handle};
+
+/// Whether this node has joined and still lacks much of the state.
+pub fn is_catching_up(directory: &Directory) -> bool {
+    let me = directory.node_id;
+    match directory.roster().get(me).map(Member::state) {
+        Some(MemberState::Voter | MemberState::Leaving) => false,
+        // Its registration follows its join in the log.
+        Some(MemberState::Learner) => !directory.is_registered(),
+        Some(_) => true,
+        None => !directory.is_removed(me) && !directory.identity(me).voters.contains(&me.value()),
+    }
+}
+
+/// Refers a write to the leader while this node catches up, because it could answer only afterwards.
+pub(crate) fn admit(node: &Handle) -> Result<(), Refusal> {
+    if !is_catching_up(node.directory()) {
+        return Ok(());
+    }
+    let refused =
+        refusal(Reason::NotLeader, "this node has joined and is catching up; use another node");
+    Err(match node.standing().0 {
+        Some(leader) => refused.with("leader_id", leader),
+        None => refused,
+    })
+}
+
+/// Runs `work` once the node has caught up.
+pub fn once_caught_up<F: Future>(node: &Handle, work: F) -> impl Future<Output = ()> + use<F> {
+    let directory = Arc::clone(node.directory());
+    async move {
+        // The directory has the sender.
+        let _ = directory.watch().wait_for(|()| !is_catching_up(&directory)).await;
+        work.await;
+    }
+}

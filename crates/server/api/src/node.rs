@@ -1,0 +1,295 @@
+//! [`Api`], and the steps that the operations of all areas are made of: proposing a command,
+//! getting a current view of the state, and renewing a session.
+
+use core::fmt;
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use tokio::{join, sync::Semaphore, time::Instant};
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    activity::Activity,
+    admission::{Admission, Drain, Limits},
+    areas::fetch_turns::Turns,
+    blocking_reads::Reads,
+    call::Call,
+    forward::PeerReads,
+    joining,
+    peers::Peers,
+    sql::pool::Pool,
+};
+use quorate_metrics::{Metrics, Subject};
+use quorate_proto::{
+    command::v1::{Reason, Refusal, command, outcome},
+    config::v1::EffectiveResponse,
+    discovery::v1::Probe,
+    refusal,
+};
+use quorate_replica::{Directory, Handle, Needs, from_store_error, streaming::StreamScope};
+use quorate_state_machine::{self as machine, Decision, Keyspace, View};
+use quorate_store::StoreError;
+use quorate_types::{Duration, NodeId, Revision, SessionId};
+
+/// How many backups a node streams at once.
+pub(crate) const BACKUPS_MAX: usize = 2;
+
+/// Decides which probes an instance may ask for.
+pub trait ProbePolicy: fmt::Debug + Send + Sync + 'static {
+    /// Checks the probe of an instance at `address`.
+    ///
+    /// # Errors
+    /// Why no node may send it.
+    fn check(&self, address: &str, probe: &Probe) -> Result<(), String>;
+}
+
+/// What the request layer is built from.
+#[derive(Debug)]
+pub struct ApiOptions {
+    /// The replica.
+    pub node: Handle,
+    /// The limits of calls.
+    pub limits: Limits,
+    /// Ends calls when the node stops.
+    pub drain: Drain,
+    /// The other nodes.
+    pub peers: Arc<dyn Peers>,
+    /// Takes the reads that this node cannot serve.
+    pub peer_reads: Arc<dyn PeerReads>,
+    /// Checks the probes of new instances.
+    pub probes: Arc<dyn ProbePolicy>,
+    /// The threads for SQL.
+    pub pool: Pool,
+    /// Where requests and messages are counted for an observer.
+    pub activity: Arc<Activity>,
+}
+
+/// The request layer of a node. All its front ends share one.
+///
+/// Each method takes a request and the [`Call`] that [`Api::admission`] has admitted for it.
+#[derive(Debug)]
+pub struct Api {
+    pub(crate) node: Handle,
+    admission: Admission,
+    pub(crate) peers: Arc<dyn Peers>,
+    pub(crate) peer_reads: Arc<dyn PeerReads>,
+    pub(crate) probes: Arc<dyn ProbePolicy>,
+    pub(crate) pool: Pool,
+    pub(crate) activity: Arc<Activity>,
+    /// Runs reads that may take long.
+    pub(crate) reads: Reads,
+    pub(crate) fetches: Turns,
+    pub(crate) backups: Arc<Semaphore>,
+    pub(crate) settings: ArcSwap<EffectiveResponse>,
+}
+
+impl Api {
+    /// The request layer over a replica.
+    #[must_use]
+    pub fn new(options: ApiOptions) -> Arc<Self> {
+        let ApiOptions { node, limits, drain, peers, peer_reads, probes, pool, activity } = options;
+        Arc::new(Self {
+            admission: Admission::new(&limits, drain, node.outages(), node.metrics()),
+            node,
+            peers,
+            peer_reads,
+            probes,
+            pool,
+            activity,
+            reads: Reads::default(),
+            fetches: Turns::default(),
+            backups: Arc::new(Semaphore::new(BACKUPS_MAX)),
+            settings: ArcSwap::default(),
+        })
+    }
+
+    /// Admits the calls.
+    #[must_use]
+    pub const fn admission(&self) -> &Admission {
+        &self.admission
+    }
+
+    /// The node's metrics.
+    #[must_use]
+    pub fn metrics(&self) -> &Metrics {
+        self.node.metrics()
+    }
+
+    /// Where a front end counts its requests for an observer.
+    #[must_use]
+    pub const fn activity(&self) -> &Arc<Activity> {
+        &self.activity
+    }
+
+    /// Cancelled when streams must end because the node stops.
+    pub(crate) fn drain(&self) -> &CancellationToken {
+        &self.admission.drain().streams
+    }
+
+    /// Validates and proposes a command, and waits for its outcome.
+    pub(crate) async fn propose(
+        &self,
+        op: command::Op,
+        call: &Call,
+    ) -> Result<outcome::Result, Refusal> {
+        machine::validate(&op)?;
+        joining::admit(&self.node).map_err(|refusal| self.refused(refusal))?;
+        about(machine::properties(&op).subject);
+        let outcome =
+            self.node.propose(op, call.deadline).await.map_err(|refusal| self.refused(refusal))?;
+        match outcome.result {
+            Some(outcome::Result::Refusal(refusal)) => Err(refusal),
+            Some(result) => Ok(result),
+            None => Err(refusal(Reason::Internal, "the state machine returned no result")),
+        }
+    }
+
+    /// A view of the state: the local one, or one that includes everything acknowledged before the
+    /// call.
+    pub(crate) async fn view(&self, stale: bool, call: &Call) -> Result<View, Refusal> {
+        if !stale {
+            self.barrier(call.deadline).await?;
+        }
+        Ok(self.node.view())
+    }
+
+    /// Renews the session of the object that `find` looks up in the state as of some moment after
+    /// the call began. If the local state already has the session, it is renewed immediately,
+    /// because catching up may take longer than the TTL.
+    pub(crate) async fn renew(
+        &self,
+        call: &Call,
+        find: impl Fn(&View) -> Result<Option<SessionId>, StoreError>,
+    ) -> Result<Renewed, Refusal> {
+        let find = |view: &View| find(view).map_err(|error| from_store_error(&error));
+        let known = find(&self.node.view())?.filter(|session| !session.is_zero());
+        let early = async {
+            match known {
+                Some(session) => Some(self.node.renew(session, call.deadline).await),
+                None => None,
+            }
+        };
+        let (view, early) = join!(self.view(false, call), early);
+        let Some(session) = find(&view?)? else { return Ok(Renewed::Gone) };
+        if session.is_zero() {
+            return Ok(Renewed::WithoutSession);
+        }
+        let renewed = match early.filter(|_| known == Some(session)) {
+            Some(renewed) => renewed,
+            None => self.node.renew(session, call.deadline).await,
+        };
+        match renewed {
+            Ok(ttl) => Ok(Renewed::For(ttl)),
+            Err(refusal) if refusal.reason() == Reason::SessionNotFound => Ok(Renewed::Gone),
+            Err(refusal) => Err(self.refused(refusal)),
+        }
+    }
+
+    /// Waits until this node's state includes everything acknowledged before the call.
+    pub(crate) async fn barrier(&self, deadline: Option<Instant>) -> Result<(), Refusal> {
+        self.catch_up(deadline, Needs::CurrentState).await
+    }
+
+    /// The same, but the wait for the state ends only with the outages that `needs` names.
+    pub(crate) async fn catch_up(
+        &self,
+        deadline: Option<Instant>,
+        needs: Needs,
+    ) -> Result<(), Refusal> {
+        let index =
+            self.node.read_index(deadline).await.map_err(|refusal| self.refused(refusal))?;
+        // The usual case does without the subscription to outages.
+        if self.node.feed().head().index >= index {
+            return Ok(());
+        }
+        let applied = self.node.outages().guard(needs, self.node.wait_applied(index, deadline));
+        applied.await.flatten().map_err(|refusal| self.refused(refusal))
+    }
+
+    /// Adds the leader's address to a refusal that names the leader.
+    pub(crate) fn refused(&self, refusal: Refusal) -> Refusal {
+        refused(self.node.directory(), refusal)
+    }
+
+    /// The conditions on which the server ends a stream of this call.
+    pub(crate) fn scope(&self, call: Call) -> StreamScope {
+        StreamScope {
+            drain: self.drain().clone(),
+            outages: self.node.outages(),
+            needs: call.operation.needs,
+            deadline: call.deadline,
+            memory: Some(call.queued_bytes()),
+            permit: call.permit,
+            metrics: self.node.metrics().clone(),
+        }
+    }
+}
+
+/// The result of a renewal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Renewed {
+    /// The session is valid for this long, counted from before the call.
+    For(Duration),
+    /// The object is not bound to a session and needs no renewal.
+    WithoutSession,
+    /// The object or its session no longer exists.
+    Gone,
+}
+
+/// Records the subject of the request for the log of slow requests.
+pub(crate) fn about(name: &[u8]) {
+    quorate_metrics::note(|trace| trace.subject = Subject::new(name));
+}
+
+/// Adds the address of the leader that a refusal names, if it is known.
+fn refused(directory: &Directory, mut refusal: Refusal) -> Refusal {
+    let leader = refusal.metadata.get("leader_id").and_then(|id| id.parse().ok());
+    let leader = leader.map(NodeId::new);
+    if let Some(address) = leader.and_then(|leader| directory.client_address_of(leader)) {
+        refusal = refusal.with("leader_address", address);
+    }
+    refusal
+}
+
+/// The response of a read, or its refusal.
+pub(crate) fn answer<T>(read: Decision<T>) -> Result<T, Refusal> {
+    read.map_err(|error| from_store_error(&error))?
+}
+
+/// The newest revision of a part of the keyspace.
+pub(crate) fn revision(view: &View, keyspace: Keyspace) -> Result<Revision, Refusal> {
+    Ok(view.head().map_err(|error| from_store_error(&error))?.revision_of(keyspace))
+}
+
+/// The refusal of an invalid request.
+pub(crate) fn invalid(sentence: impl Into<String>) -> Refusal {
+    refusal(Reason::InvalidArgument, sentence)
+}
+
+#[cfg(test)]
+mod tests {
+    use uuid::Uuid;
+
+    use super::*;
+    use quorate_types::Incarnation;
+
+    #[test]
+    fn a_refusal_that_names_the_leader_gets_its_address() {
+        let incarnation = Incarnation::new(Uuid::nil());
+        let directory = Directory::new(
+            NodeId::new(1),
+            incarnation,
+            String::new(),
+            String::new(),
+            None,
+            Default::default(),
+        );
+        directory.learn(NodeId::new(2), |peer| peer.client_address = "h2:7001".to_owned());
+        let address = |leader: u64| {
+            let refusal = refusal(Reason::NotLeader, "elsewhere").with("leader_id", leader);
+            refused(&directory, refusal).metadata.get("leader_address").cloned()
+        };
+        assert_eq!(address(2).as_deref(), Some("h2:7001"));
+        assert_eq!(address(3), None);
+    }
+}

@@ -1,0 +1,92 @@
+//! What the request layer must know of a call before its request is read.
+
+use quorate_replica::Needs;
+
+/// The kind of a call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// A read that returns.
+    Read,
+    /// A change that returns.
+    Change,
+    /// Waits as long as the caller does, such as for a lock.
+    Wait,
+    /// A stream that is open as long as the caller reads it.
+    Stream,
+    /// Health checks, reflection, observation and the lab, which must work even if all other calls
+    /// are rejected.
+    Exempt,
+    /// A watch of the node's health: like `Exempt`, but open as long as the caller reads it.
+    HealthWatch,
+}
+
+impl Kind {
+    /// Whether calls of this kind have no default deadline.
+    #[must_use]
+    pub const fn is_open_ended(self) -> bool {
+        matches!(self, Self::Wait | Self::Stream | Self::HealthWatch)
+    }
+
+    /// Whether the limits and the overload control for Quorate's own services do not apply.
+    #[must_use]
+    pub const fn is_exempt(self) -> bool {
+        matches!(self, Self::Exempt | Self::HealthWatch)
+    }
+}
+
+/// The importance of a call. The first class is shed last.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Class {
+    /// Renewals of sessions, held locks and instances, and leadership transfers.
+    Sessions,
+    /// Acquiring, registering, opening and their counterparts, and the cluster's status.
+    Locks,
+    /// Keys and events, and the start of streams.
+    Keys,
+    /// Reads of much data.
+    Lists,
+}
+
+impl Class {
+    /// All classes, the most important one first.
+    pub const ALL: [Self; 4] = [Self::Sessions, Self::Locks, Self::Keys, Self::Lists];
+
+    /// Its name in metrics and refusals.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Sessions => "sessions",
+            Self::Locks => "locks",
+            Self::Keys => "keys",
+            Self::Lists => "lists",
+        }
+    }
+}
+
+/// A method of a protocol. Each front end has a table of them.
+#[derive(Debug)]
+pub struct Operation {
+    /// Its name in its protocol, such as a gRPC path.
+    pub name: &'static str,
+    /// Decides which limit applies, and whether there is a default deadline.
+    pub kind: Kind,
+    /// Decides when it is shed under overload.
+    pub class: Class,
+    /// Whether it gets time to complete when the node drains, because its outcome would otherwise
+    /// be unknown. Other calls end immediately, and clients continue at another node.
+    pub completes: bool,
+    /// Decides during which outages of the node it is refused at once, and ended if it is open.
+    pub needs: Needs,
+}
+
+impl Operation {
+    /// An operation that completes in a drain. If it waits or streams, it needs a current state.
+    #[must_use]
+    pub const fn new(name: &'static str, kind: Kind, class: Class) -> Self {
+        let needs = match kind {
+            Kind::Wait | Kind::Stream => Needs::CurrentState,
+            Kind::Read | Kind::Change | Kind::Exempt | Kind::HealthWatch => Needs::Nothing,
+        };
+        Self { name, kind, class, completes: true, needs }
+    }
+}

@@ -1,0 +1,147 @@
+//! Reads of the replicated state that have one response. Any node can answer them.
+
+use bytes::Bytes;
+use prost::Message as _;
+
+use crate::{
+    admission::{Arrival, overload::is_rejection},
+    call::{Call, Principal},
+    forward::{self, FORWARDED_BYTES_MAX, ReadSource},
+    node::{Api, invalid},
+    operation::{Class, Kind, Operation},
+};
+use quorate_proto::{Unary, command::v1::Refusal};
+use quorate_replica::Needs;
+use quorate_state_machine::View;
+use quorate_types::{Duration, NodeId};
+
+/// A request that is answered from one view of the state. Each has a row in the table below.
+pub trait Read: Unary<Response: 'static> + Listed + Default + 'static {
+    /// Checks the request before the state is read.
+    ///
+    /// # Errors
+    /// If it is invalid in any state, or is shed.
+    fn check(&self, _call: &Call) -> Result<(), Refusal> {
+        Ok(())
+    }
+
+    /// Whether it reads so few rows that it needs no thread of its own.
+    fn is_short(&self) -> bool {
+        false
+    }
+
+    /// Reads the response.
+    ///
+    /// # Errors
+    /// The refusal in this state.
+    fn run(&self, view: &View) -> Result<Self::Response, Refusal>;
+
+    /// Adds what the answering node knows beside its state.
+    fn complete(_response: &mut Self::Response, _api: &Api) {}
+}
+
+/// A request with a row in the table of reads.
+pub trait Listed {
+    /// Whether the caller accepts this node's state without a check that it is current.
+    fn is_stale(&self) -> bool;
+}
+
+macro_rules! reads {
+    ($($area:ident::$request:ident,)*) => {
+        $(impl Listed for quorate_proto::$area::v1::$request {
+            fn is_stale(&self) -> bool {
+                self.stale
+            }
+        })*
+
+        impl Api {
+            async fn read_named(&self, name: &str, request: Bytes, call: Call) -> Result<Bytes, Refusal> {
+                $(if name == quorate_proto::$area::v1::$request::METHOD.path {
+                    return Box::pin(self.read_encoded::<quorate_proto::$area::v1::$request>(request, call)).await;
+                })*
+                Err(invalid(format!("{name:.200?} is not a read that can be forwarded")))
+            }
+        }
+    };
+}
+
+reads! {
+    cluster::ListMembersRequest,
+    config::GetRequest,
+    config::HistoryRequest,
+    config::ListRequest,
+    discovery::ListServicesRequest,
+    discovery::ResolveRequest,
+    election::LeaderRequest,
+    event::DescribeStreamRequest,
+    event::ListStreamsRequest,
+    group::ListParkedRequest,
+    group::ListRequest,
+    kv::RangeRequest,
+    lock::DescribeRequest,
+    lock::ListRequest,
+    session::DescribeRequest,
+    session::ListRequest,
+    sql::ListDefinitionsRequest,
+    sql::ListQueriesRequest,
+}
+
+/// Any read that another node forwards.
+static FORWARDED: Operation = Operation::new("forwarded read", Kind::Read, Class::Keys);
+
+impl Api {
+    /// Answers a read. Unless it is stale, the response includes everything that was acknowledged
+    /// before the call. If this node cannot confirm that in time, another node answers.
+    ///
+    /// # Errors
+    /// The refusal of the request, `NO_QUORUM`, or `DEADLINE_EXCEEDED`.
+    pub async fn read<R: Read>(&self, request: R, call: Call) -> Result<R::Response, Refusal> {
+        request.check(&call)?;
+        if !request.is_stale() {
+            // It keeps waiting if this node's state has stalled, because another node answers.
+            let here = self.catch_up(call.deadline, Needs::Leader);
+            let source = forward::find(&*self.peer_reads, &request, &call, here).await?;
+            if let ReadSource::Peer(response) = source {
+                return Ok(response);
+            }
+        }
+        let view = self.node.view();
+        let mut response = if request.is_short() {
+            request.run(&view)?
+        } else {
+            self.reads.run(view, move |view| request.run(view)).await?
+        };
+        R::complete(&mut response, self);
+        Ok(response)
+    }
+
+    /// Admits and answers a read that another node has forwarded through [`PeerReads`](crate::PeerReads).
+    ///
+    /// # Errors
+    /// As [`Api::read`]; `NOT_LEADER` if this node would have to forward it too.
+    pub async fn read_for(
+        &self,
+        from: NodeId,
+        name: &str,
+        request: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, Refusal> {
+        if request.len() > FORWARDED_BYTES_MAX {
+            return Err(invalid(format!(
+                "a forwarded read has at most {FORWARDED_BYTES_MAX} bytes"
+            )));
+        }
+        let (call, ticket) = self.admission().admit(Arrival {
+            operation: &FORWARDED,
+            principal: Principal::Node(from),
+            connection: None,
+            timeout: Some(timeout),
+        })?;
+        ticket.run(Box::pin(self.read_named(name, request, call)), is_rejection).await?
+    }
+
+    async fn read_encoded<R: Read>(&self, request: Bytes, call: Call) -> Result<Bytes, Refusal> {
+        let request = R::decode(request).map_err(|error| invalid(error.to_string()))?;
+        Ok(self.read(request, call).await?.encode_to_vec().into())
+    }
+}

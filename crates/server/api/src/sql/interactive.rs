@@ -1,0 +1,359 @@
+//! Runs a SELECT for one client.
+//!
+//! It alternates between a short job on the pool and sending what that job produced. It reads input
+//! only after all output was queued, so a client that does not read stops the query. The state is
+//! in this node's memory only, and ends with the call.
+
+use std::{collections::VecDeque, mem, pin::pin};
+
+use prost::Message as _;
+use tokio::time::{Duration, Instant, timeout};
+
+use crate::sql::{
+    input::Input,
+    pool::{Lease, Pool},
+};
+use quorate_metrics::QueryKind;
+use quorate_persistent_query::Batch;
+use quorate_proto::{
+    command::v1::{Reason, Refusal},
+    event::v1::RecordedEvent,
+    refusal,
+    sql::v1::{self as pb, ExecuteResponse, execute_response::Part},
+};
+use quorate_replica::{Handle, streaming::Queue};
+use quorate_sql::{
+    Change, ChangeKind, Column, Engine, Limits, Pushed, Query, Row, RunError, Selection, write_row,
+};
+
+/// The approximate size of the rows in a response, in bytes; one row may exceed it.
+const RESPONSE_BYTES: usize = 64 << 10;
+
+/// The maximum size of a row as JSON, so that a response fits gRPC's usual limit of 4 MiB.
+const ROW_BYTES_MAX: usize = 3 << 20;
+
+/// A job yields its thread after this time.
+const SLICE: Duration = Duration::from_millis(10);
+
+/// How often a query reports its progress while it catches up.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
+
+/// A running SELECT. If it is dropped, the pool frees its state.
+#[derive(Debug)]
+pub(crate) struct Interactive {
+    pool: Pool,
+    header: pb::Header,
+    selections: Vec<Selection>,
+    /// `None` while a job has it.
+    work: Option<Box<Work>>,
+}
+
+/// The part of a query that jobs work on.
+#[derive(Debug)]
+struct Work {
+    engine: Engine,
+    columns: Vec<Column>,
+    lease: Lease,
+    include_late: bool,
+    /// The last position that a query without EMIT CHANGES reads.
+    end: Option<u64>,
+    /// The rest of the batch.
+    events: VecDeque<RecordedEvent>,
+    log_time: Option<i64>,
+    /// The end of the batch.
+    through: Option<u64>,
+    caught_up: bool,
+    position: u64,
+    finished: bool,
+    last_skipped: String,
+}
+
+/// The output of a job.
+#[derive(Debug, Default)]
+struct Output {
+    rows: Vec<pb::Row>,
+    late: Vec<RecordedEvent>,
+    bytes: usize,
+}
+
+/// What a query needs after a job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Next {
+    Job,
+    Input,
+    End,
+}
+
+impl Interactive {
+    /// Prepares a query; call it on the pool. `last` is the position of the last event so far.
+    pub(crate) fn new(
+        query: &Query,
+        pool: Pool,
+        lease: Lease,
+        last: u64,
+        include_late: bool,
+    ) -> Self {
+        let memory_bytes = pool.limits().query_memory;
+        let header = pb::Header {
+            columns: quorate_persistent_query::columns(query.columns()),
+            continuous: query.is_continuous(),
+            updating: query.is_updating(),
+        };
+        let work = Work {
+            engine: Engine::new(query, Limits { state_bytes: memory_bytes, memory_bytes })
+                .paced(lease.pace()),
+            columns: query.columns().to_vec(),
+            lease,
+            include_late,
+            end: (!query.is_continuous()).then_some(last),
+            events: VecDeque::new(),
+            log_time: Some(i64::MIN),
+            through: None,
+            caught_up: false,
+            position: 0,
+            finished: false,
+            last_skipped: String::new(),
+        };
+        Self { pool, header, selections: query.selections(), work: Some(Box::new(work)) }
+    }
+
+    /// Whether it follows new events until the client leaves.
+    pub(crate) const fn is_continuous(&self) -> bool {
+        self.header.continuous
+    }
+
+    /// Sends the result. The last part is the progress, also if the query fails.
+    pub(crate) async fn run(
+        mut self,
+        node: Handle,
+        queue: Queue<ExecuteResponse>,
+    ) -> Result<(), Refusal> {
+        let ticks = self.header.continuous && self.work().engine.follows_log_time();
+        let mut input =
+            Input::new(node.clone(), &self.pool, mem::take(&mut self.selections), 0, ticks);
+        if !self.header.continuous {
+            input = input.bounded();
+        }
+        send(&queue, Part::Header(mem::take(&mut self.header))).await?;
+        let mut reported = pb::Progress::default();
+        let mut reported_at = Instant::now();
+        let end = loop {
+            match self.job(&node, &queue).await {
+                Ok(Next::End) => break Ok(()),
+                Err(refusal) => break Err(refusal),
+                Ok(Next::Job) => continue,
+                Ok(Next::Input) => {}
+            }
+            let progress = self.work().progress();
+            // The events of other streams are no news.
+            reported.position = progress.position;
+            let is_due = match progress.caught_up {
+                true => progress != reported,
+                false => reported_at.elapsed() >= PROGRESS_INTERVAL,
+            };
+            if is_due {
+                (reported, reported_at) = (progress.clone(), Instant::now());
+                send(&queue, Part::Progress(progress)).await?;
+            }
+            // Writes to other streams cost a query that has caught up no job.
+            let caught_up = self.work().caught_up;
+            let is_idle = |batch: &Batch| caught_up && !ticks && batch.events.is_empty();
+            let batch = loop {
+                let mut next = pin!(input.next());
+                let batch = loop {
+                    if let Ok(batch) = timeout(PROGRESS_INTERVAL, &mut next).await {
+                        break batch;
+                    }
+                    // A node without a leader may be missing events.
+                    let is_live = caught_up && node.standing().0.is_some();
+                    if caught_up && reported.caught_up != is_live {
+                        reported.caught_up = is_live;
+                        send(&queue, Part::Progress(reported.clone())).await?;
+                    }
+                };
+                if !batch.as_ref().is_ok_and(is_idle) || caught_up != reported.caught_up {
+                    break batch;
+                }
+            };
+            match batch {
+                Ok(batch) => self.work().accept(batch),
+                Err(refusal) => break Err(refusal),
+            }
+        };
+        let progress = self.work.as_ref().map(|work| work.progress());
+        // The state may be over its limit, so it must not wait for the client.
+        self.pool.discard(self.work.take());
+        if let Some(progress) = progress {
+            send(&queue, Part::Progress(progress)).await?;
+        }
+        end
+    }
+
+    /// Runs one job and sends its output.
+    async fn job(
+        &mut self,
+        node: &Handle,
+        queue: &Queue<ExecuteResponse>,
+    ) -> Result<Next, Refusal> {
+        // Both are reserved first, so that a query that fails does not wait for the client.
+        let slot = queue.reserve_read().await.map_err(|_| left())?;
+        let late_slot = match self.work().include_late {
+            true => Some(queue.reserve().await.map_err(|_| left())?),
+            false => None,
+        };
+        let mut work = self.work.take().expect("one job runs at a time");
+        let (before, lease) = (work.engine.counts(), work.lease.clone());
+        let job = move || {
+            let mut output = Output::default();
+            let next = work.step(&mut output);
+            let next =
+                work.lease.check().and(next).and_then(|next| work.count_memory().map(|()| next));
+            (work, output, next)
+        };
+        let (work, Output { rows, late, .. }, next) = lease.run(job).await?;
+        let counts = self.work.insert(work).engine.counts();
+        node.metrics().record_sql_events(
+            QueryKind::Interactive,
+            counts.events - before.events,
+            counts.late - before.late,
+            counts.skipped - before.skipped,
+        );
+        if !rows.is_empty() {
+            let response = ExecuteResponse { part: Some(Part::Rows(pb::Rows { rows })) };
+            queue.resize(slot, response.encoded_len()).send(response);
+        }
+        if let Some(slot) = late_slot.filter(|_| !late.is_empty()) {
+            let response =
+                ExecuteResponse { part: Some(Part::Late(pb::LateEvents { events: late })) };
+            queue.resize(slot, response.encoded_len()).send(response);
+        }
+        next
+    }
+
+    fn work(&mut self) -> &mut Work {
+        self.work.as_mut().expect("no job runs")
+    }
+}
+
+impl Drop for Interactive {
+    fn drop(&mut self) {
+        self.pool.discard(self.work.take());
+    }
+}
+
+impl Work {
+    fn accept(&mut self, batch: Batch) {
+        let end = self.end.unwrap_or(u64::MAX);
+        self.events = batch.events;
+        self.events.retain(|event| event.position <= end);
+        self.log_time = batch.log_time.filter(|_| self.end.is_none());
+        self.through = Some(batch.position.min(end));
+        self.caught_up = batch.caught_up || batch.position >= end;
+    }
+
+    /// Works until a response is full, the time is up, or the input is used up.
+    fn step(&mut self, output: &mut Output) -> Result<Next, Refusal> {
+        let began = Instant::now();
+        while output.bytes < RESPONSE_BYTES {
+            if let Some(change) = self.engine.pop() {
+                let row = encode(&self.columns, &change)?;
+                output.bytes += size_of::<pb::Row>() + row.json.len();
+                output.rows.push(row);
+            } else if self.finished || (self.end.is_none() && self.engine.is_done()) {
+                return Ok(Next::End);
+            } else if self.engine.is_done() || (self.caught_up && self.end == Some(self.position)) {
+                self.engine.finish().map_err(failure)?;
+                self.finished = true;
+            } else if let Some(event) = self.events.pop_front() {
+                self.push(event, output)?;
+                if began.elapsed() >= SLICE {
+                    break;
+                }
+            } else if let Some(time) = self.log_time.take() {
+                self.engine.advance(time).map_err(failure)?;
+            } else if let Some(through) = self.through.take() {
+                self.position = through;
+            } else {
+                return Ok(Next::Input);
+            }
+        }
+        Ok(Next::Job)
+    }
+
+    fn push(&mut self, event: RecordedEvent, output: &mut Output) -> Result<(), Refusal> {
+        let pushed = self.engine.push(&quorate_persistent_query::event(&event)).map_err(failure)?;
+        self.position = event.position;
+        match pushed {
+            Pushed::Late if self.include_late => {
+                output.bytes += size_of::<RecordedEvent>() + event.encoded_len();
+                output.late.push(event);
+            }
+            Pushed::Skipped(reason) => {
+                self.last_skipped = format!("position {}: {reason:.500}", event.position);
+            }
+            Pushed::Ignored | Pushed::Accepted | Pushed::Late => {}
+        }
+        Ok(())
+    }
+
+    fn count_memory(&mut self) -> Result<(), Refusal> {
+        let data: usize = self.events.iter().map(RecordedEvent::encoded_len).sum();
+        let input = data + self.events.capacity() * size_of::<RecordedEvent>();
+        self.lease.set_memory(self.engine.memory_bytes() + self.engine.plan_bytes() + input)
+    }
+
+    fn progress(&self) -> pb::Progress {
+        let progress =
+            quorate_persistent_query::progress(&self.engine, self.position, self.caught_up);
+        pb::Progress { last_skipped: self.last_skipped.clone(), ..progress }
+    }
+}
+
+fn encode(columns: &[Column], change: &Change<Row>) -> Result<pb::Row, Refusal> {
+    let mut json = Vec::new();
+    write_row(columns, &change.row, &mut json, ROW_BYTES_MAX);
+    if json.len() > ROW_BYTES_MAX {
+        let message = "a row of the result has more than 3 MiB: select fewer or shorter columns";
+        return Err(refusal(Reason::QueryLimit, message).with("limit", ROW_BYTES_MAX));
+    }
+    let kind = match change.kind {
+        ChangeKind::Insert => pb::ChangeKind::Insert,
+        ChangeKind::UpdateBefore => pb::ChangeKind::UpdateBefore,
+        ChangeKind::UpdateAfter => pb::ChangeKind::UpdateAfter,
+        ChangeKind::Delete => pb::ChangeKind::Delete,
+    };
+    Ok(pb::Row { kind: kind.into(), json: String::from_utf8(json).expect("JSON is UTF-8") })
+}
+
+fn failure(error: RunError) -> Refusal {
+    let message = error.to_string();
+    match error {
+        RunError::StateLimit { limit } | RunError::MemoryLimit { limit } => {
+            let message = format!(
+                "the query needs more than {limit} bytes of memory: use a window or a filter, or \
+                 raise --sql-query-memory"
+            );
+            refusal(Reason::QueryLimit, message).with("limit", limit)
+        }
+        RunError::WorkLimit { limit } => refusal(Reason::QueryLimit, message).with("limit", limit),
+        RunError::InvalidEvent { position, .. } => {
+            let message =
+                format!("{message}; a source WITH ('on-error' = 'skip') skips such events");
+            refusal(Reason::QueryFailed, message).with("position", position)
+        }
+        RunError::Evaluation { position, .. } => {
+            refusal(Reason::QueryFailed, message).with("position", position)
+        }
+        RunError::Interrupted | RunError::Checkpoint(_) => refusal(Reason::QueryFailed, message),
+    }
+}
+
+/// Queues a part of a result.
+pub(crate) async fn send(queue: &Queue<ExecuteResponse>, part: Part) -> Result<(), Refusal> {
+    queue.reserve_read().await.map_err(|_| left())?.send(ExecuteResponse { part: Some(part) });
+    Ok(())
+}
+
+fn left() -> Refusal {
+    refusal(Reason::WaitCancelled, "the client has left")
+}

@@ -1,0 +1,12 @@
+//! SQL on a node: statements, the input of queries, their threads and their limits.
+//!
+//! The node's persistent queries share the threads and read the same input.
+
+mod execute;
+mod input;
+mod interactive;
+pub(crate) mod pool;
+mod show;
+
+pub use input::Input;
+pub use pool::{Lease, Pool, SqlLimits};

@@ -1,0 +1,336 @@
+//! What the queries of a node share: a few threads of low priority, and limits on their number and
+//! their memory.
+//!
+//! A query does its work in jobs, one at a time. A job that takes long counts its memory, yields, and
+//! ends if its caller has left. Memory is also counted after each job. The limit can therefore be
+//! exceeded by what one turn on each thread allocates.
+
+use std::{
+    io,
+    sync::{
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+};
+
+use tokio::{
+    sync::oneshot,
+    time::{Duration, Instant},
+};
+use tokio_util::sync::CancellationToken;
+
+use quorate_metrics::{Metrics, QueryKind};
+use quorate_net::{Caller, Full, Permit, Quota, Resource};
+use quorate_proto::{
+    command::v1::{Reason, Refusal},
+    refusal,
+};
+use quorate_runtime::Background;
+use quorate_sql::Pace;
+
+/// The most threads for queries.
+const THREADS_MAX: usize = 4;
+
+/// Statements beyond the limit that are admitted unless they turn out to be a SELECT.
+const SPARE_STATEMENTS: usize = 8;
+
+/// A query is never refused this fraction of the memory, so that large queries cannot end small ones.
+const GUARANTEED_SHARE: usize = 512;
+
+/// An operation of so many steps takes about a turn, so waiting jobs go before it.
+const TURN_STEPS: u64 = 100_000;
+
+/// The limits of a node's queries.
+#[derive(Clone, Copy, Debug)]
+pub struct SqlLimits {
+    /// Statements of clients that run at the same time.
+    pub queries_max: usize,
+    /// Bytes of all queries. Interactive ones get at most half.
+    pub memory: usize,
+    /// Bytes of one interactive query.
+    pub query_memory: usize,
+}
+
+/// The threads and limits of a node's queries. Clones share them.
+#[derive(Clone, Debug)]
+pub struct Pool(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    threads: Background,
+    limits: SqlLimits,
+    metrics: Metrics,
+    statements: Arc<Quota>,
+    spare: Arc<Quota>,
+    usage: Mutex<Usage>,
+}
+
+#[derive(Debug, Default)]
+struct Usage {
+    /// The number of queries, by [`QueryKind`].
+    queries: [usize; 2],
+    /// Their memory, by [`QueryKind`].
+    bytes: [usize; 2],
+    /// When a query last advanced the log's time.
+    ticked: Option<Instant>,
+}
+
+impl Pool {
+    /// Starts the threads.
+    ///
+    /// # Errors
+    /// If the system refuses one.
+    pub fn start(limits: SqlLimits, metrics: Metrics) -> io::Result<Self> {
+        let threads = Background::start("sql", THREADS_MAX)?;
+        let statements = Quota::new(Resource::Statements, limits.queries_max);
+        let spare = Quota::new(Resource::Statements, SPARE_STATEMENTS);
+        Ok(Self(Arc::new(Shared {
+            threads,
+            limits,
+            metrics,
+            statements,
+            spare,
+            usage: Mutex::default(),
+        })))
+    }
+
+    pub(crate) fn limits(&self) -> SqlLimits {
+        self.0.limits
+    }
+
+    /// Runs a job, and fails if it panics. If the future is dropped, a waiting job is not started.
+    async fn run<T: Send + 'static>(
+        &self,
+        job: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Refusal> {
+        let (sender, result) = oneshot::channel();
+        self.0.threads.spawn(move || {
+            if !sender.is_closed() {
+                let _abandoned = sender.send(job());
+            }
+        });
+        result.await.map_err(|_| {
+            refusal(
+                Reason::Internal,
+                "the query failed because of a bug; the node's log has the details",
+            )
+        })
+    }
+
+    /// Drops a value that is large or deeply nested.
+    pub fn discard(&self, value: impl Send + 'static) {
+        self.0.threads.spawn(move || drop(value));
+    }
+
+    /// Admits a client's statement, unless the node or the connection has too many. A few more
+    /// are admitted for planning, so that open queries cannot block PAUSE or DROP.
+    pub(crate) fn interactive(&self, caller: Option<&Caller>) -> Result<Lease, Refusal> {
+        let permit = self.0.statements.of(caller).take(1).map_err(|full| {
+            let (owner, limit) = match full {
+                Full::Node { limit } => ("node", limit),
+                Full::Connection { limit } => ("connection", limit),
+            };
+            let message = format!(
+                "this {owner} runs {limit} queries already: end one, or raise --sql-queries-max"
+            );
+            refusal(Reason::Overloaded, message).with("limit", limit)
+        });
+        let (permit, refusal) = match permit {
+            Ok(permit) => (permit, None),
+            Err(refusal) => {
+                (self.0.spare.of(None).take(1).map_err(|_| refusal.clone())?, Some(refusal))
+            }
+        };
+        Ok(self.lease(QueryKind::Interactive, Some(permit), refusal))
+    }
+
+    /// Counts a persistent query. The catalog bounds their number.
+    pub fn persistent(&self) -> Lease {
+        self.lease(QueryKind::Persistent, None, None)
+    }
+
+    /// Whether the caller is the first within `interval` that wants to advance the log's time.
+    pub(super) fn claim_tick(&self, interval: Duration) -> bool {
+        let mut usage = self.usage();
+        let is_due = usage.ticked.is_none_or(|last| last.elapsed() >= interval);
+        if is_due {
+            usage.ticked = Some(Instant::now());
+        }
+        is_due
+    }
+
+    fn lease(&self, kind: QueryKind, permit: Option<Permit>, refusal: Option<Refusal>) -> Lease {
+        let mut usage = self.usage();
+        usage.queries[kind as usize] += 1;
+        self.report(&usage, kind);
+        Lease(Arc::new(Account {
+            pool: self.clone(),
+            kind,
+            bytes: AtomicUsize::new(0),
+            refusal,
+            abandoned: CancellationToken::new(),
+            interruption: OnceLock::new(),
+            _permit: permit,
+        }))
+    }
+
+    fn usage(&self) -> MutexGuard<'_, Usage> {
+        self.0.usage.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn report(&self, usage: &Usage, kind: QueryKind) {
+        let at = kind as usize;
+        self.0.metrics.set_sql_usage(kind, usage.queries[at], usage.bytes[at]);
+    }
+}
+
+/// One query's part of the node's limits; released when the last clone is dropped.
+#[derive(Clone, Debug)]
+pub struct Lease(Arc<Account>);
+
+#[derive(Debug)]
+struct Account {
+    pool: Pool,
+    kind: QueryKind,
+    /// Changes only under the lock of the pool's usage.
+    bytes: AtomicUsize,
+    /// Why the statement may not be a SELECT.
+    refusal: Option<Refusal>,
+    /// Cancelled if the caller no longer waits for a job.
+    abandoned: CancellationToken,
+    /// Why the memory of a job was refused.
+    interruption: OnceLock<Refusal>,
+    _permit: Option<Permit>,
+}
+
+impl Lease {
+    /// Fails if the statement was admitted beyond the limit.
+    pub(crate) fn may_select(&self) -> Result<(), Refusal> {
+        self.0.refusal.clone().map_or(Ok(()), Err)
+    }
+
+    /// Runs a job, and fails if it panics. If the future is dropped, [`Lease::pace`] ends the job.
+    pub async fn run<T: Send + 'static>(
+        &self,
+        job: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Refusal> {
+        let waiting = self.0.abandoned.clone().drop_guard();
+        let result = self.0.pool.run(job).await;
+        waiting.disarm();
+        result
+    }
+
+    /// Makes planning or an engine take turns. After a job, call [`Lease::check`] before using its result.
+    pub fn pace(&self) -> Pace {
+        let account = Arc::downgrade(&self.0);
+        Pace::new(move |usage| {
+            if usage.steps < TURN_STEPS && !Background::is_turn_over() {
+                return true;
+            }
+            let Some(lease) = account.upgrade().map(Self) else { return false };
+            if let Err(refusal) = lease.set_memory(usage.bytes.max(lease.0.bytes.load(Relaxed))) {
+                lease.0.interruption.get_or_init(|| refusal);
+                return false;
+            }
+            Background::yield_turn();
+            !lease.0.abandoned.is_cancelled()
+        })
+    }
+
+    /// Fails if [`Lease::pace`] has ended a job for lack of memory.
+    pub fn check(&self) -> Result<(), Refusal> {
+        self.0.interruption.get().cloned().map_or(Ok(()), Err)
+    }
+
+    /// Records the query's memory. Fails if it grew beyond the node's limit: the query must end.
+    pub fn set_memory(&self, bytes: usize) -> Result<(), Refusal> {
+        let Account { pool, kind, .. } = &*self.0;
+        let limit = pool.limits().memory;
+        let mut usage = pool.usage();
+        let before = self.0.bytes.load(Relaxed);
+        let mut wanted = usage.bytes;
+        wanted[*kind as usize] = wanted[*kind as usize] - before + bytes;
+        let is_full = wanted.iter().sum::<usize>() > limit
+            || (matches!(kind, QueryKind::Interactive) && wanted[*kind as usize] > limit / 2);
+        if is_full && bytes > before.max(limit / GUARANTEED_SHARE) {
+            let message = format!(
+                "this node's memory for queries is full ({limit} bytes, at most half of them for \
+                 interactive ones): end another query, or raise --sql-memory"
+            );
+            return Err(refusal(Reason::Overloaded, message).with("limit", limit));
+        }
+        usage.bytes = wanted;
+        self.0.bytes.store(bytes, Relaxed);
+        pool.report(&usage, *kind);
+        Ok(())
+    }
+}
+
+impl Drop for Account {
+    fn drop(&mut self) {
+        let mut usage = self.pool.usage();
+        usage.queries[self.kind as usize] -= 1;
+        usage.bytes[self.kind as usize] -= self.bytes.load(Relaxed);
+        self.pool.report(&usage, self.kind);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pool() -> Pool {
+        let limits = SqlLimits { queries_max: 2, memory: 100, query_memory: 50 };
+        Pool::start(limits, Metrics::new()).unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_panic_fails_only_its_job() {
+        let pool = pool();
+        for _ in 0..=THREADS_MAX {
+            let failed: Result<(), _> = pool.run(|| panic!("on purpose")).await;
+            assert_eq!(failed.unwrap_err().reason(), Reason::Internal);
+        }
+        assert_eq!(pool.run(|| 7).await.unwrap(), 7);
+    }
+
+    #[tokio::test]
+    async fn a_long_job_ends_if_the_memory_that_it_holds_is_refused() {
+        let lease = pool().interactive(None).unwrap();
+        let mut catalog = quorate_sql::Catalog::default();
+        catalog.set_pace(lease.pace());
+        let plan = move || {
+            while !Background::is_turn_over() {
+                std::thread::yield_now();
+            }
+            catalog.query("SELECT 1").is_ok()
+        };
+        assert!(!lease.run(plan).await.unwrap());
+        assert!(lease.check().unwrap_err().message.contains("--sql-memory"));
+    }
+
+    #[test]
+    fn a_large_query_cannot_end_a_small_one() {
+        let limits = SqlLimits { queries_max: 2, memory: 512 << 20, query_memory: 256 << 20 };
+        let pool = Pool::start(limits, Metrics::new()).unwrap();
+        let [large, small] = [(); 2].map(|()| pool.interactive(None).unwrap());
+        large.set_memory(256 << 20).unwrap();
+        small.set_memory(1 << 20).unwrap();
+        small.set_memory(2 << 20).unwrap_err();
+        large.set_memory(256 << 20).unwrap();
+        pool.persistent().set_memory(200 << 20).unwrap();
+    }
+
+    #[test]
+    fn interactive_queries_leave_half_of_the_memory_to_persistent_ones() {
+        let pool = pool();
+        let [first, second] = [(); 2].map(|()| pool.interactive(None).unwrap());
+        first.set_memory(40).unwrap();
+        second.set_memory(11).unwrap_err();
+        let persistent = pool.persistent();
+        persistent.set_memory(60).unwrap();
+        persistent.set_memory(61).unwrap_err();
+        drop(first);
+        persistent.set_memory(100).unwrap();
+    }
+}

@@ -1,0 +1,307 @@
+//! Counts the memory of requests that are not answered yet and of responses that clients are still
+//! reading, against quotas of the node and of each connection.
+//!
+//! hyper takes a frame of a body before the client's window has space for it, and h2 keeps it
+//! until it is written, even if the call has ended. Therefore the buffers themselves hold the
+//! quota's permits. A large response is passed on in pieces; the rest stays here, where the call's
+//! deadline can end it even if the client reads nothing.
+
+use std::{
+    mem,
+    pin::Pin,
+    sync::{Arc, Mutex, PoisonError},
+    task::{Context, Poll, ready},
+};
+
+use bytes::Bytes;
+use http::{HeaderMap, Request};
+use http_body::{Body as HttpBody, Frame, SizeHint};
+use tokio::time::{Sleep, sleep_until};
+use tonic::{Status, body::Body};
+
+use crate::shape::Scanner;
+use quorate_api::{Call, Kind, Memory, Ticket, deadline_exceeded};
+use quorate_net::Permit;
+use quorate_resilience::layers::{BoxFuture, Due, deadline};
+
+/// A larger message is decoded and validated aside: it may have so many fields that this takes long.
+const INLINE_BYTES_MAX: usize = 128 << 10;
+
+/// The size of the pieces of a large response: an HTTP/2 frame as most clients accept it.
+const PIECE_BYTES: usize = 16 << 10;
+
+/// The quotas that apply to a call.
+#[derive(Clone, Debug)]
+pub(crate) struct Buffers {
+    memory: Memory,
+    kind: Kind,
+    due: Option<Due>,
+}
+
+impl Buffers {
+    pub(crate) fn of(call: &Call, ticket: &Ticket) -> Self {
+        Self {
+            memory: Memory::of(call),
+            kind: call.operation.kind,
+            due: ticket.deadline().map(Due::at),
+        }
+    }
+
+    /// Wraps a request so that its messages are checked and counted. Keep the second result as
+    /// long as the handler may keep the request.
+    pub(crate) fn count_request(&self, request: Request<Body>) -> (Request<Body>, Held) {
+        let (scanner, held) = (Scanner::new(request.uri().clone()), Held::default());
+        let request = request.map(|body| {
+            let (buffers, held) = (self.clone(), held.clone());
+            Body::new(Incoming { body, buffers, scanner, held, large: false, delayed: None })
+        });
+        (request, held)
+    }
+}
+
+/// Waits for memory for a stream's next message. A stream is delayed, while a unary response is
+/// refused.
+#[derive(Default)]
+struct Wait(Option<BoxFuture<()>>);
+
+impl Wait {
+    fn poll(&mut self, buffers: &Buffers, context: &mut Context<'_>) -> Poll<()> {
+        if self.0.is_none() {
+            self.0 = buffers.memory.back_pressure().map(|wait| Box::pin(wait) as _);
+        }
+        if let Some(wait) = &mut self.0 {
+            ready!(wait.as_mut().poll(context));
+        }
+        self.0 = None;
+        Poll::Ready(())
+    }
+}
+
+/// The memory of a call's largest message, from its prefix on: tonic allocates it then, and keeps
+/// it for the next message. Counted until the body and all clones are dropped.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Held(Arc<Mutex<Option<Permit>>>);
+
+/// The body of a request.
+struct Incoming {
+    body: Body,
+    buffers: Buffers,
+    scanner: Scanner,
+    held: Held,
+    /// Whether it had a large message.
+    large: bool,
+    /// What the next poll returns, after the task has stepped aside.
+    delayed: Option<Option<Result<Frame<Bytes>, Status>>>,
+}
+
+impl Incoming {
+    fn hold(&self, bytes: usize) -> Result<(), Status> {
+        if bytes <= Memory::UNCOUNTED_MAX {
+            return Ok(());
+        }
+        let mut held = self.held.0.lock().unwrap_or_else(PoisonError::into_inner);
+        Ok(self.buffers.memory.hold_request(&mut held, bytes)?)
+    }
+}
+
+impl HttpBody for Incoming {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        if let Some(delayed) = self.delayed.take() {
+            return Poll::Ready(delayed);
+        }
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
+        let data = frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref());
+        let bytes_max = self.buffers.memory.message_bytes_max();
+        let sizes = self.scanner.read(data.map_or(&[][..], |data| &data[..]), bytes_max)?;
+        self.hold(sizes.announced)?;
+        let decodes = sizes.finished > INLINE_BYTES_MAX;
+        self.large |= decodes;
+        // The handler of a unary call runs at the end of the body.
+        if decodes || (self.large && data.is_none()) {
+            self.delayed = Some(frame);
+            return quorate_runtime::step_aside(context);
+        }
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.delayed.is_none() && self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+/// The body of a response.
+pub(crate) struct Outgoing {
+    body: deadline::Held,
+    /// `None` once the body counts itself.
+    buffers: Option<Buffers>,
+    wait: Wait,
+    /// When the body is ended early, and with which status.
+    end: Option<(Pin<Box<Sleep>>, Kind)>,
+    /// The permit of an exempt call, as long as it streams.
+    _permit: Option<Arc<Permit>>,
+}
+
+impl Outgoing {
+    pub(crate) fn of(buffers: Buffers, body: Body, permit: Option<Arc<Permit>>) -> Self {
+        // The request layer enforces the deadlines of its own streams.
+        let due = buffers.due.filter(|_| buffers.kind == Kind::Exempt);
+        let body = deadline::Held::Here(body);
+        let mut outgoing = Self {
+            body,
+            buffers: Some(buffers),
+            wait: Wait::default(),
+            end: None,
+            _permit: permit,
+        };
+        if let Some(due) = due {
+            outgoing.end_at(due, Kind::Exempt);
+        }
+        outgoing
+    }
+
+    fn end_at(&mut self, due: Due, kind: Kind) {
+        self.end = Some((Box::pin(sleep_until(due.instant())), kind));
+    }
+
+    pub(crate) fn poll_frame(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        if let Some(buffers) = &self.buffers {
+            ready!(self.wait.poll(buffers, context));
+        }
+        let frame = match self.body.poll_frame(context) {
+            Poll::Ready(frame) => frame,
+            Poll::Pending => {
+                let Some((timer, kind)) = &mut self.end else { return Poll::Pending };
+                ready!(timer.as_mut().poll(context));
+                return Poll::Ready(Some(trailers(&deadline_exceeded(*kind).into())));
+            }
+        };
+        let is_large = |frame: &Frame<Bytes>| {
+            frame.data_ref().is_some_and(|d| d.len() > Memory::UNCOUNTED_MAX)
+        };
+        let Some(Ok(large)) = frame else { return Poll::Ready(frame) };
+        if !is_large(&large) {
+            return Poll::Ready(Some(Ok(large)));
+        }
+        let (Some(buffers), deadline::Held::Here(body)) = (self.buffers.take(), &mut self.body)
+        else {
+            return Poll::Ready(Some(Ok(large)));
+        };
+        let (due, kind) = (buffers.due, buffers.kind);
+        let next = large.into_data().ok();
+        let (body, wait, rest) = (mem::take(body), Wait::default(), Bytes::new());
+        let pieces = Pieces { body, buffers, wait, next, rest, held: None };
+        self.body = deadline::Held::Here(Body::new(pieces));
+        if let Some(due) = due {
+            self.body.watch(due);
+            self.end_at(due, kind);
+        }
+        self.body.poll_frame(context)
+    }
+
+    pub(crate) fn is_end_stream(&self) -> bool {
+        matches!(&self.body, deadline::Held::Here(body) if body.is_end_stream())
+    }
+
+    pub(crate) fn size_hint(&self) -> SizeHint {
+        match &self.body {
+            deadline::Held::Here(body) if self.buffers.is_none() => body.size_hint(),
+            // The body may still be replaced by a refusal.
+            _ => SizeHint::new(),
+        }
+    }
+}
+
+/// A body with a large message: passes on that message and all later ones in pieces.
+struct Pieces {
+    body: Body,
+    buffers: Buffers,
+    wait: Wait,
+    /// Data that was already taken from the body.
+    next: Option<Bytes>,
+    /// The rest of a message, and its permit.
+    rest: Bytes,
+    held: Option<Permit>,
+}
+
+impl HttpBody for Pieces {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let this = &mut *self;
+        if this.held.is_none() {
+            let data = match this.next.take() {
+                Some(data) => data,
+                None => {
+                    ready!(this.wait.poll(&this.buffers, context));
+                    match ready!(Pin::new(&mut this.body).poll_frame(context)) {
+                        Some(Ok(frame)) => match frame.into_data() {
+                            Ok(data) => data,
+                            Err(frame) => return Poll::Ready(Some(Ok(frame))),
+                        },
+                        last => return Poll::Ready(last),
+                    }
+                }
+            };
+            let size = data.len();
+            if size <= Memory::UNCOUNTED_MAX {
+                return Poll::Ready(Some(Ok(Frame::data(data))));
+            }
+            let held = match this.buffers.memory.hold_response(size) {
+                Ok(held) => held,
+                Err(refusal) => return Poll::Ready(Some(trailers(&refusal.into()))),
+            };
+            if size <= PIECE_BYTES {
+                return Poll::Ready(Some(Ok(Frame::data(counted(data, held)))));
+            }
+            (this.rest, this.held) = (data, Some(held));
+        }
+        let Some(held) = &mut this.held else { return Poll::Ready(None) };
+        let piece = this.rest.split_to(this.rest.len().min(PIECE_BYTES));
+        let held = held.split(piece.len());
+        // Copied, so that the rest can be freed while this piece is queued.
+        let piece = Bytes::copy_from_slice(&piece);
+        if this.rest.is_empty() {
+            (this.rest, this.held) = (Bytes::new(), None);
+        }
+        Poll::Ready(Some(Ok(Frame::data(counted(piece, held)))))
+    }
+}
+
+/// The same bytes, with a permit that is released when the last reference is dropped.
+fn counted(bytes: Bytes, held: Permit) -> Bytes {
+    struct Counted(Bytes, #[expect(dead_code, reason = "it is held")] Permit);
+
+    impl AsRef<[u8]> for Counted {
+        fn as_ref(&self) -> &[u8] {
+            &self.0
+        }
+    }
+    Bytes::from_owner(Counted(bytes, held))
+}
+
+/// Trailers with a status, in place of the rest of the body.
+fn trailers(status: &Status) -> Result<Frame<Bytes>, Status> {
+    let mut trailers = HeaderMap::new();
+    status.add_header(&mut trailers)?;
+    Ok(Frame::trailers(trailers))
+}
+
+#[cfg(test)]
+mod tests;

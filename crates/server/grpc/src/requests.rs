@@ -1,0 +1,330 @@
+//! The way of every call: its caller is identified, the request layer admits it, and it is measured.
+//!
+//! Every response names the leader. A response that is still being sent when the node drains ends
+//! with a status that makes the client continue at another node.
+
+use std::{
+    collections::BTreeMap,
+    fmt,
+    future::ready,
+    pin::Pin,
+    sync::Arc,
+    task::{self, Context, Poll},
+};
+
+use bytes::Bytes;
+use http::{HeaderMap, Request, Response};
+use http_body::{Body as HttpBody, Frame, SizeHint};
+use tokio::time::Instant;
+use tonic::{Code, Status, body::Body};
+
+use crate::{
+    buffers::{Buffers, Held, Outgoing},
+    leader::LeaderHint,
+    methods::{METHODS, names},
+    router::{Answer, Services},
+    services::too_large,
+    slow::{Ended, SlowLog},
+    spans::Spans,
+};
+use quorate_api::{
+    Activity, Admission, Arrival, Class, Kind, Operation, Principal, Refusal, Rejection, Why,
+};
+use quorate_metrics::{MethodMetrics, Metrics, Stage, Trace, traced};
+use quorate_net::Caller;
+use quorate_proto::{TRACEPARENT, TraceParent, UNSAMPLED_KEY, cluster::v1::ObservedRequest};
+use quorate_resilience::layers::{BoxFuture, code_in, timeout_in};
+use quorate_types::Duration;
+
+/// The header that carries a request's outcome.
+const GRPC_STATUS: &str = "grpc-status";
+
+/// The header with the details of a status.
+const STATUS_DETAILS: &str = "grpc-status-details-bin";
+
+/// The services, and what happens to each call before and after them.
+#[derive(Debug)]
+pub(crate) struct Requests {
+    methods: BTreeMap<&'static str, Measured>,
+    admission: Admission,
+    services: Services,
+    /// The prepared headers of each rejection by overload control, by class and by [`Why`].
+    rejections: [[HeaderMap; 2]; 4],
+    pub(crate) leader: LeaderHint,
+    pub(crate) reporters: Arc<Reporters>,
+}
+
+/// The receivers of completed requests.
+#[derive(Debug)]
+pub(crate) struct Reporters {
+    pub(crate) metrics: Metrics,
+    pub(crate) slow: SlowLog,
+    pub(crate) spans: Spans,
+    pub(crate) activity: Arc<Activity>,
+}
+
+/// An RPC with its counters.
+#[derive(Clone, Debug)]
+struct Measured {
+    method: &'static Operation,
+    /// `None` for services that are not Quorate's own.
+    metrics: Option<MethodMetrics>,
+}
+
+impl Requests {
+    pub(crate) fn new(admission: Admission, services: Services, reporters: Reporters) -> Self {
+        let headers = |why: Why, class| refuse(why.refusal(class)).into_parts().0.headers;
+        Self {
+            methods: methods(&reporters.metrics),
+            admission,
+            services,
+            rejections: Class::ALL
+                .map(|class| [headers(Why::Limit, class), headers(Why::Shed, class)]),
+            leader: LeaderHint::default(),
+            reporters: Arc::new(reporters),
+        }
+    }
+
+    /// Answers a call. Call it where hyper calls the service: the deadline counts from here.
+    pub(crate) fn call(self: &Arc<Self>, connection: Caller, request: Request<Body>) -> Answer {
+        let Some(measured) = self.methods.get(request.uri().path()).cloned() else {
+            return Box::pin(ready(Ok(Status::unimplemented("").into_http())));
+        };
+        let operation = measured.method;
+        let admitted = self.admission.admit(Arrival {
+            operation,
+            // Credentials would be checked here. TLS has verified a client certificate, if one is
+            // required, but no name in it grants anything.
+            principal: Principal::Anonymous,
+            connection: Some(connection),
+            timeout: timeout_in(request.headers()),
+        });
+        let (call, ticket) = match admitted {
+            Ok(admitted) => admitted,
+            Err(rejection) => {
+                let response = self.reject(rejection);
+                Open::new(&self.reporters, measured, &request, None).note(response.headers());
+                return Box::pin(ready(Ok(response)));
+            }
+        };
+        let parent =
+            request.headers().get(TRACEPARENT).and_then(|text| text.to_str().ok()?.parse().ok());
+        let mut open = Open::new(&self.reporters, measured, &request, parent);
+        let buffers = Buffers::of(&call, &ticket);
+        let (mut request, held) = buffers.count_request(request);
+        request.extensions_mut().insert(call);
+        // No task of the request layer holds the permit of such a stream, so the response does.
+        let permit = ticket.permit().filter(|_| operation.kind.is_exempt());
+        let answer = self.services.call(request);
+        let this = Arc::clone(self);
+        Box::pin(async move {
+            let run = ticket.run(answer, |response| response.as_ref().is_ok_and(is_rejection));
+            let Ok(mut response) =
+                traced(&mut open.trace, run).await.unwrap_or_else(|refusal| Ok(refuse(refusal)));
+            if !operation.kind.is_exempt() {
+                if is_too_large_to_decode(&response) {
+                    response = refuse(too_large(this.admission.message_bytes_max()));
+                }
+                this.leader.annotate(response.headers_mut());
+            }
+            // A stream keeps parts of its request, such as a name.
+            let _held = (operation.kind == Kind::Stream).then_some(held);
+            open.note(response.headers());
+            let end = Box::pin(this.admission.drain().ends(operation));
+            Ok(response.map(|body| {
+                let body = Outgoing::of(buffers, body, permit);
+                Body::new(Scoped { body, end, over: false, open, _held })
+            }))
+        })
+    }
+
+    fn reject(&self, rejection: Rejection) -> Response<Body> {
+        let mut response = match rejection {
+            Rejection::Overloaded(class, why) => {
+                let mut response = Response::new(Body::empty());
+                *response.headers_mut() = self.rejections[class as usize][why as usize].clone();
+                response
+            }
+            Rejection::Refused(refusal) => refuse(refusal),
+        };
+        self.leader.annotate(response.headers_mut());
+        response
+    }
+}
+
+fn refuse(refusal: Refusal) -> Response<Body> {
+    Status::from(refusal).into_http()
+}
+
+fn is_rejection(response: &Response<Body>) -> bool {
+    matches!(code_in(response.headers()), Some(Code::Unavailable | Code::ResourceExhausted))
+}
+
+/// Whether tonic refused to decode the request because of its size. tonic then returns OUT_OF_RANGE
+/// without details; every OUT_OF_RANGE of Quorate has details.
+fn is_too_large_to_decode(response: &Response<Body>) -> bool {
+    let headers = response.headers();
+    code_in(headers) == Some(Code::OutOfRange) && !headers.contains_key(STATUS_DETAILS)
+}
+
+/// All RPCs by path.
+fn methods(metrics: &Metrics) -> BTreeMap<&'static str, Measured> {
+    let measure = |method: &'static Operation| {
+        let (service, name) = names(method);
+        let is_ours = service.starts_with("quorate.");
+        let metrics = is_ours.then(|| metrics.method(service, name));
+        (method.name, Measured { method, metrics })
+    };
+    METHODS.iter().map(measure).collect()
+}
+
+/// A request in flight; recorded when dropped. Without a status it was cancelled.
+struct Open {
+    reporters: Arc<Reporters>,
+    measured: Measured,
+    started: Instant,
+    code: Code,
+    trace: Trace,
+    parent: Option<TraceParent>,
+    /// Whether it may be shown to an observer.
+    may_sample: bool,
+}
+
+impl Open {
+    fn new(
+        reporters: &Arc<Reporters>,
+        measured: Measured,
+        request: &Request<Body>,
+        parent: Option<TraceParent>,
+    ) -> Self {
+        if let Some(metrics) = &measured.metrics {
+            metrics.opened();
+        }
+        Self {
+            reporters: Arc::clone(reporters),
+            measured,
+            started: Instant::now(),
+            code: Code::Cancelled,
+            trace: Trace::default(),
+            parent,
+            may_sample: reporters.activity.is_observed()
+                && !request.headers().contains_key(UNSAMPLED_KEY),
+        }
+    }
+
+    /// Records the request for an observer.
+    fn observe(&self, total: Duration) {
+        let Self { code, trace, measured: Measured { method, .. }, .. } = self;
+        let is_timed = match method.kind {
+            // Clients cancel the slower attempt of a hedged read.
+            Kind::Read if *code == Code::Cancelled => return,
+            Kind::Read | Kind::Change => true,
+            Kind::Wait => !trace.waited && trace.settled.is_some(),
+            // A cancellation is the normal end of a watch.
+            Kind::Stream if *code != Code::Cancelled => false,
+            Kind::Stream | Kind::Exempt | Kind::HealthWatch => return,
+        };
+        let is_open = matches!(code, Code::Cancelled | Code::DeadlineExceeded | Code::Unknown);
+        let failed =
+            is_open || matches!(code, Code::Unavailable | Code::ResourceExhausted | Code::Internal);
+        self.reporters.activity.request(failed, is_timed.then_some(total), || {
+            // Supervisors poll these, which would hide the requests of applications.
+            let is_poll = matches!(names(method).1, "Status" | "ListMembers");
+            (self.may_sample && !is_poll).then(|| {
+                let call = format!("{} {}", names(method).1, trace.subject.to_text());
+                let status = MethodMetrics::code_name(*code as usize);
+                ObservedRequest {
+                    duration_us: total.as_micros() as u64,
+                    text: format!("{}: {status}", call.trim_end()),
+                    ok: *code == Code::Ok,
+                    unknown: is_open && matches!(method.kind, Kind::Change | Kind::Wait),
+                    ..ObservedRequest::default()
+                }
+            })
+        });
+    }
+
+    /// Reads the outcome from headers or trailers, if they have it.
+    fn note(&mut self, headers: &HeaderMap) {
+        if let Some(value) = headers.get(GRPC_STATUS) {
+            self.code = Code::from_bytes(value.as_bytes());
+        }
+    }
+}
+
+impl Drop for Open {
+    fn drop(&mut self) {
+        let Measured { method, metrics: Some(metrics) } = &self.measured else { return };
+        let reporters = &*self.reporters;
+        let total = self.started.elapsed();
+        metrics.closed(self.code as usize, total);
+        self.observe(total);
+        let ended = Ended {
+            method: metrics,
+            code: self.code,
+            started: self.started,
+            total,
+            trace: &self.trace,
+            parent: self.parent,
+            kind: method.kind,
+        };
+        if let (Some(_), Some(answer)) = (self.trace.replicate, ended.answer()) {
+            reporters.metrics.observe_stage(Stage::Answer, answer, 1);
+        }
+        reporters.slow.tell(&reporters.metrics, &ended);
+        reporters.spans.export(&reporters.metrics, &ended);
+    }
+}
+
+/// A response body that ends with a status when the node drains.
+struct Scoped {
+    body: Outgoing,
+    end: BoxFuture<Refusal>,
+    over: bool,
+    open: Open,
+    _held: Option<Held>,
+}
+
+impl HttpBody for Scoped {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        if self.over {
+            return Poll::Ready(None);
+        }
+        if let Poll::Ready(frame) = self.body.poll_frame(context) {
+            if let Some(trailers) = frame.as_ref().and_then(|f| f.as_ref().ok()?.trailers_ref()) {
+                let trailers = trailers.clone();
+                self.open.note(&trailers);
+            }
+            return Poll::Ready(frame);
+        }
+        let refusal = task::ready!(self.end.as_mut().poll(context));
+        self.over = true;
+        let mut trailers = HeaderMap::new();
+        let written = Status::from(refusal).add_header(&mut trailers);
+        self.open.note(&trailers);
+        Poll::Ready(Some(written.map(|()| Frame::trailers(trailers))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.over || self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+impl fmt::Debug for Scoped {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Scoped").field("over", &self.over).finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,52 @@
+//! Passes an admitted call to its service.
+//!
+//! A general router would clone and box several services for each call. Here the generated server
+//! is called directly.
+
+use std::{convert::Infallible, fmt};
+
+use http::{Request, Response};
+use tonic::{Status, body::Body, codegen::BoxFuture, server::NamedService};
+use tower::Service;
+
+/// The future of a response, as generated servers return it.
+pub(crate) type Answer = BoxFuture<Response<Body>, Infallible>;
+
+type Handler = Box<dyn Fn(Request<Body>) -> Answer + Send + Sync>;
+
+/// The services of the client listener, by their names.
+#[derive(Default)]
+pub(crate) struct Services(Vec<(&'static str, Handler)>);
+
+impl Services {
+    /// Adds a generated server, which is always ready.
+    pub(crate) fn with<S>(self, server: S) -> Self
+    where
+        S: NamedService + Service<Request<Body>, Future = Answer> + Clone + Send + Sync + 'static,
+    {
+        self.with_handler(S::NAME, move |request| server.clone().call(request))
+    }
+
+    pub(crate) fn with_handler(
+        mut self,
+        name: &'static str,
+        handler: impl Fn(Request<Body>) -> Answer + Send + Sync + 'static,
+    ) -> Self {
+        self.0.push((name, Box::new(handler)));
+        self
+    }
+
+    pub(crate) fn call(&self, request: Request<Body>) -> Answer {
+        let name = request.uri().path().split('/').nth(1);
+        match self.0.iter().find(|(known, _)| Some(*known) == name) {
+            Some((_, handler)) => handler(request),
+            None => Box::pin(async { Ok(Status::unimplemented("").into_http()) }),
+        }
+    }
+}
+
+impl fmt::Debug for Services {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.0.iter().map(|(name, _)| name)).finish()
+    }
+}

@@ -1,0 +1,28 @@
+//! `quorate.session.v1.SessionService`: sessions and their renewals.
+
+use futures_util::TryStreamExt as _;
+use tonic::{Request, Response, Status, Streaming};
+
+use super::translate::{Responses, broken, parts, responses, service};
+use quorate_proto::session::v1::{self as pb, session_service_server::SessionService};
+
+service! {
+    SessionService
+    unary {
+        open_session(pb::OpenSessionRequest) => change,
+        close_session(pb::CloseSessionRequest) => change,
+        list(pb::ListRequest) => read,
+        describe(pb::DescribeRequest) => read,
+    }
+    watches {}
+
+    type KeepAliveStream = Responses<pb::KeepAliveResponse>;
+
+    async fn keep_alive(
+        &self,
+        request: Request<Streaming<pb::KeepAliveRequest>>,
+    ) -> Result<Response<Self::KeepAliveStream>, Status> {
+        let (call, requests) = parts(request);
+        Ok(responses(self.0.keep_alive(requests.map_err(broken), call)))
+    }
+}

@@ -1,0 +1,15 @@
+//! `quorate.sql.v1.SqlService`: statements, and the catalog.
+
+use super::translate::service;
+use quorate_proto::sql::v1::{self as pb, sql_service_server::SqlService};
+
+service! {
+    SqlService
+    unary {
+        list_definitions(pb::ListDefinitionsRequest) => read,
+        list_queries(pb::ListQueriesRequest) => read,
+    }
+    watches {
+        execute(pb::ExecuteRequest) => ExecuteStream,
+    }
+}

@@ -1,0 +1,288 @@
+//! Checks the shape of requests while their bytes arrive, before they are decoded.
+//!
+//! An element of a list takes two bytes in a request and up to hundreds in memory, so a limit on
+//! bytes does not bound the work of decoding. A [`Scanner`] counts elements by the protos'
+//! descriptors, so a new RPC or field needs no code here. Its limits lie above those of the API,
+//! which the handlers check with better messages. It keeps no bytes and decodes no values.
+
+use std::{
+    pin::Pin,
+    task::{Context, Poll, ready},
+};
+
+use bytes::Bytes;
+use http::{Request, Uri};
+use http_body::{Body as HttpBody, Frame};
+use tonic::{Status, body::Body};
+
+use quorate_proto::{command::v1::Reason, refusal, status::from_refusal};
+
+mod schema;
+#[cfg(test)]
+mod tests;
+
+use schema::{Content, Field, Shape};
+
+/// The prefix of a gRPC message: a compression flag and the length.
+pub(crate) const PREFIX_BYTES: usize = 5;
+
+/// A message up to this size is not scanned: it cannot have many elements.
+const UNSCANNED_BYTES_MAX: usize = 4 << 10;
+
+/// The most fields in a request, at all depths, also unknown and repeated ones.
+const FIELDS_MAX: usize = 1 << 20;
+
+/// The most bytes in a text. Refusals quote texts, and escaping multiplies them.
+const TEXT_BYTES_MAX: usize = 1 << 20;
+
+/// Follows the messages in the body of one call.
+#[derive(Debug)]
+pub(crate) struct Scanner {
+    /// Names the RPC.
+    uri: Uri,
+    prefix: [u8; PREFIX_BYTES],
+    /// The received bytes of the incomplete message, with its prefix.
+    read: usize,
+    /// Set while a message is scanned.
+    walk: Option<Box<Walk>>,
+}
+
+/// The sizes of the messages in some data, with their prefixes; 0 if there is none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Sizes {
+    /// The largest message that has begun, as its prefix announces it.
+    pub(crate) announced: usize,
+    /// The largest message that has ended.
+    pub(crate) finished: usize,
+}
+
+impl Scanner {
+    pub(crate) const fn new(uri: Uri) -> Self {
+        Self { uri, prefix: [0; PREFIX_BYTES], read: 0, walk: None }
+    }
+
+    /// Processes the next data. Messages above `bytes_max` are ignored: tonic refuses them.
+    ///
+    /// # Errors
+    /// The refusal of a message that must not be decoded.
+    pub(crate) fn read(&mut self, mut data: &[u8], bytes_max: usize) -> Result<Sizes, Status> {
+        let mut sizes = Sizes::default();
+        while !data.is_empty() {
+            let begins = self.read < PREFIX_BYTES;
+            if begins {
+                let (prefix, rest) = data.split_at(data.len().min(PREFIX_BYTES - self.read));
+                self.prefix[self.read..][..prefix.len()].copy_from_slice(prefix);
+                self.read += prefix.len();
+                data = rest;
+            }
+            if self.read < PREFIX_BYTES {
+                break;
+            }
+            let [_, length @ ..] = self.prefix;
+            let length = u32::from_be_bytes(length) as usize;
+            if length > bytes_max {
+                break;
+            }
+            if begins && length > UNSCANNED_BYTES_MAX {
+                self.walk = Some(Walk::new(self.uri.path(), length).into());
+            }
+            let size = PREFIX_BYTES + length;
+            let (content, rest) = data.split_at(data.len().min(size - self.read));
+            if let Some(walk) = &mut self.walk {
+                walk.read(content)?;
+            }
+            self.read += content.len();
+            data = rest;
+            sizes.announced = sizes.announced.max(size);
+            if self.read == size {
+                (self.read, self.walk) = (0, None);
+                sizes.finished = sizes.finished.max(size);
+            }
+        }
+        Ok(sizes)
+    }
+}
+
+/// Wraps a request, so that its body fails at a message that must not be decoded.
+pub fn scanned(request: Request<Body>) -> Request<Body> {
+    let scanner = Scanner::new(request.uri().clone());
+    request.map(|body| Body::new(Scanned { body, scanner }))
+}
+
+struct Scanned {
+    body: Body,
+    scanner: Scanner,
+}
+
+impl HttpBody for Scanned {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
+        if let Some(data) = frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref()) {
+            self.scanner.read(data, usize::MAX - PREFIX_BYTES)?;
+        }
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+}
+
+/// The position in one encoded message.
+#[derive(Debug)]
+struct Walk {
+    /// The open messages from the outermost, and the offsets of their ends. No proto is recursive.
+    open: Vec<(&'static Shape, usize)>,
+    offset: usize,
+    next: Next,
+    /// The incomplete varint, and its number of bytes.
+    varint: (u64, u32),
+    fields: usize,
+    /// The elements of each list that has occurred. They are counted for the whole request, because
+    /// a decoder joins the parts of a message that occurs several times.
+    elements: Vec<(&'static Field, usize)>,
+}
+
+/// What the next bytes are.
+#[derive(Clone, Copy, Debug)]
+enum Next {
+    Key,
+    Number,
+    Length(Option<&'static Field>),
+    /// Bytes up to an offset: packed varints of a list, or content that does not matter.
+    Until(usize, Option<&'static Field>),
+}
+
+impl Walk {
+    fn new(path: &str, length: usize) -> Self {
+        let open = vec![(schema::request_of(path), length)];
+        Self { open, offset: 0, next: Next::Key, varint: (0, 0), fields: 0, elements: Vec::new() }
+    }
+
+    fn read(&mut self, mut data: &[u8]) -> Result<(), Status> {
+        while let Some((&byte, rest)) = data.split_first() {
+            if let Next::Until(end, list) = self.next {
+                let (content, rest) = data.split_at(data.len().min(end - self.offset));
+                if let Some(list) = list {
+                    self.count(list, content.iter().filter(|byte| **byte < 0x80).count())?;
+                }
+                self.offset += content.len();
+                data = rest;
+                if self.offset == end {
+                    self.next = Next::Key;
+                }
+                continue;
+            }
+            if matches!((self.next, self.varint), (Next::Key, (_, 0))) {
+                while self.open.pop_if(|(_, end)| *end == self.offset).is_some() {}
+            }
+            let &(shape, end) = self.open.last().ok_or_else(malformed)?;
+            let (value, bytes) = self.varint;
+            if self.offset == end || bytes == 10 {
+                return Err(malformed());
+            }
+            let value = value | u64::from(byte & 0x7f) << (7 * bytes);
+            self.offset += 1;
+            data = rest;
+            if byte >= 0x80 {
+                self.varint = (value, bytes + 1);
+                continue;
+            }
+            self.varint = (0, 0);
+            self.next = match self.next {
+                Next::Key => self.after_key(shape, value, end)?,
+                Next::Length(field) => self.after_length(field, value, end)?,
+                Next::Number | Next::Until(..) => Next::Key,
+            };
+        }
+        Ok(())
+    }
+
+    fn after_key(&mut self, shape: &'static Shape, key: u64, end: usize) -> Result<Next, Status> {
+        self.fields += 1;
+        if self.fields > FIELDS_MAX {
+            return Err(too_large(
+                format!("the request has more than {FIELDS_MAX} fields"),
+                FIELDS_MAX,
+            ));
+        }
+        let field = shape.field(key >> 3);
+        if let Some(field) = field {
+            self.count(field, 1)?;
+        }
+        // prost takes the entry of a map for a message whatever its key says.
+        let is_message = field.is_some_and(|field| matches!(field.content, Content::Message(_)));
+        match key & 7 {
+            2 => Ok(Next::Length(field)),
+            _ if is_message => Err(malformed()),
+            0 => Ok(Next::Number),
+            1 => Ok(Next::Until(self.ahead(8, end)?, None)),
+            5 => Ok(Next::Until(self.ahead(4, end)?, None)),
+            // Groups, which could nest without a limit, are not part of proto3.
+            _ => Err(malformed()),
+        }
+    }
+
+    fn after_length(
+        &mut self,
+        field: Option<&'static Field>,
+        length: u64,
+        end: usize,
+    ) -> Result<Next, Status> {
+        let until = self.ahead(length, end)?;
+        let Some(field) = field else { return Ok(Next::Until(until, None)) };
+        Ok(match field.content {
+            Content::Message(index) => {
+                self.open.push((schema::shape(index), until));
+                Next::Key
+            }
+            Content::Text if until - self.offset > TEXT_BYTES_MAX => {
+                let sentence = format!(
+                    "{} has {length} bytes; no text may exceed {TEXT_BYTES_MAX}",
+                    field.name
+                );
+                return Err(too_large(sentence, TEXT_BYTES_MAX));
+            }
+            Content::Number => Next::Until(until, Some(field)),
+            Content::Text | Content::Bytes => Next::Until(until, None),
+        })
+    }
+
+    /// The offset after so many bytes, which must lie within the open message.
+    fn ahead(&self, bytes: u64, end: usize) -> Result<usize, Status> {
+        let bytes = usize::try_from(bytes).ok().filter(|bytes| *bytes <= end - self.offset);
+        bytes.map(|bytes| self.offset + bytes).ok_or_else(malformed)
+    }
+
+    fn count(&mut self, field: &'static Field, elements: usize) -> Result<(), Status> {
+        let Some(max) = field.elements_max else { return Ok(()) };
+        let known = self.elements.iter().position(|(known, _)| std::ptr::eq(*known, field));
+        let index = known.unwrap_or_else(|| {
+            self.elements.push((field, 0));
+            self.elements.len() - 1
+        });
+        self.elements[index].1 += elements;
+        if self.elements[index].1 <= max {
+            return Ok(());
+        }
+        let sentence = format!(
+            "the request has more than {max} elements in {}; split it into smaller requests",
+            field.name
+        );
+        Err(too_large(sentence, max))
+    }
+}
+
+fn too_large(sentence: String, limit: usize) -> Status {
+    from_refusal(refusal(Reason::TooLarge, sentence).with("limit", limit))
+}
+
+fn malformed() -> Status {
+    from_refusal(refusal(Reason::InvalidArgument, "the request is not a valid proto3 message"))
+}

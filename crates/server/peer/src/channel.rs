@@ -1,0 +1,119 @@
+//! Creates all connections between nodes, with their limits, windows and timeouts.
+//!
+//! The flow-control windows are large and fixed, not adaptive: with a small window, h2 closes a
+//! connection if many small frames are unread. A channel is one connection; the lanes reconnect
+//! when it breaks, with an increasing pause.
+
+use std::sync::Arc;
+
+use tokio::time::timeout;
+use tonic::{
+    Status,
+    transport::{Channel, Endpoint, Server},
+};
+
+use quorate_net::{Dial, Fault, Tls};
+use quorate_proto::raft::v1::raft_service_client::RaftServiceClient;
+use quorate_resilience::backoff::{self, Backoff};
+use quorate_runtime::tcp;
+use quorate_types::Duration;
+
+/// The maximum size of a received message in bytes. Appends, snapshot chunks and forwarded batches
+/// are well below it.
+pub(crate) const MESSAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
+
+const CONNECTION_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
+const STREAM_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
+
+/// The time limit for the TCP connection, again for the TLS handshake, and again for the HTTP/2
+/// preface.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// An idle connection is probed after this time, and closed after the same time without a response.
+/// After a partition has healed, TCP alone would take much longer.
+const KEEP_ALIVE: Duration = Duration::from_secs(3);
+
+/// Connects to a peer's listener at `host:port`, with TLS if certificates are configured.
+///
+/// # Errors
+/// What failed.
+pub async fn connect(address: &str, tls: Option<&Arc<Tls>>) -> Result<Channel, String> {
+    let mut endpoint = Endpoint::from_shared(format!("http://{address}"))
+        .map_err(|error| format!("{address:?} is not an address: {error}"))?
+        .connect_timeout(CONNECT_TIMEOUT)
+        .tcp_nodelay(true)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .http2_keep_alive_interval(KEEP_ALIVE)
+        .keep_alive_timeout(KEEP_ALIVE)
+        .keep_alive_while_idle(true);
+    let connected = match tls {
+        None => timeout(CONNECT_TIMEOUT * 2, tcp::connect(&endpoint)).await,
+        Some(tls) => {
+            let origin = format!("https://{address}").parse();
+            endpoint = endpoint.connect_timeout(CONNECT_TIMEOUT * 2);
+            endpoint =
+                endpoint.origin(origin.expect("an address after http:// is one after https://"));
+            let connecting = endpoint.connect_with_connector(Dial::peer(Arc::clone(tls)));
+            timeout(CONNECT_TIMEOUT * 3, connecting).await
+        }
+    };
+    match connected {
+        Ok(Ok(channel)) => Ok(channel),
+        Ok(Err(error)) => Err(format!("cannot connect to {address}: {}", causes(&error))),
+        Err(_) => Err(format!("cannot connect to {address}: timed out")),
+    }
+}
+
+/// The client of a connection, with the message limit set.
+pub(crate) fn client(channel: Channel) -> RaftServiceClient<Channel> {
+    RaftServiceClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX)
+}
+
+/// A server with the windows and keep-alive probes for connections between nodes.
+#[must_use]
+pub fn server_builder() -> Server {
+    Server::builder()
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .http2_keepalive_interval(Some(KEEP_ALIVE))
+        .http2_keepalive_timeout(Some(KEEP_ALIVE))
+}
+
+/// The pauses between attempts to connect: 25 to 50 ms at first, and later 0.5 to 1 s, so that the
+/// lanes to a recovering peer do not all connect at once.
+pub(crate) fn backoff() -> Backoff {
+    let config = backoff::Config {
+        base: Duration::from_micros(37_500),
+        factor: 2.0,
+        jitter: 1.0 / 3.0,
+        max: Duration::from_millis(750),
+    };
+    Backoff::new(config.validate().expect("the parameters are in range"))
+}
+
+/// A status as text.
+#[must_use]
+pub fn text(status: &Status) -> String {
+    match Fault::behind(status) {
+        Some(fault) => fault.told().to_owned(),
+        None => format!("{:?}: {}", status.code(), status.message()),
+    }
+}
+
+/// An error with its causes: tonic's own message is only "transport error".
+fn causes(error: &(dyn std::error::Error + 'static)) -> String {
+    if let Some(fault) = Fault::behind(error) {
+        return fault.told().to_owned();
+    }
+    let mut text = error.to_string();
+    let mut source = error.source();
+    while let Some(cause) = source {
+        let cause_text = cause.to_string();
+        if !text.contains(&cause_text) {
+            text = format!("{text}: {cause_text}");
+        }
+        source = cause.source();
+    }
+    text
+}

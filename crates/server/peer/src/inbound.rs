@@ -1,0 +1,140 @@
+//! The server side of a peer's streams: delivers messages to the node.
+
+use std::sync::Arc;
+
+use tokio::{select, sync::mpsc};
+use tonic::Streaming;
+use tracing::{debug, warn};
+
+use crate::{
+    faults::Way,
+    inbox::Inbox,
+    responses::{AppendAnswer, Kind},
+    shared::Shared,
+};
+use quorate_proto::raft::v1::{AppendEntriesRequest, ForwardRequest, ForwardResponse, Identity};
+use quorate_replica::wire::raft as wire;
+use quorate_types::NodeId;
+
+/// The maximum number of queued responses per stream. Responses to appends are cumulative, so the
+/// next one makes up for a lost one.
+pub(crate) const ANSWERS_MAX: usize = 4096;
+
+/// Reads one stream of appends or heartbeats until it ends. `named` is the node that opened it
+/// according to its metadata; only the lab uses it.
+pub(crate) async fn appends(
+    shared: Arc<Shared>,
+    inbox: Arc<dyn Inbox>,
+    named: Option<NodeId>,
+    mut requests: Streaming<AppendEntriesRequest>,
+    answers: mpsc::Sender<AppendAnswer>,
+) {
+    let Some(first) = next(&shared, named, &mut requests).await else { return };
+    let from = match shared.directory.check(first.identity.as_ref()) {
+        Ok(from) => from,
+        Err(reason) => {
+            refuse(&shared, &*inbox, first.identity.as_ref(), reason, &answers).await;
+            return;
+        }
+    };
+    if shared.turns_away(from, Way::From) {
+        return;
+    }
+    let kind = if first.heartbeat { Kind::Heartbeats } else { Kind::Entries };
+    let number = shared.answers.open_append(from, kind, answers.clone());
+    let mut request = first;
+    loop {
+        let sender = request.identity.as_ref().map(|identity| identity.from_node);
+        let parsed = if sender == Some(from.value()) {
+            wire::append_request_from_pb(&request)
+        } else {
+            Err(format!("the stream of node {from} contains a message from another node"))
+        };
+        match parsed {
+            Ok((group, message)) => shared.deliver(&inbox, from, group, message),
+            Err(reason) => {
+                refuse(&shared, &*inbox, request.identity.as_ref(), reason, &answers).await;
+                break;
+            }
+        }
+        match next(&shared, Some(from), &mut requests).await {
+            Some(next) => request = next,
+            None => break,
+        }
+    }
+    shared.answers.close_append(from, kind, number);
+}
+
+/// Sends the reason why this stream is no longer read; the stream then ends.
+async fn refuse(
+    shared: &Shared,
+    inbox: &dyn Inbox,
+    identity: Option<&Identity>,
+    reason: String,
+    answers: &mpsc::Sender<AppendAnswer>,
+) {
+    let from = NodeId::new(identity.map_or(0, |identity| identity.from_node));
+    // A successor listens at its predecessor's address, to which the leader still sends for a while.
+    let (directory, peers) = (&shared.directory, shared.directory.peers());
+    let meant = identity.map(|it| NodeId::new(it.to_node)).filter(|to| *to != directory.node_id);
+    let was_here = |to| peers.get(&to).is_none_or(|it| it.peer_address == directory.peer_address);
+    if !meant.is_some_and(was_here) && shared.is_news(from.value(), &reason) {
+        warn!(node = %shared.directory.node_id, peer = %from, reason, "append rejected");
+    }
+    let mut answer = wire::append_refusal_to_pb(shared.directory.identity(from), reason);
+    answer.term = inbox.status().term;
+    // If the peer has already left, there is no receiver.
+    let _ = answers.send(Ok(answer)).await;
+}
+
+/// Reads forwarded requests until the stream ends. The first message was already checked.
+pub(crate) async fn forwards(
+    shared: Arc<Shared>,
+    inbox: Arc<dyn Inbox>,
+    from: NodeId,
+    first: ForwardRequest,
+    mut requests: Streaming<ForwardRequest>,
+    answers: mpsc::Sender<ForwardResponse>,
+) {
+    let number = shared.answers.open_forward(from, answers);
+    let mut request = first;
+    loop {
+        request.identity = None;
+        if request != ForwardRequest::default() {
+            match &shared.options.lab {
+                None => inbox.forwarded(from, request),
+                Some(lab) => lab.forwarded(&inbox, from, request),
+            }
+        }
+        match next(&shared, Some(from), &mut requests).await {
+            Some(next) => request = next,
+            None => break,
+        }
+    }
+    shared.answers.close_forward(from, number);
+}
+
+/// The next message; `None` if the stream ends or breaks, the transport stops, or the lab cuts the
+/// link to the sender.
+pub(crate) async fn next<T>(
+    shared: &Shared,
+    from: Option<NodeId>,
+    requests: &mut Streaming<T>,
+) -> Option<T> {
+    let message = async {
+        let Some(from) = from.filter(|_| shared.options.lab.is_some()) else {
+            return Some(requests.message().await);
+        };
+        select! {
+            () = shared.cut(from, Way::From) => None,
+            message = requests.message() => Some(message),
+        }
+    };
+    match shared.stop.run_until_cancelled(message).await?? {
+        Ok(message) => message,
+        Err(status) => {
+            debug!(node = %shared.directory.node_id, %status, "stream broke");
+            None
+        }
+    }
+}

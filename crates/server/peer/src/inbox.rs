@@ -1,0 +1,160 @@
+//! The receiver of the transport's messages: the node, or a recorder in tests.
+
+use std::sync::Arc;
+
+use tokio::time::Instant;
+
+use crate::faults::{Kind, kind_of};
+use quorate_api::Activity;
+use quorate_proto::{
+    cluster::v1::NodeStatus,
+    command::v1::{Reason, Refusal, command::Op, outcome},
+    raft::v1::{
+        FeatureLevels, ForwardRequest, ForwardResponse, JoinRequest, JoinResponse,
+        SummarizeStateRequest, SummarizeStateResponse,
+    },
+    refusal,
+};
+use quorate_raft::Message;
+use quorate_replica::{Handle, Mailbox, NoSpace, SnapshotOffer, SnapshotSize, Support};
+use quorate_types::{Duration, GroupId, LogIndex, NodeId};
+
+/// The time limit for committing a join; the caller then asks again.
+const JOIN_WAIT: Duration = Duration::from_secs(3);
+
+/// The interface of a node to the transport: [`Mailbox`] and the node's status.
+#[tonic::async_trait]
+pub(crate) trait Inbox: Send + Sync + 'static {
+    /// As [`Mailbox::deliver`].
+    fn deliver(&self, from: NodeId, group: GroupId, message: Message);
+    /// As [`Mailbox::announced`].
+    fn announced(&self, _peer: NodeId, _support: Support) {}
+    /// The levels that this node announces.
+    fn levels(&self) -> FeatureLevels {
+        let status = self.status();
+        FeatureLevels {
+            supported: status.supported_feature_level,
+            allowed: status.allowed_feature_level,
+        }
+    }
+    /// As [`Mailbox::connected`].
+    fn connected(&self, peer: NodeId);
+    /// As [`Mailbox::disconnected`].
+    fn disconnected(&self, peer: NodeId);
+    /// As [`Mailbox::snapshot_sent`].
+    fn snapshot_sent(&self, peer: NodeId, installed: Option<LogIndex>);
+    /// As [`Mailbox::summarize`].
+    fn summarize(&self, request: &SummarizeStateRequest) -> Result<SummarizeStateResponse, String>;
+    /// As [`Mailbox::admit_snapshot`].
+    fn admit_snapshot(&self, size: SnapshotSize) -> Result<(), NoSpace>;
+    /// As [`Mailbox::snapshot_received`].
+    ///
+    /// # Errors
+    /// Why the snapshot was not installed.
+    async fn snapshot_received(&self, offer: SnapshotOffer) -> Result<(), String>;
+    /// As [`Mailbox::forwarded`].
+    fn forwarded(&self, from: NodeId, request: ForwardRequest);
+    /// As [`Mailbox::answered`].
+    fn answered(&self, from: NodeId, response: ForwardResponse);
+    /// As [`Mailbox::forward_broken`].
+    fn forward_broken(&self, leader: NodeId);
+    /// As [`Handle::status`].
+    fn status(&self) -> NodeStatus;
+    /// The node, unless this is a recorder.
+    fn node(&self) -> Option<&Handle> {
+        None
+    }
+    /// Binds a new disk to a member's id, through the log.
+    ///
+    /// # Errors
+    /// The refusal.
+    async fn join(&self, _request: JoinRequest) -> Result<JoinResponse, Refusal> {
+        Err(refusal(Reason::NoQuorum, "this node has no log"))
+    }
+}
+
+/// A node's inbox.
+#[derive(Debug)]
+pub(crate) struct NodeInbox {
+    handle: Handle,
+    mailbox: Mailbox,
+    activity: Arc<Activity>,
+}
+
+impl NodeInbox {
+    pub(crate) fn new(handle: &Handle, activity: Arc<Activity>) -> Self {
+        Self { handle: handle.clone(), mailbox: handle.mailbox(), activity }
+    }
+
+    fn count(&self, from: NodeId, kind: Kind) {
+        self.activity.message(from, self.handle.directory().node_id, kind.wire(), false);
+    }
+}
+
+#[tonic::async_trait]
+impl Inbox for NodeInbox {
+    fn deliver(&self, from: NodeId, group: GroupId, message: Message) {
+        self.count(from, kind_of(&message));
+        self.mailbox.deliver(from, group, message);
+    }
+
+    fn announced(&self, peer: NodeId, support: Support) {
+        self.mailbox.announced(peer, support);
+    }
+
+    fn connected(&self, peer: NodeId) {
+        self.mailbox.connected(peer);
+    }
+
+    fn disconnected(&self, peer: NodeId) {
+        self.mailbox.disconnected(peer);
+    }
+
+    fn snapshot_sent(&self, peer: NodeId, installed: Option<LogIndex>) {
+        self.mailbox.snapshot_sent(peer, installed);
+    }
+
+    fn summarize(&self, request: &SummarizeStateRequest) -> Result<SummarizeStateResponse, String> {
+        self.mailbox.summarize(request)
+    }
+
+    fn admit_snapshot(&self, size: SnapshotSize) -> Result<(), NoSpace> {
+        self.mailbox.admit_snapshot(size)
+    }
+
+    async fn snapshot_received(&self, offer: SnapshotOffer) -> Result<(), String> {
+        self.mailbox.snapshot_received(offer).await
+    }
+
+    fn forwarded(&self, from: NodeId, request: ForwardRequest) {
+        self.count(from, Kind::Forward);
+        self.mailbox.forwarded(from, request);
+    }
+
+    fn answered(&self, from: NodeId, response: ForwardResponse) {
+        self.count(from, Kind::ForwardAnswer);
+        self.mailbox.answered(from, response);
+    }
+
+    fn forward_broken(&self, leader: NodeId) {
+        self.mailbox.forward_broken(leader);
+    }
+
+    fn node(&self) -> Option<&Handle> {
+        Some(&self.handle)
+    }
+
+    fn status(&self) -> NodeStatus {
+        self.handle.status()
+    }
+
+    async fn join(&self, request: JoinRequest) -> Result<JoinResponse, Refusal> {
+        let op = Op::Join(request);
+        quorate_state_machine::validate(&op)?;
+        match self.handle.propose(op, Some(Instant::now() + JOIN_WAIT)).await?.result {
+            Some(outcome::Result::Join(answer)) => Ok(answer),
+            Some(outcome::Result::Refusal(refused)) => Err(refused),
+            _ => Err(refusal(Reason::OutcomeUnknown, "unexpected result of a join")),
+        }
+    }
+}

@@ -1,0 +1,314 @@
+//! Applies the faults of [`LinkFaults`] to live links: drops messages, or holds them until they
+//! are due.
+//!
+//! Exists only in a node that was started with `--lab`; other nodes check once that there is none.
+
+use std::{
+    collections::BTreeMap,
+    fmt,
+    sync::{Arc, Mutex, MutexGuard},
+};
+
+use tokio::{
+    select,
+    sync::{Notify, watch},
+    time::{Instant as Deadline, sleep_until, timeout_at},
+};
+use tokio_util::sync::CancellationToken;
+
+use quorate_proto::raft::v1::{ForwardRequest, ForwardResponse};
+use quorate_raft::Message;
+use quorate_types::{Duration, GroupId, Instant, NodeId};
+
+use crate::{
+    faults::{Counts, Fate, Kind, Line, LinkFaults, Rule, Way, kind_of},
+    inbox::Inbox,
+    link::lock,
+};
+
+/// The maximum number of held messages; further ones are dropped.
+const HELD_MAX: usize = 65_536;
+
+/// The faults of one node's links.
+pub struct LinkLab {
+    epoch: Deadline,
+    state: Mutex<State>,
+    /// Signals a held message that may be due before all others.
+    earlier: Notify,
+    /// The rules changed.
+    changed: watch::Sender<()>,
+}
+
+#[derive(Default)]
+struct State {
+    faults: LinkFaults,
+    held: BTreeMap<(Instant, u64), Held>,
+    /// The number of held messages that must keep their order, per line.
+    waiting: BTreeMap<Line, usize>,
+    sequence: u64,
+}
+
+struct Held {
+    line: Line,
+    in_order: bool,
+    go_on: Arc<dyn Fn() + Send + Sync>,
+}
+
+impl fmt::Debug for LinkLab {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LinkLab").field("faults", &self.state().faults).finish_non_exhaustive()
+    }
+}
+
+impl Default for LinkLab {
+    fn default() -> Self {
+        Self {
+            epoch: Deadline::now(),
+            state: Mutex::default(),
+            earlier: Notify::new(),
+            changed: watch::Sender::new(()),
+        }
+    }
+}
+
+impl LinkLab {
+    /// Activates a valid rule and returns its number; `None` if there are too many.
+    pub(crate) fn add(&self, rule: Rule, lease: Duration) -> Option<u64> {
+        let number = self.state().faults.add(self.now(), rule, lease);
+        self.changed.send_replace(());
+        number
+    }
+
+    /// As [`LinkFaults::clear`]. Messages that no other rule delays are delivered now, in order.
+    pub(crate) fn clear(&self, numbers: &[u64]) -> usize {
+        let mut state = self.state();
+        let now = self.now();
+        let cleared = state.faults.clear(now, numbers);
+        for ((due, sequence), held) in core::mem::take(&mut state.held) {
+            let due = if state.faults.delays(held.line) { due } else { due.min(now) };
+            state.held.insert((due, sequence), held);
+        }
+        drop(state);
+        self.earlier.notify_one();
+        self.changed.send_replace(());
+        cleared
+    }
+
+    /// As [`LinkFaults::rules`].
+    pub(crate) fn rules(&self) -> Vec<(u64, Rule, Duration)> {
+        self.state().faults.rules(self.now())
+    }
+
+    /// As [`LinkFaults::counts`].
+    pub(crate) fn counts(&self) -> BTreeMap<Line, Counts> {
+        self.state().faults.counts().clone()
+    }
+
+    /// Delivers held messages when they are due, until `stop`.
+    pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
+        loop {
+            let due = self.let_due_go();
+            let wait = async {
+                match due {
+                    Some(due) => sleep_until(self.deadline(due)).await,
+                    None => std::future::pending().await,
+                }
+            };
+            select! {
+                () = stop.cancelled() => break,
+                () = self.earlier.notified() => {}
+                () = wait => {}
+            }
+        }
+        self.state().held.clear();
+    }
+
+    /// Delivers a message now, later, twice or never. Returns `true` if it was accepted, which is
+    /// also what the sender of a dropped message sees.
+    pub(crate) fn carry(
+        &self,
+        line: Line,
+        go_on: impl Fn() -> bool + Send + Sync + 'static,
+    ) -> bool {
+        let mut state = self.state();
+        let now = self.now();
+        let (copies, in_order) = match state.faults.judge(now, line) {
+            Fate::Lost => return true,
+            Fate::Passes if !state.waiting.contains_key(&line) => {
+                drop(state);
+                return go_on();
+            }
+            Fate::Passes => (vec![now], true),
+            Fate::Held { copies, in_order } => (copies, in_order),
+        };
+        if state.held.len() >= HELD_MAX {
+            return true;
+        }
+        let go_on: Arc<dyn Fn() + Send + Sync> = Arc::new(move || {
+            // If its connection has closed meanwhile, the message is lost like any other.
+            let _ = go_on();
+        });
+        let mut in_order = in_order;
+        for due in copies {
+            state.hold(due, Held { line, in_order, go_on: Arc::clone(&go_on) });
+            in_order = false;
+        }
+        drop(state);
+        self.earlier.notify_one();
+        true
+    }
+
+    /// Waits for the delay of a message on a stream. Returns `false` if it is dropped.
+    pub(crate) async fn hold(&self, line: Line) -> bool {
+        match self.judge(line) {
+            Fate::Passes => true,
+            Fate::Lost => false,
+            Fate::Held { copies, .. } => {
+                let mut changed = self.changed.subscribe();
+                let cleared = async {
+                    while self.state().faults.delays(line) && changed.changed().await.is_ok() {}
+                };
+                let _or_due = timeout_at(self.deadline(copies[0]), cleared).await;
+                true
+            }
+        }
+    }
+
+    /// Decides about a message that the caller itself delays; see [`LinkLab::deadline`].
+    pub(crate) fn judge(&self, line: Line) -> Fate {
+        self.state().faults.judge(self.now(), line)
+    }
+
+    /// Converts a time of a [`Fate`] to one for sleeping.
+    pub(crate) fn deadline(&self, due: Instant) -> Deadline {
+        self.epoch + Duration::from_nanos(due.as_nanos())
+    }
+
+    /// Whether connections in this direction are cut; counts the rejected connection if so.
+    pub(crate) fn turns_away(&self, peer: NodeId, way: Way) -> bool {
+        let mut state = self.state();
+        let cut = state.faults.is_cut(self.now(), peer, way);
+        if cut {
+            state.faults.count_cut(peer, way);
+        }
+        cut
+    }
+
+    /// Waits until connections in this direction are cut.
+    pub(crate) async fn cut(&self, peer: NodeId, way: Way) {
+        let mut changed = self.changed.subscribe();
+        while !self.turns_away(peer, way) {
+            // The sender lives as long as `self`.
+            let _ = changed.changed().await;
+        }
+    }
+
+    /// Delivers a received Raft message.
+    pub(crate) fn deliver(
+        &self,
+        inbox: &Arc<dyn Inbox>,
+        from: NodeId,
+        group: GroupId,
+        message: Message,
+    ) {
+        let (line, inbox) = (Line::from(from, kind_of(&message)), Arc::clone(inbox));
+        self.carry(line, move || {
+            inbox.deliver(from, group, message.clone());
+            true
+        });
+    }
+
+    /// Delivers a forwarded request from a peer.
+    pub(crate) fn forwarded(&self, inbox: &Arc<dyn Inbox>, from: NodeId, request: ForwardRequest) {
+        let inbox = Arc::clone(inbox);
+        self.carry(Line::from(from, Kind::Forward), move || {
+            inbox.forwarded(from, request.clone());
+            true
+        });
+    }
+
+    /// Delivers a response to a forwarded request.
+    pub(crate) fn answered(&self, inbox: &Arc<dyn Inbox>, from: NodeId, answer: ForwardResponse) {
+        let inbox = Arc::clone(inbox);
+        self.carry(Line::from(from, Kind::ForwardAnswer), move || {
+            inbox.answered(from, answer.clone());
+            true
+        });
+    }
+
+    /// Delivers all messages that are due; returns when the next one is.
+    fn let_due_go(&self) -> Option<Instant> {
+        loop {
+            let mut state = self.state();
+            let due = state.held.keys().next()?.0;
+            if due > self.now() {
+                return Some(due);
+            }
+            let (_, held) = state.held.pop_first()?;
+            drop(state);
+            (held.go_on)();
+            if held.in_order {
+                self.state().left(held.line);
+            }
+        }
+    }
+
+    fn now(&self) -> Instant {
+        Instant::ZERO.after(self.epoch.elapsed())
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        lock(&self.state)
+    }
+}
+
+impl State {
+    fn hold(&mut self, due: Instant, held: Held) {
+        if held.in_order {
+            *self.waiting.entry(held.line).or_default() += 1;
+        }
+        self.sequence += 1;
+        self.held.insert((due, self.sequence), held);
+    }
+
+    fn left(&mut self, line: Line) {
+        if let Some(waiting) = self.waiting.get_mut(&line) {
+            *waiting -= 1;
+            if *waiting == 0 {
+                self.waiting.remove(&line);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_delay_holds_no_message_beyond_its_end_or_its_removal() {
+        for clears in [false, true] {
+            let (lab, peer) = (LinkLab::default(), NodeId::new(2));
+            let (kinds, drop, jitter, duplicate, reorder, cut, seed) = Default::default();
+            let (way, delay, lease) = (Way::To, Duration::from_secs(60), Duration::from_secs(3));
+            lab.add(
+                Rule { peer, way, kinds, drop, delay, jitter, duplicate, reorder, cut, seed },
+                lease,
+            );
+            let (sender, arrived) = std::sync::mpsc::channel();
+            let send = |number| {
+                let sender = sender.clone();
+                lab.carry(Line::to(peer, Kind::Append), move || sender.send(number).is_ok());
+                lab.let_due_go();
+                Vec::<u32>::from_iter(arrived.try_iter())
+            };
+            assert!(send(1).is_empty());
+            if clears {
+                lab.clear(&[]);
+            } else {
+                tokio::time::advance(lease).await;
+            }
+            assert_eq!(send(2), [1, 2]);
+        }
+    }
+}

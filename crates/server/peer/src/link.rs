@@ -1,0 +1,122 @@
+//! The connections to one peer: a bounded queue for each lane that exists only while it is
+//! connected.
+//!
+//! Queued messages are dropped with their connection, so that a peer that comes back does not
+//! receive outdated messages.
+
+use std::{
+    fmt,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio_util::sync::CancellationToken;
+use tonic::transport::Channel;
+
+use quorate_proto::raft::v1::ForwardRequest;
+use quorate_raft::Message;
+use quorate_types::{GroupId, NodeId};
+
+/// The maximum number of queued heartbeats per peer. They are small and soon outdated.
+pub(crate) const HEARTBEATS_MAX: usize = 64;
+/// The maximum number of queued appends per peer. The Raft core limits the bytes in flight.
+pub(crate) const APPENDS_MAX: usize = 256;
+/// The maximum number of queued forwarded requests per peer.
+pub(crate) const FORWARDS_MAX: usize = 4096;
+/// The maximum number of concurrent unary calls to a peer: votes and requests to start an election.
+const CALLS_MAX: usize = 16;
+
+/// The connections to one peer.
+#[derive(Debug)]
+pub(crate) struct Link {
+    pub(crate) peer: NodeId,
+    /// Ends the lanes: the peer has left, or the transport stops.
+    pub(crate) stop: CancellationToken,
+    pub(crate) heartbeats: Slot<(GroupId, Message)>,
+    pub(crate) appends: Slot<(GroupId, Message)>,
+    pub(crate) forwards: Slot<ForwardRequest>,
+    /// Permits for unary calls.
+    pub(crate) calls: Arc<Semaphore>,
+    /// The control connection, for unary calls.
+    control: Mutex<Option<Channel>>,
+    /// Ends the pauses between attempts, because the peer has contacted this node.
+    pub(crate) nudge: Notify,
+    /// How many handshakes the peer has sent. It sends one after each change of its feature levels.
+    pub(crate) announcements: Mutex<u64>,
+    /// The permit for the one snapshot that can be sent to the peer at a time.
+    snapshot: Arc<Semaphore>,
+}
+
+impl Link {
+    pub(crate) fn new(peer: NodeId, stop: CancellationToken) -> Self {
+        Self {
+            peer,
+            stop,
+            heartbeats: Slot::default(),
+            appends: Slot::default(),
+            forwards: Slot::default(),
+            calls: Arc::new(Semaphore::new(CALLS_MAX)),
+            control: Mutex::default(),
+            nudge: Notify::new(),
+            announcements: Mutex::new(0),
+            snapshot: Arc::new(Semaphore::new(1)),
+        }
+    }
+
+    /// The control connection, if it is open.
+    pub(crate) fn control(&self) -> Option<Channel> {
+        lock(&self.control).clone()
+    }
+
+    pub(crate) fn set_control(&self, channel: Option<Channel>) {
+        *lock(&self.control) = channel;
+    }
+
+    /// The permit to send a snapshot, unless one is already being sent.
+    pub(crate) fn snapshot_turn(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.snapshot).try_acquire_owned().ok()
+    }
+}
+
+/// The sending end of a lane's queue, while the lane is connected.
+pub(crate) struct Slot<T>(Mutex<Option<mpsc::Sender<T>>>);
+
+impl<T> Slot<T> {
+    /// Opens the lane: items now go into this queue.
+    pub(crate) fn open(&self, queue: mpsc::Sender<T>) {
+        *lock(&self.0) = Some(queue);
+    }
+
+    /// Closes the lane. After this returns, no more items are queued.
+    pub(crate) fn close(&self) {
+        *lock(&self.0) = None;
+    }
+
+    /// Whether the lane is connected.
+    pub(crate) fn is_open(&self) -> bool {
+        lock(&self.0).is_some()
+    }
+
+    /// Queues an item, unless there is no connection or its queue is full.
+    pub(crate) fn offer(&self, item: T) -> bool {
+        lock(&self.0).as_ref().is_some_and(|sender| sender.try_send(item).is_ok())
+    }
+}
+
+impl<T> Default for Slot<T> {
+    fn default() -> Self {
+        Self(Mutex::new(None))
+    }
+}
+
+impl<T> fmt::Debug for Slot<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Slot").field(&lock(&self.0).is_some()).finish()
+    }
+}
+
+/// Locks a mutex. No code in this module leaves inconsistent data behind a lock, so poisoning is
+/// harmless.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,47 @@
+//! Serves reads that other nodes forward to this one. The request layer admits them like the reads
+//! of this node's own clients, and never forwards them again.
+
+use bytes::Bytes;
+use tokio_util::task::AbortOnDropHandle;
+use tonic::Status;
+
+use crate::{channel::MESSAGE_BYTES_MAX, shared::Shared};
+use quorate_proto::raft::v1::{
+    ServeReadRequest,
+    serve_read_response::{Answer, Refused},
+};
+use quorate_types::{Duration, NodeId};
+
+/// The response for the client.
+pub(crate) async fn answer(
+    shared: &Shared,
+    from: NodeId,
+    request: ServeReadRequest,
+) -> Result<Answer, Status> {
+    let reads = shared.reads.get().and_then(|(api, clients)| Some((api.upgrade()?, clients)));
+    let Some((api, clients)) = reads else {
+        return Err(Status::unavailable("the node does not serve clients"));
+    };
+    let limit = Duration::from_millis(request.timeout_ms.max(1).into());
+    // This is a client's work, which must not delay heartbeats.
+    let read = clients.spawn(async move {
+        api.read_for(from, &request.method, request.message, limit).await.map_err(Status::from)
+    });
+    let read = AbortOnDropHandle::new(read).await;
+    Ok(match read.map_err(|_| Status::unavailable("the read was aborted"))? {
+        Ok(message) if message.len() > MESSAGE_BYTES_MAX / 2 => {
+            let bytes = message.len();
+            let message = format!("a response of {bytes} bytes is too large to forward");
+            return Err(Status::resource_exhausted(message));
+        }
+        Ok(message) => {
+            shared.options.metrics.record_read_for_another();
+            Answer::Message(message)
+        }
+        Err(status) => Answer::Refused(Refused {
+            code: status.code().into(),
+            message: status.message().to_owned(),
+            details: Bytes::copy_from_slice(status.details()),
+        }),
+    })
+}

@@ -1,0 +1,339 @@
+//! `raft.v1.RaftService`: checks the sender of each message, and delivers messages of members to
+//! the node.
+//!
+//! Nodes outside the cluster get a truthful response but have no effect. This module does not
+//! interpret the requests; the Raft core does.
+
+use std::sync::Arc;
+
+use prost::Message as _;
+use tokio::{sync::mpsc, time::timeout};
+use tokio_stream::{Stream, StreamExt as _, wrappers::ReceiverStream};
+use tonic::{Request, Response, Status, Streaming};
+use tracing::{debug, warn};
+
+use quorate_proto::raft::v1::{
+    AppendEntriesRequest, AppendEntriesResponse, ForwardRequest, ForwardResponse, HandshakeRequest,
+    HandshakeResponse, Identity, InstallSnapshotRequest, InstallSnapshotResponse, JoinRequest,
+    JoinResponse, NodeStatusRequest, NodeStatusResponse, RequestVoteRequest, RequestVoteResponse,
+    ScrubStepRequest, ScrubStepResponse, ServeReadRequest, ServeReadResponse,
+    SummarizeStateRequest, SummarizeStateResponse, TimeoutNowRequest, TimeoutNowResponse,
+    raft_service_server::RaftService,
+};
+use quorate_proto::status::from_refusal;
+use quorate_raft::Message;
+use quorate_replica::wire::raft as wire;
+use quorate_types::{Duration, NodeId};
+
+use crate::{
+    batch::Batches,
+    faults::{Kind, Line, Way},
+    inbound::{self, ANSWERS_MAX},
+    inbox::Inbox,
+    lanes::{NODE_METADATA, learn_client_address},
+    link::lock,
+    members, serve_read,
+    shared::{CLUSTER_ID_METADATA, Shared},
+    snapshot_in,
+};
+
+/// How long a voter may take to write its vote to disk.
+pub(crate) const VOTE_WAIT: Duration = Duration::from_secs(2);
+
+/// The server side of [`crate::PeerTransport`].
+#[derive(Clone, Debug)]
+pub(crate) struct PeerService {
+    shared: Arc<Shared>,
+}
+
+impl PeerService {
+    pub(crate) const fn new(shared: Arc<Shared>) -> Self {
+        Self { shared }
+    }
+
+    /// The node, if it is running.
+    fn inbox(&self) -> Result<Arc<dyn Inbox>, Status> {
+        match self.shared.started.load().as_ref() {
+            Some(started) => Ok(Arc::clone(&started.inbox)),
+            None => Err(Status::unavailable("the node is not running")),
+        }
+    }
+
+    /// This node's identity in a response to `identity`.
+    fn identity(&self, to: Option<&Identity>) -> Identity {
+        self.shared.directory.identity(NodeId::new(to.map_or(0, |to| to.from_node)))
+    }
+
+    async fn vote(
+        &self,
+        inbox: &Arc<dyn Inbox>,
+        request: &RequestVoteRequest,
+    ) -> Result<RequestVoteResponse, Status> {
+        if !self.shared.directory.may_vote() {
+            return Err(Status::unavailable(
+                "this node waits for its first contact with the others",
+            ));
+        }
+        let identity = self.identity(request.identity.as_ref());
+        let parked = self.shared.votes.park();
+        let checked = self.shared.directory.check(request.identity.as_ref());
+        let parsed = checked.and_then(|from| {
+            wire::vote_request_from_pb(request, parked.call)
+                .map(|(group, vote)| (from, group, vote))
+        });
+        let (from, group, vote) = match parsed {
+            Ok(parsed) => parsed,
+            Err(reason) => {
+                debug!(node = %self.shared.directory.node_id, reason, "vote request rejected");
+                let term = inbox.status().term;
+                let pre_vote = request.pre_vote;
+                let identity = Some(identity);
+                return Ok(RequestVoteResponse {
+                    identity,
+                    term,
+                    vote_granted: false,
+                    pre_vote,
+                    reason,
+                    ..RequestVoteResponse::default()
+                });
+            }
+        };
+        if self.shared.turns_away(from, Way::From) {
+            return Err(cut());
+        }
+        self.shared.deliver(inbox, from, group, Message::VoteRequest(vote));
+        let mut parked = parked;
+        let answer = timeout(VOTE_WAIT, &mut parked.answer);
+        match self.shared.stop.run_until_cancelled(answer).await {
+            Some(Ok(Ok(vote))) => Ok(wire::vote_response_to_pb(identity, &vote)),
+            None => Err(Status::unavailable("the node is shutting down")),
+            // Not a refusal: the vote may still be written to disk.
+            _ => Err(Status::deadline_exceeded("the vote was not decided in time")),
+        }
+    }
+}
+
+/// The status for a peer that the lab has cut off.
+fn cut() -> Status {
+    Status::unavailable("the lab cut the link")
+}
+
+#[tonic::async_trait]
+impl RaftService for PeerService {
+    type AppendEntriesStream = ReceiverStream<Result<AppendEntriesResponse, Status>>;
+    type InstallSnapshotStream = ReceiverStream<Result<InstallSnapshotResponse, Status>>;
+    type ForwardStream =
+        std::pin::Pin<Box<dyn Stream<Item = Result<ForwardResponse, Status>> + Send>>;
+
+    async fn request_vote(
+        &self,
+        request: Request<RequestVoteRequest>,
+    ) -> Result<Response<RequestVoteResponse>, Status> {
+        let inbox = self.inbox()?;
+        self.vote(&inbox, request.get_ref()).await.map(Response::new)
+    }
+
+    async fn append_entries(
+        &self,
+        request: Request<Streaming<AppendEntriesRequest>>,
+    ) -> Result<Response<Self::AppendEntriesStream>, Status> {
+        let inbox = self.inbox()?;
+        let (sender, answers) = mpsc::channel(ANSWERS_MAX);
+        let shared = Arc::clone(&self.shared);
+        let named = request.metadata().get(NODE_METADATA);
+        let named = named.and_then(|id| id.to_str().ok()?.parse().ok()).map(NodeId::new);
+        let requests = request.into_inner();
+        let directory = Arc::clone(&shared.directory);
+        let reader = inbound::appends(shared, inbox, named, requests, sender.clone());
+        self.shared.tasks.spawn(members::until_left(directory, named, sender, reader));
+        Ok(Response::new(ReceiverStream::new(answers)))
+    }
+
+    async fn install_snapshot(
+        &self,
+        request: Request<Streaming<InstallSnapshotRequest>>,
+    ) -> Result<Response<Self::InstallSnapshotStream>, Status> {
+        let inbox = self.inbox()?;
+        let (sender, answers) = mpsc::channel(snapshot_in::ANSWERS_MAX);
+        let shared = Arc::clone(&self.shared);
+        let chunks = request.into_inner();
+        self.shared.tasks.spawn(snapshot_in::receive(shared, inbox, chunks, sender));
+        Ok(Response::new(ReceiverStream::new(answers)))
+    }
+
+    async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
+        self.inbox()?.join(request.into_inner()).await.map(Response::new).map_err(from_refusal)
+    }
+
+    async fn summarize_state(
+        &self,
+        request: Request<SummarizeStateRequest>,
+    ) -> Result<Response<SummarizeStateResponse>, Status> {
+        let inbox = self.inbox()?;
+        // After a restart, the state changes until the log is applied. The sender asks again.
+        let status = inbox.status();
+        if status.applied_index < status.commit_index {
+            return Err(Status::unavailable("the node still applies its own log"));
+        }
+        let summary = snapshot_in::summarize(&self.shared, inbox, request.into_inner());
+        summary.await.map(Response::new)
+    }
+
+    async fn timeout_now(
+        &self,
+        request: Request<TimeoutNowRequest>,
+    ) -> Result<Response<TimeoutNowResponse>, Status> {
+        let inbox = self.inbox()?;
+        let request = request.get_ref();
+        let checked = self.shared.directory.check(request.identity.as_ref());
+        let parsed = checked.and_then(|from| {
+            wire::timeout_now_from_pb(request).map(|(group, order)| (from, group, order))
+        });
+        let accepted = match parsed {
+            Ok((from, group, order)) => {
+                if self.shared.turns_away(from, Way::From) {
+                    return Err(cut());
+                }
+                self.shared.deliver(&inbox, from, group, Message::TimeoutNow(order));
+                true
+            }
+            Err(reason) => {
+                warn!(node = %self.shared.directory.node_id, reason, "request to start an election rejected");
+                false
+            }
+        };
+        Ok(Response::new(TimeoutNowResponse { term: inbox.status().term, accepted }))
+    }
+
+    async fn handshake(
+        &self,
+        request: Request<HandshakeRequest>,
+    ) -> Result<Response<HandshakeResponse>, Status> {
+        let directory = &self.shared.directory;
+        let request = request.into_inner();
+        let (me, identity) = (directory.node_id, request.identity.unwrap_or_default());
+        members::refuse_removed(directory, &identity)?;
+        if identity.to_node != me.value() {
+            // The caller has a wrong address, which says nothing about the caller's disk.
+            let message = format!("this is node {me}, not node {}", identity.to_node);
+            return Err(Status::not_found(message));
+        }
+        let inbox = self.inbox()?;
+        let (level, support) =
+            (inbox.status().feature_level, quorate_replica::Support::from(request.levels));
+        let checked = match directory.check(Some(&identity)) {
+            Ok(from) if support.supported < level => Err(format!(
+                "the cluster has feature level {level}, but node {from} supports only levels up to \
+                 {}: start it with a newer version of Quorate",
+                support.supported
+            )),
+            Ok(from) if from == me => Err(format!("node id {me} is already used by this node")),
+            checked => checked,
+        };
+        let from = checked.map_err(|reason| {
+            if self.shared.is_news(identity.from_node, &reason) {
+                warn!(node = %me, peer = identity.from_node, reason, "handshake rejected");
+            }
+            let mut refusal = Status::failed_precondition(reason);
+            if let Some(cluster) = directory.cluster_id() {
+                let value = cluster.to_string().parse().expect("a UUID is plain ASCII");
+                refusal.metadata_mut().insert(CLUSTER_ID_METADATA, value);
+            }
+            refusal
+        })?;
+        let kept = self.shared.hold(Line::from(from, Kind::Control)).await;
+        if !kept || self.shared.turns_away(from, Way::From) {
+            return Err(cut());
+        }
+        directory.heard_at(from, &request.peer_address);
+        if let Some(link) = self.shared.link(from) {
+            let mut announcements = lock(&link.announcements);
+            *announcements += 1;
+            inbox.announced(from, support);
+        } else {
+            inbox.announced(from, support);
+        }
+        self.shared.meet(&identity).map_err(Status::unavailable)?;
+        learn_client_address(&self.shared, from, &request.client_address);
+        if let Some(link) = self.shared.link(from) {
+            link.nudge.notify_waiters();
+        }
+        let client_address = directory.client_address.clone();
+        let identity = Some(directory.identity(from));
+        Ok(Response::new(HandshakeResponse {
+            identity,
+            client_address,
+            levels: Some(inbox.levels()),
+        }))
+    }
+
+    async fn forward(
+        &self,
+        request: Request<Streaming<ForwardRequest>>,
+    ) -> Result<Response<Self::ForwardStream>, Status> {
+        let inbox = self.inbox()?;
+        let mut requests = request.into_inner();
+        let first = inbound::next(&self.shared, None, &mut requests).await.unwrap_or_default();
+        let from = self
+            .shared
+            .directory
+            .check(first.identity.as_ref())
+            .map_err(Status::failed_precondition)?;
+        if self.shared.turns_away(from, Way::From) {
+            return Err(cut());
+        }
+        let (sender, answers) = mpsc::channel(ANSWERS_MAX);
+        let shared = Arc::clone(&self.shared);
+        let reader = inbound::forwards(shared, inbox, from, first, requests, sender);
+        self.shared.tasks.spawn(reader);
+        Ok(Response::new(Box::pin(Batches::new(answers).map(Ok))))
+    }
+
+    async fn scrub_step(
+        &self,
+        request: Request<ScrubStepRequest>,
+    ) -> Result<Response<ScrubStepResponse>, Status> {
+        let ScrubStepRequest { identity, step } = request.into_inner();
+        let from =
+            self.shared.directory.check(identity.as_ref()).map_err(Status::failed_precondition)?;
+        if self.shared.turns_away(from, Way::From) {
+            return Err(cut());
+        }
+        let inbox = self.inbox()?;
+        let node = inbox.node().ok_or_else(|| Status::unavailable("the node is not running"))?;
+        node.scrub_step(from, step).await.map(Response::new).map_err(Status::unavailable)
+    }
+
+    async fn node_status(
+        &self,
+        request: Request<NodeStatusRequest>,
+    ) -> Result<Response<NodeStatusResponse>, Status> {
+        let from = request.get_ref().identity.as_ref().map_or(0, |identity| identity.from_node);
+        if !self.shared.hold(Line::from(NodeId::new(from), Kind::Control)).await {
+            return Err(cut());
+        }
+        let status = self.inbox()?.status().encode_to_vec().into();
+        Ok(Response::new(NodeStatusResponse { status }))
+    }
+
+    async fn serve_read(
+        &self,
+        request: Request<ServeReadRequest>,
+    ) -> Result<Response<ServeReadResponse>, Status> {
+        let (shared, request) = (&self.shared, request.into_inner());
+        let checked = shared.directory.check(request.identity.as_ref());
+        let from = checked.map_err(Status::failed_precondition)?;
+        let kept = shared.hold(Line::from(from, Kind::Forward)).await;
+        if !kept || shared.turns_away(from, Way::From) {
+            return Err(cut());
+        }
+        let answer =
+            shared.stop.run_until_cancelled(serve_read::answer(shared, from, request)).await;
+        let answer = answer.ok_or_else(|| Status::unavailable("the node is shutting down"))??;
+        if !shared.hold(Line::to(from, Kind::ForwardAnswer)).await {
+            return Err(cut());
+        }
+        let identity = Some(shared.directory.identity(from));
+        Ok(Response::new(ServeReadResponse { identity, answer: Some(answer) }))
+    }
+}

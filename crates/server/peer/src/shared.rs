@@ -1,0 +1,237 @@
+//! The state that the lanes, the calls and the server side share.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    path::PathBuf,
+    sync::{Arc, Mutex, OnceLock, Weak},
+};
+
+use arc_swap::{ArcSwap, ArcSwapOption};
+use tokio::{runtime, sync::watch};
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tonic::Status;
+use tracing::{error, warn};
+
+use crate::{
+    faults::{Kind, Line, Way},
+    inbox::Inbox,
+    lab::LinkLab,
+    link::{Link, lock},
+    members,
+    responses::{Answers, Votes},
+    snapshot_arrivals::Arrivals,
+    snapshot_pace::SnapshotPace,
+};
+use quorate_api::{Activity, Api};
+use quorate_metrics::Metrics;
+use quorate_net::Tls;
+use quorate_proto::raft::v1::Identity;
+use quorate_raft::Message;
+use quorate_replica::Directory;
+use quorate_runtime::Clock;
+use quorate_storage::WeakDataDir;
+use quorate_types::{ClusterId, Duration, GroupId, NodeId};
+
+/// The metadata key of a refusal with the cluster id of the refusing node.
+pub(crate) const CLUSTER_ID_METADATA: &str = "quorate-cluster-id";
+
+/// The number of remembered refusals, so that each is logged only once.
+const REMEMBERED_MAX: usize = 64;
+
+/// The options of a transport.
+#[derive(Clone, Debug)]
+pub struct PeerOptions {
+    /// The directory for incoming snapshots; created if missing. Files of an earlier process are
+    /// deleted.
+    pub incoming_dir: PathBuf,
+    /// The maximum number of bytes per second for sending snapshots to all peers; 0 for no limit.
+    pub snapshot_rate: u64,
+    /// The node's metrics.
+    pub metrics: Metrics,
+    /// The certificates for peers; without them, connections to peers use plaintext.
+    pub tls: Option<Arc<Tls>>,
+    /// Fault injection; only if the node was started with `--lab`.
+    pub lab: Option<Arc<LinkLab>>,
+    /// Where the node records the disks that it has met; empty in tests without disks.
+    pub data: WeakDataDir,
+}
+
+/// The shared state of lanes, calls and the server side.
+#[derive(Debug)]
+pub(crate) struct Shared {
+    pub(crate) directory: Arc<Directory>,
+    pub(crate) options: PeerOptions,
+    pub(crate) clock: Clock,
+    pub(crate) activity: Arc<Activity>,
+    /// The rate limit of outgoing snapshots.
+    pub(crate) snapshot_pace: ArcSwap<SnapshotPace>,
+    /// The snapshot that is being received.
+    pub(crate) arrivals: Arrivals,
+    pub(crate) started: ArcSwapOption<Started>,
+    pub(crate) answers: Answers,
+    pub(crate) votes: Votes,
+    pub(crate) levels_changed: watch::Sender<()>,
+    /// The peers that reject this node's identity.
+    pub(crate) refusals: Mutex<BTreeSet<NodeId>>,
+    pub(crate) logged: Mutex<BTreeSet<(u64, String)>>,
+    pub(crate) refused: watch::Sender<Option<String>>,
+    pub(crate) removed: CancellationToken,
+    /// The request layer and the runtime of this node's clients, for forwarded reads. Weak, because it
+    /// refers to the node, which refers to this transport.
+    pub(crate) reads: OnceLock<(Weak<Api>, runtime::Handle)>,
+    pub(crate) stop: CancellationToken,
+    pub(crate) tasks: TaskTracker,
+}
+
+/// The state between start and shutdown.
+pub(crate) struct Started {
+    pub(crate) links: ArcSwap<BTreeMap<NodeId, Arc<Link>>>,
+    pub(crate) inbox: Arc<dyn Inbox>,
+    /// The runtime for tasks, because the node sends from its own threads.
+    pub(crate) runtime: runtime::Handle,
+}
+
+impl fmt::Debug for Started {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Started").field("links", &self.links).finish_non_exhaustive()
+    }
+}
+
+impl Shared {
+    pub(crate) fn link(&self, peer: NodeId) -> Option<Arc<Link>> {
+        self.started.load().as_ref()?.links.load().get(&peer).cloned()
+    }
+
+    /// Delivers a received message to the node.
+    pub(crate) fn deliver(
+        &self,
+        inbox: &Arc<dyn Inbox>,
+        from: NodeId,
+        group: GroupId,
+        message: Message,
+    ) {
+        match &self.options.lab {
+            None => inbox.deliver(from, group, message),
+            Some(lab) => lab.deliver(inbox, from, group, message),
+        }
+    }
+
+    /// Waits for the delay that the lab adds to a message. Returns `false` if the lab drops it.
+    pub(crate) async fn hold(&self, line: Line) -> bool {
+        let kept = match &self.options.lab {
+            None => true,
+            Some(lab) => lab.hold(line).await,
+        };
+        // Control messages are not counted, because their sender may not be a member.
+        if kept && line.way == Way::From && line.kind != Kind::Control {
+            self.count(line, false);
+        }
+        kept
+    }
+
+    /// Counts a message that has arrived or could not be sent. The lab counts those that it drops.
+    pub(crate) fn count(&self, line: Line, lost: bool) {
+        let (from, to) = line.ends(self.directory.node_id);
+        self.activity.message(from, to, line.kind.wire(), lost);
+    }
+
+    /// Whether the lab rejects connections in this direction.
+    pub(crate) fn turns_away(&self, peer: NodeId, way: Way) -> bool {
+        self.options.lab.as_ref().is_some_and(|lab| lab.turns_away(peer, way))
+    }
+
+    /// Waits until the lab cuts the connections in this direction; never returns without a lab.
+    pub(crate) async fn cut(&self, peer: NodeId, way: Way) {
+        match &self.options.lab {
+            None => std::future::pending().await,
+            Some(lab) => lab.cut(peer, way).await,
+        }
+    }
+
+    /// Takes a chunk of a snapshot from the rate limit; returns how long to wait before sending it.
+    pub(crate) fn pace_snapshot(&self, bytes: usize) -> Duration {
+        self.snapshot_pace.load().take(self.clock.now(), bytes)
+    }
+
+    /// Checks that a message was sent by `peer`.
+    ///
+    /// # Errors
+    /// What does not match.
+    pub(crate) fn expect(&self, peer: NodeId, identity: Option<&Identity>) -> Result<(), String> {
+        let from = self.directory.check(identity)?;
+        if from == peer {
+            Ok(())
+        } else {
+            Err(format!("node {from} responded at the address of node {peer}"))
+        }
+    }
+
+    /// Whether this refusal should be logged: peers retry every second.
+    pub(crate) fn is_news(&self, peer: u64, reason: &str) -> bool {
+        let mut logged = lock(&self.logged);
+        if logged.len() >= REMEMBERED_MAX {
+            logged.clear();
+        }
+        logged.insert((peer, reason.to_owned()))
+    }
+
+    /// Remembers the disk of a member whose identity was checked.
+    ///
+    /// # Errors
+    /// If it cannot be recorded durably; the introduction must fail then.
+    pub(crate) fn meet(&self, identity: &Identity) -> Result<(), String> {
+        self.directory.meet(identity);
+        // Also if the disk was known before: an earlier attempt to record it may have failed.
+        self.record_disks()
+    }
+
+    /// Syncs a small file if something is new. Heartbeats continue meanwhile.
+    fn record_disks(&self) -> Result<(), String> {
+        let Some(data) = self.options.data.upgrade() else { return Ok(()) };
+        quorate_runtime::aside(|| data.record_disks(|| self.directory.disks()))
+            .map_err(|error| error.to_string())
+    }
+
+    /// Records that a peer accepts this node's identity, and remembers its disk.
+    pub(crate) fn identity_accepted(&self, peer: NodeId) {
+        if self.directory.accepted_by(peer)
+            && let Err(error) = self.record_disks()
+        {
+            // The next process introduces itself again.
+            warn!(node = %self.directory.node_id, error, "cannot record the first contact");
+        }
+        lock(&self.refusals).remove(&peer);
+        lock(&self.logged).retain(|(refused, _)| *refused != peer.value());
+    }
+
+    /// Records that a peer rejects this node's identity with FAILED_PRECONDITION.
+    pub(crate) fn identity_refused(&self, peer: NodeId, refusal: &Status) {
+        if members::is_removal(&self.directory, refusal) {
+            self.removed.cancel();
+            return;
+        }
+        let reason = refusal.message();
+        let refusing = {
+            let mut refusals = lock(&self.refusals);
+            refusals.insert(peer);
+            refusals.len()
+        };
+        let ours = self.directory.cluster_id();
+        let theirs = refusal
+            .metadata()
+            .get(CLUSTER_ID_METADATA)
+            .and_then(|value| value.to_str().ok())
+            .and_then(ClusterId::parse);
+        // A node outside the cluster at a peer's address must not be able to stop a healthy node.
+        let same_cluster = theirs.is_some() && (ours.is_none() || theirs == ours);
+        let majority = refusing > self.directory.peers().len() / 2;
+        let node = self.directory.node_id;
+        if self.is_news(peer.value(), reason) {
+            error!(%node, %peer, reason, "peer rejects this node's identity");
+        }
+        if same_cluster || majority {
+            self.refused.send_replace(Some(format!("node {peer} rejects this node: {reason}")));
+        }
+    }
+}

@@ -1,0 +1,170 @@
+//! The snapshot that this node is receiving, and its file. It outlives the streams that send it.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+
+use tokio::{
+    fs::File,
+    io::BufWriter,
+    sync::{Mutex as AsyncMutex, watch},
+    time::Instant,
+};
+use tokio_util::sync::CancellationToken;
+
+use crate::link::lock;
+use quorate_types::{Duration, LogIndex, NodeId, Term};
+
+/// A transfer without a chunk for this long is replaced by another node's.
+const STALLED_AFTER: Duration = Duration::from_secs(20);
+
+/// The file extension of incomplete snapshots.
+const EXTENSION: &str = "incoming";
+
+/// Why a transfer cannot begin.
+pub(crate) enum NotEntered {
+    /// Another node's snapshot is in progress.
+    Busy(Key),
+    /// Its file cannot be created.
+    Io(io::Error),
+}
+
+/// Identifies a snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Key {
+    pub(crate) index: LogIndex,
+    pub(crate) last_term: Term,
+    pub(crate) from: NodeId,
+    pub(crate) snapshot_id: u64,
+}
+
+/// The snapshot that is being received, if any. There is at most one: an old and a new leader may
+/// both send one, and one is enough.
+#[derive(Debug, Default)]
+pub(crate) struct Arrivals(Mutex<Option<Arc<Arrival>>>);
+
+impl Arrivals {
+    /// Whether a snapshot is being received or installed.
+    pub(crate) fn is_busy(&self) -> bool {
+        lock(&self.0).as_ref().is_some_and(|arrival| arrival.is_busy())
+    }
+
+    /// The transfer of this snapshot, including stored chunks; aborts a transfer that it replaces.
+    pub(crate) fn enter(
+        &self,
+        key: Key,
+        term: Term,
+        dir: &Path,
+    ) -> Result<Arc<Arrival>, NotEntered> {
+        let mut current = lock(&self.0);
+        if let Some(arrival) = &*current {
+            if arrival.key == key {
+                return Ok(Arc::clone(arrival));
+            }
+            // Between snapshots of one sender, the newest request wins. If that of a new leader won
+            // too, no snapshot could take longer than a term.
+            let moves = arrival.outcome.borrow().is_some()
+                || lock(&arrival.moved).elapsed() < STALLED_AFTER;
+            if arrival.key.from != key.from && arrival.is_busy() && moves {
+                return Err(NotEntered::Busy(arrival.key));
+            }
+            lock(&arrival.turn).cancel();
+        }
+        let file = Incoming::new(dir).map_err(NotEntered::Io)?;
+        let arrival = Arc::new(Arrival {
+            key,
+            term,
+            file,
+            spool: AsyncMutex::default(),
+            turns: AtomicU64::new(0),
+            turn: Mutex::default(),
+            moved: Mutex::new(Instant::now()),
+            outcome: watch::Sender::new(None),
+        });
+        let replaced = current.replace(Arc::clone(&arrival));
+        // Its file is deleted without the lock.
+        drop(current);
+        drop(replaced);
+        Ok(arrival)
+    }
+
+    pub(crate) fn leave(&self, arrival: &Arc<Arrival>) {
+        let mut current = lock(&self.0);
+        if current.as_ref().is_some_and(|other| Arc::ptr_eq(other, arrival)) {
+            *current = None;
+        }
+    }
+}
+
+/// The transfer of a snapshot over one or more streams.
+#[derive(Debug)]
+pub(crate) struct Arrival {
+    pub(crate) key: Key,
+    pub(crate) term: Term,
+    /// Held by the active stream. Dropped before `file`, so that deleting frees the disk space.
+    pub(crate) spool: AsyncMutex<Spool>,
+    pub(crate) file: Incoming,
+    pub(crate) turns: AtomicU64,
+    /// Cancels the active stream when the next one takes over.
+    turn: Mutex<CancellationToken>,
+    /// When it began or last stored a chunk.
+    pub(crate) moved: Mutex<Instant>,
+    /// The result of the installation; `Some(None)` while it is in progress.
+    pub(crate) outcome: watch::Sender<Option<Option<Result<(), String>>>>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Spool {
+    pub(crate) file: Option<BufWriter<File>>,
+    /// The next expected chunk.
+    pub(crate) next: u64,
+    pub(crate) bytes: u64,
+    pub(crate) whole: bool,
+}
+
+impl Arrival {
+    /// Cancels the previous stream; returns the number of the new one and its cancellation token.
+    pub(crate) fn next_turn(&self) -> (u64, CancellationToken) {
+        let mut turn = lock(&self.turn);
+        turn.cancel();
+        *turn = CancellationToken::new();
+        (self.turns.fetch_add(1, Ordering::AcqRel) + 1, turn.clone())
+    }
+
+    fn is_busy(&self) -> bool {
+        self.spool.try_lock().is_err() || self.outcome.borrow().is_some()
+    }
+}
+
+/// A file that is deleted when its transfer ends.
+#[derive(Debug)]
+pub(crate) struct Incoming(pub(crate) PathBuf);
+
+impl Incoming {
+    fn new(dir: &Path) -> std::io::Result<Self> {
+        fs::create_dir_all(dir)?;
+        Ok(Self(dir.join(format!("{}.{EXTENSION}", quorate_runtime::random()))))
+    }
+}
+
+impl Drop for Incoming {
+    fn drop(&mut self) {
+        // Freeing gigabytes takes long. If it cannot be deleted now, the next start does it.
+        let _ = quorate_runtime::aside(|| fs::remove_file(&self.0));
+    }
+}
+
+/// Deletes incomplete snapshots of an earlier process.
+pub(crate) fn remove_leftovers(dir: &Path) {
+    let Ok(entries) = fs::read_dir(dir) else { return };
+    for path in entries.flatten().map(|entry| entry.path()) {
+        if path.extension().is_some_and(|extension| extension == EXTENSION) {
+            let _ = fs::remove_file(path);
+        }
+    }
+}

@@ -1,0 +1,427 @@
+//! Sends snapshots (Raft §7), on separate connections that exist only during the transfer.
+//!
+//! One view of the state is kept as long as the transfer makes progress. Unacknowledged chunks are
+//! kept too, so that a transfer whose stream breaks continues on another connection at the chunk
+//! that the receiver needs. Chunks are read only as fast as the receiver and the rate limit allow;
+//! writes never wait for them. Only silence ends a transfer, so no time limit bounds its size.
+
+use std::{collections::VecDeque, sync::Arc};
+
+use tokio::{
+    select,
+    sync::mpsc,
+    time::{Instant, sleep_until, timeout},
+};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Code, Streaming, transport::Channel};
+use tracing::{info, warn};
+
+use quorate_proto::raft::v1::{
+    InstallSnapshotRequest, InstallSnapshotResponse, SummarizeStateRequest, SummarizeStateResponse,
+};
+use quorate_replica::SnapshotSource;
+use quorate_types::{Duration, GroupId, LogIndex, NodeId, Rng};
+
+use crate::{
+    channel::{backoff, client, connect, text},
+    faults::{Fate, Kind, Line, Way},
+    shared::Shared,
+    snapshot_chunks::{Chunk, Made, Summaries, make},
+};
+
+/// The maximum number of unacknowledged chunks; they are kept in memory, up to 8 MiB.
+const WINDOW: usize = 32;
+
+/// The time limit for the receiver's next response.
+const SILENCE_MAX: Duration = Duration::from_secs(30);
+
+/// How long an interrupted transfer is retried without progress. The view of the state is kept as
+/// long, and with it all pages of the store that were replaced since.
+const RESUME_MAX: Duration = Duration::from_secs(60);
+
+/// The pause before a receiver that is busy or has no disk space is offered another snapshot.
+const OFFER_PAUSE: Duration = Duration::from_secs(3);
+
+/// Sends a snapshot and reports the result. If one is already being sent to the same peer, the new
+/// one is dropped; the result of the first tells the Raft core how to continue.
+pub(crate) fn start(shared: &Arc<Shared>, to: NodeId, group: GroupId, source: SnapshotSource) {
+    let started = shared.started.load();
+    let Some(started) = started.as_ref() else { return };
+    let Some(link) = shared.link(to) else {
+        started.inbox.snapshot_sent(to, None);
+        return;
+    };
+    let node = shared.directory.node_id;
+    let Some(turn) = link.snapshot_turn() else {
+        info!(%node, peer = %to, index = %source.index, "sending snapshot");
+        return;
+    };
+    let (inbox, context) = (Arc::clone(&started.inbox), Arc::clone(shared));
+    let task = async move {
+        let index = source.index;
+        let outcome = Outgoing::new(&context, to, group, source).run().await;
+        // Released before the report, because the response to it may be another snapshot.
+        drop(turn);
+        let installed = match outcome {
+            Ok(Some(other)) => Some(other),
+            Ok(None) => {
+                context.options.metrics.record_snapshot_sent();
+                info!(%node, peer = %to, %index, "snapshot installed by peer");
+                Some(index)
+            }
+            Err(reason) => {
+                warn!(%node, peer = %to, %index, reason, "snapshot transfer failed");
+                None
+            }
+        };
+        inbox.snapshot_sent(to, installed);
+    };
+    let stop = shared.stop.clone();
+    let task = async move { stop.run_until_cancelled(task).await };
+    shared.tasks.spawn_on(task, &started.runtime);
+}
+
+/// Why an attempt ended.
+enum End {
+    /// The receiver has reported the final result.
+    Answered(Result<(), String>),
+    /// The receiver has too little disk space.
+    NoSpace { reason: String, wants_size: bool },
+    /// The receiver is busy with another node's snapshot up to this index.
+    Busy(LogIndex),
+    /// The stream broke; another one may continue.
+    Broken(String),
+}
+
+impl From<String> for End {
+    fn from(reason: String) -> Self {
+        Self::Broken(reason)
+    }
+}
+
+/// A snapshot that is being sent.
+struct Outgoing<'a> {
+    shared: &'a Arc<Shared>,
+    to: NodeId,
+    head: InstallSnapshotRequest,
+    /// `None` once the receiver has all chunks: the installation must not hold the view.
+    source: Option<SnapshotSource>,
+    /// `None` until the first chunk is needed.
+    made: Option<Made>,
+    made_bytes: u64,
+    /// The unacknowledged chunks; the first has the number `confirmed`.
+    kept: VecDeque<Chunk>,
+    confirmed: u64,
+    /// The number of the next chunk to send.
+    next: u64,
+    /// Whether all chunks have been read.
+    all_made: bool,
+    /// When the rate limit allows the next chunk.
+    due: Option<Instant>,
+    /// Whether the lab drops the next chunk.
+    lost: bool,
+    /// Since when an interrupted transfer has made no progress.
+    stuck_since: Option<Instant>,
+}
+
+impl<'a> Outgoing<'a> {
+    fn new(shared: &'a Arc<Shared>, to: NodeId, group: GroupId, source: SnapshotSource) -> Self {
+        let head = InstallSnapshotRequest {
+            identity: Some(shared.directory.identity(to)),
+            group_id: group.value(),
+            term: source.term.value(),
+            leader_id: shared.directory.node_id.value(),
+            last_included_index: source.index.value(),
+            last_included_term: source.last_term.value(),
+            snapshot_id: quorate_runtime::seed(),
+            ..Default::default()
+        };
+        Self {
+            shared,
+            to,
+            head,
+            made: None,
+            made_bytes: 0,
+            source: Some(source),
+            kept: VecDeque::new(),
+            confirmed: 0,
+            next: 0,
+            all_made: false,
+            due: None,
+            lost: false,
+            stuck_since: None,
+        }
+    }
+
+    /// Sends the snapshot over as many connections as necessary. Returns the index of another
+    /// node's snapshot if the member is receiving that instead.
+    ///
+    /// # Errors
+    /// Why it was not installed.
+    async fn run(mut self) -> Result<Option<LogIndex>, String> {
+        let (mut backoff, mut rng) = (backoff(), Rng::new(self.head.snapshot_id));
+        loop {
+            let reason = match self.attempt().await {
+                Err(End::Answered(outcome)) => return outcome.map(|()| None),
+                Err(End::Busy(index)) => {
+                    drop(self);
+                    sleep_until(Instant::now() + OFFER_PAUSE).await;
+                    return Ok(Some(index));
+                }
+                Err(End::Broken(reason)) => reason,
+                Err(End::NoSpace { wants_size: true, .. }) if self.head.size_bytes == 0 => {
+                    while !self.all_made {
+                        self.make_next().await?;
+                    }
+                    self.head.size_bytes = self.made_bytes;
+                    self.rewind();
+                    continue;
+                }
+                Err(End::NoSpace { reason, .. }) => {
+                    // The view would keep the store from reusing its pages.
+                    drop(self);
+                    sleep_until(Instant::now() + OFFER_PAUSE).await;
+                    return Err(reason);
+                }
+                Ok(never) => match never {},
+            };
+            let since = *self.stuck_since.get_or_insert_with(Instant::now);
+            if since.elapsed() >= RESUME_MAX {
+                return Err(format!("gave up at chunk {}: {reason}", self.confirmed));
+            }
+            info!(
+                node = %self.shared.directory.node_id, peer = %self.to, chunk = self.confirmed,
+                reason, "snapshot stream broke"
+            );
+            sleep_until(Instant::now() + backoff.next_pause(&mut rng)).await;
+        }
+    }
+
+    /// Sends on one connection until the receiver ends the transfer or the connection breaks.
+    async fn attempt(&mut self) -> Result<std::convert::Infallible, End> {
+        let channel = dial(self.shared, self.to).await?;
+        let (stream, requests) = mpsc::channel(1);
+        // The queue has space for one message.
+        let _ = stream.try_send(self.head.clone());
+        let call = async {
+            let mut client = client(channel);
+            let answers = client.install_snapshot(ReceiverStream::new(requests)).await;
+            Ok(answers.map_err(|status| text(&status))?.into_inner())
+        };
+        let mut answers = patient(call).await?;
+        let first = next_answer(self.shared, self.to, &mut answers).await?;
+        self.resume(&first)?;
+        loop {
+            let may_send = self.may_send();
+            select! {
+                biased;
+                answer = next_answer(self.shared, self.to, &mut answers) => self.confirm(&answer?)?,
+                sent = self.send_next(&stream), if may_send => sent?,
+            }
+        }
+    }
+
+    /// Waits for the next new chunk. Cancel safe.
+    async fn make_next(&mut self) -> Result<Chunk, String> {
+        let source = self.source.as_ref().ok_or("it has lost the complete snapshot")?;
+        let made = self.made.get_or_insert_with(|| {
+            let receiver = Receiver { shared: Arc::clone(self.shared), id: self.to, channel: None };
+            make(&self.shared.tasks, receiver, source)
+        });
+        let chunk = made.recv().await.ok_or("cannot read the snapshot")??;
+        self.all_made = chunk.last;
+        self.made_bytes += chunk.data.len() as u64;
+        Ok(chunk)
+    }
+
+    /// Starts again at the first chunk.
+    fn rewind(&mut self) {
+        self.kept.clear();
+        (self.made, self.made_bytes, self.confirmed, self.all_made) = (None, 0, 0, false);
+    }
+
+    /// Moves to the chunk that the receiver needs.
+    fn resume(&mut self, answer: &InstallSnapshotResponse) -> Result<(), End> {
+        ended(answer)?;
+        let wanted = answer.next_sequence;
+        let kept = self.confirmed..=self.confirmed + self.kept.len() as u64;
+        if !kept.contains(&wanted) {
+            if wanted != 0 {
+                let reason = format!("it requests chunk {wanted}, which is no longer kept");
+                return Err(End::Answered(Err(reason)));
+            }
+            // The receiver has restarted and lost its chunks. The view is still the same.
+            self.rewind();
+        }
+        self.next = wanted;
+        self.confirm(answer)?;
+        if wanted > 0 {
+            self.shared.options.metrics.record_snapshot_resumed();
+        }
+        let (node, index) = (self.shared.directory.node_id, self.head.last_included_index);
+        info!(%node, peer = %self.to, %index, chunk = wanted, "snapshot stream opened");
+        Ok(())
+    }
+
+    /// Drops the chunks that the receiver has stored.
+    fn confirm(&mut self, answer: &InstallSnapshotResponse) -> Result<(), End> {
+        ended(answer)?;
+        let wanted = answer.next_sequence;
+        if wanted > self.next {
+            let reason = format!("it acknowledges chunk {wanted}, which was not sent");
+            return Err(End::Answered(Err(reason)));
+        }
+        // The installation is progress too.
+        if wanted > self.confirmed || (self.all_made && self.kept.is_empty()) {
+            self.stuck_since = None;
+        }
+        while self.confirmed < wanted {
+            self.kept.pop_front();
+            self.confirmed += 1;
+        }
+        if self.all_made && self.kept.is_empty() {
+            self.source = None;
+        }
+        Ok(())
+    }
+
+    fn may_send(&self) -> bool {
+        let unsent = self.next < self.confirmed + self.kept.len() as u64;
+        unsent || (!self.all_made && self.kept.len() < WINDOW)
+    }
+
+    /// Sends the next chunk when the rate limit and the stream allow it. Cancel safe: no chunk is
+    /// lost if the future is dropped.
+    async fn send_next(
+        &mut self,
+        stream: &mpsc::Sender<InstallSnapshotRequest>,
+    ) -> Result<(), End> {
+        let at = usize::try_from(self.next - self.confirmed).expect("a window fits");
+        if at == self.kept.len() {
+            let chunk = self.make_next().await.map_err(|reason| End::Answered(Err(reason)))?;
+            self.kept.push_back(chunk);
+        }
+        let Chunk { data, last } = self.kept[at].clone();
+        if self.due.is_none() {
+            self.due = Some(Instant::now() + self.shared.pace_snapshot(data.len()));
+            self.judge_next();
+        }
+        if let Some(due) = self.due {
+            sleep_until(due).await;
+        }
+        let Ok(place) = stream.reserve().await else {
+            // The responses have the reason.
+            return std::future::pending().await;
+        };
+        if !self.lost {
+            self.shared.options.metrics.record_snapshot_chunk_sent(data.len());
+            place.send(InstallSnapshotRequest {
+                sequence: self.next,
+                crc32c: crc32c::crc32c(&data),
+                data,
+                done: last,
+                ..Default::default()
+            });
+        }
+        self.next += 1;
+        self.due = None;
+        Ok(())
+    }
+
+    /// Lets a lab delay or drop the next chunk.
+    fn judge_next(&mut self) {
+        self.lost = false;
+        let Some(lab) = &self.shared.options.lab else { return };
+        match lab.judge(Line::to(self.to, Kind::Snapshot)) {
+            Fate::Passes => {}
+            Fate::Lost => self.lost = true,
+            Fate::Held { copies, .. } => self.due = self.due.max(Some(lab.deadline(copies[0]))),
+        }
+    }
+}
+
+/// Ends an attempt if the receiver has ended the transfer.
+fn ended(answer: &InstallSnapshotResponse) -> Result<(), End> {
+    match answer {
+        InstallSnapshotResponse { done: false, .. } => Ok(()),
+        InstallSnapshotResponse { installed: true, .. } => Err(End::Answered(Ok(()))),
+        InstallSnapshotResponse { no_space: true, wants_size, reason, .. } => {
+            Err(End::NoSpace { reason: reason.clone(), wants_size: *wants_size })
+        }
+        busy if busy.receiving_index > 0 => Err(End::Busy(LogIndex::new(busy.receiving_index))),
+        refused => Err(End::Answered(Err(refused.reason.clone()))),
+    }
+}
+
+/// The receiver's next response that is not dropped by a lab.
+async fn next_answer(
+    shared: &Shared,
+    from: NodeId,
+    answers: &mut Streaming<InstallSnapshotResponse>,
+) -> Result<InstallSnapshotResponse, String> {
+    let answer = async {
+        loop {
+            let message = select! {
+                () = shared.cut(from, Way::To) => return Err("the lab cut the link".to_owned()),
+                message = answers.message() => message,
+            };
+            match message {
+                Ok(Some(answer)) => {
+                    if shared.hold(Line::from(from, Kind::SnapshotAnswer)).await {
+                        return Ok(answer);
+                    }
+                }
+                Ok(None) => return Err("the stream ended".to_owned()),
+                Err(status) => return Err(text(&status)),
+            }
+        }
+    };
+    patient(answer).await
+}
+
+async fn patient<T>(answer: impl Future<Output = Result<T, String>>) -> Result<T, String> {
+    timeout(SILENCE_MAX, answer).await.unwrap_or_else(|_| Err("no response".to_owned()))
+}
+
+/// Opens a connection to a peer for a snapshot.
+async fn dial(shared: &Shared, to: NodeId) -> Result<Channel, String> {
+    let peers = shared.directory.peers();
+    let peer = peers.get(&to).ok_or_else(|| "its address is unknown".to_owned())?;
+    connect(&peer.peer_address, shared.options.tls.as_ref()).await
+}
+
+/// The member whose state is compared.
+struct Receiver {
+    shared: Arc<Shared>,
+    id: NodeId,
+    channel: Option<Channel>,
+}
+
+impl Summaries for Receiver {
+    async fn ask(
+        &mut self,
+        mut request: SummarizeStateRequest,
+    ) -> Result<SummarizeStateResponse, String> {
+        request.identity = Some(self.shared.directory.identity(self.id));
+        let (mut backoff, mut rng) = (backoff(), Rng::new(request.seed));
+        loop {
+            if self.channel.is_none() {
+                self.channel = dial(&self.shared, self.id).await.ok();
+            }
+            if let Some(channel) = self.channel.clone()
+                && self.shared.hold(Line::to(self.id, Kind::Control)).await
+            {
+                match client(channel).summarize_state(request.clone()).await {
+                    Ok(summary) => return Ok(summary.into_inner()),
+                    Err(status) => match status.code() {
+                        Code::Unimplemented | Code::FailedPrecondition => {
+                            return Err(text(&status));
+                        }
+                        _ => self.channel = None,
+                    },
+                }
+            }
+            sleep_until(Instant::now() + backoff.next_pause(&mut rng)).await;
+        }
+    }
+}

@@ -1,0 +1,295 @@
+//! [`PeerTransport`] distributes the node's messages to lanes.
+//! It never blocks its caller and does not retry.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, OnceLock},
+};
+
+use arc_swap::{ArcSwap, ArcSwapOption};
+use tokio::{
+    runtime,
+    sync::watch,
+    time::{Instant, timeout},
+};
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tracing::{debug, warn};
+
+use crate::{
+    calls,
+    channel::MESSAGE_BYTES_MAX,
+    faults::{Kind, Line, kind_of},
+    inbox::{Inbox, NodeInbox},
+    lanes::{Lane, LaneTask},
+    link::{Link, lock},
+    service::PeerService,
+    shared::{PeerOptions, Shared, Started},
+    snapshot_arrivals::remove_leftovers,
+    snapshot_out,
+    snapshot_pace::SnapshotPace,
+};
+use quorate_api::{Activity, Api};
+use quorate_proto::{
+    cluster::v1::NodeStatus,
+    raft::v1::{
+        ForwardRequest, ForwardResponse,
+        raft_service_server::{RaftService, RaftServiceServer},
+    },
+};
+use quorate_raft::Message;
+use quorate_replica::{Directory, Handle, SnapshotSource, Transport};
+use quorate_runtime::Clock;
+use quorate_types::{Duration, GroupId, NodeId, Rng};
+
+/// How long a shutdown waits for tasks, such as the installation of a snapshot.
+const SHUTDOWN_WAIT: Duration = Duration::from_secs(2);
+
+/// How often a new node logs that it waits for other members.
+const STRANGERS_EVERY: Duration = Duration::from_secs(5);
+
+/// The connections between this node and its peers.
+#[derive(Debug)]
+pub struct PeerTransport {
+    pub(crate) shared: Arc<Shared>,
+}
+
+impl PeerTransport {
+    /// An inactive transport: messages sent before [`PeerTransport::start`] are dropped.
+    #[must_use]
+    pub fn new(directory: Arc<Directory>, options: PeerOptions) -> Arc<Self> {
+        let shared = Shared {
+            directory,
+            clock: Clock::start(),
+            activity: Arc::default(),
+            snapshot_pace: ArcSwap::from_pointee(SnapshotPace::new(options.snapshot_rate)),
+            arrivals: Default::default(),
+            options,
+            started: ArcSwapOption::empty(),
+            answers: Default::default(),
+            votes: Default::default(),
+            levels_changed: watch::Sender::new(()),
+            refusals: Mutex::default(),
+            logged: Mutex::default(),
+            refused: watch::Sender::new(None),
+            removed: CancellationToken::new(),
+            reads: OnceLock::new(),
+            stop: CancellationToken::new(),
+            tasks: TaskTracker::new(),
+        };
+        Arc::new(Self { shared: Arc::new(shared) })
+    }
+
+    /// Where the messages are counted for an observer.
+    pub fn activity(&self) -> Arc<Activity> {
+        Arc::clone(&self.shared.activity)
+    }
+
+    /// Repeats the handshakes, because this node's feature levels have changed.
+    pub fn announce_levels(&self) {
+        self.shared.levels_changed.send_replace(());
+    }
+
+    /// Changes the bytes per second for snapshots, also for those in flight; 0 for no limit.
+    pub fn set_snapshot_rate(&self, rate: u64) {
+        self.shared.snapshot_pace.store(Arc::new(SnapshotPace::new(rate)));
+    }
+
+    /// Follows the peers in the directory, and delivers received messages to the node. Must be
+    /// called in a tokio runtime, on which all tasks of this transport will run.
+    pub fn start(&self, handle: &Handle) {
+        self.start_into(Arc::new(NodeInbox::new(handle, self.activity())));
+    }
+
+    pub(crate) fn start_into(&self, inbox: Arc<dyn Inbox>) {
+        let shared = &self.shared;
+        remove_leftovers(&shared.options.incoming_dir);
+        if let Some(lab) = &shared.options.lab {
+            shared.tasks.spawn(Arc::clone(lab).run(shared.stop.clone()));
+        }
+        shared.tasks.spawn(report_strangers(Arc::clone(shared)));
+        let runtime = runtime::Handle::current();
+        let started = Arc::new(Started { links: ArcSwap::default(), inbox, runtime });
+        let mut changes = shared.directory.watch();
+        shared.started.store(Some(Arc::clone(&started)));
+        shared.update_links(&started);
+        let context = Arc::clone(shared);
+        shared.tasks.spawn(shared.stop.clone().run_until_cancelled_owned(async move {
+            while changes.changed().await.is_ok() {
+                context.update_links(&started);
+            }
+        }));
+    }
+
+    /// The `raft.v1.RaftService` of this node, for the peer listener; serve it with
+    /// [`crate::server_builder`].
+    #[must_use]
+    pub fn service(&self) -> RaftServiceServer<impl RaftService + use<>> {
+        RaftServiceServer::new(PeerService::new(Arc::clone(&self.shared)))
+            .max_decoding_message_size(MESSAGE_BYTES_MAX)
+    }
+
+    /// Serves reads that other nodes forward, as long as the caller keeps `api`. Call it once, in the
+    /// runtime of the clients, which will run them. Until then such reads are refused.
+    pub fn serve_reads(&self, api: &Arc<Api>) {
+        // A node has only one request layer.
+        let _ = self.shared.reads.set((Arc::downgrade(api), runtime::Handle::current()));
+    }
+
+    /// Closes all connections and streams, and waits up to two seconds for their tasks. Messages
+    /// sent afterwards are dropped.
+    pub async fn shutdown(&self) {
+        self.shared.stop.cancel();
+        self.shared.started.store(None);
+        self.shared.tasks.close();
+        if timeout(SHUTDOWN_WAIT, self.shared.tasks.wait()).await.is_err() {
+            warn!(node = %self.shared.directory.node_id, "peer tasks did not stop in time");
+        }
+    }
+
+    /// Waits until the cluster rejects this node's identity, and returns the peer's message. The
+    /// process should then end with that message: the data directory was wiped or belongs to
+    /// another cluster. One peer of this node's own cluster is enough; of others, a majority is
+    /// needed.
+    pub async fn refused(&self) -> String {
+        let mut refused = self.shared.refused.subscribe();
+        let reason = refused.wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone());
+        reason.expect("the sender lives as long as the transport, and the value was waited for")
+    }
+
+    /// Cancelled once a peer reports that this node was removed from the cluster.
+    pub fn removed(&self) -> CancellationToken {
+        self.shared.removed.clone()
+    }
+
+    /// Requests a peer's status.
+    ///
+    /// # Errors
+    /// Why there is no response: no connection, or not before the deadline.
+    pub(crate) async fn node_status(
+        &self,
+        node: NodeId,
+        deadline: Instant,
+    ) -> Result<NodeStatus, String> {
+        let link = self.shared.link(node).ok_or_else(|| format!("node {node} is not a peer"))?;
+        if !self.shared.hold(Line::to(node, Kind::Control)).await {
+            return Err("the lab dropped the request".to_owned());
+        }
+        calls::node_status(&self.shared.directory, &link, deadline).await
+    }
+}
+
+impl Transport for PeerTransport {
+    fn send(&self, to: NodeId, group: GroupId, message: Message) {
+        let line = Line::to(to, kind_of(&message));
+        let kept = match &self.shared.options.lab {
+            None => self.shared.send(to, group, message),
+            Some(lab) => {
+                let shared = Arc::clone(&self.shared);
+                lab.carry(line, move || shared.send(to, group, message.clone()))
+            }
+        };
+        if !kept {
+            self.shared.count(line, true);
+            debug!(peer = %to, "message dropped");
+        }
+    }
+
+    fn send_snapshot(&self, to: NodeId, group: GroupId, snapshot: SnapshotSource) {
+        snapshot_out::start(&self.shared, to, group, snapshot);
+    }
+
+    fn forward(&self, to: NodeId, request: ForwardRequest) -> bool {
+        let offer = move |shared: &Shared, request| {
+            shared.link(to).is_some_and(|link| link.forwards.offer(request))
+        };
+        match &self.shared.options.lab {
+            None => offer(&self.shared, request),
+            Some(lab) => {
+                let shared = Arc::clone(&self.shared);
+                lab.carry(Line::to(to, Kind::Forward), move || offer(&shared, request.clone()))
+            }
+        }
+    }
+
+    fn answer(&self, to: NodeId, response: ForwardResponse) {
+        let kept = match &self.shared.options.lab {
+            None => self.shared.answers.forward(to, response),
+            Some(lab) => {
+                let (line, shared) = (Line::to(to, Kind::ForwardAnswer), Arc::clone(&self.shared));
+                lab.carry(line, move || shared.answers.forward(to, response.clone()))
+            }
+        };
+        if !kept {
+            self.shared.count(Line::to(to, Kind::ForwardAnswer), true);
+            debug!(peer = %to, "response dropped");
+        }
+    }
+}
+
+impl Shared {
+    /// Opens links to new peers, and closes those to nodes that have left. A lane looks its peer's
+    /// address up at each attempt, so a move needs no new link.
+    fn update_links(self: &Arc<Self>, started: &Started) {
+        let (peers, before) = (self.directory.peers(), started.links.load_full());
+        let others = peers.keys().copied().filter(|peer| *peer != self.directory.node_id);
+        let open = |peer| Arc::new(Link::new(peer, self.stop.child_token()));
+        let links =
+            others.map(|peer| (peer, before.get(&peer).cloned().unwrap_or_else(|| open(peer))));
+        let links = Arc::new(links.collect::<BTreeMap<_, _>>());
+        started.links.store(Arc::clone(&links));
+        for link in before.values().filter(|link| !links.contains_key(&link.peer)) {
+            link.stop.cancel();
+            lock(&self.refusals).remove(&link.peer);
+        }
+        for link in links.values().filter(|link| !before.contains_key(&link.peer)) {
+            for lane in [Lane::Control, Lane::Append, Lane::Forward] {
+                let task = LaneTask::new(
+                    Arc::clone(self),
+                    Arc::clone(&started.inbox),
+                    Arc::clone(link),
+                    lane,
+                );
+                // Connections are not replayed, so their jitter may use a random seed.
+                self.tasks.spawn(task.run(Rng::new(quorate_runtime::seed())));
+            }
+        }
+    }
+
+    /// Sends a message on the lane for its kind. Returns `false` if it is lost.
+    fn send(self: &Arc<Self>, to: NodeId, group: GroupId, message: Message) -> bool {
+        match message {
+            Message::VoteResponse(vote) => self.votes.answer(vote),
+            Message::AppendResponse(answer) => {
+                self.answers.append(&self.directory, to, group, &answer)
+            }
+            Message::HeartbeatResponse(answer) => {
+                self.answers.heartbeat(&self.directory, to, group, &answer)
+            }
+            Message::Heartbeat(_) => {
+                self.link(to).is_some_and(|link| link.heartbeats.offer((group, message)))
+            }
+            Message::AppendRequest(_) => {
+                self.link(to).is_some_and(|link| link.appends.offer((group, message)))
+            }
+            Message::VoteRequest(_) if !self.directory.may_vote() => false,
+            Message::VoteRequest(_) | Message::TimeoutNow(_) => {
+                calls::send(self, to, group, message)
+            }
+        }
+    }
+}
+
+/// Logs which members a new cluster waits for.
+async fn report_strangers(shared: Arc<Shared>) {
+    while !shared.directory.may_vote() {
+        if timeout(STRANGERS_EVERY, shared.stop.cancelled()).await.is_ok() {
+            return;
+        }
+        if !shared.directory.may_vote() {
+            let missing: Vec<u64> =
+                shared.directory.strangers().iter().map(|node| node.value()).collect();
+            let node = shared.directory.node_id;
+            warn!(%node, ?missing, "a new cluster waits for its first contact with these members");
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! Decides whether a grant may be reported: a lock, a session or a registration with a TTL.
+//!
+//! A node may apply a grant long after the leader did, and the grant may have ended since. So a call
+//! that took long reports it only after a confirmation: the leader renews its session, and a current
+//! state still has it. `confirm_grant.rs` and the simulator carry that out.
+
+use quorate_proto::{
+    command::v1::{Outcome, Reason, Refusal, outcome::Result as Answer},
+    refusal,
+};
+use quorate_state_machine::View;
+use quorate_store::StoreError;
+use quorate_types::{Duration, Planted, SessionId, planted};
+
+/// A call that takes less needs no confirmation: it is a quarter of the shortest TTL.
+const PROMPT: Duration = Duration::from_millis(250);
+
+/// A confirmation counts if it took at most this long, and at most half of the TTL.
+pub const CONFIRMATION_MAX: Duration = Duration::from_secs(2);
+
+/// What an outcome grants.
+#[derive(Clone, Debug)]
+pub struct Grant {
+    session: SessionId,
+    ttl: Duration,
+    object: Object,
+}
+
+#[derive(Clone, Debug)]
+enum Object {
+    Session,
+    Lock { name: String, fencing_token: u64 },
+    Instance { service: String, id: String },
+}
+
+impl Grant {
+    /// The grant in an outcome, if it needs a confirmation after a call that `took` this long.
+    /// `service` is that of a registration.
+    #[must_use]
+    pub fn to_confirm(outcome: &Outcome, service: &str, took: Duration) -> Option<Self> {
+        if took < PROMPT || planted(Planted::LateGrantUnconfirmed) {
+            return None;
+        }
+        let (session, ttl, object) = match outcome.result.as_ref()? {
+            Answer::OpenSession(it) => (it.session_id, it.ttl, Object::Session),
+            Answer::Acquire(it) => {
+                let lock = Object::Lock { name: it.name.clone(), fencing_token: it.fencing_token };
+                (it.session_id, it.ttl, lock)
+            }
+            Answer::Register(it) => {
+                let (service, id) = (service.to_owned(), it.instance_id.clone());
+                (it.session_id, it.ttl, Object::Instance { service, id })
+            }
+            _ => return None,
+        };
+        let ttl = Duration::try_from(ttl?).ok()?;
+        (session != 0).then_some(Self { session: SessionId::new(session), ttl, object })
+    }
+
+    /// The session that keeps it.
+    #[must_use]
+    pub const fn session(&self) -> SessionId {
+        self.session
+    }
+
+    /// Whether a confirmation that `took` this long is recent enough.
+    #[must_use]
+    pub fn is_confirmed_in(&self, took: Duration) -> bool {
+        took <= CONFIRMATION_MAX.min(self.ttl / 2)
+    }
+
+    /// Whether a state has it.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn is_in(&self, view: &View) -> Result<bool, StoreError> {
+        Ok(match &self.object {
+            Object::Session => view.session(self.session)?.is_some(),
+            Object::Lock { name, fencing_token } => {
+                view.lock_session(name, *fencing_token)?.is_some()
+            }
+            Object::Instance { service, id } => {
+                view.instance(service, id)?.is_some_and(|it| it.session_id == self.session.value())
+            }
+        })
+    }
+
+    /// The refusal that replaces it if it has ended.
+    #[must_use]
+    pub fn ended(&self) -> Refusal {
+        let ended = |what: String| {
+            let message = format!(
+                "{what}, but that ended before this node could respond: retry with a new request id"
+            );
+            refusal(Reason::GrantEnded, message).with("session_id", self.session)
+        };
+        match &self.object {
+            Object::Session => ended(format!("session {} was opened", self.session)),
+            Object::Lock { name, fencing_token } => {
+                let refused =
+                    ended(format!("lock {name:?} was granted with token {fencing_token}"));
+                refused.with("lock", name).with("fencing_token", fencing_token)
+            }
+            Object::Instance { service, id } => {
+                let refused = ended(format!("instance {id:?} of {service:?} was registered"));
+                refused.with("service", service).with("instance_id", id)
+            }
+        }
+    }
+}

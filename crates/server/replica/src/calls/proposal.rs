@@ -1,0 +1,108 @@
+//! Proposals whose outcome is awaited later, so that one caller can propose several in order.
+//!
+//! The order is only guaranteed up to the log. When a leader fails, an earlier proposal may be lost
+//! and a later one executed. If that matters, the state machine must reject commands that arrive
+//! too early.
+
+use core::{
+    pin::Pin,
+    sync::atomic::Ordering,
+    task::{Context, Poll, ready},
+};
+use std::sync::Arc;
+
+use tokio::sync::oneshot;
+
+use crate::{
+    Handle,
+    calls::{
+        Call, CallKind,
+        capacity::Reserved,
+        pending::{Marks, Settled},
+        stamps::SlotId,
+    },
+    handle::{overloaded, refused, stopping},
+    replica::Event,
+    threads::shared::Shared,
+};
+use quorate_proto::command::v1::{Outcome, Refusal, command};
+use quorate_types::Instant;
+
+/// A proposed command. Dropping it stops waiting, but the command may still take effect.
+#[derive(Debug)]
+pub struct Proposal {
+    shared: Arc<Shared>,
+    sequence: u64,
+    answer: oneshot::Receiver<(Settled, Marks)>,
+    slot: SlotId,
+    settled: bool,
+}
+
+impl Handle {
+    /// Reserves bytes from the common limit of put streams; `None` if the limit is reached.
+    pub fn reserve(&self, bytes: usize) -> Option<Reserved> {
+        self.shared.streamed.reserve(bytes)
+    }
+
+    /// Waits until put streams may have more bytes in flight.
+    pub async fn capacity(&self) {
+        self.shared.streamed.freed().await;
+    }
+
+    /// Proposes a command and returns at once. The outcome is the same as for [`Handle::propose`]
+    /// without a deadline. The reserved capacity is released when the command is applied.
+    ///
+    /// # Errors
+    /// If this node has too many open calls, or no memory for new keys: the command was not proposed.
+    pub fn begin(&self, op: command::Op, reserved: Option<Reserved>) -> Result<Proposal, Refusal> {
+        let shared = &self.shared;
+        shared.admit_keys(&op)?;
+        let max = shared.tuning.calls_max;
+        if shared.open_calls.fetch_add(1, Ordering::Relaxed) >= max {
+            shared.open_calls.fetch_sub(1, Ordering::Relaxed);
+            return Err(overloaded(max));
+        }
+        let sequence = shared.sequence.fetch_add(1, Ordering::Relaxed) + 1;
+        let answer = shared.pending.open(sequence, reserved);
+        let slot = shared.stamps.claim(sequence, shared.clock.now());
+        let mut proposal =
+            Proposal { shared: Arc::clone(shared), sequence, answer, slot, settled: false };
+        let kind = CallKind::Propose { command: self.encode(sequence, op), cancellation: None };
+        if !shared.try_call(Call { sequence, deadline: Instant::FAR, slot, kind }) {
+            proposal.settled = true;
+            shared.pending.forget(sequence);
+            return Err(overloaded(max));
+        }
+        Ok(proposal)
+    }
+}
+
+impl Future for Proposal {
+    type Output = Result<Outcome, Refusal>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let answer = ready!(Pin::new(&mut self.answer).poll(context));
+        Poll::Ready(match answer {
+            Ok((settled, _)) => {
+                self.settled = true;
+                match settled {
+                    Settled::Outcome(outcome) => Ok(outcome),
+                    Settled::Reply(reply) => Err(refused(reply)),
+                }
+            }
+            Err(_) => Err(stopping()),
+        })
+    }
+}
+
+impl Drop for Proposal {
+    fn drop(&mut self) {
+        self.shared.open_calls.fetch_sub(1, Ordering::Relaxed);
+        self.shared.stamps.give_back(self.slot);
+        if !self.settled {
+            self.shared.pending.forget(self.sequence);
+            let abandoned = Event::Abandoned { sequence: self.sequence, cancellation: None };
+            self.shared.send(abandoned);
+        }
+    }
+}

@@ -1,0 +1,487 @@
+//! The open calls of this node.
+//!
+//! A call waits for a leader, is in flight to one, or is in the log. Each gets exactly one answer:
+//! a proposal when this node applies its entry, every other call from here.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use crate::calls::stamps::{SentKind, SlotId};
+use quorate_proto::command::v1::{Refusal, command};
+use quorate_types::{Duration, Instant, LogIndex, NodeId, SessionId, Term};
+
+/// Marks calls that the node makes itself; no client waits for them.
+const INTERNAL: u64 = 1 << 63;
+
+/// The number of a process's first call. Each process starts at a different number, because the
+/// leader may still answer calls from before a restart. Such an answer must not match a new call:
+/// its read index does not cover what was written since.
+pub const fn first_sequence(boot: u64) -> u64 {
+    boot >> 2
+}
+
+/// A request of this node's own services.
+#[derive(Clone, Debug)]
+pub struct Call {
+    /// The call's number, which its outcome repeats.
+    pub sequence: u64,
+    /// The call is not tried again after this time.
+    pub deadline: Instant,
+    /// The slot for its timestamps.
+    pub slot: SlotId,
+    /// The request.
+    pub kind: CallKind,
+}
+
+impl Call {
+    /// Its approximate size in a message to the leader.
+    pub(crate) fn bytes(&self) -> usize {
+        match &self.kind {
+            CallKind::Propose { command, .. } => command.len() + 32,
+            _ => 32,
+        }
+    }
+}
+
+/// The command to propose if the caller of a proposal is gone before it received the outcome;
+/// `None` if nothing has to be taken back.
+pub type Cancellation = Option<Box<command::Op>>;
+
+/// The request of a call.
+#[derive(Clone, Debug)]
+pub enum CallKind {
+    /// Appends an encoded command.
+    Propose {
+        /// The command.
+        command: Bytes,
+        /// What to propose if its caller leaves.
+        cancellation: Cancellation,
+    },
+    /// Asks for a read index.
+    Read,
+    /// Renews a session.
+    Renew {
+        /// The session.
+        session: SessionId,
+    },
+    /// Transfers leadership.
+    Transfer {
+        /// The new leader; `None` lets the leader choose.
+        target: Option<NodeId>,
+    },
+}
+
+impl CallKind {
+    const fn is_proposal(&self) -> bool {
+        matches!(self, Self::Propose { .. })
+    }
+
+    /// The kind under which its stages are counted.
+    pub(crate) const fn sent(&self) -> SentKind {
+        match self {
+            Self::Propose { .. } => SentKind::Write,
+            Self::Read => SentKind::Read,
+            Self::Renew { .. } | Self::Transfer { .. } => SentKind::Other,
+        }
+    }
+}
+
+/// The answer to a call, except for the outcome of a proposal.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Reply {
+    /// It was refused.
+    Refused(Refusal),
+    /// The index for a read.
+    ReadIndex(LogIndex),
+    /// The TTL of a renewed session.
+    Renewed(Duration),
+    /// The new leader.
+    Transferred(NodeId),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum State {
+    /// Waiting for a leader.
+    Queued,
+    /// In flight to a leader of this term, or in that leader's log. `doubt` is set if the
+    /// connection broke before the leader confirmed that it has the call.
+    Sent { leader: NodeId, term: Term, accepted: bool, doubt: Option<Instant> },
+    /// Parked in the state machine, with a session that this node renews.
+    Parked { session: SessionId, renew_at: Instant },
+}
+
+/// How far a call has got: its `State` without the details.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Stage {
+    Queued,
+    Sent,
+    Parked,
+}
+
+#[derive(Clone, Debug)]
+struct Tracked {
+    call: Call,
+    state: State,
+    /// When it started to wait for a leader.
+    since: Instant,
+}
+
+impl Tracked {
+    /// When it has waited too long for a leader. The node's own commands wait without a limit.
+    fn gives_up_at(&self, patience: Patience) -> Instant {
+        let Call { sequence, deadline, kind, .. } = &self.call;
+        if is_internal(*sequence) && kind.is_proposal() {
+            return *deadline;
+        }
+        self.since.after(patience.leader).min(deadline.before(patience.spare))
+    }
+}
+
+/// How long calls wait.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Patience {
+    /// For a leader, or for an answer from one.
+    pub(crate) leader: Duration,
+    /// A call that waits for a leader is rejected this long before its deadline.
+    pub(crate) spare: Duration,
+}
+
+/// All open calls. A turn visits only the calls that it concerns, because thousands may be parked.
+#[derive(Debug)]
+pub(crate) struct Calls {
+    calls: BTreeMap<u64, Tracked>,
+    found: ByState,
+    internal: u64,
+    patience: Patience,
+    /// No queued call has waited too long before this time.
+    look_at: Instant,
+}
+
+/// Calls by the event that they wait for.
+#[derive(Debug, Default)]
+struct ByState {
+    queue: BTreeSet<u64>,
+    parked: BTreeSet<(Instant, u64)>,
+    /// Proposals in flight or in a log, by the term of their leader.
+    proposed: BTreeSet<(Term, u64)>,
+    /// Those of them that are in doubt, with the time since when.
+    uncertain: BTreeSet<(Instant, u64)>,
+}
+
+impl ByState {
+    fn add(&mut self, sequence: u64, kind: &CallKind, state: &State) {
+        match *state {
+            State::Queued => {
+                self.queue.insert(sequence);
+            }
+            State::Sent { term, doubt, .. } if kind.is_proposal() => {
+                self.proposed.insert((term, sequence));
+                self.uncertain.extend(doubt.map(|since| (since, sequence)));
+            }
+            State::Sent { .. } => {}
+            State::Parked { renew_at, .. } => {
+                self.parked.insert((renew_at, sequence));
+            }
+        }
+    }
+
+    fn remove(&mut self, sequence: u64, state: &State) {
+        match *state {
+            State::Queued => {
+                self.queue.remove(&sequence);
+            }
+            State::Sent { term, doubt, .. } => {
+                self.proposed.remove(&(term, sequence));
+                if let Some(since) = doubt {
+                    self.uncertain.remove(&(since, sequence));
+                }
+            }
+            State::Parked { renew_at, .. } => {
+                self.parked.remove(&(renew_at, sequence));
+            }
+        }
+    }
+}
+
+impl Calls {
+    /// An empty list for a process that starts now.
+    pub(crate) fn of(boot: u64, patience: Patience) -> Self {
+        Self {
+            calls: BTreeMap::new(),
+            found: ByState::default(),
+            internal: first_sequence(boot),
+            patience,
+            look_at: Instant::FAR,
+        }
+    }
+
+    /// A number for one of the node's own calls.
+    pub(crate) const fn internal_sequence(&mut self) -> u64 {
+        self.internal += 1;
+        INTERNAL | self.internal
+    }
+
+    /// Adds a call.
+    pub(crate) fn insert(&mut self, now: Instant, call: Call) {
+        let sequence = call.sequence;
+        let tracked = Tracked { call, state: State::Queued, since: now };
+        self.look_at = self.look_at.min(tracked.gives_up_at(self.patience));
+        self.calls.insert(sequence, tracked);
+        self.found.queue.insert(sequence);
+    }
+
+    /// Changes a call's state and its indexes.
+    fn change(&mut self, sequence: u64, state: State) {
+        let Some(tracked) = self.calls.get_mut(&sequence) else { return };
+        self.found.remove(sequence, &tracked.state);
+        self.found.add(sequence, &tracked.call.kind, &state);
+        tracked.state = state;
+    }
+
+    /// The calls that wait for a leader, in the order of their numbers.
+    pub(crate) fn queued(&self) -> Vec<u64> {
+        self.found.queue.iter().copied().collect()
+    }
+
+    /// The sessions of the renewals that wait for a leader.
+    pub(crate) fn queued_renewals(&self) -> impl Iterator<Item = SessionId> {
+        self.found.queue.iter().filter_map(|sequence| match self.calls[sequence].call.kind {
+            CallKind::Renew { session } => Some(session),
+            _ => None,
+        })
+    }
+
+    /// Calls of clients without an answer.
+    pub(crate) fn open(&self) -> impl Iterator<Item = &Call> {
+        let calls = self.calls.values().map(|tracked| &tracked.call);
+        calls.filter(|call| !is_internal(call.sequence))
+    }
+
+    /// How many calls wait for a leader or for its answer.
+    pub(crate) fn len(&self) -> usize {
+        self.calls.len()
+    }
+
+    /// Whether any call waits for a leader.
+    pub(crate) fn any_queued(&self) -> bool {
+        !self.found.queue.is_empty()
+    }
+
+    /// Whether a call waits for a leader.
+    pub(crate) fn is_queued(&self, sequence: u64) -> bool {
+        self.found.queue.contains(&sequence)
+    }
+
+    /// The call with this number.
+    pub(crate) fn call(&self, sequence: u64) -> Option<&Call> {
+        self.calls.get(&sequence).map(|tracked| &tracked.call)
+    }
+
+    /// A queued call was sent.
+    pub(crate) fn sent(&mut self, sequence: u64, leader: NodeId, term: Term) {
+        self.change(sequence, State::Sent { leader, term, accepted: false, doubt: None });
+    }
+
+    /// Whether an answer from `from` belongs to the latest attempt. The answer to a proposal
+    /// contains the expected term, because an answer to an earlier attempt does not apply to the
+    /// later one.
+    pub(crate) fn awaits(&self, sequence: u64, from: NodeId, expected_term: Term) -> bool {
+        self.calls.get(&sequence).is_some_and(|tracked| match tracked.state {
+            State::Sent { leader, term, .. } => {
+                leader == from && (!tracked.call.kind.is_proposal() || term == expected_term)
+            }
+            _ => false,
+        })
+    }
+
+    /// The leader has a proposal in its log.
+    pub(crate) fn accepted(&mut self, sequence: u64) {
+        let state = self.calls.get(&sequence).map(|tracked| &tracked.state);
+        if let Some(&State::Sent { leader, term, .. }) = state {
+            self.change(sequence, State::Sent { leader, term, accepted: true, doubt: None });
+        }
+    }
+
+    /// A call was certainly not executed: it waits for a leader again.
+    pub(crate) fn requeue(&mut self, now: Instant, sequence: u64) {
+        if let Some(tracked) = self.calls.get_mut(&sequence) {
+            tracked.since = now;
+        }
+        self.queue_again(sequence);
+    }
+
+    /// A call did not leave this node: it keeps waiting as if it had not been sent. A parked call
+    /// was executed and stays parked.
+    pub(crate) fn queue_again(&mut self, sequence: u64) {
+        let Some(tracked) = self.calls.get(&sequence) else { return };
+        if matches!(tracked.state, State::Sent { .. }) {
+            self.look_at = self.look_at.min(tracked.gives_up_at(self.patience));
+            self.change(sequence, State::Queued);
+        }
+    }
+
+    /// The connection to a leader broke, so calls that it has not accepted may be lost. A later
+    /// term decides that; without one, their outcome is unknown.
+    pub(crate) fn doubt(&mut self, now: Instant, broken: NodeId) {
+        let sent: Vec<u64> = self.found.proposed.iter().map(|&(_, sequence)| sequence).collect();
+        for sequence in sent {
+            if let State::Sent { leader, term, accepted: false, doubt: None } =
+                self.calls[&sequence].state
+                && leader == broken
+            {
+                let doubt = Some(now);
+                self.change(sequence, State::Sent { leader, term, accepted: false, doubt });
+            }
+        }
+    }
+
+    /// Removes and returns the proposals that have been in doubt for as long as a call waits for a
+    /// leader.
+    pub(crate) fn take_uncertain(&mut self, now: Instant) -> Vec<Call> {
+        let mut late = Vec::new();
+        while let Some(&(since, sequence)) = self.found.uncertain.first()
+            && since.after(self.patience.leader) <= now
+        {
+            late.extend(self.finish(sequence));
+        }
+        late
+    }
+
+    /// Removes a call that has its answer.
+    pub(crate) fn finish(&mut self, sequence: u64) -> Option<Call> {
+        let tracked = self.calls.remove(&sequence)?;
+        self.found.remove(sequence, &tracked.state);
+        Some(tracked.call)
+    }
+
+    /// A proposal waits in the state machine, and this node renews its session.
+    pub(crate) fn park(&mut self, sequence: u64, session: SessionId, renew_at: Instant) {
+        self.change(sequence, State::Parked { session, renew_at });
+    }
+
+    /// Removes and returns the wanted calls, each with its stage.
+    pub(crate) fn take(&mut self, wanted: impl Fn(&Call, Stage) -> bool) -> Vec<(Call, Stage)> {
+        let found = self.calls.iter().filter_map(|(&sequence, tracked)| {
+            let stage = match tracked.state {
+                State::Queued => Stage::Queued,
+                State::Sent { .. } => Stage::Sent,
+                State::Parked { .. } => Stage::Parked,
+            };
+            wanted(&tracked.call, stage).then_some((sequence, stage))
+        });
+        let found: Vec<_> = found.collect();
+        let take = |(sequence, stage)| Some((self.finish(sequence)?, stage));
+        found.into_iter().filter_map(take).collect()
+    }
+
+    /// The parked sessions that are due for renewal; the next renewal is `interval` later.
+    pub(crate) fn renewals(&mut self, now: Instant, interval: Duration) -> Vec<SessionId> {
+        let mut due = Vec::new();
+        while let Some(&(renew_at, sequence)) = self.found.parked.first()
+            && renew_at <= now
+        {
+            let State::Parked { session, .. } = self.calls[&sequence].state else {
+                unreachable!("it is found among the parked ones");
+            };
+            due.push(session);
+            self.change(sequence, State::Parked { session, renew_at: now.after(interval) });
+        }
+        due
+    }
+
+    /// An entry of this term was applied. A proposal of an earlier term that has no outcome by now
+    /// never gets one, and may be proposed again: only the leader of the expected term accepts a
+    /// proposal, and all entries of that term precede those of later terms.
+    pub(crate) fn resolve_older(&mut self, now: Instant, applied_term: Term) {
+        while let Some(&(term, sequence)) = self.found.proposed.first()
+            && term < applied_term
+        {
+            self.requeue(now, sequence);
+        }
+    }
+
+    /// A snapshot replaced part of the log, and proposals in flight may be covered by it. `waiting`
+    /// are the calls that wait in the new state; those stay, and their sessions
+    /// are renewed from `renew_at` on. Returns the others, whose outcome is unknown.
+    pub(crate) fn overtaken(
+        &mut self,
+        waiting: &[(u64, SessionId)],
+        renew_at: Instant,
+    ) -> Vec<Call> {
+        let parked = self.found.parked.iter().map(|&(_, sequence)| sequence);
+        let proposed = self.found.proposed.iter().map(|&(_, sequence)| sequence);
+        let mut lost: BTreeSet<u64> = parked.chain(proposed).collect();
+        for &(sequence, session) in waiting {
+            if lost.remove(&sequence) {
+                self.park(sequence, session, renew_at);
+            }
+        }
+        lost.into_iter().filter_map(|sequence| self.finish(sequence)).collect()
+    }
+
+    /// Another node leads now, so transfers requested from its predecessor have ended. Returns
+    /// those transfers and their targets.
+    pub(crate) fn transferred(&mut self, term_now: Term) -> Vec<(u64, Option<NodeId>)> {
+        let ended = self.calls.iter().filter_map(|(&sequence, tracked)| {
+            let CallKind::Transfer { target } = tracked.call.kind else { return None };
+            let sent = matches!(tracked.state, State::Sent { term, .. } if term < term_now);
+            sent.then_some((sequence, target))
+        });
+        ended.collect()
+    }
+
+    /// The connection to a leader broke, or it no longer leads: calls that change nothing are sent
+    /// again.
+    pub(crate) fn leader_lost(&mut self, now: Instant, gone: impl Fn(NodeId, Term) -> bool) {
+        let again = self.calls.iter().filter(|(_, tracked)| {
+            matches!(tracked.call.kind, CallKind::Read | CallKind::Renew { .. })
+                && matches!(tracked.state, State::Sent { leader, term, .. } if gone(leader, term))
+        });
+        for sequence in again.map(|(&sequence, _)| sequence).collect::<Vec<_>>() {
+            self.requeue(now, sequence);
+        }
+    }
+
+    /// The queued calls whose deadline has passed, so that no caller waits for them.
+    pub(crate) fn take_late(&mut self, now: Instant) -> Vec<Call> {
+        if now < self.look_at {
+            return Vec::new();
+        }
+        self.give_up(|tracked| tracked.call.deadline <= now)
+    }
+
+    /// The queued calls that have waited too long for a leader, or whose deadline is near. Their
+    /// answer is that they were certainly not executed; at the deadline itself, the outcome could
+    /// only be reported as unknown.
+    pub(crate) fn take_expired(&mut self, now: Instant) -> Vec<Call> {
+        if now < self.look_at {
+            return Vec::new();
+        }
+        let patience = self.patience;
+        let late = self.give_up(|tracked| tracked.gives_up_at(patience) <= now);
+        let queued = self.found.queue.iter().map(|sequence| &self.calls[sequence]);
+        let next = queued.map(|tracked| tracked.gives_up_at(patience)).min();
+        self.look_at = next.unwrap_or(Instant::FAR);
+        late
+    }
+
+    fn give_up(&mut self, is_late: impl Fn(&Tracked) -> bool) -> Vec<Call> {
+        let queue = self.found.queue.iter().copied();
+        let late: Vec<u64> = queue.filter(|sequence| is_late(&self.calls[sequence])).collect();
+        late.into_iter().filter_map(|sequence| self.finish(sequence)).collect()
+    }
+
+    /// When the next parked session is due for renewal.
+    pub(crate) fn next_renewal(&self) -> Instant {
+        self.found.parked.first().map_or(Instant::FAR, |&(renew_at, _)| renew_at)
+    }
+}
+
+/// Whether a call is one of the node's own.
+pub(crate) const fn is_internal(sequence: u64) -> bool {
+    sequence & INTERNAL != 0
+}

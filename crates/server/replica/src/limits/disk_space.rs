@@ -1,0 +1,372 @@
+//! Whether a node has too little free disk space to accept more data.
+//!
+//! `disk_guard.rs` measures it. Free space within the state's own file counts, because the store
+//! reuses it before the file grows. But it never counts for everything, because the log needs space
+//! too (`docs/decisions/0007-room-on-the-disk.md`).
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+};
+
+use bytes::Bytes;
+use prost::Message as _;
+
+use arc_swap::ArcSwapOption;
+
+use quorate_proto::{
+    command::v1::{Command, Reason, Refusal, command},
+    refusal,
+};
+use quorate_state_machine::{limit_deletion, properties};
+use quorate_types::{Duration, Instant, NodeId};
+
+/// How often it measures the free space in the state's file while that matters; this persists the
+/// state, and merges what frees space.
+const REUSABLE_INTERVAL: Duration = Duration::from_secs(2);
+/// Deletions of keys are limited while less than this is free beyond the required space. A burst of
+/// them can take that much between two checks.
+const DELETION_MARGIN_BYTES: u64 = 512 << 20;
+/// Deletions may always take so many bytes, which the state's file has reserved.
+const DELETION_BYTES_MIN: u64 = 2 << 20;
+/// The most additional free space that is required before writes are accepted again.
+const CLEAR_BYTES_MAX: u64 = 16 << 20;
+
+/// A disk with too little free space.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Shortage {
+    /// The node with that disk.
+    pub node: NodeId,
+    /// The free space in the file system, in bytes.
+    pub free: u64,
+    /// The free space within the state's own file, in bytes.
+    pub reusable: u64,
+    /// The required free space, in bytes.
+    pub needed: u64,
+}
+
+impl Shortage {
+    /// The refusal for commands that need space.
+    pub(crate) fn refusal(&self) -> Refusal {
+        let sentence = format!(
+            "node {} has {} bytes left on its disk and needs {}: trim or delete streams, delete \
+             keys and run `quorate kv compact` with the revision of the deletion, or free disk \
+             space there; reads, renewals and deletions still work",
+            self.node,
+            self.free.saturating_add(self.reusable),
+            self.needed
+        );
+        refusal(Reason::NoSpace, sentence)
+            .with("node_id", self.node)
+            .with("free_bytes", self.free)
+            .with("reusable_bytes", self.reusable)
+            .with("needed_bytes", self.needed)
+    }
+}
+
+/// How long a report is valid; nodes repeat it every second.
+const REPORT_VALID: Duration = Duration::from_secs(5);
+
+/// The nodes with too little disk space.
+#[derive(Debug, Default)]
+pub(crate) struct Shortages {
+    pub(crate) own: Option<Shortage>,
+    /// The reports of other nodes, and when they arrived.
+    pub(crate) heard: BTreeMap<NodeId, (Shortage, Instant)>,
+    /// The space that deletions of keys may take on this node's disk, in bytes; `None` is no limit.
+    pub(crate) own_deletion_limit: Option<u64>,
+    /// The same for other nodes, and when they reported it.
+    pub(crate) deletion_limits: BTreeMap<NodeId, (u64, Instant)>,
+    /// Whether this node had all committed entries after the leader's last append.
+    pub(crate) is_level: bool,
+    /// The bytes of entries that it has accepted while it was short and behind.
+    pub(crate) caught_up_bytes: usize,
+    /// How much of its reserve it may use until the next check of the disk.
+    pub(crate) reserve_bytes: u64,
+    /// Whether it has used its reserve to catch up during this shortage.
+    pub(crate) uses_reserve: bool,
+}
+
+impl Shortages {
+    fn any(&self) -> Option<&Shortage> {
+        self.own.as_ref().or_else(|| self.heard.values().map(|(shortage, _)| shortage).next())
+    }
+
+    /// The refusal for a command that needs space while any node has too little.
+    pub(crate) fn refuse(&self, command: &Bytes) -> Option<Refusal> {
+        let shortage = self.any()?;
+        let op = Command::decode(command.clone()).ok()?.op?;
+        properties(&op).needs_space.then(|| shortage.refusal())
+    }
+
+    /// The command to propose: with the lowest limit of all nodes, if it deletes keys.
+    pub(crate) fn limited(&self, command: Bytes) -> Bytes {
+        let limits = self.deletion_limits.values().map(|(limit, _)| *limit);
+        let limited = limits.chain(self.own_deletion_limit).min().and_then(|limit| {
+            let Command { version, origin, op } = Command::decode(command.clone()).ok()?;
+            Some(Command { version, origin, op: Some(limit_deletion(op?, limit)?) })
+        });
+        limited.map_or(command, |limited| limited.encode_to_vec().into())
+    }
+
+    /// Forgets nodes that have not repeated their report.
+    pub(crate) fn forget_silent(&mut self, now: Instant) {
+        if !self.heard.is_empty() {
+            self.heard.retain(|_, (_, at)| now < at.after(REPORT_VALID));
+        }
+        if !self.deletion_limits.is_empty() {
+            self.deletion_limits.retain(|_, (_, at)| now < at.after(REPORT_VALID));
+        }
+    }
+}
+
+/// The result of the last check, available without waiting.
+#[derive(Debug, Default)]
+pub(crate) struct Seen {
+    free: AtomicU64,
+    shortage: ArcSwapOption<Shortage>,
+    /// Whether the node is catching up or has no vote.
+    catching_up: AtomicBool,
+    /// The free space that a refused snapshot needs, in bytes; 0 if there is none.
+    pub(crate) snapshot_needs: AtomicU64,
+    /// The largest state that a successor on an empty disk of this size could receive, in bytes.
+    pub(crate) replaceable: AtomicU64,
+    /// Whether the file system can free a part of a file.
+    pub(crate) releases_blocks: AtomicBool,
+}
+
+impl Seen {
+    /// The free space in the file system, in bytes; 0 before the first check.
+    pub(crate) fn free(&self) -> u64 {
+        self.free.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_catching_up(&self, catching_up: bool) {
+        self.catching_up.store(catching_up, Ordering::Relaxed);
+    }
+
+    /// The shortage, if there is one.
+    pub(crate) fn shortage(&self) -> Option<Shortage> {
+        self.shortage.load().as_deref().copied()
+    }
+
+    /// The free space that the node waits for in order to catch up, in bytes; 0 if it does not wait.
+    pub(crate) fn catch_up_needs(&self) -> u64 {
+        let shortage = self.shortage().filter(|_| self.catching_up.load(Ordering::Relaxed));
+        let log = shortage.map_or(0, |short| short.needed.saturating_add(spare(short.needed)));
+        log.max(self.snapshot_needs.load(Ordering::Relaxed))
+    }
+
+    /// Rejects a command that needs space during a shortage. A node that waits for space would
+    /// never apply a command, so it sends all callers to other nodes.
+    ///
+    /// # Errors
+    /// The refusal.
+    pub(crate) fn admit(&self, op: &command::Op) -> Result<(), Refusal> {
+        if self.catch_up_needs() > 0 {
+            let message = "this node is behind and waits for disk space: use another node";
+            return Err(refusal(Reason::NoQuorum, message));
+        }
+        match &*self.shortage.load() {
+            Some(shortage) if properties(op).needs_space => Err(shortage.refusal()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Stores the result of a check; returns the previous shortage.
+    pub(crate) fn set(&self, free: u64, shortage: Option<Shortage>) -> Option<Shortage> {
+        self.free.store(free, Ordering::Relaxed);
+        self.shortage.swap(shortage.map(Arc::new)).as_deref().copied()
+    }
+}
+
+/// The additional free space that ends a shortage, in bytes.
+fn spare(needed: u64) -> u64 {
+    (needed / 8).min(CLEAR_BYTES_MAX)
+}
+
+/// The state of the guard.
+#[derive(Debug)]
+pub(crate) struct Guard {
+    node: NodeId,
+    /// The required free space; 0 disables the guard.
+    pub(crate) needed: u64,
+    short: bool,
+    /// The free space within the state's file, and when it was measured.
+    reusable: Option<(Instant, u64)>,
+}
+
+impl Guard {
+    pub(crate) const fn new(node: NodeId, needed: u64) -> Self {
+        Self { node, needed, short: false, reusable: None }
+    }
+
+    /// Evaluates the current free space. `ask` measures the free space in the state's file; it is
+    /// only called if the result depends on it.
+    pub(crate) fn look(
+        &mut self,
+        now: Instant,
+        free: u64,
+        ask: impl FnOnce() -> u64,
+    ) -> Option<Shortage> {
+        let needed = self.needed;
+        let spare = if self.short { spare(needed) } else { 0 };
+        let wanted = needed.saturating_add(spare);
+        if needed == 0 || free >= wanted {
+            (self.short, self.reusable) = (false, None);
+            return None;
+        }
+        let known = self.reusable.filter(|(at, _)| now.since(*at) < REUSABLE_INTERVAL);
+        let reusable = known.map_or_else(ask, |(_, bytes)| bytes);
+        self.reusable = Some((known.map_or(now, |(at, _)| at), reusable));
+        // The log grows in its own files, however much space the state's file has.
+        let log = (needed / 4).saturating_add(spare / 4);
+        self.short = free < log || free.saturating_add(reusable) < wanted;
+        self.short.then_some(Shortage { node: self.node, free, reusable, needed })
+    }
+
+    /// The space that deletions of keys may take until they are compacted, in bytes, after a look at
+    /// this free space: all but half of the required space. `None` while much is free.
+    pub(crate) fn deletion_limit(&self, free: u64) -> Option<u64> {
+        let available = free.saturating_add(self.reusable.map_or(0, |(_, bytes)| bytes));
+        let is_near = self.needed > 0 && free < self.needed.saturating_add(DELETION_MARGIN_BYTES);
+        is_near.then(|| available.saturating_sub(self.needed / 2).max(DELETION_BYTES_MIN))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::MetadataExt as _;
+
+    use prost::Message as _;
+
+    use super::*;
+    use quorate_proto::{
+        command::v1::{AdvanceTime, Command, command::Op},
+        kv::v1::{CompactRequest, DeleteRangeRequest, PutRequest},
+    };
+    use quorate_raft::{Entry, Payload};
+    use quorate_state_machine::{COMMAND_VERSION, Machine, MachineConfig};
+    use quorate_store::Engine;
+    use quorate_store::Store as _;
+    use quorate_types::{LogTime, Term};
+
+    const NEEDED: u64 = 1_000_000;
+
+    fn at(seconds: u64) -> Instant {
+        Instant::ZERO.after(Duration::from_secs(seconds))
+    }
+
+    fn guard() -> Guard {
+        Guard::new(NodeId::new(2), NEEDED)
+    }
+
+    #[test]
+    fn it_is_short_below_what_is_needed_and_well_again_a_little_above() {
+        let mut guard = guard();
+        assert_eq!(guard.look(at(1), NEEDED, || panic!("not asked while there is room")), None);
+        let short = guard.look(at(2), NEEDED - 1, || 0).expect("short");
+        assert_eq!((short.node.value(), short.free, short.needed), (2, NEEDED - 1, NEEDED));
+        assert!(guard.look(at(3), NEEDED + 1, || 0).is_some(), "no to and fro at the edge");
+        assert_eq!(guard.look(at(4), NEEDED + NEEDED / 8, || 0), None);
+        assert_eq!(guard.look(at(5), NEEDED, || 0), None, "back to the plain bound");
+    }
+
+    #[test]
+    fn room_inside_the_state_counts_but_the_log_needs_some_outside() {
+        let mut guard = guard();
+        assert_eq!(guard.look(at(1), NEEDED / 2, || NEEDED), None);
+        let asked_again = || panic!("the answer is kept for a while");
+        assert_eq!(guard.look(at(2), NEEDED / 2, asked_again), None);
+        assert!(guard.look(at(3), NEEDED / 4 - 1, || 0).is_some(), "the log has too little");
+        assert!(guard.look(at(20), NEEDED / 2, || NEEDED / 2).is_some());
+        assert_eq!(guard.look(at(40), NEEDED / 2, || NEEDED), None, "freed space counts");
+    }
+
+    #[test]
+    fn deletions_are_limited_before_a_shortage_and_small_ones_are_always_possible() {
+        let needed = 256 << 20;
+        let guard = Guard::new(NodeId::new(1), needed);
+        assert_eq!(guard.deletion_limit(needed + DELETION_MARGIN_BYTES), None);
+        assert_eq!(guard.deletion_limit(2 * needed), Some(needed * 3 / 2));
+        assert_eq!(guard.deletion_limit(0), Some(DELETION_BYTES_MIN));
+        assert_eq!(Guard::new(NodeId::new(1), 0).deletion_limit(0), None);
+    }
+
+    #[test]
+    fn without_a_bound_it_never_is_short() {
+        let mut guard = Guard::new(NodeId::new(1), 0);
+        assert_eq!(guard.look(at(1), 0, || panic!("not asked")), None);
+        let mut guard = Guard::new(NodeId::new(1), u64::MAX);
+        assert!(guard.look(at(1), u64::MAX - 1, || 0).is_some());
+        assert_eq!(guard.look(at(2), u64::MAX, || 0), None, "nothing overflows");
+    }
+
+    #[test]
+    fn the_refusal_names_node_and_bytes() {
+        let shortage = guard().look(at(1), 5, || 7).expect("short");
+        let refusal = shortage.refusal();
+        assert_eq!(refusal.reason(), Reason::NoSpace);
+        for (key, value) in [
+            ("node_id", "2"),
+            ("free_bytes", "5"),
+            ("reusable_bytes", "7"),
+            ("needed_bytes", "1000000"),
+        ] {
+            assert_eq!(refusal.metadata[key], value);
+        }
+    }
+
+    #[test]
+    fn deleting_and_compacting_keys_ends_a_shortage_though_nothing_is_written() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let path = directory.path().join("rows");
+        let store = Arc::new(Engine::open_path(&path).expect("a store"));
+        let mut machine =
+            Machine::open(store.clone(), MachineConfig::default()).expect("an empty state");
+        let mut time = LogTime::from_millis(1);
+        let mut apply = |machine: &mut Machine, op| {
+            let command = Command { version: COMMAND_VERSION, origin: None, op: Some(op) };
+            time = machine.next_timer().unwrap_or(time);
+            let entry = Entry {
+                index: machine.head().index.next(),
+                term: Term::new(1),
+                time,
+                payload: Payload::Command(command.encode_to_vec().into()),
+            };
+            machine.apply(&[entry]).expect("it applies");
+        };
+        for key in 0..400 {
+            let (key, value) = (format!("{key:03}").into(), vec![7; 10_000].into());
+            apply(&mut machine, Op::Put(PutRequest { key, value, ..Default::default() }));
+        }
+        let reusable = |store: &Engine| store.reusable_bytes().expect("it is readable");
+        let reserved = reusable(&store);
+        let needed = reserved * 3 / 2;
+        let mut guard = Guard::new(NodeId::new(2), needed);
+        let size = || std::fs::metadata(&path).expect("a file").blocks() * 512;
+        let size_before = size();
+        let mut look = |seconds, store| {
+            let reusable = reusable(store);
+            // Space that the file returned is free in the file system.
+            let free = needed - reserved - 1 + size_before.saturating_sub(size());
+            guard.look(at(seconds), free, || reusable)
+        };
+        assert!(look(10, &store).is_some(), "the disk is short");
+        let all =
+            DeleteRangeRequest { key: "0".into(), range_end: "\0".into(), ..Default::default() };
+        apply(&mut machine, Op::DeleteRange(all));
+        let revision = machine.head().kv_revision().value();
+        apply(&mut machine, Op::Compact(CompactRequest { revision, ..Default::default() }));
+        let mut entries = 0;
+        while machine.next_timer().is_some() {
+            apply(&mut machine, Op::AdvanceTime(AdvanceTime {}));
+            entries += 1;
+            assert!(entries < 100, "the sweep comes to an end");
+        }
+        assert_eq!(look(30, &store), None);
+    }
+}

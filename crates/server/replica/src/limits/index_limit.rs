@@ -1,0 +1,73 @@
+//! Refuses new keys while the index of keys takes more memory than its limit.
+//!
+//! Each node checks the requests of its own clients before it proposes them, so the limit is not part
+//! of the log. Everything else continues: overwrites, deletions, locks, sessions and events.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use bytes::Bytes;
+
+use crate::threads::shared::Shared;
+use quorate_proto::{
+    command::v1::{Reason, Refusal, command::Op},
+    kv::v1::{RangeRequest, request_op::Request},
+    refusal,
+};
+
+impl Shared {
+    /// Reads the size of the index from the store, and logs if it has crossed the limit.
+    pub(crate) fn measure_index(&self) {
+        let (bytes, was_full) = (self.store.load().index_bytes(), self.index.is_reached());
+        self.index.bytes.store(bytes, Relaxed);
+        let limit = self.index.max.load(Relaxed);
+        self.metrics.set_index(bytes, limit);
+        match (was_full, self.index.is_reached()) {
+            (false, true) => {
+                tracing::warn!(bytes, limit, "the index is full: new keys are rejected")
+            }
+            (true, false) => tracing::info!(bytes, limit, "the index accepts new keys again"),
+            _ => {}
+        }
+    }
+
+    /// Rejects a command that may create a key while the index is full.
+    pub(crate) fn admit_keys(&self, op: &Op) -> Result<(), Refusal> {
+        if !self.index.is_reached() {
+            return Ok(());
+        }
+        let view = self.view();
+        let is_new = |key: &&Bytes| {
+            let request =
+                RangeRequest { key: (*key).clone(), count_only: true, ..Default::default() };
+            !matches!(view.range(&request), Ok(Ok(found)) if found.count > 0)
+        };
+        if !written_keys(op).iter().any(is_new) {
+            return Ok(());
+        }
+        let (node, bytes, limit) =
+            (self.directory.node_id, self.index.bytes.load(Relaxed), self.index.max.load(Relaxed));
+        let message = format!(
+            "the index of keys takes {bytes} bytes of memory on node {node}, and its limit is \
+             {limit}: delete keys, locks, instances or documents, or raise --index-memory; \
+             existing keys can still be written"
+        );
+        let refusal = refusal(Reason::NoSpace, message).with("node_id", node);
+        Err(refusal.with("index_bytes", bytes).with("limit", limit))
+    }
+}
+
+fn written_keys(op: &Op) -> Vec<&Bytes> {
+    match op {
+        Op::Put(put) => vec![&put.key],
+        Op::PutBatch(batch) => batch.puts.iter().map(|put| &put.key).collect(),
+        Op::Txn(txn) => {
+            let requests = txn.success.iter().chain(&txn.failure).flat_map(|op| &op.request);
+            requests
+                .filter_map(
+                    |request| if let Request::Put(put) = request { Some(&put.key) } else { None },
+                )
+                .collect()
+        }
+        _ => Vec::new(),
+    }
+}

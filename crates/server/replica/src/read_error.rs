@@ -1,0 +1,15 @@
+//! The refusal for a state that cannot be read.
+
+use quorate_proto::{
+    command::v1::{Reason, Refusal},
+    refusal,
+};
+use quorate_store::StoreError;
+
+/// The refusal of a call if the state cannot be read. The node raises its alarm, and
+/// continues until applying or persisting meets the damage too.
+#[must_use]
+pub fn from_store_error(error: &StoreError) -> Refusal {
+    tracing::error!(%error, "a read of the state failed");
+    refusal(Reason::Internal, error.to_string())
+}

@@ -1,0 +1,416 @@
+//! Starts a node from its data directory, and stops it.
+
+use std::{
+    collections::{BTreeSet, VecDeque},
+    path::PathBuf,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize},
+        mpsc,
+    },
+    thread::JoinHandle,
+};
+
+use arc_swap::ArcSwap;
+use tokio::sync::watch;
+
+use crate::{
+    Directory, Error, Feed, FeedHead, Handle, Support, Transport, Tuning,
+    calls::{
+        capacity::Capacity, confirm::Confirmations, first_sequence, pending::Pending,
+        stamps::Stamps,
+    },
+    limits::{disk::Disk, disk_space},
+    members::founding::{self, Founding},
+    replica::{Recovered, Replica, ReplicaConfig},
+    scrub::state::ScrubState,
+    start::restore::open_state,
+    threads::{
+        applier::{Applier, learn_members},
+        disk_guard,
+        driver::Driver,
+        inputs::Inputs,
+        log_reader,
+        shared::{DriverInput, IndexLimit, Shared},
+        wal_writer::{self, WalJobs},
+    },
+    time::clock_watch::ClockWatch,
+};
+use quorate_metrics::Metrics;
+use quorate_proto::{cluster::v1::NodeStatus, command::v1::RegisterMember};
+use quorate_raft::{
+    Append, Config, HardMark, LogMark, LogStart, Membership, Restored, RoleKind, Status,
+};
+use quorate_runtime::Clock;
+use quorate_state_machine::{Head, Machine, MachineConfig};
+use quorate_storage::{DataDir, Loaded, RecoveredGroup, Wal, WalOptions};
+use quorate_types::{GroupId, LogIndex, NodeId, Term};
+
+/// The parts and settings of a node.
+#[derive(Debug)]
+pub struct NodeOptions {
+    /// The identity of the node and the known members.
+    pub directory: Arc<Directory>,
+    /// Its data directory, locked.
+    pub data: DataDir,
+    /// The members on the command line. If the data directory is empty, they found the cluster.
+    pub listed: BTreeSet<NodeId>,
+    /// Whether the data directory was created by joining a cluster, so that it founds none.
+    pub joined: bool,
+    /// A backup to restore if the data directory is empty.
+    pub restore: Option<PathBuf>,
+    /// The connections to its peers.
+    pub transport: Arc<dyn Transport>,
+    /// The runtime of the driver: that of the transport, without tasks of clients.
+    pub consensus: tokio::runtime::Handle,
+    /// Its settings.
+    pub tuning: Tuning,
+    /// Its metrics.
+    pub metrics: Metrics,
+}
+
+/// A running node.
+#[derive(Debug)]
+pub struct Running {
+    handle: Handle,
+    fatal: watch::Receiver<Option<String>>,
+    threads: Vec<JoinHandle<()>>,
+    /// Dropping it stops the disk guard.
+    guard: Option<mpsc::Sender<()>>,
+    /// Replaces the threads in a simulation.
+    #[cfg(any(test, feature = "simulated"))]
+    stepped: Option<crate::threads::stepped::Task>,
+}
+
+impl Drop for Running {
+    /// A node that is dropped without [`Running::stop`] ends like in a crash, without waiting.
+    fn drop(&mut self) {
+        self.handle.shared.driver.send(DriverInput::Stop);
+    }
+}
+
+impl Running {
+    /// The interface of the node.
+    #[must_use]
+    pub const fn handle(&self) -> &Handle {
+        &self.handle
+    }
+
+    /// Waits for a fatal error of the node; never returns without one.
+    pub async fn failed(&mut self) -> Error {
+        match self.fatal.wait_for(Option::is_some).await {
+            Ok(message) => Error::Fatal(message.clone().unwrap_or_default()),
+            Err(_) => core::future::pending().await,
+        }
+    }
+
+    /// Stops the node: waiting writes are completed, and calls end with an unknown outcome. Takes
+    /// as long as the last write.
+    pub async fn stop(mut self) {
+        let shared = Arc::clone(&self.handle.shared);
+        let threads = core::mem::take(&mut self.threads);
+        drop(self.guard.take());
+        shared.faults.clear(&[]);
+        #[cfg(any(test, feature = "simulated"))]
+        if let Some(task) = self.stepped.take() {
+            task.stop(&shared).await;
+        }
+        shared.driver.send(DriverInput::Stop);
+        let stop = move || {
+            // They end after the driver.
+            for thread in threads {
+                let _ = thread.join();
+            }
+            if let Err(error) = shared.store.load().persist() {
+                tracing::error!(%error, "could not make the state durable; the next start repeats the log");
+            }
+        };
+        // The blocking pool exists as long as the runtime.
+        let _ = quorate_runtime::blocking(stop).await;
+    }
+}
+
+/// Starts a node: opens log and state, and starts the threads that own them. Must be called within
+/// the tokio runtime that will make the calls.
+///
+/// # Errors
+/// If the directory cannot be read, is damaged, or is inconsistent.
+pub fn start(options: NodeOptions) -> Result<Running, Error> {
+    let NodeOptions {
+        directory,
+        data,
+        listed,
+        joined,
+        restore: backup,
+        transport,
+        consensus,
+        tuning,
+        metrics,
+    } = options;
+    // The state first, because a backup may only be restored if there is no log.
+    let store = open_state(&data, backup.as_deref())?;
+    let config =
+        MachineConfig { supported_level: crate::supported_level(), ..MachineConfig::default() };
+    let machine = Machine::open(store, config.clone())?;
+    let wal_options = WalOptions { segment_bytes: tuning.segment_bytes, ..WalOptions::default() };
+    let loaded = Loaded { from: machine.head().index, bytes: tuning.memory_log_bytes() };
+    let (mut wal, mut groups) = data.open_wal_loading(wal_options, loaded)?;
+    let recovered = groups.remove(&GroupId::SYSTEM).unwrap_or_default();
+    let restored = restore(&mut wal, recovered, machine.head(), (!joined).then_some(&listed))?;
+
+    let (applier, applier_jobs) = mpsc::channel();
+    let (wal_jobs, wal_inputs) = mpsc::channel::<WalJobs>();
+    let (log_reader, log_reads) = mpsc::channel();
+    let head = machine.head();
+    let feed = Feed::new(FeedHead {
+        index: head.index,
+        revision: head.revision,
+        kv_revision: head.kv_revision(),
+        position: head.position,
+        installs: 0,
+    });
+    let boot = quorate_runtime::seed();
+    let shared = Arc::new(Shared {
+        directory,
+        data: Arc::new(data),
+        metrics,
+        feed: Arc::new(feed),
+        pending: Pending::default(),
+        streamed: Capacity::default(),
+        stamps: Stamps::default(),
+        scrub: ScrubState::default(),
+        clock: Clock::start(),
+        boot,
+        store: ArcSwap::from_pointee(Arc::clone(machine.store())),
+        merging: Default::default(),
+        wants_full_snapshot: AtomicBool::new(false),
+        is_far_behind: AtomicBool::new(false),
+        holds_log: AtomicBool::new(false),
+        snapshot_space: Mutex::default(),
+        driver: Inputs::default(),
+        applier: applier.clone(),
+        sequence: AtomicU64::new(first_sequence(boot)),
+        open_calls: AtomicUsize::new(0),
+        waiters: AtomicUsize::new(0),
+        draining: AtomicBool::new(false),
+        feature_level: AtomicU32::new(machine.feature_level()),
+        feature_level_max: AtomicU32::new(tuning.feature_level_max),
+        space: disk_space::Seen::default(),
+        min_free_disk: AtomicU64::new(tuning.min_free_disk),
+        index: IndexLimit { max: tuning.index_memory.into(), ..IndexLimit::default() },
+        faults: Arc::default(),
+        sync_began_ns: AtomicU64::new(0),
+        last_sync_ns: AtomicU64::new(0),
+        log_time_ahead: AtomicBool::new(false),
+        confirmations: Confirmations::default(),
+        installing: tokio::sync::Mutex::default(),
+        status: Mutex::new(no_status()),
+        status_changes: watch::Sender::new(NodeStatus::default()),
+        outage: watch::Sender::new(None),
+        fatal: watch::Sender::new(None),
+        tuning,
+    });
+    shared.measure_index();
+    let view = shared.view();
+    if let Some(digest) = view.restored_from()? {
+        shared.directory.restore_from(digest);
+    }
+    let (founded, registered) = learn_members(&view, &shared)?;
+    shared.directory.start_with(restored.membership.voters.clone());
+    let recovered = Recovered {
+        roster: shared.directory.roster(),
+        raft: restored,
+        sessions: view.sessions()?,
+        founded,
+        registered,
+        next_timer: machine.next_timer(),
+        feature_level: machine.feature_level(),
+        time_offset: machine.head().time_offset,
+    };
+    let replica = Replica::new(replica_config(&shared), recovered, shared.clock.now());
+    let driver = Driver {
+        replica,
+        shared: Arc::clone(&shared),
+        transport: Arc::clone(&transport),
+        wal: wal_jobs,
+        log_reader,
+        applier,
+        disk: Disk::default(),
+        clocks: ClockWatch::default(),
+        damaged: false,
+        proposed: VecDeque::new(),
+        again: Vec::new(),
+        taken: Vec::new(),
+    };
+    let applier = Applier { machine, config, shared: Arc::clone(&shared), transport };
+
+    #[cfg(any(test, feature = "simulated"))]
+    if quorate_runtime::simulated::is_on() {
+        let fatal = shared.fatal.subscribe();
+        let parts = crate::threads::stepped::Parts {
+            driver,
+            wal,
+            wal_inputs,
+            log_reads,
+            applier,
+            applier_jobs,
+            shared: Arc::clone(&shared),
+        };
+        let stepped = Some(crate::threads::stepped::Task::spawn(parts));
+        let handle = Handle { shared };
+        return Ok(Running { handle, fatal, threads: Vec::new(), guard: None, stepped });
+    }
+    let id = shared.directory.node_id;
+    let (writer, watched) = (Arc::clone(&shared), Arc::clone(&shared));
+    let (guard, stop) = mpsc::channel();
+    let (reader, reading) = (wal.reader(), Arc::clone(&shared));
+    let read = move |read| log_reader::carry_out(&reader, read, &reading);
+    let threads = vec![
+        thread(&shared, format!("wal-{id}"), move || wal_writer::run(wal, &wal_inputs, &writer))?,
+        thread(&shared, format!("log-reader-{id}"), move || log_reads.iter().for_each(read))?,
+        thread(&shared, format!("applier-{id}"), move || applier.run(&applier_jobs))?,
+        thread(&shared, format!("space-{id}"), move || disk_guard::run(&watched, &stop))?,
+    ];
+    consensus.spawn(driver.run());
+    let relayed = Arc::clone(&shared);
+    tokio::spawn(async move { relayed.driver.relay().await });
+    let fatal = shared.fatal.subscribe();
+    Ok(Running {
+        handle: Handle { shared },
+        fatal,
+        threads,
+        guard: Some(guard),
+        #[cfg(any(test, feature = "simulated"))]
+        stepped: None,
+    })
+}
+
+/// Combines the log with the state. If the state is ahead of the log or contradicts it, a snapshot
+/// was installed just before a crash, and the log starts again after it. At the first start, the
+/// log gets the founding members `listed`, durably; a node that has joined passes `None`.
+pub fn restore(
+    wal: &mut Wal,
+    recovered: RecoveredGroup,
+    head: &Head,
+    listed: Option<&BTreeSet<NodeId>>,
+) -> Result<Restored, Error> {
+    let RecoveredGroup { mut hard, mut entries, .. } = recovered;
+    let mut start = LogStart {
+        index: recovered.purged_index,
+        term: recovered.purged_term,
+        time: recovered.purged_time,
+    };
+    if head.index < start.index {
+        return Err(Error::Gap { state: head.index, log: start.index });
+    }
+    let fresh = entries.is_empty() && start.index.is_zero();
+    let (membership, founds) = match founding::find(head, &entries, fresh, listed)? {
+        Founding::Known(membership) => (membership, false),
+        Founding::Begins(membership) => (membership, true),
+    };
+    let known = match entries.iter().find(|entry| entry.index == head.index) {
+        Some(entry) => entry.term == head.term,
+        None => head.index == start.index,
+    };
+    if !known {
+        start = LogStart { index: head.index, term: head.term, time: head.time };
+        hard.commit = hard.commit.max(head.index);
+    }
+    if founds {
+        entries = vec![founding::entry(start, &membership)];
+    }
+    if founds || !known {
+        let first = entries.first().filter(|_| founds);
+        let (term, index) = first.map_or((start.term, start.index), |e| (e.term, e.index));
+        if hard.term < term {
+            (hard.term, hard.vote) = (term, None);
+        }
+        let begin = Append {
+            hard,
+            reset_to: (!known).then_some(start),
+            truncate_from: None,
+            entries: first.cloned().into_iter().collect(),
+            hard_mark: HardMark { term: hard.term, vote: hard.vote },
+            log_mark: LogMark { leader_term: term, index },
+        };
+        wal.append(GroupId::SYSTEM, &begin)?;
+        wal.sync()?;
+    }
+    Ok(Restored {
+        hard,
+        purged_index: start.index,
+        purged_term: start.term,
+        last_time: start.time,
+        stored: wal
+            .stored(GroupId::SYSTEM, entries.first().map_or(start.index, |first| first.index)),
+        entries,
+        applied: head.index,
+        membership,
+        restarted: !fresh,
+    })
+}
+
+fn replica_config(shared: &Shared) -> ReplicaConfig {
+    let (directory, tuning) = (&shared.directory, &shared.tuning);
+    ReplicaConfig {
+        raft: Config {
+            id: directory.node_id,
+            heartbeat_interval: tuning.heartbeat_interval,
+            election_timeout_min: tuning.election_timeout_min,
+            election_timeout_max: tuning.election_timeout_max,
+            seed: quorate_runtime::seed(),
+            ..Config::default()
+        },
+        boot: shared.boot,
+        support: Support::held_at(tuning.feature_level_max),
+        patience: tuning.leader_patience,
+        retained_log_bytes: tuning.memory_log_bytes(),
+        persist_bytes: tuning.persist_bytes(),
+        stored_log_bytes: Some(tuning.retained_log_bytes - tuning.memory_log_bytes()),
+        new_cluster_id: quorate_runtime::random().to_string(),
+        member: RegisterMember {
+            node_id: directory.node_id.value(),
+            incarnation: directory.incarnation.to_string(),
+            peer_address: directory.peer_address.clone(),
+            client_address: directory.client_address.clone(),
+        },
+    }
+}
+
+fn no_status() -> Status {
+    Status {
+        role: RoleKind::Follower,
+        term: Term::ZERO,
+        leader: None,
+        leader_ready: false,
+        first: LogIndex::ZERO,
+        last: LogIndex::ZERO,
+        commit: LogIndex::ZERO,
+        applied: LogIndex::ZERO,
+        membership: Membership::default(),
+    }
+}
+
+/// Starts a thread that the node depends on: if it panics, the node stops.
+fn thread(
+    shared: &Arc<Shared>,
+    name: String,
+    body: impl FnOnce() + Send + 'static,
+) -> Result<JoinHandle<()>, std::io::Error> {
+    struct Guard(Arc<Shared>, String);
+
+    impl Drop for Guard {
+        fn drop(&mut self) {
+            if std::thread::panicking() {
+                self.0.fail(format!("the thread {} panicked, see the log", self.1));
+                self.0.pending.clear();
+            }
+        }
+    }
+
+    let guard = Guard(Arc::clone(shared), name.clone());
+    std::thread::Builder::new().name(name).spawn(move || {
+        let _guard = guard;
+        body();
+    })
+}

@@ -1,0 +1,68 @@
+//! Opens the state that a node starts with: its own, or that of a backup if the directory is empty
+//! (docs/decisions/0006).
+//!
+//! A restore takes effect with one rename. Before it, the directory counts as empty; after it, the
+//! node starts as after any crash. So the option that names the backup may stay on the command
+//! line.
+
+use std::{path::Path, sync::Arc};
+
+use crate::{Error, RestoreError};
+use quorate_state_machine as machine;
+use quorate_state_machine::View;
+use quorate_storage::{DataDir, backup};
+use quorate_store::Store;
+
+/// Opens the node's state. In an empty directory, the backup is restored first.
+pub(crate) fn open_state(data: &DataDir, backup: Option<&Path>) -> Result<Arc<dyn Store>, Error> {
+    let Some(file) = backup else { return Ok(data.open_state()?) };
+    if data.has_state() || data.identity().log_begun {
+        check_restored(data, file)
+    } else {
+        restore(data, file)
+    }
+}
+
+/// The directory is in use. That is fine if it was restored from this backup.
+fn check_restored(data: &DataDir, file: &Path) -> Result<Arc<dyn Store>, Error> {
+    let used = || RestoreError::Used { path: data.path().into() };
+    if !data.has_state() {
+        return Err(used().into());
+    }
+    let store = data.open_state()?;
+    let known = View::new(store.snapshot()).restored_from()?.ok_or_else(used)?;
+    match backup::digest_of(file) {
+        Ok(given) if given.to_string() == known => {
+            tracing::info!(backup = known, "restored before; continuing with the existing state");
+        }
+        Ok(given) => {
+            return Err(Error::Restore(RestoreError::OtherBackup {
+                path: data.path().into(),
+                known,
+                file: file.into(),
+                given: given.to_string(),
+            }));
+        }
+        Err(error) if error.is_absent() => {
+            tracing::info!(
+                backup = known,
+                "restored before; the backup file is gone and not needed"
+            );
+        }
+        Err(error) => return Err(RestoreError::Backup(error).into()),
+    }
+    Ok(store)
+}
+
+fn restore(data: &DataDir, file: &Path) -> Result<Arc<dyn Store>, Error> {
+    let (store, pending) = data.begin_state()?;
+    let loaded = backup::load(file, store.as_ref()).map_err(RestoreError::Backup)?;
+    let digest = loaded.digest.to_string();
+    let head = machine::restore(store.as_ref(), &digest)?;
+    data.switch_state(pending)?;
+    tracing::info!(
+        file = %file.display(), backup = digest, cluster = loaded.header.cluster_id,
+        index = head.index.value(), revision = loaded.header.revision, "restored from a backup"
+    );
+    Ok(store)
+}

@@ -1,0 +1,142 @@
+//! What follows when entries are applied, independent of threads: the changes are published, calls
+//! are completed, the directory is updated, and the replica gets its report.
+//!
+//! Both the applier's thread and the simulator use these functions.
+
+use crate::{Directory, Feed, FeedHead, Published, calls::is_internal, replica::AppliedReport};
+use quorate_proto::command::v1::{Origin, Outcome, Reason, outcome};
+use quorate_state_machine::{Applied, Head, View, take_back};
+use quorate_store::StoreError;
+use quorate_types::{ClusterId, NodeId};
+
+/// The callers in this process that wait for outcomes.
+pub trait Callers {
+    /// Completes a call; `false` if no caller waits for it any more.
+    fn settle(&mut self, sequence: u64, outcome: Outcome) -> bool;
+
+    /// A call waits for a later command now.
+    fn park(&mut self, sequence: u64);
+
+    /// The log has registered this node with another disk: the node must stop (rule 20).
+    fn refused_identity(&mut self, message: &str);
+}
+
+/// Publishes the changes, then completes the calls of this process, so that a caller with an answer
+/// finds its effect in the feed. `before` is the head before the entries, `own` identifies this
+/// process.
+pub fn complete(
+    applied: Applied,
+    before: &Head,
+    feed: &Feed,
+    own: (NodeId, u64),
+    callers: &mut impl Callers,
+) -> AppliedReport {
+    let head = applied.head;
+    if applied.leapt {
+        feed.installed(feed_head(&head));
+    } else {
+        let batch = Published {
+            revision_before: before.revision,
+            revision: head.revision,
+            kv_revision_before: before.kv_revision(),
+            kv_revision: head.kv_revision(),
+            position_before: before.position,
+            position: head.position,
+            changes: applied.changes,
+            events: applied.events,
+            ..Published::default()
+        };
+        feed.publish(head.index, batch);
+    }
+    let mut report = AppliedReport {
+        index: head.index,
+        term: head.term,
+        sessions: applied.sessions,
+        next_timer: applied.next_timer,
+        feature_level: applied.feature_level,
+        timers_left: applied.next_timer.is_some_and(|timer| timer <= head.time),
+        time_offset: head.time_offset,
+        ..AppliedReport::default()
+    };
+    let ours = |origin: &Origin| (NodeId::new(origin.node_id), origin.boot) == own;
+    for (origin, outcome) in applied.outcomes {
+        if !ours(&origin) {
+            continue;
+        }
+        report.completed.push(origin.sequence);
+        if is_internal(origin.sequence) {
+            notice_own(&outcome, callers);
+            continue;
+        }
+        let cancellation = take_back(&outcome, origin);
+        let delivered = callers.settle(origin.sequence, outcome);
+        if let (Some(cancellation), false) = (cancellation, delivered) {
+            report.undelivered.push((origin.sequence, cancellation));
+        }
+    }
+    let parked = applied.parked.into_iter().filter(|(origin, _)| ours(origin));
+    let parked = parked.inspect(|(origin, _)| callers.park(origin.sequence));
+    report.parked = parked.map(|(origin, session)| (origin.sequence, session)).collect();
+    report
+}
+
+/// Handles the answer to one of the node's own commands. If its registration is refused, it must
+/// stop.
+fn notice_own(outcome: &Outcome, callers: &mut impl Callers) {
+    if let Some(outcome::Result::Refusal(refusal)) = &outcome.result
+        && refusal.reason() == Reason::WrongIdentity
+    {
+        callers.refused_identity(&refusal.message);
+    }
+}
+
+/// The feed's position for a state that was not reached through the feed.
+pub fn feed_head(head: &Head) -> FeedHead {
+    let Head { index, revision, position, .. } = *head;
+    FeedHead { index, revision, kv_revision: head.kv_revision(), position, installs: 0 }
+}
+
+/// The cluster and members in the state.
+#[derive(Debug)]
+pub enum Learned {
+    /// The cluster is not founded.
+    Nothing,
+    /// The state belongs to another cluster; with the error message.
+    Foreign(String),
+    /// The directory has been updated with the members.
+    Members {
+        /// The cluster's id, if it was not known before.
+        founded_now: Option<ClusterId>,
+        /// Whether this node is registered, with its disk and addresses.
+        registered: bool,
+    },
+}
+
+/// Updates the directory with the cluster and members in the state.
+pub fn learn(view: &View, directory: &Directory) -> Result<Learned, StoreError> {
+    let Some(cluster_id) = view.cluster_id()? else { return Ok(Learned::Nothing) };
+    let founded_now = match directory.cluster_id() {
+        Some(known) if known != cluster_id => {
+            return Ok(Learned::Foreign(format!(
+                "this data directory belongs to cluster {known}, the log to cluster {cluster_id}: \
+                 a foreign directory; start with the right --data-dir"
+            )));
+        }
+        Some(_) => None,
+        None => {
+            directory.found(cluster_id);
+            Some(cluster_id)
+        }
+    };
+    let members = view.members()?;
+    directory.registered(&members);
+    directory.follow(view.roster()?);
+    // A node that moved to other addresses registers again.
+    let current = members.iter().any(|member| {
+        member.node_id == directory.node_id.value()
+            && member.client_address == directory.client_address
+            && member.peer_address == directory.peer_address
+    });
+    let registered = current && directory.is_registered();
+    Ok(Learned::Members { founded_now, registered })
+}

@@ -1,0 +1,365 @@
+//! The task that runs the replica: it passes events in batches and carries out the resulting jobs.
+//!
+//! It shares its thread only with the connections to peers, so that their messages wake no other
+//! thread and never wait for clients (decision 32). It never waits for a disk, a store or the network.
+
+use std::{
+    collections::VecDeque,
+    future::poll_fn,
+    pin::{Pin, pin},
+    sync::{Arc, PoisonError, atomic::Ordering::Relaxed, mpsc::Sender},
+    task::Poll,
+};
+
+use tokio::time::{Instant as Deadline, Sleep, sleep_until};
+
+use crate::{
+    Transport,
+    calls::{
+        Reply,
+        pending::{Marks, Settled},
+        stamps::{Sent, SentKind},
+    },
+    limits::disk::Disk,
+    replica::{Event, Jobs, Replica, WalJob},
+    threads::{
+        shared::{ApplierJob, DriverInput, Shared},
+        wal_writer::WalJobs,
+    },
+    time::clock_watch::ClockWatch,
+};
+use quorate_metrics::{Queue, ReadStage, Stage};
+use quorate_raft::{Diverged, Entry, Payload, ReadLog, RoleKind};
+use quorate_storage::{LOST_MEMBER, with_advice};
+use quorate_types::{GroupId, Instant, LogIndex, NodeId};
+
+/// The most events in one turn.
+const EVENTS_PER_TURN_MAX: usize = 1_024;
+/// The number of entries that an observer gets.
+const TAIL_ENTRIES: usize = 24;
+/// The longest sleep, well below the time that the replica treats as a pause of the process.
+const SLEEP_MAX: std::time::Duration = std::time::Duration::from_millis(500);
+
+/// The replica and what it works with.
+pub(crate) struct Driver {
+    pub(crate) replica: Replica,
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) transport: Arc<dyn Transport>,
+    pub(crate) wal: Sender<WalJobs>,
+    pub(crate) log_reader: Sender<ReadLog>,
+    pub(crate) applier: Sender<ApplierJob>,
+    pub(crate) disk: Disk,
+    pub(crate) clocks: ClockWatch,
+    /// Whether the replica knows of the alarm for damaged data.
+    pub(crate) damaged: bool,
+    /// Entries that this node proposed as the leader and that are not known to be committed.
+    pub(crate) proposed: VecDeque<Proposed>,
+    /// Events for the next turn.
+    pub(crate) again: Vec<Event>,
+    /// Reused memory for the inputs of a turn.
+    pub(crate) taken: Vec<DriverInput>,
+}
+
+impl Drop for Driver {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.shared.fail("the driver panicked, see the log".to_owned());
+        }
+        self.shared.driver.close();
+        self.shared.pending.clear();
+        // The writer ends with its queue, but the applier's queue has other senders too.
+        let _ = self.applier.send(ApplierJob::Stop);
+    }
+}
+
+/// A batch of entries that waits for a majority.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Proposed {
+    last: LogIndex,
+    entries: usize,
+    at: Instant,
+}
+
+impl Driver {
+    /// Runs until it receives the order to stop.
+    pub(crate) async fn run(mut self) {
+        let (mut events, mut timer) = (Vec::new(), pin!(sleep_until(Deadline::now())));
+        self.publish_status();
+        loop {
+            self.wait(timer.as_mut()).await;
+            // All tasks that are ready run first, so the turns grow with the load.
+            tokio::task::yield_now().await;
+            if !self.take_in(&mut events) {
+                return;
+            }
+            self.turn(&mut events);
+        }
+    }
+
+    /// Passes the events to the replica and carries out the resulting jobs.
+    pub(crate) fn turn(&mut self, events: &mut Vec<Event>) {
+        let (now, wall) = (self.shared.clock.now(), self.shared.faults.wall());
+        if let Some(change) = self.disk.check(now, self.shared.tuning.disk_stall_timeout) {
+            events.push(Event::DiskStalled(change));
+        }
+        if self.shared.check_damage() != self.damaged {
+            self.damaged = !self.damaged;
+            events.push(Event::Damaged(self.damaged));
+        }
+        self.shared.metrics.observe_turn(events.len());
+        let mut jobs = Jobs::default();
+        self.replica.handle(now, wall, events.drain(..), &mut jobs);
+        // First, so that a caller whose call has ended because of an outage finds it.
+        let outage_changed = self.publish_outage(jobs.role_changed);
+        self.carry_out(now, jobs);
+        if outage_changed {
+            self.publish_status();
+        }
+        self.clocks.look(now, &self.replica, &self.shared);
+    }
+
+    /// Waits for events, at most until the replica's next deadline.
+    async fn wait(&self, mut timer: Pin<&mut Sleep>) {
+        let now = self.shared.clock.now();
+        let span = self.replica.next_deadline(now).since(now).min(SLEEP_MAX);
+        if span.is_zero() || !self.again.is_empty() {
+            return;
+        }
+        // Moving a timer costs more than a turn without events, so it may stay too early.
+        let due = Deadline::now() + span;
+        if timer.is_elapsed() || due + std::time::Duration::from_millis(1) < timer.deadline() {
+            timer.as_mut().reset(due);
+        }
+        poll_fn(|context| match self.shared.driver.poll_ready(context) {
+            Poll::Pending => timer.as_mut().poll(context),
+            ready => ready,
+        })
+        .await;
+    }
+
+    /// Takes the events for a turn. `false` ends the task.
+    pub(crate) fn take_in(&mut self, events: &mut Vec<Event>) -> bool {
+        events.append(&mut self.again);
+        self.shared.driver.take(EVENTS_PER_TURN_MAX, &mut self.taken);
+        for input in self.taken.drain(..) {
+            match input {
+                DriverInput::Event(event) => events.push(event),
+                DriverInput::Synced { hard, log, batches } => {
+                    self.disk.synced(batches);
+                    events.push(Event::Persisted { hard, log });
+                }
+                DriverInput::Tail(reply) => {
+                    let newest = self.replica.raft().entries().rev().take(TAIL_ENTRIES);
+                    // The observer may have given up.
+                    let _ = reply.send(newest.cloned().collect());
+                }
+                DriverInput::Stop => return false,
+            }
+        }
+        true
+    }
+
+    fn carry_out(&mut self, now: Instant, jobs: Jobs) {
+        if !jobs.wal.is_empty() {
+            self.disk.handed_over(now);
+            self.count_proposals(now, &jobs.wal);
+            // The writer only disappears after a failure, which stops the node.
+            let _ = self.wal.send(WalJobs { jobs: jobs.wal, handed: now });
+        }
+        for (to, message) in jobs.messages {
+            self.transport.send(to, GroupId::SYSTEM, message);
+        }
+        for (to, request) in jobs.forwards {
+            self.forward(to, request);
+        }
+        for (to, response) in jobs.answers {
+            self.transport.answer(to, response);
+        }
+        for send in jobs.snapshots {
+            let _ = self.applier.send(ApplierJob::Send(send));
+        }
+        for read in jobs.log_reads {
+            let _ = self.log_reader.send(read);
+        }
+        if !jobs.apply.is_empty() {
+            let _ = self.applier.send(ApplierJob::Apply(jobs.apply, now));
+        }
+        for sent in jobs.sent {
+            self.count_sent(now, sent);
+        }
+        let marks = Marks { settled: now, ..Marks::default() };
+        for (sequence, reply) in jobs.replies {
+            self.shared.pending.settle(sequence, Settled::Reply(reply), marks);
+        }
+        for (sequence, refusal, cancellation) in jobs.refused_waiters {
+            let refused = Settled::Reply(Reply::Refused(refusal));
+            if self.shared.pending.settle(sequence, refused, marks) {
+                self.again.push(Event::Abandoned { sequence, cancellation: Some(cancellation) });
+            }
+        }
+        self.count_committed(now);
+        for campaign in jobs.campaigns {
+            self.shared.metrics.record_campaign(campaign);
+        }
+        self.shared.space.set_catching_up(self.replica.is_catching_up());
+        if jobs.persist_state {
+            self.persist_state();
+        }
+        if let Some(diverged) = jobs.diverged {
+            self.shared.fail(message_of(diverged));
+        }
+        *self.shared.status.lock().unwrap_or_else(PoisonError::into_inner) =
+            self.replica.status().clone();
+        self.shared.holds_log.store(self.replica.stored_log_bytes() > 0, Relaxed);
+        let is_far = self.replica.is_far_behind();
+        let was_far = self.shared.is_far_behind.swap(is_far, Relaxed);
+        match (was_far, is_far) {
+            (false, true) => {
+                tracing::info!("far behind the leader: sending clients to other nodes")
+            }
+            (true, false) => tracing::info!("caught up with the leader"),
+            _ => {}
+        }
+        if jobs.role_changed || was_far != is_far {
+            self.publish_status();
+        }
+    }
+
+    /// Notifies streams and waiting calls if this node cannot serve. Returns whether that changed.
+    fn publish_outage(&self, role_changed: bool) -> bool {
+        let outage = self.replica.outage();
+        let changed = self.shared.outage.borrow().as_ref().map(|notice| notice.0) != outage;
+        match outage {
+            Some(outage) if changed => tracing::warn!(?outage, "cannot serve: ending streams"),
+            None if changed => tracing::info!("serves again"),
+            // The refusal names the leader.
+            Some(_) if role_changed => {}
+            Some(_) | None => return false,
+        }
+        self.shared.outage.send_replace(outage.map(|outage| {
+            let refusal = self.replica.refusal_in(outage);
+            let leader = self.replica.status().leader;
+            match leader.and_then(|leader| self.shared.directory.client_address_of(leader)) {
+                Some(address) => (outage, refusal.with("leader_address", address)),
+                None => (outage, refusal),
+            }
+        }));
+        changed
+    }
+
+    /// Counts the entries that a leader appends as proposed.
+    fn count_proposals(&mut self, now: Instant, jobs: &[WalJob]) {
+        if self.replica.status().role != RoleKind::Leader {
+            return;
+        }
+        for job in jobs {
+            if let WalJob::Append(append) = job
+                && let Some(last) = append.entries.last()
+            {
+                let entries = append.entries.len();
+                self.proposed.push_back(Proposed { last: last.index, entries, at: now });
+            }
+        }
+        let appended = jobs.iter().filter_map(|job| match job {
+            WalJob::Append(append) => Some(&append.entries),
+            WalJob::Purge(_) => None,
+        });
+        let is_command = |entry: &&Entry| matches!(entry.payload, Payload::Command(_));
+        self.shared.metrics.record_proposals(appended.flatten().filter(is_command).count());
+    }
+
+    /// Measures how long the committed entries took, and the backlogs.
+    fn count_committed(&mut self, now: Instant) {
+        let (status, metrics) = (self.replica.status(), &self.shared.metrics);
+        if status.role != RoleKind::Leader {
+            self.proposed.clear();
+        }
+        while let Some(&batch) = self.proposed.front()
+            && batch.last <= status.commit
+        {
+            self.proposed.pop_front();
+            metrics.observe_stage(Stage::Replicate, now.since(batch.at), batch.entries);
+        }
+        let waiting = if self.proposed.is_empty() { 0 } else { status.last.since(status.commit) };
+        metrics.set_queue(Queue::Replicate, waiting);
+        metrics.set_stored_log(self.replica.stored_log_bytes());
+        metrics.set_queue(Queue::Wal, self.disk.waiting() as u64);
+        metrics.set_queue(Queue::Calls, self.replica.open_calls() as u64);
+    }
+
+    fn count_sent(&self, now: Instant, sent: Sent) {
+        let Some(taken) = self.shared.stamps.stamp(sent, now) else { return };
+        let (metrics, queued) = (&self.shared.metrics, now.since(taken));
+        match sent.kind {
+            SentKind::Write => metrics.observe_stage(Stage::Queue, queued, 1),
+            SentKind::Read => metrics.observe_read_stage(ReadStage::Queue, queued),
+            SentKind::Other => {}
+        }
+    }
+
+    fn forward(&mut self, to: NodeId, request: quorate_proto::raft::v1::ForwardRequest) {
+        let count = request.proposals.len() + request.reads.len() + request.renewals.len();
+        if self.transport.forward(to, request.clone()) {
+            self.shared.metrics.record_forwards(count);
+        } else {
+            self.again.push(Event::NotForwarded { request });
+        }
+    }
+
+    /// Makes the state durable on a separate thread, so that ticks never wait for it. The applier
+    /// does this itself when the store's buffer is full, so the thread has normal priority.
+    fn persist_state(&self) {
+        #[cfg(any(test, feature = "simulated"))]
+        if quorate_runtime::simulated::is_on() {
+            return super::stepped::persist_state(&self.shared);
+        }
+        let shared = Arc::clone(&self.shared);
+        let persist = move || {
+            let (index, store) = (shared.feed.head().index, shared.store.load_full());
+            match store.persist() {
+                Ok(()) => {
+                    shared.measure_index();
+                    shared.send(Event::StatePersisted { index });
+                }
+                Err(error) => {
+                    shared.fail(format!("the state cannot be made durable: {}", with_advice(error)))
+                }
+            }
+        };
+        let thread = std::thread::Builder::new().name("persist".into()).spawn(persist);
+        if let Err(error) = thread {
+            self.shared.fail(format!("cannot start a thread: {error}"));
+        }
+    }
+
+    pub(crate) fn publish_status(&self) {
+        let status = self.replica.status();
+        let node = self.shared.directory.node_id.value();
+        let leader = status.leader.map_or(0, NodeId::value);
+        *self.shared.status.lock().unwrap_or_else(PoisonError::into_inner) = status.clone();
+        let before = self.shared.status_changes.borrow().leader_id;
+        self.shared.status_changes.send_replace(self.shared.node_status());
+        self.shared.metrics.set_role(status.role);
+        self.shared.metrics.set_term(status.term);
+        if leader != 0 && leader != before {
+            self.shared.metrics.record_leader_change();
+            let term = status.term.value();
+            if status.role == RoleKind::Leader {
+                tracing::info!(node, term, "became leader");
+            } else {
+                tracing::info!(node, term, leader, "follows");
+            }
+        }
+    }
+}
+
+/// The error message of a node whose committed log differs from the leader's.
+fn message_of(diverged: Diverged) -> String {
+    let Diverged { index, term, leader, leader_has } = diverged;
+    format!(
+        "entry {index} is committed on this node with term {term}, and node {leader}, which leads, has \
+         another entry of term {leader_has} there: their states differ, so two clusters have written \
+         under one id, or a data directory was replaced by an older copy; compare the nodes with \
+         `quorate cluster hash`, and stop those whose state is wrong; {LOST_MEMBER}"
+    )
+}

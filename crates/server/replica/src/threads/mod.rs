@@ -1,0 +1,12 @@
+//! The task that runs the replica, the threads that carry out its jobs, and what they share.
+
+pub(crate) mod applier;
+pub mod complete;
+pub(crate) mod disk_guard;
+pub(crate) mod driver;
+pub(crate) mod inputs;
+pub(crate) mod log_reader;
+pub(crate) mod shared;
+#[cfg(any(test, feature = "simulated"))]
+pub(crate) mod stepped;
+pub mod wal_writer;

@@ -1,0 +1,279 @@
+//! State that the threads of a node and its handles share.
+
+use core::fmt;
+use std::{
+    path::PathBuf,
+    sync::{
+        Arc, Mutex, PoisonError, RwLock,
+        atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering},
+        mpsc::Sender,
+    },
+};
+
+use arc_swap::ArcSwap;
+use tokio::sync::{oneshot, watch};
+
+use crate::{
+    Directory, Feed, NodeFaults, Support, Tuning,
+    calls::{Call, capacity::Capacity, confirm::Confirmations, pending::Pending, stamps::Stamps},
+    limits::{disk_space::Seen, outages::Notice, snapshot_space::SnapshotSpace},
+    replica::Event,
+    scrub::state::ScrubState,
+    threads::inputs::Inputs,
+};
+use quorate_metrics::Metrics;
+use quorate_proto::cluster::v1::{Alarm, NodeStatus, Role};
+use quorate_raft::{Entry, HardMark, LogMark, RoleKind, SendSnapshot, Status};
+use quorate_runtime::Clock;
+use quorate_state_machine::{Delta, Head, View};
+use quorate_storage::{DataDir, PendingState};
+use quorate_store::Store;
+use quorate_types::{Instant, NodeId, Term};
+
+/// The length of the driver's queue from which calls are refused.
+pub(crate) const DRIVER_QUEUE: usize = 4_096;
+/// The same for what peers forward and answer.
+const FORWARDS_QUEUE: usize = DRIVER_QUEUE + 16_384;
+/// The same for Raft messages. It is the longest, so that calls never displace a heartbeat.
+const MESSAGES_QUEUE: usize = FORWARDS_QUEUE + 4_096;
+
+/// Inputs of the driver.
+#[derive(Debug)]
+pub(crate) enum DriverInput {
+    /// An event for the replica.
+    Event(Event),
+    /// The disk has synced `batches` more batches.
+    Synced { hard: HardMark, log: LogMark, batches: u64 },
+    /// Requests the last entries of the log, newest first.
+    Tail(oneshot::Sender<Vec<Entry>>),
+    /// Ends the task.
+    Stop,
+}
+
+/// Work for the applier, in order.
+#[derive(Debug)]
+pub(crate) enum ApplierJob {
+    /// Applies entries; the time is when they were committed.
+    Apply(Vec<Entry>, Instant),
+    /// Replaces the state with a received snapshot.
+    Install(Box<Prepared>, oneshot::Sender<Result<(), String>>),
+    /// Sends a snapshot of the state.
+    Send(SendSnapshot),
+    /// Ends the thread.
+    Stop,
+}
+
+/// A snapshot that is verified.
+#[derive(Debug)]
+pub(crate) struct Prepared {
+    pub(crate) from: NodeId,
+    pub(crate) term: Term,
+    pub(crate) head: Head,
+    pub(crate) state: NewState,
+}
+
+/// The content of a snapshot.
+#[derive(Debug)]
+pub(crate) enum NewState {
+    /// A new, durable store.
+    Whole(Arc<dyn Store>, PendingState),
+    /// Changes of the store in use, and their file.
+    Changes(Delta, PathBuf),
+}
+
+/// The memory of the index and its limit, in bytes.
+#[derive(Debug, Default)]
+pub(crate) struct IndexLimit {
+    /// As of the last persist or check.
+    pub(crate) bytes: AtomicU64,
+    /// 0 is no limit.
+    pub(crate) max: AtomicU64,
+}
+
+impl IndexLimit {
+    pub(crate) fn is_reached(&self) -> bool {
+        (1..self.bytes.load(Ordering::Relaxed)).contains(&self.max.load(Ordering::Relaxed))
+    }
+}
+
+/// Shared by the threads of a node, its handles and its mailbox.
+pub(crate) struct Shared {
+    pub(crate) directory: Arc<Directory>,
+    pub(crate) data: Arc<DataDir>,
+    pub(crate) tuning: Tuning,
+    pub(crate) metrics: Metrics,
+    pub(crate) feed: Arc<Feed>,
+    pub(crate) pending: Pending,
+    pub(crate) streamed: Capacity,
+    pub(crate) stamps: Stamps,
+    pub(crate) scrub: ScrubState,
+    pub(crate) clock: Clock,
+    pub(crate) boot: u64,
+    pub(crate) faults: Arc<NodeFaults>,
+    /// When the running sync of the log began; 0 if there is none.
+    pub(crate) sync_began_ns: AtomicU64,
+    /// The duration of the last sync of the log.
+    pub(crate) last_sync_ns: AtomicU64,
+    /// Its rows must be read through [`Shared::view`].
+    pub(crate) store: ArcSwap<Arc<dyn Store>>,
+    /// The incremental snapshot that is being merged into the store.
+    pub(crate) merging: RwLock<Option<Delta>>,
+    /// Set from the failure of an incremental snapshot until the next installation.
+    pub(crate) wants_full_snapshot: AtomicBool,
+    /// Whether this follower sends writers to other nodes until it has caught up.
+    pub(crate) is_far_behind: AtomicBool,
+    /// Whether entries are kept on disk for a member that lags.
+    pub(crate) holds_log: AtomicBool,
+    pub(crate) snapshot_space: Mutex<SnapshotSpace>,
+    pub(crate) driver: Inputs<DriverInput>,
+    pub(crate) applier: Sender<ApplierJob>,
+    pub(crate) sequence: AtomicU64,
+    pub(crate) open_calls: AtomicUsize,
+    pub(crate) waiters: AtomicUsize,
+    pub(crate) draining: AtomicBool,
+    /// The level of the state.
+    pub(crate) feature_level: AtomicU32,
+    /// Starts as in the tuning, and can change.
+    pub(crate) feature_level_max: AtomicU32,
+    pub(crate) space: Seen,
+    pub(crate) index: IndexLimit,
+    /// Starts as in the tuning, and can change.
+    pub(crate) min_free_disk: AtomicU64,
+    /// Whether log time is ahead of the clocks, as this node sees it while it leads.
+    pub(crate) log_time_ahead: AtomicBool,
+    pub(crate) confirmations: Confirmations,
+    /// Held while a received snapshot becomes the state.
+    pub(crate) installing: tokio::sync::Mutex<()>,
+    pub(crate) status: Mutex<Status>,
+    pub(crate) status_changes: watch::Sender<NodeStatus>,
+    pub(crate) outage: watch::Sender<Notice>,
+    pub(crate) fatal: watch::Sender<Option<String>>,
+}
+
+impl fmt::Debug for Shared {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Shared").field("node", &self.directory.node_id).finish_non_exhaustive()
+    }
+}
+
+impl Shared {
+    /// Passes an event to the driver; `false` if its queue is full or it has stopped.
+    pub(crate) fn try_send(&self, event: Event) -> bool {
+        self.driver.offer(DriverInput::Event(event), MESSAGES_QUEUE)
+    }
+
+    /// Passes a call to the driver; `false` if its queue is full or it has stopped.
+    pub(crate) fn try_call(&self, call: Call) -> bool {
+        self.driver.offer_relayed(DriverInput::Event(Event::Call(call)), DRIVER_QUEUE)
+    }
+
+    /// Passes an event on that must not be lost. The events of this node's own calls, threads and
+    /// connections are limited by their number. Requests from peers are dropped beyond
+    /// [`FORWARDS_QUEUE`], and their callers' deadlines handle that.
+    pub(crate) fn send(&self, event: Event) {
+        let peers = matches!(event, Event::Forwarded { .. } | Event::Answered { .. });
+        let max = if peers { FORWARDS_QUEUE } else { usize::MAX };
+        self.driver.offer(DriverInput::Event(event), max);
+    }
+
+    /// Publishes the feature level of the state.
+    pub(crate) fn reached_level(&self, level: u32) {
+        if self.feature_level.swap(level, Ordering::Relaxed) != level {
+            tracing::info!(feature_level = level, "feature level raised");
+        }
+    }
+
+    /// Records a fatal error, which stops the node.
+    pub(crate) fn fail(&self, message: String) {
+        tracing::error!(
+            node = self.directory.node_id.value(),
+            error = message,
+            "fatal error, stopping"
+        );
+        self.fatal.send_if_modified(|fatal| {
+            let first = fatal.is_none();
+            fatal.get_or_insert(message);
+            first
+        });
+    }
+
+    /// The current state of this node.
+    pub(crate) fn view(&self) -> View {
+        // The lock is held, so that no merge begins or ends between the two reads.
+        let merging = self.merging.read().unwrap_or_else(PoisonError::into_inner);
+        let rows = self.store.load().snapshot();
+        View::new(match &*merging {
+            Some(delta) => delta.over(rows),
+            None => rows,
+        })
+    }
+
+    /// The leader that this node knows, and how many committed entries it has yet to apply.
+    pub(crate) fn standing(&self) -> (Option<NodeId>, u64) {
+        let status = self.status.lock().unwrap_or_else(PoisonError::into_inner);
+        let lag = status.commit.value().saturating_sub(self.feed.head().index.value());
+        (status.leader, lag)
+    }
+
+    /// Conditions that an operator should handle.
+    fn alarms(&self) -> impl Iterator<Item = Alarm> {
+        let short = self.space.shortage().map(|_| Alarm::NoSpace);
+        let ahead = self.log_time_ahead.load(Ordering::Relaxed).then_some(Alarm::LogTimeAhead);
+        let differs = self.scrub.difference.load().is_some().then_some(Alarm::StateDiffers);
+        let full = self.index.is_reached().then_some(Alarm::IndexFull);
+        short.into_iter().chain(full).chain(ahead).chain(differs)
+    }
+
+    /// Why this node cannot serve or vote, to follow its name.
+    fn problem(&self) -> Option<&'static str> {
+        let stranger = (!self.directory.may_vote())
+            .then_some("may not vote before its first contact with the other members");
+        let outage = self.outage.borrow().as_ref().map(|(outage, _)| outage.describe());
+        let is_far = self.is_far_behind.load(Ordering::Relaxed);
+        stranger.or(outage).or(is_far.then_some("is far behind the leader"))
+    }
+
+    /// The status of this node.
+    pub(crate) fn node_status(&self) -> NodeStatus {
+        let status = self.status.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let head = self.feed.head();
+        let support = Support::held_at(self.feature_level_max.load(Ordering::Relaxed));
+        let role = match status.role {
+            RoleKind::Follower => Role::Follower,
+            RoleKind::PreCandidate => Role::PreCandidate,
+            RoleKind::Candidate => Role::Candidate,
+            RoleKind::Leader => Role::Leader,
+        };
+        NodeStatus {
+            node_id: self.directory.node_id.value(),
+            client_address: self.directory.client_address.clone(),
+            peer_address: self.directory.peer_address.clone(),
+            reachable: true,
+            role: role.into(),
+            term: status.term.value(),
+            leader_id: status.leader.map_or(0, NodeId::value),
+            first_index: status.first.value(),
+            last_index: status.last.value(),
+            commit_index: status.commit.value(),
+            applied_index: head.index.value(),
+            revision: head.kv_revision.value(),
+            coordination_revision: head.revision.value(),
+            position: head.position.value(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            feature_level: self.feature_level.load(Ordering::Relaxed),
+            supported_feature_level: support.supported,
+            allowed_feature_level: support.allowed,
+            error: String::new(),
+            draining: self.draining.load(Ordering::Relaxed),
+            disk_free_bytes: self.space.free(),
+            state_bytes: self.store.load().state_bytes(),
+            replaceable_state_bytes: self.space.replaceable.load(Ordering::Relaxed),
+            disk_min_free_bytes: self.min_free_disk.load(Ordering::Relaxed),
+            catch_up_needs_bytes: self.space.catch_up_needs(),
+            state_difference: self.scrub.difference.load().as_deref().cloned().unwrap_or_default(),
+            alarms: self.alarms().map(i32::from).collect(),
+            problem: self.problem().unwrap_or_default().to_owned(),
+            clock: Some(self.faults.wall().to_timestamp()),
+        }
+    }
+}

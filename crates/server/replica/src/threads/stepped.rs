@@ -1,0 +1,111 @@
+//! Runs the threads of a node as one task, for a simulation in which time advances only when no
+//! work is left. Only in the build of the unit tests.
+//!
+//! Each millisecond of simulated time, the driver, the writer of the log and the applier take the
+//! same turns as their threads, until none has work. A sync takes no simulated time, and there is
+//! no disk guard.
+
+use std::sync::{Arc, mpsc::Receiver};
+
+use tokio::{task::JoinHandle, time::interval};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::{
+    replica::Event,
+    threads::{
+        applier::Applier,
+        driver::Driver,
+        shared::{ApplierJob, DriverInput, Shared},
+        wal_writer::{self, WalJobs},
+    },
+};
+use quorate_storage::Wal;
+use quorate_types::Duration;
+
+/// How often the threads would look.
+const STEP: Duration = Duration::from_millis(1);
+
+/// What the threads of a node own.
+pub(crate) struct Parts {
+    pub(crate) driver: Driver,
+    pub(crate) wal: Wal,
+    pub(crate) wal_inputs: Receiver<WalJobs>,
+    pub(crate) log_reads: Receiver<quorate_raft::ReadLog>,
+    pub(crate) applier: Applier,
+    pub(crate) applier_jobs: Receiver<ApplierJob>,
+    pub(crate) shared: Arc<Shared>,
+}
+
+/// The task. Dropping it ends the node as a crash would.
+#[derive(Debug)]
+pub(crate) struct Task(AbortOnDropHandle<()>);
+
+impl Task {
+    pub(crate) fn spawn(mut parts: Parts) -> Self {
+        let task: JoinHandle<()> = tokio::spawn(async move {
+            parts.driver.publish_status();
+            let mut events = Vec::new();
+            let mut steps = interval(STEP);
+            loop {
+                steps.tick().await;
+                if !parts.step(&mut events) {
+                    return;
+                }
+            }
+        });
+        Self(AbortOnDropHandle::new(task))
+    }
+
+    /// Lets the node end in order.
+    pub(crate) async fn stop(self, shared: &Shared) {
+        shared.driver.send(DriverInput::Stop);
+        let _ = self.0.await;
+    }
+}
+
+impl Parts {
+    /// Works until nothing is left to do now. `false` is the end.
+    fn step(&mut self, events: &mut Vec<Event>) -> bool {
+        let clock = self.shared.clock;
+        let mut due = self.driver.replica.next_deadline(clock.now()) <= clock.now();
+        loop {
+            let mut idle = true;
+            while let Ok(first) = self.wal_inputs.try_recv() {
+                idle = false;
+                if !wal_writer::carry_out(&mut self.wal, first, &self.wal_inputs, &self.shared) {
+                    return false;
+                }
+            }
+            for read in self.log_reads.try_iter() {
+                crate::threads::log_reader::carry_out(&self.wal.reader(), read, &self.shared);
+            }
+            let mut next = self.applier_jobs.try_recv().ok();
+            while let Some(job) = next.take() {
+                idle = false;
+                if !self.applier.carry_out(job, &self.applier_jobs, &mut next) {
+                    return false;
+                }
+                next = next.or_else(|| self.applier_jobs.try_recv().ok());
+            }
+            if !self.driver.take_in(events) {
+                return false;
+            }
+            if !events.is_empty() || core::mem::take(&mut due) {
+                idle = false;
+                self.driver.turn(events);
+            }
+            if idle {
+                return true;
+            }
+        }
+    }
+}
+
+/// Makes the state durable at once.
+pub(crate) fn persist_state(shared: &Shared) {
+    let index = shared.feed.head().index;
+    match shared.store.load().persist() {
+        Ok(()) => shared.send(Event::StatePersisted { index }),
+        Err(error) => shared.fail(format!("the state cannot be made durable: {error}")),
+    }
+}

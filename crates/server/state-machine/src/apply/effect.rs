@@ -1,0 +1,127 @@
+//! The effects of applying entries: changes, and session timers for the leader.
+//!
+//! Plain data that the node passes on; no decisions are made here.
+
+use quorate_proto::kv::v1::{KeyValue, KvEvent, kv_event::Kind};
+use quorate_store::StoreError;
+use quorate_types::{Duration, Revision, SessionId};
+
+/// The parts of the revisioned keyspace. Users can access only the first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Keyspace {
+    /// Keys of users.
+    User,
+    /// Grants of locks: key is the name, or `name \0 token` unless the grant is exclusive; value is
+    /// an encoded `lock.v1.Lock` with that one holder.
+    Locks,
+    /// Instances: key is `service \0 instance_id`, value an encoded `discovery.v1.Instance`.
+    Instances,
+    /// Members: key is the node id (8 bytes, big endian), value an encoded
+    /// `command.v1.RegisterMember`.
+    Members,
+    /// Configuration documents: key is the name, value an encoded `config.v1.Document`.
+    Configs,
+}
+
+impl Keyspace {
+    /// The byte for this part in keys of the state.
+    pub(crate) const fn byte(self) -> u8 {
+        match self {
+            Self::User => 0,
+            Self::Locks => 1,
+            Self::Instances => 2,
+            Self::Members => 3,
+            Self::Configs => 5,
+        }
+    }
+
+    /// Decodes the byte.
+    pub(crate) fn from_byte(byte: u8) -> Result<Self, StoreError> {
+        match byte {
+            0 => Ok(Self::User),
+            1 => Ok(Self::Locks),
+            2 => Ok(Self::Instances),
+            3 => Ok(Self::Members),
+            5 => Ok(Self::Configs),
+            _ => Err(StoreError::Corrupt(format!("a row names the unknown keyspace {byte}"))),
+        }
+    }
+}
+
+/// The kind of a change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ChangeKind {
+    /// Written.
+    Put,
+    /// Deleted.
+    Delete,
+}
+
+impl ChangeKind {
+    /// The byte for this kind in values of the state.
+    pub(crate) const fn byte(self) -> u8 {
+        match self {
+            Self::Put => 1,
+            Self::Delete => 2,
+        }
+    }
+
+    /// Decodes the byte.
+    pub(crate) fn from_byte(byte: u8) -> Result<Self, StoreError> {
+        match byte {
+            1 => Ok(Self::Put),
+            2 => Ok(Self::Delete),
+            _ => Err(StoreError::Corrupt(format!("a row names the unknown change {byte}"))),
+        }
+    }
+}
+
+/// One change of the revisioned keyspace.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Change {
+    /// The part of the keyspace.
+    pub keyspace: Keyspace,
+    /// Whether the key was written or deleted.
+    pub kind: ChangeKind,
+    /// The key after the change; for a deletion, only the key and `mod_revision`.
+    pub kv: KeyValue,
+    /// The position of the change among those of its revision, over all parts that share the
+    /// counter; 0 is the first.
+    pub sub: u32,
+    /// The revision of the version before; zero if there was none.
+    pub replaced: Revision,
+    /// The version before, if it was requested.
+    pub prev: Option<KeyValue>,
+}
+
+/// What the leader, which keeps the session timers, must know of sessions.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SessionEffect {
+    /// A session's TTL starts now: it was opened, its lock was granted, or its checkpoint was
+    /// recorded.
+    Started {
+        /// The session.
+        session: SessionId,
+        /// The remaining part of its TTL.
+        ttl: Duration,
+        /// The whole TTL, which a renewal restores.
+        full_ttl: Duration,
+        /// Its epoch; an expiry must carry it (rule 24).
+        epoch: u64,
+    },
+    /// The session has ended.
+    Closed {
+        /// The session.
+        session: SessionId,
+    },
+}
+
+impl From<Change> for KvEvent {
+    fn from(Change { kind, kv, prev, .. }: Change) -> Self {
+        let kind = match kind {
+            ChangeKind::Put => Kind::Put,
+            ChangeKind::Delete => Kind::Delete,
+        };
+        Self { kind: kind.into(), kv: Some(kv), prev_kv: prev }
+    }
+}

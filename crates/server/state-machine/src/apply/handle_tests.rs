@@ -1,0 +1,538 @@
+//! A handle acts only on what it created.
+//!
+//! The table has each kind of object, each way in which one ends, and each call that names one. After
+//! the object has ended and has a successor of the same name, a call with the old handle must change
+//! nothing and must not report success. With the successor's handle it must do both. Renewals are
+//! no commands; `tests/api/errors/handles.rs` has them.
+
+use crate::testing::{Harness, delete};
+use quorate_proto::{
+    cluster::v1 as cluster,
+    command::v1::{self as command, Reason, command::Op, outcome::Result as Done},
+    config::v1 as config,
+    discovery::v1 as discovery,
+    election::v1::ProclaimRequest,
+    election_lock,
+    event::v1::{self as event, append_request, delete_stream_request, stream_check},
+    group::v1::{self as group, Action},
+    kv::v1::{self as kv, compare},
+    lock::v1 as lock,
+    session::v1 as session,
+    sql::v1::{Definition, ObjectKind},
+};
+use quorate_raft::{Membership, Payload};
+use quorate_types::NodeId;
+
+/// What the creator of an object knows.
+#[derive(Clone, Copy, Debug, Default)]
+struct Handle {
+    /// Its id, token, version or revision.
+    id: u64,
+    session: u64,
+}
+
+type Call = fn(Handle) -> Op;
+type End = fn(&mut Harness, Handle);
+
+struct Object {
+    name: &'static str,
+    create: fn(&mut Harness) -> Handle,
+    ends: &'static [End],
+    calls: &'static [Call],
+}
+
+/// The end of an object that its successor replaces.
+const REPLACED: End = |_, _| {};
+const CLOSED: End = |h, it| run(h, close(it));
+const EXPIRED: End = |h, it| run(h, expire(it));
+
+const OBJECTS: &[Object] = &[
+    Object {
+        name: "instance with a TTL",
+        create: |h| register(h, discovery::RegisterRequest { ttl: SECOND, ..instance(0) }),
+        ends: &[REPLACED, CLOSED, EXPIRED, |h, it| run(h, deregister(it))],
+        calls: INSTANCE_CALLS,
+    },
+    Object {
+        name: "instance without a session",
+        create: |h| register(h, instance(0)),
+        ends: &[REPLACED, |h, it| run(h, deregister(it))],
+        calls: INSTANCE_CALLS,
+    },
+    Object {
+        name: "instance in the session of its predecessor",
+        create: |h| {
+            let session_id = if h.index().value() == 0 { open(h).session } else { 1 };
+            register(h, discovery::RegisterRequest { session_id, ..instance(0) })
+        },
+        ends: &[REPLACED, |h, it| run(h, deregister(it))],
+        calls: INSTANCE_CALLS,
+    },
+    Object {
+        name: "session",
+        create: open,
+        ends: &[CLOSED, EXPIRED],
+        calls: &[
+            close,
+            expire,
+            |it| Op::Put(kv::PutRequest { session_id: it.session, ..put() }),
+            |it| Op::Register(discovery::RegisterRequest { session_id: it.session, ..instance(0) }),
+            |it| Op::Acquire(lock::AcquireRequest { session_id: it.session, ..acquisition() }),
+        ],
+    },
+    Object {
+        name: "lock or election",
+        create: |h| match done(h, Op::Acquire(acquisition())) {
+            Done::Acquire(it) => Handle { id: it.fencing_token, session: it.session_id },
+            other => panic!("{other:?}"),
+        },
+        ends: &[CLOSED, EXPIRED, |h, it| run(h, release(it)), |h, it| run(h, break_lock(it))],
+        calls: &[
+            release,
+            break_lock,
+            close,
+            expire,
+            |it| Op::Put(kv::PutRequest { require_lock: held(it), ..put() }),
+            |it| Op::Append(event::AppendRequest { require_lock: held(it), ..append("s") }),
+            |it| {
+                let (name, value) = ("x".into(), "v".into());
+                Op::Proclaim(ProclaimRequest {
+                    name,
+                    value,
+                    fencing_token: it.id,
+                    ..Default::default()
+                })
+            },
+        ],
+    },
+    Object {
+        name: "key",
+        create: |h| Handle { id: h.put("k", "v"), session: 0 },
+        ends: &[REPLACED, |h, _| run(h, delete("k", ""))],
+        calls: &[|it| put_if(compare::Target::ModRevision(it.id))],
+    },
+    Object {
+        name: "key by its creation",
+        create: |h| Handle { id: h.put("k", "v"), session: 0 },
+        ends: &[|h, _| run(h, delete("k", ""))],
+        calls: &[|it| put_if(compare::Target::CreateRevision(it.id))],
+    },
+    Object {
+        name: "document",
+        create: publish_twice,
+        ends: &[REPLACED, |h, it| run(h, delete_document(it))],
+        calls: &[
+            delete_document,
+            |it| publish("new", Some(it.id)),
+            |it| roll_back(it.id - 1, Some(it.id)),
+        ],
+    },
+    Object {
+        name: "version of a document",
+        create: publish_twice,
+        ends: &[|h, it| run(h, delete_document(it))],
+        calls: &[|it| roll_back(it.id - 1, None)],
+    },
+    Object {
+        name: "stream",
+        create: |h| match done(h, Op::Append(append("s"))) {
+            Done::Append(it) => Handle { id: it.last_version, session: 0 },
+            other => panic!("{other:?}"),
+        },
+        ends: &[REPLACED, |h, it| run(h, delete_stream(it))],
+        calls: &[
+            delete_stream,
+            |it| {
+                let expected = Some(append_request::Expected::ExpectedVersion(it.id));
+                Op::Append(event::AppendRequest { expected, ..append("s") })
+            },
+            |it| {
+                let expected = Some(stream_check::Expected::ExpectedVersion(it.id));
+                let checks = vec![event::StreamCheck { stream: "s".into(), expected }];
+                Op::Append(event::AppendRequest { checks, ..append("other") })
+            },
+        ],
+    },
+    Object {
+        name: "delivery",
+        create: deliver,
+        ends: &[
+            |h, _| h.now_ms += 30_000,
+            |h, it| run(h, settle(it, Action::Retry)),
+            |h, _| {
+                run(
+                    h,
+                    Op::DeleteGroup(group::DeleteRequest {
+                        group: "g".into(),
+                        ..Default::default()
+                    }),
+                )
+            },
+            |h, it| {
+                run(h, settle(it, Action::Park));
+                let (group, action) = ("g".into(), group::ParkedAction::Replay.into());
+                run(
+                    h,
+                    Op::SettleParked(group::SettleParkedRequest {
+                        group,
+                        action,
+                        ..Default::default()
+                    }),
+                );
+            },
+        ],
+        calls: &[
+            |it| settle(it, Action::Acknowledge),
+            |it| settle(it, Action::Skip),
+            |it| settle(it, Action::Retry),
+            |it| settle(it, Action::Park),
+            |it| {
+                let extensions = vec![group::Extension { position: 1, delivery_id: it.id }];
+                Op::Extend(group::ExtendRequest { group: "g".into(), extensions })
+            },
+        ],
+    },
+    Object {
+        name: "source",
+        create: |h| define(h, definition(ObjectKind::Source, "x")),
+        ends: &[|h, _| run(h, drop_definition(ObjectKind::Source))],
+        calls: &[|it| {
+            let mut view = definition(ObjectKind::View, "v");
+            view.definition.get_or_insert_default().uses = vec!["x".into()];
+            Op::CreateDefinition(command::CreateDefinition { used_ids: vec![it.id], ..view })
+        }],
+    },
+    Object {
+        name: "query, whose first epoch is its id",
+        create: |h| {
+            run(h, Op::AssignQueries(command::AssignQueries { node_id: 1, ..Default::default() }));
+            let streams = Some(command::QueryStreams { output: "o".into(), ..Default::default() });
+            define(h, command::CreateDefinition { streams, ..definition(ObjectKind::Query, "x") })
+        },
+        ends: &[|h, _| run(h, drop_definition(ObjectKind::Query))],
+        calls: &[
+            |it| {
+                Op::PauseQuery(command::PauseQuery {
+                    name: "x".into(),
+                    epoch: it.id,
+                    ..Default::default()
+                })
+            },
+            |it| {
+                let (query_id, epoch, state) = (it.id, it.id, "s".into());
+                Op::CommitQuery(command::CommitQuery {
+                    query_id,
+                    epoch,
+                    state,
+                    ..Default::default()
+                })
+            },
+        ],
+    },
+    Object {
+        name: "member",
+        create: add_member,
+        ends: &[
+            |h, it| run(h, remove_member(it)),
+            |h, it| {
+                run(h, remove_member(it));
+                run(h, Op::RetireMembers(command::RetireMembers { node_ids: vec![it.id] }));
+            },
+        ],
+        calls: &[
+            remove_member,
+            |it| {
+                Op::PromoteMember(cluster::PromoteMemberRequest {
+                    node_id: it.id,
+                    ..Default::default()
+                })
+            },
+            |it| {
+                Op::ReplaceMember(cluster::ReplaceMemberRequest {
+                    node_id: it.id,
+                    ..Default::default()
+                })
+            },
+            |it| {
+                Op::SetPriority(cluster::SetPriorityRequest {
+                    node_id: it.id,
+                    priority: 7,
+                    ..Default::default()
+                })
+            },
+        ],
+    },
+];
+
+const INSTANCE_CALLS: &[Call] = &[
+    deregister,
+    |it| Op::Register(instance(it.id)),
+    |it| {
+        let discovery::RegisterRequest { service, instance_id, registration_id, .. } =
+            instance(it.id);
+        let (state, request_id) = (discovery::InstanceState::Draining.into(), String::new());
+        Op::SetInstanceState(discovery::SetInstanceStateRequest {
+            service,
+            instance_id,
+            state,
+            request_id,
+            registration_id,
+        })
+    },
+    |it| {
+        let discovery::RegisterRequest { service, instance_id, registration_id, .. } =
+            instance(it.id);
+        let health = discovery::Health::Critical.into();
+        Op::SetInstanceHealth(discovery::SetInstanceHealthRequest {
+            service,
+            instance_id,
+            health,
+            registration_id,
+            ..Default::default()
+        })
+    },
+    |it| {
+        let discovery::RegisterRequest { service, instance_id, .. } = instance(0);
+        let (health, detail) = (discovery::Health::Critical.into(), String::new());
+        Op::ReportProbe(command::ReportProbe {
+            service,
+            instance_id,
+            revision: it.id,
+            health,
+            detail,
+        })
+    },
+];
+
+#[test]
+fn a_call_with_an_old_handle_neither_changes_the_successor_nor_succeeds() {
+    let mut cases = 0;
+    for Object { name, create, ends, calls } in OBJECTS {
+        for (nth, end) in ends.iter().enumerate() {
+            for call in *calls {
+                let mut h = Harness::new();
+                let old = create(&mut h);
+                end(&mut h, old);
+                let new = create(&mut h);
+                let case = format!("{name}, end {nth}, {:?}", call(old));
+                h.now_ms += 1;
+                h.apply_payload(Payload::Noop);
+                let before = h.state();
+                let answer = done(&mut h, call(old));
+                assert!(is_success(&answer) != Some(true), "{case}: {answer:?}");
+                assert!(h.state() == before, "{case} changed the state");
+                let answer = done(&mut h, call(new));
+                assert!(is_success(&answer) != Some(false), "{case}, new handle: {answer:?}");
+                assert!(h.state() != before, "{case} has no effect with the new handle either");
+                cases += 1;
+            }
+        }
+    }
+    println!("{cases} cases");
+}
+
+#[test]
+fn the_end_of_a_session_leaves_what_has_replaced_its_key_and_instance() {
+    for end in [CLOSED, EXPIRED] {
+        let mut h = Harness::new();
+        let old = open(&mut h);
+        for session_id in [old.session, 0] {
+            run(&mut h, Op::Put(kv::PutRequest { session_id, ..put() }));
+            register(&mut h, discovery::RegisterRequest { session_id, ..instance(0) });
+        }
+        end(&mut h, old);
+        assert_eq!(
+            h.view().range(&crate::testing::range("k", "", 0)).unwrap().unwrap().kvs.len(),
+            1
+        );
+        assert!(h.view().instance("web", "x").unwrap().is_some());
+    }
+}
+
+#[test]
+fn the_retry_of_a_registration_that_was_replaced_does_not_succeed() {
+    let mut h = Harness::new();
+    let request_id = "67e55044-10b1-426f-9247-bb680e5fe0c8".to_owned();
+    let first = discovery::RegisterRequest { request_id, ..instance(0) };
+    register(&mut h, first.clone());
+    register(&mut h, instance(0));
+    assert_eq!(h.refused(Op::Register(first)).reason(), Reason::GrantEnded);
+}
+
+/// Whether an answer reports an effect; `None` if it is the same either way.
+fn is_success(answer: &Done) -> Option<bool> {
+    match answer {
+        // Nodes propose the first kind. The second describes the member that was named.
+        Done::Done(_) | Done::RemoveMember(_) => None,
+        Done::Refusal(_) => Some(false),
+        Done::Txn(it) => Some(it.succeeded),
+        Done::Settle(it) => Some(it.expired.is_empty()),
+        Done::Extend(it) => Some(it.expired.is_empty()),
+        Done::CatalogChanged(it) => Some(it.changed),
+        _ => Some(true),
+    }
+}
+
+const SECOND: Option<prost_types::Duration> = Some(prost_types::Duration { seconds: 1, nanos: 0 });
+
+fn done(h: &mut Harness, op: Op) -> Done {
+    h.outcome(op).result.unwrap()
+}
+
+fn run(h: &mut Harness, op: Op) {
+    let answer = done(h, op);
+    assert!(is_success(&answer) != Some(false), "{answer:?}");
+}
+
+fn open(h: &mut Harness) -> Handle {
+    run(h, Op::OpenSession(session::OpenSessionRequest::default()));
+    Handle { id: 0, session: h.index().value() }
+}
+
+fn close(it: Handle) -> Op {
+    Op::CloseSession(session::CloseSessionRequest { session_id: it.session, ..Default::default() })
+}
+
+fn expire(it: Handle) -> Op {
+    let sessions = vec![command::ExpiredSession { session_id: it.session, epoch: 1 }];
+    Op::ExpireSessions(command::ExpireSessions { term: 1, sessions })
+}
+
+fn instance(registration_id: u64) -> discovery::RegisterRequest {
+    let (service, instance_id, address) = ("web".into(), "x".into(), "host:80".into());
+    discovery::RegisterRequest {
+        service,
+        instance_id,
+        address,
+        registration_id,
+        ..Default::default()
+    }
+}
+
+fn register(h: &mut Harness, request: discovery::RegisterRequest) -> Handle {
+    match done(h, Op::Register(request)) {
+        Done::Register(it) => Handle { id: it.registration_id, session: it.session_id },
+        other => panic!("{other:?}"),
+    }
+}
+
+fn deregister(it: Handle) -> Op {
+    let discovery::RegisterRequest { service, instance_id, registration_id, request_id, .. } =
+        instance(it.id);
+    Op::Deregister(discovery::DeregisterRequest {
+        service,
+        instance_id,
+        request_id,
+        registration_id,
+    })
+}
+
+fn acquisition() -> lock::AcquireRequest {
+    lock::AcquireRequest { name: election_lock("x"), ..Default::default() }
+}
+
+fn held(it: Handle) -> Option<kv::HeldLock> {
+    Some(kv::HeldLock { name: election_lock("x"), fencing_token: it.id })
+}
+
+fn release(it: Handle) -> Op {
+    let (name, request_id) = (election_lock("x"), String::new());
+    Op::Release(lock::ReleaseRequest { name, fencing_token: it.id, request_id })
+}
+
+fn break_lock(it: Handle) -> Op {
+    let (name, reason) = (election_lock("x"), "test".into());
+    Op::BreakLock(lock::BreakRequest { name, reason, fencing_token: it.id, ..Default::default() })
+}
+
+fn put() -> kv::PutRequest {
+    kv::PutRequest { key: "k".into(), ..Default::default() }
+}
+
+fn put_if(target: compare::Target) -> Op {
+    let (operator, target) = (compare::Operator::Equal.into(), Some(target));
+    let compare = vec![kv::Compare { key: "k".into(), operator, target, ..Default::default() }];
+    let success = vec![kv::RequestOp { request: Some(kv::request_op::Request::Put(put())) }];
+    Op::Txn(kv::TxnRequest { compare, success, ..Default::default() })
+}
+
+fn publish(content: &str, expected_version: Option<u64>) -> Op {
+    let request = config::PublishRequest::new("d", config::Format::Text, content);
+    let request = Some(config::PublishRequest { expected_version, ..request });
+    Op::PublishConfig(command::PublishConfig { request, check: None })
+}
+
+fn publish_twice(h: &mut Harness) -> Handle {
+    run(h, publish("first", None));
+    run(h, publish("second", None));
+    Handle { id: h.view().document("d", 0).unwrap().unwrap().version, session: 0 }
+}
+
+fn roll_back(version: u64, expected_version: Option<u64>) -> Op {
+    let name = "d".into();
+    let request = config::RollbackRequest { name, version, expected_version, ..Default::default() };
+    Op::RollbackConfig(command::RollbackConfig { request: Some(request), check: None })
+}
+
+fn delete_document(it: Handle) -> Op {
+    let (name, expected_version) = ("d".into(), Some(it.id));
+    Op::DeleteConfig(config::DeleteRequest { name, expected_version, ..Default::default() })
+}
+
+fn append(stream: &str) -> event::AppendRequest {
+    let events = vec![event::Event { r#type: "T".into(), ..Default::default() }];
+    event::AppendRequest { stream: stream.into(), events, ..Default::default() }
+}
+
+fn delete_stream(it: Handle) -> Op {
+    let expected = Some(delete_stream_request::Expected::ExpectedVersion(it.id));
+    Op::DeleteStream(event::DeleteStreamRequest {
+        stream: "s".into(),
+        expected,
+        ..Default::default()
+    })
+}
+
+/// Delivers the first event.
+fn deliver(h: &mut Harness) -> Handle {
+    run(h, Op::CreateGroup(group::Group { name: "g".into(), ..Default::default() }.into()));
+    run(h, Op::Append(append("s")));
+    let (group, consumer) = ("g".into(), "c".into());
+    run(h, Op::Fetch(group::FetchRequest { group, consumer, max: 1, wait: None }));
+    Handle { id: h.index().value(), session: 0 }
+}
+
+fn settle(it: Handle, action: Action) -> Op {
+    let (action, delivery_id) = (action.into(), it.id);
+    let settlements = vec![group::Settlement { position: 1, delivery_id, action, delay: None }];
+    Op::Settle(group::SettleRequest { group: "g".into(), settlements, ..Default::default() })
+}
+
+fn definition(kind: ObjectKind, name: &str) -> command::CreateDefinition {
+    let definition = Definition { name: name.into(), kind: kind.into(), ..Default::default() };
+    command::CreateDefinition { definition: Some(definition), ..Default::default() }
+}
+
+fn define(h: &mut Harness, definition: command::CreateDefinition) -> Handle {
+    run(h, Op::CreateDefinition(definition));
+    Handle { id: h.index().value(), session: 0 }
+}
+
+fn drop_definition(kind: ObjectKind) -> Op {
+    let (name, kind) = ("x".into(), kind.into());
+    Op::DropDefinition(command::DropDefinition { name, kind, ..Default::default() })
+}
+
+fn add_member(h: &mut Harness) -> Handle {
+    h.apply_payload(Payload::Membership(Membership::of([NodeId::new(1)])));
+    let peer_address = "host:2".into();
+    let request = cluster::AddMemberRequest { peer_address, learner: true, ..Default::default() };
+    match done(h, Op::AddMember(request)) {
+        Done::AddMember(it) => Handle { id: it.member.unwrap().node_id, session: 0 },
+        other => panic!("{other:?}"),
+    }
+}
+
+fn remove_member(it: Handle) -> Op {
+    Op::RemoveMember(cluster::RemoveMemberRequest { node_id: it.id, ..Default::default() })
+}

@@ -1,0 +1,206 @@
+//! Feature levels: which level a command needs (decision 26).
+//!
+//! `levels.txt` is the only list of what each level introduced. Commands are checked in their encoded
+//! form, because decoding drops unknown fields. The leader and the state machine use the same check,
+//! so a command that a leader admits stops no node that supports the cluster's level.
+
+use std::{collections::BTreeMap, sync::LazyLock};
+
+use prost::encoding::{WireType, decode_key, decode_varint};
+
+use quorate_proto::command::v1::command::Op;
+
+/// The newest feature level that this program supports. The level is also the format of the state.
+pub const FEATURE_LEVEL: u32 = 1;
+
+/// The level that every node supports.
+pub const FIRST_LEVEL: u32 = 1;
+
+/// A level that stands for a later release in tests and in the simulator. It adds `TestCommand`. No
+/// node of a released program supports it.
+pub const TEST_LEVEL: u32 = 100;
+
+/// The deepest nesting of messages, as in prost.
+const DEPTH_MAX: usize = 100;
+
+static FEATURES: LazyLock<Features> = LazyLock::new(|| {
+    let test = format!("{TEST_LEVEL} field command.v1.Command 2046 test_command");
+    Features::parse(format!("{LIST}{test} command.v1.TestCommand").leak())
+});
+const LIST: &str = include_str!("../../levels.txt");
+
+/// What a command needs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Need {
+    /// The highest level among its parts.
+    pub level: u32,
+    /// The name of the first command, field or enum value with that level.
+    pub feature: &'static str,
+    /// The level of the command itself, without its fields.
+    pub(crate) op_level: u32,
+    /// Whether it sets the level, which only the leader may decide.
+    pub sets_level: bool,
+}
+
+/// What an encoded command needs. The work is linear in the number of its fields.
+///
+/// # Errors
+/// The first part that this program does not know, such as `field 9 of kv.v1.PutRequest`.
+pub fn need(command: &[u8]) -> Result<Need, String> {
+    FEATURES.need(command)
+}
+
+/// The level that a command of a leader sets, if any.
+pub(crate) const fn level_set_by(op: &Op) -> Option<u32> {
+    match op {
+        Op::FoundCluster(command) => Some(command.state_format),
+        Op::RaiseStateFormat(command) => Some(command.state_format),
+        _ => None,
+    }
+}
+
+/// Why a program cannot use a state.
+pub(crate) fn too_old(level: u32, supported: u32) -> String {
+    format!(
+        "the state has feature level {level}, but this program supports only levels up to \
+         {supported}: use a newer version of Quorate"
+    )
+}
+
+/// Messages and enums; the first is `Command`.
+struct Features(Vec<Type>);
+
+#[derive(Default)]
+struct Type {
+    name: &'static str,
+    is_enum: bool,
+    members: BTreeMap<u64, Member>,
+}
+
+/// A field or an enum value.
+struct Member {
+    level: u32,
+    name: &'static str,
+    /// The index of its message or enum.
+    child: Option<usize>,
+    limits: Vec<Limit>,
+}
+
+/// More than `max` needs `level`: in the number of elements, or else in length or value.
+struct Limit {
+    level: u32,
+    counts: bool,
+    max: u64,
+}
+
+impl Need {
+    const fn include(&mut self, level: u32, feature: &'static str) {
+        if level > self.level {
+            (self.level, self.feature) = (level, feature);
+        }
+    }
+}
+
+impl Features {
+    fn parse(list: &'static str) -> Self {
+        const VALID: &str = "levels.txt is well formed";
+        let mut features = Self(Vec::new());
+        features.index_of("command.v1.Command");
+        for line in list.lines() {
+            let words: Vec<_> = line.split(' ').collect();
+            let [level, kind @ ("field" | "value" | "limit"), parent, number, name, ref last @ ..] =
+                words[..]
+            else {
+                continue;
+            };
+            let (level, number) = (level.parse().expect(VALID), number.parse().expect(VALID));
+            let parent = features.index_of(parent);
+            if kind == "limit" {
+                let max = last[0].parse().expect(VALID);
+                let member = features.0[parent].members.get_mut(&number).expect(VALID);
+                member.limits.push(Limit { level, counts: name == "count", max });
+                continue;
+            }
+            let child = last.first().map(|child| features.index_of(child));
+            let parent = &mut features.0[parent];
+            parent.is_enum = kind == "value";
+            parent.members.insert(number, Member { level, name, child, limits: Vec::new() });
+        }
+        features
+    }
+
+    fn index_of(&mut self, name: &'static str) -> usize {
+        self.0.iter().rposition(|known| known.name == name).unwrap_or_else(|| {
+            self.0.push(Type { name, ..Type::default() });
+            self.0.len() - 1
+        })
+    }
+
+    fn need(&self, command: &[u8]) -> Result<Need, String> {
+        let mut need = Need::default();
+        self.walk(&self.0[0], command, 0, &mut need)?;
+        Ok(need)
+    }
+
+    /// Includes the fields of a message, or the values of an enum.
+    fn walk(
+        &self,
+        of: &Type,
+        mut data: &[u8],
+        depth: usize,
+        need: &mut Need,
+    ) -> Result<(), String> {
+        let malformed = || format!("an encoding of {}", of.name);
+        // Nodes encode the elements of a field one after the other.
+        let (mut last, mut count) = (0, 0);
+        while !data.is_empty() {
+            let (kind, next) = if of.is_enum {
+                ("value", decode_varint(&mut data).ok().map(|value| (value, 0, &[][..])))
+            } else {
+                ("field", next_field(&mut data))
+            };
+            let (number, size, content) =
+                next.filter(|_| depth < DEPTH_MAX).ok_or_else(malformed)?;
+            let unknown = || format!("{kind} {} of {}", number.cast_signed(), of.name);
+            let member = of.members.get(&number).ok_or_else(unknown)?;
+            need.include(member.level, member.name);
+            (last, count) = (number, if number == last { count + 1 } else { 1 });
+            for limit in &member.limits {
+                if limit.max < if limit.counts { count } else { size } {
+                    need.include(limit.level, member.name);
+                }
+            }
+            if depth == 0 {
+                if member.name == "version" && size > 1 {
+                    return Err(format!("version {size} of commands"));
+                }
+                need.op_level = need.op_level.max(member.level);
+                need.sets_level |= matches!(member.name, "found_cluster" | "raise_state_format");
+            }
+            if let Some(child) = member.child {
+                self.walk(&self.0[child], content, depth + 1, need)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Takes a field: its number, its length or integer value, and its content.
+fn next_field<'a>(data: &mut &'a [u8]) -> Option<(u64, u64, &'a [u8])> {
+    let (number, wire_type) = decode_key(data).ok()?;
+    let length = match wire_type {
+        WireType::Varint => {
+            let start = *data;
+            let value = decode_varint(data).ok()?;
+            return Some((number.into(), value, &start[..start.len() - data.len()]));
+        }
+        WireType::LengthDelimited => decode_varint(data).ok()?,
+        WireType::ThirtyTwoBit => 4,
+        WireType::SixtyFourBit => 8,
+        WireType::StartGroup | WireType::EndGroup => return None,
+    };
+    Some((number.into(), length, data.split_off(..usize::try_from(length).ok()?)?))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,348 @@
+//! Applies log entries to the state, in one atomic batch for each run of entries.
+//!
+//! The same entries give the same state, byte for byte, however they are divided into runs. An
+//! entry that no version can decode changes nothing; one with an unknown command stops the machine.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use prost::Message as _;
+
+use crate::{
+    apply::{
+        applied::Applied,
+        command::{self, COMMAND_VERSION, Command, validate},
+        dedup,
+        level::{self, FIRST_LEVEL},
+        outcome::{Decision, invalid},
+        request_id::Requests,
+        settings::MachineConfig,
+        timers,
+    },
+    event::retention,
+    group, lock,
+    rows::{
+        compaction,
+        head::{self, Counters, Head},
+        write_buffer::{self, Finished, Timer, WriteBuffer},
+    },
+    session::ending,
+    snapshot::restore,
+    sql,
+};
+use quorate_proto::command::v1::{self, Origin, Outcome, command::Op};
+use quorate_raft::{Entry, Payload};
+use quorate_store::{Store, StoreError};
+use quorate_types::{LogIndex, LogTime, Planted, planted};
+
+/// A run of entries ends early after about this many bytes of rows and outcomes.
+const RUN_BYTES_MAX: usize = 16 << 20;
+
+/// The most timers that one entry handles.
+const TIMERS_PER_ENTRY_MAX: usize = 64;
+
+/// Why entries were not applied. The node must stop; its stored state is that before the run.
+#[derive(Debug, thiserror::Error)]
+pub enum ApplyError {
+    /// The store failed.
+    #[error("the state cannot be stored, this node stops: {0}")]
+    Store(#[from] StoreError),
+    /// Other nodes may apply what this program would skip.
+    #[error(
+        "entry {index} has {part}, which this program does not know: start this node with a newer \
+         version of Quorate, and it continues there"
+    )]
+    Unknown {
+        /// The committed entry.
+        index: LogIndex,
+        /// What is unknown.
+        part: String,
+    },
+}
+
+/// The state machine.
+#[derive(Debug)]
+pub struct Machine {
+    store: Arc<dyn Store>,
+    config: MachineConfig,
+    head: Head,
+    counters: Counters,
+    requests: Requests,
+    next_timer: Option<LogTime>,
+}
+
+impl Machine {
+    /// Opens the state in a store; an empty store is the state before the first entry.
+    ///
+    /// # Errors
+    /// If the store cannot be read or has an unknown format.
+    pub fn open(store: Arc<dyn Store>, config: MachineConfig) -> Result<Self, StoreError> {
+        let (head, counters) = head::load(store.as_ref())?;
+        if counters.format > config.supported_level {
+            return Err(StoreError::TooNew(level::too_old(
+                counters.format,
+                config.supported_level,
+            )));
+        }
+        let next_timer =
+            write_buffer::first_timer(store.as_ref(), LogTime::ZERO)?.map(|timer| timer.deadline);
+        let requests = dedup::load(store.as_ref())?;
+        Ok(Self { store, config, head, counters, requests, next_timer })
+    }
+
+    /// The position of the state in the log.
+    #[must_use]
+    pub fn head(&self) -> &Head {
+        &self.head
+    }
+
+    /// The store that holds the state.
+    #[must_use]
+    pub fn store(&self) -> &Arc<dyn Store> {
+        &self.store
+    }
+
+    /// When the next timer is due, as in [`Applied::next_timer`].
+    #[must_use]
+    pub fn next_timer(&self) -> Option<LogTime> {
+        self.next_timer
+    }
+
+    /// The feature level of the state; 0 before the founding.
+    #[must_use]
+    pub fn feature_level(&self) -> u32 {
+        self.counters.format
+    }
+
+    /// Applies consecutive entries in one atomic batch. Entries at or below the head are skipped. A
+    /// run that becomes large ends early: [`Applied::head`] is its end, and the caller applies the
+    /// rest.
+    ///
+    /// # Errors
+    /// If the store fails or an entry is unknown: the node must stop.
+    ///
+    /// # Panics
+    /// If an entry is missing between the head and the run.
+    pub fn apply(&mut self, entries: &[Entry]) -> Result<Applied, ApplyError> {
+        let first = entries.partition_point(|entry| entry.index <= self.head.index);
+        let entries = &entries[first..];
+        if entries.is_empty() {
+            let (head, next_timer) = (self.head.clone(), self.next_timer());
+            return Ok(Applied {
+                head,
+                next_timer,
+                feature_level: self.feature_level(),
+                ..Applied::default()
+            });
+        }
+        let requests = core::mem::take(&mut self.requests);
+        let head = self.head.clone();
+        let mut buffer =
+            WriteBuffer::new(self.store.as_ref(), &self.config, head, self.counters, requests);
+        buffer.expect_timers_from(self.next_timer);
+        buffer.reserve(entries.len());
+        for entry in entries {
+            assert_eq!(entry.index, buffer.head.index.next(), "entries are applied without a gap");
+            apply_entry(&mut buffer, entry)?;
+            if buffer.weight > RUN_BYTES_MAX {
+                break;
+            }
+        }
+        let Finished { batch, mut applied, counters, requests, timers_moved, timers_from } =
+            buffer.finish();
+        self.store.commit_changes(batch)?;
+        if timers_moved {
+            let timer = match timers_from {
+                Some(from) => write_buffer::first_timer(self.store.as_ref(), from)?,
+                None => None,
+            };
+            self.next_timer = timer.map(|timer| timer.deadline);
+        }
+        self.head = applied.head.clone();
+        self.counters = counters;
+        applied.feature_level = counters.format;
+        applied.next_timer = self.next_timer();
+        self.requests = requests;
+        Ok(applied)
+    }
+}
+
+fn apply_entry(buffer: &mut WriteBuffer<'_>, entry: &Entry) -> Result<(), ApplyError> {
+    buffer.enter(entry);
+    if buffer.counters.restored {
+        match &entry.payload {
+            // These two carry the time of the backup, but the leap of revisions needs the current
+            // time.
+            Payload::Membership(founders) => {
+                buffer.head.membership = founders.clone();
+                return Ok(());
+            }
+            Payload::Noop => return Ok(()),
+            Payload::Command(_) => restore::leap(buffer),
+        }
+    }
+    buffer.begin();
+    fire_timers(buffer)?;
+    buffer.begin();
+    match &entry.payload {
+        Payload::Noop => {}
+        Payload::Membership(membership) => buffer.head.membership = membership.clone(),
+        Payload::Command(data) => apply_command(buffer, data)?,
+    }
+    if buffer.counters.ended_sessions > 0 {
+        // It gets a revision of its own, because it is not part of the command.
+        buffer.begin();
+        ending::step(buffer)?;
+    }
+    compaction::step(buffer)?;
+    group::sweep(buffer)?;
+    group::keep_counting(buffer);
+    timers::keep_working(buffer);
+    check_head(buffer);
+    Ok(())
+}
+
+/// Stops the node if the state contradicts itself, before it is stored.
+fn check_head(buffer: &WriteBuffer<'_>) {
+    compaction::check(buffer);
+    let counters = &buffer.counters;
+    assert!(counters.request_first <= counters.request_next, "remembered requests are numbered");
+}
+
+/// Handles the timers that are due at the entry's time, oldest first. The work of an entry is
+/// bounded: what is left over is due with the next one.
+fn fire_timers(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
+    for _ in 0..TIMERS_PER_ENTRY_MAX {
+        let Some(Timer { deadline, kind, key }) = buffer.due_timer()? else { break };
+        match kind {
+            timers::WAIT => lock::time_out(buffer, &key)?,
+            timers::LOCK_DELAY => lock::end_delay(buffer, &key)?,
+            timers::ADMIT => {
+                buffer.clear_timer(deadline, timers::ADMIT, &key);
+                lock::admit(buffer, &write_buffer::text(&key)?)?;
+            }
+            timers::AGE => retention::grow_old(buffer, &write_buffer::text(&key)?, deadline)?,
+            timers::SWEEP => retention::sweep(buffer, deadline)?,
+            timers::GROUP => group::fall_due(buffer, &write_buffer::text(&key)?, deadline)?,
+            timers::GROUP_COUNT => group::count(buffer, &write_buffer::text(&key)?, deadline)?,
+            timers::QUERY_SWEEP => sql::sweep(buffer, &key, deadline)?,
+            timers::WORK => {
+                buffer.clear_timer(deadline, timers::WORK, &[]);
+                (buffer.counters.work_due_ms, buffer.timed) = (0, true);
+            }
+            _ => {
+                return Err(StoreError::Corrupt(format!(
+                    "timer {deadline:?} is of the unknown kind {kind}"
+                )));
+            }
+        }
+    }
+    Ok(())
+}
+
+fn apply_command(buffer: &mut WriteBuffer<'_>, data: &Bytes) -> Result<(), ApplyError> {
+    let command = match v1::Command::decode(data.clone()) {
+        Ok(command) => command,
+        Err(error) => {
+            tracing::error!(index = %buffer.index, %error, "malformed command skipped");
+            return Ok(());
+        }
+    };
+    let origin = command.origin.unwrap_or_default();
+    let op = match usable(buffer, data, command.op) {
+        Err(_) if planted(Planted::UnknownCommandSkipped) => None,
+        op => op.map_err(|part| ApplyError::Unknown { index: buffer.index, part })?,
+    };
+    let decision = match op {
+        _ if command.version != COMMAND_VERSION => {
+            Err(invalid(format!("unknown command version {}", command.version)))
+        }
+        None => Err(invalid("unknown command")),
+        Some(op) => decide(buffer, &origin, &op)?,
+    };
+    buffer.detach_from_command(data.len());
+    match decision {
+        Ok(Some(outcome)) => buffer.complete(&origin, outcome),
+        Ok(None) => {}
+        Err(refusal) => {
+            buffer.rollback();
+            buffer.complete(&origin, refusal);
+        }
+    }
+    Ok(())
+}
+
+/// The operation, unless it is above the state's level. Fails with what this program does not know.
+fn usable(buffer: &WriteBuffer<'_>, data: &[u8], op: Option<Op>) -> Result<Option<Op>, String> {
+    let raised = op.as_ref().and_then(level::level_set_by);
+    if let Some(level) = raised.filter(|level| *level > buffer.config.supported_level) {
+        return Err(format!("feature level {level}"));
+    }
+    let need = level::need(data)?;
+    Ok(op.filter(|_| need.op_level <= buffer.counters.format.max(FIRST_LEVEL)))
+}
+
+/// Executes a command, or repeats the answer if it was executed before. There is no outcome yet if
+/// the caller has to wait.
+fn decide(buffer: &mut WriteBuffer<'_>, call: &Origin, op: &Op) -> Decision<Option<Outcome>> {
+    if let Err(refusal) = validate(op) {
+        return Ok(Err(refusal));
+    }
+    let command = command::of(op);
+    let request_id = command.properties().request_id;
+    if request_id.is_empty() {
+        return execute(buffer, call, command);
+    }
+    let fingerprint = dedup::fingerprint(command);
+    match dedup::recall(buffer, request_id, fingerprint)? {
+        Err(refusal) => return Ok(Err(refusal)),
+        Ok(Some(_)) if planted(Planted::RetryAppliedTwice) => {}
+        Ok(Some(answer)) => return repeat(buffer, call, command, answer),
+        Ok(None) if command.recognizes_itself() => {}
+        Ok(None) => {
+            if let Some(refusal) = dedup::refuse_forgotten(buffer, request_id) {
+                return Ok(Err(refusal));
+            }
+        }
+    }
+    let decision = execute(buffer, call, command)?;
+    if let Ok(Some(outcome)) = &decision {
+        dedup::remember(buffer, request_id, fingerprint, outcome)?;
+    }
+    Ok(decision)
+}
+
+/// Executes a command within its budget, and rejects one that exceeds it.
+fn execute(
+    buffer: &mut WriteBuffer<'_>,
+    call: &Origin,
+    command: &dyn Command,
+) -> Decision<Option<Outcome>> {
+    let decision = command.apply(buffer, call)?;
+    let bytes = match &decision {
+        Ok(Some(outcome)) => outcome.encoded_len(),
+        Ok(None) => {
+            assert!(command.cancellation(*call).is_some(), "a call that waits can be cancelled");
+            0
+        }
+        Err(_) => 0,
+    };
+    Ok(buffer.budget.check(bytes).and(decision))
+}
+
+/// Answers a retry like the first attempt, unless what that was granted has ended since. A session
+/// that was opened for the grant has its whole TTL from here on, as the answer states.
+fn repeat(
+    buffer: &mut WriteBuffer<'_>,
+    call: &Origin,
+    command: &dyn Command,
+    answer: Outcome,
+) -> Decision<Option<Outcome>> {
+    if planted(Planted::EndedGrantRepeated) {
+        return Ok(Ok(Some(answer)));
+    }
+    Ok(command.confirm(buffer, call, &answer)?.map(|()| Some(answer)))
+}
+
+#[cfg(test)]
+mod tests;

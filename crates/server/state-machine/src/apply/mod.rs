@@ -1,0 +1,19 @@
+//! How an entry is applied, whatever its command: validation, budgets, retries, timers and effects.
+
+pub(crate) mod applied;
+pub(crate) mod budget;
+pub(crate) mod command;
+pub(crate) mod dedup;
+pub(crate) mod effect;
+#[cfg(test)]
+mod handle_tests;
+pub(crate) mod level;
+#[cfg(test)]
+mod load_tests;
+mod machine;
+pub(crate) mod outcome;
+pub(crate) mod request_id;
+pub(crate) mod settings;
+pub(crate) mod timers;
+
+pub use machine::{ApplyError, Machine};

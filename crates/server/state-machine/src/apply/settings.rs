@@ -1,0 +1,55 @@
+//! Settings of the state machine. They influence the result of entries, so only tests and the
+//! simulator change them: every real node uses the defaults, which belong to a feature level.
+
+use crate::apply::level::FEATURE_LEVEL;
+
+const RETAINED_REVISIONS: u64 = 100_000;
+const REMEMBERED_REQUESTS: u64 = 500_000;
+const LIMITS: Limits = Limits { keys: 20_000, bytes: 4 << 20, released: 512 };
+
+/// The settings of the state machine.
+#[derive(Clone, Debug)]
+pub struct MachineConfig {
+    /// How many revisions of history automatic compaction keeps; 0 disables it.
+    pub retained_revisions: u64,
+    /// How much work one entry may do.
+    pub limits: Limits,
+    /// How many requests with a UUID are remembered at most.
+    pub remembered_requests: u64,
+    /// The highest feature level that the machine follows.
+    pub supported_level: u32,
+}
+
+impl Default for MachineConfig {
+    fn default() -> Self {
+        Self {
+            retained_revisions: RETAINED_REVISIONS,
+            limits: LIMITS,
+            remembered_requests: REMEMBERED_REQUESTS,
+            supported_level: FEATURE_LEVEL,
+        }
+    }
+}
+
+/// Limits for one entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Limits {
+    /// The most keys that a command reads and changes; a key that is read and deleted counts twice.
+    pub keys: u64,
+    /// The most bytes of keys and values that a command reads.
+    pub bytes: u64,
+    /// The most locks, queue positions, instances and keys of ended sessions that one entry
+    /// releases. Later entries release the rest.
+    pub released: u64,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        LIMITS
+    }
+}
+
+impl Limits {
+    /// For work that does not delay other nodes.
+    pub(crate) const NONE: Self = Self { keys: u64::MAX, bytes: u64::MAX, released: u64::MAX };
+}

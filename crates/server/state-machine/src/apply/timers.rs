@@ -1,0 +1,45 @@
+//! Timers in log time. Each entry first handles those that are due at its time, then executes its
+//! command (`apply.rs`). The log's time is the only clock (rule 30).
+
+use crate::{
+    group,
+    rows::{compaction, write_buffer::WriteBuffer},
+};
+use quorate_types::Duration;
+
+/// The end of a wait for a lock; the key is the queue position.
+pub(crate) const WAIT: u8 = 1;
+/// The age of a stream's oldest event; the key is the stream's name.
+pub(crate) const AGE: u8 = 2;
+/// The next sweep of removed events; there is no key.
+pub(crate) const SWEEP: u8 = 3;
+/// Leftover work: things bound to ended sessions, changes behind the compact revision, and
+/// rows of deleted groups. There is no key.
+pub(crate) const WORK: u8 = 4;
+
+/// The end of a delivery or delay in a consumer group; the key is the group's name.
+pub(crate) const GROUP: u8 = 5;
+/// The end of a lock delay; the key is the grant's row.
+pub(crate) const LOCK_DELAY: u8 = 6;
+/// Waiters may be able to join the holders of a lock; the key is its name.
+pub(crate) const ADMIT: u8 = 7;
+/// Chunks of a persistent query to delete; the key is its id and the range of their numbers.
+pub(crate) const QUERY_SWEEP: u8 = 8;
+/// Consumer groups have new events to count; the key is the name of the group to continue with.
+pub(crate) const GROUP_COUNT: u8 = 9;
+
+/// The interval between entries that do leftover work, in log time.
+const WORK_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Runs after each entry: while there is leftover work, a timer makes sure that another entry
+/// comes.
+pub(crate) fn keep_working(buffer: &mut WriteBuffer<'_>) {
+    let left = buffer.counters.ended_sessions > 0
+        || compaction::is_behind(buffer)
+        || group::is_behind(buffer);
+    if left && buffer.counters.work_due_ms == 0 {
+        let due = buffer.now.after(WORK_INTERVAL);
+        buffer.set_timer(due, WORK, &[]);
+        buffer.counters.work_due_ms = due.as_millis();
+    }
+}

@@ -1,0 +1,8 @@
+//! The cluster: its identity, its members and its time.
+
+pub(crate) mod clock;
+mod identity;
+pub(crate) mod members;
+pub(crate) mod roster;
+
+pub(crate) use identity::{disown, id_key, salt};

@@ -1,0 +1,353 @@
+//! Documents of the configuration service: their versions and their history.
+//!
+//! The newest version is a row of the keyspace, for watchers. The history has its own tables, which
+//! compaction does not touch. Nothing is parsed here: the node that received the request has done
+//! that, and its result counts only if the schema is still the same (decision 19).
+//!
+//! Versions continue after a deletion, so that an expected version never matches a later document.
+
+use prost::Message as _;
+
+use crate::{
+    apply::{
+        command::{CHECKED, Command, Properties, client_request, done},
+        effect::Keyspace,
+        outcome::{Decision, invalid},
+    },
+    event::stream::read_number,
+    limits::{check_size, check_text},
+    rows::{
+        keyspace,
+        page::{page_size, page_start},
+        tables::{Key, Table, miscounted},
+        view::View,
+        write_buffer::{WriteBuffer, decode, load},
+    },
+};
+use quorate_proto::{
+    command::v1::{
+        ConfigCheck, Origin, Outcome, PublishConfig, Reason, Refusal, RollbackConfig, command::Op,
+    },
+    config::v1::{
+        DeleteRequest, DeleteResponse, Document, Format, ListRequest, ListResponse,
+        PublishResponse, RollbackResponse,
+    },
+    refusal,
+};
+use quorate_store::{Reader, StoreError};
+use quorate_types::{KeyRange, Planted, SessionId, planted};
+
+/// How many versions of a document are kept.
+const VERSIONS_MAX: u64 = 100;
+/// The longest name of a document or author, in bytes.
+const NAME_BYTES_MAX: usize = 256;
+/// The longest comment, in bytes.
+const COMMENT_BYTES_MAX: usize = 1_024;
+/// The largest content, in bytes.
+const CONTENT_BYTES_MAX: usize = 512 << 10;
+/// The largest schema, in bytes.
+const SCHEMA_BYTES_MAX: usize = 64 << 10;
+
+/// Like `client_request`, for a request with the check of a node, which may differ between retries.
+macro_rules! checked_request {
+    ($op:ident) => {
+        fn properties(&self) -> Properties<'_> {
+            self.request.as_ref().map_or(Properties::INTERNAL, |request| Properties {
+                request_id: &request.request_id,
+                needs_space: true,
+                subject: request.name.as_bytes(),
+            })
+        }
+
+        fn retried(&self) -> Op {
+            let mut request = self.request.clone().unwrap_or_default();
+            request.request_id.clear();
+            Op::$op(Self { request: Some(request), check: None })
+        }
+    };
+}
+
+impl Command for PublishConfig {
+    checked_request!(PublishConfig);
+
+    fn check(&self) -> Result<(), Refusal> {
+        let request = self.request.as_ref().ok_or_else(|| invalid("`request` is missing"))?;
+        check_labels(&request.name, &request.author, &request.comment)?;
+        if request.format() == Format::Unspecified {
+            return Err(invalid(format!(
+                "`format` is {}; it must be text, JSON, TOML or YAML",
+                request.format
+            )));
+        }
+        check_size("`content`", request.content.len(), CONTENT_BYTES_MAX)?;
+        check_size("`schema`", request.schema().len(), SCHEMA_BYTES_MAX)
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        let request = self.request.clone().expect(CHECKED);
+        let draft = Draft {
+            document: Document {
+                name: request.name,
+                format: request.format,
+                content: request.content,
+                author: request.author,
+                comment: request.comment,
+                ..Document::default()
+            },
+            schema: request.schema,
+            expected_version: request.expected_version,
+            check: self.check.clone().unwrap_or_default(),
+        };
+        Ok(draft.publish(buffer)?.map(|response| Some(response.into())))
+    }
+}
+
+impl Command for RollbackConfig {
+    checked_request!(RollbackConfig);
+
+    fn check(&self) -> Result<(), Refusal> {
+        let request = self.request.as_ref().ok_or_else(|| invalid("`request` is missing"))?;
+        if request.version == 0 {
+            return Err(invalid("`version` is 0; name the version to restore"));
+        }
+        check_labels(&request.name, &request.author, &request.comment)
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        let request = self.request.clone().expect(CHECKED);
+        let mut old = match find(buffer, &request.name, request.version)? {
+            Ok(old) => old,
+            Err(refusal) => return Ok(Err(refusal)),
+        };
+        if planted(Planted::RollbackKeepsContent) {
+            old.content = find(buffer, &request.name, 0)?.unwrap_or_default().content + " ";
+        }
+        let draft = Draft {
+            schema: request.with_schema.then(|| old.schema.clone()),
+            document: Document {
+                author: request.author,
+                comment: request.comment,
+                restored_version: old.version,
+                ..old
+            },
+            expected_version: request.expected_version,
+            check: self.check.clone().unwrap_or_default(),
+        };
+        Ok(draft.publish(buffer)?.map(|PublishResponse { version, revision, unchanged }| {
+            Some(RollbackResponse { version, revision, unchanged }.into())
+        }))
+    }
+}
+
+impl Command for DeleteRequest {
+    client_request!(DeleteConfig, needs_space: false, subject: name);
+
+    fn check(&self) -> Result<(), Refusal> {
+        check_document_name(&self.name)
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        let newest = newest(buffer, &self.name)?;
+        if newest == 0 {
+            return Ok(Err(not_found(&self.name)));
+        }
+        if let Err(refusal) = check_version(&self.name, self.expected_version, newest) {
+            return Ok(Err(refusal));
+        }
+        if !planted(Planted::DeletionKeepsHistory) {
+            for version in oldest(buffer, &self.name, newest)?..=newest {
+                forget(buffer, &self.name, version);
+            }
+        }
+        buffer.put(deleted_key(self.name.as_bytes()), newest.to_be_bytes().to_vec());
+        let revision = buffer.next_revision(Keyspace::Configs).value();
+        buffer.delete_row(Keyspace::Configs, self.name.as_bytes())?;
+        done(DeleteResponse { revision })
+    }
+}
+
+/// The next version of a document.
+struct Draft {
+    /// For a rollback, it still has the revision of the restored version.
+    document: Document,
+    /// `None` keeps the current schema; `check` then decides.
+    schema: Option<String>,
+    expected_version: Option<u64>,
+    check: ConfigCheck,
+}
+
+impl Draft {
+    fn publish(self, buffer: &mut WriteBuffer<'_>) -> Decision<PublishResponse> {
+        let current = find(buffer, &self.document.name, 0)?.unwrap_or_default();
+        if let Err(refusal) = self.admit(&current) {
+            return Ok(Err(refusal));
+        }
+        let mut next = self.document;
+        next.schema = self.schema.unwrap_or_else(|| current.schema.clone());
+        let same_schema = next.schema == current.schema;
+        if same_schema && next.format == current.format && next.content == current.content {
+            let Document { version, revision, .. } = current;
+            return Ok(Ok(PublishResponse { version, revision, unchanged: true }));
+        }
+        let version = current.version.max(deleted_at(buffer, next.name.as_bytes())?) + 1;
+        let revision = buffer.next_revision(Keyspace::Configs).value();
+        (next.version, next.revision) = (version, revision);
+        next.publish_time = Some(buffer.time_of_day().to_timestamp());
+        next.schema_revision = match same_schema {
+            true => current.schema_revision,
+            false if next.schema.is_empty() => 0,
+            false => revision,
+        };
+        let row = bytes::Bytes::from(next.encode_to_vec());
+        buffer.write_row(Keyspace::Configs, next.name.as_bytes(), row.clone(), SessionId::ZERO)?;
+        buffer.put(key(Table::Document, next.name.as_bytes(), version), row);
+        let summary = Document { content: String::new(), schema: String::new(), ..next };
+        buffer.save(key(Table::DocumentSummary, summary.name.as_bytes(), version), &summary);
+        if version > VERSIONS_MAX {
+            forget(buffer, &summary.name, version - VERSIONS_MAX);
+        }
+        Ok(Ok(PublishResponse { version, revision, unchanged: false }))
+    }
+
+    fn admit(&self, current: &Document) -> Result<(), Refusal> {
+        let name = &self.document.name;
+        check_version(name, self.expected_version, current.version)?;
+        if self.schema.is_some() || current.schema.is_empty() {
+            return Ok(());
+        }
+        let is_current = self.check.schema_revision == current.schema_revision
+            && self.check.content_revision == self.document.revision;
+        if !is_current && !planted(Planted::OutdatedSchemaCheckCounts) {
+            let message =
+                format!("the schema of document {name:?} changed during the validation: try again");
+            return Err(refusal(Reason::SchemaChanged, message).with("name", name));
+        }
+        self.check.refusal.clone().map_or(Ok(()), Err)
+    }
+}
+
+/// Checks the name of a document.
+///
+/// # Errors
+/// If it is empty, has more than 256 bytes, or contains a zero byte.
+pub fn check_document_name(name: &str) -> Result<(), Refusal> {
+    check_text("name", name, 1, NAME_BYTES_MAX)
+}
+
+fn check_labels(name: &str, author: &str, comment: &str) -> Result<(), Refusal> {
+    check_document_name(name)?;
+    check_size("`author`", author.len(), NAME_BYTES_MAX)?;
+    check_size("`comment`", comment.len(), COMMENT_BYTES_MAX)
+}
+
+fn check_version(name: &str, expected: Option<u64>, current: u64) -> Result<(), Refusal> {
+    let Some(expected) = expected.filter(|expected| *expected != current) else { return Ok(()) };
+    let message =
+        format!("document {name:?} is at version {current}, not {expected}: read it again");
+    Err(refusal(Reason::WrongConfigVersion, message).with("name", name).with("version", current))
+}
+
+fn not_found(name: &str) -> Refusal {
+    refusal(Reason::ConfigNotFound, format!("document {name:?} does not exist")).with("name", name)
+}
+
+fn key(table: Table, name: &[u8], version: u64) -> Key {
+    Key::of(table).name(name).u64(version)
+}
+
+fn forget(buffer: &mut WriteBuffer<'_>, name: &str, version: u64) {
+    buffer.delete(key(Table::Document, name.as_bytes(), version));
+    buffer.delete(key(Table::DocumentSummary, name.as_bytes(), version));
+}
+
+fn deleted_key(name: &[u8]) -> Key {
+    Key::of(Table::DocumentDeleted).raw(name)
+}
+
+/// The version of a document when it was last deleted; 0 if it never was.
+fn deleted_at(reader: &dyn Reader, name: &[u8]) -> Result<u64, StoreError> {
+    reader.get(&deleted_key(name))?.as_deref().map_or(Ok(0), read_number)
+}
+
+/// The newest version; 0 if there is no such document. Its row counts the versions since the last
+/// deletion.
+fn newest(reader: &dyn Reader, name: &str) -> Result<u64, StoreError> {
+    match keyspace::current(reader, Keyspace::Configs, name.as_bytes())? {
+        Some(row) => Ok(deleted_at(reader, name.as_bytes())? + row.version),
+        None => Ok(0),
+    }
+}
+
+fn oldest(reader: &dyn Reader, name: &str, newest: u64) -> Result<u64, StoreError> {
+    Ok(newest.saturating_sub(VERSIONS_MAX).max(deleted_at(reader, name.as_bytes())?) + 1)
+}
+
+fn find(reader: &dyn Reader, name: &str, version: u64) -> Decision<Document> {
+    let newest = newest(reader, name)?;
+    if newest == 0 {
+        return Ok(check_document_name(name).and_then(|()| Err(not_found(name))));
+    }
+    let version = if version == 0 { newest } else { version };
+    if let Some(document) = load(reader, &key(Table::Document, name.as_bytes(), version))? {
+        return Ok(Ok(document));
+    }
+    let oldest = oldest(reader, name, newest)?;
+    let message = format!("document {name:?} has the versions {oldest} to {newest}, not {version}");
+    Ok(Err(refusal(Reason::ConfigNotFound, message).with("name", name)))
+}
+
+impl View {
+    /// One version of a document; 0 is the newest.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn document(&self, name: &str, version: u64) -> Decision<Document> {
+        find(self.reader().as_ref(), name, version)
+    }
+
+    /// The kept versions of a document, newest first, without content and schema.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn document_history(&self, name: &str) -> Decision<Vec<Document>> {
+        let range = Key::of(Table::DocumentSummary).name(name.as_bytes()).prefix();
+        let rows = self.reader().scan_back(&range.start, range.end.as_deref());
+        let versions: Vec<_> = rows.map(|row| decode(row?.1)).collect::<Result<_, _>>()?;
+        if versions.is_empty() {
+            return Ok(check_document_name(name).and_then(|()| Err(not_found(name))));
+        }
+        Ok(Ok(versions))
+    }
+
+    /// A page of the documents, without content and schema.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn documents(&self, request: &ListRequest) -> Result<ListResponse, StoreError> {
+        let reader = self.reader().as_ref();
+        let mut page = ListResponse::default();
+        let mut range = KeyRange::prefix(request.prefix.as_bytes());
+        range.start = page_start(range.start, request.page_token.as_bytes());
+        if !range.contains(&range.start) {
+            return Ok(page);
+        }
+        for row in keyspace::currents(reader, Keyspace::Configs, &range) {
+            let (name, current) = row?;
+            // The previous page may have ended with the prefix itself.
+            if name == request.page_token {
+                continue;
+            }
+            if let Some(last) = page.documents.get(page_size(request.page_size) - 1) {
+                page.next_page_token.clone_from(&last.name);
+                break;
+            }
+            let version = deleted_at(reader, &name)? + current.version;
+            let summary = load(reader, &key(Table::DocumentSummary, &name, version))?;
+            page.documents.push(summary.ok_or_else(|| miscounted("versions of a document"))?);
+        }
+        Ok(page)
+    }
+}
+
+#[cfg(test)]
+mod tests;

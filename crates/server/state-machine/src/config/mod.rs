@@ -1,0 +1,3 @@
+//! Configuration documents.
+
+pub(crate) mod documents;

@@ -1,0 +1,591 @@
+//! Service discovery: instances are registered, found by name, and removed with the session that
+//! they are bound to.
+//!
+//! An instance with a TTL has a session of its own; one that names a session is bound to that; one
+//! with neither stays until it is deregistered. An instance id has one incarnation: registering it
+//! again replaces the old instance and closes the old one's own session. A call that names a
+//! registration never acts on another one. Renewals only renew the session and stay out of the log.
+//!
+//! A row omits the state "serving" and the checked health "passing", like those written before
+//! these existed. The health that clients see is derived from both when a row is read, so a probe
+//! cannot override a state.
+
+use bytes::Bytes;
+use prost::Message as _;
+
+use crate::{
+    apply::{
+        command::{CHECKED, Command, Properties, client_request, done},
+        effect::Keyspace,
+        outcome::{Decision, grant_ended, invalid, session_not_found},
+    },
+    discovery::probe,
+    duration,
+    limits::{check_metadata, check_size, check_text},
+    rows::{
+        keyspace,
+        page::page_start,
+        view::View,
+        write_buffer::{self, WriteBuffer},
+    },
+    session::{
+        self, Kind,
+        ending::{self, End},
+    },
+};
+use quorate_proto::{
+    command::v1::{Done, Origin, Outcome, Reason, Refusal, ReportProbe, outcome::Result as Answer},
+    discovery::v1::{
+        DeregisterRequest, DeregisterResponse, Health, Instance, InstanceState,
+        ListServicesResponse, RegisterRequest, RegisterResponse, ResolveRequest, ResolveResponse,
+        Service, SetInstanceHealthRequest, SetInstanceHealthResponse, SetInstanceStateRequest,
+        SetInstanceStateResponse,
+    },
+    refusal,
+};
+use quorate_store::StoreError;
+use quorate_types::{Duration, KeyRange, Planted, SessionId, planted};
+
+/// The longest name of a service, instance or zone, in bytes.
+const NAME_BYTES_MAX: usize = 256;
+/// The longest address, in bytes.
+const ADDRESS_BYTES_MAX: usize = 512;
+/// The largest weight.
+const WEIGHT_MAX: u32 = 65_535;
+/// The longest reason for a health, in bytes.
+const DETAIL_BYTES_MAX: usize = 256;
+/// The bytes of examined instances after which a page ends. It fits into the 4 MiB that gRPC
+/// clients accept by default.
+const PAGE_BYTES_MAX: usize = 3 << 20;
+
+/// Registers an instance, or replaces the one with the same id.
+impl Command for RegisterRequest {
+    client_request!(Register, needs_space: true, subject: service);
+
+    fn check(&self) -> Result<(), Refusal> {
+        check_text("service", &self.service, 1, NAME_BYTES_MAX)?;
+        check_text("instance_id", &self.instance_id, 0, NAME_BYTES_MAX)?;
+        check_text("zone", &self.zone, 0, NAME_BYTES_MAX)?;
+        check_text("version", &self.version, 0, NAME_BYTES_MAX)?;
+        check_address("address", &self.address)?;
+        check_metadata(&self.metadata)?;
+        if self.weight > WEIGHT_MAX {
+            let message = format!("`weight` is {}; it must be at most {WEIGHT_MAX}", self.weight);
+            return Err(invalid(message));
+        }
+        if self.state != 0 {
+            check_state(self.state)?;
+        }
+        if self.health != 0 {
+            check_health(self.health, "")?;
+        }
+        if let Some(probe) = &self.probe {
+            probe::complete(probe)?;
+            if !probe.address.is_empty() {
+                check_text("probe.address", &probe.address, 0, ADDRESS_BYTES_MAX)?;
+                check_address("probe.address", &probe.address)?;
+            }
+        }
+        if self.registration_id != 0 && self.instance_id.is_empty() {
+            return Err(invalid("`registration_id` needs the `instance_id` of that registration"));
+        }
+        let ttl = own_ttl(self)?;
+        if ttl.is_some() && self.session_id != 0 {
+            let message =
+                "`ttl` must be absent when `session_id` is given: the session's TTL counts";
+            return Err(invalid(message));
+        }
+        Ok(())
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        let given = SessionId::new(self.session_id);
+        let (session, ttl) = if let Some(ttl) = own_ttl(self).expect(CHECKED) {
+            (session::start(buffer, Kind::Instance, ttl, &self.service), Some(ttl))
+        } else if given.is_zero() {
+            (given, None)
+        } else {
+            match session::load_bindable(buffer, given)? {
+                Some(row) => (given, Some(row.ttl())),
+                None => return Ok(Err(session_not_found(given))),
+            }
+        };
+        let id = match self.instance_id.as_str() {
+            "" => choose_id(buffer, &self.service)?,
+            id => id.to_owned(),
+        };
+        let key = row_key(&self.service, &id);
+        let before = load(buffer, &self.service, &id)?;
+        if let Some(Err(refusal)) =
+            before.as_ref().map(|old| check_registration(old, self.registration_id))
+        {
+            return Ok(Err(refusal));
+        }
+        let revision = buffer.revision_for(Keyspace::Instances, &key).value();
+        if self.registration_id >= revision {
+            let message = format!("there never was a registration {}", self.registration_id);
+            return Ok(Err(invalid(message + ": omit `registration_id`")));
+        }
+        let registration_id =
+            if self.registration_id == 0 { revision } else { self.registration_id };
+        let probe = self.probe.as_ref().map(|probe| probe::complete(probe).expect(CHECKED));
+        let (health, health_detail) = match &before {
+            Some(old) if probe.is_some() && old.probe == probe && old.address == self.address => {
+                (old.checked_health(), old.health_detail.clone())
+            }
+            _ if probe.is_none() || self.health != 0 => (kept_health(self.health()), String::new()),
+            _ => (Health::Critical, String::new()),
+        };
+        let ttl = ttl.map(duration::to_wire);
+        let instance = Instance {
+            service: self.service.clone(),
+            instance_id: id,
+            address: self.address.clone(),
+            zone: self.zone.clone(),
+            weight: self.weight.max(1),
+            metadata: self.metadata.clone(),
+            ttl,
+            session_id: session.value(),
+            revision,
+            registration_id,
+            register_time: Some(buffer.time_of_day().to_timestamp()),
+            state: kept_state(self.state()).into(),
+            health: Health::Unspecified.into(),
+            checked_health: health.into(),
+            health_detail,
+            version: self.version.clone(),
+            probe,
+        };
+        // The row moves to its new session before the old one ends, so that it does not end with
+        // it.
+        let value = instance.encode_to_vec().into();
+        let revision = buffer.write_row(Keyspace::Instances, &key, value, session)?;
+        let session_before = SessionId::new(before.map_or(0, |row| row.session_id));
+        if session_before != session {
+            end_own(buffer, session_before)?;
+        }
+        done(RegisterResponse {
+            instance_id: instance.instance_id,
+            session_id: session.value(),
+            ttl,
+            revision: revision.value(),
+            registration_id,
+        })
+    }
+
+    /// It has ended if the instance was removed or replaced.
+    fn confirm(&self, buffer: &mut WriteBuffer<'_>, _: &Origin, answer: &Outcome) -> Decision<()> {
+        let Some(Answer::Register(registered)) = &answer.result else { return Ok(Ok(())) };
+        let (service, id) = (&self.service, &registered.instance_id);
+        let session = SessionId::new(registered.session_id);
+        let kind = session::load(buffer, session)?.map(|row| row.kind());
+        let is_there = load(buffer, service, id)?.is_some_and(|it| {
+            (it.registration_id, it.session_id)
+                == (registered.registration_id, registered.session_id)
+        });
+        if !is_there || !session.is_zero() && kind.is_none() {
+            let what = format!("registered instance \"{id}\" of service \"{service}\"");
+            let refused = grant_ended(&what).with("service", service).with("instance_id", id);
+            return Ok(Err(refused.with("session_id", registered.session_id)));
+        }
+        if kind == Some(Kind::Instance) {
+            session::restart(buffer, session)?;
+        }
+        Ok(Ok(()))
+    }
+}
+
+/// Sets whether an instance accepts new calls. Everything else stays, including its session.
+/// Setting the current state changes nothing.
+impl Command for SetInstanceStateRequest {
+    client_request!(SetInstanceState, needs_space: false, subject: instance_id);
+
+    fn check(&self) -> Result<(), Refusal> {
+        check_text("service", &self.service, 1, NAME_BYTES_MAX)?;
+        check_text("instance_id", &self.instance_id, 1, NAME_BYTES_MAX)?;
+        check_state(self.state)
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        let mut instance =
+            match find(buffer, &self.service, &self.instance_id, self.registration_id)? {
+                Ok(instance) => instance,
+                Err(refusal) => return Ok(Err(refusal)),
+            };
+        let state = kept_state(self.state());
+        if kept_state(instance.state()) != state {
+            instance.set_state(state);
+            update(buffer, &mut instance)?;
+        }
+        done(SetInstanceStateResponse { revision: instance.revision })
+    }
+}
+
+/// Sets the health of an instance that checks itself. Setting the current health changes nothing.
+impl Command for SetInstanceHealthRequest {
+    client_request!(SetInstanceHealth, needs_space: false, subject: instance_id);
+
+    fn check(&self) -> Result<(), Refusal> {
+        check_text("service", &self.service, 1, NAME_BYTES_MAX)?;
+        check_text("instance_id", &self.instance_id, 1, NAME_BYTES_MAX)?;
+        check_health(self.health, &self.detail)
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        let id = &self.instance_id;
+        let mut instance = match find(buffer, &self.service, id, self.registration_id)? {
+            Ok(instance) => instance,
+            Err(refusal) => return Ok(Err(refusal)),
+        };
+        if planted(Planted::OwnReportOverridesProbe) {
+            instance.probe = None;
+        }
+        if instance.probe.is_some() {
+            return Ok(Err(invalid(format!(
+                "`health` of instance \"{id}\" is set by its probe; use the state MAINTENANCE to \
+                 take it out of service"
+            ))));
+        }
+        let health = kept_health(self.health());
+        if instance.checked_health() != health {
+            instance.set_checked_health(health);
+            instance.health_detail.clone_from(&self.detail);
+            update(buffer, &mut instance)?;
+        }
+        done(SetInstanceHealthResponse { revision: instance.revision })
+    }
+}
+
+/// Sets the health that a probe found, unless the instance has changed since the probe began. So a
+/// late report affects neither a new registration nor the result of a later probe.
+impl Command for ReportProbe {
+    fn properties(&self) -> Properties<'_> {
+        Properties::INTERNAL
+    }
+
+    fn check(&self) -> Result<(), Refusal> {
+        check_health(self.health, &self.detail)
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        let Some(mut instance) = load(buffer, &self.service, &self.instance_id)? else {
+            return done(Done {});
+        };
+        if planted(Planted::StaleProbeReportApplied) {
+            instance.revision = self.revision;
+        }
+        if planted(Planted::ProbeEndsMaintenance) {
+            instance.set_state(InstanceState::Unspecified);
+        }
+        if instance.revision == self.revision {
+            instance.set_checked_health(kept_health(self.health()));
+            instance.health_detail.clone_from(&self.detail);
+            update(buffer, &mut instance)?;
+        }
+        done(Done {})
+    }
+}
+
+/// An instance as its row stores it.
+fn load(buffer: &WriteBuffer<'_>, service: &str, id: &str) -> Result<Option<Instance>, StoreError> {
+    let row = buffer.row(Keyspace::Instances, &row_key(service, id))?;
+    row.map(|row| write_buffer::decode(row.value)).transpose()
+}
+
+/// The instance that a call acts on.
+fn find(
+    buffer: &WriteBuffer<'_>,
+    service: &str,
+    id: &str,
+    registration: u64,
+) -> Decision<Instance> {
+    let instance = load(buffer, service, id)?.ok_or_else(|| not_found(service, id));
+    Ok(instance.and_then(|it| check_registration(&it, registration).map(|()| it)))
+}
+
+/// Checks that an instance is the registration that a call names; 0 names any.
+///
+/// # Errors
+/// The refusal of the call.
+pub fn check_registration(instance: &Instance, registration_id: u64) -> Result<(), Refusal> {
+    if [0, instance.registration_id].contains(&registration_id)
+        || planted(Planted::FormerRegistrationActs)
+    {
+        return Ok(());
+    }
+    let Instance { service, instance_id: id, address, .. } = instance;
+    let message = format!(
+        "instance \"{id}\" of service \"{service}\" was replaced by a registration of {address}: \
+         stop this one, or give it another instance id"
+    );
+    Err(refusal(Reason::InstanceReplaced, message).with("service", service).with("instance_id", id))
+}
+
+/// Writes a changed instance with a new revision.
+fn update(buffer: &mut WriteBuffer<'_>, instance: &mut Instance) -> Result<(), StoreError> {
+    let key = row_key(&instance.service, &instance.instance_id);
+    instance.revision = buffer.revision_for(Keyspace::Instances, &key).value();
+    let session = SessionId::new(instance.session_id);
+    buffer.write_row(Keyspace::Instances, &key, instance.encode_to_vec().into(), session)?;
+    Ok(())
+}
+
+/// Removes an instance.
+impl Command for DeregisterRequest {
+    client_request!(Deregister, needs_space: false, subject: instance_id);
+
+    fn check(&self) -> Result<(), Refusal> {
+        check_text("service", &self.service, 1, NAME_BYTES_MAX)?;
+        check_text("instance_id", &self.instance_id, 1, NAME_BYTES_MAX)
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        let (service, id) = (&self.service, &self.instance_id);
+        let instance = match find(buffer, service, id, self.registration_id)? {
+            Ok(instance) => instance,
+            Err(refusal) => return Ok(Err(refusal)),
+        };
+        buffer.delete_row(Keyspace::Instances, &row_key(service, id))?;
+        end_own(buffer, SessionId::new(instance.session_id))?;
+        done(DeregisterResponse { revision: buffer.head.revision.value() })
+    }
+}
+
+fn check_state(state: i32) -> Result<(), Refusal> {
+    match InstanceState::try_from(state) {
+        Ok(InstanceState::Unspecified) | Err(_) => Err(invalid(format!(
+            "`state` is {state}; it must be 1 (INSTANCE_STATE_SERVING), 2 (INSTANCE_STATE_DRAINING) \
+             or 3 (INSTANCE_STATE_MAINTENANCE)"
+        ))),
+        Ok(_) => Ok(()),
+    }
+}
+
+/// Checks the result of a check.
+fn check_health(health: i32, detail: &str) -> Result<(), Refusal> {
+    match Health::try_from(health) {
+        Ok(Health::Passing | Health::Warning | Health::Critical) => {
+            check_size("`detail`", detail.len(), DETAIL_BYTES_MAX)
+        }
+        _ => Err(invalid(format!(
+            "`health` is {health}; it must be 1 (HEALTH_PASSING), 2 (HEALTH_WARNING) or 3 \
+             (HEALTH_CRITICAL)"
+        ))),
+    }
+}
+
+/// Checks the filters of a request for instances.
+///
+/// # Errors
+/// The refusal of the request.
+pub fn validate_resolve(request: &ResolveRequest) -> Result<(), Refusal> {
+    if request.service.is_empty() {
+        return Err(invalid("service is empty"));
+    }
+    for (at, health) in request.health.iter().enumerate() {
+        if matches!(Health::try_from(*health), Ok(Health::Unspecified) | Err(_))
+            || request.health[..at].contains(health)
+        {
+            let message = format!("`health` has {health}; it takes each of 1 to 5 at most once");
+            return Err(invalid(message));
+        }
+    }
+    check_text("version", &request.version, 0, NAME_BYTES_MAX)?;
+    check_text("page_token", &request.page_token, 0, NAME_BYTES_MAX)?;
+    check_metadata(&request.metadata)
+}
+
+/// Whether an instance passes the filters of a request.
+fn is_selected(request: &ResolveRequest, instance: &Instance) -> bool {
+    let has_version = match request.version.strip_suffix('*') {
+        Some(prefix) => instance.version.starts_with(prefix),
+        None => request.version.is_empty() || instance.version == request.version,
+    };
+    has_version
+        && (request.zone.is_empty() || instance.zone == request.zone)
+        && (request.health.is_empty() || request.health.contains(&instance.health))
+        && request.metadata.iter().all(|(key, value)| instance.metadata.get(key) == Some(value))
+}
+
+pub(crate) fn check_address(field: &str, address: &str) -> Result<(), Refusal> {
+    let good = address.len() <= ADDRESS_BYTES_MAX
+        && address.rsplit_once(':').is_some_and(|(host, port)| {
+            let bracketed = host.starts_with('[') && host.ends_with(']') && host.len() > 2;
+            let host_good = !host.is_empty()
+                && !host.contains(|c: char| c.is_whitespace() || c.is_control())
+                && (bracketed || !host.contains(':'));
+            let digits = port.bytes().all(|byte| byte.is_ascii_digit());
+            host_good && digits && port.parse::<u16>().is_ok_and(|port| port > 0)
+        });
+    if good {
+        return Ok(());
+    }
+    let message = format!(
+        "`{field}` is \"{}\"; it must be `host:port`, as 10.0.0.1:80 or [::1]:80",
+        address.escape_debug()
+    );
+    Err(invalid(message))
+}
+
+/// The TTL of the instance's own session; `None` if it is absent or 0.
+fn own_ttl(request: &RegisterRequest) -> Result<Option<Duration>, Refusal> {
+    match &request.ttl {
+        None | Some(prost_types::Duration { seconds: 0, nanos: 0 }) => Ok(None),
+        ttl => duration::read_ttl(ttl.as_ref()).map(Some),
+    }
+}
+
+/// The key of an instance in its keyspace.
+pub(crate) fn row_key(service: &str, id: &str) -> Vec<u8> {
+    [service.as_bytes(), b"\0", id.as_bytes()].concat()
+}
+
+/// An id that no instance of the service has. It is derived from the entry's number, so that every
+/// node chooses the same.
+fn choose_id(buffer: &WriteBuffer<'_>, service: &str) -> Result<String, StoreError> {
+    let index = buffer.entry_number();
+    let mut id = format!("i-{index}");
+    let mut turn = 1_u64;
+    while buffer.row(Keyspace::Instances, &row_key(service, &id))?.is_some() {
+        turn += 1;
+        id = format!("i-{index}-{turn}");
+    }
+    Ok(id)
+}
+
+/// The state as rows store it: serving is the default and is not stored.
+const fn kept_state(state: InstanceState) -> InstanceState {
+    match state {
+        InstanceState::Serving => InstanceState::Unspecified,
+        other => other,
+    }
+}
+
+/// The checked health as rows store it: passing is the default and is not stored.
+const fn kept_health(health: Health) -> Health {
+    match health {
+        Health::Passing => Health::Unspecified,
+        other => other,
+    }
+}
+
+/// The instance in a row, with its state and health filled in.
+///
+/// # Errors
+/// If the row does not hold an instance.
+pub fn decode_instance(row: Bytes) -> Result<Instance, StoreError> {
+    let mut instance: Instance = write_buffer::decode(row)?;
+    if instance.state() == InstanceState::Unspecified {
+        instance.set_state(InstanceState::Serving);
+    }
+    if instance.checked_health() == Health::Unspecified {
+        instance.set_checked_health(Health::Passing);
+    }
+    instance.set_health(match instance.state() {
+        InstanceState::Draining => Health::Draining,
+        InstanceState::Maintenance => Health::Maintenance,
+        InstanceState::Serving | InstanceState::Unspecified => instance.checked_health(),
+    });
+    Ok(instance)
+}
+
+fn not_found(service: &str, id: &str) -> Refusal {
+    let message = format!("service \"{service}\" has no instance \"{id}\"");
+    let refusal = refusal(Reason::InstanceNotFound, message);
+    refusal.with("service", service).with("instance_id", id)
+}
+
+/// Removes the registrations of the nodes of the cluster that the state was restored from.
+pub(crate) fn remove_nodes(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
+    let range = KeyRange::prefix(&row_key(quorate_proto::NODE_SERVICE, ""));
+    let instances: Vec<Instance> = keyspace::rows(buffer, Keyspace::Instances, &range)
+        .map(|row| write_buffer::decode(row?.value))
+        .collect::<Result<_, StoreError>>()?;
+    for instance in instances {
+        buffer.delete_row(
+            Keyspace::Instances,
+            &row_key(quorate_proto::NODE_SERVICE, &instance.instance_id),
+        )?;
+        end_own(buffer, SessionId::new(instance.session_id))?;
+    }
+    Ok(())
+}
+
+/// Closes a session that was opened for an instance which no longer exists.
+fn end_own(buffer: &mut WriteBuffer<'_>, session: SessionId) -> Result<(), StoreError> {
+    match session::load(buffer, session)? {
+        Some(row) if row.kind() == Kind::Instance => ending::end(buffer, &[session], End::Closed),
+        _ => Ok(()),
+    }
+}
+
+impl View {
+    /// `discovery.v1.DiscoveryService/Resolve`.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn resolve(&self, request: &ResolveRequest) -> Result<ResolveResponse, StoreError> {
+        let mut range = KeyRange::prefix(&row_key(&request.service, ""));
+        range.start = page_start(range.start, &row_key(&request.service, &request.page_token));
+        let revision = self.head()?.revision.value();
+        let mut page = ResolveResponse { revision, ..ResolveResponse::default() };
+        let mut last = String::new();
+        let mut bytes = 0;
+        for row in keyspace::rows(self.reader().as_ref(), Keyspace::Instances, &range) {
+            let is_full = (1..=page.instances.len()).contains(&(request.page_size as usize));
+            if is_full || bytes >= PAGE_BYTES_MAX {
+                page.next_page_token = last;
+                break;
+            }
+            let instance = decode_instance(row?.value)?;
+            bytes += instance.encoded_len();
+            last.clone_from(&instance.instance_id);
+            if is_selected(request, &instance) {
+                page.instances.push(instance);
+            }
+        }
+        Ok(page)
+    }
+
+    /// One instance; `None` if it does not exist.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn instance(&self, service: &str, id: &str) -> Result<Option<Instance>, StoreError> {
+        let row =
+            keyspace::row(self.reader().as_ref(), Keyspace::Instances, &row_key(service, id))?;
+        row.map(|row| decode_instance(row.value)).transpose()
+    }
+
+    /// All instances, by service and id, for a watch of all services.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn instances(&self) -> Result<Vec<Instance>, StoreError> {
+        let all = KeyRange::prefix(b"");
+        let rows = keyspace::rows(self.reader().as_ref(), Keyspace::Instances, &all);
+        rows.map(|row| decode_instance(row?.value)).collect()
+    }
+
+    /// `discovery.v1.DiscoveryService/ListServices`.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn services(&self) -> Result<ListServicesResponse, StoreError> {
+        let mut services: Vec<Service> = Vec::new();
+        let all = KeyRange::prefix(b"");
+        // The keys have the names, so no instance is read.
+        for row in keyspace::currents(self.reader().as_ref(), Keyspace::Instances, &all) {
+            let (key, _) = row?;
+            let name = key.split(|byte| *byte == 0).next().unwrap_or_default();
+            match services.last_mut() {
+                Some(last) if last.name.as_bytes() == name => last.instance_count += 1,
+                _ => services.push(Service { name: write_buffer::text(name)?, instance_count: 1 }),
+            }
+        }
+        Ok(ListServicesResponse { services, revision: self.head()?.revision.value() })
+    }
+}
+
+#[cfg(test)]
+mod tests;

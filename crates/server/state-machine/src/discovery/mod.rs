@@ -1,0 +1,7 @@
+//! Service discovery: instances and their probes.
+
+mod instances;
+mod probe;
+
+pub(crate) use instances::{check_address, remove_nodes};
+pub use instances::{check_registration, decode_instance, validate_resolve};

@@ -1,0 +1,93 @@
+//! Elections. The leader of an election is the exclusive holder of its lock, so campaigns and
+//! resignations are the commands of `lock/`. This file adds the change of the leader's value.
+
+use prost::Message as _;
+
+use crate::{
+    apply::{
+        command::{Command, client_request, done},
+        effect::Keyspace,
+        outcome::Decision,
+    },
+    limits::{HOLDER_VALUE_BYTES_MAX, LOCK_NAME_BYTES_MAX, check_size, check_text},
+    lock,
+    rows::{
+        keyspace,
+        view::View,
+        write_buffer::{WriteBuffer, decode},
+    },
+};
+use quorate_proto::{
+    ELECTION_PREFIX,
+    command::v1::{Origin, Outcome, Reason, Refusal},
+    election::v1::{Leader, LeaderResponse, ProclaimRequest, ProclaimResponse},
+    election_lock,
+    lock::v1::Lock,
+    refusal,
+};
+use quorate_store::StoreError;
+use quorate_types::{Planted, SessionId, planted};
+
+impl Command for ProclaimRequest {
+    client_request!(Proclaim, needs_space: true, subject: name);
+
+    fn check(&self) -> Result<(), Refusal> {
+        check_election(&self.name)?;
+        check_size("`value`", self.value.len(), HOLDER_VALUE_BYTES_MAX)
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        let (name, token) = (election_lock(&self.name), self.fencing_token);
+        let mut leads = lock::is_held(buffer, &name, token)?;
+        if planted(Planted::FormerLeaderProclaims) {
+            leads = true;
+        }
+        let Some(row) = buffer.row(Keyspace::Locks, name.as_bytes())?.filter(|_| leads) else {
+            let message = format!(
+                "election {:?} has no leader with token {token}: campaign again",
+                self.name
+            );
+            let refused = refusal(Reason::WrongFencingToken, message);
+            return Ok(Err(refused.with("lock", name).with("fencing_token", token)));
+        };
+        let mut lock: Lock = decode(row.value)?;
+        lock.holder.get_or_insert_default().value.clone_from(&self.value);
+        let session = SessionId::new(row.session_id);
+        let revision =
+            buffer.write_row(Keyspace::Locks, &row.key, lock.encode_to_vec().into(), session)?;
+        done(ProclaimResponse { revision: revision.value() })
+    }
+}
+
+/// Checks the name of an election.
+///
+/// # Errors
+/// If it is empty, too long for the name of its lock, or has a zero byte.
+pub fn check_election(name: &str) -> Result<(), Refusal> {
+    check_text("name", name, 1, LOCK_NAME_BYTES_MAX - ELECTION_PREFIX.len())
+}
+
+/// The leader that holds an election's lock.
+#[must_use]
+pub fn leader_of(lock: Lock) -> Option<Leader> {
+    lock.holder.map(|holder| Leader {
+        value: holder.value,
+        fencing_token: holder.fencing_token,
+        owner: holder.owner,
+        session_id: holder.session_id,
+        elect_time: holder.acquire_time,
+    })
+}
+
+impl View {
+    /// `election.v1.ElectionService/Leader`.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn leader(&self, election: &str) -> Result<LeaderResponse, StoreError> {
+        let name = election_lock(election);
+        let row = keyspace::row(self.reader().as_ref(), Keyspace::Locks, name.as_bytes())?;
+        let leader = row.map(|row| decode(row.value)).transpose()?.and_then(leader_of);
+        Ok(LeaderResponse { leader, revision: self.head()?.revision.value() })
+    }
+}

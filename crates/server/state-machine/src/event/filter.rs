@@ -1,0 +1,65 @@
+//! Selects events by stream, type and tags: in reads, subscriptions and conditions.
+
+use crate::{
+    apply::outcome::invalid,
+    limits::{STREAM_BYTES_MAX, TAG_BYTES_MAX, check_text, too_many},
+};
+use quorate_proto::{
+    command::v1::Refusal,
+    event::v1::{EventFilter, RecordedEvent},
+};
+
+/// The most filters in a request, and the most types and tags in a filter.
+const FILTERS_MAX: usize = 32;
+
+/// Whether an event matches one of the filters. Without filters, every event is selected.
+#[must_use]
+pub fn selects(filters: &[EventFilter], event: &RecordedEvent) -> bool {
+    let RecordedEvent { stream, r#type, tags, .. } = event;
+    filters.is_empty() || filters.iter().any(|filter| matches(filter, stream, r#type, tags))
+}
+
+pub(crate) fn matches(filter: &EventFilter, stream: &str, kind: &str, tags: &[String]) -> bool {
+    stream.starts_with(&filter.stream_prefix)
+        && (filter.types.is_empty() || filter.types.iter().any(|wanted| wanted == kind))
+        && filter.tags.iter().all(|tag| tags.contains(tag))
+}
+
+/// Whether the index of types and tags finds the events that match: each filter has one of them.
+pub(crate) fn is_indexed(filters: &[EventFilter]) -> bool {
+    let indexed = |filter: &EventFilter| !filter.types.is_empty() || !filter.tags.is_empty();
+    !filters.is_empty() && filters.iter().all(indexed)
+}
+
+/// Checks the filters of a request.
+///
+/// # Errors
+/// The refusal, which names the field.
+pub fn check_filters(field: &str, filters: &[EventFilter]) -> Result<(), Refusal> {
+    if filters.len() > FILTERS_MAX {
+        return Err(too_many(&format!("`{field}`"), filters.len(), FILTERS_MAX));
+    }
+    for filter in filters {
+        check_text(&format!("{field}.stream_prefix"), &filter.stream_prefix, 0, STREAM_BYTES_MAX)?;
+        for (name, labels) in [("types", &filter.types), ("tags", &filter.tags)] {
+            let name = format!("{field}.{name}");
+            if labels.len() > FILTERS_MAX {
+                return Err(too_many(&format!("`{name}`"), labels.len(), FILTERS_MAX));
+            }
+            for label in labels {
+                check_text(&name, label, 1, TAG_BYTES_MAX)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Checks the filters of a condition: only those that the index serves are allowed, because every
+/// node evaluates them while it applies the command.
+pub(crate) fn check_indexed(field: &str, filters: &[EventFilter]) -> Result<(), Refusal> {
+    check_filters(field, filters)?;
+    if is_indexed(filters) {
+        return Ok(());
+    }
+    Err(invalid(format!("`{field}` must have at least one filter, each with `types` or `tags`")))
+}

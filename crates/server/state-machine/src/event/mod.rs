@@ -1,0 +1,12 @@
+//! Event streams: appends, reads, the index of types and tags, and retention.
+
+mod append;
+pub(crate) mod conditions;
+pub(crate) mod filter;
+pub(crate) mod index;
+pub(crate) mod merge;
+pub(crate) mod page;
+pub(crate) mod retention;
+pub(crate) mod stream;
+
+pub use append::{APPEND_BYTES_MAX, APPEND_TAGS_MAX, DATA_BYTES_MAX, EVENTS_MAX, STREAMS_MAX};

@@ -1,0 +1,136 @@
+//! The commands on keys: put and delete. Transactions contain the same operations (`txn.rs`).
+
+use bytes::Bytes;
+
+use crate::{
+    apply::{
+        command::{Command, client_request},
+        effect::Keyspace,
+        outcome::{Decision, invalid, session_not_found},
+    },
+    limits::{LOCK_NAME_BYTES_MAX, check_key, check_range, check_value},
+    lock,
+    rows::{keyspace::current_range, write_buffer::WriteBuffer},
+    session,
+};
+use quorate_proto::{
+    command::v1::{Origin, Outcome, Reason, Refusal},
+    kv::v1::{DeleteRangeRequest, DeleteRangeResponse, HeldLock, PutRequest, PutResponse},
+    refusal,
+};
+use quorate_store::StoreError;
+use quorate_types::{KeyRange, SessionId};
+
+impl Command for PutRequest {
+    client_request!(Put, needs_space: true, subject: key);
+
+    fn check(&self) -> Result<(), Refusal> {
+        check_key("key", &self.key)?;
+        check_value(&self.value)?;
+        check_held_lock(self.require_lock.as_ref())
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        Ok(put(buffer, self)?.map(|response| Some(response.into())))
+    }
+}
+
+/// Writes a key, for a command or an operation of a transaction.
+pub(crate) fn put(buffer: &mut WriteBuffer<'_>, request: &PutRequest) -> Decision<PutResponse> {
+    if let Err(refusal) = check_lock(buffer, request.require_lock.as_ref())? {
+        return Ok(Err(refusal));
+    }
+    let session = SessionId::new(request.session_id);
+    if !session.is_zero() && !session::exists(buffer, session)? {
+        return Ok(Err(session_not_found(session)));
+    }
+    let prev_kv = if request.prev_kv { buffer.row(Keyspace::User, &request.key)? } else { None };
+    if !buffer.budget.spend(1, prev_kv.as_ref().map_or(0, |prev| prev.value.len())) {
+        return Ok(Ok(PutResponse::default()));
+    }
+    let revision =
+        buffer.write_row(Keyspace::User, &request.key, request.value.clone(), session)?;
+    Ok(Ok(PutResponse { revision: revision.value(), prev_kv }))
+}
+
+impl Command for DeleteRangeRequest {
+    client_request!(DeleteRange, needs_space: false, subject: key);
+
+    fn check(&self) -> Result<(), Refusal> {
+        check_range("range", &self.key, &self.range_end)?;
+        check_held_lock(self.require_lock.as_ref())
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        Ok(delete_range(buffer, self)?.map(|response| Some(response.into())))
+    }
+}
+
+/// Deletes keys, for a command or an operation of a transaction.
+pub(crate) fn delete_range(
+    buffer: &mut WriteBuffer<'_>,
+    request: &DeleteRangeRequest,
+) -> Decision<DeleteRangeResponse> {
+    if let Err(refusal) = check_lock(buffer, request.require_lock.as_ref())? {
+        return Ok(Err(refusal));
+    }
+    let keys = deletable(buffer, &KeyRange::from_wire(&request.key, &request.range_end))?;
+    let mut response = DeleteRangeResponse { deleted: keys.len() as u64, ..Default::default() };
+    for key in keys {
+        if request.prev_kv
+            && let Some(prev) = buffer.row(Keyspace::User, &key)?
+        {
+            if !buffer.budget.spend(0, prev.value.len()) {
+                break;
+            }
+            response.prev_kvs.push(prev);
+        }
+        buffer.delete_row(Keyspace::User, &key)?;
+    }
+    response.revision = buffer.head.kv_revision().value();
+    Ok(Ok(response))
+}
+
+/// The keys in a range, counted as read and deleted; none if that exceeds the budget.
+fn deletable(buffer: &mut WriteBuffer<'_>, range: &KeyRange) -> Result<Vec<Bytes>, StoreError> {
+    let (mut keys, mut budget) = (Vec::new(), buffer.budget);
+    if !range.is_empty() {
+        let rows = current_range(Keyspace::User, range);
+        for row in buffer.scan(&rows.start, rows.end.as_deref()) {
+            let key = row?.0.slice(2..);
+            if !budget.spend(2, key.len()) {
+                keys.clear();
+                break;
+            }
+            keys.push(key);
+        }
+    }
+    buffer.budget = budget;
+    Ok(keys)
+}
+
+/// Checks the name and token of a lock that a request requires.
+pub(crate) fn check_held_lock(lock: Option<&HeldLock>) -> Result<(), Refusal> {
+    match lock {
+        Some(lock) if lock.name.is_empty() || lock.name.len() > LOCK_NAME_BYTES_MAX => {
+            Err(invalid(format!("a lock's name must have 1 to {LOCK_NAME_BYTES_MAX} bytes")))
+        }
+        Some(lock) if lock.fencing_token == 0 => Err(invalid("a fencing token is never 0")),
+        _ => Ok(()),
+    }
+}
+
+/// Checks that a lock is held with its token, if the request requires one.
+pub(crate) fn check_lock(buffer: &WriteBuffer<'_>, required: Option<&HeldLock>) -> Decision<()> {
+    let Some(HeldLock { name, fencing_token }) = required else { return Ok(Ok(())) };
+    if lock::is_held(buffer, name, *fencing_token)? {
+        return Ok(Ok(()));
+    }
+    let message = format!(
+        "lock {name:?} is not held with fencing token {fencing_token}: acquire it again before writing"
+    );
+    let refusal = refusal(Reason::WrongFencingToken, message)
+        .with("lock", name)
+        .with("fencing_token", fencing_token);
+    Ok(Err(refusal))
+}

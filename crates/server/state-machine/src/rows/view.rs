@@ -1,0 +1,212 @@
+//! Reads of the state, as pure functions of a consistent view.
+//!
+//! This file has the view itself and the reads of the revisioned keyspace. Locks, sessions, events
+//! and instances add their reads in their own files.
+
+use core::fmt::Write as _;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use prost::Message as _;
+use xxhash_rust::xxh3::Xxh3;
+
+use crate::{
+    apply::{
+        budget::Budget,
+        effect::{Change, Keyspace},
+        outcome::Decision,
+        settings::Limits,
+    },
+    rows::{
+        head::{self, Head},
+        history::{self, ChangeFilter, ChangeList, ChangePlace, RowList},
+        keyspace,
+        read::{self, validate_range},
+    },
+};
+use quorate_proto::{
+    cluster::v1::StateHashResponse,
+    command::v1::Refusal,
+    kv::v1::{KeyValue, RangeRequest, RangeResponse},
+};
+use quorate_store::{Reader, StoreError};
+use quorate_types::{Duration, Revision, SessionId};
+
+/// What a new leader loads of each session.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SessionInfo {
+    /// The session.
+    pub session: SessionId,
+    /// Its TTL.
+    pub ttl: Duration,
+    /// The longest possible remaining TTL, as far as it was recorded.
+    pub remaining: Duration,
+    /// Its epoch.
+    pub epoch: u64,
+}
+
+/// A consistent view of the state. Cheap to clone.
+#[derive(Clone)]
+pub struct View {
+    reader: Arc<dyn Reader>,
+}
+
+impl core::fmt::Debug for View {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        f.debug_struct("View").finish_non_exhaustive()
+    }
+}
+
+impl View {
+    /// Reads through a store's snapshot.
+    #[must_use]
+    pub fn new(reader: Arc<dyn Reader>) -> Self {
+        Self { reader }
+    }
+
+    /// The underlying rows.
+    #[must_use]
+    pub fn reader(&self) -> &Arc<dyn Reader> {
+        &self.reader
+    }
+
+    /// The position of the state.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn head(&self) -> Result<Head, StoreError> {
+        Ok(head::load(self.reader.as_ref())?.0)
+    }
+
+    /// `kv.v1.KvService/Range`. Returns at most 10,000 keys and about 3 MiB; `more` tells whether
+    /// the list was cut. At a past revision it reads about 32 MiB at most, so the list may be empty
+    /// although there is more.
+    ///
+    /// # Errors
+    /// If the store cannot be read. The inner error is the refusal of a malformed request, or of a
+    /// revision that was compacted or does not exist yet.
+    pub fn range(
+        &self,
+        request: &RangeRequest,
+    ) -> Result<Result<RangeResponse, Refusal>, StoreError> {
+        if let Err(refusal) = validate_range(request) {
+            return Ok(Err(refusal));
+        }
+        read::range(self.reader.as_ref(), &self.head()?, request, &mut Budget::new(Limits::NONE))
+    }
+
+    /// The changes after a position that `filter` selects, in order, up to about `bytes_max`; a
+    /// single change may be larger. A revision is split only if it does not fit by itself. Skipped
+    /// history counts too, so the list may be empty although there is more. Rejected as compacted
+    /// if the revision after `after` is not kept.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn changes(
+        &self,
+        filter: &ChangeFilter,
+        after: ChangePlace,
+        bytes_max: usize,
+    ) -> Decision<ChangeList> {
+        history::changes(self.reader.as_ref(), &self.head()?, filter, after, bytes_max)
+    }
+
+    /// The rows that `filter` selects from the key `from` on, in order, up to about `bytes_max`; a
+    /// single row may be larger. Rows written after `since` are omitted.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn rows(
+        &self,
+        filter: &ChangeFilter,
+        from: &[u8],
+        since: Revision,
+        bytes_max: usize,
+    ) -> Result<RowList, StoreError> {
+        history::rows(self.reader.as_ref(), filter, from, since, bytes_max)
+    }
+
+    /// The version of a row that a change replaced; `None` if it is no longer kept.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn replaced(&self, change: &Change) -> Result<Option<KeyValue>, StoreError> {
+        keyspace::replaced(self.reader.as_ref(), change)
+    }
+
+    /// `cluster.v1.ClusterService/StateHash`; `node_id` is left 0. Reads the whole state.
+    ///
+    /// The hash covers every version of users' keys that compaction keeps at the revision, whether
+    /// or not the sweep has deleted the others. The full hash covers every row.
+    ///
+    /// # Errors
+    /// If the store cannot be read. The inner error is the refusal of a revision that was compacted
+    /// or is not applied yet.
+    pub fn state_hash(&self, revision: Revision) -> Decision<StateHashResponse> {
+        let head = self.head()?;
+        let revision = if revision.is_zero() { head.kv_revision() } else { revision };
+        if let Err(refusal) = read::check_revision(&head, Keyspace::User, revision) {
+            return Ok(Err(refusal));
+        }
+        let compact = head.compact_revision_of(Keyspace::User);
+        let hash = self.hash_keys(revision, compact)?;
+        Ok(Ok(StateHashResponse {
+            node_id: 0,
+            revision: revision.value(),
+            compact_revision: compact.value(),
+            hash,
+            applied_index: head.index.value(),
+            full_hash: self.hash_rows()?,
+        }))
+    }
+
+    /// Hashes the keys at the compact revision, and the changes after it.
+    fn hash_keys(&self, upto: Revision, compact: Revision) -> Result<String, StoreError> {
+        let mut hash = Xxh3::new();
+        let (reader, head) = (self.reader.as_ref(), self.head()?);
+        let all = Bytes::from_static(&[0]);
+        let mut request = RangeRequest {
+            key: all.clone(),
+            range_end: all,
+            revision: compact.value(),
+            ..Default::default()
+        };
+        while !compact.is_zero() && !request.key.is_empty() {
+            let page = read::range(reader, &head, &request, &mut Budget::new(Limits::NONE))?;
+            let page = page.map_err(|refusal| StoreError::Failed(refusal.message))?;
+            page.kvs.iter().for_each(|kv| update(&mut hash, &[], &kv.encode_to_vec()));
+            request.key = page.next_key;
+        }
+        for row in keyspace::changes(reader, Keyspace::User, (compact.next(), 0), upto) {
+            let row = row?;
+            update(&mut hash, &[row.kind.byte()], &row.kv()?.encode_to_vec());
+        }
+        Ok(hex(&hash))
+    }
+
+    fn hash_rows(&self) -> Result<String, StoreError> {
+        let mut hash = Xxh3::new();
+        for row in self.reader.scan(&[], None) {
+            let (key, value) = row?;
+            update(&mut hash, &key, &value);
+        }
+        Ok(hex(&hash))
+    }
+}
+
+/// Adds a row to the hash of a state.
+pub(crate) fn update(hash: &mut Xxh3, key: &[u8], value: &[u8]) {
+    for part in [key, value] {
+        hash.update(&(part.len() as u64).to_be_bytes());
+        hash.update(part);
+    }
+}
+
+pub(crate) fn hex(hash: &Xxh3) -> String {
+    let mut text = String::with_capacity(32);
+    write!(text, "{:032x}", hash.digest128()).expect("a string takes everything");
+    text
+}
+
+#[cfg(test)]
+mod tests;

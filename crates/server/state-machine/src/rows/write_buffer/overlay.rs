@@ -1,0 +1,89 @@
+//! The rows that a run has changed, with what is needed to undo the latest changes.
+
+use core::{cmp::Ordering, iter, ops::Bound};
+
+use bytes::Bytes;
+
+use quorate_store::{
+    Rows,
+    changes::{Changes, Value},
+};
+
+#[derive(Default)]
+pub(super) struct Overlay {
+    pub(super) changes: Changes,
+    /// For each change since the mark: the start of its key in `keys`, and the change that it replaced.
+    undo: Vec<(usize, Option<Option<Bytes>>)>,
+    keys: Vec<u8>,
+}
+
+impl Overlay {
+    pub(super) fn set(&mut self, key: &[u8], value: Value<'_>) {
+        let mut replaced = None;
+        self.changes.insert(key, value, |old| replaced = Some(old.map(Bytes::copy_from_slice)));
+        self.undo.push((self.keys.len(), replaced));
+        self.keys.extend_from_slice(key);
+    }
+
+    /// Makes all changes so far final.
+    pub(super) fn mark(&mut self) {
+        self.undo.clear();
+        self.keys.clear();
+    }
+
+    /// Undoes the changes since the mark.
+    pub(super) fn undo(&mut self) {
+        while let Some((start, replaced)) = self.undo.pop() {
+            match replaced {
+                Some(value) => self.changes.insert(&self.keys[start..], value.into(), |_| {}),
+                None => self.changes.forget(&self.keys[start..]),
+            }
+            self.keys.truncate(start);
+        }
+    }
+
+    /// Applies the changes to the store's scan of a range.
+    pub(super) fn over<'a>(
+        &'a self,
+        rows: Rows<'a>,
+        start: &[u8],
+        end: Option<&[u8]>,
+        back: bool,
+    ) -> Rows<'a> {
+        let (from, limit) = match back {
+            true => (end.map_or(Bound::Unbounded, Bound::Excluded), Some(start)),
+            false => (Bound::Included(start), end),
+        };
+        let inside = move |key: &[u8], limit: Option<&[u8]>| {
+            limit.is_none_or(|limit| (key >= limit) == back)
+        };
+        let mut changes = self.changes.cursor(from, back);
+        if !changes.change().is_some_and(|(key, _)| inside(key, limit)) {
+            return rows;
+        }
+        let (limit, mut rows) = (limit.map(<[u8]>::to_vec), rows.fuse().peekable());
+        Box::new(iter::from_fn(move || {
+            while let Some((key, _)) =
+                changes.change().filter(|(key, _)| inside(key, limit.as_deref()))
+            {
+                let order = match rows.peek() {
+                    None => Ordering::Greater,
+                    Some(Err(_)) => break,
+                    Some(Ok((stored, _))) if back => key.cmp(stored),
+                    Some(Ok((stored, _))) => stored[..].cmp(key),
+                };
+                match order {
+                    Ordering::Less => break,
+                    Ordering::Equal => drop(rows.next()),
+                    Ordering::Greater => {}
+                }
+                let row = changes.value().map(|value| Ok((Bytes::copy_from_slice(key), value)));
+                changes.advance();
+                if row.is_some() {
+                    return row;
+                }
+            }
+            rows.next()
+        }))
+    }
+}

@@ -1,0 +1,295 @@
+//! Ends sessions, and releases everything that is bound to them.
+//!
+//! A session is closed by its client, or expires: then the leader proposes a command that carries
+//! the term and the epoch in which it was decided, and both are checked here (rule 24).
+//!
+//! The session itself ends with the entry that ends it: from then on it cannot be renewed, nothing
+//! can be bound to it, and the tokens of its locks are void. What was bound to it is released in
+//! stages: all queue positions before any lock, all locks before any key. An entry releases a
+//! bounded number ([`Limits::released`]), which is enough for most sessions. Later entries release
+//! the rest, and a timer makes sure that they come.
+//!
+//! [`Limits::released`]: crate::Limits::released
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use crate::{
+    apply::{
+        command::{Command, Properties, client_request, done},
+        dedup,
+        effect::{Keyspace, SessionEffect},
+        outcome::{Decision, invalid, session_not_found},
+        request_id::check_is_uuid,
+    },
+    lock,
+    rows::{
+        keyspace,
+        page::page_start,
+        tables::{Fields, Key, Table, miscounted},
+        view::View,
+        write_buffer::{self, WriteBuffer},
+    },
+    session,
+};
+use quorate_proto::{
+    command::v1::{Done, ExpireSessions, Origin, Outcome, Refusal},
+    session::v1::{CloseSessionRequest, CloseSessionResponse},
+};
+use quorate_store::StoreError;
+use quorate_types::{Planted, SessionId, planted};
+
+/// The part of an entry's allowance for sessions that ended earlier is one in this many, unless a
+/// timer created the entry. This keeps the delay for writers small.
+const SHARE_OF_WRITERS: u64 = 16;
+
+/// Why a session ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum End {
+    /// Closed, or no longer needed.
+    Closed,
+    /// Not renewed in time.
+    Expired,
+}
+
+/// Closes a session of any kind and releases everything bound to it. Clients cannot see or close
+/// the session of a node's own registration.
+impl Command for CloseSessionRequest {
+    client_request!(CloseSession, needs_space: false);
+
+    fn check(&self) -> Result<(), Refusal> {
+        check_is_uuid(&self.request_id)?;
+        if self.session_id == 0 {
+            return Err(invalid("`session_id` is missing"));
+        }
+        Ok(())
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        let session = SessionId::new(self.session_id);
+        if session::load(buffer, session)?.is_none_or(|row| row.is_of_node()) {
+            return Ok(Err(session_not_found(session)));
+        }
+        end(buffer, &[session], End::Closed)?;
+        done(CloseSessionResponse { revision: buffer.head.kv_revision().value() })
+    }
+}
+
+/// Ends the sessions that the leader found expired. An expiry with another term or epoch has no
+/// effect (rule 24).
+impl Command for ExpireSessions {
+    fn properties(&self) -> Properties<'_> {
+        Properties::INTERNAL
+    }
+
+    fn check(&self) -> Result<(), Refusal> {
+        Ok(())
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        if self.term != buffer.term.value() {
+            return done(Done {});
+        }
+        let mut expired = BTreeSet::new();
+        for known in &self.sessions {
+            let session = SessionId::new(known.session_id);
+            let Some(row) = session::load(buffer, session)? else { continue };
+            let mut is_current = row.epoch == known.epoch;
+            if planted(Planted::ExpiryWithoutEpoch) {
+                is_current = true;
+            }
+            if is_current {
+                expired.insert(session);
+            }
+        }
+        let expired: Vec<_> = expired.into_iter().collect();
+        end(buffer, &expired, End::Expired)?;
+        done(Done {})
+    }
+}
+
+/// Ends sessions. They cannot be used from now on, and what is bound to them is released
+/// in stages. No lock goes to an ended session.
+pub(crate) fn end(
+    buffer: &mut WriteBuffer<'_>,
+    sessions: &[SessionId],
+    why: End,
+) -> Result<(), StoreError> {
+    let mut ended = Vec::with_capacity(sessions.len());
+    for &session in sessions {
+        // A session that ended earlier is already being released.
+        if session::load(buffer, session)?.is_some() {
+            buffer.delete(session::key(session));
+            ended.push(session);
+        }
+    }
+    release(buffer, &ended, why)?;
+    let closed = ended.into_iter().map(|session| SessionEffect::Closed { session });
+    buffer.applied.sessions.extend(closed);
+    Ok(())
+}
+
+/// A stage: items that are released together.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    /// Its positions in the queues of locks.
+    Queues,
+    /// Rows that are bound to it.
+    Rows(Keyspace),
+    /// The outcomes of its request ids.
+    Requests,
+}
+
+const STAGES: [Stage; 5] = [
+    Stage::Queues,
+    Stage::Rows(Keyspace::Locks),
+    Stage::Rows(Keyspace::Instances),
+    Stage::Rows(Keyspace::User),
+    Stage::Requests,
+];
+
+/// The progress of an ended session.
+#[derive(Clone, PartialEq, prost::Message)]
+struct EndedRow {
+    /// Whether it expired; otherwise it was closed.
+    #[prost(bool, tag = "1")]
+    expired: bool,
+    /// The last key released in the current stage, so that deleted rows are not scanned again.
+    #[prost(bytes = "bytes", tag = "2")]
+    after: Bytes,
+}
+
+/// The key under which an ended session is listed; sessions in earlier stages come first.
+fn ended_key(stage: usize, session: SessionId) -> Bytes {
+    let stage = u8::try_from(stage).expect("there are few stages");
+    Key::of(Table::EndedSession).u8(stage).u64(session.value()).bytes()
+}
+
+/// Releases what is bound to sessions that end with this entry, as far as the allowance reaches.
+fn release(
+    buffer: &mut WriteBuffer<'_>,
+    sessions: &[SessionId],
+    why: End,
+) -> Result<(), StoreError> {
+    let ended = EndedRow { expired: why == End::Expired, after: Bytes::new() };
+    let mut left: Vec<_> = sessions.iter().map(|&session| (session, ended.clone())).collect();
+    for stage in 0..STAGES.len() {
+        let mut released = Vec::with_capacity(left.len());
+        for (session, mut row) in left {
+            if take_stage(buffer, session, stage, &mut row)? {
+                released.push((session, row));
+                continue;
+            }
+            if planted(Planted::SessionHalfEnded) {
+                continue;
+            }
+            buffer.counters.ended_sessions += 1;
+            buffer.save(ended_key(stage, session), &row);
+        }
+        left = released;
+    }
+    Ok(())
+}
+
+/// Continues with sessions that ended earlier; runs after each entry.
+pub(crate) fn step(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
+    if !buffer.timed {
+        buffer.allowance =
+            buffer.allowance.at_most((buffer.config.limits.released / SHARE_OF_WRITERS).max(1));
+    }
+    for _ in 0..buffer.config.limits.released {
+        if buffer.counters.ended_sessions == 0 {
+            break;
+        }
+        let first = buffer.scan_prefix(Key::of(Table::EndedSession)).next();
+        let (key, row) = first.ok_or_else(|| miscounted("ended sessions"))??;
+        let mut fields = Fields::of_key(&key);
+        let (stage, session) = (usize::from(fields.u8()?), SessionId::new(fields.u64()?));
+        let mut row: EndedRow = write_buffer::decode(row)?;
+        let before = row.clone();
+        if !take_stage(buffer, session, stage, &mut row)? {
+            if row != before {
+                buffer.save(key, &row);
+            }
+            return Ok(());
+        }
+        buffer.delete(key);
+        if stage + 1 < STAGES.len() {
+            buffer.save(ended_key(stage + 1, session), &row);
+        } else {
+            buffer.counters.ended_sessions -= 1;
+        }
+    }
+    Ok(())
+}
+
+/// Releases as much of one stage as the allowance permits. Returns whether the stage is complete.
+fn take_stage(
+    buffer: &mut WriteBuffer<'_>,
+    session: SessionId,
+    stage: usize,
+    row: &mut EndedRow,
+) -> Result<bool, StoreError> {
+    let stage =
+        STAGES.get(stage).ok_or_else(|| StoreError::Corrupt("a stage is not known".to_owned()))?;
+    let why = if row.expired { End::Expired } else { End::Closed };
+    match *stage {
+        Stage::Queues => lock::leave_queues(buffer, session, why),
+        Stage::Rows(keyspace) => release_rows(buffer, session, why, keyspace, &mut row.after),
+        Stage::Requests => dedup::forget_session(buffer, session),
+    }
+}
+
+fn release_rows(
+    buffer: &mut WriteBuffer<'_>,
+    session: SessionId,
+    why: End,
+    keyspace: Keyspace,
+    after: &mut Bytes,
+) -> Result<bool, StoreError> {
+    let range = Key::of(Table::Bound).u64(session.value()).u8(keyspace.byte()).prefix();
+    let prefix = range.start.len();
+    let start = match &**after {
+        [] => range.start,
+        after => page_start(range.start, &keyspace::bound_key(session, keyspace, after)),
+    };
+    let (mut keys, all) =
+        buffer.scan_allowed(&start, range.end.as_deref(), |key, _| Ok(key.slice(prefix..)))?;
+    for key in &keys {
+        if keyspace == Keyspace::Locks {
+            lock::release_ended(buffer, key, why)?;
+        } else {
+            buffer.delete_row(keyspace, key)?;
+        }
+    }
+    if all {
+        after.clear();
+    } else if let Some(last) = keys.pop() {
+        *after = last;
+    }
+    Ok(all)
+}
+
+impl View {
+    /// Sessions that have ended and still have something bound to them.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn ended_sessions(&self) -> Result<Vec<SessionId>, StoreError> {
+        let mut ended = Vec::new();
+        for table in [Table::Bound, Table::SessionDetail, Table::Sequence, Table::LowWater] {
+            let range = Key::of(table).prefix();
+            for row in self.reader().scan(&range.start, range.end.as_deref()) {
+                let session = SessionId::new(Fields::of_key(&row?.0).u64()?);
+                if ended.last() != Some(&session) && self.session(session)?.is_none() {
+                    ended.push(session);
+                }
+            }
+        }
+        Ok(ended)
+    }
+}
+
+#[cfg(test)]
+mod tests;

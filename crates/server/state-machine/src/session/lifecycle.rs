@@ -1,0 +1,405 @@
+//! Sessions, which show the cluster that a client is alive. What is bound to a session is released
+//! when it ends (`ending.rs`).
+//!
+//! The state stores when a session was opened and that it ended. How much of its TTL is left is
+//! kept only in the leader's memory; [`SessionEffect`] reports every start to it. Nothing here
+//! reads a clock.
+
+use bytes::Bytes;
+
+use crate::{
+    apply::{
+        command::{CHECKED, Command, Properties, client_request, done},
+        effect::{Keyspace, SessionEffect},
+        outcome::{Decision, grant_ended, invalid, session_not_found},
+        request_id::check_is_uuid,
+    },
+    duration,
+    limits::check_owner,
+    rows::{
+        page::{page_size, page_start},
+        tables::{Fields, Key, Table},
+        view::{SessionInfo, View},
+        write_buffer::{self, WriteBuffer},
+    },
+};
+use quorate_proto::{
+    command::v1::{CheckpointSessions, Done, Origin, Outcome, Refusal, outcome::Result as Answer},
+    session::v1::{
+        BoundInstance, DescribeResponse, ListRequest, ListResponse, OpenSessionRequest,
+        OpenSessionResponse, Session, session::Purpose,
+    },
+};
+use quorate_store::StoreError;
+use quorate_types::{Duration, SessionId};
+
+/// The TTL of a session that was opened for a queue position. The node that parks the call renews
+/// it, so the position is removed if the node fails.
+pub(crate) const WAITING_TTL: Duration = Duration::from_secs(10);
+
+/// The largest number of objects of one kind that is counted for a session.
+const COUNTED_MAX: usize = 10_000;
+
+/// A page ends after the session at which it has counted this many objects.
+const PAGE_COUNTED_MAX: u64 = 100_000;
+
+/// The limits of each list in a description.
+const LISTED_MAX: usize = 1_000;
+const LISTED_BYTES_MAX: usize = 512 << 10;
+
+/// A session as it is stored.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct SessionRow {
+    /// The whole TTL, in milliseconds.
+    #[prost(uint64, tag = "1")]
+    pub(crate) ttl_ms: u64,
+    /// The remaining TTL when it was last recorded, in milliseconds.
+    #[prost(uint64, tag = "2")]
+    pub(crate) remaining_ms: u64,
+    /// Grows each time the TTL is restarted through the log; an expiry must carry it.
+    #[prost(uint64, tag = "3")]
+    pub(crate) epoch: u64,
+    /// A label for people.
+    #[prost(string, tag = "4")]
+    pub(crate) owner: String,
+    /// The purpose for which it was opened.
+    #[prost(enumeration = "Kind", tag = "5")]
+    pub(crate) kind: i32,
+}
+
+/// The purpose of a session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Enumeration)]
+#[repr(i32)]
+pub(crate) enum Kind {
+    /// Never stored.
+    Unspecified = 0,
+    /// Opened by a client, for anything that it binds to it.
+    Explicit = 1,
+    /// For one position in a lock's queue. Nothing else can be bound to it.
+    Waiting = 2,
+    /// For one grant of a lock.
+    Holding = 3,
+    /// For one instance.
+    Instance = 4,
+}
+
+impl SessionRow {
+    /// Whether it is for the registration of one of the cluster's own nodes.
+    pub(crate) fn is_of_node(&self) -> bool {
+        self.kind() == Kind::Instance && self.owner == quorate_proto::NODE_SERVICE
+    }
+
+    /// The whole TTL.
+    pub(crate) fn ttl(&self) -> Duration {
+        Duration::from_millis(self.ttl_ms)
+    }
+}
+
+pub(crate) fn key(session: SessionId) -> Key {
+    Key::of(Table::Session).u64(session.value())
+}
+
+impl Command for OpenSessionRequest {
+    client_request!(OpenSession, needs_space: true);
+
+    fn check(&self) -> Result<(), Refusal> {
+        check_is_uuid(&self.request_id)?;
+        duration::read_ttl(self.ttl.as_ref())?;
+        check_owner(&self.owner)
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        let ttl = duration::read_ttl(self.ttl.as_ref()).expect(CHECKED);
+        let session = start(buffer, Kind::Explicit, ttl, &self.owner);
+        done(OpenSessionResponse {
+            session_id: session.value(),
+            ttl: Some(duration::to_wire(ttl)),
+            revision: buffer.head.kv_revision().value(),
+        })
+    }
+
+    fn confirm(&self, buffer: &mut WriteBuffer<'_>, _: &Origin, answer: &Outcome) -> Decision<()> {
+        let Some(Answer::OpenSession(opened)) = &answer.result else { return Ok(Ok(())) };
+        let session = SessionId::new(opened.session_id);
+        if restart(buffer, session)? {
+            return Ok(Ok(()));
+        }
+        let what = format!("opened session {session}");
+        Ok(Err(grant_ended(&what).with("session_id", session)))
+    }
+}
+
+/// Records the remaining part of long TTLs, so that a new leader does not restart them in full. The
+/// epoch grows, so an expiry that was decided before the checkpoint is void.
+impl Command for CheckpointSessions {
+    fn properties(&self) -> Properties<'_> {
+        Properties::INTERNAL
+    }
+
+    fn check(&self) -> Result<(), Refusal> {
+        Ok(())
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        for left in &self.sessions {
+            let session = SessionId::new(left.session_id);
+            if let Some(mut row) = load(buffer, session)? {
+                row.remaining_ms = left.remaining_ms.min(row.ttl_ms);
+                save_started(buffer, session, row);
+            }
+        }
+        done(Done {})
+    }
+}
+
+/// Opens the session of this entry. Its id is the entry's number, so an entry opens at most one.
+pub(crate) fn start(
+    buffer: &mut WriteBuffer<'_>,
+    kind: Kind,
+    ttl: Duration,
+    owner: &str,
+) -> SessionId {
+    let session = SessionId::new(buffer.entry_number());
+    let ttl_ms = duration::millis(ttl);
+    let row = SessionRow {
+        ttl_ms,
+        remaining_ms: ttl_ms,
+        epoch: 0,
+        owner: owner.to_owned(),
+        kind: kind.into(),
+    };
+    save_started(buffer, session, row);
+    session
+}
+
+/// Turns a waiter's session into a holder's: its TTL starts with this entry.
+pub(crate) fn start_holding(
+    buffer: &mut WriteBuffer<'_>,
+    session: SessionId,
+    ttl: Duration,
+) -> Result<(), StoreError> {
+    let mut row = load(buffer, session)?.expect("a waiter leaves its line when its session ends");
+    row.ttl_ms = duration::millis(ttl);
+    row.remaining_ms = row.ttl_ms;
+    row.kind = Kind::Holding.into();
+    save_started(buffer, session, row);
+    Ok(())
+}
+
+/// Restarts a session's whole TTL with this entry. `false` if the session does not exist.
+pub(crate) fn restart(
+    buffer: &mut WriteBuffer<'_>,
+    session: SessionId,
+) -> Result<bool, StoreError> {
+    let Some(mut row) = load(buffer, session)? else { return Ok(false) };
+    row.remaining_ms = row.ttl_ms;
+    save_started(buffer, session, row);
+    Ok(true)
+}
+
+/// Stores a session whose TTL starts with this entry, and reports that to the leader.
+pub(crate) fn save_started(buffer: &mut WriteBuffer<'_>, session: SessionId, mut row: SessionRow) {
+    row.epoch += 1;
+    buffer.save(key(session), &row);
+    buffer.applied.sessions.push(SessionEffect::Started {
+        session,
+        ttl: Duration::from_millis(row.remaining_ms),
+        full_ttl: row.ttl(),
+        epoch: row.epoch,
+    });
+}
+
+/// A session of any kind.
+pub(crate) fn load(
+    buffer: &WriteBuffer<'_>,
+    session: SessionId,
+) -> Result<Option<SessionRow>, StoreError> {
+    buffer.load(&key(session))
+}
+
+/// A session that locks, instances and keys may be bound to. Sessions of waiters are excluded,
+/// because the end of a wait must not release anything else. So are sessions of nodes: renewing a
+/// lock bound to one would keep a dead node registered.
+pub(crate) fn load_bindable(
+    buffer: &WriteBuffer<'_>,
+    session: SessionId,
+) -> Result<Option<SessionRow>, StoreError> {
+    Ok(load(buffer, session)?.filter(|row| row.kind() != Kind::Waiting && !row.is_of_node()))
+}
+
+/// Whether a session exists that something may be bound to.
+pub(crate) fn exists(buffer: &WriteBuffer<'_>, session: SessionId) -> Result<bool, StoreError> {
+    Ok(load_bindable(buffer, session)?.is_some())
+}
+
+impl View {
+    /// All sessions, in the order of their ids.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn sessions(&self) -> Result<Vec<SessionInfo>, StoreError> {
+        let range = Key::of(Table::Session).prefix();
+        self.reader()
+            .scan(&range.start, range.end.as_deref())
+            .map(|row| {
+                let (key, value) = row?;
+                let session = SessionId::new(Fields::of_key(&key).u64()?);
+                Ok(info(session, &write_buffer::decode(value)?))
+            })
+            .collect()
+    }
+
+    /// Whether a session is for the registration of one of the cluster's own nodes.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn is_node_session(&self, session: SessionId) -> Result<bool, StoreError> {
+        let row: Option<SessionRow> = write_buffer::load(self.reader().as_ref(), &key(session))?;
+        Ok(row.is_some_and(|row| row.is_of_node()))
+    }
+
+    /// One session; `None` if it does not exist.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn session(&self, session: SessionId) -> Result<Option<SessionInfo>, StoreError> {
+        let row = write_buffer::load(self.reader().as_ref(), &key(session))?;
+        Ok(row.map(|row| info(session, &row)))
+    }
+}
+
+fn info(session: SessionId, row: &SessionRow) -> SessionInfo {
+    SessionInfo {
+        session,
+        ttl: row.ttl(),
+        remaining: Duration::from_millis(row.remaining_ms),
+        epoch: row.epoch,
+    }
+}
+
+// What operators see of sessions. Each read is bounded, however much is bound to a session.
+impl View {
+    /// `session.v1.SessionService/List`. The page token is the last id of the previous page.
+    ///
+    /// # Errors
+    /// If the store cannot be read. The inner error is the refusal of a malformed page token.
+    pub fn session_list(&self, request: &ListRequest) -> Decision<ListResponse> {
+        let mut range = Key::of(Table::Session).prefix();
+        if !request.page_token.is_empty() {
+            let Ok(last) = request.page_token.parse() else {
+                return Ok(Err(invalid("`page_token` is not from an earlier response")));
+            };
+            range.start = page_start(range.start, &key(SessionId::new(last)));
+        }
+        let size = page_size(request.page_size);
+        let mut response = ListResponse {
+            revision: self.head()?.kv_revision().value(),
+            ..ListResponse::default()
+        };
+        let mut counted = 0;
+        for row in self.reader().scan(&range.start, range.end.as_deref()) {
+            let (key, value) = row?;
+            let row: SessionRow = write_buffer::decode(value)?;
+            if row.is_of_node() {
+                continue;
+            }
+            if response.sessions.len() == size || counted >= PAGE_COUNTED_MAX {
+                let last = response.sessions.last().map(|session| session.session_id.to_string());
+                response.next_page_token = last.expect("a page has at least one session");
+                break;
+            }
+            let session = self.read_session(SessionId::new(Fields::of_key(&key).u64()?), &row)?;
+            let Session { lock_count, instance_count, key_count, wait_count, .. } = session;
+            counted += lock_count + instance_count + key_count + wait_count;
+            response.sessions.push(session);
+        }
+        Ok(Ok(response))
+    }
+
+    /// `session.v1.SessionService/Describe`.
+    ///
+    /// # Errors
+    /// If the store cannot be read. The inner error is the refusal if there is no such session.
+    pub fn session_description(&self, session: SessionId) -> Decision<DescribeResponse> {
+        let row: Option<SessionRow> = write_buffer::load(self.reader().as_ref(), &key(session))?;
+        let Some(row) = row.filter(|row| !row.is_of_node()) else {
+            return Ok(Err(session_not_found(session)));
+        };
+        let text = |name: Bytes| write_buffer::text(&name);
+        // The row of a shared grant has its token after the name.
+        let lock =
+            |row: Bytes| write_buffer::text(row.split(|&byte| byte == 0).next().unwrap_or(&row));
+        let instance = |key: Bytes| {
+            let key = write_buffer::text(&key)?;
+            let (service, id) = key.split_once('\0').unwrap_or((&key, ""));
+            Ok(BoundInstance { service: service.to_owned(), instance_id: id.to_owned() })
+        };
+        Ok(Ok(DescribeResponse {
+            session: Some(self.read_session(session, &row)?),
+            locks: self.names_below(bound(session, Keyspace::Locks), lock)?,
+            instances: self.names_below(bound(session, Keyspace::Instances), instance)?,
+            keys: self.names_below(bound(session, Keyspace::User), Ok)?,
+            waits: self.names_below(waits(session), text)?,
+            revision: self.head()?.kv_revision().value(),
+        }))
+    }
+
+    fn read_session(&self, session: SessionId, row: &SessionRow) -> Result<Session, StoreError> {
+        let purpose = match row.kind() {
+            Kind::Unspecified => Purpose::Unspecified,
+            Kind::Explicit => Purpose::Client,
+            Kind::Waiting => Purpose::Wait,
+            Kind::Holding => Purpose::Lock,
+            Kind::Instance => Purpose::Instance,
+        };
+        Ok(Session {
+            session_id: session.value(),
+            ttl: Some(duration::to_wire(row.ttl())),
+            owner: row.owner.clone(),
+            purpose: purpose.into(),
+            lock_count: self.count_below(bound(session, Keyspace::Locks))?,
+            instance_count: self.count_below(bound(session, Keyspace::Instances))?,
+            key_count: self.count_below(bound(session, Keyspace::User))?,
+            wait_count: self.count_below(waits(session))?,
+        })
+    }
+
+    /// The number of rows below a key, up to [`COUNTED_MAX`].
+    fn count_below(&self, prefix: Key) -> Result<u64, StoreError> {
+        let range = prefix.prefix();
+        let rows = self.reader().scan(&range.start, range.end.as_deref()).take(COUNTED_MAX);
+        rows.map(|row| row.map(|_| 1)).sum()
+    }
+
+    /// The last fields of the rows below a key, as far as the limits permit.
+    fn names_below<T>(
+        &self,
+        prefix: Key,
+        read: impl Fn(Bytes) -> Result<T, StoreError>,
+    ) -> Result<Vec<T>, StoreError> {
+        let (start, range) = (prefix.len(), prefix.prefix());
+        let (mut names, mut bytes) = (Vec::new(), 0);
+        for row in self.reader().scan(&range.start, range.end.as_deref()).take(LISTED_MAX) {
+            let name = row?.0.slice(start..);
+            bytes += name.len();
+            if bytes > LISTED_BYTES_MAX {
+                break;
+            }
+            names.push(read(name)?);
+        }
+        Ok(names)
+    }
+}
+
+/// The rows of one part of the keyspace that are bound to a session.
+fn bound(session: SessionId, keyspace: Keyspace) -> Key {
+    Key::of(Table::Bound).u64(session.value()).u8(keyspace.byte())
+}
+
+/// The locks that a session waits for.
+fn waits(session: SessionId) -> Key {
+    Key::of(Table::SessionDetail).u64(session.value())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,9 @@
+//! Sessions: their start, and their end with everything that is bound to them.
+
+pub(crate) mod ending;
+mod lifecycle;
+
+pub(crate) use lifecycle::{
+    Kind, SessionRow, WAITING_TTL, exists, key, load, load_bindable, restart, save_started, start,
+    start_holding,
+};

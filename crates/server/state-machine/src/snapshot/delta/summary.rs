@@ -1,0 +1,106 @@
+//! Hashes of groups of consecutive rows. Both sides must form the groups in the same way.
+
+use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::rows::head;
+use quorate_proto::raft::v1::{
+    SummarizeStateRequest, SummarizeStateResponse, summarize_state_request::Range,
+};
+use quorate_store::{Reader, Rows, StoreError};
+
+/// The weight of the largest groups. A small row weighs 1.
+pub(super) const GROUP_ROWS_MAX: u32 = 512;
+
+/// The weight of the rows that are compared at a time: at most about 32 MiB of values and 2 MiB of
+/// keys.
+const PAGE_ROWS: u32 = 32 * GROUP_ROWS_MAX;
+
+/// Consecutive rows.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Group {
+    pub(super) after: Bytes,
+    pub(super) last: Bytes,
+    pub(super) hash: u64,
+}
+
+/// The rows after one key and through another; without an end if that is empty.
+pub(super) fn rows_in<'a>(reader: &'a dyn Reader, after: &[u8], through: &[u8]) -> Rows<'a> {
+    let next = |key: &[u8]| [key, &[0]].concat();
+    let end = (!through.is_empty()).then(|| next(through));
+    reader.scan(&next(after), end.as_deref())
+}
+
+pub(super) fn hash_row(seed: u64, key: &[u8], value: &[u8]) -> u64 {
+    xxh3_64_with_seed(value, xxh3_64_with_seed(key, seed))
+}
+
+fn weight(key: &[u8], value: &[u8]) -> u32 {
+    (1 + key.len() / 128 + value.len() / 2_048).min(GROUP_ROWS_MAX as usize) as u32
+}
+
+/// Takes the next group; returns its last key, its hash and its weight.
+pub(super) fn take_group(
+    rows: &mut Rows<'_>,
+    request: &SummarizeStateRequest,
+) -> Result<Option<(Bytes, u64, u32)>, StoreError> {
+    let (mut last, mut hash, mut taken) = (None, request.seed, 0);
+    while taken < request.group_rows.clamp(1, GROUP_ROWS_MAX)
+        && let Some((key, value)) = rows.next().transpose()?
+    {
+        hash = hash_row(hash, &key, &value);
+        taken += weight(&key, &value);
+        last = Some(key);
+    }
+    Ok(last.map(|last| (last, hash, taken)))
+}
+
+/// `raft.v1.RaftService/SummarizeState`. Reads about 32,768 rows at most, and fewer large ones.
+///
+/// # Errors
+/// If the store cannot be read.
+pub fn summarize(
+    reader: &dyn Reader,
+    request: &SummarizeStateRequest,
+) -> Result<SummarizeStateResponse, StoreError> {
+    let applied_index = head::load(reader)?.0.index.value();
+    let mut summary = SummarizeStateResponse { applied_index, ..Default::default() };
+    let (mut before, mut read) = (Bytes::new(), 0);
+    for Range { after, through } in request.ranges.iter().take(PAGE_ROWS as usize) {
+        // Ranges with an end are parts of an earlier page, so they never reach their limit.
+        let limit = if through.is_empty() { PAGE_ROWS } else { 2 * PAGE_ROWS };
+        let mut rows = rows_in(reader, after, through);
+        while read < limit
+            && let Some((last, hash, weight)) = take_group(&mut rows, request)?
+        {
+            let shared = before.iter().zip(&last).take_while(|(one, other)| one == other).count();
+            summary.shared_bytes.push(shared as u32);
+            summary.suffixes.push(last.slice(shared..));
+            summary.hashes.push(hash);
+            (before, read) = (last, read + weight);
+        }
+    }
+    Ok(summary)
+}
+
+/// The groups of a summary; `None` unless they cover exactly the requested ranges.
+pub(super) fn groups(ranges: &[Range], summary: &SummarizeStateResponse) -> Option<Vec<Group>> {
+    let mut parts = summary.shared_bytes.iter().zip(&summary.suffixes).zip(&summary.hashes);
+    let (mut groups, mut last, mut read) = (Vec::new(), Bytes::new(), 0);
+    for range in ranges {
+        let (mut after, is_open) = (range.after.clone(), range.through.is_empty());
+        while is_open || after != range.through {
+            let Some(((&shared, suffix), &hash)) = parts.next() else {
+                return is_open.then_some(groups);
+            };
+            last = [last.get(..shared as usize)?, suffix].concat().into();
+            read += 1 + last.len() / 128;
+            if last <= after || read > 2 * PAGE_ROWS as usize {
+                return None;
+            }
+            groups.push(Group { after, last: last.clone(), hash });
+            after = last.clone();
+        }
+    }
+    parts.next().is_none().then_some(groups)
+}

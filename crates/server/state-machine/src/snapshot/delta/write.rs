@@ -1,0 +1,225 @@
+//! The sender of an incremental snapshot, without I/O.
+//!
+//! It handles one page of the receiver's rows at a time. It requests hashes of ever smaller groups
+//! for those that differ, down to single rows. Then it reads its own rows of the page, for the
+//! changes and for the hash of the whole state. The work and memory of a step are bounded.
+
+use core::{fmt, mem};
+use std::{collections::VecDeque, sync::Arc};
+
+use bytes::Bytes;
+use prost::Message as _;
+use xxhash_rust::xxh3::Xxh3;
+
+use super::{
+    format::{BLOCK_BYTES, BLOCK_END, Block, CONTINUED, MAGIC, RowChange},
+    summary::{self, GROUP_ROWS_MAX, Group, rows_in},
+};
+use crate::{
+    rows::view::update,
+    snapshot::{CHUNK_BYTES_MAX, SnapshotError},
+};
+use quorate_proto::raft::v1::{
+    SummarizeStateRequest, SummarizeStateResponse, summarize_state_request::Range,
+};
+use quorate_store::{Reader, StoreError};
+
+/// Into how many groups one that differs is divided.
+const FAN_OUT: u32 = 8;
+
+/// What the caller of a [`DeltaWriter`] does next.
+#[derive(Debug)]
+pub enum DeltaStep {
+    /// Sends this to the receiver, and passes the response to [`DeltaWriter::compare`].
+    Ask(SummarizeStateRequest),
+    /// Sends this chunk of at most 256 KiB.
+    Chunk(Bytes),
+    /// Sends this chunk, which completes the snapshot.
+    Last(Bytes),
+}
+
+/// Writes what another state lacks of a view. It keeps the view until it is dropped.
+pub struct DeltaWriter {
+    reader: Arc<dyn Reader>,
+    /// The open request; it has no ranges while a page is written.
+    request: SummarizeStateRequest,
+    /// The index of the receiver's state.
+    base: Option<u64>,
+    /// The rest of the page; it has no end after the receiver's last row.
+    page: Range,
+    /// The receiver's single rows in the parts of the page that differ.
+    theirs: VecDeque<Group>,
+    state_hash: Xxh3,
+    block: Block,
+    block_bytes: usize,
+    chunks: VecDeque<Bytes>,
+    chunks_hash: Xxh3,
+    ended: bool,
+}
+
+impl fmt::Debug for DeltaWriter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("DeltaWriter").field("base", &self.base).finish_non_exhaustive()
+    }
+}
+
+impl DeltaWriter {
+    /// Starts with a consistent view and a random seed. The first step is [`DeltaStep::Ask`].
+    #[must_use]
+    pub fn new(reader: Arc<dyn Reader>, seed: u64) -> Self {
+        let mut writer = Self {
+            reader,
+            request: SummarizeStateRequest { seed, ..Default::default() },
+            base: None,
+            page: Range::default(),
+            theirs: VecDeque::new(),
+            state_hash: Xxh3::new(),
+            block: Block::default(),
+            block_bytes: 0,
+            chunks: [Bytes::from_static(MAGIC)].into(),
+            chunks_hash: Xxh3::new(),
+            ended: false,
+        };
+        writer.next_page();
+        writer
+    }
+
+    /// The next step.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn step(&mut self) -> Result<DeltaStep, StoreError> {
+        loop {
+            if !self.request.ranges.is_empty() {
+                return Ok(DeltaStep::Ask(self.request.clone()));
+            }
+            if let Some(chunk) = self.chunks.pop_front() {
+                self.chunks_hash.update(&chunk);
+                return Ok(DeltaStep::Chunk(chunk));
+            }
+            if self.ended {
+                let mut trailer = self.base.unwrap_or_default().to_be_bytes().to_vec();
+                trailer.extend(self.state_hash.digest128().to_be_bytes());
+                self.chunks_hash.update(&trailer);
+                trailer.extend(self.chunks_hash.digest128().to_be_bytes());
+                return Ok(DeltaStep::Last(trailer.into()));
+            }
+            self.write_page()?;
+        }
+    }
+
+    /// Takes the response to [`DeltaStep::Ask`].
+    ///
+    /// # Errors
+    /// If it is malformed, the receiver has deleted a row that is compared, or the store cannot be read.
+    pub fn compare(&mut self, summary: &SummarizeStateResponse) -> Result<(), SnapshotError> {
+        let has_moved = *self.base.get_or_insert(summary.applied_index) != summary.applied_index;
+        let groups = summary::groups(&mem::take(&mut self.request.ranges), summary);
+        if has_moved && groups.is_none() {
+            return Err(SnapshotError::BaseChanged);
+        }
+        let groups = groups.ok_or(SnapshotError::Delta("the receiver's summary is malformed"))?;
+        if self.request.group_rows == 1 {
+            self.theirs = groups.into();
+            return Ok(());
+        }
+        if self.request.group_rows == GROUP_ROWS_MAX {
+            self.page.through = groups.last().map(|group| group.last.clone()).unwrap_or_default();
+        }
+        for Group { after, last, hash } in groups {
+            let mut rows = rows_in(self.reader.as_ref(), &after, &last);
+            if summary::take_group(&mut rows, &self.request)?.is_some_and(|ours| ours.1 == hash) {
+                continue;
+            }
+            match self.request.ranges.last_mut() {
+                Some(range) if range.through == after => range.through = last,
+                _ => self.request.ranges.push(Range { after, through: last }),
+            }
+        }
+        self.request.group_rows /= FAN_OUT;
+        Ok(())
+    }
+
+    /// All chunks for a receiver in this process.
+    ///
+    /// # Errors
+    /// If a store cannot be read.
+    pub fn chunks_for(mut self, receiver: &dyn Reader) -> Result<Vec<Bytes>, SnapshotError> {
+        let mut chunks = Vec::new();
+        loop {
+            match self.step()? {
+                DeltaStep::Ask(request) => {
+                    self.compare(&summary::summarize(receiver, &request)?)?
+                }
+                DeltaStep::Chunk(chunk) => chunks.push(chunk),
+                DeltaStep::Last(chunk) => {
+                    chunks.push(chunk);
+                    return Ok(chunks);
+                }
+            }
+        }
+    }
+
+    fn next_page(&mut self) {
+        self.page.after = mem::take(&mut self.page.through);
+        self.request.ranges = vec![self.page.clone()];
+        self.request.group_rows = GROUP_ROWS_MAX;
+    }
+
+    /// Continues the page until there is a chunk or the page ends.
+    fn write_page(&mut self) -> Result<(), StoreError> {
+        let (reader, is_last) = (Arc::clone(&self.reader), self.page.through.is_empty());
+        for row in rows_in(reader.as_ref(), &self.page.after, &self.page.through) {
+            let (key, value) = row?;
+            update(&mut self.state_hash, &key, &value);
+            while let Some(deleted) = self.take_theirs(|last| *last < key) {
+                self.push(deleted.last, None);
+            }
+            let is_lacking = match self.take_theirs(|last| *last == key) {
+                Some(theirs) => theirs.hash != summary::hash_row(self.request.seed, &key, &value),
+                None => is_last || self.theirs.front().is_some_and(|next| next.after < key),
+            };
+            if is_lacking {
+                self.push(key.clone(), Some(value));
+            }
+            if !self.chunks.is_empty() {
+                self.page.after = key;
+                return Ok(());
+            }
+        }
+        while let Some(deleted) = self.theirs.pop_front() {
+            self.push(deleted.last, None);
+        }
+        if is_last {
+            self.end_block();
+            self.ended = true;
+        } else {
+            self.next_page();
+        }
+        Ok(())
+    }
+
+    fn take_theirs(&mut self, fits: impl Fn(&Bytes) -> bool) -> Option<Group> {
+        self.theirs.front().filter(|row| fits(&row.last))?;
+        self.theirs.pop_front()
+    }
+
+    fn push(&mut self, key: Bytes, value: Option<Bytes>) {
+        let change = RowChange { key, value };
+        self.block_bytes += change.encoded_len();
+        self.block.changes.push(change);
+        if self.block_bytes >= BLOCK_BYTES {
+            self.end_block();
+        }
+    }
+
+    fn end_block(&mut self) {
+        self.block_bytes = 0;
+        let block = mem::take(&mut self.block).encode_to_vec();
+        let mut parts = block.chunks(CHUNK_BYTES_MAX - 1);
+        while let Some(part) = parts.next() {
+            let tag = if parts.len() == 0 { BLOCK_END } else { CONTINUED };
+            self.chunks.push_back([&[tag], part].concat().into());
+        }
+    }
+}

@@ -1,0 +1,208 @@
+//! How rows get into a table's runs, and when runs are merged.
+//!
+//! Rows above all keys of their table are appended to its oldest run, and the others become a new run.
+//! A run is merged into the one before it when it weighs a third of what it overlaps there. A deletion
+//! weighs as much as the row that it hides. So a table has a logarithmic number of runs, and about
+//! half as much garbage as rows at most. A merge advances in steps, in the order of keys, at a pace
+//! that follows the writes (Sears and Ramakrishnan, "bLSM", 2012).
+
+use std::sync::{Arc, atomic::Ordering::Relaxed};
+
+use bytes::Bytes;
+
+use super::{
+    run::{Cursor, Run, Segments, Table, ending_below, table_of},
+    segment::{Context, Segment},
+    space::Result,
+    writer::Writer,
+};
+use crate::changes::{self, Change};
+
+/// A run may weigh this fraction of the one before it.
+const RATIO: u64 = 3;
+/// The same when space is short.
+const RATIO_THOROUGH: u64 = 64;
+/// Replaced rows of the index may take about this many bytes of memory for each key.
+const INDEX_GARBAGE_BYTES: u64 = 32;
+/// A scan that passes a deletion takes about as long as a merge of this many bytes.
+const SKIP_BYTES: u64 = 32;
+
+fn weight(segments: &[Arc<Segment>]) -> u64 {
+    segments.iter().map(|segment| segment.about.bytes + segment.about.hidden_bytes).sum()
+}
+
+fn rows_of(segment: &Arc<Segment>) -> Result<Cursor> {
+    Cursor::new([Arc::clone(segment)].into(), (&[], None), false, true)
+}
+
+fn copy(mut rows: Cursor, writer: &mut Writer<'_>) -> Result<()> {
+    while let Some(change) = rows.change() {
+        writer.push(change)?;
+        rows.advance()?;
+    }
+    Ok(())
+}
+
+/// Keeps segments that get no changes. A small one is joined with new rows before it, or with those
+/// after it if `more` follow.
+fn keep(mut segments: &[Arc<Segment>], writer: &mut Writer<'_>, more: bool) -> Result<()> {
+    if let [first, rest @ ..] = segments
+        && first.is_small()
+        && writer.is_open()
+    {
+        copy(rows_of(first)?, writer)?;
+        segments = rest;
+    }
+    match segments {
+        [rest @ .., last] if more && last.is_small() => {
+            writer.reuse(rest)?;
+            copy(rows_of(last)?, writer)
+        }
+        _ => writer.reuse(segments),
+    }
+}
+
+impl Table {
+    /// Writes the changes at the cursor that belong to table `id`. Returns how many bytes each merge
+    /// must advance to keep up.
+    pub(super) fn flush(
+        &mut self,
+        context: &Arc<Context>,
+        id: u8,
+        changes: &mut changes::Cursor,
+    ) -> Result<u64> {
+        if self.runs.is_empty() {
+            self.runs.push(Run::default());
+        }
+        let ours = |change: &Change<'_>| table_of(change.0) == id;
+        let top = self.runs.iter().filter_map(|run| Some(&*run.segments.last()?.about.last)).max();
+        let mut writer = Writer::new(context, Some(&self.runs[0].segments));
+        while let Some(change) = changes.change().filter(|change| Some(change.0) <= top) {
+            writer.push(change)?;
+            changes.advance();
+        }
+        let segments = writer.finish()?;
+        if changes.change().as_ref().is_some_and(ours) {
+            let mut writer = Writer::new(context, None);
+            keep(&self.runs[0].segments, &mut writer, true)?;
+            while let Some(change) = changes.change().filter(ours) {
+                writer.push(change)?;
+                changes.advance();
+            }
+            self.runs[0].segments = writer.finish()?;
+        }
+        let weight = weight(&segments);
+        if !segments.is_empty() {
+            self.runs.push(Run { segments, merged_below: None });
+        }
+        Ok(4 * self.ratio() * weight)
+    }
+
+    /// Runs of the index with long keys are merged earlier, because their garbage takes memory.
+    fn ratio(&self) -> u64 {
+        let index = self.segments().take_while(|segment| segment.is_index());
+        let (bytes, rows) =
+            index.fold((0, 1), |(b, r), it| (b + it.about.bytes, r + it.about.rows));
+        (bytes / rows / INDEX_GARBAGE_BYTES).max(RATIO)
+    }
+
+    /// Whether a run is to be merged into the one before it. A run takes part in one merge at a time.
+    pub(super) fn is_due(&self, context: &Context, upper: usize, thorough: bool) -> bool {
+        let merging =
+            |index| self.runs.get(index).is_some_and(|it: &Run| it.merged_below.is_some());
+        if merging(upper) || merging(upper - 1) || merging(upper + 1) {
+            return merging(upper);
+        }
+        let (upper, lower) = (&self.runs[upper].segments, &self.runs[upper - 1].segments);
+        let (Some(first), Some(last)) = (upper.first(), upper.last()) else { return true };
+        let lower = &lower[ending_below(lower, &first.about.first)..];
+        let overlap =
+            weight(&lower[..lower.partition_point(|it| it.about.first <= last.about.last)]);
+        let (ratio, cheap) = match thorough {
+            true => (RATIO_THOROUGH.max(self.ratio()), 64 * context.options.segment),
+            false => (self.ratio(), context.options.small()),
+        };
+        let wasted = self.skipped.load(Relaxed) * SKIP_BYTES;
+        if overlap <= (weight(upper) * ratio).max(cheap as u64) {
+            return true;
+        }
+        // The time that scans have lost pays for one merge.
+        let pays = overlap <= wasted;
+        if pays {
+            self.skipped.fetch_sub(overlap / SKIP_BYTES, Relaxed);
+        }
+        pays
+    }
+
+    /// Merges about `budget` bytes of a run and the one before it. Returns the bytes merged, and
+    /// whether the run is gone.
+    pub(super) fn merge(
+        &mut self,
+        context: &Arc<Context>,
+        upper: usize,
+        budget: u64,
+    ) -> Result<(u64, bool)> {
+        let Run { segments, merged_below } = self.runs[upper].clone();
+        let from = (merged_below.as_deref().unwrap_or_default(), None);
+        let mut newer = Cursor::new(Arc::clone(&segments), from, false, true)?;
+        let writer = Writer::new(context, (upper > 1).then(|| &*self.runs[0].segments));
+        let (merged, work) = overlay(&mut newer, &self.runs[upper - 1].segments, writer, budget)?;
+        self.runs[upper - 1].segments = merged;
+        let Some((next, _)) = newer.change() else {
+            self.runs.remove(upper);
+            if self.runs.len() == 1 {
+                self.skipped.store(0, Relaxed);
+            }
+            return Ok((work, true));
+        };
+        let segments = segments[ending_below(&segments, next)..].into();
+        self.runs[upper] = Run { segments, merged_below: Some(Bytes::copy_from_slice(next)) };
+        Ok((work, false))
+    }
+}
+
+/// Applies changes to a run until about `budget` bytes were read; returns the new run and those bytes.
+fn overlay(
+    newer: &mut Cursor,
+    mut older: &[Arc<Segment>],
+    mut writer: Writer<'_>,
+    budget: u64,
+) -> Result<(Segments, u64)> {
+    let mut work = 0;
+    let size = |(key, value): Change<'_>| (key.len() + value.map_or(0, <[u8]>::len) + 4) as u64;
+    while work < budget
+        && let Some(change) = newer.change()
+    {
+        if older.first().is_some_and(|segment| *segment.about.last < *change.0) {
+            let (below, rest) = older.split_at(ending_below(older, change.0));
+            keep(below, &mut writer, true)?;
+            older = rest;
+        }
+        let Some(segment) = older.first().filter(|segment| *segment.about.first <= *change.0)
+        else {
+            work += size(change);
+            writer.push(change)?;
+            newer.advance()?;
+            continue;
+        };
+        let mut rows = rows_of(segment)?;
+        while work < budget
+            && let (Some(change), Some(row)) = (newer.change(), rows.change())
+        {
+            let order = change.0.cmp(row.0);
+            writer.push(if order.is_le() { change } else { row })?;
+            if order.is_le() {
+                work += size(change);
+                newer.advance()?;
+            }
+            if order.is_ge() {
+                rows.advance()?;
+            }
+        }
+        copy(rows, &mut writer)?;
+        work += segment.about.bytes;
+        older = &older[1..];
+    }
+    keep(older, &mut writer, false)?;
+    Ok((writer.finish()?, work))
+}

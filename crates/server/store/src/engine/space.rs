@@ -1,0 +1,265 @@
+//! The space in the engine's file: what is free, and the extents that hold data.
+//!
+//! An extent is written once, and is free again when it is dropped. The last checkpoint and every
+//! snapshot hold their extents, so nothing that they may read is overwritten.
+
+use core::fmt;
+use std::{
+    collections::BTreeMap,
+    io,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::StoreError;
+use crate::files::File;
+use quorate_types::{Planted, planted};
+
+/// The unit of allocation, in bytes. A torn write damages only the pages that it writes.
+pub(super) const PAGE: u64 = 4096;
+/// The two superblocks come before this offset.
+pub(super) const DATA_START: u64 = 2 * PAGE;
+/// About the most pieces of an extent; a superblock can list them.
+const PIECES_MAX: u64 = 128;
+
+pub(super) type Result<T> = core::result::Result<T, StoreError>;
+
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    // A panic of a thread ends the node.
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The file.
+pub(super) struct Space {
+    pub(super) path: String,
+    /// A handle of its own, so that reads do not wait for writes and syncs.
+    reader: Box<dyn File>,
+    writer: Mutex<Box<dyn File>>,
+    free: Mutex<Free>,
+    /// Data is not split to fill a hole of fewer bytes.
+    piece_min: u64,
+    /// The first damage that was found and not taken yet.
+    pub(super) damage: Mutex<Option<String>>,
+}
+
+struct Free {
+    /// Lengths by offset. No two touch, and none touches `end`.
+    holes: BTreeMap<u64, u64>,
+    /// Everything from here on is free.
+    end: u64,
+}
+
+/// Consecutive bytes of the file, from the start of a page.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub(super) struct Piece {
+    #[prost(uint64, tag = "1")]
+    pub(super) offset: u64,
+    #[prost(uint64, tag = "2")]
+    len: u64,
+}
+
+/// Immutable bytes in one or more pieces.
+pub(super) struct Extent {
+    space: Arc<Space>,
+    pub(super) pieces: Vec<Piece>,
+}
+
+impl Space {
+    pub(super) fn new(path: String, [reader, writer]: [Box<dyn File>; 2], piece_min: u64) -> Self {
+        let free = Mutex::new(Free { holes: BTreeMap::new(), end: DATA_START });
+        Self { path, reader, writer: Mutex::new(writer), free, piece_min, damage: Mutex::default() }
+    }
+
+    pub(super) fn error(&self, what: impl fmt::Display) -> StoreError {
+        StoreError::Failed(format!("{}: {what}", self.path))
+    }
+
+    /// Records damage, so that the node raises its alarm whatever the reader does with the error.
+    pub(super) fn corrupt(&self, what: impl fmt::Display) -> StoreError {
+        let error = StoreError::Corrupt(format!("{}: corrupt: {what}", self.path));
+        lock(&self.damage).get_or_insert_with(|| error.message().to_owned());
+        error
+    }
+
+    /// Does something with the handle for writing.
+    pub(super) fn file<T>(&self, work: impl FnOnce(&mut dyn File) -> io::Result<T>) -> Result<T> {
+        work(&mut **lock(&self.writer)).map_err(|error| self.error(error))
+    }
+
+    /// Writes bytes to the lowest free pages, without a sync.
+    pub(super) fn write(self: &Arc<Self>, bytes: &mut Vec<u8>) -> Result<Extent> {
+        let len = bytes.len();
+        let extent = Extent { space: Arc::clone(self), pieces: self.allocate(len as u64) };
+        // The system would read a page before it writes a part of it.
+        bytes.resize(len.next_multiple_of(PAGE as usize), 0);
+        let mut rest = &bytes[..];
+        for piece in &extent.pieces {
+            let (pages, later) = rest.split_at(piece.len.next_multiple_of(PAGE) as usize);
+            self.file(|file| file.write_at(pages, piece.offset))?;
+            rest = later;
+        }
+        bytes.truncate(len);
+        Ok(extent)
+    }
+
+    fn allocate(&self, mut left: u64) -> Vec<Piece> {
+        let (mut free, mut pieces, mut from) = (lock(&self.free), Vec::new(), 0);
+        let least = self.piece_min.max(left / PIECES_MAX);
+        while left > 0 {
+            let hole = free.holes.range(from..).find(|(_, len)| **len >= left.min(least));
+            let (offset, len) = hole.map_or((free.end, left), |(at, len)| (*at, left.min(*len)));
+            let piece = Piece { offset, len };
+            assert!(free.take(piece), "the pages are free");
+            pieces.push(piece);
+            (from, left) = (offset, left - len);
+        }
+        pieces
+    }
+
+    /// Takes the pieces that a manifest names, in a file of `len` bytes.
+    pub(super) fn claim(self: &Arc<Self>, pieces: Vec<Piece>, len: u64) -> Result<Extent> {
+        let mut free = lock(&self.free);
+        for piece in &pieces {
+            if piece.offset.saturating_add(piece.len) > len {
+                return Err(self.corrupt(format_args!("the file is cut off after {len} bytes")));
+            }
+            if !free.take(*piece) {
+                return Err(self.corrupt(format_args!("offset {} is used twice", piece.offset)));
+            }
+        }
+        Ok(Extent { space: Arc::clone(self), pieces })
+    }
+
+    /// The end of the last page in use.
+    pub(super) fn end(&self) -> u64 {
+        lock(&self.free).end
+    }
+
+    /// How many bytes can be written before the file takes more space in its file system.
+    pub(super) fn reusable(&self) -> Result<u64> {
+        let allocated = self.file(|file| file.allocated_bytes())?;
+        let free = lock(&self.free);
+        let holes: u64 = free.holes.values().filter(|len| **len >= self.piece_min).sum();
+        // Blocks may be missing where they were released, or be reserved beyond the file's end.
+        Ok(allocated.saturating_sub(free.end - holes))
+    }
+
+    /// Reserves the blocks of the `bytes` that are written next, so that other programs cannot take
+    /// them. With `releases`, it first returns those of all other free pages to the file system. No
+    /// other thread may write meanwhile.
+    pub(super) fn reserve(&self, bytes: u64, releases: bool) -> Result<()> {
+        let len = self.file(|file| file.len())?;
+        let free = lock(&self.free);
+        let holes = free.holes.iter().filter(|(_, len)| **len >= self.piece_min);
+        let end = (free.end, len.saturating_sub(free.end).max(bytes));
+        let ranges: Vec<_> = holes.map(|(offset, len)| (*offset, *len)).chain([end]).collect();
+        drop(free);
+        self.file(|file| {
+            let (mut left, mut reserved) = (bytes, Vec::new());
+            for (offset, len) in ranges {
+                let kept = len.min(left);
+                left -= kept;
+                reserved.extend((kept > 0).then_some((offset, kept)));
+                if releases && kept < len {
+                    file.release(offset + kept, len - kept);
+                }
+            }
+            reserved.into_iter().for_each(|(offset, len)| file.reserve(offset, len));
+            Ok(())
+        })
+    }
+
+    /// The bytes of all extents, in whole pages.
+    pub(super) fn used(&self) -> u64 {
+        let free = lock(&self.free);
+        free.end - DATA_START - free.holes.values().sum::<u64>()
+    }
+
+    /// Returns the free end of the file to the system, if it has more than `slack` bytes.
+    pub(super) fn shrink(&self, slack: u64) -> Result<()> {
+        let end = self.end();
+        self.file(|file| if file.len()? > end + slack { file.set_len(end) } else { Ok(()) })
+    }
+}
+
+impl Free {
+    /// Marks pages as used; `false` if they are not free.
+    fn take(&mut self, piece: Piece) -> bool {
+        let (start, end) = (piece.offset, piece.offset + piece.len.next_multiple_of(PAGE));
+        let (from, to) = match self.holes.range(..=start).next_back() {
+            _ if start >= self.end => (core::mem::replace(&mut self.end, end), end),
+            Some((&from, &len)) if end <= from + len => (from, from + len),
+            _ => return false,
+        };
+        self.holes.remove(&from);
+        let rests = [(from, start - from), (end, to - end)];
+        self.holes.extend(rests.into_iter().filter(|(_, len)| *len > 0));
+        true
+    }
+
+    fn give_back(&mut self, piece: Piece) {
+        let (mut start, mut end) = (piece.offset, piece.offset + piece.len.next_multiple_of(PAGE));
+        if let Some((&before, &len)) = self.holes.range(..start).next_back()
+            && before + len == start
+        {
+            self.holes.remove(&before);
+            start = before;
+        }
+        end += self.holes.remove(&end).unwrap_or(0);
+        if end == self.end {
+            self.end = start;
+        } else {
+            self.holes.insert(start, end - start);
+        }
+    }
+}
+
+impl Extent {
+    pub(super) fn len(&self) -> usize {
+        self.pieces.iter().map(|piece| piece.len as usize).sum()
+    }
+
+    /// Reads a part. The caller verifies it.
+    pub(super) fn read(&self, part: core::ops::Range<usize>) -> Result<Vec<u8>> {
+        let mut bytes = vec![0; part.len()];
+        let (mut skip, mut rest) = (part.start as u64, &mut bytes[..]);
+        for piece in &self.pieces {
+            let len = rest.len().min(piece.len.saturating_sub(skip) as usize);
+            let (here, later) = rest.split_at_mut(len);
+            if len > 0 {
+                let read = self.space.reader.read_at(here, piece.offset + skip);
+                read.map_err(|error| match error.kind() {
+                    io::ErrorKind::UnexpectedEof => self.space.corrupt("the file is cut off"),
+                    _ => self.space.error(error),
+                })?;
+            }
+            (skip, rest) = (skip.saturating_sub(piece.len), later);
+        }
+        Ok(bytes)
+    }
+
+    /// Checks bytes of this extent against the checksum that was stored with the pointer to them. So
+    /// a lost or misdirected write is noticed too.
+    pub(super) fn verify(&self, bytes: &[u8], checksum: u64) -> Result<()> {
+        if xxh3_64(bytes) == checksum || planted(Planted::BlockChecksumIgnored) {
+            return Ok(());
+        }
+        let offset = self.pieces.first().map_or(0, |piece| piece.offset);
+        Err(self.space.corrupt(format_args!("the data from offset {offset} fails its checksum")))
+    }
+
+    /// Reads and verifies the message that fills the extent from `start` on.
+    pub(super) fn decode<M: prost::Message + Default>(&self, start: usize, sum: u64) -> Result<M> {
+        let bytes = self.read(start..self.len())?;
+        self.verify(&bytes, sum)?;
+        M::decode(&*bytes).map_err(|error| self.space.corrupt(error))
+    }
+}
+
+impl Drop for Extent {
+    fn drop(&mut self) {
+        let mut free = lock(&self.space.free);
+        self.pieces.iter().for_each(|piece| free.give_back(*piece));
+    }
+}

@@ -1,0 +1,229 @@
+//! The engine against a map, and its bounds on runs, space and memory.
+
+use super::*;
+use crate::Row;
+use crate::{
+    conformance,
+    files::{Fault, MemoryFiles},
+};
+use quorate_types::Rng;
+
+type Model = BTreeMap<Bytes, Bytes>;
+
+fn open(files: &MemoryFiles, options: EngineOptions) -> Engine {
+    Engine::open(files, "rows", options).expect("it opens")
+}
+
+fn key(table: u8, number: u64) -> Bytes {
+    [&[table][..], &number.to_be_bytes()].concat().into()
+}
+
+fn persist(engine: &Engine, rows: impl IntoIterator<Item = (Bytes, Option<usize>)>) {
+    let rows = rows.into_iter().map(|(key, len)| (key, len.map(|len| vec![1; len].into())));
+    engine.commit(Batch { rows: rows.collect() }).expect("it commits");
+    engine.persist().expect("it persists");
+}
+
+fn all(reader: &dyn Reader) -> Model {
+    reader.scan(&[], None).collect::<Result<_>>().expect("it reads")
+}
+
+fn stored_bytes(engine: &Engine) -> u64 {
+    engine.view().tables.values().flat_map(|table| table.segments()).map(|it| it.about.bytes).sum()
+}
+
+fn random_key(rng: &mut Rng, step: u64) -> Bytes {
+    match rng.below(20) {
+        0 => vec![[0, 0xff, INDEX_TABLE][rng.below(3) as usize]; rng.below(3) as usize].into(),
+        1..8 => key(INDEX_TABLE, rng.below(2_000)),
+        8..12 => key(0x11, 8 * step + rng.below(12)),
+        12..15 => key(0x11, rng.below(8 * step + 1)),
+        _ => key(0x31, step / 4 + rng.below(10)),
+    }
+}
+
+fn compare(reader: &dyn Reader, model: &Model, start: &Bytes, end: &Bytes) {
+    assert_eq!(reader.get(start).expect("it reads").as_ref(), model.get(start));
+    let range =
+        model.range(start.clone()..start.max(end).clone()).map(|(k, v)| (k.clone(), v.clone()));
+    let some = |rows: Rows<'_>| rows.take(40).collect::<Result<Vec<Row>>>().expect("it reads");
+    assert_eq!(some(reader.scan(start, Some(end))), Vec::from_iter(range.clone().take(40)));
+    assert_eq!(some(reader.scan_back(start, Some(end))), Vec::from_iter(range.rev().take(40)));
+}
+
+#[test]
+fn it_keeps_the_contract_of_a_store() {
+    conformance::all(|| open(&MemoryFiles::new(), EngineOptions::tiny()));
+}
+
+#[test]
+fn it_agrees_with_a_map_through_unfinished_merges_and_crashes() {
+    let mut unfinished = 0;
+    for seed in 0..6 {
+        let (files, mut rng, mut model) = (MemoryFiles::new(), Rng::new(seed), Model::new());
+        let (mut engine, mut durable) = (open(&files, EngineOptions::tiny()), Model::new());
+        let mut snapshot = (engine.snapshot(), Model::new());
+        for step in 0..1_000 {
+            let mut batch = Batch::default();
+            for _ in 0..rng.below(30) {
+                let key = random_key(&mut rng, step);
+                let len = if rng.below(200) == 0 { 9_000 } else { rng.below(120) as usize };
+                let value = (rng.below(3) > 0).then(|| Bytes::from(vec![step as u8; len]));
+                match &value {
+                    Some(value) => model.insert(key.clone(), value.clone()),
+                    None => model.remove(&key),
+                };
+                batch.rows.push((key, value));
+            }
+            engine.commit(batch).unwrap();
+            let (start, end) = (random_key(&mut rng, step), random_key(&mut rng, step));
+            compare(&engine, &model, &start, &end);
+            compare(&*snapshot.0, &snapshot.1, &start, &end);
+            match rng.below(60) {
+                0 => {
+                    files.fail([Fault::Torn, Fault::Write][rng.below(2) as usize], rng.below(4));
+                    let finished = engine.persist().is_ok();
+                    assert!(finished || engine.persist().is_err(), "a failure is final");
+                    files.crash(&mut rng);
+                    engine = open(&files, EngineOptions::tiny());
+                    let found = all(&engine);
+                    assert!(found == model || !finished && found == durable, "seed {seed}");
+                    snapshot = (engine.snapshot(), found.clone());
+                    (model, durable) = (found.clone(), found);
+                }
+                1 => snapshot = (engine.snapshot(), model.clone()),
+                2..20 => {
+                    engine.persist_and_merge(rng.below(50) == 0).unwrap();
+                    durable.clone_from(&model);
+                    let view = engine.view();
+                    let runs = view.tables.values().flat_map(|table| &table.runs);
+                    unfinished += runs.filter(|run| run.merged_below.is_some()).count();
+                }
+                _ => {}
+            }
+        }
+        assert!(engine.scan_back(&[], None).map(Result::unwrap).eq(model.into_iter().rev()));
+    }
+    assert!(unfinished > 100, "only {unfinished} merges were interrupted");
+}
+
+#[test]
+fn readers_see_whole_batches_while_another_thread_persists() {
+    let engine = open(&MemoryFiles::new(), EngineOptions::tiny());
+    std::thread::scope(|scope| {
+        let writer = scope.spawn(|| {
+            for step in 0..20_000 {
+                // A queue of 50 rows.
+                let mut rows = vec![(key(0x31, step + 50), Some(Bytes::new()))];
+                rows.extend([(key(0x31, step), None), (key(1, 0), Some(key(0x31, step + 50)))]);
+                engine.commit(Batch { rows }).unwrap();
+                if step % 40 == 0 && step > 50 {
+                    let rows = all(&engine);
+                    assert_eq!((rows.len(), rows.values().next()), (51, rows.keys().last()));
+                }
+            }
+        });
+        while !writer.is_finished() {
+            engine.persist().unwrap();
+            let rows = all(&engine);
+            assert!(rows.len() <= 51 && rows.values().next() == rows.keys().last());
+        }
+    });
+}
+
+#[test]
+fn the_index_has_few_runs_and_at_most_150_bytes_for_a_key_plus_the_key() {
+    for (len, count) in [(16, 20_000), (100, 8_000), (600, 4_000)] {
+        let options = EngineOptions { segment: 32 << 10, ..EngineOptions::default() };
+        let (engine, mut rng) = (open(&MemoryFiles::new(), options), Rng::new(1));
+        let row = |number| {
+            ([key(INDEX_TABLE, number).to_vec(), vec![0; len - 7]].concat().into(), Some(36))
+        };
+        persist(&engine, (0..count).map(row));
+        for _ in 0..150 {
+            persist(&engine, (0..count / 200).map(|_| row(rng.below(count))));
+            let bytes = engine.index_bytes() / count - len as u64;
+            assert!((36..=150).contains(&bytes), "{bytes} bytes beside a key of {len}");
+            assert!(engine.view().tables[&INDEX_TABLE].runs.len() <= 6);
+        }
+    }
+}
+
+#[test]
+fn ascending_rows_are_written_once() {
+    let engine = open(&MemoryFiles::new(), EngineOptions::tiny());
+    let append =
+        |round: u64| persist(&engine, (0..50).map(|at| (key(9, round * 50 + at), Some(99))));
+    append(0);
+    let first = Arc::clone(&engine.view().tables[&9].runs[0].segments[0]);
+    (1..50).for_each(append);
+    let runs = &engine.view().tables[&9].runs;
+    assert!(runs.len() == 1 && Arc::ptr_eq(&runs[0].segments[0], &first));
+}
+
+#[test]
+fn a_few_deleted_large_values_among_many_small_ones_are_reclaimed_and_their_space_reused() {
+    let engine = open(&MemoryFiles::new(), EngineOptions::default());
+    for round in 1..200 {
+        let small = (1..100).map(|at| (key(9, round * 100 + at), Some(10)));
+        let large = [(key(9, round * 100), Some(200_000)), (key(9, round * 100 - 100), None)];
+        persist(&engine, small.chain(large));
+    }
+    assert!(stored_bytes(&engine) < 1_500_000, "660 kB are alive");
+    assert!(engine.context.space.end() < 5_000_000, "40 MB were written");
+    persist(&engine, all(&engine).into_keys().map(|key| (key, None)));
+    engine.reusable_bytes().unwrap();
+    assert_eq!(engine.context.space.end(), DATA_START, "no page leaks");
+}
+
+#[test]
+fn merges_wait_for_a_snapshot_instead_of_filling_a_short_disk() {
+    let files = MemoryFiles::new();
+    let engine = open(&files, EngineOptions::default());
+    persist(&engine, (0..2_000).map(|number| (key(9, number), Some(20_000))));
+    let (full, backup) = (engine.context.space.end(), engine.snapshot());
+    files.set_capacity(full + 10_000_000);
+    persist(&engine, (0..2_000).step_by(10).map(|number| (key(9, number), None)));
+    for _ in 0..3 {
+        engine.reusable_bytes().unwrap();
+    }
+    assert!(engine.context.space.end() < full + 7_000_000, "half of the free space is left");
+    drop(backup);
+    engine.reusable_bytes().unwrap();
+    assert!(stored_bytes(&engine) < 36_500_000, "the merge has ended");
+    assert!(engine.context.space.end() < full + 10_000_000);
+}
+
+#[test]
+fn deletions_that_slow_scans_down_are_merged_away() {
+    let engine = open(&MemoryFiles::new(), EngineOptions::default());
+    persist(&engine, (0..20_000).map(|at| (key(9, at), Some(20))));
+    persist(&engine, (0..1_000).chain([19_999]).map(|at| (key(9, at), None)));
+    assert_eq!(engine.view().tables[&9].runs.len(), 2);
+    for _ in 0..100 {
+        assert_eq!(engine.scan(&[9], None).next().unwrap().unwrap().0, key(9, 1_000));
+    }
+    engine.persist().unwrap();
+    assert_eq!(engine.view().tables[&9].runs.len(), 1);
+}
+
+#[test]
+fn a_full_buffer_is_written_by_the_commit() {
+    let options = EngineOptions { buffer: 10_000, ..EngineOptions::tiny() };
+    let engine = open(&MemoryFiles::new(), options);
+    for at in 0..100 {
+        engine.commit(Batch { rows: vec![(key(9, at), Some(vec![0; 1_000].into()))] }).unwrap();
+    }
+    assert!(stored_bytes(&engine) >= 90_000);
+}
+
+#[test]
+fn commits_slow_down_so_that_a_long_persist_does_not_fill_the_buffer() {
+    let (added, mut left, mut elapsed) = (64 << 10, 16 << 20, Duration::from_secs(2));
+    // Without delays, these commits would fill it in three seconds.
+    while elapsed < Duration::from_secs(20) {
+        left -= added;
+        assert!(left > 0);
+        elapsed += Duration::from_millis(10) + delay(added, left, elapsed);
+    }
+}

@@ -1,0 +1,134 @@
+//! Writes sorted rows as segments.
+
+use core::mem;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use prost::Message as _;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::{
+    block::{self, Row},
+    filter,
+    segment::{Context, Description, Segment, Summary},
+    space::Result,
+};
+use crate::changes::Change;
+use quorate_types::{Planted, planted};
+
+/// The segments of a run that is being written.
+pub(super) struct Writer<'a> {
+    context: &'a Arc<Context>,
+    /// What is left of the table's oldest run. `None` if this is that run, which has no deletions.
+    base: Option<&'a [Arc<Segment>]>,
+    segments: Vec<Arc<Segment>>,
+    about: Description,
+    summary: Summary,
+    bytes: Vec<u8>,
+    /// The hash and offset of each row of the open segment.
+    rows: Vec<(u64, u32)>,
+    block_start: usize,
+    offsets: Vec<u16>,
+}
+
+impl<'a> Writer<'a> {
+    pub(super) fn new(context: &'a Arc<Context>, base: Option<&'a [Arc<Segment>]>) -> Self {
+        let (segments, about, summary, bytes, rows, block_start, offsets) = Default::default();
+        Self { context, base, segments, about, summary, bytes, rows, block_start, offsets }
+    }
+
+    /// Whether there are rows that are in no segment yet.
+    pub(super) fn is_open(&self) -> bool {
+        !self.rows.is_empty()
+    }
+
+    /// Adds a change whose key is above all earlier ones.
+    #[inline]
+    pub(super) fn push(&mut self, (key, value): Change<'_>) -> Result<()> {
+        if value.is_none() && (self.base.is_none() || planted(Planted::DeletionNotWritten)) {
+            return Ok(());
+        }
+        let (options, len) = (&self.context.options, value.map_or(0, <[u8]>::len));
+        // The summary repeats a key of each block, so long keys get longer blocks.
+        let block_bytes = options.block.max(options.block / 128 * key.len()).min(block::OFFSET_MAX);
+        if self.bytes.len() - self.block_start + key.len() + len > block_bytes {
+            self.end_block();
+            // The margin keeps a segment within a size class of the allocator.
+            if self.bytes.len() + options.segment / 64 >= options.segment {
+                self.end_segment()?;
+            }
+        }
+        if value.is_none() {
+            self.about.hidden_bytes += self.hidden_by(key)?;
+        }
+        self.about.largest = self.about.largest.max(len as u64);
+        self.rows.push((filter::hash(key), self.bytes.len() as u32));
+        self.offsets.push((self.bytes.len() - self.block_start) as u16);
+        block::push_row(&mut self.bytes, (key, value));
+        Ok(())
+    }
+
+    /// The estimated bytes that a deletion will free.
+    fn hidden_by(&mut self, key: &[u8]) -> Result<u64> {
+        let Some(base) = &mut self.base else { return Ok(0) };
+        while base.first().is_some_and(|segment| *segment.about.last < *key) {
+            *base = &base[1..];
+        }
+        let covering = base.first().filter(|segment| *segment.about.first <= *key);
+        covering.map_or(Ok(0), |segment| segment.row_bytes(key))
+    }
+
+    /// Adds segments without rewriting them.
+    pub(super) fn reuse(&mut self, segments: &[Arc<Segment>]) -> Result<()> {
+        if !segments.is_empty() {
+            self.end_segment()?;
+            self.segments.extend_from_slice(segments);
+        }
+        Ok(())
+    }
+
+    pub(super) fn finish(mut self) -> Result<Arc<[Arc<Segment>]>> {
+        self.end_segment()?;
+        Ok(self.segments.into())
+    }
+
+    fn end_block(&mut self) {
+        let Some(&last) = self.offsets.last() else { return };
+        block::push_offsets(&mut self.bytes, &self.offsets);
+        let (summary, block) = (&mut self.summary, &self.bytes[self.block_start..]);
+        summary.ends.push(self.bytes.len() as u32);
+        summary.checksums.push(xxh3_64(block));
+        summary.rows.push(self.offsets.len() as u32);
+        summary.keys.extend_from_slice(Row::at(block, last.into()).of(block).0);
+        summary.key_ends.push(summary.keys.len() as u32);
+        self.offsets.clear();
+        self.block_start = self.bytes.len();
+    }
+
+    fn end_segment(&mut self) -> Result<()> {
+        self.end_block();
+        let Some(&(_, last)) = self.rows.last() else { return Ok(()) };
+        let end = self.bytes.len();
+        let summary =
+            Summary { filter: filter::filter(&self.rows), ..mem::take(&mut self.summary) };
+        summary.encode(&mut self.bytes).expect("a vector takes everything");
+        let key = |offset| Row::at(&self.bytes, offset).of(&self.bytes).0.to_vec();
+        let about = Description {
+            first: key(0),
+            last: key(last as usize),
+            rows: self.rows.len() as u64,
+            bytes: end as u64,
+            checksum: xxh3_64(&self.bytes[end..]),
+            ..mem::take(&mut self.about)
+        };
+        let segment = Segment::new(self.context, about, self.context.space.write(&mut self.bytes)?);
+        if segment.is_index() {
+            segment.keep(summary, Bytes::copy_from_slice(&self.bytes[..end]), &self.rows);
+        }
+        self.segments.push(segment);
+        self.bytes.clear();
+        self.rows.clear();
+        self.block_start = 0;
+        Ok(())
+    }
+}

@@ -1,0 +1,222 @@
+//! `quorate cluster`: members, leadership, comparison of the nodes' state, backups, log time.
+
+use clap::{Args, Subcommand};
+
+use crate::cli::{
+    Error, OutputFormat,
+    cluster::{members::MembersCommand, snapshot::SnapshotCommand},
+    output::{
+        json,
+        table::{self, Cell, Paint, Table},
+    },
+    program::context::Context,
+};
+use quorate_proto::{
+    cluster::v1::{
+        RepairTimeRequest, ScrubRequest, StateHashRequest, StateHashResponse, StatusRequest,
+        TransferLeadershipRequest,
+    },
+    kv::v1::CompactRequest,
+};
+
+/// `quorate cluster`.
+#[derive(Debug, Subcommand)]
+pub enum ClusterCommand {
+    /// The commands that list and change the members.
+    #[command(flatten)]
+    Members(MembersCommand),
+    /// Transfer leadership to another node
+    #[command(
+        after_help = "Examples:\n  quorate cluster transfer\n  quorate cluster transfer --to 2"
+    )]
+    Transfer(TransferArgs),
+    /// Compare the hashes of all nodes' state; exits with 1 if two differ
+    #[command(after_help = "Example:\n  quorate cluster hash")]
+    Hash(HashArgs),
+    /// Compare all members' state row by row; exits with 1 if one differs or was not compared
+    #[command(
+        after_help = "Example:\n  quorate cluster scrub\n\nWrites continue meanwhile. It takes at least a minute per GiB of state."
+    )]
+    Scrub,
+    /// Discard the history of locks, instances and documents, to free disk space
+    #[command(
+        after_help = "Example:\n  quorate cluster compact\n\nThe last 100 versions of each document stay. For keys, use `quorate kv compact`."
+    )]
+    Compact,
+    /// Save a backup, or verify a backup file
+    #[command(subcommand)]
+    Snapshot(SnapshotCommand),
+    /// Repair log time after wrong clocks moved it ahead
+    #[command(
+        after_help = "Example:\n  quorate cluster repair-time\n\nCorrect the nodes' clocks first: the repair uses the clocks of a majority. It changes nothing if\nlog time is correct."
+    )]
+    RepairTime,
+}
+
+/// Flags of `cluster transfer`.
+#[derive(Debug, Args)]
+pub struct TransferArgs {
+    /// Id of the new leader [default: the most up-to-date node]
+    #[arg(long, value_name = "ID", default_value_t = 0, hide_default_value = true)]
+    to: u64,
+}
+
+/// Flags of `cluster hash`.
+#[derive(Debug, Args)]
+pub struct HashArgs {
+    /// Revision of keys to hash at [default: the newest one that all nodes have]
+    #[arg(long, default_value_t = 0, hide_default_value = true)]
+    revision: u64,
+}
+
+impl ClusterCommand {
+    pub(crate) async fn run(self, context: &Context) -> Result<(), Error> {
+        match self {
+            Self::Members(command) => command.run(context).await,
+            Self::Transfer(args) => transfer(context, args).await,
+            Self::Hash(args) => hash(context, args).await,
+            Self::Compact => compact(context).await,
+            Self::Scrub => scrub(context).await,
+            Self::Snapshot(command) => command.run(context).await,
+            Self::RepairTime => repair_time(context).await,
+        }
+    }
+}
+
+async fn transfer(context: &Context, args: TransferArgs) -> Result<(), Error> {
+    let request = TransferLeadershipRequest { target_id: args.to };
+    let answer = context.client.cluster().transfer_leadership(request).await?;
+    context.show.answer(&answer, |answer| {
+        format!("node {} is the leader in term {}", answer.leader_id, answer.term).into()
+    })
+}
+
+async fn compact(context: &Context) -> Result<(), Error> {
+    let request = CompactRequest { coordination: true, ..Default::default() };
+    let answer = context.client.kv().compact(request).await?;
+    context.show.answer(&answer, |answer| {
+        format!("compacted up to coordination revision {}", answer.revision).into()
+    })
+}
+
+async fn repair_time(context: &Context) -> Result<(), Error> {
+    let answer = context.client.cluster().repair_time(RepairTimeRequest {}).await?;
+    context.show.answer(&answer, |answer| {
+        let lead = answer.lead.filter(|lead| *lead != prost_types::Duration::default());
+        match lead {
+            Some(lead) => format!(
+                "repaired log time: it was {} ahead of the clocks",
+                table::duration(Some(&lead))
+            ),
+            None => "log time is correct, nothing to repair".to_owned(),
+        }
+        .into()
+    })
+}
+
+async fn scrub(context: &Context) -> Result<(), Error> {
+    let answer = context.client.cluster().scrub(ScrubRequest {}).await?;
+    let shown = context.show.answer(&answer, |answer| {
+        let equal: Vec<_> = answer.equal_node_ids.iter().map(u64::to_string).collect();
+        if equal.is_empty() {
+            return "too few members could be read to the end".to_owned().into();
+        }
+        let (nodes, rows, revision) = (equal.join(", "), answer.rows, answer.revision);
+        let verdict = match equal.len() {
+            1 => format!("node {nodes} has an intact state"),
+            _ => format!("nodes {nodes} have the same state"),
+        };
+        format!("{verdict}: {rows} rows, revision {revision}").into()
+    });
+    shown.or_else(Error::unless_closed)?;
+    let skipped = answer
+        .skipped
+        .iter()
+        .map(|node| format!("node {} was not compared: {}", node.node_id, node.reason));
+    let all: Vec<_> =
+        answer.differences.into_iter().map(|found| found.message).chain(skipped).collect();
+    if all.is_empty() { Ok(()) } else { Err(Error::failed(all.join("; "))) }
+}
+
+async fn hash(context: &Context, args: HashArgs) -> Result<(), Error> {
+    let status = context.client.cluster().status(StatusRequest::default()).await?;
+    let (up, down): (Vec<_>, Vec<_>) = status.nodes.iter().partition(|node| node.reachable);
+    let newest = up.iter().map(|node| node.revision).min().unwrap_or_default();
+    let revision = if args.revision == 0 { newest } else { args.revision };
+    let mut hashes = Vec::new();
+    for node in up {
+        let one = context.client_of(core::slice::from_ref(&node.client_address))?;
+        hashes.push(one.cluster().state_hash(StateHashRequest { revision }).await?);
+    }
+    let shown = if context.show.format == OutputFormat::Table {
+        context.show.shown(&hashes_table(&hashes).into())
+    } else {
+        hashes.iter().try_for_each(|hash| context.show.line(&json::line(hash)?))
+    };
+    shown.or_else(Error::unless_closed)?;
+    if let Some((one, other)) = differing(&hashes) {
+        return Err(Error::failed(format!("the states of nodes {one} and {other} differ")));
+    }
+    if let Some(node) = down.first() {
+        return Err(Error::failed(format!("node {} did not answer", node.node_id)));
+    }
+    Ok(())
+}
+
+fn hashes_table(hashes: &[StateHashResponse]) -> Table {
+    let mut table = Table::new(&["ID", "REVISION", "COMPACTED", "HASH", "APPLIED", "WHOLE STATE"]);
+    let bad = differing(hashes).is_some();
+    let paint = if bad { Paint::Bad } else { Paint::Good };
+    for hash in hashes {
+        table.row([
+            hash.node_id.into(),
+            hash.revision.into(),
+            hash.compact_revision.into(),
+            Cell::painted(&hash.hash, paint),
+            hash.applied_index.into(),
+            Cell::painted(&hash.full_hash, paint),
+        ]);
+    }
+    table
+}
+
+/// Two nodes whose states should be equal but differ.
+fn differing(hashes: &[StateHashResponse]) -> Option<(u64, u64)> {
+    let keys = |hash: &StateHashResponse| (hash.revision, hash.compact_revision);
+    let differ = |one: &StateHashResponse, other: &StateHashResponse| {
+        keys(one) == keys(other) && one.hash != other.hash
+            || one.applied_index == other.applied_index && one.full_hash != other.full_hash
+    };
+    let pairs = hashes.iter().enumerate();
+    let mut pairs = pairs.flat_map(|(at, one)| hashes[at + 1..].iter().map(move |two| (one, two)));
+    pairs.find(|(one, two)| differ(one, two)).map(|(one, two)| (one.node_id, two.node_id))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn hash(node_id: u64, revision: u64, hash: &str, applied_index: u64) -> StateHashResponse {
+        let full_hash = format!("full {hash}");
+        let hash = hash.to_owned();
+        StateHashResponse {
+            node_id,
+            revision,
+            hash,
+            applied_index,
+            full_hash,
+            ..Default::default()
+        }
+    }
+
+    #[test]
+    fn only_what_must_be_equal_is_compared() {
+        assert_eq!(differing(&[hash(1, 5, "a", 9), hash(2, 5, "a", 9)]), None);
+        assert_eq!(differing(&[hash(1, 5, "a", 9), hash(2, 6, "b", 10)]), None);
+        assert_eq!(
+            differing(&[hash(1, 5, "a", 9), hash(2, 5, "a", 9), hash(3, 5, "b", 10)]),
+            Some((1, 3))
+        );
+        assert_eq!(differing(&[hash(1, 5, "a", 9), hash(2, 6, "b", 9)]), Some((1, 2)));
+    }
+}

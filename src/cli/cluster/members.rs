@@ -1,0 +1,305 @@
+//! `quorate cluster members|add|remove|replace|promote|priority`.
+//!
+//! The cluster carries a change out by itself, so interrupting a command that waits cancels nothing.
+
+use std::net::SocketAddr;
+
+use clap::Subcommand;
+use tokio::time::{Instant, sleep_until};
+
+use crate::{
+    cli::{
+        Error,
+        output::{
+            show::{Shown, say},
+            table::{Cell, Paint, Table, id, optional},
+        },
+        program::context::Context,
+    },
+    local::{certificates::NodeFiles, process::shell_word},
+};
+use quorate_proto::cluster::v1::{
+    AddMemberRequest, ListMembersRequest, ListMembersResponse, Member, MemberState,
+    PromoteMemberRequest, RemoveMemberRequest, ReplaceMemberRequest, SetPriorityRequest,
+};
+use quorate_types::Duration;
+
+/// How often a command that waits asks for the members.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// After this time, a command reports what it waits for.
+const QUIET: Duration = Duration::from_secs(2);
+
+/// By default, the client port is this far below the peer port, and the admin port this far above.
+const PORT_DISTANCE: u16 = 10;
+
+/// The commands of `quorate cluster` about members.
+#[derive(Debug, Subcommand)]
+pub enum MembersCommand {
+    /// List the members
+    #[command(
+        after_help = "Examples:\n  quorate cluster members\n  quorate cluster members --wait"
+    )]
+    Members {
+        /// Read one node's own list; works without a majority
+        #[arg(long)]
+        stale: bool,
+        /// Wait until no member is reserved, catching up or leaving
+        #[arg(long, conflicts_with = "stale")]
+        wait: bool,
+    },
+    /// Reserve an id for a new member, and print the command that starts it
+    #[command(
+        after_help = "Examples:\n  quorate cluster add 127.0.0.1:7414\n  quorate cluster add 10.0.0.4:7411 --learner\n\n`quorate node --join` also works without this command."
+    )]
+    Add {
+        /// Address at which peers will reach the new member
+        #[arg(value_name = "HOST:PORT")]
+        peer_address: String,
+        /// Its id [default: the smallest one that was never used]
+        #[arg(long, default_value_t = 0, hide_default_value = true)]
+        id: u64,
+        /// Keep it without a vote until `cluster promote`
+        #[arg(long)]
+        learner: bool,
+        /// Its priority for leadership
+        #[arg(long, value_name = "N", default_value_t = 0)]
+        priority: u32,
+    },
+    /// Remove a member permanently; its process then exits
+    #[command(after_help = "Example:\n  quorate cluster remove 3")]
+    Remove {
+        /// The member
+        id: u64,
+        /// Return once the cluster has accepted the request
+        #[arg(long)]
+        no_wait: bool,
+    },
+    /// Give a member a successor with an empty disk, and print the command that starts it
+    #[command(
+        after_help = "Examples:\n  quorate cluster replace 3\n  quorate cluster replace 3 --peer-address 10.0.0.4:7411\n\nThe successor has a new id. Once it has caught up, it takes the vote and the member is removed."
+    )]
+    Replace {
+        /// The member
+        id: u64,
+        /// Address at which peers will reach the successor [default: that of the member]
+        #[arg(long, value_name = "HOST:PORT")]
+        peer_address: Option<String>,
+        /// Id of the successor [default: the smallest one that was never used]
+        #[arg(long, value_name = "ID", default_value_t = 0, hide_default_value = true)]
+        new_id: u64,
+    },
+    /// Make a learner a voter, once it has caught up
+    #[command(after_help = "Example:\n  quorate cluster promote 4")]
+    Promote {
+        /// The learner
+        id: u64,
+        /// Return once the cluster has accepted the request
+        #[arg(long)]
+        no_wait: bool,
+    },
+    /// Set a member's priority for leadership
+    #[command(after_help = "Example:\n  quorate cluster priority 2 10")]
+    Priority {
+        /// The member
+        id: u64,
+        /// A healthy voter takes over from a leader with a lower priority; all start with 0
+        priority: u32,
+    },
+}
+
+impl MembersCommand {
+    pub(crate) async fn run(self, context: &Context) -> Result<(), Error> {
+        let (cluster, show, request_id) = (context.client.cluster(), context.show, String::new());
+        let stale = matches!(self, Self::Members { stale: true, .. });
+        let mut list = cluster.members(ListMembersRequest { stale }).await?;
+        match self {
+            Self::Members { wait, .. } => {
+                if wait {
+                    let changes = |it: &Member| {
+                        !matches!(it.state(), MemberState::Voter | MemberState::Learner)
+                    };
+                    list = wait_while(context, &list, changes).await?;
+                }
+                show.answer(&list, |list| table(list).into())
+            }
+            Self::Add { peer_address, id, learner, priority } => {
+                let request =
+                    AddMemberRequest { node_id: id, peer_address, learner, priority, request_id };
+                let answer = cluster.add_member(request).await?;
+                show.answer(&answer, |it| how_to_start(context, it.member.as_ref(), &list))
+            }
+            Self::Replace { id, peer_address, new_id } => {
+                let peer_address = peer_address.unwrap_or_default();
+                let request = ReplaceMemberRequest {
+                    node_id: id,
+                    peer_address,
+                    new_node_id: new_id,
+                    request_id,
+                };
+                let answer = cluster.replace_member(request).await?;
+                show.answer(&answer, |it| how_to_start(context, it.member.as_ref(), &list))
+            }
+            Self::Remove { id, no_wait } => {
+                let mut answer =
+                    cluster.remove_member(RemoveMemberRequest { node_id: id, request_id }).await?;
+                if !no_wait {
+                    wait_while(context, &list, |it| it.node_id == id).await?;
+                    answer.member.get_or_insert_default().set_state(MemberState::Removed);
+                }
+                show.answer(&answer, |it| Shown::Lines(it.member.iter().map(sentence).collect()))
+            }
+            Self::Promote { id, no_wait } => {
+                let mut answer = cluster
+                    .promote_member(PromoteMemberRequest { node_id: id, request_id })
+                    .await?;
+                if !no_wait {
+                    let waits = |it: &Member| it.node_id == id && it.state() != MemberState::Voter;
+                    let members = wait_while(context, &list, waits).await?.members;
+                    let member = members.into_iter().find(|it| it.node_id == id);
+                    let removed = || Error::failed(format!("node {id} was removed meanwhile"));
+                    answer.member = Some(member.ok_or_else(removed)?);
+                }
+                show.answer(&answer, |it| Shown::Lines(it.member.iter().map(sentence).collect()))
+            }
+            Self::Priority { id, priority } => {
+                let answer = cluster
+                    .set_priority(SetPriorityRequest { node_id: id, priority, request_id })
+                    .await?;
+                show.answer(&answer, |_| format!("node {id} has priority {priority}").into())
+            }
+        }
+    }
+}
+
+/// Waits until no member is `pending`. Asks all members, because the endpoints may be leaving.
+async fn wait_while(
+    context: &Context,
+    known: &ListMembersResponse,
+    pending: impl Fn(&Member) -> bool,
+) -> Result<ListMembersResponse, Error> {
+    let others = known.members.iter().map(|member| &member.client_address);
+    let endpoints = context.endpoints.iter().chain(others.filter(|address| !address.is_empty()));
+    let cluster = context.following(&endpoints.cloned().collect::<Vec<_>>())?.cluster();
+    let (began, mut said) = (Instant::now(), Vec::new());
+    loop {
+        let list = cluster.members(ListMembersRequest::default()).await?;
+        let open: Vec<String> =
+            list.members.iter().filter(|it| pending(it)).map(sentence).collect();
+        if open.is_empty() {
+            return Ok(list);
+        }
+        if began.elapsed() >= QUIET && open != said {
+            say(&format!("waiting: {}", open.join(", ")));
+            said = open;
+        }
+        sleep_until(Instant::now() + POLL_INTERVAL).await;
+    }
+}
+
+/// A state in tables.
+pub(crate) const fn state_name(state: MemberState) -> &'static str {
+    match state {
+        MemberState::Unspecified => "unknown",
+        MemberState::Reserved => "reserved",
+        MemberState::CatchingUp => "catching up",
+        MemberState::Learner => "learner",
+        MemberState::Voter => "voter",
+        MemberState::Leaving => "leaving",
+        MemberState::Removed => "removed",
+    }
+}
+
+fn sentence(member: &Member) -> String {
+    let is_noun = matches!(member.state(), MemberState::Voter | MemberState::Learner);
+    let article = if is_noun { "a " } else { "" };
+    format!("node {} is {article}{}", member.node_id, state_name(member.state()))
+}
+
+fn table(list: &ListMembersResponse) -> Table {
+    let mut table = Table::new(&["ID", "STATE", "CLIENT", "PEER", "PRIORITY", "REPLACES"]);
+    for member in &list.members {
+        let state = state_name(member.state());
+        table.row([
+            member.node_id.into(),
+            match member.node_id == list.leader_id {
+                true => Cell::painted(format!("{state}, leader"), Paint::Good),
+                false => state.into(),
+            },
+            optional(&member.client_address).into(),
+            optional(&member.peer_address).into(),
+            u64::from(member.priority).into(),
+            id(member.replaces).into(),
+        ]);
+    }
+    table
+}
+
+/// The command that starts a new member. The explanation goes to standard error.
+fn how_to_start(context: &Context, new: Option<&Member>, list: &ListMembersResponse) -> Shown {
+    let new = new.cloned().unwrap_or_default();
+    let (same, others): (Vec<_>, Vec<_>) =
+        list.members.iter().partition(|it| it.peer_address == new.peer_address);
+    let voters = others.iter().filter(|it| it.state() == MemberState::Voter);
+    let peers: Vec<&str> = voters.map(|it| &*it.peer_address).filter(|it| !it.is_empty()).collect();
+    let dir = context.up_dir.clone().unwrap_or_default().join(format!("node-{}", new.node_id));
+    let mut flags =
+        vec![("--id", new.node_id.to_string()), ("--data-dir", dir.display().to_string())];
+    let client = same.iter().map(|it| &*it.client_address).find(|it| !it.is_empty());
+    flags.extend(listeners(&new.peer_address, client));
+    flags.push(("--join", peers.join(",")));
+    if let (Some(dir), Some(_)) = (&context.up_dir, &context.found_ca) {
+        let files = NodeFiles::for_joining(dir);
+        flags.extend(files.flags().map(|(flag, file)| (flag, file.display().to_string())));
+    }
+    let more =
+        if context.up_dir.is_some() { "" } else { " and the other nodes' settings, for example" };
+    say(&format!("{}; start it with an empty directory{more}:", sentence(&new)));
+    let program = std::env::args().next().unwrap_or_else(|| "quorate".to_owned());
+    let flags: Vec<_> =
+        flags.iter().map(|(flag, value)| format!("{flag} {}", shell_word(value))).collect();
+    format!("{} node {}", shell_word(&program), flags.join(" ")).into()
+}
+
+/// The flags for the addresses of a node, with the usual ports for those that are not known.
+fn listeners(peer: &str, client: Option<&str>) -> Vec<(&'static str, String)> {
+    let split = |address: &str| {
+        let (host, port) = address.rsplit_once(':').unwrap_or_default();
+        (host.to_owned(), port.parse::<u16>().unwrap_or_default())
+    };
+    let (host, port) = split(peer);
+    let usual = format!("{host}:{}", port.saturating_sub(PORT_DISTANCE));
+    let mut flags = Vec::new();
+    for (listen, advertise, address) in [
+        ("--listen", "--advertise", client.unwrap_or(&usual)),
+        ("--peer-listen", "--peer-advertise", peer),
+    ] {
+        if address.parse::<SocketAddr>().is_ok() {
+            flags.push((listen, address.to_owned()));
+        } else {
+            let (host, port) = split(address);
+            let ip = if host == "localhost" { "127.0.0.1" } else { "0.0.0.0" };
+            flags.extend([(listen, format!("{ip}:{port}")), (advertise, address.to_owned())]);
+        }
+    }
+    let is_loopback = peer.parse::<SocketAddr>().is_ok_and(|peer| peer.ip().is_loopback());
+    let admin = if is_loopback { &host } else { "127.0.0.1" };
+    flags.push(("--admin-listen", format!("{admin}:{}", port.saturating_add(PORT_DISTANCE))));
+    flags
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_host_name_is_advertised_and_a_successor_keeps_the_client_address() {
+        let flags = listeners("db4:7411", Some("10.0.0.4:80"));
+        let flags: Vec<_> = flags.iter().flat_map(|(flag, value)| [*flag, value]).collect();
+        assert_eq!(
+            flags.join(" "),
+            "--listen 10.0.0.4:80 --peer-listen 0.0.0.0:7411 --peer-advertise db4:7411 \
+             --admin-listen 127.0.0.1:7421"
+        );
+    }
+}

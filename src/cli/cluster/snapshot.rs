@@ -1,0 +1,203 @@
+//! `quorate cluster snapshot`: save a backup, verify a backup file.
+
+use std::{fs::File, io, path::Path};
+
+use clap::{Args, Subcommand};
+
+use crate::cli::{
+    Error,
+    output::{
+        show::{self, Progress, Shown},
+        table::Table,
+    },
+    program::{
+        context::Context,
+        file::{self, Input, Output, Stored, blocking},
+    },
+};
+use quorate_proto::cluster::v1::{
+    SaveSnapshotRequest, SnapshotHeader, SnapshotSummary, save_snapshot_response::Part,
+};
+use quorate_storage::backup::{self, BackupError, BackupFile};
+
+/// About how many bytes are copied between two progress updates.
+const PROGRESS_BYTES: u64 = 4 << 20;
+
+/// `quorate cluster snapshot`.
+#[derive(Debug, Subcommand)]
+pub enum SnapshotCommand {
+    /// Save the cluster's state to a file without interrupting it
+    #[command(
+        after_help = "Examples:\n  quorate cluster snapshot save backup.qrb\n  quorate cluster snapshot save /backups/$(date +%F).qrb --endpoints 10.0.0.2:7401\n  quorate cluster snapshot save - | gzip > backup.qrb.gz\n\nThe file appears under its name only after it was written completely and read back. For a pipe, that\nhappens in TMPDIR."
+    )]
+    Save(SaveArgs),
+    /// Verify every byte of a backup and show its contents; exits with 1 if it is damaged
+    #[command(after_help = "Example:\n  quorate cluster snapshot verify backup.qrb")]
+    Verify(VerifyArgs),
+}
+
+/// Flags of `cluster snapshot save`.
+#[derive(Debug, Args)]
+pub struct SaveArgs {
+    /// File to save to; an existing file is not overwritten. - is standard output
+    #[arg(value_name = "FILE")]
+    file: Output,
+    /// Replace an existing file after the new one is complete
+    #[arg(long)]
+    force: bool,
+    /// Save the node's local state without asking a majority; for a node that is cut off
+    #[arg(long)]
+    stale: bool,
+}
+
+/// Flags of `cluster snapshot verify`.
+#[derive(Debug, Args)]
+pub struct VerifyArgs {
+    /// The backup file; - reads standard input
+    #[arg(value_name = "FILE")]
+    file: Input,
+}
+
+impl SnapshotCommand {
+    pub(crate) async fn run(self, context: &Context) -> Result<(), Error> {
+        // If the work is dropped early, no file is left behind.
+        let summary = tokio::select! {
+            summary = async {
+                match self {
+                    Self::Save(args) => save(context, args).await,
+                    Self::Verify(args) => verify(args.file).await,
+                }
+            } => summary?,
+            _ = tokio::signal::ctrl_c() => return Err(Error::failed("interrupted")),
+        };
+        context.show.answer(&summary, described)
+    }
+}
+
+async fn verify(input: Input) -> Result<SnapshotSummary, Error> {
+    let stored = input.stored().await?;
+    let path = stored.path.clone();
+    let summary = blocking(move || backup::verify(&path)).await?.map_err(|error| {
+        let copy = stored.path.display().to_string();
+        Error::failed(error.to_string().replace(&copy, &input.to_string()))
+    })?;
+    show::say(&format!("{input} is complete and undamaged"));
+    Ok(summary)
+}
+
+async fn save(context: &Context, args: SaveArgs) -> Result<SnapshotSummary, Error> {
+    let output = &args.file;
+    file::reserve([output])?;
+    if output.is_stdout() && context.show.terminal {
+        return Err(Error::Usage("a backup is binary; redirect it to a file or a pipe".to_owned()));
+    }
+    let summary = if output.is_sequential() {
+        // A pipe cannot be read back, so it gets the backup after it was verified in a file.
+        let stored = Stored::temporary();
+        let summary = receive(context, &stored.path, &args).await?;
+        let (verified, pipe) = (File::open(&stored.path), output.clone());
+        drop(stored);
+        let copied = blocking(move || io::copy(&mut verified?, &mut pipe.create()?)).await?;
+        // A closed pipe is an error too: the exit code is 0 only for a complete backup.
+        copied.map_err(|error| Error::failed(format!("cannot write {output}: {error}")))?;
+        summary
+    } else {
+        receive(context, &output.target(), &args).await?
+    };
+    show::say(&format!("saved to {output}"));
+    Ok(summary)
+}
+
+async fn receive(
+    context: &Context,
+    path: &Path,
+    args: &SaveArgs,
+) -> Result<SnapshotSummary, Error> {
+    BackupFile::check(path, args.force).map_err(told)?;
+    let request = SaveSnapshotRequest { stale: args.stale };
+    let mut parts = context.client.cluster().save_snapshot(request).await?;
+    let broken = |what: &str| Error::failed(format!("the snapshot is incomplete: {what}"));
+    let Some(Part::Header(header)) = parts.next().await?.and_then(|part| part.part) else {
+        return Err(broken("it has no header"));
+    };
+    let mut file = BackupFile::create(path, &header, args.force).map_err(told)?;
+    let (mut chunks, mut bytes, mut progress) = (0, 0, Progress::every(PROGRESS_BYTES));
+    loop {
+        match parts.next().await?.and_then(|part| part.part) {
+            Some(Part::Chunk(chunk)) => {
+                if crc32c::crc32c(&chunk.data) != chunk.crc32c {
+                    return Err(broken("a chunk was damaged in transit"));
+                }
+                chunks += 1;
+                bytes += chunk.data.len() as u64;
+                progress.show(bytes, || format!("{} received", size(bytes)));
+                file.chunk(&chunk.data).map_err(told)?;
+            }
+            Some(Part::End(end)) if (end.chunks, end.bytes) == (chunks, bytes) => break,
+            Some(Part::End(_)) => return Err(broken("chunks are missing")),
+            Some(Part::Header(_)) => return Err(broken("it has two headers")),
+            None => return Err(broken("it ended early")),
+        }
+    }
+    drop(progress);
+    let _remover = file.remover();
+    blocking(move || file.finish()).await?.map_err(told)
+}
+
+fn told(error: BackupError) -> Error {
+    match &error {
+        BackupError::Exists { path } if Path::is_file(path) => Error::with_hint(
+            error.to_string(),
+            "use another file name, or replace the file with --force",
+        ),
+        _ => Error::failed(error.to_string()),
+    }
+}
+
+fn described(summary: &SnapshotSummary) -> Shown {
+    let none = SnapshotHeader::default();
+    let header = summary.header.as_ref().unwrap_or(&none);
+    let mut table = Table::new(&["SNAPSHOT", "HOLDS"]);
+    let cluster = if header.cluster_id.is_empty() { "-" } else { &header.cluster_id };
+    table.row(["cluster".into(), cluster.into()]);
+    let time = header.time.map(|time| time.to_string());
+    table.row(["state of".into(), time.unwrap_or_else(|| "-".to_owned()).into()]);
+    table.row([
+        "log".into(),
+        format!("index {}, term {}", header.applied_index, header.term).into(),
+    ]);
+    for (name, count) in [
+        ("revision", header.revision),
+        ("position", header.position),
+        ("keys", summary.keys),
+        ("sessions", summary.sessions),
+        ("locks held", summary.locks),
+        ("instances", summary.instances),
+        ("streams", summary.streams),
+        ("events", summary.events),
+    ] {
+        table.row([name.into(), count.into()]);
+    }
+    table.row(["size".into(), size(summary.file_bytes).into()]);
+    table.row(["digest".into(), (&summary.digest).into()]);
+    table.into()
+}
+
+fn size(bytes: u64) -> String {
+    if bytes < 10_000 {
+        return format!("{bytes} B");
+    }
+    let tenths = |unit: u64| format!("{}.{}", bytes / unit, bytes % unit / (unit / 10));
+    if bytes < 10_000_000 { tenths(1_000) + " kB" } else { tenths(1_000_000) + " MB" }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_are_read_at_a_glance() {
+        let sizes = [0, 9_999, 10_000, 123_456, 9_999_999, 12_345_678_901].map(size);
+        assert_eq!(sizes, ["0 B", "9999 B", "10.0 kB", "123.4 kB", "9999.9 kB", "12345.6 MB"]);
+    }
+}

@@ -1,0 +1,259 @@
+//! `quorate status`: the state of all nodes, in one response for the whole cluster.
+
+use clap::Args;
+use tokio::time::{Instant, interval_at};
+
+use crate::cli::{
+    Error, OutputFormat,
+    cluster::members::state_name,
+    output::{
+        show::say,
+        table::{Cell, Paint, Table, id, optional},
+    },
+    program::context::Context,
+};
+use quorate_proto::cluster::v1::{
+    Alarm, ListMembersRequest, Member, MemberState, NodeStatus, Role, StatusRequest, StatusResponse,
+};
+use quorate_types::Duration;
+
+/// The refresh interval of `--watch`.
+const WATCH_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The share of the largest replaceable state from which on there is a warning, in percent.
+const STATE_WARNING_PERCENT: u64 = 80;
+
+/// Clears a terminal and moves the cursor to the top.
+const CLEAR: &[u8] = b"\x1b[2J\x1b[H";
+
+/// Flags of `status`.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  quorate status\n  quorate status --watch\n\nExit code: 0 if there is a leader and all nodes answer, can vote and keep up, 1 if not, 78 if no node can be reached."
+)]
+pub struct StatusArgs {
+    /// Refresh every second
+    #[arg(long)]
+    watch: bool,
+}
+
+impl StatusArgs {
+    pub(crate) async fn run(self, context: &Context) -> Result<(), Error> {
+        if !self.watch {
+            let answer = context.client.cluster().status(StatusRequest::default()).await?;
+            let members = members(context).await;
+            let shown = context.show.answer(&answer, |answer| table(answer, &members).into());
+            shown.or_else(Error::unless_closed)?;
+            answer.nodes.iter().filter_map(size_warning).for_each(|warning| say(&warning));
+            return trouble(&answer).map_or(Ok(()), |what| Err(Error::failed(what)));
+        }
+        let mut turns = interval_at(Instant::now(), WATCH_INTERVAL);
+        loop {
+            turns.tick().await;
+            let answer = context.client.cluster().status(StatusRequest::default()).await;
+            let members = if answer.is_ok() { members(context).await } else { Vec::new() };
+            if context.show.terminal && context.show.format == OutputFormat::Table {
+                context.show.bytes(CLEAR)?;
+            }
+            match answer {
+                Ok(answer) => {
+                    context.show.message(&answer, |answer| table(answer, &members).into())?;
+                    answer.nodes.iter().filter_map(size_warning).for_each(|warning| say(&warning));
+                }
+                Err(error) => say(&format!("error: {error}")),
+            }
+        }
+    }
+}
+
+/// The members for the table; none if the node is too old to list them.
+async fn members(context: &Context) -> Vec<Member> {
+    if context.show.format != OutputFormat::Table {
+        return Vec::new();
+    }
+    let list = context.client.cluster().members(ListMembersRequest { stale: true }).await;
+    list.unwrap_or_default().members
+}
+
+/// The problems that make the exit code 1: no leader, or nodes that do not answer, cannot serve
+/// or are damaged.
+fn trouble(answer: &StatusResponse) -> Option<String> {
+    let answering = || answer.nodes.iter().filter(|node| node.reachable);
+    let term = answering().map(|node| node.term).max();
+    let is_led = answering().any(|node| node.role() == Role::Leader && Some(node.term) == term);
+    let silent = answer.nodes.iter().filter(|node| !node.reachable);
+    let silent = silent.map(|node| format!("node {} does not answer", node.node_id));
+    let leaderless = (!is_led).then(|| "the cluster has no leader".to_owned());
+    let damaged =
+        answering().map(|node| node.state_difference.clone()).filter(|text| !text.is_empty());
+    // Without a leader no node can serve, and that is reported once.
+    let unfit = answering().filter(|node| is_led && !node.problem.is_empty());
+    let unfit = unfit.map(|node| format!("node {} {}", node.node_id, node.problem));
+    let all: Vec<_> = leaderless.into_iter().chain(silent).chain(unfit).chain(damaged).collect();
+    (!all.is_empty()).then(|| all.join(", "))
+}
+
+/// The warning for a node whose state is nearly too large for a successor with the same disk.
+fn size_warning(node: &NodeStatus) -> Option<String> {
+    let (state, largest) = (node.state_bytes, node.replaceable_state_bytes);
+    (largest > 0 && state >= largest / 100 * STATE_WARNING_PERCENT).then(|| {
+        format!(
+            "warning: node {} has {} MiB of state, and a replacement with a disk of its size can \
+             receive {} MiB at most: enlarge the disks, or delete data",
+            node.node_id,
+            state >> 20,
+            largest >> 20
+        )
+    })
+}
+
+fn table(answer: &StatusResponse, members: &[Member]) -> Table {
+    let mut table = Table::new(&[
+        "ID", "ROLE", "TERM", "CLIENT", "PEER", "COMMIT", "APPLIED", "REVISION", "POSITION",
+        "LEVEL", "VERSION",
+    ]);
+    for node in &answer.nodes {
+        if !node.reachable {
+            let why = if node.error.is_empty() { "no answer" } else { &node.error };
+            let dash = || Cell::from("-");
+            table.row([
+                node.node_id.into(),
+                Cell::painted("unreachable", Paint::Bad),
+                dash(),
+                optional(&node.client_address).into(),
+                optional(&node.peer_address).into(),
+                dash(),
+                dash(),
+                dash(),
+                dash(),
+                dash(),
+                optional(why).into(),
+            ]);
+            continue;
+        }
+        table.row([
+            node.node_id.into(),
+            role(node, members),
+            node.term.into(),
+            optional(&node.client_address).into(),
+            optional(&node.peer_address).into(),
+            node.commit_index.into(),
+            node.applied_index.into(),
+            id(node.revision).into(),
+            id(node.position).into(),
+            level(node).into(),
+            optional(&node.version).into(),
+        ]);
+    }
+    table
+}
+
+/// The feature level of a node's state, and what the node would allow beyond it.
+fn level(node: &NodeStatus) -> String {
+    let (level, supported) = (node.feature_level, node.supported_feature_level);
+    match supported {
+        0 => "-".to_owned(),
+        _ if level == supported => level.to_string(),
+        _ if node.allowed_feature_level <= level => format!("{level} of {supported}, held"),
+        _ => format!("{level} of {supported}"),
+    }
+}
+
+fn role(node: &NodeStatus, members: &[Member]) -> Cell {
+    let state = members.iter().find(|member| member.node_id == node.node_id).map(Member::state);
+    let special = state.filter(|state| *state != MemberState::Voter);
+    let (text, paint) = match node.role() {
+        Role::Leader => ("leader", Paint::Good),
+        Role::Follower => (special.map_or("follower", state_name), Paint::Plain),
+        Role::PreCandidate => ("pre-candidate", Paint::Bad),
+        Role::Candidate => ("candidate", Paint::Bad),
+        Role::Unspecified => ("unknown", Paint::Bad),
+    };
+    let is_unfit = !node.problem.is_empty() && node.catch_up_needs_bytes == 0;
+    let (text, paint) = match node.role() {
+        Role::Follower if is_unfit => (format!("{text}, not ready"), Paint::Bad),
+        _ => (text.to_owned(), paint),
+    };
+    let draining = if node.draining { ", draining" } else { "" };
+    let short = node.alarms.contains(&Alarm::NoSpace.into());
+    let (space, paint) = if short { (", no space", Paint::Bad) } else { ("", paint) };
+    let (space, paint) = match node.catch_up_needs_bytes.div_ceil(1 << 20) {
+        0 => (space.to_owned(), paint),
+        mib => (format!(", needs {mib} MiB free to catch up"), Paint::Bad),
+    };
+    let full = node.alarms.contains(&Alarm::IndexFull.into());
+    let (full, paint) = if full { (", index full", Paint::Bad) } else { ("", paint) };
+    let ahead = node.alarms.contains(&Alarm::LogTimeAhead.into());
+    let (ahead, paint) = if ahead { (", log time ahead", Paint::Bad) } else { ("", paint) };
+    let differs = node.alarms.contains(&Alarm::StateDiffers.into());
+    let (differs, paint) = if differs { (", state differs", Paint::Bad) } else { ("", paint) };
+    Cell::painted(format!("{text}{draining}{space}{full}{ahead}{differs}"), paint)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_level_shows_whether_a_node_could_follow_a_higher_one() {
+        let shown = |[feature_level, supported_feature_level, allowed_feature_level]: [u32; 3]| {
+            level(&NodeStatus {
+                feature_level,
+                supported_feature_level,
+                allowed_feature_level,
+                ..Default::default()
+            })
+        };
+        let nodes = [[0, 0, 0], [5, 6, 6], [5, 6, 5], [6, 6, 5]];
+        assert_eq!(nodes.map(shown), ["-", "5 of 6", "5 of 6, held", "6"]);
+    }
+
+    #[test]
+    fn a_node_that_does_not_answer_is_listed_with_the_reason() {
+        let leader = NodeStatus {
+            node_id: 1,
+            client_address: "127.0.0.1:7401".to_owned(),
+            reachable: true,
+            role: Role::Leader.into(),
+            term: 3,
+            version: "0.1.0".to_owned(),
+            ..Default::default()
+        };
+        let gone =
+            NodeStatus { node_id: 2, error: "connection refused".to_owned(), ..Default::default() };
+        let answer = StatusResponse { nodes: vec![leader, gone], ..Default::default() };
+        let text = table(&answer, &[]).render(false);
+        let lines: Vec<_> = text.lines().collect();
+        assert!(lines[1].starts_with("1   leader       3     127.0.0.1:7401"), "{text}");
+        assert!(lines[2].contains("unreachable") && lines[2].ends_with("connection refused"));
+        assert_eq!(trouble(&answer).as_deref(), Some("node 2 does not answer"));
+    }
+
+    #[test]
+    fn a_member_that_cannot_serve_is_marked_and_named() {
+        let up = NodeStatus { reachable: true, ..Default::default() };
+        let leader = NodeStatus { node_id: 1, role: Role::Leader.into(), ..up.clone() };
+        let problem = "does not catch up".to_owned();
+        let stuck = NodeStatus { node_id: 2, role: Role::Follower.into(), problem, ..up };
+        let answer = StatusResponse { nodes: vec![leader, stuck], ..Default::default() };
+        assert!(table(&answer, &[]).render(false).contains("2   follower, not ready"));
+        assert_eq!(trouble(&answer).as_deref(), Some("node 2 does not catch up"));
+    }
+
+    #[test]
+    fn a_cluster_that_nobody_leads_is_in_trouble() {
+        let node = |node_id, role: Role, term| NodeStatus {
+            node_id,
+            reachable: true,
+            role: role.into(),
+            term,
+            ..Default::default()
+        };
+        let of = |nodes| trouble(&StatusResponse { nodes, ..Default::default() });
+        let (leader, follower) = (node(1, Role::Leader, 3), node(2, Role::Follower, 3));
+        assert_eq!(of(vec![leader.clone(), follower.clone()]), None);
+        assert_eq!(of(vec![follower]).as_deref(), Some("the cluster has no leader"));
+        let deposed = of(vec![leader, node(2, Role::Candidate, 4)]);
+        assert_eq!(deposed.as_deref(), Some("the cluster has no leader"));
+    }
+}

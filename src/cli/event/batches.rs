@@ -1,0 +1,294 @@
+//! Reads JSON lines and forms the batches that `events append` and `events import` send.
+//!
+//! A batch stays within the limits of one append. It ends earlier only if a pipe pauses. A batch
+//! with a malformed line is never returned, and each error names the lines that were appended.
+
+use std::{collections::BTreeSet, io};
+
+use prost::Message as _;
+use tokio::{
+    fs::File,
+    io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader},
+    time::{Instant, timeout_at},
+};
+use tonic::Code;
+
+use crate::cli::{
+    Error,
+    program::file::{BYTE_ORDER_MARK, Input},
+};
+use quorate_client::Reason;
+use quorate_proto::{
+    command::v1::command::Op,
+    event::v1::{AppendRequest, Event},
+};
+use quorate_state_machine::{APPEND_BYTES_MAX, APPEND_TAGS_MAX, EVENTS_MAX, STREAMS_MAX, validate};
+use quorate_types::Duration;
+
+/// The longest line, in bytes: the largest payload with every byte escaped.
+const LINE_BYTES_MAX: usize = 8 << 20;
+
+/// How many bytes are read at once.
+const READ_BYTES: usize = 256 << 10;
+
+/// A pause of this length in a pipe ends a batch.
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// The longest time that an event from a pipe waits for further lines.
+const WAIT_MAX: Duration = Duration::from_millis(500);
+
+/// Events for one append, each with the number of its line. Never empty.
+#[derive(Debug)]
+pub(crate) struct Batch(Vec<(u64, Event)>);
+
+impl Batch {
+    pub(crate) fn len(&self) -> u64 {
+        self.0.len() as u64
+    }
+
+    pub(crate) fn events(&self) -> Vec<Event> {
+        self.0.iter().map(|(_, event)| event.clone()).collect()
+    }
+
+    /// Puts its halves on a stack, the first on top. Fails with the error of the append if it has
+    /// one event, or an invalid one.
+    pub(crate) fn split(
+        mut self,
+        error: quorate_client::Error,
+        stack: &mut Vec<Self>,
+    ) -> Result<(), Error> {
+        if self.0.len() == 1 || self.invalid().is_some() {
+            return Err(self.failed(error));
+        }
+        let second = Self(self.0.split_off(self.0.len() / 2));
+        stack.extend([second, self]);
+        Ok(())
+    }
+
+    /// The error of an append of this batch, with its place in the input.
+    pub(crate) fn failed(&self, error: quorate_client::Error) -> Error {
+        let (first, last) = (self.0[0].0, self.0[self.0.len() - 1].0);
+        let invalid = (error.code() == Code::InvalidArgument).then(|| self.invalid()).flatten();
+        let what = match invalid {
+            Some((line, why)) => format!("line {line}: {why}"),
+            None if first == 1 => return error.into(),
+            None if first == last => format!("line {first}: {error}"),
+            None => format!("lines {first} to {last}: {error}"),
+        };
+        let error = Error::Call(error);
+        let hint = Vec::from_iter([appended_before(first)].into_iter().chain(error.hint()));
+        Error::with_hint(what, hint.join("; ")).exiting_with(Some(error.exit_code()))
+    }
+
+    /// The first line that no append accepts, and the reason. The server names no event.
+    fn invalid(&self) -> Option<(u64, String)> {
+        self.0.iter().find_map(|(line, event)| {
+            let request = AppendRequest { events: vec![event.clone()], ..Default::default() };
+            Some((*line, validate(&Op::Append(request)).err()?.message))
+        })
+    }
+}
+
+/// Whether smaller batches may succeed, because a node has a lower limit than the default.
+pub(crate) fn is_too_large(error: &quorate_client::Error) -> bool {
+    error.reason() == Some(Reason::TooLarge) && error.fact("exceeded") != Some("condition")
+}
+
+fn appended_before(line: u64) -> String {
+    match line {
+        1 => "nothing was appended".to_owned(),
+        _ => format!("all lines before line {line} were appended"),
+    }
+}
+
+/// A batch that is being filled.
+#[derive(Debug, Default)]
+struct Filling {
+    events: Vec<(u64, Event)>,
+    bytes: usize,
+    tags: usize,
+    streams: BTreeSet<String>,
+}
+
+impl Filling {
+    /// Whether the event fits. The first one always does, so that the server judges it.
+    fn fits(&self, event: &Event) -> bool {
+        self.events.is_empty()
+            || (self.bytes + event.encoded_len() <= APPEND_BYTES_MAX
+                && self.tags + event.tags.len() <= APPEND_TAGS_MAX
+                && (self.streams.len() < STREAMS_MAX || self.streams.contains(&event.stream)))
+    }
+
+    fn push(&mut self, line: u64, event: Event) {
+        self.bytes += event.encoded_len();
+        self.tags += event.tags.len();
+        self.streams.insert(event.stream.clone());
+        self.events.push((line, event));
+    }
+
+    fn take(&mut self) -> Option<Batch> {
+        let Self { events, .. } = std::mem::take(self);
+        (!events.is_empty()).then_some(Batch(events))
+    }
+}
+
+/// The batches of an input. `P` parses a line; each event must name its stream.
+#[derive(Debug)]
+pub(crate) struct Batches<P> {
+    input: BufReader<File>,
+    name: String,
+    parse: P,
+    /// The size of a regular file, in bytes.
+    size: Option<u64>,
+    /// Whether a pause of the input ends a batch.
+    ends_at_pause: bool,
+    is_at_end: bool,
+    /// The part of the next line that has arrived.
+    line: Vec<u8>,
+    lines_read: u64,
+    bytes_read: u64,
+    filling: Filling,
+}
+
+impl<P: Fn(&str) -> Result<Event, String>> Batches<P> {
+    /// With `is_conditional`, a batch waits for the end of a pipe too: the lines depend on one
+    /// decision, and must not be separated by chance.
+    pub(crate) fn open(input: &Input, is_conditional: bool, parse: P) -> Result<Self, Error> {
+        let failed = |error: io::Error| Error::failed(format!("{input}: {error}"));
+        let file = input.open().map_err(failed)?;
+        let found = file.metadata().map_err(failed)?;
+        Ok(Self {
+            input: BufReader::with_capacity(READ_BYTES, File::from_std(file)),
+            name: input.to_string(),
+            parse,
+            size: found.is_file().then_some(found.len()),
+            ends_at_pause: !found.is_file() && !is_conditional,
+            is_at_end: false,
+            line: Vec::new(),
+            lines_read: 0,
+            bytes_read: 0,
+            filling: Filling::default(),
+        })
+    }
+
+    /// How much of a regular file was read, in percent.
+    pub(crate) fn percent(&self) -> Option<u64> {
+        self.size.and_then(|size| (self.bytes_read.min(size) * 100).checked_div(size))
+    }
+
+    /// The next batch; `None` at the end of the input. Call it after the last one was appended.
+    pub(crate) async fn next(&mut self) -> Result<Option<Batch>, Error> {
+        let mut since = Instant::now();
+        while !self.is_at_end && self.filling.events.len() < EVENTS_MAX {
+            let is_empty = self.filling.events.is_empty();
+            let read = if is_empty || !self.ends_at_pause {
+                self.read_line().await
+            } else {
+                let deadline = (Instant::now() + PAUSE).min(since + WAIT_MAX);
+                let Ok(read) = timeout_at(deadline, self.read_line()).await else { break };
+                read
+            };
+            self.lines_read += 1;
+            let read = read.map_err(|error| format!("cannot read {}: {error}", self.name));
+            let event = read.and_then(|()| self.parse_line()).map_err(|why| {
+                let first = self.filling.events.first().map_or(self.lines_read, |(line, _)| *line);
+                Error::with_hint(format!("line {}: {why}", self.lines_read), appended_before(first))
+            })?;
+            let Some(event) = event else { continue };
+            if is_empty {
+                since = Instant::now();
+            }
+            let full = if self.filling.fits(&event) { None } else { self.filling.take() };
+            self.filling.push(self.lines_read, event);
+            if full.is_some() {
+                return Ok(full);
+            }
+        }
+        Ok(self.filling.take())
+    }
+
+    /// Completes `line`. Cancel-safe: what has arrived stays there.
+    async fn read_line(&mut self) -> io::Result<()> {
+        let left = (LINE_BYTES_MAX + 1).saturating_sub(self.line.len());
+        (&mut self.input).take(left as u64).read_until(b'\n', &mut self.line).await?;
+        self.is_at_end = !self.line.ends_with(b"\n");
+        Ok(())
+    }
+
+    /// Consumes `line`; `None` if it is blank.
+    fn parse_line(&mut self) -> Result<Option<Event>, String> {
+        let line = std::mem::take(&mut self.line);
+        self.bytes_read += line.len() as u64;
+        if line.len() > LINE_BYTES_MAX {
+            return Err(format!("it has more than {LINE_BYTES_MAX} bytes"));
+        }
+        let text = std::str::from_utf8(&line).map_err(|_| "it is not UTF-8")?;
+        // Files that were joined have the mark in the middle.
+        let text = text.trim_start_matches(BYTE_ORDER_MARK).trim();
+        (!text.is_empty()).then(|| (self.parse)(text)).transpose()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::cli::event::lines;
+
+    async fn batches(text: &str) -> Result<Vec<Batch>, Error> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, text).unwrap();
+        let parse = |line: &str| lines::parse(line, "");
+        let mut batches = Batches::open(&file.path().into(), false, parse)?;
+        let mut all = Vec::new();
+        while let Some(batch) = batches.next().await? {
+            all.push(batch);
+        }
+        Ok(all)
+    }
+
+    #[tokio::test]
+    async fn each_batch_is_the_largest_that_the_server_accepts() {
+        let is_valid =
+            |events| validate(&Op::Append(AppendRequest { events, ..Default::default() })).is_ok();
+        for (count, streams, tags, bytes) in [
+            (2_001, 1, 0, 0),
+            (450, 450, 0, 0),
+            (900, 101, 0, 0),
+            (600, 1, 32, 0),
+            (9, 1, 0, (1 << 20) - 2),
+            (1_100, 100, 8, 4_100),
+        ] {
+            let line = |n: usize| {
+                let tags = Vec::from_iter((0..tags).map(|tag: usize| tag.to_string()));
+                let (stream, data) = (format!("s{}", n % streams), "x".repeat(bytes));
+                json!({"stream": stream, "type": n.to_string(), "tags": tags, "data": data})
+                    .to_string()
+            };
+            let all = batches(&Vec::from_iter((0..count).map(line)).join("\n")).await.unwrap();
+            assert!(all.len() > 1 && all.iter().all(|batch| is_valid(batch.events())), "{count}");
+            for pair in all.windows(2) {
+                assert!(!is_valid([&pair[0].events()[..], &pair[1].events()[..1]].concat()));
+            }
+            let types = all.iter().flat_map(Batch::events).map(|event| event.r#type);
+            assert!(types.eq((0..count).map(|n| n.to_string())), "all events are there in order");
+        }
+    }
+
+    #[tokio::test]
+    async fn an_error_names_its_line_and_the_lines_that_were_appended() {
+        let good = "{\"stream\":\"s\",\"type\":\"A\"}\r\n";
+        let long = " ".repeat(LINE_BYTES_MAX + 1);
+        for (before, bad, hint) in [
+            (1, "{\"type\":}", "nothing was appended"),
+            (1_000, "[]", "all lines before line 1001 were appended"),
+            (1_500, &long, "all lines before line 1001 were appended"),
+        ] {
+            let error =
+                batches(&format!("{}{bad}\n{good}", good.repeat(before))).await.unwrap_err();
+            assert!(error.to_string().starts_with(&format!("line {}: ", before + 1)), "{error}");
+            assert_eq!(error.hint().unwrap(), hint);
+        }
+    }
+}

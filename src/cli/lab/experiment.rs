@@ -1,0 +1,258 @@
+//! `quorate lab list`, `run` and `show`: the experiments on the command line. They need no cluster.
+
+use std::io::{self, IsTerminal as _};
+
+use clap::{Args, Subcommand, ValueEnum};
+use serde::Serialize;
+use serde_json::json;
+
+use crate::cli::{
+    Error, OutputFormat,
+    output::{
+        show::{Show, say},
+        table::{Table, printable},
+    },
+    program::file::{self, Input, Output},
+};
+use quorate_experiments::{Experiment, Variant, catalogue, find};
+use quorate_timeline::{Event, Op, Verdict, What};
+
+/// The maximum size of an experiment's file.
+const FILE_BYTES_MAX: u64 = 256 << 10;
+/// The width of the text, in characters.
+const WIDTH: usize = 80;
+
+/// The commands of `lab` for experiments.
+#[derive(Debug, Subcommand)]
+pub enum ExperimentCommand {
+    /// List the experiments in the order of the course
+    #[command(after_help = "Example:\n  quorate lab list")]
+    List,
+    /// Run an experiment with its bug and without it
+    #[command(
+        after_help = "Exits with 0 if the bug fails the check and the fix passes it; with --variant, if the guarantee held.\n\nExamples:\n  quorate lab run figure-8\n  quorate lab run figure-8 --variant bug --scene scene.jsonl\n  quorate lab run mine.toml"
+    )]
+    Run(RunArgs),
+    /// Print the file of an experiment, to change it
+    #[command(after_help = "Example:\n  quorate lab show figure-8 > mine.toml")]
+    Show {
+        /// Name or number from `quorate lab list`
+        name: String,
+    },
+}
+
+/// Flags of `lab run`.
+#[derive(Debug, Args)]
+pub struct RunArgs {
+    /// Name or number from `quorate lab list`, or the path of a file; - reads standard input
+    #[arg(value_name = "NAME|FILE")]
+    name: String,
+    /// Run only this variant
+    #[arg(long)]
+    variant: Option<VariantArg>,
+    /// Record the run in this file, which the web page can play; - is standard output
+    #[arg(long, value_name = "FILE", requires = "variant")]
+    scene: Option<Output>,
+    /// On a terminal, wait after the question and after each step
+    #[arg(long)]
+    step: bool,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum VariantArg {
+    Bug,
+    Fixed,
+}
+
+/// What is printed of a variant.
+#[derive(Serialize)]
+struct Run {
+    variant: Variant,
+    steps: Vec<Step>,
+    verdict: Verdict,
+    /// Those that the verdict names.
+    operations: Vec<Op>,
+}
+
+#[derive(Serialize)]
+struct Step {
+    t: f64,
+    text: String,
+}
+
+impl ExperimentCommand {
+    pub(crate) fn run(self, show: Show) -> Result<(), Error> {
+        match self {
+            Self::List => list(show),
+            Self::Show { name } => show.bytes(built_in(&name)?.source.as_bytes()),
+            Self::Run(args) if args.name == "-" || args.name.contains(['/', '.']) => {
+                args.run(&read(&Input::from(&args.name))?, show)
+            }
+            Self::Run(args) => args.run(built_in(&args.name)?, show),
+        }
+    }
+}
+
+impl RunArgs {
+    fn run(&self, experiment: &Experiment, show: Show) -> Result<(), Error> {
+        let variants: &[Variant] = match self.variant {
+            Some(VariantArg::Bug) => &[Variant::Bug],
+            Some(VariantArg::Fixed) => &[Variant::Fixed],
+            None => &[Variant::Bug, Variant::Fixed],
+        };
+        file::reserve(&self.scene)?;
+        let mut runs = Vec::new();
+        for &variant in variants {
+            let events = experiment.run(variant);
+            if let Some(file) = &self.scene {
+                file.write(quorate_timeline::lines(&events))?;
+            }
+            runs.push(Run::new(variant, &events));
+        }
+        let mut value = texts(experiment);
+        value["runs"] = json!(runs);
+        let shown = match show.format {
+            OutputFormat::Table => self.print(experiment, &runs, show),
+            OutputFormat::Json => show.line(&format!("{value:#}")),
+            OutputFormat::Jsonl => show.line(&value.to_string()),
+        };
+        shown.or_else(Error::unless_closed)?;
+        let held: Vec<_> = runs.iter().map(|run| run.verdict.held).collect();
+        let problem = match held[..] {
+            [Some(true)] | [Some(false), Some(true)] => return Ok(()),
+            [Some(false)] => "is violated",
+            [_, Some(false)] => "is violated without the bug",
+            [Some(true), _] => "held even with the bug",
+            _ => "could not be checked",
+        };
+        Err(Error::failed(format!("the guarantee {:?} {problem}", experiment.rule)))
+    }
+
+    fn print(&self, experiment: &Experiment, runs: &[Run], show: Show) -> Result<(), Error> {
+        let heading = |text: &str| show.line(&format!("\n{}", show.bold(text)));
+        let item = |label: &str, text: &str| show.line(&wrapped(label, text));
+        let choice = |at: usize| item(&format!("  {}) ", at + 1), &experiment.choices[at]);
+        let waits = self.step && io::stdin().is_terminal();
+        let wait = || {
+            if waits {
+                io::stdin().lines().next();
+            }
+        };
+        if waits {
+            say("Press Enter for each next step.\n");
+        }
+        show.line(&show.bold(&printable(&experiment.title)))?;
+        experiment.scenario.split("\n\n").try_for_each(|paragraph| item("  ", paragraph))?;
+        heading("Guarantee")?;
+        item("  ", &format!("{}: {}", experiment.rule, experiment.guarantee))?;
+        heading("Question")?;
+        item("  ", &experiment.question)?;
+        (0..experiment.choices.len()).try_for_each(choice)?;
+        wait();
+        for run in runs {
+            let (title, text) = match run.variant {
+                Variant::Bug => ("With the bug", &experiment.bug),
+                Variant::Fixed => ("Fixed", &experiment.fix),
+            };
+            heading(title)?;
+            item("  ", text)?;
+            show.line("")?;
+            for step in &run.steps {
+                item(&format!("{:>9.3}s  ", step.t / 1_000.0), &step.text)?;
+                wait();
+            }
+            let word = match run.verdict.held {
+                Some(true) => "HELD",
+                Some(false) => "VIOLATED",
+                None => "UNDECIDED",
+            };
+            heading(&wrapped(&format!("{word:>10}  "), &run.verdict.text))?;
+            for op in &run.operations {
+                let text = format!("operation {} of {}: {}", op.id, op.client, op.text);
+                item(&format!("{:>9.3}s  ", op.since / 1_000.0), &text)?;
+            }
+        }
+        heading("Answer")?;
+        choice(experiment.answer)?;
+        for paragraph in experiment.explanation.split("\n\n") {
+            show.line("")?;
+            item("  ", paragraph)?;
+        }
+        heading("References")?;
+        experiment.references.iter().try_for_each(|reference| {
+            item("  - ", &reference.title)?;
+            item("    ", &reference.url)
+        })
+    }
+}
+
+impl Run {
+    fn new(variant: Variant, events: &[Event]) -> Self {
+        let (mut steps, mut ops) = (Vec::new(), Vec::new());
+        let mut verdict = Verdict::default();
+        for Event { t, what } in events {
+            match what {
+                What::Note(note) if note.step => {
+                    steps.push(Step { t: *t, text: note.text.clone() })
+                }
+                What::Op(op) => ops.push(op),
+                What::Verdict(last) => verdict = last.clone(),
+                _ => {}
+            }
+        }
+        let latest = |id: &u64| ops.iter().copied().rfind(|op| op.id == *id).cloned();
+        let operations = verdict.ops.iter().filter_map(latest).collect();
+        Self { variant, steps, verdict, operations }
+    }
+}
+
+fn list(show: Show) -> Result<(), Error> {
+    let mut all = catalogue().iter().map(texts);
+    match show.format {
+        OutputFormat::Json => show.line(&format!("{:#}", all.collect::<serde_json::Value>())),
+        OutputFormat::Jsonl => all.try_for_each(|one| show.line(&one.to_string())),
+        OutputFormat::Table => {
+            let mut table = Table::new(&["#", "NAME", "TITLE"]);
+            for (at, Experiment { name, title, .. }) in catalogue().iter().enumerate() {
+                table.row([(at + 1).into(), name.into(), title.into()]);
+            }
+            show.shown(&table.into())
+        }
+    }
+}
+
+/// An experiment as JSON, without the long plan that only the page uses.
+fn texts(experiment: &Experiment) -> serde_json::Value {
+    let mut value = json!(experiment);
+    value.as_object_mut().expect("it is a struct").remove("plan");
+    value
+}
+
+fn built_in(name: &str) -> Result<&'static Experiment, Error> {
+    let numbered = || catalogue().get(name.parse::<usize>().ok()?.checked_sub(1)?);
+    find(name).or_else(numbered).ok_or_else(|| {
+        Error::Usage(format!("there is no experiment {name:?}; `quorate lab list` shows all"))
+    })
+}
+
+fn read(file: &Input) -> Result<Experiment, Error> {
+    let wrong = |what: String| Error::Usage(format!("{file}: {what}"));
+    let text = file.text(FILE_BYTES_MAX).map_err(|error| wrong(error.to_string()))?;
+    let name = file.path().file_stem().unwrap_or_default().to_string_lossy();
+    Experiment::parse(if file.is_stdin() { "stdin" } else { &name }, &text).map_err(wrong)
+}
+
+/// Breaks a text into lines. The first begins with the label, and the others are indented as far.
+fn wrapped(label: &str, text: &str) -> String {
+    let mut lines: Vec<String> = Vec::new();
+    for word in text.split_whitespace().map(printable) {
+        match lines.last_mut() {
+            Some(line) if label.len() + line.chars().count() + word.chars().count() < WIDTH => {
+                line.push(' ');
+                line.push_str(&word);
+            }
+            _ => lines.push(word),
+        }
+    }
+    label.to_owned() + &lines.join(&format!("\n{}", " ".repeat(label.len())))
+}

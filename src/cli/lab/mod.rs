@@ -1,0 +1,9 @@
+//! The laboratory: `quorate lab`, `sim`, `check` and `web`.
+
+pub(crate) mod check;
+mod command;
+pub(crate) mod experiment;
+pub(crate) mod sim;
+pub(crate) mod web;
+
+pub(crate) use command::LabCommand;

@@ -1,0 +1,91 @@
+//! The commands. Each command's own flags are defined in its file.
+
+use clap::{Parser, Subcommand};
+
+use crate::cli::{
+    Globals, bench,
+    cluster::{self, status},
+    config, discovery, election, event, kv,
+    lab::{check, sim, web},
+    lock, node,
+    program::completions,
+    session, sql, up,
+};
+
+/// A coordination and event-streaming server on one Raft log, and its command line.
+#[derive(Debug, Parser)]
+#[command(name = "quorate", bin_name = "quorate", disable_help_subcommand = true)]
+#[command(version = LONG_VERSION, max_term_width = 100)]
+#[command(
+    after_help = "Start a cluster on this machine:\n  quorate up\n\nand in another terminal:\n  quorate status\n  quorate kv put greeting hello\n  quorate lock acquire demo -- sleep 5"
+)]
+pub struct Cli {
+    /// The options that every command accepts.
+    #[command(flatten)]
+    pub globals: Globals,
+    /// The command to run.
+    #[command(subcommand)]
+    pub command: Command,
+}
+
+/// The version and the commit that was built.
+const LONG_VERSION: &str = env!("QUORATE_VERSION");
+
+/// The commands.
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// Start a cluster on this machine
+    Up(up::UpArgs),
+    /// Run one node
+    Node(Box<node::NodeArgs>),
+    /// Show the status of all nodes
+    Status(status::StatusArgs),
+    /// Read, write and watch keys
+    #[command(subcommand)]
+    Kv(kv::KvCommand),
+    /// Acquire and inspect locks with fencing tokens
+    #[command(subcommand)]
+    Lock(lock::LockCommand),
+    /// Run a command as the leader of an election, or see who leads
+    Elect(election::ElectArgs),
+    /// Register and discover services
+    #[command(subcommand, visible_alias = "discovery")]
+    Service(discovery::ServiceCommand),
+    /// Publish and watch configuration documents; show a node's settings
+    #[command(subcommand)]
+    Config(config::ConfigCommand),
+    /// Inspect sessions and what is bound to them
+    #[command(subcommand)]
+    Session(session::SessionCommand),
+    /// Append to, read and subscribe to event streams
+    #[command(subcommand)]
+    Events(event::EventsCommand),
+    /// Query event streams with SQL, in a shell or from a file
+    Sql(sql::SqlArgs),
+    /// Add, remove and replace members; compare their states; take backups
+    #[command(subcommand)]
+    Cluster(cluster::ClusterCommand),
+    /// Measure a cluster's throughput and latency
+    #[command(subcommand)]
+    Bench(bench::BenchCommand),
+    /// Open the laboratory in a browser, run experiments, inject faults
+    Lab(up::LabArgs),
+    /// Serve the read-only web page of a running cluster
+    Web(web::WebArgs),
+    /// Run one simulation for the web page
+    #[command(name = quorate_web::job::COMMAND, hide = true)]
+    #[command(after_help = "Example: started by\n  quorate lab")]
+    WebJob,
+    /// Check recorded histories of calls for linearizability
+    Check(check::CheckArgs),
+    /// Simulate faulty clusters from a seed or plan, and shrink failing plans
+    Sim(sim::SimArgs),
+    /// Run the CMD of `lock acquire`, `elect` or `service register`, and stop it if `quorate` dies
+    #[command(
+        hide = true,
+        after_help = "Example: started by\n  quorate lock acquire demo -- sleep 5"
+    )]
+    Watchdog,
+    /// Print a completion script for a shell
+    Completions(completions::CompletionsArgs),
+}

@@ -1,0 +1,322 @@
+//! The environment of a command: settings in order of precedence, the client, the output.
+//!
+//! Flags and `QUORATE_*` variables come first (clap merges those two), then the `--config` file,
+//! then the endpoints file of `up` with the CA beside it, then the defaults.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+use serde::{
+    Deserialize, Deserializer,
+    de::{Error as _, IgnoredAny},
+};
+
+use crate::{
+    cli::{Error, Globals, OutputFormat, output::show::Show, program::globals::parse_limit},
+    server::parse_duration,
+};
+use quorate_client as client;
+use quorate_client::{Client, Tls};
+use quorate_net as net;
+use quorate_types::Duration;
+
+/// The file in which `up` saves its endpoints.
+const ENDPOINTS_FILE: &str = "quorate-data/endpoints";
+
+/// The CA of the nodes, beside the endpoints file; exists only while they use TLS.
+const CA_FILE: &str = "ca.pem";
+
+/// The addresses at which `up` listens by default.
+const ENDPOINTS_DEFAULT: [&str; 3] = ["127.0.0.1:7401", "127.0.0.1:7402", "127.0.0.1:7403"];
+
+const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
+
+/// The environment of a client command.
+#[derive(Debug)]
+pub(crate) struct Context {
+    pub(crate) client: Client,
+    pub(crate) show: Show,
+    pub(crate) endpoints: Vec<String>,
+    /// The CA that is trusted because it was found beside the endpoints file, not because of a
+    /// flag.
+    pub(crate) found_ca: Option<PathBuf>,
+    /// The directory of `up`, if the endpoints come from there.
+    pub(crate) up_dir: Option<PathBuf>,
+    tls: Option<Tls>,
+    /// `None` if the user has not set it.
+    reconnect_timeout: Option<Duration>,
+}
+
+/// The `--config` file as client commands read it; the same file also configures nodes.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Tables {
+    client: File,
+    /// The settings of nodes, ignored here.
+    node: IgnoredAny,
+}
+
+/// The settings of client commands, from the table `client` of the `--config` file.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct File {
+    endpoints: Option<Vec<String>>,
+    #[serde(deserialize_with = "duration")]
+    timeout: Option<Duration>,
+    #[serde(deserialize_with = "limit")]
+    reconnect_timeout: Option<Duration>,
+    output: Option<OutputFormat>,
+    tls_ca: Option<PathBuf>,
+    tls_client_cert: Option<PathBuf>,
+    tls_client_key: Option<PathBuf>,
+}
+
+impl Context {
+    pub(crate) fn new(globals: &Globals) -> Result<Self, Error> {
+        Self::from_layers(globals, Path::new(ENDPOINTS_FILE))
+    }
+
+    fn from_layers(globals: &Globals, written: &Path) -> Result<Self, Error> {
+        let file = globals.config.as_deref().map(File::read).transpose()?.unwrap_or_default();
+        let given = globals.endpoints.as_ref().or(file.endpoints.as_ref());
+        let (endpoints, beside) = match given {
+            Some(endpoints) => (listed(endpoints.iter().map(String::as_str)), None),
+            None => (written_down(written)?, ca_beside(written)),
+        };
+        let named = globals.tls_ca.is_some() || file.tls_ca.is_some();
+        let found_ca = beside.filter(|_| !named);
+        let tls = tls(globals, &file, found_ca.as_ref())?;
+        let timeout = globals.timeout.or(file.timeout).unwrap_or(TIMEOUT_DEFAULT);
+        let up_dir =
+            written.parent().filter(|_| given.is_none() && written.exists()).map(Path::to_owned);
+        // Endpoints that the user gives are the only ones: registered addresses may be unreachable
+        // from this machine.
+        let reconnect_timeout = globals.reconnect_timeout.or(file.reconnect_timeout);
+        let client = dial(&endpoints, timeout, reconnect_timeout, tls.as_ref(), up_dir.is_some());
+        let client = client.map_err(|error| Error::Usage(error.to_string()))?;
+        let show = Show::new(globals.output.or(file.output).unwrap_or_default());
+        Ok(Self { client, show, endpoints, found_ca, up_dir, tls, reconnect_timeout })
+    }
+
+    /// A client for `--wait forever`: it outlasts any outage, unless the user has set a limit.
+    pub(crate) fn patient(&self) -> Result<Client, Error> {
+        let limit = self.reconnect_timeout.or(Some(Duration::MAX));
+        let discover = self.up_dir.is_some();
+        Ok(dial(&self.endpoints, self.client.timeout(), limit, self.tls.as_ref(), discover)?)
+    }
+
+    /// A client with other endpoints, or another order of them, and the same certificates and
+    /// timeout.
+    pub(crate) fn client_of(&self, endpoints: &[String]) -> Result<Client, Error> {
+        Ok(dial(
+            endpoints,
+            self.client.timeout(),
+            self.reconnect_timeout,
+            self.tls.as_ref(),
+            false,
+        )?)
+    }
+
+    /// The same for a client that also finds the other nodes, so that it outlives its endpoints.
+    pub(crate) fn following(&self, endpoints: &[String]) -> Result<Client, Error> {
+        Ok(dial(endpoints, self.client.timeout(), self.reconnect_timeout, self.tls.as_ref(), true)?)
+    }
+}
+
+fn dial(
+    endpoints: &[String],
+    timeout: Duration,
+    reconnect_timeout: Option<Duration>,
+    tls: Option<&Tls>,
+    discover: bool,
+) -> Result<Client, client::Error> {
+    let mut builder = Client::builder().endpoints(endpoints).timeout(timeout).discover(discover);
+    if let Some(limit) = reconnect_timeout {
+        builder = builder.patience(limit);
+    }
+    match tls {
+        Some(tls) => builder.tls(tls.clone()).build(),
+        None => builder.build(),
+    }
+}
+
+impl File {
+    fn read(path: &Path) -> Result<Self, Error> {
+        let told = |error: &dyn std::fmt::Display| {
+            let first = error.to_string();
+            Error::failed(format!("{}: {}", path.display(), first.trim().replace('\n', "; ")))
+        };
+        let text = fs::read_to_string(path).map_err(|error| told(&error))?;
+        let tables: Tables = toml::from_str(&text).map_err(|error| told(&error.message()))?;
+        Ok(tables.client)
+    }
+}
+
+/// The certificates to connect with; `None` means plaintext.
+fn tls(globals: &Globals, file: &File, found: Option<&PathBuf>) -> Result<Option<Tls>, Error> {
+    let first = |flag: &Option<PathBuf>, file: &Option<PathBuf>| flag.clone().or(file.clone());
+    let cert = first(&globals.tls_client_cert, &file.tls_client_cert);
+    let key = first(&globals.tls_client_key, &file.tls_client_key);
+    let usage = |what: &str| Err(Error::Usage(what.to_owned()));
+    let Some(ca) = first(&globals.tls_ca, &file.tls_ca).or(found.cloned()) else {
+        if cert.is_some() || key.is_some() {
+            return usage("--tls-client-cert also needs --tls-ca");
+        }
+        return Ok(None);
+    };
+    let own = match (&cert, &key) {
+        (Some(cert), Some(key)) => Some((cert.as_path(), key.as_path())),
+        (None, None) => None,
+        (Some(_), None) => return usage("--tls-client-cert also needs --tls-client-key"),
+        (None, Some(_)) => {
+            return usage("--tls-client-key also needs --tls-client-cert");
+        }
+    };
+    let read = net::read_client_files(&ca, own);
+    let (ca, own) = read.map_err(|error| Error::failed(error.to_string()))?;
+    let trusting = Tls::trusting(ca);
+    Ok(Some(match own {
+        Some((cert, key)) => trusting.identity(cert, key),
+        None => trusting,
+    }))
+}
+
+/// The CA that `up` saved beside the endpoints file.
+fn ca_beside(endpoints: &Path) -> Option<PathBuf> {
+    let ca = endpoints.with_file_name(CA_FILE);
+    (endpoints.exists() && ca.exists()).then_some(ca)
+}
+
+/// The endpoints that `up` saved, or the defaults.
+fn written_down(path: &Path) -> Result<Vec<String>, Error> {
+    match fs::read_to_string(path) {
+        Ok(text) => {
+            let endpoints = listed(text.split([',', '\n', ' ']));
+            if endpoints.is_empty() {
+                let what = format!("{} contains no endpoints", path.display());
+                return Err(Error::with_hint(what, "delete the file, or pass --endpoints"));
+            }
+            Ok(endpoints)
+        }
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+            Ok(ENDPOINTS_DEFAULT.map(str::to_owned).into())
+        }
+        Err(error) => Err(Error::failed(format!("{}: {error}", path.display()))),
+    }
+}
+
+fn listed<'a>(endpoints: impl Iterator<Item = &'a str>) -> Vec<String> {
+    endpoints.map(str::trim).filter(|part| !part.is_empty()).map(str::to_owned).collect()
+}
+
+fn duration<'de, D: Deserializer<'de>>(input: D) -> Result<Option<Duration>, D::Error> {
+    parse_duration(&String::deserialize(input)?).map(Some).map_err(D::Error::custom)
+}
+
+fn limit<'de, D: Deserializer<'de>>(input: D) -> Result<Option<Duration>, D::Error> {
+    parse_limit(&String::deserialize(input)?).map(Some).map_err(D::Error::custom)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::PathBuf;
+
+    use super::*;
+    use crate::server::Sources;
+
+    fn endpoints(globals: &Globals, written: &Path) -> Vec<String> {
+        Context::from_layers(globals, written).expect("valid").endpoints
+    }
+
+    fn write(directory: &Path, name: &str, text: &str) -> PathBuf {
+        let path = directory.join(name);
+        fs::write(&path, text).expect("a temporary directory takes files");
+        path
+    }
+
+    #[test]
+    fn endpoints_come_from_the_flag_then_the_file_then_up_then_the_defaults() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let nowhere = directory.path().join("nowhere");
+        let mut globals = Globals::default();
+        assert_eq!(endpoints(&globals, &nowhere), ENDPOINTS_DEFAULT);
+
+        let written = write(directory.path(), "endpoints", "127.0.0.1:1,127.0.0.1:2\n");
+        assert_eq!(endpoints(&globals, &written), ["127.0.0.1:1", "127.0.0.1:2"]);
+
+        let text = "[client]\nendpoints = [\"c:3\"]\ntimeout = \"9s\"\n";
+        let config = write(directory.path(), "c.toml", text);
+        globals.config = Some(config);
+        assert_eq!(endpoints(&globals, &written), ["c:3"]);
+        let context = Context::from_layers(&globals, &written).expect("valid");
+        assert_eq!(context.client.timeout(), Duration::from_secs(9));
+
+        globals.endpoints = Some(vec!["d:4".to_owned()]);
+        assert_eq!(endpoints(&globals, &written), ["d:4"]);
+    }
+
+    #[test]
+    fn a_wait_forever_outlasts_any_outage_unless_the_user_sets_a_limit() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let limits = |globals: &Globals| {
+            let context = Context::from_layers(globals, &directory.path().join("nowhere"));
+            let context = context.expect("valid");
+            (context.client.patience().as_secs(), context.patient().expect("valid").patience())
+        };
+        let (of_streams, of_waits) = limits(&Globals::default());
+        assert!(of_streams == 30 && of_waits.as_secs() > 300 * 86_400, "{of_waits:?}");
+        let config = Some(write(directory.path(), "c.toml", "client.reconnect_timeout = '7s'"));
+        assert_eq!(limits(&Globals { config, ..Default::default() }), (7, Duration::from_secs(7)));
+    }
+
+    #[test]
+    fn one_file_serves_nodes_and_the_commands_that_talk_to_them() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let text = "[client]\nendpoints = [\"c:3\"]\n\n[node]\nid = 7\nlisten = \"127.0.0.1:3\"\n";
+        let path = write(directory.path(), "c.toml", text);
+        let load = |path: &Path| Sources { file: Some(path.into()), ..Sources::default() }.load();
+        let node = load(&path).expect("valid");
+        assert_eq!((node.id, node.listen.as_str()), (7, "127.0.0.1:3"));
+        let globals = Globals { config: Some(path), ..Default::default() };
+        assert_eq!(endpoints(&globals, &directory.path().join("nowhere")), ["c:3"]);
+        for text in ["id = 7\n", "[nodes]\nid = 7\n"] {
+            let path = write(directory.path(), "wrong.toml", text);
+            let error = load(&path).expect_err(text).to_string();
+            assert!(error.contains("`node`"), "it names the tables that there are: {error}");
+        }
+    }
+
+    #[test]
+    fn what_is_wrong_in_a_file_or_flag_is_named() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let nowhere = directory.path().join("nowhere");
+        let config = Some(write(directory.path(), "c.toml", "[client]\nendpoint = 1\n"));
+        let globals = Globals { config, ..Default::default() };
+        let error = Context::from_layers(&globals, &nowhere).expect_err("a misspelt name");
+        assert!(error.to_string().contains("endpoint"), "{error}");
+        assert!(!error.to_string().contains('\n'), "{error}");
+
+        let globals = Globals { endpoints: Some(vec!["x".into()]), ..Default::default() };
+        let error = Context::from_layers(&globals, &nowhere).expect_err("no port");
+        assert_eq!(error.exit_code(), 2);
+    }
+
+    #[test]
+    fn a_torn_certificate_is_named_whether_it_was_asked_for_or_found() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let written = write(directory.path(), "endpoints", "127.0.0.1:1\n");
+        let ca = write(directory.path(), CA_FILE, "-----BEGIN CERTIFICATE-----\nMIIB");
+        let told = |globals: &Globals| {
+            let error = Context::from_layers(globals, &written).expect_err("it is torn");
+            assert_eq!(error.exit_code(), 1, "{error}");
+            error.to_string()
+        };
+        let found = told(&Globals::default());
+        assert!(found.starts_with(&ca.display().to_string()), "{found}");
+        let other = write(directory.path(), "other.pem", "nothing");
+        let named = told(&Globals { tls_ca: Some(other.clone()), ..Default::default() });
+        assert!(named.starts_with(&other.display().to_string()), "{named}");
+    }
+}

@@ -1,0 +1,254 @@
+//! Types the README and then the guides on one cluster of `quorate up`, and compares the output.
+//!
+//! Each command must succeed, unless its page shows an error. If a page shows output, it must be
+//! the same; `...` stands for any text. `UPDATE_EXPECT=1` writes the output of the SQL tour into
+//! its page.
+#![cfg(target_os = "linux")]
+
+use std::{env, fs, os::unix::fs::symlink, path::Path};
+
+use crate::{
+    command_line::sql_shell::type_tour,
+    eventually, grpcurl,
+    ports::free_base_port,
+    shell::{Job, Shell},
+};
+
+const ROOT: &str = env!("CARGO_MANIFEST_DIR");
+
+/// The pages that are typed, in this order.
+const PAGES: &[&str] = &[
+    "README.md",
+    "docs/backup.md",
+    "docs/events.md",
+    "docs/streams.md",
+    "docs/sql.md",
+    "docs/sql-queries.md",
+    "docs/config.md",
+    "docs/locks.md",
+    "docs/discovery.md",
+    "docs/observability.md",
+];
+
+/// The other pages in `docs/` that have commands, with the reason.
+const NOT_TYPED: &[(&str, &str)] = &[
+    ("configuration.md", "starts a node"),
+    ("deploy.md", "needs three machines"),
+    ("eventsourcing.md", "needs cargo"),
+    ("history.md", "needs no cluster"),
+    ("memory.md", "needs a full index"),
+    ("operations.md", "starts its own nodes; tests/cluster/operations/runbook.rs types it"),
+    ("performance.md", "needs perf"),
+    ("protocol.md", "needs wrong clocks"),
+    ("python.md", "installs packages"),
+    ("security.md", "needs a cluster with TLS"),
+    ("testing.md", "is for contributors"),
+];
+
+/// Commands that are skipped: they need cargo, start another cluster, or have made-up values.
+const SKIPPED: &[&str] = &[
+    "cargo ",
+    "account-ada",
+    "quorate up",
+    "quorate lab",
+    "quorate node",
+    "/backups/",
+    "--fencing-token 42",
+];
+
+/// Programs of the reader, and what stands in for them. An endless one reports its start.
+const STAND_INS: &[(&str, &str)] = &[
+    ("./migrate.sh", "true"),
+    ("python3 -m http.server -b 127.0.0.1 9000", "sleep 600"),
+    ("sleep 600", "sh -c 'echo started; sleep 600'"),
+];
+
+/// Commands that do not end. They run until the end of their page.
+const ENDLESS: &[&str] = &[" subscribe", "/Subscribe", " watch ", " consume ", "sleep 600"];
+
+/// Commands whose numbers depend on time or on the nodes' own entries.
+const VARYING: &[&str] = &["kv put", "lock acquire", "/Acquire", " service ", "snapshot save"];
+
+/// Commands that are repeated until they match, because they show the work of an endless one.
+const POLLED: &[&str] = &["groups list"];
+
+struct Reader {
+    shell: Shell,
+    base_port: u16,
+    missing_tools: Vec<&'static str>,
+    jobs: Vec<(String, Job)>,
+}
+
+#[tokio::test]
+async fn the_readme_and_the_guides_work_one_after_the_other_on_one_cluster() {
+    let (shell, base_port) = (Shell::new(&[]), free_base_port());
+    symlink(Path::new(ROOT).join("examples"), shell.dir.path().join("examples")).unwrap();
+    let up = shell.start(&format!("quorate up --dns --base-port {base_port}"));
+    eventually("the cluster", async || up.output().contains("leader").then_some(())).await;
+    let mut missing_tools = Vec::from_iter((!grpcurl::is_there().await).then_some("grpcurl"));
+    for tool in ["curl", "dig"] {
+        if shell.run(&format!("command -v {tool}")).await.0 != 0 {
+            missing_tools.push(tool);
+        }
+    }
+    // The status in the guide to deployment is that of a new cluster too.
+    let revisions = |table: &str| {
+        let rows = table.lines().skip_while(|row| !row.contains("REVISION")).take(4);
+        Vec::from_iter(rows.map(|row| row.split_whitespace().nth(7).map(str::to_owned)))
+    };
+    let shown = revisions(&read("docs/deploy.md"));
+    eventually("the revisions of docs/deploy.md", async || {
+        (revisions(&shell.run("quorate status").await.1) == shown).then_some(())
+    })
+    .await;
+
+    let mut reader = Reader { shell, base_port, missing_tools, jobs: Vec::new() };
+    for page in PAGES {
+        println!("{page}");
+        reader.page(page).await;
+    }
+}
+
+#[test]
+fn each_guide_with_commands_is_typed_or_has_a_reason() {
+    for entry in fs::read_dir(Path::new(ROOT).join("docs")).unwrap() {
+        let name = entry.unwrap().file_name().into_string().unwrap();
+        let page = format!("docs/{name}");
+        if name.ends_with(".md") && !PAGES.contains(&&*page) {
+            let has_commands = has(&read(&page), &["```sh\n", "```console\n", "```sql\n"]);
+            assert!(!has_commands || NOT_TYPED.iter().any(|it| it.0 == name), "add {page}");
+        }
+    }
+}
+
+#[test]
+fn the_settings_of_each_node_in_the_deployment_guide_can_be_pasted() {
+    let page = read("docs/deploy.md");
+    let blocks = page.split("```toml\n").skip(1).filter_map(|rest| rest.split("```").next());
+    let tables = blocks.map(|block| toml::from_str::<toml::Table>(block).expect(block));
+    let ids = tables.filter_map(|table| table.get("node")?.get("id")?.as_integer());
+    assert_eq!(Vec::from_iter(ids), [1, 2, 3]);
+}
+
+impl Reader {
+    async fn page(&mut self, name: &str) {
+        let page = read(name);
+        let mut parts = Vec::from_iter(page.split("```").map(str::to_owned));
+        for block in parts.iter_mut().skip(1).step_by(2) {
+            match block.split_once('\n').expect("a block has lines") {
+                ("console", text) if text.starts_with("sql> ") => {
+                    let endpoint = format!("127.0.0.1:{}", self.base_port + 1);
+                    let shown = type_tour(&endpoint, self.shell.dir.path(), text).await;
+                    *block = format!("console\n{shown}");
+                }
+                (kind @ ("console" | "sh"), text) => {
+                    for (command, shown) in commands(text, kind == "console") {
+                        self.command(&command, &shown).await;
+                    }
+                }
+                ("sql", text) => self.statements(text).await,
+                _ => {}
+            }
+        }
+        for (command, mut job) in self.jobs.drain(..) {
+            assert!(job.is_running(), "{command}\nhas ended: {}", job.output());
+        }
+        let typed = parts.join("```");
+        if typed != page && env::var_os("UPDATE_EXPECT").is_some() {
+            return fs::write(Path::new(ROOT).join(name), typed).expect("it can be written");
+        }
+        assert!(typed == page, "{}", similar::TextDiff::from_lines(&page, &typed).unified_diff());
+    }
+
+    async fn command(&mut self, command: &str, shown: &str) {
+        let mut command = command.to_owned();
+        for (program, stand_in) in STAND_INS {
+            command = command.replace(program, stand_in);
+        }
+        if has(&command, SKIPPED)
+            || has(&command, &self.missing_tools)
+            || command.starts_with("sleep")
+        {
+            return println!("skipped: {command}");
+        }
+        for offset in (1..=3).chain([21, 31]) {
+            command = command
+                .replace(&(7400 + offset).to_string(), &(self.base_port + offset).to_string());
+        }
+        if has(&command, ENDLESS) {
+            let job = self.shell.start(&command);
+            eventually(&command, async || (!job.output().is_empty()).then_some(())).await;
+            return self.jobs.push((command, job));
+        }
+        // Without grpcurl some events are not appended, and the positions of later ones differ.
+        let is_exact = !has(&command, VARYING) && !self.missing_tools.contains(&"grpcurl");
+        eventually(&command, async || {
+            let (code, output) = self.shell.run(&command).await;
+            let is_right = (code != 0) == shown.starts_with("error:")
+                && (shown.is_empty() || matches(shown, &output, is_exact));
+            let report = format!("$ {command}\n{output}exit code {code}; the page has:\n{shown}");
+            assert!(is_right || has(&command, POLLED), "{report}");
+            if !is_right {
+                println!("{report}");
+            }
+            is_right.then_some(())
+        })
+        .await;
+    }
+
+    /// Runs the statements of a reference. A continuous query is planned, and runs up to the last event.
+    async fn statements(&self, text: &str) {
+        for statement in quorate::sql::split(text) {
+            let mut sql = statement.text.to_owned();
+            if sql.contains("EMIT CHANGES") {
+                sql = format!("EXPLAIN {sql};\n{}", sql.replace("EMIT CHANGES", ""));
+            }
+            self.shell.ok(&format!("quorate sql <<'END'\n{sql}\nEND")).await;
+        }
+    }
+}
+
+fn read(page: &str) -> String {
+    fs::read_to_string(Path::new(ROOT).join(page)).expect(page)
+}
+
+fn has(text: &str, parts: &[&str]) -> bool {
+    parts.iter().any(|part| text.contains(part))
+}
+
+/// The commands of a block, each with the output that follows it. A block without prompts shows
+/// only errors, as comments.
+fn commands(block: &str, has_prompts: bool) -> Vec<(String, String)> {
+    let mut found: Vec<(String, String)> = Vec::new();
+    for line in block.lines().filter(|line| !line.is_empty()) {
+        let is_open = |command: &str| {
+            let code = command.split(" # ").next().unwrap_or_default();
+            code.ends_with(['\\', '|']) || code.matches('\'').count() % 2 == 1
+        };
+        let is_output = if has_prompts { !line.starts_with("$ ") } else { line.starts_with('#') };
+        match found.last_mut() {
+            Some((command, _)) if is_open(command) => command.extend(["\n", line]),
+            Some((_, shown)) if is_output && (has_prompts || line.starts_with("# error:")) => {
+                shown.extend([line.trim_start_matches("# "), "\n"]);
+            }
+            _ if is_output => {}
+            _ => found.push((line.trim_start_matches("$ ").to_owned(), String::new())),
+        }
+    }
+    found
+}
+
+/// Whether the output is what a page shows, apart from the widths of columns. Unless `is_exact`,
+/// all words with digits count as equal.
+fn matches(shown: &str, output: &str, is_exact: bool) -> bool {
+    let normal = |text: &str| {
+        let is_masked = |word: &str| !is_exact && word.contains(|c: char| c.is_ascii_digit());
+        let words = text.split_whitespace().map(|word| if is_masked(word) { "N" } else { word });
+        Vec::from_iter(words).join(" ")
+    };
+    let (shown, output) = (normal(shown), normal(output));
+    let mut parts = shown.split("...").map(str::trim);
+    let rest = parts.next().and_then(|first| output.strip_prefix(first));
+    let rest = parts.fold(rest, |rest, part| Some(rest?.split_once(part)?.1));
+    rest.is_some_and(|rest| rest.is_empty() || shown.ends_with("..."))
+}

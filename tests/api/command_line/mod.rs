@@ -1,0 +1,10 @@
+//! The commands as users and scripts run them.
+
+pub(crate) mod commands;
+pub(crate) mod elections;
+pub(crate) mod files;
+pub(crate) mod guides;
+pub(crate) mod locks;
+pub(crate) mod pipes;
+pub(crate) mod sql_shell;
+pub(crate) mod watching;

@@ -1,0 +1,193 @@
+//! Tests that a connection that does not read its responses, or does not finish its requests, uses
+//! a bounded share of a node's memory, while others are served.
+
+use bytes::{BufMut as _, Bytes, BytesMut};
+use h2::{
+    SendStream,
+    client::{Builder, ResponseFuture, SendRequest},
+};
+use prost::Message;
+use quorate::{
+    pb::kv::v1::{PutRequest, RangeRequest},
+    testing::Cluster,
+};
+use tokio::{
+    net::TcpStream,
+    task::{JoinHandle, JoinSet},
+};
+
+use crate::{PROGRAM, eventually, raw_grpc::Node, settle, tls::metrics};
+
+/// The maximum memory of one connection: a quarter of 256 MiB.
+const SHARE: usize = 64 << 20;
+
+/// About the size of three large values, which is the maximum of a response.
+const ANSWER: usize = 3_000_000;
+
+async fn one() -> Cluster {
+    settle(Cluster::builder(1).program(PROGRAM).start().await).await
+}
+
+/// A connection whose window permits a node to send only headers.
+pub(crate) async fn closed_window(cluster: &Cluster) -> (SendRequest<Bytes>, JoinHandle<()>) {
+    let tcp = TcpStream::connect(cluster.endpoint(1)).await.expect("the node listens");
+    let builder = Builder::new().initial_window_size(0).handshake(tcp).await;
+    let (requests, connection) = builder.expect("the node speaks HTTP/2");
+    let connection = tokio::spawn(async { drop(connection.await) });
+    (requests, connection)
+}
+
+pub(crate) async fn send(
+    requests: &SendRequest<Bytes>,
+    method: &str,
+    message: &Bytes,
+    is_whole: bool,
+) -> (ResponseFuture, SendStream<Bytes>) {
+    let request = http::Request::post(format!("http://node/quorate.{method}"))
+        .header("content-type", "application/grpc")
+        .header("te", "trailers")
+        .body(())
+        .expect("it is well formed");
+    let mut requests = requests.clone().ready().await.expect("the connection is open");
+    let (answer, mut body) = requests.send_request(request, false).expect("a stream");
+    body.send_data(message.clone(), is_whole).expect("it is open");
+    (answer, body)
+}
+
+pub(crate) fn framed(message: &impl Message) -> Bytes {
+    let mut framed = BytesMut::new();
+    framed.put_u8(0);
+    framed.put_u32(u32::try_from(message.encoded_len()).expect("it is small"));
+    message.encode(&mut framed).expect("there is space");
+    framed.freeze()
+}
+
+/// The status code of a call if the client reads no message.
+async fn code(answer: ResponseFuture) -> Option<String> {
+    let answer = answer.await.ok()?;
+    let code = |headers: &http::HeaderMap| {
+        headers.get("grpc-status").map(|code| code.to_str().expect("digits").to_owned())
+    };
+    if let Some(code) = code(answer.headers()) {
+        return Some(code);
+    }
+    code(&answer.into_body().trailers().await.ok()??)
+}
+
+async fn buffered(cluster: &Cluster) -> usize {
+    let page = metrics(cluster.admin_address(1)).await;
+    let row = page.lines().find_map(|line| line.strip_prefix("quorate_buffered_bytes "));
+    row.expect("it is exported").parse().expect("a number")
+}
+
+/// Waits until this many calls are rejected because of the limit, and checks that the node never
+/// uses more than a share in the meantime.
+async fn refused(cluster: &Cluster, codes: &mut JoinSet<Option<String>>, count: usize) {
+    const RESOURCE_EXHAUSTED: &str = "8";
+    let mut refused = 0;
+    eventually("what is too much to be refused", async || {
+        while let Some(code) = codes.try_join_next() {
+            assert_eq!(code.expect("no panic").as_deref(), Some(RESOURCE_EXHAUSTED));
+            refused += 1;
+        }
+        let held = buffered(cluster).await;
+        // Calls that are being rejected count for a moment.
+        assert!(held <= SHARE + 4 * ANSWER, "{held} bytes are held for one connection");
+        (refused >= count).then_some(())
+    })
+    .await;
+    assert!(buffered(cluster).await > 0, "the others wait");
+}
+
+#[tokio::test]
+async fn answers_that_nobody_reads_take_a_share_of_the_memory_and_no_more() {
+    let cluster = one().await;
+    let mut node = Node::of(&cluster, 1).await;
+    let value = "x".repeat(ANSWER / 3);
+    for key in ["large/1", "large/2", "large/3"] {
+        node.put(key, &value).await;
+    }
+    let list =
+        || RangeRequest { key: "large/".into(), range_end: "large0".into(), ..Default::default() };
+    let ((requests, connection), message) = (closed_window(&cluster).await, framed(&list()));
+    let mut codes = JoinSet::new();
+    for _ in 0..300 {
+        let (answer, _) = send(&requests, "kv.v1.KvService/Range", &message, true).await;
+        codes.spawn(code(answer));
+    }
+    refused(&cluster, &mut codes, 300 - SHARE / ANSWER).await;
+    // The node may shed lists for a moment after so many calls.
+    let others = async || node.kv.clone().range(list()).await.ok();
+    let answer = eventually("others to be served", others).await;
+    assert_eq!(answer.into_inner().kvs.len(), 3);
+    node.put("other", "1").await;
+    connection.abort();
+    eventually("all to be given back", async || (buffered(&cluster).await == 0).then_some(()))
+        .await;
+}
+
+#[tokio::test]
+async fn requests_that_are_never_finished_take_a_share_of_the_memory_and_no_more() {
+    let cluster = one().await;
+    let put =
+        PutRequest { key: "half".into(), value: vec![0; ANSWER].into(), ..Default::default() };
+    let half = framed(&put).slice(..ANSWER / 2);
+    let (requests, connection) = closed_window(&cluster).await;
+    let (mut codes, mut open) = (JoinSet::new(), Vec::new());
+    for _ in 0..100 {
+        let (answer, body) = send(&requests, "kv.v1.KvService/Put", &half, false).await;
+        open.push(body);
+        codes.spawn(code(answer));
+    }
+    refused(&cluster, &mut codes, 100 - 2 * SHARE / ANSWER - 1).await;
+    let mut node = Node::of(&cluster, 1).await;
+    node.put("whole", "1").await;
+    assert_eq!(node.get("half", false).await.expect("it reads"), None);
+    connection.abort();
+    eventually("all to be given back", async || (buffered(&cluster).await == 0).then_some(()))
+        .await;
+}
+
+#[tokio::test]
+async fn a_stream_counts_with_its_request_until_it_ends() {
+    let cluster = one().await;
+    let watch = quorate::pb::discovery::v1::WatchRequest { service: "s".repeat(500_000) };
+    let (requests, connection) = closed_window(&cluster).await;
+    let open = send(&requests, "discovery.v1.DiscoveryService/Watch", &framed(&watch), true).await;
+    let _stream = open.0.await.expect("it is open");
+    assert!(buffered(&cluster).await >= 500_000);
+    connection.abort();
+    eventually("it to be given back", async || (buffered(&cluster).await == 0).then_some(())).await;
+}
+
+#[tokio::test]
+async fn stalled_subscribers_on_many_connections_stay_within_the_limit_and_are_closed() {
+    use quorate::pb::event::v1::{AppendRequest, Event, SubscribeRequest};
+
+    let cluster = one().await;
+    let events = cluster.client().events();
+    let event =
+        Event { r#type: "T".into(), data: Some(vec![7; 900_000].into()), ..Event::default() };
+    let append = AppendRequest { stream: "s".into(), events: vec![event], ..Default::default() };
+    events.append(append).await.expect("appended");
+    let subscribe = SubscribeRequest { stream: "s".into(), from: 1, ..Default::default() };
+    let (mut connections, mut streams) = (Vec::new(), Vec::new());
+    for _ in 0..350 {
+        let (requests, connection) = closed_window(&cluster).await;
+        streams.push(
+            send(&requests, "event.v1.EventService/Subscribe", &framed(&subscribe), true).await,
+        );
+        connections.push(connection);
+    }
+    eventually("a connection to be closed", async || {
+        let held = buffered(&cluster).await;
+        assert!(held <= 4 * SHARE, "{held} bytes are held");
+        connections.iter().any(JoinHandle::is_finished).then_some(())
+    })
+    .await;
+    let mut subscription = events.subscribe(subscribe).await.expect("it needs no call");
+    let first =
+        tokio::time::timeout(crate::LIMIT, subscription.next()).await.expect("it is served");
+    assert_eq!(first.expect("no error").expect("no end").events.len(), 1);
+    connections.iter().for_each(JoinHandle::abort);
+}

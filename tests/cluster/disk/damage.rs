@@ -1,0 +1,237 @@
+//! One file of one node is damaged while a second node is behind (Ganesan et al., FAST 2017).
+//!
+//! The node repairs itself, raises its alarm, or stops and names the remedy. No write is lost and no
+//! intact node exits. A sample of the matrix runs; `QUORATE_DAMAGE_MATRIX` selects more: `all`,
+//! or a part of the names of files.
+
+use std::{
+    collections::BTreeMap,
+    env, fs,
+    path::{Path, PathBuf},
+};
+
+use quorate::{pb::cluster::v1::TransferLeadershipRequest, testing::Cluster};
+use quorate_storage::{Disks, Identity};
+
+use crate::{LIMIT, PROGRAM, eventually, failures::stored_log::metric, page};
+
+/// The nodes. The follower has joined, so that it has every kind of file.
+const LEADER: u64 = 1;
+const BEHIND: u64 = 2;
+const FOLLOWER: u64 = 3;
+
+const FULL_SEGMENT: &str = "wal/0000000000000001.wal";
+const NEWEST_SEGMENT: &str = "wal/0000000000000002.wal";
+const KEYS: usize = 60;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Damage {
+    Deleted,
+    /// Cut after this percentage of its data.
+    Truncated(usize),
+    /// The block of 4 KiB at this percentage of its data is zeroed.
+    Zeroed(usize),
+    Flipped(usize),
+    OlderCopy,
+}
+use Damage::{Deleted, Flipped, OlderCopy, Truncated, Zeroed};
+
+const DAMAGES: [Damage; 13] = [
+    Deleted,
+    Truncated(0),
+    Truncated(10),
+    Truncated(50),
+    Truncated(99),
+    Zeroed(0),
+    Zeroed(50),
+    Zeroed(100),
+    Flipped(0),
+    Flipped(30),
+    Flipped(70),
+    Flipped(100),
+    OlderCopy,
+];
+
+const SAMPLE: [(u64, &str, Damage); 9] = [
+    (FOLLOWER, NEWEST_SEGMENT, Deleted),
+    (FOLLOWER, NEWEST_SEGMENT, Truncated(50)),
+    (FOLLOWER, NEWEST_SEGMENT, OlderCopy),
+    (LEADER, NEWEST_SEGMENT, OlderCopy),
+    (LEADER, NEWEST_SEGMENT, Zeroed(100)),
+    (LEADER, "state/rows", OlderCopy),
+    (LEADER, "identity", OlderCopy),
+    (LEADER, "disks", Deleted),
+    (FOLLOWER, "joined", Deleted),
+];
+
+/// The contents of the files of a data directory, by their path in it.
+type Files = BTreeMap<String, Vec<u8>>;
+
+fn read(dir: &Path) -> Files {
+    let entries = ["", "wal", "state"].map(|part| fs::read_dir(dir.join(part)).expect("listed"));
+    let paths = entries.into_iter().flatten().map(|entry| entry.expect("listed").path());
+    let name = |path: &PathBuf| path.strip_prefix(dir).expect("inside").display().to_string();
+    let paths = paths.filter(|path| !path.ends_with("node.log"));
+    paths.filter_map(|path| Some((name(&path), fs::read(&path).ok()?))).collect()
+}
+
+fn write(dir: &Path, files: &Files) {
+    for name in read(dir).keys() {
+        fs::remove_file(dir.join(name)).expect("removed");
+    }
+    for (name, bytes) in files {
+        fs::write(dir.join(name), bytes).expect("written");
+    }
+}
+
+fn spoil(file: &Path, damage: Damage, older: &[u8]) {
+    let mut bytes = fs::read(file).expect("it exists");
+    let last = bytes.iter().rposition(|&byte| byte != 0).unwrap_or(0);
+    match damage {
+        Deleted => return fs::remove_file(file).expect("removed"),
+        Truncated(percent) => bytes.truncate(last * percent / 100),
+        Zeroed(percent) => {
+            bytes.chunks_mut(4_096).nth(last * percent / 100 / 4_096).expect("inside").fill(0);
+        }
+        Flipped(percent) => bytes[last * percent / 100] ^= 0x80 >> (percent % 8),
+        OlderCopy => bytes = older.to_vec(),
+    }
+    fs::write(file, bytes).expect("written");
+}
+
+async fn transfer(cluster: &Cluster, target_id: u64) {
+    let admin = cluster.client().cluster();
+    let moved =
+        async || admin.transfer_leadership(TransferLeadershipRequest { target_id }).await.ok();
+    eventually("the leadership to move", moved).await;
+}
+
+/// A killed cluster, the files of each node, and an older copy of each file.
+async fn prepare() -> (Cluster, BTreeMap<u64, Files>, BTreeMap<u64, Files>) {
+    let mut cluster = Cluster::processes(PROGRAM, 2).await;
+    assert_eq!(cluster.add().await, FOLLOWER);
+    transfer(&cluster, LEADER).await;
+    let kv = cluster.client_at(LEADER).with_timeout(LIMIT).kv();
+    let mut older = BTreeMap::<u64, Files>::new();
+    let mut copy = |cluster: &Cluster| {
+        for id in cluster.ids() {
+            let mut files = read(cluster.data_dir(id));
+            files.extend(older.remove(&id).unwrap_or_default());
+            older.insert(id, files);
+        }
+    };
+    for number in 0..66 {
+        if number == 60 {
+            cluster.kill(BEHIND).await;
+            copy(&cluster);
+        }
+        kv.set(format!("bulk/{number}"), vec![7; 256 << 10]).await.expect("written");
+    }
+    copy(&cluster);
+    for number in 0..KEYS {
+        kv.set(format!("key/{number}"), "acknowledged").await.expect("written");
+    }
+    for id in [FOLLOWER, LEADER] {
+        cluster.kill(id).await;
+    }
+    for (&id, files) in &mut older {
+        let identity = Identity::read(cluster.data_dir(id)).expect("intact").expect("it exists");
+        let first = Identity { cluster_id: None, log_begun: false, ..identity };
+        files.insert("identity".into(), first.encode().into());
+        files.insert("disks".into(), Disks::new().encode().into());
+    }
+    let intact = cluster.ids().into_iter().map(|id| (id, read(cluster.data_dir(id)))).collect();
+    (cluster, intact, older)
+}
+
+/// Starts all nodes, and returns the outcome for the damaged one.
+async fn judge(cluster: &mut Cluster, damaged: u64, case: &str) -> &'static str {
+    let logged = cluster.log(damaged).len();
+    // The only node with all entries comes last.
+    for id in [damaged, BEHIND, LEADER + FOLLOWER - damaged] {
+        cluster.restart(id).await;
+    }
+    let cluster = &*cluster;
+    let stopped = || {
+        let log = cluster.log(damaged);
+        let error = log[logged..].lines().find(|line| line.starts_with("error: "))?;
+        assert!(error.contains("quorate cluster replace"), "{case}: no remedy in {error}");
+        Some("stops")
+    };
+    let has_all = async |id| {
+        let kv = cluster.client_at(id).kv();
+        kv.set("after", case.to_owned()).await.ok()?;
+        let keys = kv.list("key/").await.ok()?;
+        assert_eq!(keys.len(), KEYS, "{case}: node {id} has lost writes");
+        page(cluster.admin_address(id), "/readyz").filter(|page| page.0 == 200)
+    };
+    for id in cluster.ids().into_iter().filter(|&id| id != damaged) {
+        eventually(&format!("intact node {id} to serve after {case}"), async || has_all(id).await)
+            .await;
+    }
+    eventually(&format!("the damaged node to serve or stop after {case}"), async || {
+        if let Some(verdict) = stopped() {
+            return Some(verdict);
+        }
+        has_all(damaged).await?;
+        let scrub = cluster.client_at(BEHIND).cluster().scrub(Default::default()).await.ok()?;
+        assert_eq!(scrub.differences, [], "{case}");
+        let alarm = || cluster.log(damaged)[logged..].contains("is damaged (");
+        (scrub.equal_node_ids.len() == 3)
+            .then_some("is repaired")
+            .or(alarm().then_some("raises its alarm"))
+    })
+    .await
+}
+
+#[tokio::test]
+async fn one_damaged_file_loses_no_write_and_stops_no_intact_node() {
+    let (mut cluster, intact, older) = prepare().await;
+    let mut cases = SAMPLE.to_vec();
+    if let Ok(wanted) = env::var("QUORATE_DAMAGE_MATRIX") {
+        let files = [LEADER, FOLLOWER].map(|id| intact[&id].keys().map(move |name| (id, &**name)));
+        let files = files.into_iter().flatten().filter(|&(id, name)| {
+            (wanted == "all" || name.contains(&wanted)) && !intact[&id][name].is_empty()
+        });
+        cases = files.flat_map(|(id, name)| DAMAGES.map(|damage| (id, name, damage))).collect();
+    }
+    assert!([FULL_SEGMENT, NEWEST_SEGMENT].iter().all(|name| older[&LEADER].contains_key(*name)));
+    for (id, name, damage) in cases {
+        for (&id, files) in &intact {
+            cluster.kill(id).await;
+            write(cluster.data_dir(id), files);
+        }
+        spoil(&cluster.data_dir(id).join(name), damage, &older[&id][name]);
+        let case = format!("{name} of node {id}: {damage:?}");
+        println!("{case}: it {}", judge(&mut cluster, id, &case).await);
+    }
+}
+
+#[tokio::test]
+async fn a_leader_that_cannot_read_its_state_for_a_snapshot_raises_the_alarm_and_hands_over() {
+    let settings = "retained_log_bytes = 1048576";
+    let mut cluster = Cluster::builder(3).program(PROGRAM).settings(settings).start().await;
+    let kv = cluster.client().with_timeout(LIMIT).kv();
+    kv.set("rotten", format!("the value that rots{}", " ".repeat(100_000))).await.expect("written");
+    for number in 0..16 {
+        kv.set(format!("bulk/{number}"), vec![7; 256 << 10]).await.expect("written");
+    }
+    cluster.client_at(2).kv().get("bulk/0").await.expect("it has applied all");
+    cluster.stop(2).await;
+    let file = cluster.data_dir(2).join("state/rows");
+    let mut bytes = fs::read(&file).expect("it is there");
+    let found = bytes.windows(9).enumerate().filter(|(_, part)| part == b"that rots");
+    for at in Vec::from_iter(found.map(|(at, _)| at)) {
+        bytes[at] ^= 1;
+    }
+    fs::write(file, bytes).expect("it is writable");
+    cluster.restart(2).await;
+    cluster.wait_until_ready().await;
+    transfer(&cluster, 2).await;
+
+    // The successor needs a snapshot, and becomes a voter without an operator.
+    cluster.replace(1).await;
+    assert_eq!(metric(&cluster, 2, "scrub_state_differs"), 1);
+    assert!(cluster.log(2).contains("quorate cluster replace 2"));
+    assert_ne!(cluster.wait_for_leader().await, 2);
+}

@@ -1,0 +1,9 @@
+//! Data directories that are damaged, full, old or restored.
+
+pub(crate) mod backup;
+pub(crate) mod damage;
+pub(crate) mod directories;
+pub(crate) mod disk_full;
+pub(crate) mod low_space;
+pub(crate) mod old_data;
+pub(crate) mod scrub;

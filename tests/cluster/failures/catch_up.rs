@@ -1,0 +1,313 @@
+//! Tests that a follower that is behind the retained log gets a snapshot while others write.
+
+use std::{fs, process::Stdio};
+
+use quorate::{
+    client::Client,
+    pb::{
+        cluster::v1::{StatusRequest, TransferLeadershipRequest},
+        lock::v1::{AcquireRequest, DescribeRequest, ReleaseRequest},
+    },
+    testing::Cluster,
+};
+use tokio::{process::Command, time::timeout};
+
+use crate::{
+    LIMIT, PROGRAM, eventually,
+    failures::failover::same_state,
+    load::{Load, events, range},
+    page,
+    services::{events::Subscriber, watches::Watcher},
+};
+
+/// The minimum log size that a node accepts.
+const SETTINGS: &str = "retained_log_bytes = 1048576\n";
+
+/// The number of values written while the follower is down: several times the retained log.
+const VALUES: usize = 24;
+
+/// The number of values written each time after the follower was killed: more than the retained
+/// log.
+const VALUES_AGAIN: usize = 8;
+
+/// The number of values written while the follower is paused and still connected: more than the
+/// retained log plus the 8 MiB that a leader sends ahead.
+const VALUES_PAUSED: usize = 64;
+
+/// The size of one value, in bytes.
+const VALUE_BYTES: usize = 256 << 10;
+
+#[tokio::test]
+async fn a_follower_behind_the_log_installs_a_snapshot_while_writes_go_on() {
+    let mut cluster = Cluster::builder(3).program(PROGRAM).settings(SETTINGS).start().await;
+    let away = a_follower(&mut cluster).await;
+    cluster.kill(away).await;
+    write_bulk(&cluster.client(), VALUES).await;
+
+    let mut load = Load::start(&cluster, 4);
+    load.progress(20).await;
+    cluster.restart(away).await;
+    load.progress(20).await;
+    cluster.wait_until_ready().await;
+    snapshot_installed(&cluster, away).await;
+    load.progress(20).await;
+    let written = load.stop().await;
+    written.check(&cluster.client_at(away)).await;
+    assert_eq!(range(&cluster.client_at(away), b"bulk/").await.len(), VALUES);
+    same_state(&cluster).await;
+
+    // The installed snapshot survives a crash, and the node continues from there.
+    cluster.kill(away).await;
+    cluster.client().kv().set("after", "1").await.expect("written");
+    cluster.restart(away).await;
+    cluster.wait_until_ready().await;
+    assert!(cluster.client_at(away).kv().get("after").await.expect("read").is_some());
+    same_state(&cluster).await;
+}
+
+#[tokio::test]
+async fn a_follower_killed_again_and_again_while_it_catches_up_gets_there() {
+    let mut cluster = Cluster::builder(3).program(PROGRAM).settings(SETTINGS).start().await;
+    let away = a_follower(&mut cluster).await;
+    cluster.kill(away).await;
+    write_bulk(&cluster.client(), VALUES).await;
+    let leader = cluster.wait_for_leader().await;
+    let streams = |log: &str| log.matches("snapshot stream opened").count();
+    for round in 1..=3 {
+        let before = streams(&cluster.log(leader));
+        cluster.restart(away).await;
+        // The node is killed as soon as the snapshot is in flight, at any point.
+        eventually("a snapshot's stream", async || {
+            (streams(&cluster.log(leader)) > before).then_some(())
+        })
+        .await;
+        cluster.kill(away).await;
+        // More than the retained log: even with this whole snapshot, the node would need another
+        // one.
+        for number in 0..VALUES_AGAIN {
+            let key = format!("bulk/again-{round}-{number}");
+            cluster.client().kv().set(key, vec![7; VALUE_BYTES]).await.expect("written");
+        }
+    }
+    cluster.restart(away).await;
+    cluster.wait_until_ready().await;
+    snapshot_installed(&cluster, away).await;
+    assert_eq!(range(&cluster.client_at(away), b"bulk/").await.len(), VALUES + 3 * VALUES_AGAIN);
+    same_state(&cluster).await;
+}
+
+/// The state of a running follower is replaced while clients read and wait there: they must lose
+/// nothing.
+#[tokio::test]
+async fn a_paused_follower_that_installs_a_snapshot_keeps_its_readers_and_waiters() {
+    let mut cluster = Cluster::builder(3).program(PROGRAM).settings(SETTINGS).start().await;
+    let away = a_follower(&mut cluster).await;
+    let elsewhere: Vec<_> = cluster.ids().into_iter().filter(|id| *id != away).collect();
+    let there = vec![cluster.endpoint(away)];
+    let subscribers =
+        [Subscriber::raw_at(there.clone(), "load-0"), Subscriber::raw_at(there.clone(), "")];
+    let watcher = Watcher::start(cluster.client_at(away), b"load/");
+    let client = cluster.client_at(elsewhere[0]);
+    let hold = AcquireRequest { name: "lock".into(), ..Default::default() };
+    let grant = client.locks().acquire(hold.clone()).await.expect("it is free");
+    let waiter = {
+        let client = cluster.client_at(away);
+        tokio::spawn(async move { client.locks().acquire(hold).await })
+    };
+    let describe = DescribeRequest { name: "lock".into(), ..Default::default() };
+    eventually("the waiter to be queued", async || {
+        let lock = client.locks().describe(describe.clone()).await.expect("read").lock?;
+        (lock.waiter_count == 1).then_some(())
+    })
+    .await;
+
+    let mut load = Load::start(&cluster, 4);
+    load.progress(50).await;
+    cluster.pause(away);
+    write_bulk(&client, VALUES_PAUSED).await;
+    load.progress(50).await;
+    cluster.resume(away);
+    snapshot_installed(&cluster, away).await;
+    cluster.wait_until_ready().await;
+    load.progress(50).await;
+    let written = load.stop().await;
+    written.check(&cluster.client_at(away)).await;
+    for subscriber in subscribers {
+        let expected = events(&client, subscriber.stream()).await;
+        assert_eq!(subscriber.first(expected.len()).await, expected);
+    }
+    let expected = range(&client, b"load/").await;
+    watcher.check(expected.into_values().collect()).await;
+
+    let release = ReleaseRequest {
+        name: "lock".into(),
+        fencing_token: grant.fencing_token,
+        ..Default::default()
+    };
+    client.locks().release(release).await.expect("it is held");
+    let next = timeout(LIMIT, waiter).await.expect("it is granted").expect("no panic");
+    assert!(next.expect("granted").fencing_token > grant.fencing_token);
+    same_state(&cluster).await;
+}
+
+/// The stream of a slow snapshot breaks while its receiver is paused, and resumes where it was.
+#[tokio::test]
+async fn a_snapshot_goes_on_after_its_receiver_stood_still() {
+    let settings = format!("{SETTINGS}snapshot_rate = 1048576\n");
+    let mut cluster = Cluster::builder(3).program(PROGRAM).settings(settings).start().await;
+    let away = a_follower(&mut cluster).await;
+    let leader = cluster.wait_for_leader().await;
+    cluster.kill(away).await;
+    write_bulk(&cluster.client(), VALUES).await;
+    let mut load = Load::start(&cluster, 2);
+    cluster.restart(away).await;
+    eventually("some chunks to be kept", async || {
+        (count(&cluster, away, "snapshot_received_chunks") >= Some(4)).then_some(())
+    })
+    .await;
+    cluster.pause(away);
+    eventually("the stream to break", async || {
+        cluster.log(leader).contains("snapshot stream broke").then_some(())
+    })
+    .await;
+    cluster.resume(away);
+    cluster.wait_until_ready().await;
+    snapshot_installed(&cluster, away).await;
+    assert!(count(&cluster, leader, "snapshot_resumed") >= Some(1), "it did not start anew");
+    // A node that has caught up can also lead, without a restart.
+    let request = TransferLeadershipRequest { target_id: away };
+    let nodes = cluster.client().cluster();
+    let moved = async || nodes.transfer_leadership(request).await.ok();
+    assert_eq!(eventually("leadership to be handed over", moved).await.leader_id, away);
+    load.progress(20).await;
+    let written = load.stop().await;
+    written.check(&cluster.client_at(away)).await;
+    assert_eq!(range(&cluster.client_at(away), b"bulk/").await.len(), VALUES);
+    same_state(&cluster).await;
+}
+
+#[tokio::test]
+async fn a_snapshot_contains_only_what_the_follower_lacks() {
+    let mut cluster = Cluster::builder(3).program(PROGRAM).settings(SETTINGS).start().await;
+    let away = a_follower(&mut cluster).await;
+    write_bulk(&cluster.client(), VALUES_PAUSED).await;
+    same_state(&cluster).await;
+    cluster.stop(away).await;
+    write_bulk(&cluster.client(), VALUES).await;
+    let mut load = Load::start(&cluster, 2);
+    cluster.restart(away).await;
+    snapshot_installed(&cluster, away).await;
+    load.progress(20).await;
+    load.stop().await.check(&cluster.client_at(away)).await;
+    same_state(&cluster).await;
+    assert!(count(&cluster, away, "snapshot_incremental") >= Some(1));
+    let bytes = count(&cluster, away, "snapshot_received_bytes").expect("a metric");
+    assert!(bytes < (2 * VALUES * VALUE_BYTES) as u64, "{bytes} bytes");
+}
+
+#[tokio::test]
+async fn a_follower_without_space_for_a_snapshot_waits_and_stops_no_write() {
+    let (cluster, away) = with_a_follower_behind(SETTINGS).await;
+    let needs = catch_up_with_a_short_disk(&cluster, away, 3 * VALUES * VALUE_BYTES).await;
+    assert!(needs < 4 * VALUES * VALUE_BYTES, "{needs} bytes");
+}
+
+#[tokio::test]
+async fn a_follower_without_space_for_the_log_waits_and_stops_no_write() {
+    let (cluster, away) = with_a_follower_behind("").await;
+    catch_up_with_a_short_disk(&cluster, away, 1).await;
+}
+
+#[tokio::test]
+async fn a_learner_without_space_stops_no_write_even_if_it_lacks_nothing() {
+    let mut cluster = Cluster::processes(PROGRAM, 1).await;
+    let learner = cluster.add_learner().await;
+    cluster.stop(learner).await;
+    catch_up_with_a_short_disk(&cluster, learner, 1).await;
+}
+
+async fn with_a_follower_behind(settings: &str) -> (Cluster, u64) {
+    let mut cluster = Cluster::builder(3).program(PROGRAM).settings(settings).start().await;
+    let away = a_follower(&mut cluster).await;
+    same_state(&cluster).await;
+    cluster.stop(away).await;
+    write_bulk(&cluster.client(), VALUES).await;
+    (cluster, away)
+}
+
+/// Returns how many bytes above its reserve the stopped node needed, which must reach `least`.
+async fn catch_up_with_a_short_disk(cluster: &Cluster, away: u64, least: usize) -> usize {
+    const RESERVE: u64 = 1 << 60;
+    // Started by hand, because it alone gets these settings.
+    let dir = cluster.data_dir(away);
+    let (config, log) = (dir.with_extension("toml"), dir.with_extension("log"));
+    fs::write(&config, format!("[node]\nmin_free_disk = {RESERVE}")).expect("written");
+    let mut node = Command::new(PROGRAM)
+        .args(["node", "--id", &away.to_string(), "--listen", &cluster.endpoint(away)])
+        .arg(format!("--peer-listen={}", cluster.peer_address(away)))
+        .arg(format!("--admin-listen={}", cluster.admin_address(away)))
+        .arg(format!("--data-dir={}", dir.display()))
+        .arg(format!("--config={}", config.display()))
+        .stdout(Stdio::null())
+        .stderr(fs::File::create(&log).expect("created"))
+        .kill_on_drop(true)
+        .spawn()
+        .expect("it starts");
+    let there = cluster.client_at(away).cluster();
+    let status = async || there.status(StatusRequest { local: true }).await.ok()?.nodes.pop();
+    // Only connected nodes report a shortage.
+    eventually("a leader", async || status().await.filter(|node| node.leader_id != 0)).await;
+    let needs = eventually("the need to be reported", async || {
+        let needs = status().await?.catch_up_needs_bytes;
+        let logged = fs::read_to_string(&log).ok()?.contains(&format!("needed={needs}"));
+        (logged && needs >= RESERVE + least as u64).then_some(needs)
+    })
+    .await;
+
+    // The writes span the node's next reports, and their client tries that node first.
+    let mut endpoints = cluster.endpoints();
+    endpoints.rotate_left(away as usize - 1);
+    let client = Client::builder().endpoints(endpoints).build().expect("well formed");
+    let mut writes = 0;
+    eventually("100 writes", async || {
+        client.kv().set("key", "value").await.expect("no write is refused");
+        writes += 1;
+        (writes == 100).then_some(())
+    })
+    .await;
+    assert!(status().await.expect("it runs").revision < VALUES as u64, "it spares its disk");
+    assert_eq!(count(cluster, away, "snapshot_received_bytes"), Some(0));
+    assert_eq!(page(cluster.admin_address(away), "/readyz").expect("a page").0, 503);
+
+    fs::write(&config, "[node]\nmin_free_disk = 1").expect("written");
+    same_state(cluster).await;
+    assert_eq!(status().await.expect("it runs").catch_up_needs_bytes, 0);
+    node.kill().await.expect("it runs");
+    (needs - RESERVE) as usize
+}
+
+/// A counter of a node.
+fn count(cluster: &Cluster, id: u64, name: &str) -> Option<u64> {
+    let (_, text) = page(cluster.admin_address(id), "/metrics")?;
+    let start = format!("quorate_{name}_total ");
+    text.lines().find_map(|line| line.strip_prefix(&start)?.parse().ok())
+}
+
+async fn a_follower(cluster: &mut Cluster) -> u64 {
+    let leader = cluster.wait_for_leader().await;
+    cluster.ids().into_iter().find(|id| *id != leader).expect("three nodes")
+}
+
+pub(crate) async fn write_bulk(client: &Client, values: usize) {
+    for number in 0..values {
+        let value = vec![u8::try_from(number).expect("few"); VALUE_BYTES];
+        client.kv().set(format!("bulk/{number:03}"), value).await.expect("written");
+    }
+}
+
+async fn snapshot_installed(cluster: &Cluster, id: u64) {
+    eventually("the snapshot to be installed", async || {
+        cluster.log(id).contains("installed a snapshot").then_some(())
+    })
+    .await;
+}

@@ -1,0 +1,11 @@
+//! What operators do and see: members, upgrades, deployment, logs and traces.
+
+pub(crate) mod deploy;
+pub(crate) mod member_changes;
+pub(crate) mod members;
+pub(crate) mod runbook;
+pub(crate) mod slow_requests;
+#[cfg(feature = "otel")]
+pub(crate) mod spans;
+pub(crate) mod up;
+pub(crate) mod upgrades;

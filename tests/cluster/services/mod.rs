@@ -1,0 +1,11 @@
+//! The guarantees of each service while nodes fail.
+
+pub(crate) mod bank;
+pub(crate) mod events;
+pub(crate) mod guards;
+pub(crate) mod locks;
+pub(crate) mod put_streams;
+pub(crate) mod queries;
+pub(crate) mod reads;
+pub(crate) mod registry;
+pub(crate) mod watches;
