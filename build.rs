@@ -1,11 +1,10 @@
-//! Determines the commit that is built, compiles the proto of an example, and orders the program's
-//! functions.
+//! Compiles `proto/` and checks that the committed code is current, compiles the proto of an example,
+//! and determines the commit that is built.
 
-use std::{
-    env, fs,
-    path::{self, Path},
-    process::Command,
-};
+#[path = "crates/base/proto/generate.rs"]
+mod generate;
+
+use std::{env, error::Error, fs, path::Path, process::Command};
 
 /// The service of an example.
 const GREETER: &str = "examples/greeter/greeter.proto";
@@ -13,46 +12,31 @@ const GREETER: &str = "examples/greeter/greeter.proto";
 /// Changes with each commit, so that the version always names the built commit.
 const GIT_LOG: &str = ".git/logs/HEAD";
 
-/// Places the functions that a node runs next to each other (docs/memory.md).
-const LINK_ORDER: &str = "bin/link_order.ld";
-
-fn main() -> Result<(), Box<dyn std::error::Error>> {
-    println!("cargo:rerun-if-changed={GREETER}");
-    if Path::new(GIT_LOG).exists() {
-        println!("cargo:rerun-if-changed={GIT_LOG}");
+fn main() {
+    if let Err(error) = compile_protos() {
+        println!("cargo::error={}", error.to_string().replace('\n', " "));
     }
-    let greeter = Path::new(GREETER);
-    let folder = greeter.parent().ok_or("a file is in a folder")?;
-    tonic_prost_build::configure().compile_fds(protox::compile([greeter], [folder])?)?;
-
+    if Path::new(GIT_LOG).exists() {
+        println!("cargo::rerun-if-changed={GIT_LOG}");
+    }
     let version = env!("CARGO_PKG_VERSION");
     let version = commit()
         .map_or_else(|| version.to_owned(), |commit| format!("{version} (commit {commit})"));
-    println!("cargo:rustc-env=QUORATE_VERSION={version}");
-
-    if env::var("PROFILE")? == "release" && env::var("CARGO_CFG_TARGET_OS")? == "linux" {
-        println!("cargo:rerun-if-changed={LINK_ORDER}");
-        let argument = format!("-T{}", path::absolute(LINK_ORDER)?.display());
-        if links_with(&argument)? {
-            println!("cargo:rustc-link-arg-bins={argument}");
-        }
-    }
-    Ok(())
+    println!("cargo::rustc-env=QUORATE_VERSION={version}");
 }
 
-/// Whether the linker accepts an argument. Some, such as mold, do not read linker scripts.
-fn links_with(argument: &str) -> Result<bool, Box<dyn std::error::Error>> {
-    let folder = env::var("OUT_DIR")?;
-    let source = Path::new(&folder).join("probe.rs");
-    fs::write(&source, "fn main() {}")?;
-    let linked = Command::new(env::var("RUSTC")?)
-        .arg(source)
-        .args(["--out-dir", &folder, "--target", &env::var("TARGET")?])
-        .args(env::var("CARGO_ENCODED_RUSTFLAGS")?.split_terminator('\x1f'))
-        .args(env::var("RUSTC_LINKER").map(|linker| format!("-Clinker={linker}")))
-        .arg(format!("-Clink-arg={argument}"))
-        .output()?;
-    Ok(linked.status.success())
+fn compile_protos() -> Result<(), Box<dyn Error>> {
+    for path in ["proto", "crates/base/proto/generated", GREETER] {
+        println!("cargo::rerun-if-changed={path}");
+    }
+    let fresh = Path::new(&env::var("OUT_DIR")?).join("generated");
+    let _absent = fs::remove_dir_all(&fresh);
+    fs::create_dir(&fresh)?;
+    generate::check(Path::new(""), &fresh, false)?;
+
+    let greeter = Path::new(GREETER);
+    let folder = greeter.parent().ok_or("a file is in a folder")?;
+    Ok(tonic_prost_build::configure().compile_fds(protox::compile([greeter], [folder])?)?)
 }
 
 /// The commit that is built, if this is a checkout and git is installed.

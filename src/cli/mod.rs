@@ -15,6 +15,7 @@ mod event;
 mod fuzz;
 mod group;
 mod kv;
+#[cfg(feature = "lab")]
 mod lab;
 mod lock;
 mod node;

@@ -1,4 +1,4 @@
-//! `quorate up`, and `quorate lab` without a command: the flags of a cluster on this machine.
+//! `quorate up`: the flags of a cluster on this machine.
 
 use std::path::{Path, PathBuf};
 
@@ -7,12 +7,10 @@ use clap::Args;
 use crate::{
     cli::{
         Error,
-        lab::LabCommand,
         program::file::{Input, backup_to_restore},
     },
     local::up::{self, LabOptions, UpOptions},
 };
-use quorate_web::live::{DEFAULT_RATE, MAX_RATE};
 
 /// Flags of `up`.
 #[derive(Debug, Default, Args)]
@@ -46,7 +44,7 @@ pub struct UpArgs {
 }
 
 #[derive(Debug, Default, Args)]
-struct Shape {
+pub(crate) struct Shape {
     /// Number of nodes of a new cluster [default: 3]
     #[arg(long, env = "QUORATE_NODES", value_parser = clap::value_parser!(u8).range(1..=9))]
     nodes: Option<u8>,
@@ -56,33 +54,6 @@ struct Shape {
     base_port: u16,
 }
 
-/// Flags of `lab`.
-#[derive(Debug, Args)]
-#[command(
-    after_help = "Without a command, starts a temporary cluster that allows faults, and opens its web page.\n\nExamples:\n  quorate lab\n  quorate lab --nodes 5 --no-open"
-)]
-pub struct LabArgs {
-    /// What to do instead of starting a cluster.
-    #[command(subcommand)]
-    pub command: Option<LabCommand>,
-    #[command(flatten)]
-    shape: Shape,
-    /// Operations per second of the checked workload
-    #[arg(long, default_value_t = DEFAULT_RATE)]
-    #[arg(value_parser = clap::value_parser!(u32).range(..=i64::from(MAX_RATE)))]
-    rate: u32,
-    /// Do not open the page in a browser
-    #[arg(long)]
-    no_open: bool,
-}
-
-impl LabArgs {
-    pub(crate) async fn run(self, config: Option<&Path>) -> Result<(), Error> {
-        let up = UpArgs { shape: self.shape, ephemeral: true, ..UpArgs::default() };
-        up.start(Some(LabOptions { rate: self.rate, open: !self.no_open }), config).await
-    }
-}
-
 /// The file's absolute path: nodes run in other directories, and the printed commands name it.
 fn absolute(file: Option<PathBuf>) -> Result<Option<PathBuf>, Error> {
     let absolute = file.map(std::path::absolute).transpose();
@@ -90,12 +61,22 @@ fn absolute(file: Option<PathBuf>) -> Result<Option<PathBuf>, Error> {
 }
 
 impl UpArgs {
+    /// A cluster in a temporary directory.
+    #[cfg(feature = "lab")]
+    pub(crate) fn ephemeral(shape: Shape) -> Self {
+        Self { shape, ephemeral: true, ..Self::default() }
+    }
+
     pub(crate) async fn run(self, config: Option<&Path>) -> Result<(), Error> {
         let lab = self.lab.then(LabOptions::default);
         self.start(lab, config).await
     }
 
-    async fn start(mut self, lab: Option<LabOptions>, config: Option<&Path>) -> Result<(), Error> {
+    pub(crate) async fn start(
+        mut self,
+        lab: Option<LabOptions>,
+        config: Option<&Path>,
+    ) -> Result<(), Error> {
         if let Some(file) = config {
             self.node_flags.extend(["--config".to_owned(), file.display().to_string()]);
         }

@@ -4,6 +4,8 @@ pub(crate) mod check;
 mod command;
 pub(crate) mod experiment;
 pub(crate) mod sim;
+mod start;
 pub(crate) mod web;
 
 pub(crate) use command::LabCommand;
+pub(crate) use start::LabArgs;

@@ -2,12 +2,12 @@
 
 use clap::{Parser, Subcommand};
 
+#[cfg(feature = "lab")]
+use crate::cli::lab::{LabArgs, check, sim, web};
 use crate::cli::{
     Globals, bench,
     cluster::{self, status},
-    config, discovery, election, event, kv,
-    lab::{check, sim, web},
-    lock, node,
+    config, discovery, election, event, kv, lock, node,
     program::completions,
     session, sql, up,
 };
@@ -69,16 +69,21 @@ pub enum Command {
     #[command(subcommand)]
     Bench(bench::BenchCommand),
     /// Open the laboratory in a browser, run experiments, inject faults
-    Lab(up::LabArgs),
+    #[cfg(feature = "lab")]
+    Lab(LabArgs),
     /// Serve the read-only web page of a running cluster
+    #[cfg(feature = "lab")]
     Web(web::WebArgs),
     /// Run one simulation for the web page
     #[command(name = quorate_web::job::COMMAND, hide = true)]
     #[command(after_help = "Example: started by\n  quorate lab")]
+    #[cfg(feature = "lab")]
     WebJob,
     /// Check recorded histories of calls for linearizability
+    #[cfg(feature = "lab")]
     Check(check::CheckArgs),
     /// Simulate faulty clusters from a seed or plan, and shrink failing plans
+    #[cfg(feature = "lab")]
     Sim(sim::SimArgs),
     /// Run the CMD of `lock acquire`, `elect` or `service register`, and stop it if `quorate` dies
     #[command(

@@ -153,13 +153,18 @@ async fn carry_out(cli: Cli, found_ca: &OnceCell<PathBuf>) -> Result<u8, Error> 
         Command::Sql(args) => return args.run(&context()?, &globals).await,
         Command::Cluster(command) => command.run(&context()?).await?,
         Command::Bench(command) => command.run(&context()?).await?,
+        #[cfg(feature = "lab")]
         Command::Lab(args) => match args.command {
             Some(command) => command.run(&context()?).await?,
             None => args.run(globals.config.as_deref()).await?,
         },
+        #[cfg(feature = "lab")]
         Command::Web(args) => args.run(&context()?).await?,
+        #[cfg(feature = "lab")]
         Command::WebJob => return Ok(quorate_web::job::main()),
+        #[cfg(feature = "lab")]
         Command::Check(args) => return args.run(&globals),
+        #[cfg(feature = "lab")]
         Command::Sim(args) => return args.run(),
         Command::Completions(args) => args.run()?,
         Command::Watchdog => unreachable!("it runs without a runtime"),

@@ -6,6 +6,7 @@
 
 mod error;
 mod members;
+#[cfg_attr(not(feature = "lab"), path = "no_page.rs")]
 mod page;
 mod place;
 mod screen;

@@ -10,9 +10,10 @@ use tokio::{
 use crate::local::up::{Error, UpOptions, place::OTHER_PORTS, screen::say};
 use quorate_client::Client;
 use quorate_web::{
-    Access, Listener, Server, Site,
+    Access, Site,
     live::{Action, Lab, Processes},
 };
+pub(super) use quorate_web::{Listener, Server};
 
 /// The maximum number of orders in the supervisor's queue.
 const ORDERS_MAX: usize = 16;
@@ -49,6 +50,10 @@ pub(super) async fn bind(options: &UpOptions) -> Result<Listener, Error> {
     let address = SocketAddr::from(([127, 0, 0, 1], options.base_port));
     let bound = Listener::bind(address, Access::default()).await;
     bound.map_err(|why| Error::new(format!("{address}, for the web page: {why}"), OTHER_PORTS))
+}
+
+pub(super) fn url(listener: &Listener) -> Option<&str> {
+    Some(listener.url())
 }
 
 /// Serves the page. Only that of a laboratory sends orders.

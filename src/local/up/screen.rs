@@ -59,8 +59,15 @@ pub(super) struct Hints<'a> {
 }
 
 /// Prints the endpoints, the address of the page and some commands to try.
-pub(super) fn welcome(specs: &[NodeSpec], leader: u64, hints: Hints<'_>, dir: &Path, url: &str) {
-    let text = format!("{}\nWeb page: {url}\n\n{}", table(specs, leader), commands(specs, hints));
+pub(super) fn welcome(
+    specs: &[NodeSpec],
+    leader: u64,
+    hints: Hints<'_>,
+    dir: &Path,
+    url: Option<&str>,
+) {
+    let page = url.map(|url| format!("Web page: {url}\n")).unwrap_or_default();
+    let text = format!("{}\n{page}\n{}", table(specs, leader), commands(specs, hints));
     let mut out = io::stdout();
     let _gone = out.write_all(text.as_bytes()).and_then(|()| out.flush());
     say(format_args!("\nLogs: {}/node-N/node.log. Ctrl-C stops the cluster.", dir.display()));

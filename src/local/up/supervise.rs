@@ -23,14 +23,15 @@ use crate::local::{
     up::{
         Error, UpOptions,
         members::{self, Members},
-        page::{self, Order},
+        page::{self, Listener, Order, Server},
         place::{self, Place},
         screen::{self, Hints, Progress, say},
     },
 };
 use quorate_storage::DataDir;
 use quorate_types::Duration;
-use quorate_web::{Listener, Server, live::Action};
+#[cfg(feature = "lab")]
+use quorate_web::live::Action;
 
 /// The time limit for electing the first leader.
 const LEADER_LIMIT: Duration = Duration::from_secs(30);
@@ -187,7 +188,7 @@ impl Supervisor {
         let ca = options.tls.then(|| place.ca_file());
         let endpoints = needs_endpoints(options);
         let hints = Hints { typed_as: &options.typed_as, endpoints, ca: ca.as_deref() };
-        screen::welcome(&specs, leader, hints, place.dir(), listener.url());
+        screen::welcome(&specs, leader, hints, place.dir(), page::url(&listener));
         let (server, orders) = page::serve(listener, members.client.clone(), options);
         self.page = Some(server);
         self.watch(options, place, members, orders, interrupts).await
@@ -240,9 +241,12 @@ impl Supervisor {
             let (id, how) = tokio::select! {
                 () = follow => continue,
                 died = first_end(&mut self.nodes) => died,
-                Some(Order { node, action, done }) = orders.recv() => {
-                    let _gone = done.send(self.obey(node, action, options, &members).await);
-                    continue;
+                Some(order) = orders.recv() => match order {
+                    #[cfg(feature = "lab")]
+                    Order { node, action, done } => {
+                        let _gone = done.send(self.obey(node, action, options, &members).await);
+                        continue;
+                    }
                 }
                 () = interrupts.next() => {
                     drop(orders);
@@ -285,6 +289,7 @@ impl Supervisor {
     }
 
     /// Begins or ends a fault of a node's process. Idempotent.
+    #[cfg(feature = "lab")]
     async fn obey(
         &mut self,
         id: u64,

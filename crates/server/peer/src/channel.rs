@@ -72,7 +72,7 @@ pub(crate) fn client(channel: Channel) -> RaftServiceClient<Channel> {
 
 /// A server with the windows and keep-alive probes for connections between nodes.
 #[must_use]
-pub fn server_builder() -> Server {
+pub(crate) fn server_builder() -> Server {
     Server::builder()
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)

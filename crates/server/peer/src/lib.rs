@@ -17,6 +17,7 @@ mod lab;
 mod lab_service;
 mod lanes;
 mod link;
+mod listener;
 mod members;
 mod peers;
 mod responses;
@@ -34,8 +35,9 @@ mod transport;
 #[cfg(test)]
 mod tests;
 
-pub use channel::{connect, server_builder, text};
+pub use channel::{connect, text};
 pub use lab::LinkLab;
 pub use lab_service::Lab;
+pub use listener::{PeerRoutes, serve};
 pub use shared::PeerOptions;
 pub use transport::PeerTransport;

@@ -165,7 +165,7 @@ impl Node {
         let entered = runtime.enter();
         listener.set_nonblocking(true).unwrap();
         let listener = tokio::net::TcpListener::from_std(listener).unwrap();
-        let server = server_builder().add_service(transport.service());
+        let server = server_builder().add_routes(transport.routes());
         runtime.spawn(server.serve_with_incoming(TcpIncoming::from(listener)));
         transport.start_into(Arc::clone(&recorder) as Arc<dyn Inbox>);
         drop(entered);

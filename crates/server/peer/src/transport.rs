@@ -13,6 +13,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tonic::service::Routes;
 use tracing::{debug, warn};
 
 use crate::{
@@ -31,10 +32,7 @@ use crate::{
 use quorate_api::{Activity, Api};
 use quorate_proto::{
     cluster::v1::NodeStatus,
-    raft::v1::{
-        ForwardRequest, ForwardResponse,
-        raft_service_server::{RaftService, RaftServiceServer},
-    },
+    raft::v1::{ForwardRequest, ForwardResponse, raft_service_server::RaftServiceServer},
 };
 use quorate_raft::Message;
 use quorate_replica::{Directory, Handle, SnapshotSource, Transport};
@@ -120,12 +118,11 @@ impl PeerTransport {
         }));
     }
 
-    /// The `raft.v1.RaftService` of this node, for the peer listener; serve it with
-    /// [`crate::server_builder`].
+    /// The `raft.v1.RaftService` of this node, for [`serve`](crate::serve).
     #[must_use]
-    pub fn service(&self) -> RaftServiceServer<impl RaftService + use<>> {
-        RaftServiceServer::new(PeerService::new(Arc::clone(&self.shared)))
-            .max_decoding_message_size(MESSAGE_BYTES_MAX)
+    pub fn routes(&self) -> Routes {
+        let service = RaftServiceServer::new(PeerService::new(Arc::clone(&self.shared)));
+        Routes::new(service.max_decoding_message_size(MESSAGE_BYTES_MAX))
     }
 
     /// Serves reads that other nodes forward, as long as the caller keeps `api`. Call it once, in the

@@ -16,7 +16,7 @@ use crate::{
     listeners,
     queries::Persistent,
     registration::Registration,
-    secure::dialled_hosts,
+    settings::secure::dialled_hosts,
 };
 use quorate_api::{Api, ApiOptions, Drain};
 use quorate_api::{joining::once_caught_up, sql::Pool};
@@ -220,7 +220,7 @@ impl Server {
         let peer_routes = listeners::peer_routes(&transport);
         let peers = consensus.within(|| {
             let stop = tasks.handle().token();
-            listeners::serve_peers(bound.peer, peer_routes, limits.connections, peer_options, stop)
+            quorate_peer::serve(bound.peer, peer_routes, limits.connections, peer_options, stop)
         });
 
         tasks.spawn("leader hint", grpc.follow_leader());

@@ -6,7 +6,6 @@
 mod addresses;
 mod admin;
 mod assemble;
-mod config;
 mod descriptors;
 mod discovery;
 mod drain;
@@ -19,12 +18,9 @@ mod listeners;
 mod log_time;
 mod queries;
 mod registration;
-mod reload;
 mod run;
-mod secure;
 mod settings;
 mod signals;
-mod sources;
 mod supervisor;
 pub mod telemetry;
 
@@ -33,13 +29,13 @@ use std::{future::Future, pin::Pin};
 pub use addresses::Addresses;
 pub use admin::Readiness;
 pub use assemble::Server;
-pub use config::{Config, ConfigError, LogFormat, ValidConfig};
 pub use drain::Scope;
 pub use error::Error;
 pub use quorate_api::OverloadControl;
 pub use run::run;
+pub use settings::sources::Sources;
+pub use settings::validate::{Config, ConfigError, LogFormat, ValidConfig};
 pub use settings::{Settings, parse_bytes, parse_duration};
-pub use sources::Sources;
 
 /// A future that is compiled in this crate, and not again in each program that awaits it.
 type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;

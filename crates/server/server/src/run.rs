@@ -4,7 +4,7 @@ use std::{future::Future, pin::Pin};
 
 use crate::{
     Error, Scope, Server, Sources, descriptors,
-    reload::Reloader,
+    settings::reload::Reloader,
     signals::{Signals, Stop, Told},
     supervisor, telemetry,
 };

@@ -54,7 +54,7 @@ impl Part {
             tls: None,
             meter: Arc::new(()),
         };
-        let server = server_builder().add_service(transport.service());
+        let server = server_builder().add_routes(transport.routes());
         Ok(server.serve_with_incoming(incoming(listener, options)).await?)
     }
 }

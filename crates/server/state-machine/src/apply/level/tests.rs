@@ -92,5 +92,5 @@ fn an_old_machine_stops_at_the_raise_and_continues_after_an_upgrade() {
     assert_eq!(h.apply_payload(entry).feature_level, TEST_LEVEL);
     assert_eq!(h.apply(raise(FEATURE_LEVEL)).feature_level, TEST_LEVEL, "it never falls");
     let error = Machine::open(h.store, MachineConfig::default()).unwrap_err();
-    assert_eq!(error.0, too_old(TEST_LEVEL, FEATURE_LEVEL));
+    assert_eq!(error.message(), too_old(TEST_LEVEL, FEATURE_LEVEL));
 }

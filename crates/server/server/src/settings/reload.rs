@@ -7,7 +7,7 @@ use tokio::task::JoinSet;
 
 use crate::{
     Config, ConfigError, Server, Sources,
-    sources::{File, table},
+    settings::sources::{File, table},
     telemetry,
 };
 use quorate_config::{Observer, Snapshot};

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{discovery::DiscoverySettings, secure::PeerTls};
+use crate::{discovery::DiscoverySettings, settings::secure::PeerTls};
 use quorate_api::{Limits, OverloadControl, sql::SqlLimits};
 use quorate_net::ConnectionLimits;
 use quorate_net::TlsFiles;
@@ -511,7 +511,7 @@ fn check_collector(endpoint: &str) -> Result<(), ConfigError> {
     Ok(())
 }
 
-pub(super) fn refuse<T>(setting: &'static str, why: impl Into<String>) -> Result<T, ConfigError> {
+pub(crate) fn refuse<T>(setting: &'static str, why: impl Into<String>) -> Result<T, ConfigError> {
     Err(ConfigError::Setting { setting, why: why.into() })
 }
 

@@ -6,7 +6,7 @@ use std::{net::SocketAddr, path::Path};
 
 use rustls::pki_types::ServerName;
 
-use crate::{Config, ConfigError, config::refuse};
+use crate::{Config, ConfigError, settings::validate::refuse};
 use quorate_net::ConnectionLimits;
 use quorate_net::TlsFiles;
 use quorate_types::Duration;
@@ -20,7 +20,7 @@ pub(crate) struct PeerTls {
 }
 
 impl Config {
-    pub(super) fn tls(&self) -> Result<Option<TlsFiles>, ConfigError> {
+    pub(crate) fn tls(&self) -> Result<Option<TlsFiles>, ConfigError> {
         let ca = &self.tls_client_ca;
         match (is_set(&self.tls_cert), is_set(&self.tls_key)) {
             (true, true) => Ok(Some(TlsFiles {
@@ -37,7 +37,7 @@ impl Config {
         }
     }
 
-    pub(super) fn peer_tls(&self) -> Result<Option<PeerTls>, ConfigError> {
+    pub(crate) fn peer_tls(&self) -> Result<Option<PeerTls>, ConfigError> {
         let files = [
             ("--peer-tls-cert", &self.peer_tls_cert),
             ("--peer-tls-key", &self.peer_tls_key),
@@ -72,7 +72,7 @@ impl Config {
         Ok(Some(PeerTls { files, name }))
     }
 
-    pub(super) fn connection_limits(&self) -> Result<ConnectionLimits, ConfigError> {
+    pub(crate) fn connection_limits(&self) -> Result<ConnectionLimits, ConfigError> {
         if self.connections_max == 0 {
             return refuse("--connections-max", "must be at least 1");
         }

@@ -1,0 +1,92 @@
+//! Compiles `proto/`. The root package's build script and `tests/generated.rs` share this file.
+//!
+//! The generated code is part of the repository, so that programs with only the client need no
+//! compiler for protos.
+
+use std::{error::Error, fmt::Write as _, fs, path::Path};
+
+use prost::Message as _;
+use prost_types::FileDescriptorSet;
+
+const AREAS: [&str; 13] = [
+    "cluster",
+    "command",
+    "config",
+    "discovery",
+    "election",
+    "event",
+    "group",
+    "kv",
+    "lab",
+    "lock",
+    "raft",
+    "session",
+    "sql",
+];
+
+/// The command that renews the committed code.
+const UPDATE: &str = "UPDATE_EXPECT=1 cargo test -p quorate-proto --test generated";
+
+/// Compiles the protos of a repository into the empty folder `fresh`, and compares the result with
+/// the committed code. With `renew`, it replaces that code.
+pub(crate) fn check(root: &Path, fresh: &Path, renew: bool) -> Result<(), Box<dyn Error>> {
+    generate(&root.join("proto"), fresh)?;
+    let committed = root.join("crates/base/proto/generated");
+    for entry in fs::read_dir(fresh)? {
+        let name = entry?.file_name();
+        let (new, path) = (fs::read(fresh.join(&name))?, committed.join(name));
+        if fs::read(&path).is_ok_and(|old| old == new) {
+            continue;
+        }
+        if !renew {
+            return Err(format!("{} is older than proto/; run: {UPDATE}", path.display()).into());
+        }
+        fs::write(path, new)?;
+    }
+    Ok(())
+}
+
+/// Writes the messages and stubs of each area, the implementations of `Unary`, and the descriptors.
+fn generate(protos: &Path, folder: &Path) -> Result<(), Box<dyn Error>> {
+    let files = AREAS.map(|area| format!("quorate/{area}/v1/{area}.proto"));
+    let descriptors = protox::compile(files, [protos])?;
+    fs::write(folder.join("descriptors.bin"), descriptors.encode_to_vec())?;
+    fs::write(folder.join("unary.rs"), unary(&descriptors)?)?;
+    let mut config = tonic_prost_build::Config::new();
+    config.enable_type_names();
+    tonic_prost_build::configure()
+        .bytes(".quorate")
+        .btree_map(".quorate")
+        .codec_path("crate::Codec")
+        .out_dir(folder)
+        .compile_fds_with_config(descriptors, config)?;
+    Ok(())
+}
+
+/// An implementation of `Unary` for the request of each unary method.
+fn unary(descriptors: &FileDescriptorSet) -> Result<String, std::fmt::Error> {
+    let mut code = String::new();
+    for file in descriptors.file.iter().filter(|file| file.package().starts_with("quorate.")) {
+        for service in &file.service {
+            let of = format!("{}.{}", file.package(), service.name());
+            for method in &service.method {
+                if method.client_streaming() || method.server_streaming() {
+                    continue;
+                }
+                let (request, response) = (path(method.input_type()), path(method.output_type()));
+                let name = method.name();
+                writeln!(code, "impl Unary for {request} {{")?;
+                writeln!(code, "    type Response = {response};")?;
+                writeln!(code, "    const METHOD: Method = Method {{")?;
+                writeln!(code, "        service: {of:?}, name: {name:?}, path: \"/{of}/{name}\",")?;
+                writeln!(code, "    }};\n}}")?;
+            }
+        }
+    }
+    Ok(code)
+}
+
+/// The Rust path of a message of ours.
+fn path(message: &str) -> String {
+    message.replacen(".quorate", "crate", 1).replace('.', "::")
+}
