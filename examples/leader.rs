@@ -1,6 +1,6 @@
 //! Any number of workers, of which one leads at a time.
 //!
-//! Start a cluster with `cargo run --release -- up`. Then start two or three workers, each in its
+//! Start a cluster with `cargo run -- up`. Then start two or three workers, each in its
 //! own terminal, with `cargo run --example leader`. Stop the leader with Ctrl-C, or kill it with
 //! `kill -9`: another worker takes over, immediately or after the TTL. The endpoints come from the
 //! first argument or from `QUORATE_ENDPOINTS`, separated by commas.

@@ -25,38 +25,46 @@ pub struct Readme;
 
 /// Runs the examples of the documentation as tests.
 #[cfg(doctest)]
-#[doc = include_str!("../docs/balancing.md")]
+#[doc = include_str!("../docs/guides/balance.md")]
 pub struct Balancing;
 
 /// Runs the examples of the documentation as tests.
 #[cfg(doctest)]
-#[doc = include_str!("../docs/discovery.md")]
+#[doc = include_str!("../docs/guides/discovery.md")]
 pub struct Discovery;
 
 #[cfg(doctest)]
-#[doc = include_str!("../docs/config.md")]
+#[doc = include_str!("../docs/guides/config.md")]
 pub struct Config;
 
 #[cfg(doctest)]
-#[doc = include_str!("../docs/events.md")]
-pub struct Events;
+#[doc = include_str!("../docs/guides/eventsourcing.md")]
+pub struct EventSourcing;
 
 #[cfg(doctest)]
-#[doc = include_str!("../docs/locks.md")]
+#[doc = include_str!("../docs/guides/kv.md")]
+pub struct Kv;
+
+#[cfg(doctest)]
+#[doc = include_str!("../docs/guides/election.md")]
+pub struct Election;
+
+#[cfg(doctest)]
+#[doc = include_str!("../docs/guides/lock.md")]
 pub struct Locks;
 
 #[cfg(doctest)]
-#[doc = include_str!("../docs/sql.md")]
+#[doc = include_str!("../docs/guides/sql.md")]
 pub struct Sql;
 
 #[cfg(doctest)]
-#[doc = include_str!("../docs/health.md")]
+#[doc = include_str!("../docs/guides/health.md")]
 pub struct Health;
 
-#[cfg(doctest)]
-#[doc = include_str!("../docs/resilience.md")]
+#[cfg(all(doctest, feature = "all-layers"))]
+#[doc = include_str!("../docs/guides/resilience.md")]
 pub struct Resilience;
 
 #[cfg(doctest)]
-#[doc = include_str!("../docs/stream-processing.md")]
+#[doc = include_str!("../docs/guides/dataflow.md")]
 pub struct StreamProcessing;

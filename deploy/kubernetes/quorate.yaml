@@ -1,11 +1,11 @@
-# Three Quorate nodes with mutual TLS, for Kubernetes 1.31 or later. docs/deploy.md has the steps.
+# Three Quorate nodes with mutual TLS, for Kubernetes 1.31 or later. docs/operations/deploy.md has the steps.
 
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: quorate
 spec:
-  # Read docs/operations.md before you scale.
+  # Read docs/operations/cluster.md before you scale.
   replicas: 3
   # A founding pod's index is its node id, which is at least 1.
   ordinals:

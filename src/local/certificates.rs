@@ -1,8 +1,8 @@
 //! Certificates for a cluster on this machine. A CA signs one certificate per node, and its key is
 //! then discarded, so that no more certificates can be signed with it.
 //!
-//! They are valid for loopback only. `docs/security.md` explains how to create certificates for a
-//! production cluster.
+//! They are valid for loopback only. `docs/operations/security.md` explains how to create
+//! certificates for a production cluster.
 
 use std::{
     fs, io,

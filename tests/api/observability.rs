@@ -1,11 +1,11 @@
-//! Tests that docs/metrics.md, the dashboard and the exported metrics agree.
+//! Tests that docs/reference/metrics.md, the dashboard and the exported metrics agree.
 
 use std::collections::BTreeSet;
 
 use quorate_metrics::Metrics;
 
-const TABLE: &str = include_str!("../../docs/metrics.md");
-const DASHBOARD: &str = include_str!("../../docs/grafana-dashboard.json");
+const TABLE: &str = include_str!("../../docs/reference/metrics.md");
+const DASHBOARD: &str = include_str!("../../docs/operations/grafana-dashboard.json");
 
 /// The exported metrics by their names in queries, with their types.
 fn exported() -> BTreeSet<(String, String)> {
@@ -33,13 +33,13 @@ fn every_metric_is_in_the_table_and_the_table_names_no_other() {
         let metric = name.starts_with("quorate_") || name.starts_with("process_");
         metric.then(|| (name.to_owned(), kind.to_owned()))
     });
-    let told: BTreeSet<_> = rows.collect();
+    let reported: BTreeSet<_> = rows.collect();
     let exported = exported();
     assert!(exported.len() > 25, "metrics were found: {exported:?}");
-    let missing: Vec<_> = exported.difference(&told).collect();
-    assert!(missing.is_empty(), "docs/metrics.md does not tell {missing:?}");
-    let gone: Vec<_> = told.difference(&exported).collect();
-    assert!(gone.is_empty(), "docs/metrics.md tells what is not exported: {gone:?}");
+    let missing: Vec<_> = exported.difference(&reported).collect();
+    assert!(missing.is_empty(), "docs/reference/metrics.md does not tell {missing:?}");
+    let gone: Vec<_> = reported.difference(&exported).collect();
+    assert!(gone.is_empty(), "docs/reference/metrics.md tells what is not exported: {gone:?}");
 }
 
 #[test]

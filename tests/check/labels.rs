@@ -110,17 +110,19 @@ fn each_rule_has_a_history_that_breaks_it_and_a_line_in_the_document() {
     let broken: BTreeSet<String> = files().iter().filter_map(|file| read(file).1.rule).collect();
     let known: BTreeSet<String> = RULES.iter().map(|(rule, _)| (*rule).to_owned()).collect();
     assert_eq!(broken, known);
-    let document = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/history.md");
+    let document =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/laboratory/linearizability-checks.md");
     let document = fs::read_to_string(document).expect("it can be read");
     for (rule, meaning) in RULES {
         let row = format!("| `{rule}` | {meaning} |");
-        assert!(document.contains(&row), "docs/history.md lacks: {row}");
+        assert!(document.contains(&row), "docs/laboratory/linearizability-checks.md lacks: {row}");
     }
 }
 
 #[test]
 fn the_examples_of_the_document_are_what_it_says() {
-    let document = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/history.md");
+    let document =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/laboratory/linearizability-checks.md");
     let document = fs::read_to_string(document).expect("it can be read");
     let mut verdicts = Vec::new();
     for block in document.split("```").skip(1).step_by(2) {

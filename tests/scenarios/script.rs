@@ -1,5 +1,5 @@
 //! How golden scenarios are written, for both of their players: `tests/raft/scenarios.rs` (the
-//! consensus core) and `src/node/replica/tests/scenarios.rs` (replicas with their state machines).
+//! consensus core) and `crates/server/replica/src/replica/tests/scenarios.rs` (whole replicas).
 //!
 //! A block is commands, a line `----`, and what they bring about; `#` begins a comment. With
 //! `UPDATE_EXPECT=1` what happens is written into the file; without, it is compared.

@@ -1,5 +1,5 @@
-//! Checks the numbered rules of `docs/rules.md`: each rule that code, tests or pages cite exists,
-//! and so do the tests that the page names.
+//! Checks the numbered rules of `docs/internals/rules.md`: each rule that code, tests or pages cite
+//! exists, and so do the tests that the page names.
 //!
 //! A citation is "rule 13", "rules 9 and 22" or "rule L7", or the name of a test, `rule_13_..`.
 
@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use super::{Source, words};
 
 /// The page that defines the rules.
-pub(crate) const PAGE: &str = "docs/rules.md";
+pub(crate) const PAGE: &str = "docs/internals/rules.md";
 
 /// All violations in the page and its citations, one per line.
 pub(crate) fn check(sources: &[Source]) -> Vec<String> {

@@ -77,7 +77,7 @@ pub enum EventsCommand {
     Import(ImportArgs),
     /// Delete all events and limits of a stream
     #[command(
-        after_help = "Example:\n  quorate events delete orders --expect 1000\n\nA later append creates the stream again; its versions continue after the last one.\nA deletion does not erase the events from the disks; see docs/streams.md."
+        after_help = "Example:\n  quorate events delete orders --expect 1000\n\nA later append creates the stream again; its versions continue after the last one.\nA deletion does not erase the events from the disks; see docs/guides/event-retention.md."
     )]
     Delete(DeleteArgs),
 }
@@ -312,7 +312,7 @@ async fn subscribe(context: &Context, args: SubscribeArgs) -> Result<(), Error> 
             break;
         }
         let (caught_up, fell_behind) = (response.caught_up, response.fell_behind);
-        markers.tell(subscription.breaks(), caught_up, fell_behind, &place);
+        markers.annotate(subscription.breaks(), caught_up, fell_behind, &place);
     }
     Ok(())
 }

@@ -31,7 +31,7 @@ const FINDINGS_SHOWN_MAX: usize = 10;
 /// Flags of `check`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  quorate check history.jsonl\n  quorate check --oracle blackbox --time-limit 10s jepsen.log\n  quorate check -o json - < history.jsonl\n\nExit code: 0 legal, 1 illegal, 3 unknown, 2 for a file that cannot be read.\nThe format is described in docs/history.md."
+    after_help = "Examples:\n  quorate check history.jsonl\n  quorate check --oracle blackbox --time-limit 10s jepsen.log\n  quorate check -o json - < history.jsonl\n\nExit code: 0 legal, 1 illegal, 3 unknown, 2 for a file that cannot be read.\nThe format is described in docs/laboratory/linearizability-checks.md."
 )]
 pub struct CheckArgs {
     /// Histories as JSON lines, or logs of Jepsen's register tests; - reads standard input
@@ -107,7 +107,7 @@ impl CheckArgs {
         let shown = match show.format {
             OutputFormat::Json => show.line(&json(self.files.len() == 1)),
             OutputFormat::Jsonl => show.line(&json(false)),
-            OutputFormat::Table => self.tell(&judged, show),
+            OutputFormat::Table => self.print(&judged, show),
         };
         shown.or_else(Error::unless_closed)?;
         Ok(match report.verdict {
@@ -156,7 +156,7 @@ impl CheckArgs {
         }
     }
 
-    fn tell(&self, judged: &Judged<'_>, show: Show) -> Result<(), Error> {
+    fn print(&self, judged: &Judged<'_>, show: Show) -> Result<(), Error> {
         let report = judged.report;
         let verdict = match report.verdict {
             Verdict::Legal => "legal",
@@ -219,8 +219,8 @@ fn counted(counts: &Counts) -> String {
     );
     for (count, what) in [
         (counts.placed, "of them observed"),
-        (counts.told_changes, "changes delivered to watches"),
-        (counts.told_events, "events delivered to subscriptions"),
+        (counts.delivered_changes, "changes delivered to watches"),
+        (counts.delivered_events, "events delivered to subscriptions"),
         (counts.overlaps, "overlapping lock holders"),
         (counts.steps, "search steps"),
     ] {

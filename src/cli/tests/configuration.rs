@@ -1,4 +1,4 @@
-//! docs/configuration.md lists all settings, no others, and their real defaults.
+//! docs/reference/settings.md lists all settings, no others, and their real defaults.
 //!
 //! The settings come from the definitions of the command line. There is no second list here.
 
@@ -11,7 +11,7 @@ use crate::{
     server::{Config, Settings},
 };
 
-const PAGE: &str = include_str!("../../../docs/configuration.md");
+const PAGE: &str = include_str!("../../../docs/reference/settings.md");
 const NODE: &str = "Settings of a node";
 const CLIENT: &str = "Settings of client commands";
 
@@ -50,9 +50,9 @@ fn compare(section: &str, command: &Command) {
         rows(section).into_iter().map(|(names, _)| names.to_owned()).collect();
     let defined: BTreeSet<String> = settings(command).map(names).collect();
     let missing: Vec<_> = defined.difference(&listed).collect();
-    assert!(missing.is_empty(), "docs/configuration.md does not list {missing:#?}");
+    assert!(missing.is_empty(), "docs/reference/settings.md does not list {missing:#?}");
     let unknown: Vec<_> = listed.difference(&defined).collect();
-    assert!(unknown.is_empty(), "docs/configuration.md lists unknown settings: {unknown:#?}");
+    assert!(unknown.is_empty(), "docs/reference/settings.md lists unknown settings: {unknown:#?}");
 
     for setting in settings(command) {
         let names = names(setting);
@@ -62,7 +62,7 @@ fn compare(section: &str, command: &Command) {
         // Only values are written as code. A switch is off by default, which no help mentions.
         if default.starts_with('`') && default != "`false`" {
             let said = format!("[default: {}]", default.trim_matches('`'));
-            assert!(help.contains(&said), "docs/configuration.md: {default}, --help: {help}");
+            assert!(help.contains(&said), "docs/reference/settings.md: {default}, --help: {help}");
         }
     }
 }

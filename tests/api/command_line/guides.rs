@@ -19,42 +19,39 @@ const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 /// The pages that are typed, in this order.
 const PAGES: &[&str] = &[
     "README.md",
-    "docs/backup.md",
-    "docs/events.md",
-    "docs/streams.md",
-    "docs/sql.md",
-    "docs/sql-queries.md",
-    "docs/config.md",
-    "docs/locks.md",
-    "docs/discovery.md",
-    "docs/observability.md",
+    "docs/operations/backup.md",
+    "docs/guides/kv.md",
+    "docs/guides/event.md",
+    "docs/guides/group.md",
+    "docs/guides/event-retention.md",
+    "docs/guides/sql.md",
+    "docs/reference/sql.md",
+    "docs/guides/sql-persistent-queries.md",
+    "docs/guides/config.md",
+    "docs/guides/session.md",
+    "docs/guides/lock.md",
+    "docs/guides/election.md",
+    "docs/guides/discovery.md",
+    "docs/operations/observability.md",
 ];
 
-/// The other pages in `docs/` that have commands, with the reason.
+/// The other pages for users that have commands, with the reason.
 const NOT_TYPED: &[(&str, &str)] = &[
-    ("configuration.md", "starts a node"),
-    ("deploy.md", "needs three machines"),
-    ("eventsourcing.md", "needs cargo"),
-    ("history.md", "needs no cluster"),
-    ("memory.md", "needs a full index"),
-    ("operations.md", "starts its own nodes; tests/cluster/operations/runbook.rs types it"),
-    ("performance.md", "needs perf"),
-    ("protocol.md", "needs wrong clocks"),
-    ("python.md", "installs packages"),
-    ("security.md", "needs a cluster with TLS"),
-    ("testing.md", "is for contributors"),
+    ("docs/reference/settings.md", "starts a node"),
+    ("docs/operations/deploy.md", "needs three machines"),
+    ("docs/guides/eventsourcing.md", "needs cargo"),
+    ("docs/operations/memory.md", "needs a full index"),
+    (
+        "docs/operations/cluster.md",
+        "starts its own nodes; tests/cluster/operations/runbook.rs types it",
+    ),
+    ("docs/guides/python.md", "installs packages"),
+    ("docs/operations/security.md", "needs a cluster with TLS"),
 ];
 
 /// Commands that are skipped: they need cargo, start another cluster, or have made-up values.
-const SKIPPED: &[&str] = &[
-    "cargo ",
-    "account-ada",
-    "quorate up",
-    "quorate lab",
-    "quorate node",
-    "/backups/",
-    "--fencing-token 42",
-];
+const SKIPPED: &[&str] =
+    &["cargo ", "quorate up", "quorate lab", "quorate node", "/backups/", "--fencing-token 42"];
 
 /// Programs of the reader, and what stands in for them. An endless one reports its start.
 const STAND_INS: &[(&str, &str)] = &[
@@ -67,10 +64,12 @@ const STAND_INS: &[(&str, &str)] = &[
 const ENDLESS: &[&str] = &[" subscribe", "/Subscribe", " watch ", " consume ", "sleep 600"];
 
 /// Commands whose numbers depend on time or on the nodes' own entries.
-const VARYING: &[&str] = &["kv put", "lock acquire", "/Acquire", " service ", "snapshot save"];
+const VARYING: &[&str] =
+    &[" kv ", " lock ", " elect ", " session ", "/Acquire", " service ", "snapshot save"];
 
-/// Commands that are repeated until they match, because they show the work of an endless one.
-const POLLED: &[&str] = &["groups list"];
+/// Commands that are repeated until they match, because they show the work of an endless one, or
+/// the state of one node.
+const POLLED: &[&str] = &["groups list", "dig +short"];
 
 struct Reader {
     shell: Shell,
@@ -88,6 +87,7 @@ async fn the_readme_and_the_guides_work_one_after_the_other_on_one_cluster() {
     let mut missing_tools = Vec::from_iter((!grpcurl::is_there().await).then_some("grpcurl"));
     for tool in ["curl", "dig"] {
         if shell.run(&format!("command -v {tool}")).await.0 != 0 {
+            crate::skip::without(tool);
             missing_tools.push(tool);
         }
     }
@@ -96,8 +96,8 @@ async fn the_readme_and_the_guides_work_one_after_the_other_on_one_cluster() {
         let rows = table.lines().skip_while(|row| !row.contains("REVISION")).take(4);
         Vec::from_iter(rows.map(|row| row.split_whitespace().nth(7).map(str::to_owned)))
     };
-    let shown = revisions(&read("docs/deploy.md"));
-    eventually("the revisions of docs/deploy.md", async || {
+    let shown = revisions(&read("docs/operations/deploy.md"));
+    eventually("the revisions of docs/operations/deploy.md", async || {
         (revisions(&shell.run("quorate status").await.1) == shown).then_some(())
     })
     .await;
@@ -111,19 +111,20 @@ async fn the_readme_and_the_guides_work_one_after_the_other_on_one_cluster() {
 
 #[test]
 fn each_guide_with_commands_is_typed_or_has_a_reason() {
-    for entry in fs::read_dir(Path::new(ROOT).join("docs")).unwrap() {
-        let name = entry.unwrap().file_name().into_string().unwrap();
-        let page = format!("docs/{name}");
-        if name.ends_with(".md") && !PAGES.contains(&&*page) {
-            let has_commands = has(&read(&page), &["```sh\n", "```console\n", "```sql\n"]);
-            assert!(!has_commands || NOT_TYPED.iter().any(|it| it.0 == name), "add {page}");
+    for folder in ["docs/guides", "docs/operations", "docs/reference"] {
+        for entry in fs::read_dir(Path::new(ROOT).join(folder)).unwrap() {
+            let page = format!("{folder}/{}", entry.unwrap().file_name().into_string().unwrap());
+            if !PAGES.contains(&&*page) {
+                let has_commands = has(&read(&page), &["```sh\n", "```console\n", "```sql\n"]);
+                assert!(!has_commands || NOT_TYPED.iter().any(|it| it.0 == page), "add {page}");
+            }
         }
     }
 }
 
 #[test]
 fn the_settings_of_each_node_in_the_deployment_guide_can_be_pasted() {
-    let page = read("docs/deploy.md");
+    let page = read("docs/operations/deploy.md");
     let blocks = page.split("```toml\n").skip(1).filter_map(|rest| rest.split("```").next());
     let tables = blocks.map(|block| toml::from_str::<toml::Table>(block).expect(block));
     let ids = tables.filter_map(|table| table.get("node")?.get("id")?.as_integer());

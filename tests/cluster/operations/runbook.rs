@@ -1,4 +1,4 @@
-//! Runs the commands of `docs/operations.md` as written, on other ports.
+//! Runs the commands of `docs/operations/cluster.md` as written, on other ports.
 
 use std::{env, fs, path::Path, process::Stdio};
 
@@ -7,7 +7,7 @@ use tokio::{process::Command, time::timeout};
 
 use crate::{LIMIT, PROGRAM, operations::up::free_base_port};
 
-const PAGE: &str = include_str!("../../../docs/operations.md");
+const PAGE: &str = include_str!("../../../docs/operations/cluster.md");
 
 #[tokio::test]
 async fn one_node_grows_to_five_loses_its_leader_and_a_disk_and_shrinks_under_load() {

@@ -839,7 +839,7 @@ pub struct Refusal {
     /// A human-readable sentence: what was refused, why, and what to do next.
     #[prost(string, tag = "2")]
     pub message: ::prost::alloc::string::String,
-    /// Machine-readable details; docs/errors.md lists the keys.
+    /// Machine-readable details; docs/reference/errors.md lists the keys.
     #[prost(btree_map = "string, string", tag = "3")]
     pub metadata: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,

@@ -139,9 +139,6 @@ pub struct RequestVoteRequest {
     /// The sender and the receiver. Nodes outside the cluster get `vote_granted: false`.
     #[prost(message, optional, tag = "1")]
     pub identity: ::core::option::Option<Identity>,
-    /// The Raft group; 1 is `system`.
-    #[prost(uint64, tag = "2")]
-    pub group_id: u64,
     /// The candidate's term; for a pre-vote, the term of the election that it would start.
     #[prost(uint64, tag = "3")]
     pub term: u64,
@@ -308,9 +305,6 @@ pub struct AppendEntriesRequest {
     /// The sender and the receiver.
     #[prost(message, optional, tag = "1")]
     pub identity: ::core::option::Option<Identity>,
-    /// The Raft group.
-    #[prost(uint64, tag = "2")]
-    pub group_id: u64,
     /// The leader's term.
     #[prost(uint64, tag = "3")]
     pub term: u64,
@@ -337,7 +331,7 @@ pub struct AppendEntriesRequest {
     pub heartbeat: bool,
     /// In a heartbeat: the leader's commit index, even if the receiver lacks that entry; 0 if unknown.
     #[prost(uint64, tag = "11")]
-    pub group_commit: u64,
+    pub known_commit: u64,
     /// In a heartbeat: the first entry that an absent member needs; 0 if there is none.
     #[prost(uint64, tag = "12")]
     pub needed_by_absent: u64,
@@ -347,6 +341,9 @@ pub struct AppendEntriesRequest {
     /// The same for a member that receives a snapshot.
     #[prost(uint64, tag = "14")]
     pub needed_after_snapshot: u64,
+    /// In a heartbeat: whether the leader has had no answer from the receiver for an election timeout.
+    #[prost(bool, tag = "15")]
+    pub unheard: bool,
 }
 impl ::prost::Name for AppendEntriesRequest {
     const NAME: &'static str = "AppendEntriesRequest";
@@ -364,9 +361,6 @@ pub struct AppendEntriesResponse {
     /// The sender and the receiver.
     #[prost(message, optional, tag = "1")]
     pub identity: ::core::option::Option<Identity>,
-    /// The Raft group.
-    #[prost(uint64, tag = "2")]
-    pub group_id: u64,
     /// The follower's term.
     #[prost(uint64, tag = "3")]
     pub term: u64,
@@ -422,9 +416,6 @@ pub struct InstallSnapshotRequest {
     /// and `snapshot_id`.
     #[prost(message, optional, tag = "1")]
     pub identity: ::core::option::Option<Identity>,
-    /// The Raft group.
-    #[prost(uint64, tag = "2")]
-    pub group_id: u64,
     /// The leader's term.
     #[prost(uint64, tag = "3")]
     pub term: u64,
@@ -518,9 +509,9 @@ pub struct SummarizeStateRequest {
     /// The ranges, ascending.
     #[prost(message, repeated, tag = "2")]
     pub ranges: ::prost::alloc::vec::Vec<summarize_state_request::Range>,
-    /// The maximum number of rows in a group, from 1 to 512. Groups of large rows have fewer.
+    /// The maximum number of rows in a bucket, from 1 to 512. Buckets of large rows have fewer.
     #[prost(uint32, tag = "3")]
-    pub group_rows: u32,
+    pub bucket_rows: u32,
     /// The seed of the hashes.
     #[prost(fixed64, tag = "4")]
     pub seed: u64,
@@ -558,20 +549,20 @@ impl ::prost::Name for SummarizeStateRequest {
         "/quorate.raft.v1.SummarizeStateRequest".into()
     }
 }
-/// The rows of the ranges in consecutive groups; each list has one element per group. Of a range
-/// without an end, only the first groups are returned.
+/// The rows of the ranges in consecutive buckets; each list has one element per bucket. Of a range
+/// without an end, only the first buckets are returned.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SummarizeStateResponse {
     /// The last index that the state includes.
     #[prost(uint64, tag = "1")]
     pub applied_index: u64,
-    /// How many leading bytes the group's last key shares with that of the group before.
+    /// How many leading bytes the bucket's last key shares with that of the bucket before.
     #[prost(uint32, repeated, tag = "2")]
     pub shared_bytes: ::prost::alloc::vec::Vec<u32>,
     /// The rest of that key.
     #[prost(bytes = "bytes", repeated, tag = "3")]
     pub suffixes: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
-    /// The hash of the group's keys and values.
+    /// The hash of the bucket's keys and values.
     #[prost(fixed64, repeated, tag = "4")]
     pub hashes: ::prost::alloc::vec::Vec<u64>,
 }
@@ -591,9 +582,6 @@ pub struct TimeoutNowRequest {
     /// The sender and the receiver.
     #[prost(message, optional, tag = "1")]
     pub identity: ::core::option::Option<Identity>,
-    /// The Raft group.
-    #[prost(uint64, tag = "2")]
-    pub group_id: u64,
     /// The leader's term.
     #[prost(uint64, tag = "3")]
     pub term: u64,

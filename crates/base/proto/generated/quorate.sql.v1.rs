@@ -528,7 +528,7 @@ pub mod sql_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Runs SQL statements. docs/sql.md describes the language.
+    /// Runs SQL statements. docs/reference/sql.md describes the language.
     #[derive(Debug, Clone)]
     pub struct SqlServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -731,7 +731,7 @@ pub mod sql_service_server {
             tonic::Status,
         >;
     }
-    /// Runs SQL statements. docs/sql.md describes the language.
+    /// Runs SQL statements. docs/reference/sql.md describes the language.
     #[derive(Debug)]
     pub struct SqlServiceServer<T> {
         inner: Arc<T>,

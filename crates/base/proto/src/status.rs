@@ -3,7 +3,7 @@
 //! Every Quorate status but INTERNAL has an `ErrorInfo` of domain `quorate`, whose reason is the enum's name
 //! without its prefix, and a `RetryInfo` if a retry makes sense (AIP-193). UNAVAILABLE means
 //! "certainly not proposed", so that any client may retry it; a request that was lost after its
-//! proposal is never UNAVAILABLE. `docs/errors.md` documents this mapping.
+//! proposal is never UNAVAILABLE. `docs/reference/errors.md` documents this mapping.
 
 use core::time::Duration;
 use std::collections::HashMap;
@@ -181,7 +181,7 @@ mod tests {
     use prost::Message as _;
     use quorate_fuzz as fuzz;
 
-    const PAGE: &str = include_str!("../../../../docs/errors.md");
+    const PAGE: &str = include_str!("../../../../docs/reference/errors.md");
 
     /// The reasons that clients see.
     fn reasons() -> impl Iterator<Item = Reason> {
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn unavailable_is_always_safe_to_retry_and_unknown_never_says_so() {
+    fn unavailable_is_always_safe_to_retry_and_unknown_never_claims_it() {
         for reason in reasons() {
             let unavailable = code(reason) == Code::Unavailable;
             if unavailable {
@@ -256,7 +256,8 @@ mod tests {
         for reason in reasons() {
             let start = format!("| `{}` |", reason_name(reason));
             let row = PAGE.lines().find(|line| line.starts_with(&start));
-            let row = row.unwrap_or_else(|| panic!("docs/errors.md has no row for {reason:?}"));
+            let row =
+                row.unwrap_or_else(|| panic!("docs/reference/errors.md has no row for {reason:?}"));
             let columns: Vec<&str> = row.trim_matches('|').split('|').map(str::trim).collect();
             assert_eq!(columns.len(), 6, "{row}");
             assert_eq!(columns[1], format!("`{}`", code_name(code(reason))), "{row}");

@@ -3,7 +3,7 @@
 //!
 //! In a release build these are the types of tokio and the operating system under other names. In
 //! the build of the unit tests, a simulation can replace them, so that the tests run the same code
-//! as a release (docs/testing.md).
+//! as a release (docs/internals/testing.md).
 
 mod aside;
 mod background;

@@ -1,5 +1,5 @@
 //! The experiments of the laboratory. Each is one file in `files/`: a question, a scenario, a
-//! variant with a bug and one without, and an explanation (`docs/lab/experiments.md`).
+//! variant with a bug and one without, and an explanation (`docs/laboratory/experiments.md`).
 //!
 //! A run is deterministic and yields a scene that ends in a verdict. Both variants have the same
 //! check, which sees only what was observed.

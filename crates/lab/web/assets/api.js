@@ -1,4 +1,4 @@
-// Calls to the page's server (docs/lab/api.md). Paths begin with `/api/`. A failed call throws an
+// Calls to the page's server (docs/laboratory/api.md). Paths begin with `/api/`. A failed call throws an
 // Error with a sentence for the reader and the HTTP `status`. `signal` is an optional AbortSignal.
 
 async function request(method, path, body, signal) {

@@ -1,4 +1,4 @@
-//! The web page and its HTTP API (`docs/lab/api.md`).
+//! The web page and its HTTP API (`docs/laboratory/api.md`).
 //!
 //! The server is a client of the cluster and never runs in a node (decision 28). A request passes
 //! `server` (connections), `access` (who may ask) and `routes`. It ends in `assets`, in [`live`]

@@ -7,7 +7,7 @@ use crate::{
     Client, Error,
     call::{
         reconcile::{Entry, Reconciling, Watched, is_overtaken},
-        resume::{Outlook, Resume, Resuming},
+        resume::{Disposition, Resume, Resuming},
         stack::Node,
     },
 };
@@ -22,7 +22,7 @@ use quorate_proto::config::v1::{
 pub type ConfigWatch = Resuming<Reconciling<WatchRequest>>;
 
 /// The configuration documents of a cluster. The crate `quorate-config` turns them into typed values;
-/// `docs/config.md` has examples.
+/// `docs/guides/config.md` has examples.
 #[derive(Clone, Debug)]
 pub struct Configs {
     client: Client,
@@ -136,7 +136,7 @@ impl Resume for Reconciling<WatchRequest> {
         is_overtaken(error)
     }
 
-    fn advance(&mut self, response: &mut WatchResponse) -> Outlook {
+    fn advance(&mut self, response: &mut WatchResponse) -> Disposition {
         self.reconcile(&mut response.events, response.caught_up, response.revision)
     }
 }

@@ -2,8 +2,8 @@
 //! response.
 //!
 //! The gRPC code is always set. `reason` and `metadata` come from the response's `ErrorInfo`;
-//! `docs/errors.md` lists their values. [`Error::outcome_unknown`] returns whether a change may
-//! still have taken effect.
+//! `docs/reference/errors.md` lists their values. [`Error::outcome_unknown`] returns whether a
+//! change may still have taken effect.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -127,7 +127,7 @@ impl Error {
     }
 
     /// Whether the same request may be retried immediately, provided that repeating it is harmless.
-    pub(crate) fn is_passing(&self) -> bool {
+    pub(crate) fn is_transient(&self) -> bool {
         match self.standing {
             Standing::NotProposed => true,
             Standing::Unknown => self.code != Code::DeadlineExceeded,
@@ -146,11 +146,16 @@ impl Error {
     /// have none. Not if the node did not check for them, or if its answer may no longer be true
     /// when a delayed attempt arrives.
     pub(crate) fn settles_earlier_attempts(&self) -> bool {
-        match self.reason_name() {
-            "SESSION_EXPIRED" | "SEQUENCE_FORGOTTEN" | "REQUEST_FORGOTTEN" => false,
-            "STREAM_NOT_FOUND" | "FUTURE_REVISION" => false,
+        match self.reason() {
+            Some(
+                Reason::SessionExpired
+                | Reason::SequenceForgotten
+                | Reason::RequestForgotten
+                | Reason::StreamNotFound
+                | Reason::FutureRevision,
+            ) => false,
             // An old version never becomes current again, but a stream may be created or deleted.
-            "WRONG_EXPECTED_VERSION" => {
+            Some(Reason::WrongExpectedVersion) => {
                 let number = |fact| self.fact(fact).and_then(|text| text.parse::<u64>().ok());
                 number("expected").is_some_and(|expected| Some(expected) < number("actual_version"))
             }
@@ -271,15 +276,14 @@ impl From<Status> for Error {
             None => standing(&status, reason.as_deref()),
         };
         let never_sent = caused_by::<NotSent>(&status);
-        let told = status.message().split_once('\n').map_or(status.message(), |(first, _)| first);
-        let message = match causes(&status) {
-            _ if tls_fault.is_some() => tls_told(&status, tls_fault),
+        let line = status.message().split_once('\n').map_or(status.message(), |(first, _)| first);
+        let message = match (tls_fault, causes(&status)) {
+            (Some(fault), _) => fault.explain(&status),
             // The last error is enough if several nodes failed.
-            Some(causes) if never_sent => causes,
-            Some(causes) if !told.is_empty() => format!("{told}: {causes}"),
-            Some(causes) => causes,
-            None if told.is_empty() => status.code().description().to_lowercase(),
-            None => told.to_owned(),
+            (None, Some(causes)) if never_sent || line.is_empty() => causes,
+            (None, Some(causes)) => format!("{line}: {causes}"),
+            (None, None) if line.is_empty() => status.code().description().to_lowercase(),
+            (None, None) => line.to_owned(),
         };
         Self {
             code: code(&status),
@@ -311,15 +315,6 @@ impl From<Error> for Status {
     }
 }
 
-/// The message about a TLS problem; more specific if this side detected it.
-fn tls_told(status: &Status, fault: Option<Fault>) -> String {
-    let told = fault.map(Fault::told).unwrap_or_default();
-    match causes(status) {
-        Some(causes) if causes.starts_with(told) => causes,
-        _ => told.to_owned(),
-    }
-}
-
 /// A broken connection is UNAVAILABLE to the caller, whatever tonic's code is.
 fn code(status: &Status) -> Code {
     if caused_by::<TimeoutExpired>(status) {
@@ -337,15 +332,16 @@ fn standing(status: &Status, reason: Option<&str>) -> Standing {
         let never_left = caused_by::<ConnectError>(status) || caused_by::<NotSent>(status);
         return if never_left { Standing::NotProposed } else { Standing::Unknown };
     }
-    match (status.code(), reason) {
-        (Code::Unavailable, Some(_)) | (Code::ResourceExhausted, Some("OVERLOADED")) => {
-            Standing::NotProposed
-        }
+    match (status.code(), reason.and_then(reason_of)) {
+        (Code::Unavailable, _) if reason.is_some() => Standing::NotProposed,
+        (Code::ResourceExhausted, Some(Reason::Overloaded)) => Standing::NotProposed,
         (Code::Unavailable | Code::DeadlineExceeded, _) => Standing::Unknown,
-        (Code::Unknown, Some("OUTCOME_UNKNOWN")) => Standing::Unknown,
-        (_, Some("RESULT_NOT_KEPT")) => Standing::Done,
+        (Code::Unknown, Some(Reason::OutcomeUnknown)) => Standing::Unknown,
+        (_, Some(Reason::ResultNotKept)) => Standing::Done,
         // The connection failed before or during the response.
-        (Code::Unknown | Code::Internal | Code::DataLoss | Code::Cancelled, None) => {
+        (Code::Unknown | Code::Internal | Code::DataLoss | Code::Cancelled, _)
+            if reason.is_none() =>
+        {
             Standing::Unknown
         }
         _ => Standing::Refused,
@@ -386,7 +382,7 @@ mod tests {
     #[test]
     fn unavailable_with_a_reason_is_certainly_not_proposed() {
         let error = with_reason(Code::Unavailable, "NOT_LEADER");
-        assert!(error.is_passing() && !error.outcome_unknown());
+        assert!(error.is_transient() && !error.outcome_unknown());
         assert_eq!((error.reason(), error.message()), (Some(Reason::NotLeader), "a sentence"));
         assert_eq!(error.fact("leader_address"), Some("127.0.0.1:7402"));
     }
@@ -412,21 +408,21 @@ mod tests {
     #[test]
     fn unavailable_without_a_reason_is_not_ours_and_promises_nothing() {
         let error = Error::from(Status::unavailable("some proxy"));
-        assert!(error.is_passing() && error.outcome_unknown());
+        assert!(error.is_transient() && error.outcome_unknown());
     }
 
     #[test]
     fn a_lost_proposal_is_unknown_and_a_refusal_is_final() {
         let lost = with_reason(Code::Unknown, "OUTCOME_UNKNOWN");
-        assert!(lost.is_passing() && lost.outcome_unknown());
+        assert!(lost.is_transient() && lost.outcome_unknown());
         let refused = with_reason(Code::FailedPrecondition, "LOCK_HELD");
-        assert!(!refused.is_passing() && !refused.outcome_unknown());
+        assert!(!refused.is_transient() && !refused.outcome_unknown());
     }
 
     #[test]
     fn a_change_whose_result_is_lost_is_neither_refused_nor_sent_again() {
         let done = with_reason(Code::AlreadyExists, "RESULT_NOT_KEPT");
-        assert!(done.outcome_unknown() && !done.is_passing() && done.settles_earlier_attempts());
+        assert!(done.outcome_unknown() && !done.is_transient() && done.settles_earlier_attempts());
     }
 
     #[test]
@@ -435,14 +431,14 @@ mod tests {
             [Status::unknown("a proxy"), Status::internal("a disk"), Status::cancelled("a proxy")]
         {
             let fault = Error::from(status);
-            assert!(fault.is_fault() && fault.is_passing() && fault.outcome_unknown(), "{fault}");
+            assert!(fault.is_fault() && fault.is_transient() && fault.outcome_unknown(), "{fault}");
         }
         let lost = with_reason(Code::Unknown, "OUTCOME_UNKNOWN");
         assert!(!lost.is_fault() && !Error::from(Status::not_found("no")).is_fault());
     }
 
     #[test]
-    fn not_every_refusal_settles_what_became_of_an_earlier_attempt() {
+    fn not_every_refusal_settles_the_outcome_of_an_earlier_attempt() {
         let settles = |code, reason| with_reason(code, reason).settles_earlier_attempts();
         assert!(settles(Code::FailedPrecondition, "WRONG_FENCING_TOKEN"));
         assert!(settles(Code::NotFound, "SESSION_NOT_FOUND"));
@@ -463,10 +459,10 @@ mod tests {
     #[test]
     fn an_expired_deadline_is_unknown_for_changes_only_and_never_sent_again() {
         let change = Error::deadline(Duration::from_secs(5), true, None);
-        assert!(change.outcome_unknown() && !change.is_passing());
+        assert!(change.outcome_unknown() && !change.is_transient());
         assert!(change.message().contains("the outcome is unknown"), "{change}");
         let read = Error::deadline(Duration::from_secs(5), false, None);
-        assert!(!read.outcome_unknown() && !read.is_passing());
-        assert!(!with_reason(Code::DeadlineExceeded, "DEADLINE_EXCEEDED").is_passing());
+        assert!(!read.outcome_unknown() && !read.is_transient());
+        assert!(!with_reason(Code::DeadlineExceeded, "DEADLINE_EXCEEDED").is_transient());
     }
 }

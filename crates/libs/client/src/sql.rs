@@ -30,8 +30,8 @@ use quorate_proto::sql::v1::{
 const CHANGING_WORDS: [&str; 5] = ["CREATE", "DROP", "INSERT", "PAUSE", "RESUME"];
 
 impl Client {
-    /// Runs one SQL statement; `docs/sql.md` has the language and an example. When this returns, a
-    /// change has taken effect, and a query has started.
+    /// Runs one SQL statement; `docs/guides/sql.md` has the language and an example. When this
+    /// returns, a change has taken effect, and a query has started.
     ///
     /// Not cancel-safe: if dropped, a change may or may not take effect, but never twice.
     ///

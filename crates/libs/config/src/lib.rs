@@ -1,4 +1,4 @@
-//! Typed configuration that reloads while the program runs; `docs/config.md` is the guide.
+//! Typed configuration that reloads while the program runs; `docs/guides/config.md` is the guide.
 //!
 //! A [`Config`] merges layers (defaults, files, the environment, documents of a Quorate cluster),
 //! validates the result and replaces its value atomically. An invalid version never replaces a valid

@@ -2,7 +2,7 @@
 //!
 //! An [`Operator`] is a state machine: events and watermarks go in, results come out. It needs no
 //! runtime and no clock. [`Flow`] runs operators over any `Stream`, and [`channel`] connects tasks
-//! through a buffer that is bounded in bytes. `docs/stream-processing.md` is the guide.
+//! through a buffer that is bounded in bytes. `docs/guides/dataflow.md` is the guide.
 //!
 //! The model of time follows Akidau et al., "The Dataflow Model" (VLDB 2015), with the boundaries of
 //! Apache Flink.

@@ -2,7 +2,7 @@
 //!
 //! An [`Aggregate`] decides commands and evolves with events. A [`Repository`] executes commands. A
 //! [`Projection`] builds a view from events, and a [`Process`] reacts to them with commands and timers.
-//! `docs/eventsourcing.md` is an introduction.
+//! `docs/guides/eventsourcing.md` is an introduction.
 
 mod aggregate;
 mod clock;

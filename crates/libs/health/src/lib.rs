@@ -1,4 +1,5 @@
-//! Health checks for any service; no Quorate server is needed. `docs/health.md` is the guide.
+//! Health checks for any service; no Quorate server is needed. `docs/guides/health.md` is the
+//! guide.
 //!
 //! [`Health`] runs [`checks`] in the background, and reports their last results as HTTP probes,
 //! `grpc.health.v1` and metrics. A [`Check`] and its state machine, [`Tracker`], also work alone.

@@ -1,4 +1,5 @@
-//! Continuous SQL over events, in the dialect of Apache Flink. `docs/sql.md` is the reference.
+//! Continuous SQL over events, in the dialect of Apache Flink. `docs/reference/sql.md` is the
+//! reference.
 //!
 //! A [`Catalog`] turns text into a [`Query`], and an [`Engine`] runs it on the operators of
 //! `quorate-dataflow`. Nothing here reads a clock, a file or the network: the same events give the same

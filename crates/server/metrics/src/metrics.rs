@@ -3,7 +3,7 @@
 //! Names have the form `quorate_<area>_<thing>_<unit>`; only counters end in `_total`. Labels have
 //! few values: Quorate's own methods, gRPC codes, roles. The only names of users are those of consumer
 //! groups, of which there are at most 1,000.
-//! docs/metrics.md documents all metrics; a test compares it with the exported ones.
+//! docs/reference/metrics.md documents all metrics; a test compares it with the exported ones.
 
 use std::{
     collections::BTreeSet,
@@ -86,7 +86,7 @@ pub(super) struct Inner {
     pub(super) groups: Mutex<BTreeSet<GroupLabel>>,
     pub(super) fell_behind: Counter,
     pub(super) forwards: Counter,
-    pub(super) reads_passed_on: Counter,
+    pub(super) reads_forwarded: Counter,
     pub(super) reads_for_others: Counter,
     pub(super) snapshots: Snapshots,
     pub(super) discovery: Discovery,
@@ -205,7 +205,7 @@ impl Metrics {
             groups: Mutex::default(),
             fell_behind: Counter::default(),
             forwards: Counter::default(),
-            reads_passed_on: Counter::default(),
+            reads_forwarded: Counter::default(),
             reads_for_others: Counter::default(),
             snapshots: Snapshots::default(),
             discovery: Discovery::default(),
@@ -326,7 +326,7 @@ impl Inner {
             (
                 "reads_passed_on",
                 "Reads of this node's clients answered by another node",
-                self.reads_passed_on.clone(),
+                self.reads_forwarded.clone(),
             ),
             (
                 "reads_for_others",

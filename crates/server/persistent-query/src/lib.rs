@@ -1,4 +1,5 @@
-//! Connects `quorate-sql` with the replicated state (`docs/sql-queries.md`, decision 22).
+//! Connects `quorate-sql` with the replicated state (`docs/guides/sql-persistent-queries.md`,
+//! decision 22).
 //!
 //! [`Definitions`] checks statements against the catalog and turns them into commands. An [`Owner`]
 //! runs one persistent query. Both are deterministic, so the simulator runs them too; both block,

@@ -2,7 +2,8 @@
 //!
 //! [`Raft::step`] is the only way in and [`Ready`] the only way out; the fields of `Ready` are in
 //! the order in which the driver carries them out. The core has no clock and no source of
-//! randomness: time and a seed are arguments. "Rule 13" in a comment refers to `docs/rules.md`.
+//! randomness: time and a seed are arguments. "Rule 13" in a comment refers to
+//! `docs/internals/rules.md`.
 
 mod commit;
 mod config;
@@ -12,6 +13,7 @@ mod invariants;
 mod log;
 mod membership;
 mod message;
+mod partial_links;
 mod peers;
 mod progress;
 pub mod quorum;

@@ -11,7 +11,7 @@ use quorate_types::NodeId;
 pub const LOST_MEMBER: &str = "never start a node on a copy of a member's directory: it may \
      lack writes that were acknowledged; run `quorate cluster replace ID` once, then start the \
      node with an empty directory and --join, without --bootstrap and its old id; without a majority, found a new cluster from a backup \
-     (docs/operations.md)";
+     (docs/operations/cluster.md)";
 
 /// An error of this crate. None may be retried: the node stops.
 #[derive(Debug, thiserror::Error)]

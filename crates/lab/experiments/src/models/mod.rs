@@ -1,7 +1,7 @@
 //! Small deterministic models that drive shipped code, configured by the files of experiments.
 //!
 //! A model gets parameters and never learns which variant it runs. Its check judges what the run
-//! observed. `docs/lab/models.md` lists the parameters.
+//! observed. `docs/laboratory/models.md` lists the parameters.
 
 mod catch_up;
 mod cluster;
@@ -45,7 +45,7 @@ impl Model {
             "traffic" => read(parameters).and_then(traffic::Traffic::validated).map(Self::Traffic),
             "watch" => read(parameters).map(Self::Watch),
             "windows" => read(parameters).map(Self::Windows),
-            _ => Err(format!("there is no model {name:?}; see docs/lab/models.md")),
+            _ => Err(format!("there is no model {name:?}; see docs/laboratory/models.md")),
         }
     }
 

@@ -124,7 +124,7 @@ fn a_number_is_refused_in_one_line_or_leads_to_a_verdict() {
 
 #[test]
 fn every_parameter_is_documented_and_others_are_refused() {
-    let page = include_str!("../../../../../docs/lab/models.md");
+    let page = include_str!("../../../../../docs/laboratory/models.md");
     for (model, mut parameters) in scenarios() {
         let mut sections = page.split("\n## ");
         let section = sections.find(|text| text.starts_with(&format!("`{model}`"))).unwrap();
@@ -137,7 +137,7 @@ fn every_parameter_is_documented_and_others_are_refused() {
 
 #[test]
 fn the_course_leads_through_all_experiments_in_order() {
-    let page = include_str!("../../../../../docs/lab/README.md");
+    let page = include_str!("../../../../../docs/laboratory/README.md");
     let links = page.split("(../../crates/lab/experiments/files/").skip(1);
     let linked: Vec<&str> = links.map(|link| link.split_once(".toml)").unwrap().0).collect();
     assert_eq!(linked, crate::FILES.iter().map(|(stem, _)| *stem).collect::<Vec<_>>());

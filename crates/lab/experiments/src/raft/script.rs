@@ -1,4 +1,4 @@
-//! The language of scripts for a Raft cluster; `docs/lab/experiments.md` describes it.
+//! The language of scripts for a Raft cluster; `docs/laboratory/experiments.md` describes it.
 
 use std::ops::RangeInclusive;
 
@@ -155,7 +155,7 @@ impl Settings {
             ["put", node, value] => Action::Put(self.node(node)?, value.to_owned()),
             ["get", node] => Action::Get(self.node(node)?),
             ["load", ms] => Action::Load(number(ms, 20..=SPAN_MS_MAX)?),
-            ["cut", some, others] => Action::Cut(self.group(some)?, self.group(others)?),
+            ["cut", some, others] => Action::Cut(self.node_list(some)?, self.node_list(others)?),
             ["delay", from, to, ms] => Action::Delay(self.node(from)?, self.node(to)?, span(ms)?),
             ["heal"] => Action::Heal,
             ["crash", node] => Action::Crash(self.node(node)?),
@@ -163,7 +163,7 @@ impl Settings {
             ["pause", node] => Action::Pause(self.node(node)?),
             ["resume", node] => Action::Resume(self.node(node)?),
             ["clock", node, percent] => Action::Clock(self.node(node)?, number(percent, 0..=400)?),
-            ["voters", node, voters] => Action::Voters(self.node(node)?, self.group(voters)?),
+            ["voters", node, voters] => Action::Voters(self.node(node)?, self.node_list(voters)?),
             _ => return Err("no such action".to_owned()),
         })
     }
@@ -174,7 +174,7 @@ impl Settings {
             ["not", next, ..] if next != "not" => {
                 Condition::Not(Box::new(self.condition(&words[1..])?))
             }
-            ["leads", nodes] => Condition::Leads(self.group(nodes)?),
+            ["leads", nodes] => Condition::Leads(self.node_list(nodes)?),
             ["joint", node] => Condition::Joint(self.node(node)?),
             ["term", node, term] => Condition::Term(self.node(node)?, count(term)?),
             ["last", node, index] => Condition::Last(self.node(node)?, count(index)?),
@@ -190,7 +190,7 @@ impl Settings {
         id.ok_or_else(|| format!("{word} is not one of n1 to n{}", self.nodes))
     }
 
-    fn group(&self, word: &str) -> Result<Vec<u64>, String> {
+    fn node_list(&self, word: &str) -> Result<Vec<u64>, String> {
         let mut nodes =
             word.split(',').map(|word| self.node(word)).collect::<Result<Vec<_>, _>>()?;
         nodes.sort_unstable();

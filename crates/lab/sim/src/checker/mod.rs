@@ -3,8 +3,8 @@
 //!
 //! There are two independent checkers: the [`witness`] takes the order from the revisions and
 //! positions in the responses, and the [`black_box`] searches for any legal order.
-//! `docs/history.md` describes the format, the rules and the verdicts. This module does not run a
-//! cluster, read files or read a clock.
+//! `docs/laboratory/linearizability-checks.md` describes the format, the rules and the verdicts.
+//! This module does not run a cluster, read files or read a clock.
 
 mod black_box;
 #[cfg(test)]

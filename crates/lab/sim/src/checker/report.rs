@@ -1,7 +1,7 @@
 //! The result of a checker: a verdict, the violated rules by name, and counts.
 //!
 //! The names of rules are stable: shrinking requires that the same rule is violated, and
-//! `docs/history.md` lists them all.
+//! `docs/laboratory/linearizability-checks.md` lists them all.
 
 use std::collections::BTreeMap;
 
@@ -69,9 +69,11 @@ pub struct Counts {
     /// Pairs of clients that believed to hold the same lock at the same time.
     pub overlaps: u64,
     /// Changes delivered to watches.
-    pub told_changes: u64,
+    #[serde(rename = "told_changes")]
+    pub delivered_changes: u64,
     /// Events delivered to subscriptions.
-    pub told_events: u64,
+    #[serde(rename = "told_events")]
+    pub delivered_events: u64,
     /// Search steps.
     pub steps: u64,
 }
@@ -136,8 +138,8 @@ impl Report {
         let counts = Counts {
             placed: self.counts.placed.max(other.counts.placed),
             overlaps: self.counts.overlaps.max(other.counts.overlaps),
-            told_changes: self.counts.told_changes.max(other.counts.told_changes),
-            told_events: self.counts.told_events.max(other.counts.told_events),
+            delivered_changes: self.counts.delivered_changes.max(other.counts.delivered_changes),
+            delivered_events: self.counts.delivered_events.max(other.counts.delivered_events),
             steps: self.counts.steps + other.counts.steps,
             ..self.counts
         };

@@ -1,6 +1,6 @@
 //! The rules for histories, each with a stable name.
 
-/// The name and the meaning of each rule, as in `docs/history.md`.
+/// The name and the meaning of each rule, as in `docs/laboratory/linearizability-checks.md`.
 pub const RULES: &[(&str, &str)] = &[
     (
         "linearizable",

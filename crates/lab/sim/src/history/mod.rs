@@ -1,6 +1,6 @@
 //! Histories of calls and responses as JSON lines, which the checkers read.
 //!
-//! `docs/history.md` describes the format.
+//! `docs/laboratory/linearizability-checks.md` describes the format.
 
 mod call;
 mod jepsen;

@@ -2,7 +2,8 @@
 //! starting at seed 0 or at the first one with small limits. Without a bug, the same seeds violate
 //! no rule.
 //!
-//! `cargo test --lib planted -- --nocapture` prints the table of docs/testing.md.
+//! `cargo test -p quorate-sim planted -- --nocapture` prints the table of
+//! docs/internals/testing.md.
 
 use crate::{
     Broken,
@@ -51,10 +52,10 @@ pub(super) fn finds_among(
     };
     println!("| `{bug:?}` | `{}` | {seed} | {seeds} |", broken.rule);
     assert!(rules.contains(&broken.rule.as_str()), "{bug:?} broke {broken} at seed {seed}");
-    let table = include_str!("../../../../../docs/testing.md");
+    let table = include_str!("../../../../../docs/internals/testing.md");
     let row = table.lines().find(|line| line.starts_with(&format!("| `{bug:?}` |")));
-    let row = row.unwrap_or_else(|| panic!("docs/testing.md has no row for {bug:?}"));
-    assert!(row.ends_with(&format!("| {seeds} |")), "docs/testing.md: {row}");
+    let row = row.unwrap_or_else(|| panic!("docs/internals/testing.md has no row for {bug:?}"));
+    assert!(row.ends_with(&format!("| {seeds} |")), "docs/internals/testing.md: {row}");
 }
 
 macro_rules! planted {
@@ -162,7 +163,7 @@ fn a_snapshot_that_keeps_the_old_members() {
 }
 
 #[test]
-fn a_voter_that_is_told_to_stop() {
+fn a_voter_that_is_asked_to_stop() {
     finds(Planted::VoterRetired, MEMBERS_FROM, 30, &["voters-stay"]);
 }
 
@@ -413,25 +414,25 @@ fn a_session_that_ends_by_half() {
 }
 
 #[test]
-fn small_limits_hold_where_nothing_is_planted() {
+fn small_limits_hold_if_nothing_is_planted() {
     let found = sweep(SMALL_LIMITS_FROM..SMALL_LIMITS_FROM + 30);
     assert!(found.is_none(), "{found:?}");
 }
 
 #[test]
-fn the_same_seeds_hold_where_nothing_is_planted() {
+fn the_same_seeds_hold_if_nothing_is_planted() {
     let found = sweep(SHORT_SWEEP..SWEEP);
     assert!(found.is_none(), "{found:?}");
 }
 
 #[test]
-fn all_workloads_hold_where_nothing_is_planted() {
+fn all_workloads_hold_if_nothing_is_planted() {
     let found = sweep(CONTENDERS_FROM..CONTENDERS_FROM + 30);
     assert!(found.is_none(), "{found:?}");
 }
 
 #[test]
-fn reads_from_disk_hold_where_nothing_is_planted() {
+fn reads_from_disk_hold_if_nothing_is_planted() {
     let mut read = 0;
     for seed in STORED_LOG_FROM..STORED_LOG_FROM + 12 {
         let report = run(&draw(seed), false);
@@ -453,7 +454,7 @@ fn a_deletion_beyond_its_limit() {
 }
 
 #[test]
-fn limited_deletions_hold_where_nothing_is_planted() {
+fn limited_deletions_hold_if_nothing_is_planted() {
     let found = sweep((DELETION_LIMITS_FROM..).filter(|&seed| is_short(seed)).take(8));
     assert!(found.is_none(), "{found:?}");
 }

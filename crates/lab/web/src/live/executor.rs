@@ -1,7 +1,8 @@
 //! Executes calls of a workload with the client library, and returns their outcomes.
 //!
 //! A call that failed with an unknown outcome was already tried at several nodes with one request
-//! id. Errors that `docs/errors.md` calls definite are refusals; the outcome of others is unknown.
+//! id. Errors that `docs/reference/errors.md` calls definite are refusals; the outcome of others is
+//! unknown.
 
 use std::{
     collections::BTreeMap,

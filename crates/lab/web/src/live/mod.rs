@@ -1,12 +1,12 @@
 //! A running cluster as a stream of scene events, and the faults and the workload of a lab.
 //!
 //! `collector` samples each node, `picture` turns the samples into events, and `feed` keeps and
-//! distributes them. `book` records which faults should be in force; `collector` and `processes`
+//! distributes them. `desired` records which faults should be in force; `collector` and `processes`
 //! make the nodes follow it. `workload` runs each `round`, and `verdicts` has the checkers judge it.
-//! `docs/lab/live.md` explains what is measured.
+//! `docs/laboratory/live.md` explains what is measured.
 
-mod book;
 mod collector;
+mod desired;
 #[doc(hidden)]
 pub mod executor;
 mod fault;

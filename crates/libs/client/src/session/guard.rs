@@ -1,7 +1,7 @@
 //! A session that renews itself, and is closed when its guard is dropped.
 //!
 //! Everything bound to the session (locks, instances and keys) is released with it. The validity
-//! is calculated as for a lock: see `lease.rs`.
+//! is calculated as for a lock: see `lease/state.rs`.
 
 use std::{fmt, future::Future};
 

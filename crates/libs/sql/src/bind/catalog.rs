@@ -77,7 +77,7 @@ pub enum Statement {
 /// Sources and views by name.
 ///
 /// The time, memory and stack that a statement needs are bounded, so it may come from an untrusted
-/// client. `docs/sql.md` lists the limits.
+/// client. `docs/reference/sql.md` lists the limits.
 #[derive(Clone, Debug, Default)]
 pub struct Catalog {
     definitions: BTreeMap<String, String>,

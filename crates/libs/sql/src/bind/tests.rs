@@ -113,8 +113,7 @@ fn a_definition_is_never_replaced() {
 
 #[test]
 fn the_examples_of_the_reference_are_valid() {
-    let (_, reference) =
-        include_str!("../../../../../docs/sql.md").split_once("\n## Reference").unwrap();
+    let reference = include_str!("../../../../../docs/reference/sql.md");
     let blocks = reference.split("```sql\n").skip(1).filter_map(|rest| rest.split("```").next());
     let pieces: Vec<_> = blocks.flat_map(split).collect();
     assert!(pieces.len() > 10);

@@ -2,7 +2,8 @@
 //!
 //! `syntax` reduces every form of SQL to a name with arguments, `functions` has the table of those
 //! names, and `tree` evaluates the result. A new function is a row in that table and an example in
-//! `docs/sql-functions.md`. A value depends on the row alone, never on a clock or on chance.
+//! `docs/reference/sql-functions.md`. A value depends on the row alone, never on a clock or on
+//! chance.
 
 mod calendar;
 mod convert;

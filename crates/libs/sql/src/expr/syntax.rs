@@ -365,7 +365,7 @@ fn unsupported(ast: &Ast) -> &'static str {
         Ast::Floor { .. } | Ast::Ceil { .. } => {
             "a number of places is not supported here; use ROUND or TRUNCATE"
         }
-        _ => "this kind of expression is not supported; see docs/sql-functions.md",
+        _ => "this kind of expression is not supported; see docs/reference/sql-functions.md",
     }
 }
 

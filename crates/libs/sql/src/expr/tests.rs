@@ -12,7 +12,7 @@ use super::*;
 use crate::value::{Column, Type, Value};
 use crate::{Catalog, Engine, Event, Limits, RunError, SqlError};
 
-const GUIDE: &str = include_str!("../../../../../docs/sql-functions.md");
+const GUIDE: &str = include_str!("../../../../../docs/reference/sql-functions.md");
 
 /// Has the column `n INT`.
 struct OneColumn;

@@ -1,4 +1,5 @@
-//! Compares the results of queries with those of DuckDB and Apache Flink; see `docs/testing.md`.
+//! Compares the results of queries with those of DuckDB and Apache Flink; see
+//! `docs/internals/testing.md`.
 
 mod decimals;
 mod duckdb;

@@ -1,5 +1,5 @@
 //! Determines the voters. The log defines them, whatever the command line says
-//! (docs/decisions/0015).
+//! (decision 15).
 //!
 //! Every founding member starts its log with the same entry, which lists the voters of
 //! `--initial-cluster`, and makes it durable before it sends any message. From then on the flag
@@ -21,7 +21,7 @@ pub enum MembersError {
     #[error(
         "the data directory names no members: a development version wrote it, which kept them on the \
          command line only; with that version, save a backup by `quorate cluster snapshot save`, and \
-         found a new cluster from it (docs/backup.md)"
+         found a new cluster from it (docs/operations/backup.md)"
     )]
     Unknown,
 }

@@ -1,6 +1,6 @@
 //! Sends the calls that wait for locks to other nodes, if this one stops or cannot serve. They keep
 //! their positions in the queue, because their sessions live longer than a retry takes
-//! (`machine::session::WAITING_TTL`).
+//! (the state machine's `WAITING_TTL`).
 //!
 //! Only a retry with the same request id finds its position again. A waiter without an id leaves
 //! the queue at once, and one with an id if its retry does not come. The cancellation names the

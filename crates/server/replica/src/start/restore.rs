@@ -1,5 +1,5 @@
 //! Opens the state that a node starts with: its own, or that of a backup if the directory is empty
-//! (docs/decisions/0006).
+//! (decision 6).
 //!
 //! A restore takes effect with one rename. Before it, the directory counts as empty; after it, the
 //! node starts as after any crash. So the option that names the backup may stay on the command

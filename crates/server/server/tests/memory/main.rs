@@ -1,4 +1,4 @@
-//! No request makes a node allocate much more than it carries (docs/memory.md).
+//! No request makes a node allocate much more than it carries (docs/operations/memory.md).
 //!
 //! A real node runs in this process, under an allocator that counts the bytes of all threads. It
 //! gets the requests of `cases.txt`, which build a large state and ask little of it. On a new node,

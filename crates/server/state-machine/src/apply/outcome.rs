@@ -1,4 +1,4 @@
-//! Refusals. They are outcomes, not errors; `wire/status.rs` maps all of them to gRPC statuses.
+//! Refusals. They are outcomes, not errors; `quorate-proto` maps all of them to gRPC statuses.
 
 use quorate_proto::{
     command::v1::{Reason, Refusal},

@@ -1,4 +1,4 @@
-//! Turns the state in a backup into the first state of a new cluster (docs/decisions/0006).
+//! Turns the state in a backup into the first state of a new cluster (decision 6).
 //!
 //! [`restore`] runs once on every founding node, on the same rows, and so produces the same rows.
 //! [`leap`] runs at the first command, whose time all nodes agree on; the entries before it have

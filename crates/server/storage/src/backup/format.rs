@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Elements are one header (an encoded `SnapshotHeader`), chunks (the snapshot as divided by
-//! `machine::SnapshotWriter`) and one trailer: the number of chunks, the number of bytes in them,
+//! `SnapshotWriter`) and one trailer: the number of chunks, the number of bytes in them,
 //! and the XXH3-128 of everything before the trailer, which is the file's digest. Numbers are big
 //! endian. Nothing may follow the trailer. This file knows no paths and no stores.
 
