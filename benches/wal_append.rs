@@ -8,7 +8,7 @@ use criterion::{BatchSize, BenchmarkId, Criterion, Throughput, criterion_group, 
 use quorate_raft::{Append, Entry, HardMark, HardState, LogMark, Payload};
 use quorate_storage::{Wal, WalOptions};
 use quorate_store::files::DiskFiles;
-use quorate_types::{GroupId, LogIndex, LogTime, Term};
+use quorate_types::{LogIndex, LogTime, Term};
 
 const TERM: Term = Term::new(1);
 /// Entries kept in the log; more are purged, so that segments are recycled as in a node.
@@ -49,12 +49,11 @@ fn append_and_sync(c: &mut Criterion) {
                     batch(next - entries, entries, bytes)
                 },
                 |append| {
-                    wal.append(GroupId::SYSTEM, black_box(&append)).expect("the disk is well");
+                    wal.append(black_box(&append)).expect("the disk is well");
                     let purge = append.log_mark.index.value().saturating_sub(KEPT);
                     if purge > 0 {
                         let purge = LogIndex::new(purge);
-                        wal.purge(GroupId::SYSTEM, purge, TERM, LogTime::ZERO)
-                            .expect("the disk is well");
+                        wal.purge(purge, TERM, LogTime::ZERO).expect("the disk is well");
                     }
                     wal.sync().expect("the disk is well");
                 },

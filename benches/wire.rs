@@ -15,7 +15,7 @@ use quorate_proto::{
 };
 use quorate_raft::{AppendRequest, Entry, Payload};
 use quorate_replica::wire::raft::{append_request_from_pb, append_request_to_pb};
-use quorate_types::{GroupId, LogIndex, LogTime, NodeId, Term};
+use quorate_types::{LogIndex, LogTime, NodeId, Term};
 
 const LEADER: NodeId = NodeId::new(1);
 const TERM: Term = Term::new(7);
@@ -40,7 +40,7 @@ fn append(entries: u64, bytes: usize) -> AppendRequest {
 
 fn encoded(request: &AppendRequest) -> Vec<u8> {
     let identity = pb::Identity { from_node: LEADER.value(), ..pb::Identity::default() };
-    append_request_to_pb(identity, GroupId::SYSTEM, LEADER, request).encode_to_vec()
+    append_request_to_pb(identity, LEADER, request).encode_to_vec()
 }
 
 fn appends(criterion: &mut Criterion) {

@@ -4,7 +4,7 @@ use std::fs;
 
 use quorate_storage::{Bootstrap, DataDir, Error, WalOptions};
 use quorate_store::{Batch, Store};
-use quorate_types::{ClusterId, GroupId, LogIndex, LogTime, NodeId, Term};
+use quorate_types::{ClusterId, LogIndex, LogTime, NodeId, Term};
 
 const ONE: NodeId = NodeId::new(1);
 const OPTIONS: WalOptions =
@@ -97,25 +97,24 @@ fn a_damaged_or_newer_identity_is_refused() {
     fs::write(&path, text.replace("node_id = 1", "node_id = 2")).expect("writes");
     let error = refusal(directory.path(), NodeId::new(2), Bootstrap::No);
     assert!(matches!(error, Error::Corrupt { .. }), "{error}");
-    let newer = text[..text.rfind("checksum").expect("sealed")].replace("format = 4", "format = 5");
+    let newer = text[..text.rfind("checksum").expect("sealed")].replace("format = 5", "format = 6");
     let checksum = crc32c::crc32c(newer.as_bytes());
     fs::write(&path, format!("{newer}checksum = \"{checksum:08x}\"\n")).expect("writes");
     let error = refusal(directory.path(), ONE, Bootstrap::No);
-    assert!(matches!(error, Error::UnknownVersion { version: 5, .. }), "{error}");
+    assert!(matches!(error, Error::UnknownVersion { version: 6, .. }), "{error}");
 }
 
 #[test]
 fn the_log_is_the_same_after_a_restart() {
     let directory = tempfile::tempdir().expect("a directory");
     let data = DataDir::open(directory.path(), ONE, Bootstrap::Yes).expect("it is free");
-    let (mut wal, groups) = data.open_wal(OPTIONS).expect("the log begins");
-    assert!(groups.is_empty());
-    wal.purge(GroupId::SYSTEM, LogIndex::new(7), Term::new(2), LogTime::from_millis(5))
-        .expect("the disk is well");
+    let (mut wal, log) = data.open_wal(OPTIONS).expect("the log begins");
+    assert_eq!(log, Default::default());
+    wal.purge(LogIndex::new(7), Term::new(2), LogTime::from_millis(5)).expect("the disk is well");
     wal.sync().expect("the disk is well");
     drop(wal);
-    let (_, groups) = data.open_wal(OPTIONS).expect("the log opens");
-    assert_eq!(groups[&GroupId::SYSTEM].purged_index, LogIndex::new(7));
+    let (_, log) = data.open_wal(OPTIONS).expect("the log opens");
+    assert_eq!(log.purged_index, LogIndex::new(7));
 }
 
 #[test]

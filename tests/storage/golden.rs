@@ -13,12 +13,12 @@ use quorate::pb::{
 use quorate_raft::{Append, Entry, HardState, LogMark, Membership, Payload};
 use quorate_state_machine::{Machine, MachineConfig, SnapshotWriter};
 use quorate_storage::{
-    Disks, Identity, RecoveredGroup, Wal, WalOptions,
+    Disks, Identity, RecoveredLog, Wal, WalOptions,
     backup::{self, BackupFile},
 };
 use quorate_store::{MemoryStore, files::MemoryFiles};
 use quorate_store::{Reader as _, Store as _};
-use quorate_types::{ClusterId, GroupId, Incarnation, LogIndex, LogTime, NodeId, Term};
+use quorate_types::{ClusterId, Incarnation, LogIndex, LogTime, NodeId, Term};
 
 const OPTIONS: WalOptions =
     WalOptions { segment_bytes: 4_096, spare_segments_max: 0, salt: 0, begun: false };
@@ -33,7 +33,7 @@ fn golden(name: &str, found: &[u8]) -> Vec<u8> {
 }
 
 /// A log with every kind of record and payload.
-fn write() -> (MemoryFiles, RecoveredGroup) {
+fn write() -> (MemoryFiles, RecoveredLog) {
     let files = MemoryFiles::new();
     let (mut wal, _) = Wal::open(files.clone(), OPTIONS).expect("an empty disk opens");
     let payloads = [
@@ -55,24 +55,24 @@ fn write() -> (MemoryFiles, RecoveredGroup) {
     let entries: Vec<Entry> = entries.collect();
     let hard = HardState { term: Term::new(2), vote: None, commit: LogIndex::new(1) };
     let log_mark = LogMark { leader_term: Term::new(2), index: LogIndex::new(4) };
-    let group = RecoveredGroup { hard, ..RecoveredGroup::default() };
+    let log = RecoveredLog { hard, ..RecoveredLog::default() };
     let first = Append {
         hard,
         reset_to: None,
         truncate_from: None,
         entries: entries.clone(),
-        hard_mark: group.hard_mark(),
+        hard_mark: log.hard_mark(),
         log_mark,
     };
-    wal.append(GroupId::SYSTEM, &first).expect("the disk is well");
+    wal.append(&first).expect("the disk is well");
     wal.sync().expect("the disk is well");
     let hard = HardState { term: Term::new(3), vote: Some(NodeId::new(2)), commit: 3.into_index() };
     let second = Append { hard, truncate_from: Some(4.into_index()), entries: Vec::new(), ..first };
-    wal.append(GroupId::SYSTEM, &second).expect("the disk is well");
+    wal.append(&second).expect("the disk is well");
     let purged = &entries[0];
-    wal.purge(GroupId::SYSTEM, purged.index, purged.term, purged.time).expect("the disk is well");
+    wal.purge(purged.index, purged.term, purged.time).expect("the disk is well");
     wal.prove().expect("the disk is well");
-    let expected = RecoveredGroup {
+    let expected = RecoveredLog {
         hard,
         leader_term: Term::new(2),
         purged_index: purged.index,
@@ -94,29 +94,29 @@ impl Index for u64 {
 }
 
 #[test]
-fn the_log_writes_and_reads_version_1() {
+fn the_log_writes_and_reads_version_2() {
     let (files, expected) = write();
     let written = files.read(SEGMENT).expect("there is a segment");
-    let golden = golden("wal-v1.bin", &written);
+    let golden = golden("wal-v2.bin", &written);
     assert!(written == golden, "the log's bytes have changed");
     let files = MemoryFiles::new();
     files.put(SEGMENT, &golden);
-    let (_, groups) = Wal::open(files, OPTIONS).expect("version 1 opens");
-    assert_eq!(groups, [(GroupId::SYSTEM, expected)].into());
+    let (_, log) = Wal::open(files, OPTIONS).expect("version 2 opens");
+    assert_eq!(log, expected);
 }
 
 #[test]
-fn the_identity_writes_and_reads_version_4() {
+fn the_identity_writes_and_reads_version_5() {
     let identity = Identity {
         node_id: NodeId::new(3),
         incarnation: Incarnation::parse("0191d7a4-3c5e-7cc2-b1f0-6b8a5f1d2e3c").expect("a UUID"),
         cluster_id: ClusterId::parse("6f1c2b9e-8f2d-4e0a-9a56-0c4d5e6f7a8b"),
         log_begun: true,
     };
-    let golden = golden("identity-v4.toml", identity.encode().as_bytes());
+    let golden = golden("identity-v5.toml", identity.encode().as_bytes());
     let text = String::from_utf8(golden).expect("the identity is text");
     assert_eq!(identity.encode(), text);
-    assert_eq!(Identity::decode(&text, "identity").expect("version 4 is known"), identity);
+    assert_eq!(Identity::decode(&text, "identity").expect("version 5 is known"), identity);
 }
 
 #[test]

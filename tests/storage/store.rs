@@ -76,7 +76,7 @@ fn a_flipped_bit_is_never_served_and_never_merged_into_new_rows() {
 }
 
 #[test]
-fn what_was_deleted_is_room_for_more() {
+fn what_was_deleted_is_space_for_more() {
     const ROWS: u32 = 5_000;
     let directory = tempfile::tempdir().expect("a directory");
     let store = Engine::open_path(&directory.path().join("rows")).expect("an empty store opens");

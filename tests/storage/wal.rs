@@ -1,118 +1,110 @@
 //! The log under crashes at any point: what was synced is there, a batch is there whole or not at
 //! all, and nothing that was overwritten or recycled comes back.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
-use quorate_raft::{Append, Entry, HardMark, HardState, LogMark, LogStart, Membership, Payload};
-use quorate_storage::{RecoveredGroup, Wal, WalOptions};
+use quorate_raft::{Append, Entry, HardMark, LogMark, LogStart, Membership, Payload};
+use quorate_storage::{RecoveredLog, Wal, WalOptions};
 use quorate_store::files::{Fault, MemoryFiles};
-use quorate_types::{GroupId, LogIndex, LogTime, NodeId, Rng, Term};
+use quorate_types::{LogIndex, LogTime, NodeId, Rng, Term};
 
 /// Small segments, so that every run fills, frees and recycles many.
 pub(crate) const OPTIONS: WalOptions =
     WalOptions { segment_bytes: 4_096, spare_segments_max: 2, salt: 0x5eed, begun: false };
-
-pub(crate) type Groups = BTreeMap<GroupId, RecoveredGroup>;
 
 /// A log and what it must hold.
 pub(crate) struct Model {
     pub(crate) files: MemoryFiles,
     pub(crate) wal: Wal,
     /// With all that was appended.
-    pub(crate) now: Groups,
+    pub(crate) now: RecoveredLog,
     /// As of the last sync.
-    pub(crate) synced: Groups,
+    pub(crate) synced: RecoveredLog,
     pub(crate) rng: Rng,
 }
 
 impl Model {
     pub(crate) fn new(seed: u64) -> Self {
         let files = MemoryFiles::new();
-        let (wal, groups) = Wal::open(files.clone(), OPTIONS).expect("an empty disk opens");
-        assert!(groups.is_empty());
-        Self { files, wal, now: Groups::new(), synced: Groups::new(), rng: Rng::new(seed) }
+        let (wal, log) = Wal::open(files.clone(), OPTIONS).expect("an empty disk opens");
+        assert_eq!(log, RecoveredLog::default());
+        Self { files, wal, now: log.clone(), synced: log, rng: Rng::new(seed) }
     }
 
     /// Appends something that the core could hand out.
     pub(crate) fn append(&mut self) {
         let rng = &mut self.rng;
-        let id = GroupId::new(1 + rng.below(3));
-        let group = self.now.entry(id).or_default();
+        let log = &mut self.now;
         if rng.below(4) == 0 {
-            group.hard.term = group.hard.term.next();
-            group.hard.vote = None;
+            log.hard.term = log.hard.term.next();
+            log.hard.vote = None;
         }
-        if rng.below(4) == 0 && group.hard.vote.is_none() {
-            group.hard.vote = Some(NodeId::new(1 + rng.below(3)));
+        if rng.below(4) == 0 && log.hard.vote.is_none() {
+            log.hard.vote = Some(NodeId::new(1 + rng.below(3)));
         }
-        let keep = rng.below(group.entries.len() as u64 + 1) as usize;
-        let truncate = rng.below(3) == 0 && group.leader_term < group.hard.term;
+        let keep = rng.below(log.entries.len() as u64 + 1) as usize;
+        let truncate = rng.below(3) == 0 && log.leader_term < log.hard.term;
         let mut truncate_from = None;
-        if truncate && keep < group.entries.len() {
-            truncate_from = Some(group.entries[keep].index);
-            group.entries.truncate(keep);
+        if truncate && keep < log.entries.len() {
+            truncate_from = Some(log.entries[keep].index);
+            log.entries.truncate(keep);
         }
-        group.leader_term = group.hard.term;
-        let mut index = group.last_index();
+        log.leader_term = log.hard.term;
+        let mut index = log.last_index();
         let mut entries = Vec::new();
         for _ in 0..rng.below(5) {
             index = index.next();
-            entries.push(entry(rng, index, group.hard.term));
+            entries.push(entry(rng, index, log.hard.term));
         }
-        group.entries.extend(entries.iter().cloned());
-        group.hard.commit = index;
+        log.entries.extend(entries.iter().cloned());
+        log.hard.commit = index;
         let append = Append {
-            hard: group.hard,
+            hard: log.hard,
             reset_to: None,
             truncate_from,
             entries,
-            hard_mark: group.hard_mark(),
-            log_mark: LogMark { leader_term: group.leader_term, index },
+            hard_mark: log.hard_mark(),
+            log_mark: LogMark { leader_term: log.leader_term, index },
         };
-        self.wal.append(id, &append).expect("the disk is well");
+        self.wal.append(&append).expect("the disk is well");
     }
 
     pub(crate) fn purge(&mut self) {
         let rng = &mut self.rng;
-        let id = GroupId::new(1 + rng.below(3));
-        let Some(group) = self.now.get_mut(&id) else { return };
-        let count = rng.below(group.entries.len() as u64 + 1) as usize;
-        let Some(last) = group.entries.drain(..count).last() else { return };
-        (group.purged_index, group.purged_term, group.purged_time) =
-            (last.index, last.term, last.time);
-        self.wal.purge(id, last.index, last.term, last.time).expect("the disk is well");
+        let log = &mut self.now;
+        let count = rng.below(log.entries.len() as u64 + 1) as usize;
+        let Some(last) = log.entries.drain(..count).last() else { return };
+        (log.purged_index, log.purged_term, log.purged_time) = (last.index, last.term, last.time);
+        self.wal.purge(last.index, last.term, last.time).expect("the disk is well");
     }
 
     /// Appends what a snapshot makes of the log: it goes on behind the snapshot where it holds the
     /// entry that the snapshot ends with, and is void otherwise.
     pub(crate) fn reset(&mut self) {
         let rng = &mut self.rng;
-        let id = GroupId::new(1 + rng.below(3));
-        let group = self.now.entry(id).or_default();
-        let index = group.purged_index.forward(1 + rng.below(6));
-        let known = group.entries.iter().find(|entry| entry.index == index);
+        let log = &mut self.now;
+        let index = log.purged_index.forward(1 + rng.below(6));
+        let known = log.entries.iter().find(|entry| entry.index == index);
         let known = known.map(|entry| entry.term);
         let (term, kept) = match known {
             Some(term) if rng.below(2) == 0 => (term, true),
-            _ => (group.hard.term.next(), false),
+            _ => (log.hard.term.next(), false),
         };
         let start = LogStart { index, term, time: LogTime::from_millis(1_000 + index.value()) };
-        group.hard.term = group.hard.term.max(term);
-        group.hard.vote = None;
-        group.hard.commit = group.hard.commit.max(index);
-        group.leader_term = group.hard.term;
-        (group.purged_index, group.purged_term, group.purged_time) = (index, term, start.time);
-        group.entries.retain(|entry| kept && entry.index > index);
+        log.hard.term = log.hard.term.max(term);
+        log.hard.vote = None;
+        log.hard.commit = log.hard.commit.max(index);
+        log.leader_term = log.hard.term;
+        (log.purged_index, log.purged_term, log.purged_time) = (index, term, start.time);
+        log.entries.retain(|entry| kept && entry.index > index);
         let append = Append {
-            hard: group.hard,
+            hard: log.hard,
             reset_to: Some(start),
             truncate_from: None,
             entries: Vec::new(),
-            hard_mark: group.hard_mark(),
-            log_mark: group.log_mark(),
+            hard_mark: log.hard_mark(),
+            log_mark: log.log_mark(),
         };
-        self.wal.append(id, &append).expect("the disk is well");
+        self.wal.append(&append).expect("the disk is well");
     }
 
     pub(crate) fn sync(&mut self) {
@@ -122,15 +114,15 @@ impl Model {
 
     /// Opens the log again and checks what it holds.
     pub(crate) fn reopen(&mut self, context: &str) {
-        let (wal, groups) =
+        let (wal, log) =
             Wal::open(self.files.clone(), OPTIONS).unwrap_or_else(|e| panic!("{context}: {e}"));
         self.wal = wal;
         assert!(
-            groups == self.synced || groups == self.now,
-            "{context}: neither what was synced nor the whole batch after it:\n{groups:#?}"
+            log == self.synced || log == self.now,
+            "{context}: neither what was synced nor the whole batch after it:\n{log:#?}"
         );
-        self.synced.clone_from(&groups);
-        self.now = groups;
+        self.synced.clone_from(&log);
+        self.now = log;
     }
 }
 
@@ -224,7 +216,7 @@ fn what_a_start_gives_back_is_durable() {
 fn rule_15_marks_only_grow() {
     for seed in 0..100 {
         let mut model = Model::new(seed);
-        let mut marks = BTreeMap::<GroupId, (HardMark, LogMark)>::new();
+        let mut marks = (HardMark::default(), LogMark::default());
         for _ in 0..10 {
             for _ in 0..model.rng.below(10) {
                 model.append();
@@ -233,11 +225,9 @@ fn rule_15_marks_only_grow() {
             let mut rng = model.rng.stream("crash");
             model.files.crash(&mut rng);
             model.reopen("after a sync");
-            for (&id, group) in &model.now {
-                let found = (group.hard_mark(), group.log_mark());
-                let before = marks.insert(id, found).unwrap_or_default();
-                assert!(before.0 <= found.0 && before.1 <= found.1, "{before:?} {found:?}");
-            }
+            let found = (model.now.hard_mark(), model.now.log_mark());
+            assert!(marks.0 <= found.0 && marks.1 <= found.1, "{marks:?} {found:?}");
+            marks = found;
         }
     }
 }
@@ -261,42 +251,6 @@ fn rule_25_segments_are_recycled_and_their_old_records_stay_dead() {
     model.sync();
     let expected = model.now.clone();
     model.reopen("after much recycling");
-    assert_eq!(model.now, expected);
-}
-
-#[test]
-fn a_group_that_lags_keeps_its_segments() {
-    let mut model = Model::new(1);
-    let lagging = GroupId::new(77);
-    let entries = vec![entry(&mut model.rng, LogIndex::new(1), Term::new(1))];
-    let group = RecoveredGroup {
-        hard: HardState { term: Term::new(1), ..HardState::default() },
-        leader_term: Term::new(1),
-        entries: entries.clone(),
-        ..RecoveredGroup::default()
-    };
-    let append = Append {
-        hard: group.hard,
-        reset_to: None,
-        truncate_from: None,
-        entries,
-        hard_mark: group.hard_mark(),
-        log_mark: group.log_mark(),
-    };
-    model.wal.append(lagging, &append).expect("the disk is well");
-    model.now.insert(lagging, group);
-    for _ in 0..200 {
-        model.append();
-        model.sync();
-        for _ in 0..6 {
-            let before = model.now.get(&lagging).cloned();
-            model.purge();
-            assert_eq!(model.now.get(&lagging).cloned(), before);
-        }
-    }
-    model.sync();
-    let expected = model.now.clone();
-    model.reopen("with one group far behind");
     assert_eq!(model.now, expected);
 }
 

@@ -1,14 +1,14 @@
 //! The log on a disk that fails or rots: it stops, and says what is wrong where.
 
 use quorate_raft::{Append, Entry, Payload};
-use quorate_storage::{Error, Wal, WalOptions};
+use quorate_storage::{Error, RecoveredLog, Wal, WalOptions};
 use quorate_store::files::{Fault, Files as _, MemoryFiles};
 use quorate_types::Rng;
 
-use crate::wal::{Groups, Model, OPTIONS};
+use crate::wal::{Model, OPTIONS};
 
 /// A log of some segments; closed, so that all of it is known durable.
-fn closed(seed: u64) -> (MemoryFiles, Groups) {
+fn closed(seed: u64) -> (MemoryFiles, RecoveredLog) {
     let mut model = Model::new(seed);
     for _ in 0..30 {
         model.append();
@@ -112,7 +112,7 @@ fn rule_26_a_failed_write_or_sync_is_never_retried() {
             model.wal.sync().expect_err("poisoned"),
             model
                 .wal
-                .purge(1.into_group(), 1.into_index(), Default::default(), Default::default())
+                .purge(1.into_index(), Default::default(), Default::default())
                 .expect_err("poisoned"),
         ];
         assert!(refused.iter().all(|error| matches!(error, Error::Poisoned { .. })));
@@ -121,15 +121,10 @@ fn rule_26_a_failed_write_or_sync_is_never_retried() {
 }
 
 trait Number {
-    fn into_group(self) -> quorate_types::GroupId;
     fn into_index(self) -> quorate_types::LogIndex;
 }
 
 impl Number for u64 {
-    fn into_group(self) -> quorate_types::GroupId {
-        quorate_types::GroupId::new(self)
-    }
-
     fn into_index(self) -> quorate_types::LogIndex {
         quorate_types::LogIndex::new(self)
     }
@@ -137,7 +132,12 @@ impl Number for u64 {
 
 #[test]
 fn a_segment_that_is_gone_is_missing_not_corrupt() {
-    let (files, _) = closed(2);
+    let files = MemoryFiles::new();
+    let (mut wal, _) = Wal::open(files.clone(), OPTIONS).expect("an empty disk opens");
+    for index in 1..=10 {
+        append_command(&mut wal, index, &[b'x'; 800]);
+        wal.sync().expect("the disk is well");
+    }
     let names = segments(&files);
     assert!(names.len() >= 4);
     for gone in &names[1..] {
@@ -214,15 +214,15 @@ fn a_start_that_is_interrupted_can_be_repeated() {
 
 #[test]
 fn an_unknown_version_is_refused() {
-    let golden = include_bytes!("../golden/wal-v1.bin");
+    let golden = include_bytes!("../golden/wal-v2.bin");
     let mut bytes = golden.to_vec();
-    bytes[8] = 2;
+    bytes[8] = 3;
     let crc = crc32c::crc32c_append(crc32c::crc32c(&bytes[..12]), &bytes[16..64]);
     bytes[12..16].copy_from_slice(&crc.to_le_bytes());
     let files = MemoryFiles::new();
     files.put("0000000000000001.wal", &bytes);
-    let error = Wal::open(files, OPTIONS).map(|_| ()).expect_err("version 2 is unknown");
-    assert!(matches!(error, Error::UnknownVersion { version: 2, .. }), "{error}");
+    let error = Wal::open(files, OPTIONS).map(|_| ()).expect_err("version 3 is unknown");
+    assert!(matches!(error, Error::UnknownVersion { version: 3, .. }), "{error}");
 }
 
 /// A batch header as a client could guess it: everything but the salt is public or countable. It
@@ -248,13 +248,12 @@ fn recycled_over(value: &[u8], salt: u32) -> MemoryFiles {
     let files = MemoryFiles::new();
     let (mut wal, _) = Wal::open(files.clone(), options).expect("an empty disk opens");
     // With its headers and the purge it fills segment 2 to the last sector.
-    let long = vec![b'x'; 14_188];
+    let long = vec![b'x'; 14_196];
     for (index, value) in (1..).zip([value, &long, b"short"]) {
         append_command(&mut wal, index, value);
         wal.sync().expect("the disk is well");
         let purged = index.into_index();
-        wal.purge(1.into_group(), purged, Default::default(), Default::default())
-            .expect("the disk is well");
+        wal.purge(purged, Default::default(), Default::default()).expect("the disk is well");
         wal.sync().expect("the disk is well");
     }
     assert_eq!(wal.recycled(), 1, "the first file is in use again");
@@ -276,7 +275,7 @@ fn append_command(wal: &mut Wal, index: u64, value: &[u8]) {
         hard_mark: Default::default(),
         log_mark: Default::default(),
     };
-    wal.append(1.into_group(), &append).expect("the disk is well");
+    wal.append(&append).expect("the disk is well");
 }
 
 #[test]
@@ -296,8 +295,8 @@ fn bytes_that_a_client_chose_never_pass_for_a_part_of_the_log() {
 
     let unsalted = Wal::open(recycled_over(&value, 0), OPTIONS).map(|_| ());
     assert!(matches!(unsalted, Err(Error::Corrupt { .. })), "without a salt it is believed");
-    let (_, groups) = Wal::open(recycled_over(&value, 77), OPTIONS).expect("it is only a value");
-    assert_eq!(groups[&1.into_group()].purged_index, 3.into_index());
+    let (_, log) = Wal::open(recycled_over(&value, 77), OPTIONS).expect("it is only a value");
+    assert_eq!(log.purged_index, 3.into_index());
 }
 
 #[test]

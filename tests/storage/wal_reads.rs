@@ -1,11 +1,10 @@
 //! Old entries are read from a log that is being written, and need not be loaded at a start.
 
-use quorate_storage::{Loaded, Wal};
-use quorate_types::GroupId;
+use quorate_storage::{Loaded, RecoveredLog, Wal};
 
-use crate::wal::{Groups, Model, OPTIONS};
+use crate::wal::{Model, OPTIONS};
 
-/// A log of several groups and segments, with replaced entries.
+/// A log of several segments, with replaced entries.
 fn written(seed: u64) -> Model {
     let mut model = Model::new(seed);
     for _ in 0..120 {
@@ -18,13 +17,11 @@ fn written(seed: u64) -> Model {
     model
 }
 
-fn assert_readable(wal: &Wal, groups: &Groups) {
-    for (&id, group) in groups {
-        for (at, entry) in group.entries.iter().enumerate().step_by(3) {
-            let read = |bytes| wal.reader().read(id, entry.index..=group.last_index(), bytes);
-            assert_eq!(read(usize::MAX).expect("read"), group.entries[at..]);
-            assert_eq!(read(0).expect("read"), group.entries[at..=at]);
-        }
+fn assert_readable(wal: &Wal, log: &RecoveredLog) {
+    for (at, entry) in log.entries.iter().enumerate().step_by(3) {
+        let read = |bytes| wal.reader().read(entry.index..=log.last_index(), bytes);
+        assert_eq!(read(usize::MAX).expect("read"), log.entries[at..]);
+        assert_eq!(read(0).expect("read"), log.entries[at..=at]);
     }
 }
 
@@ -34,15 +31,15 @@ fn entries_are_read_as_last_written_and_a_start_loads_only_the_newest() {
         let Model { files, wal, now, .. } = written(seed);
         assert_readable(&wal, &now);
         drop(wal);
-        let all = &now[&GroupId::SYSTEM].entries;
+        let all = &now.entries;
         let (old, new) = all.split_at(all.len() / 2);
         let Some(from) = new.first().map(|entry| entry.index) else { continue };
-        let (wal, groups) =
+        let (wal, log) =
             Wal::open_loading(files, OPTIONS, Loaded { from, bytes: 0 }).expect("opens");
-        assert_eq!(groups[&GroupId::SYSTEM].entries, new);
+        assert_eq!(log.entries, new);
         let mut terms: Vec<_> = old.iter().map(|entry| (entry.index, entry.term)).collect();
         terms.dedup_by_key(|&mut (_, term)| term);
-        assert_eq!(wal.stored(GroupId::SYSTEM, from).terms, terms);
+        assert_eq!(wal.stored(from).terms, terms);
         assert_readable(&wal, &now);
     }
 }

@@ -86,7 +86,6 @@ async fn vote(cluster: &Cluster, candidate: u64, voter: u64, term: u64) -> Reque
             incarnation: field("incarnation"),
             ..Default::default()
         }),
-        group_id: 1,
         term,
         candidate_id: candidate,
         last_log_index: 1_000_000,

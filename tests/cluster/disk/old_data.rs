@@ -24,7 +24,7 @@ fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 
 #[test]
 fn a_data_directory_of_an_earlier_format_is_refused_and_left_untouched() {
-    for (format, last_line) in [(1, ""), (2, ""), (3, "raised = true\n")] {
+    for (format, last_line) in [(1, ""), (2, ""), (3, "raised = true\n"), (4, "")] {
         let dir = tempfile::tempdir().expect("a directory");
         let identity = format!(
             "format = {format}\nnode_id = 1\nincarnation = \"0191d7a4-3c5e-7cc2-b1f0-6b8a5f1d2e3c\"\n\

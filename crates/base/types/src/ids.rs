@@ -64,16 +64,12 @@ counter! {
     Term, "t"
 }
 counter! {
-    /// An index in a group's log; the first entry is at 1.
+    /// An index in the log; the first entry is at 1.
     LogIndex, "i"
 }
 counter! {
     /// A node's id, chosen by the operator; 0 means no node.
     NodeId, "n"
-}
-counter! {
-    /// A Raft group's id.
-    GroupId, "g"
 }
 counter! {
     /// The number of a change. Keys have one counter; locks, instances, documents and members share
@@ -91,11 +87,6 @@ counter! {
 counter! {
     /// A lock's fencing token: the revision of its grant.
     FencingToken, "f"
-}
-
-impl GroupId {
-    /// The first group, which holds all data.
-    pub const SYSTEM: Self = Self(1);
 }
 
 impl LogIndex {

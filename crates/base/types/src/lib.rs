@@ -11,8 +11,7 @@ mod size;
 mod time;
 
 pub use ids::{
-    ClusterId, FencingToken, GroupId, Incarnation, LogIndex, NodeId, Position, Revision, SessionId,
-    Term,
+    ClusterId, FencingToken, Incarnation, LogIndex, NodeId, Position, Revision, SessionId, Term,
 };
 pub use planted::{Planted, Planting, planted};
 pub use range::KeyRange;

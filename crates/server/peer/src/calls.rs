@@ -10,7 +10,7 @@ use tracing::debug;
 use quorate_proto::{cluster::v1::NodeStatus, raft::v1::NodeStatusRequest};
 use quorate_raft::{Message, VoteRequest};
 use quorate_replica::{Directory, wire::raft as wire};
-use quorate_types::{Duration, GroupId, NodeId};
+use quorate_types::{Duration, NodeId};
 
 use crate::{
     channel::{client, text},
@@ -24,7 +24,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Starts a call for a vote request or a request to start an election. Returns `false` if it
 /// cannot be sent.
-pub(crate) fn send(shared: &Arc<Shared>, to: NodeId, group: GroupId, message: Message) -> bool {
+pub(crate) fn send(shared: &Arc<Shared>, to: NodeId, message: Message) -> bool {
     let started = shared.started.load();
     let (Some(started), Some(link)) = (started.as_ref(), shared.link(to)) else { return false };
     let Some(channel) = link.control() else { return false };
@@ -33,7 +33,7 @@ pub(crate) fn send(shared: &Arc<Shared>, to: NodeId, group: GroupId, message: Me
     let (shared, inbox) = (Arc::clone(shared), Arc::clone(&started.inbox));
     let (tasks, stop) = (shared.tasks.clone(), shared.stop.clone());
     let call = async move {
-        let outcome = timeout(CALL_TIMEOUT, call(&shared, &inbox, to, group, message, channel));
+        let outcome = timeout(CALL_TIMEOUT, call(&shared, &inbox, to, message, channel));
         let outcome = outcome.await.unwrap_or_else(|_| Err("no response".to_owned()));
         if let Err(reason) = outcome {
             debug!(peer = %to, reason, "call failed");
@@ -48,19 +48,18 @@ async fn call(
     shared: &Shared,
     inbox: &Arc<dyn Inbox>,
     to: NodeId,
-    group: GroupId,
     message: Message,
     channel: Channel,
 ) -> Result<(), String> {
     match message {
         Message::VoteRequest(request) => {
-            let vote = vote(shared, to, group, &request, channel).await?;
-            shared.deliver(inbox, to, group, vote);
+            let vote = vote(shared, to, &request, channel).await?;
+            shared.deliver(inbox, to, vote);
         }
         Message::TimeoutNow(order) => {
             let directory = &shared.directory;
             let (identity, me) = (directory.identity(to), directory.node_id);
-            let order = wire::timeout_now_to_pb(identity, group, me, &order);
+            let order = wire::timeout_now_to_pb(identity, me, &order);
             let answer = client(channel).timeout_now(order).await.map_err(|error| text(&error))?;
             if !answer.into_inner().accepted {
                 return Err("it does not start an election".to_owned());
@@ -74,12 +73,11 @@ async fn call(
 async fn vote(
     shared: &Shared,
     to: NodeId,
-    group: GroupId,
     request: &VoteRequest,
     channel: Channel,
 ) -> Result<Message, String> {
     let (identity, me) = (shared.directory.identity(to), shared.directory.node_id);
-    let call = wire::vote_request_to_pb(identity, group, me, request);
+    let call = wire::vote_request_to_pb(identity, me, request);
     let answer = client(channel).request_vote(call).await.map_err(|error| text(&error))?;
     let answer = answer.into_inner();
     // The term of a node outside the cluster has no meaning here.

@@ -37,7 +37,7 @@ pub(crate) async fn appends(
             return;
         }
     };
-    if shared.turns_away(from, Way::From) {
+    if shared.rejects(from, Way::From) {
         return;
     }
     let kind = if first.heartbeat { Kind::Heartbeats } else { Kind::Entries };
@@ -51,7 +51,7 @@ pub(crate) async fn appends(
             Err(format!("the stream of node {from} contains a message from another node"))
         };
         match parsed {
-            Ok((group, message)) => shared.deliver(&inbox, from, group, message),
+            Ok(message) => shared.deliver(&inbox, from, message),
             Err(reason) => {
                 refuse(&shared, &*inbox, request.identity.as_ref(), reason, &answers).await;
                 break;

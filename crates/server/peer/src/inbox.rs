@@ -17,7 +17,7 @@ use quorate_proto::{
 };
 use quorate_raft::Message;
 use quorate_replica::{Handle, Mailbox, NoSpace, SnapshotOffer, SnapshotSize, Support};
-use quorate_types::{Duration, GroupId, LogIndex, NodeId};
+use quorate_types::{Duration, LogIndex, NodeId};
 
 /// The time limit for committing a join; the caller then asks again.
 const JOIN_WAIT: Duration = Duration::from_secs(3);
@@ -26,7 +26,7 @@ const JOIN_WAIT: Duration = Duration::from_secs(3);
 #[tonic::async_trait]
 pub(crate) trait Inbox: Send + Sync + 'static {
     /// As [`Mailbox::deliver`].
-    fn deliver(&self, from: NodeId, group: GroupId, message: Message);
+    fn deliver(&self, from: NodeId, message: Message);
     /// As [`Mailbox::announced`].
     fn announced(&self, _peer: NodeId, _support: Support) {}
     /// The levels that this node announces.
@@ -93,9 +93,9 @@ impl NodeInbox {
 
 #[tonic::async_trait]
 impl Inbox for NodeInbox {
-    fn deliver(&self, from: NodeId, group: GroupId, message: Message) {
+    fn deliver(&self, from: NodeId, message: Message) {
         self.count(from, kind_of(&message));
-        self.mailbox.deliver(from, group, message);
+        self.mailbox.deliver(from, message);
     }
 
     fn announced(&self, peer: NodeId, support: Support) {

@@ -18,10 +18,10 @@ use tokio_util::sync::CancellationToken;
 
 use quorate_proto::raft::v1::{ForwardRequest, ForwardResponse};
 use quorate_raft::Message;
-use quorate_types::{Duration, GroupId, Instant, NodeId};
+use quorate_types::{Duration, Instant, NodeId};
 
 use crate::{
-    faults::{Counts, Fate, Kind, Line, LinkFaults, Rule, Way, kind_of},
+    faults::{Action, Counts, Kind, Line, LinkFaults, Rule, Way, kind_of},
     inbox::Inbox,
     link::lock,
 };
@@ -51,7 +51,7 @@ struct State {
 struct Held {
     line: Line,
     in_order: bool,
-    go_on: Arc<dyn Fn() + Send + Sync>,
+    delivery: Arc<dyn Fn() + Send + Sync>,
 }
 
 impl fmt::Debug for LinkLab {
@@ -107,7 +107,7 @@ impl LinkLab {
     /// Delivers held messages when they are due, until `stop`.
     pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
         loop {
-            let due = self.let_due_go();
+            let due = self.deliver_due();
             let wait = async {
                 match due {
                     Some(due) => sleep_until(self.deadline(due)).await,
@@ -128,29 +128,29 @@ impl LinkLab {
     pub(crate) fn carry(
         &self,
         line: Line,
-        go_on: impl Fn() -> bool + Send + Sync + 'static,
+        delivery: impl Fn() -> bool + Send + Sync + 'static,
     ) -> bool {
         let mut state = self.state();
         let now = self.now();
         let (copies, in_order) = match state.faults.judge(now, line) {
-            Fate::Lost => return true,
-            Fate::Passes if !state.waiting.contains_key(&line) => {
+            Action::Lost => return true,
+            Action::Passes if !state.waiting.contains_key(&line) => {
                 drop(state);
-                return go_on();
+                return delivery();
             }
-            Fate::Passes => (vec![now], true),
-            Fate::Held { copies, in_order } => (copies, in_order),
+            Action::Passes => (vec![now], true),
+            Action::Held { copies, in_order } => (copies, in_order),
         };
         if state.held.len() >= HELD_MAX {
             return true;
         }
-        let go_on: Arc<dyn Fn() + Send + Sync> = Arc::new(move || {
+        let delivery: Arc<dyn Fn() + Send + Sync> = Arc::new(move || {
             // If its connection has closed meanwhile, the message is lost like any other.
-            let _ = go_on();
+            let _ = delivery();
         });
         let mut in_order = in_order;
         for due in copies {
-            state.hold(due, Held { line, in_order, go_on: Arc::clone(&go_on) });
+            state.hold(due, Held { line, in_order, delivery: Arc::clone(&delivery) });
             in_order = false;
         }
         drop(state);
@@ -161,9 +161,9 @@ impl LinkLab {
     /// Waits for the delay of a message on a stream. Returns `false` if it is dropped.
     pub(crate) async fn hold(&self, line: Line) -> bool {
         match self.judge(line) {
-            Fate::Passes => true,
-            Fate::Lost => false,
-            Fate::Held { copies, .. } => {
+            Action::Passes => true,
+            Action::Lost => false,
+            Action::Held { copies, .. } => {
                 let mut changed = self.changed.subscribe();
                 let cleared = async {
                     while self.state().faults.delays(line) && changed.changed().await.is_ok() {}
@@ -175,17 +175,17 @@ impl LinkLab {
     }
 
     /// Decides about a message that the caller itself delays; see [`LinkLab::deadline`].
-    pub(crate) fn judge(&self, line: Line) -> Fate {
+    pub(crate) fn judge(&self, line: Line) -> Action {
         self.state().faults.judge(self.now(), line)
     }
 
-    /// Converts a time of a [`Fate`] to one for sleeping.
+    /// Converts a time of a [`Action`] to one for sleeping.
     pub(crate) fn deadline(&self, due: Instant) -> Deadline {
         self.epoch + Duration::from_nanos(due.as_nanos())
     }
 
     /// Whether connections in this direction are cut; counts the rejected connection if so.
-    pub(crate) fn turns_away(&self, peer: NodeId, way: Way) -> bool {
+    pub(crate) fn rejects(&self, peer: NodeId, way: Way) -> bool {
         let mut state = self.state();
         let cut = state.faults.is_cut(self.now(), peer, way);
         if cut {
@@ -197,23 +197,17 @@ impl LinkLab {
     /// Waits until connections in this direction are cut.
     pub(crate) async fn cut(&self, peer: NodeId, way: Way) {
         let mut changed = self.changed.subscribe();
-        while !self.turns_away(peer, way) {
+        while !self.rejects(peer, way) {
             // The sender lives as long as `self`.
             let _ = changed.changed().await;
         }
     }
 
     /// Delivers a received Raft message.
-    pub(crate) fn deliver(
-        &self,
-        inbox: &Arc<dyn Inbox>,
-        from: NodeId,
-        group: GroupId,
-        message: Message,
-    ) {
+    pub(crate) fn deliver(&self, inbox: &Arc<dyn Inbox>, from: NodeId, message: Message) {
         let (line, inbox) = (Line::from(from, kind_of(&message)), Arc::clone(inbox));
         self.carry(line, move || {
-            inbox.deliver(from, group, message.clone());
+            inbox.deliver(from, message.clone());
             true
         });
     }
@@ -237,7 +231,7 @@ impl LinkLab {
     }
 
     /// Delivers all messages that are due; returns when the next one is.
-    fn let_due_go(&self) -> Option<Instant> {
+    fn deliver_due(&self) -> Option<Instant> {
         loop {
             let mut state = self.state();
             let due = state.held.keys().next()?.0;
@@ -246,7 +240,7 @@ impl LinkLab {
             }
             let (_, held) = state.held.pop_first()?;
             drop(state);
-            (held.go_on)();
+            (held.delivery)();
             if held.in_order {
                 self.state().left(held.line);
             }
@@ -299,7 +293,7 @@ mod tests {
             let send = |number| {
                 let sender = sender.clone();
                 lab.carry(Line::to(peer, Kind::Append), move || sender.send(number).is_ok());
-                lab.let_due_go();
+                lab.deliver_due();
                 Vec::<u32>::from_iter(arrived.try_iter())
             };
             assert!(send(1).is_empty());

@@ -22,7 +22,7 @@ use quorate_proto::raft::v1::{
 };
 use quorate_raft::Message;
 use quorate_replica::wire::raft as wire;
-use quorate_types::{Duration, GroupId, NodeId, Rng};
+use quorate_types::{Duration, NodeId, Rng};
 
 use crate::{
     batch::Batches,
@@ -207,7 +207,7 @@ impl LaneTask {
     /// know the sender to end an idle stream.
     fn named(
         &self,
-        queue: mpsc::Receiver<(GroupId, Message)>,
+        queue: mpsc::Receiver<Message>,
     ) -> Request<impl Stream<Item = AppendEntriesRequest> + use<>> {
         let mut request = Request::new(self.requests(queue));
         let me = self.shared.directory.node_id.value().into();
@@ -218,20 +218,20 @@ impl LaneTask {
     /// Converts a queue to the stream of requests; only the first has the whole identity.
     fn requests(
         &self,
-        queue: mpsc::Receiver<(GroupId, Message)>,
+        queue: mpsc::Receiver<Message>,
     ) -> impl Stream<Item = AppendEntriesRequest> + use<> {
         let (directory, peer) = (Arc::clone(&self.shared.directory), self.link.peer);
         let me = directory.node_id;
         let mut introduced = false;
-        ReceiverStream::new(queue).filter_map(move |(group, message)| {
+        ReceiverStream::new(queue).filter_map(move |message| {
             let identity = if introduced { numbers(me, peer) } else { directory.identity(peer) };
             introduced = true;
             match &message {
                 Message::Heartbeat(heartbeat) => {
-                    Some(wire::heartbeat_to_pb(identity, group, me, heartbeat))
+                    Some(wire::heartbeat_to_pb(identity, me, heartbeat))
                 }
                 Message::AppendRequest(append) => {
-                    Some(wire::append_request_to_pb(identity, group, me, append))
+                    Some(wire::append_request_to_pb(identity, me, append))
                 }
                 _ => None,
             }
@@ -250,8 +250,8 @@ impl LaneTask {
                 self.shared.expect(peer, answer.identity.as_ref())?;
                 introduced = true;
             }
-            let (group, message) = wire::append_response_from_pb(&answer)?;
-            self.shared.deliver(&self.inbox, peer, group, message);
+            let message = wire::append_response_from_pb(&answer)?;
+            self.shared.deliver(&self.inbox, peer, message);
         }
         Ok(())
     }

@@ -15,7 +15,7 @@ use tonic::transport::Channel;
 
 use quorate_proto::raft::v1::ForwardRequest;
 use quorate_raft::Message;
-use quorate_types::{GroupId, NodeId};
+use quorate_types::NodeId;
 
 /// The maximum number of queued heartbeats per peer. They are small and soon outdated.
 pub(crate) const HEARTBEATS_MAX: usize = 64;
@@ -32,8 +32,8 @@ pub(crate) struct Link {
     pub(crate) peer: NodeId,
     /// Ends the lanes: the peer has left, or the transport stops.
     pub(crate) stop: CancellationToken,
-    pub(crate) heartbeats: Slot<(GroupId, Message)>,
-    pub(crate) appends: Slot<(GroupId, Message)>,
+    pub(crate) heartbeats: Slot<Message>,
+    pub(crate) appends: Slot<Message>,
     pub(crate) forwards: Slot<ForwardRequest>,
     /// Permits for unary calls.
     pub(crate) calls: Arc<Semaphore>,

@@ -15,7 +15,7 @@ use crate::link::lock;
 use quorate_proto::raft::v1::{AppendEntriesResponse, ForwardResponse, Identity};
 use quorate_raft::{AppendResponse, HeartbeatResponse, VoteResponse};
 use quorate_replica::{Directory, wire::raft as wire};
-use quorate_types::{GroupId, NodeId};
+use quorate_types::NodeId;
 
 pub(crate) type AppendAnswer = Result<AppendEntriesResponse, Status>;
 
@@ -47,11 +47,10 @@ impl Answers {
         &self,
         directory: &Directory,
         to: NodeId,
-        group: GroupId,
         answer: &AppendResponse,
     ) -> bool {
         self.respond(directory, to, Kind::Entries, |identity| {
-            wire::append_response_to_pb(identity, group, answer)
+            wire::append_response_to_pb(identity, answer)
         })
     }
 
@@ -60,11 +59,10 @@ impl Answers {
         &self,
         directory: &Directory,
         to: NodeId,
-        group: GroupId,
         answer: &HeartbeatResponse,
     ) -> bool {
         self.respond(directory, to, Kind::Heartbeats, |identity| {
-            wire::heartbeat_response_to_pb(identity, group, answer)
+            wire::heartbeat_response_to_pb(identity, answer)
         })
     }
 

@@ -78,10 +78,9 @@ impl PeerService {
         let parked = self.shared.votes.park();
         let checked = self.shared.directory.check(request.identity.as_ref());
         let parsed = checked.and_then(|from| {
-            wire::vote_request_from_pb(request, parked.call)
-                .map(|(group, vote)| (from, group, vote))
+            wire::vote_request_from_pb(request, parked.call).map(|vote| (from, vote))
         });
-        let (from, group, vote) = match parsed {
+        let (from, vote) = match parsed {
             Ok(parsed) => parsed,
             Err(reason) => {
                 debug!(node = %self.shared.directory.node_id, reason, "vote request rejected");
@@ -98,10 +97,10 @@ impl PeerService {
                 });
             }
         };
-        if self.shared.turns_away(from, Way::From) {
+        if self.shared.rejects(from, Way::From) {
             return Err(cut());
         }
-        self.shared.deliver(inbox, from, group, Message::VoteRequest(vote));
+        self.shared.deliver(inbox, from, Message::VoteRequest(vote));
         let mut parked = parked;
         let answer = timeout(VOTE_WAIT, &mut parked.answer);
         match self.shared.stop.run_until_cancelled(answer).await {
@@ -186,15 +185,14 @@ impl RaftService for PeerService {
         let inbox = self.inbox()?;
         let request = request.get_ref();
         let checked = self.shared.directory.check(request.identity.as_ref());
-        let parsed = checked.and_then(|from| {
-            wire::timeout_now_from_pb(request).map(|(group, order)| (from, group, order))
-        });
+        let parsed =
+            checked.and_then(|from| wire::timeout_now_from_pb(request).map(|order| (from, order)));
         let accepted = match parsed {
-            Ok((from, group, order)) => {
-                if self.shared.turns_away(from, Way::From) {
+            Ok((from, order)) => {
+                if self.shared.rejects(from, Way::From) {
                     return Err(cut());
                 }
-                self.shared.deliver(&inbox, from, group, Message::TimeoutNow(order));
+                self.shared.deliver(&inbox, from, Message::TimeoutNow(order));
                 true
             }
             Err(reason) => {
@@ -242,7 +240,7 @@ impl RaftService for PeerService {
             refusal
         })?;
         let kept = self.shared.hold(Line::from(from, Kind::Control)).await;
-        if !kept || self.shared.turns_away(from, Way::From) {
+        if !kept || self.shared.rejects(from, Way::From) {
             return Err(cut());
         }
         directory.heard_at(from, &request.peer_address);
@@ -279,7 +277,7 @@ impl RaftService for PeerService {
             .directory
             .check(first.identity.as_ref())
             .map_err(Status::failed_precondition)?;
-        if self.shared.turns_away(from, Way::From) {
+        if self.shared.rejects(from, Way::From) {
             return Err(cut());
         }
         let (sender, answers) = mpsc::channel(ANSWERS_MAX);
@@ -296,7 +294,7 @@ impl RaftService for PeerService {
         let ScrubStepRequest { identity, step } = request.into_inner();
         let from =
             self.shared.directory.check(identity.as_ref()).map_err(Status::failed_precondition)?;
-        if self.shared.turns_away(from, Way::From) {
+        if self.shared.rejects(from, Way::From) {
             return Err(cut());
         }
         let inbox = self.inbox()?;
@@ -324,7 +322,7 @@ impl RaftService for PeerService {
         let checked = shared.directory.check(request.identity.as_ref());
         let from = checked.map_err(Status::failed_precondition)?;
         let kept = shared.hold(Line::from(from, Kind::Forward)).await;
-        if !kept || shared.turns_away(from, Way::From) {
+        if !kept || shared.rejects(from, Way::From) {
             return Err(cut());
         }
         let answer =

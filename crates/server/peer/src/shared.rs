@@ -31,7 +31,7 @@ use quorate_raft::Message;
 use quorate_replica::Directory;
 use quorate_runtime::Clock;
 use quorate_storage::WeakDataDir;
-use quorate_types::{ClusterId, Duration, GroupId, NodeId};
+use quorate_types::{ClusterId, Duration, NodeId};
 
 /// The metadata key of a refusal with the cluster id of the refusing node.
 pub(crate) const CLUSTER_ID_METADATA: &str = "quorate-cluster-id";
@@ -104,16 +104,10 @@ impl Shared {
     }
 
     /// Delivers a received message to the node.
-    pub(crate) fn deliver(
-        &self,
-        inbox: &Arc<dyn Inbox>,
-        from: NodeId,
-        group: GroupId,
-        message: Message,
-    ) {
+    pub(crate) fn deliver(&self, inbox: &Arc<dyn Inbox>, from: NodeId, message: Message) {
         match &self.options.lab {
-            None => inbox.deliver(from, group, message),
-            Some(lab) => lab.deliver(inbox, from, group, message),
+            None => inbox.deliver(from, message),
+            Some(lab) => lab.deliver(inbox, from, message),
         }
     }
 
@@ -137,8 +131,8 @@ impl Shared {
     }
 
     /// Whether the lab rejects connections in this direction.
-    pub(crate) fn turns_away(&self, peer: NodeId, way: Way) -> bool {
-        self.options.lab.as_ref().is_some_and(|lab| lab.turns_away(peer, way))
+    pub(crate) fn rejects(&self, peer: NodeId, way: Way) -> bool {
+        self.options.lab.as_ref().is_some_and(|lab| lab.rejects(peer, way))
     }
 
     /// Waits until the lab cuts the connections in this direction; never returns without a lab.

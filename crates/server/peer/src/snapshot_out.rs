@@ -20,11 +20,11 @@ use quorate_proto::raft::v1::{
     InstallSnapshotRequest, InstallSnapshotResponse, SummarizeStateRequest, SummarizeStateResponse,
 };
 use quorate_replica::SnapshotSource;
-use quorate_types::{Duration, GroupId, LogIndex, NodeId, Rng};
+use quorate_types::{Duration, LogIndex, NodeId, Rng};
 
 use crate::{
     channel::{backoff, client, connect, text},
-    faults::{Fate, Kind, Line, Way},
+    faults::{Action, Kind, Line, Way},
     shared::Shared,
     snapshot_chunks::{Chunk, Made, Summaries, make},
 };
@@ -44,7 +44,7 @@ const OFFER_PAUSE: Duration = Duration::from_secs(3);
 
 /// Sends a snapshot and reports the result. If one is already being sent to the same peer, the new
 /// one is dropped; the result of the first tells the Raft core how to continue.
-pub(crate) fn start(shared: &Arc<Shared>, to: NodeId, group: GroupId, source: SnapshotSource) {
+pub(crate) fn start(shared: &Arc<Shared>, to: NodeId, source: SnapshotSource) {
     let started = shared.started.load();
     let Some(started) = started.as_ref() else { return };
     let Some(link) = shared.link(to) else {
@@ -59,7 +59,7 @@ pub(crate) fn start(shared: &Arc<Shared>, to: NodeId, group: GroupId, source: Sn
     let (inbox, context) = (Arc::clone(&started.inbox), Arc::clone(shared));
     let task = async move {
         let index = source.index;
-        let outcome = Outgoing::new(&context, to, group, source).run().await;
+        let outcome = Outgoing::new(&context, to, source).run().await;
         // Released before the report, because the response to it may be another snapshot.
         drop(turn);
         let installed = match outcome {
@@ -125,10 +125,9 @@ struct Outgoing<'a> {
 }
 
 impl<'a> Outgoing<'a> {
-    fn new(shared: &'a Arc<Shared>, to: NodeId, group: GroupId, source: SnapshotSource) -> Self {
+    fn new(shared: &'a Arc<Shared>, to: NodeId, source: SnapshotSource) -> Self {
         let head = InstallSnapshotRequest {
             identity: Some(shared.directory.identity(to)),
-            group_id: group.value(),
             term: source.term.value(),
             leader_id: shared.directory.node_id.value(),
             last_included_index: source.index.value(),
@@ -333,9 +332,9 @@ impl<'a> Outgoing<'a> {
         self.lost = false;
         let Some(lab) = &self.shared.options.lab else { return };
         match lab.judge(Line::to(self.to, Kind::Snapshot)) {
-            Fate::Passes => {}
-            Fate::Lost => self.lost = true,
-            Fate::Held { copies, .. } => self.due = self.due.max(Some(lab.deadline(copies[0]))),
+            Action::Passes => {}
+            Action::Lost => self.lost = true,
+            Action::Held { copies, .. } => self.due = self.due.max(Some(lab.deadline(copies[0]))),
         }
     }
 }

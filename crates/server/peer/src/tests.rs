@@ -43,10 +43,9 @@ use quorate_raft::{
 };
 use quorate_replica::{Directory, NoSpace, Peer, SnapshotOffer, SnapshotSize, Transport as _};
 use quorate_storage::{Bootstrap, DataDir};
-use quorate_types::{ClusterId, Duration, GroupId, Incarnation, LogIndex, LogTime, NodeId, Term};
+use quorate_types::{ClusterId, Duration, Incarnation, LogIndex, LogTime, NodeId, Term};
 
 const DEADLINE: Duration = Duration::from_secs(20);
-const SYSTEM: GroupId = GroupId::SYSTEM;
 const ONE: NodeId = NodeId::new(1);
 const TWO: NodeId = NodeId::new(2);
 const TERM: Term = Term::new(7);
@@ -81,8 +80,7 @@ impl Recorder {
 
 #[tonic::async_trait]
 impl Inbox for Recorder {
-    fn deliver(&self, from: NodeId, group: GroupId, message: Message) {
-        assert_eq!(group, SYSTEM);
+    fn deliver(&self, from: NodeId, message: Message) {
         self.note(Event::Message(from, message));
     }
     fn connected(&self, peer: NodeId) {
@@ -214,7 +212,7 @@ impl Node {
     async fn append_lane_stands(&self, peer: &mut Self) {
         for round in 0..10 {
             let link = self.transport.shared.link(peer.id).unwrap();
-            until("append lane", || link.appends.offer((SYSTEM, append(round)))).await;
+            until("append lane", || link.appends.offer(append(round))).await;
             let latest = async { while peer.message().await.1 != append(round) {} };
             // A lane that took too long to open is closed again, and its messages are lost.
             if timeout(DEADLINE / 10, latest).await.is_ok() {
@@ -319,13 +317,13 @@ async fn each_lane_keeps_its_order_and_answers_come_back() {
     let (mut one, mut two) = pair().await;
     one.append_lane_stands(&mut two).await;
     for round in 1..=200 {
-        one.transport.send(TWO, SYSTEM, append(round));
+        one.transport.send(TWO, append(round));
     }
     for round in 1..=200 {
         assert_eq!(two.message().await, (ONE, append(round)));
     }
     let beat = Message::Heartbeat(Heartbeat { term: TERM, round: 1, ..Default::default() });
-    one.transport.send(TWO, SYSTEM, beat.clone());
+    one.transport.send(TWO, beat.clone());
     assert_eq!(two.message().await, (ONE, beat));
 
     let result = AppendResult::Matched { match_index: LogIndex::new(4) };
@@ -337,7 +335,7 @@ async fn each_lane_keeps_its_order_and_answers_come_back() {
         damaged: false,
     });
     for answer in [matched, alive] {
-        two.transport.send(ONE, SYSTEM, answer.clone());
+        two.transport.send(ONE, answer.clone());
         assert_eq!(one.message().await, (TWO, answer));
     }
 }
@@ -378,7 +376,7 @@ async fn a_vote_is_answered_when_the_voter_answers() {
         transfer: false,
         call: 41,
     };
-    one.transport.send(TWO, SYSTEM, Message::VoteRequest(request.clone()));
+    one.transport.send(TWO, Message::VoteRequest(request.clone()));
     let (from, arrived) = two.message().await;
     let Message::VoteRequest(arrived) = arrived else { panic!("{arrived:?}") };
     assert_eq!((from, VoteRequest { call: 41, ..arrived.clone() }), (ONE, request));
@@ -394,11 +392,11 @@ async fn a_vote_is_answered_when_the_voter_answers() {
         call: arrived.call,
         clock: CLOCK,
     };
-    two.transport.send(ONE, SYSTEM, Message::VoteResponse(vote.clone()));
+    two.transport.send(ONE, Message::VoteResponse(vote.clone()));
     let answer = Message::VoteResponse(VoteResponse { call: 41, ..vote });
     assert_eq!(one.message().await, (TWO, answer));
 
-    one.transport.send(TWO, SYSTEM, Message::TimeoutNow(TimeoutNow { term: TERM }));
+    one.transport.send(TWO, Message::TimeoutNow(TimeoutNow { term: TERM }));
     assert_eq!(two.message().await, (ONE, Message::TimeoutNow(TimeoutNow { term: TERM })));
 }
 
@@ -408,7 +406,6 @@ async fn a_vote_that_is_not_decided_in_time_is_no_refusal() {
     let mut client = client(connect(&one.address.to_string(), None).await.unwrap());
     let request = RequestVoteRequest {
         identity: Some(identity_of_two()),
-        group_id: 1,
         term: 9,
         candidate_id: 2,
         ..Default::default()
@@ -429,7 +426,6 @@ async fn a_stranger_is_answered_truthfully_and_changes_nothing() {
         let candidate_id = identity.as_ref().map_or(0, |identity| identity.from_node);
         let vote = RequestVoteRequest {
             identity: identity.clone(),
-            group_id: 1,
             term: 900,
             candidate_id,
             ..Default::default()
@@ -440,7 +436,6 @@ async fn a_stranger_is_answered_truthfully_and_changes_nothing() {
 
         let append = AppendEntriesRequest {
             identity,
-            group_id: 1,
             term: 900,
             leader_id: candidate_id,
             ..Default::default()
@@ -461,7 +456,6 @@ async fn a_stream_speaks_for_one_node_only() {
     let mut client = client(connect(&one.address.to_string(), None).await.unwrap());
     let request = |from| AppendEntriesRequest {
         identity: Some(Identity { from_node: from, ..identity_of_two() }),
-        group_id: 1,
         leader_id: from,
         heartbeat: true,
         ..Default::default()
@@ -522,7 +516,7 @@ async fn one_stray_node_does_not_stop_a_healthy_one() {
 }
 
 #[tokio::test]
-async fn a_handshake_that_went_astray_blames_nobody() {
+async fn a_handshake_that_went_astray_blames_neither_side() {
     let (one, _two) = pair().await;
     let mut client = client(connect(&one.address.to_string(), None).await.unwrap());
     let identity = Some(Identity { to_node: 3, ..identity_of_two() });
@@ -575,7 +569,7 @@ async fn what_is_forwarded_arrives_once_and_is_answered() {
 }
 
 #[tokio::test]
-async fn a_peer_tells_how_it_stands_until_it_is_gone() {
+async fn a_peer_reports_its_state_until_it_is_gone() {
     let (mut one, mut two) = pair().await;
     let status = one.transport.node_status(TWO, Instant::now() + DEADLINE).await.unwrap();
     assert_eq!((status.node_id, status.term), (99, TERM.value()));
@@ -590,6 +584,6 @@ async fn a_shutdown_ends_the_streams_of_both_sides() {
     let (one, mut two) = pair().await;
     timeout(DEADLINE, one.transport.shutdown()).await.expect("tasks end");
     two.disconnected(ONE).await;
-    one.transport.send(TWO, SYSTEM, append(1));
+    one.transport.send(TWO, append(1));
     assert!(!one.transport.forward(TWO, ForwardRequest::default()));
 }

@@ -37,7 +37,7 @@ use quorate_proto::{
 use quorate_raft::Message;
 use quorate_replica::{Directory, Handle, SnapshotSource, Transport};
 use quorate_runtime::Clock;
-use quorate_types::{Duration, GroupId, NodeId, Rng};
+use quorate_types::{Duration, NodeId, Rng};
 
 /// How long a shutdown waits for tasks, such as the installation of a snapshot.
 const SHUTDOWN_WAIT: Duration = Duration::from_secs(2);
@@ -176,13 +176,13 @@ impl PeerTransport {
 }
 
 impl Transport for PeerTransport {
-    fn send(&self, to: NodeId, group: GroupId, message: Message) {
+    fn send(&self, to: NodeId, message: Message) {
         let line = Line::to(to, kind_of(&message));
         let kept = match &self.shared.options.lab {
-            None => self.shared.send(to, group, message),
+            None => self.shared.send(to, message),
             Some(lab) => {
                 let shared = Arc::clone(&self.shared);
-                lab.carry(line, move || shared.send(to, group, message.clone()))
+                lab.carry(line, move || shared.send(to, message.clone()))
             }
         };
         if !kept {
@@ -191,8 +191,8 @@ impl Transport for PeerTransport {
         }
     }
 
-    fn send_snapshot(&self, to: NodeId, group: GroupId, snapshot: SnapshotSource) {
-        snapshot_out::start(&self.shared, to, group, snapshot);
+    fn send_snapshot(&self, to: NodeId, snapshot: SnapshotSource) {
+        snapshot_out::start(&self.shared, to, snapshot);
     }
 
     fn forward(&self, to: NodeId, request: ForwardRequest) -> bool {
@@ -253,25 +253,21 @@ impl Shared {
     }
 
     /// Sends a message on the lane for its kind. Returns `false` if it is lost.
-    fn send(self: &Arc<Self>, to: NodeId, group: GroupId, message: Message) -> bool {
+    fn send(self: &Arc<Self>, to: NodeId, message: Message) -> bool {
         match message {
             Message::VoteResponse(vote) => self.votes.answer(vote),
-            Message::AppendResponse(answer) => {
-                self.answers.append(&self.directory, to, group, &answer)
-            }
+            Message::AppendResponse(answer) => self.answers.append(&self.directory, to, &answer),
             Message::HeartbeatResponse(answer) => {
-                self.answers.heartbeat(&self.directory, to, group, &answer)
+                self.answers.heartbeat(&self.directory, to, &answer)
             }
             Message::Heartbeat(_) => {
-                self.link(to).is_some_and(|link| link.heartbeats.offer((group, message)))
+                self.link(to).is_some_and(|link| link.heartbeats.offer(message))
             }
             Message::AppendRequest(_) => {
-                self.link(to).is_some_and(|link| link.appends.offer((group, message)))
+                self.link(to).is_some_and(|link| link.appends.offer(message))
             }
             Message::VoteRequest(_) if !self.directory.may_vote() => false,
-            Message::VoteRequest(_) | Message::TimeoutNow(_) => {
-                calls::send(self, to, group, message)
-            }
+            Message::VoteRequest(_) | Message::TimeoutNow(_) => calls::send(self, to, message),
         }
     }
 }

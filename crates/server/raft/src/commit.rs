@@ -6,8 +6,8 @@ use quorate_types::{LogIndex, Planted, planted};
 impl Raft {
     /// The highest index that is known to be committed, even if this member's log ends before it.
     #[must_use]
-    pub fn group_commit(&self) -> LogIndex {
-        self.group_commit.max(self.hard.commit)
+    pub fn known_commit(&self) -> LogIndex {
+        self.known_commit.max(self.hard.commit)
     }
 
     /// Commits what a quorum has made durable. Only an entry of the leader's own term is committed
@@ -46,7 +46,7 @@ impl Raft {
         }
         assert!(index <= self.log.last_index(), "only what is in the log is committed");
         self.hard.commit = index;
-        // Even in an idle group, a restart must not bring back the need for the outgoing voters.
+        // Even in an idle cluster, a restart must not bring back the need for the outgoing voters.
         self.write.mark |=
             self.membership.is_joint() && self.log.memberships(before, index).next().is_some();
         let Role::Leader(leading) = &mut self.role else { return };

@@ -1,9 +1,9 @@
-//! Settings of a group, and the state that it starts from. Nothing here changes while it runs.
+//! Settings of a cluster, and the state that it starts from. Nothing here changes while it runs.
 
 use crate::{Entry, HardState, Membership};
 use quorate_types::{Duration, LogIndex, LogTime, NodeId, Term};
 
-/// Settings of a group. All members should use the same, but safety does not depend on it, with one
+/// Settings of a cluster. All members should use the same, but safety does not depend on it, with one
 /// exception: `early_vote` must be `false` on every member if any leader serves lease reads.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
@@ -68,7 +68,7 @@ impl Config {
             self.uncommitted_bytes_max,
             self.unapplied_bytes_max,
         ];
-        refuse(sizes.contains(&0), ConfigError::NoRoom)
+        refuse(sizes.contains(&0), ConfigError::ZeroSize)
     }
 }
 
@@ -109,7 +109,7 @@ pub enum ConfigError {
     ElectionNotSpread,
     /// Nothing would ever be sent or applied.
     #[error("a limit in bytes, entries or messages is zero")]
-    NoRoom,
+    ZeroSize,
 }
 
 /// What the disk returned at the start. All of it is durable.
@@ -163,6 +163,6 @@ mod tests {
         let bad = Config { heartbeat_interval: Duration::ZERO, ..good.clone() };
         assert_eq!(bad.validate(), Err(ConfigError::NoHeartbeat));
         let bad = Config { apply_bytes_max: 0, ..good };
-        assert_eq!(bad.validate(), Err(ConfigError::NoRoom));
+        assert_eq!(bad.validate(), Err(ConfigError::ZeroSize));
     }
 }

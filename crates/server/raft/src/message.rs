@@ -1,9 +1,9 @@
-//! The messages between members of a group, one struct for each.
+//! The messages between members of a cluster, one struct for each.
 
 use crate::Entry;
 use quorate_types::{LogIndex, LogTime, Term};
 
-/// A message within one group. Sender and receiver are next to it, in the input or in
+/// A message within one cluster. Sender and receiver are next to it, in the input or in
 /// [`Ready`](crate::Ready).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message {
@@ -126,9 +126,11 @@ pub struct Heartbeat {
     /// The round that the answer confirms.
     pub round: u64,
     /// The commit index without that limit. It only shows how far the follower is behind.
-    pub group_commit: LogIndex,
+    pub known_commit: LogIndex,
     /// The entries that the follower should keep, because it may lead next.
     pub needed: Needed,
+    /// Whether the leader has had no answer from this follower for an election timeout.
+    pub unheard: bool,
 }
 
 /// The first entry that any member needs, for each [`Need`](crate::Need); zero if there is none.

@@ -11,7 +11,7 @@ use quorate_types::{LogIndex, LogTime, NodeId, Term};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub u64);
 
-/// All inputs of a group.
+/// All inputs of a cluster.
 #[derive(Clone, Debug)]
 pub enum Input {
     /// A message from another member arrived.
@@ -341,7 +341,7 @@ pub enum RoleKind {
     Leader,
 }
 
-/// The status of a group.
+/// The status of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
     /// The role.

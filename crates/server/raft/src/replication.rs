@@ -199,6 +199,10 @@ impl Raft {
                 self.become_follower(self.hard.term, None, ready);
                 return;
             }
+            if self.cannot_replicate() {
+                self.give_up_leading(ready);
+                return;
+            }
             self.ask_again(ready);
             self.repeat_timeout_now();
             self.leave_damaged_disk(ready);
@@ -215,22 +219,30 @@ impl Raft {
     /// Sends a heartbeat of the current round to every member.
     pub(crate) fn send_heartbeats(&self, ready: &mut Ready) {
         let Role::Leader(leading) = &self.role else { return };
-        let (group_commit, needed) = (self.hard.commit, self.first_needed());
+        let (known_commit, needed) = (self.hard.commit, self.first_needed());
         for (&to, progress) in &leading.progress {
             let mut commit = self.hard.commit.min(progress.matched);
             if planted(Planted::HeartbeatCommitsBlindly) {
                 commit = self.hard.commit;
             }
-            let heartbeat =
-                Heartbeat { term: self.hard.term, commit, round: self.round, group_commit, needed };
+            let unheard = !self.is_recent(progress.contact);
+            let heartbeat = Heartbeat {
+                term: self.hard.term,
+                commit,
+                round: self.round,
+                known_commit,
+                needed,
+                unheard,
+            };
             ready.messages.push((to, Message::Heartbeat(heartbeat)));
         }
     }
 
     pub(crate) fn on_heartbeat(&mut self, from: NodeId, heartbeat: &Heartbeat, ready: &mut Ready) {
         if self.hear_leader(from, heartbeat.term, ready) {
-            self.group_commit = self.group_commit.max(heartbeat.group_commit);
+            self.known_commit = self.known_commit.max(heartbeat.known_commit);
             (self.needed, self.needed_at) = (heartbeat.needed, self.now);
+            self.unheard = heartbeat.unheard;
             // The leader limited the commit index to what this member has acknowledged.
             let is_known = self.accepted.leader_term == heartbeat.term;
             let mut known = if is_known { self.accepted.index } else { LogIndex::ZERO };
@@ -274,7 +286,7 @@ impl Raft {
         if ready.diverged.is_some() {
             return;
         }
-        (self.lags, self.group_commit) = (true, self.group_commit.max(commit));
+        (self.lags, self.known_commit) = (true, self.known_commit.max(commit));
         let Some(last) = self.accept(prev_index, prev_term, entries) else {
             let result = self.conflict_at(prev_index);
             ready.messages.push((from, answer(term, result)));
@@ -302,7 +314,7 @@ impl Raft {
 
     /// The first committed entry that an append contradicts, if the log still holds it. Every
     /// leader has all committed entries (Raft §5.4), so either this log or the leader's does not
-    /// belong to the group.
+    /// belong to the cluster.
     fn diverged(
         &self,
         leader: NodeId,

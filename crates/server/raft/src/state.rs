@@ -1,4 +1,4 @@
-//! The state of one member of a group. The other files contain the functions that change it, one
+//! The state of one member of a cluster. The other files contain the functions that change it, one
 //! file for each part of the algorithm.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -11,7 +11,7 @@ use crate::{
 };
 use quorate_types::{Instant, LogIndex, NodeId, Rng};
 
-/// One member of a group.
+/// One member of a cluster.
 #[derive(Debug)]
 pub struct Raft {
     pub(crate) config: Config,
@@ -43,8 +43,10 @@ pub struct Raft {
     pub(crate) verification: Verification,
     /// Whether the commit index in the last append was beyond its entries.
     pub(crate) lags: bool,
+    /// Whether the last heartbeat reported that this member's answers do not arrive.
+    pub(crate) unheard: bool,
     /// The highest commit index in a message of a leader.
-    pub(crate) group_commit: LogIndex,
+    pub(crate) known_commit: LogIndex,
     /// What the members need according to the leader; on a leader, according to the one before it.
     pub(crate) needed: Needed,
     /// When that was last true.
@@ -150,6 +152,8 @@ pub(crate) struct Leading {
     pub(crate) transfer: Option<Transfer>,
     /// The cost of the entries after the commit index.
     pub(crate) uncommitted_bytes: usize,
+    /// Since when no quorum has acknowledged anything new, although entries wait.
+    pub(crate) unreplicated_since: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -193,7 +197,7 @@ pub(crate) struct Transfer {
     /// Whether this member steps down even if the transfer fails.
     pub(crate) step_down: bool,
     /// Whether TimeoutNow was sent.
-    pub(crate) told: bool,
+    pub(crate) timeout_now_sent: bool,
 }
 
 /// The requests of a leader that has stepped down; the outcome of the transfer is not known yet.

@@ -61,7 +61,8 @@ impl Raft {
                 Verification::Done
             },
             lags: false,
-            group_commit: LogIndex::ZERO,
+            unheard: false,
+            known_commit: LogIndex::ZERO,
             needed: Needed::default(),
             needed_at: now,
             syncs: SyncTimes::default(),
@@ -131,7 +132,7 @@ impl Raft {
         own.min(self.handover.as_ref().map_or(Instant::FAR, |handover| handover.until))
     }
 
-    /// The status of the group as this member sees it.
+    /// The status of the cluster as this member sees it.
     #[must_use]
     pub fn status(&self) -> Status {
         Status {

@@ -230,6 +230,8 @@ impl Feed {
                 let oldest = ring.batches.pop_front().expect("the ring is not empty");
                 ring.bytes -= oldest.bytes();
             }
+            let is_counted = ring.batches.len() > 1 || ring.bytes == batch.bytes();
+            assert!(is_counted, "the ring counts only the bytes of its batches");
         }
         self.head.send_modify(|head| {
             *head = FeedHead { index, revision, kv_revision, position, installs: head.installs };
@@ -280,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ring_is_bounded_and_an_overtaken_reader_is_told() {
+    fn the_ring_is_bounded_and_an_overtaken_reader_is_notified() {
         let feed = Feed::new(FeedHead::default());
         for n in 0..BATCHES_MAX as u64 + 1 {
             feed.publish(LogIndex::new(n + 1), events(n, 1));

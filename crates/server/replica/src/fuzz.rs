@@ -73,21 +73,21 @@ fn event(kind: usize, bytes: &[u8], from: NodeId) -> Option<Event> {
             let mut request: pb::AppendEntriesRequest = read(bytes);
             let identity = pb::Identity { from_node: request.leader_id, ..Default::default() };
             request.identity = Some(identity);
-            wire::append_request_from_pb(&request).ok()?.1
+            wire::append_request_from_pb(&request).ok()?
         }
-        1 => wire::append_response_from_pb(&read(bytes)).ok()?.1,
+        1 => wire::append_response_from_pb(&read(bytes)).ok()?,
         2 => {
             let mut request: pb::RequestVoteRequest = read(bytes);
             let identity = pb::Identity { from_node: request.candidate_id, ..Default::default() };
             request.identity = Some(identity);
-            Message::VoteRequest(wire::vote_request_from_pb(&request, 1).ok()?.1)
+            Message::VoteRequest(wire::vote_request_from_pb(&request, 1).ok()?)
         }
         3 => Message::VoteResponse(wire::vote_response_from_pb(&read(bytes), 1)),
         4 => {
             let mut order: pb::TimeoutNowRequest = read(bytes);
             let identity = pb::Identity { from_node: order.leader_id, ..Default::default() };
             order.identity = Some(identity);
-            Message::TimeoutNow(wire::timeout_now_from_pb(&order).ok()?.1)
+            Message::TimeoutNow(wire::timeout_now_from_pb(&order).ok()?)
         }
         5 => return Some(Event::Forwarded { from, request: read(bytes) }),
         _ => return Some(Event::Answered { from, response: read(bytes) }),

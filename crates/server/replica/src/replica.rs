@@ -96,7 +96,7 @@ impl Replica {
         }
     }
 
-    /// The status of the group.
+    /// The status of the cluster.
     pub const fn status(&self) -> &Status {
         &self.status
     }

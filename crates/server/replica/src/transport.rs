@@ -21,7 +21,7 @@ use quorate_proto::raft::v1::{
 use quorate_raft::Message;
 use quorate_storage::free_bytes;
 use quorate_store::{Reader, StoreError};
-use quorate_types::{GroupId, LogIndex, NodeId, Term};
+use quorate_types::{LogIndex, NodeId, Term};
 
 /// A snapshot to send: its position and its chunks.
 pub struct SnapshotSource {
@@ -49,15 +49,15 @@ impl fmt::Debug for SnapshotSource {
 /// Sends messages to peers. Calls never block or fail. If a message cannot be sent, it is dropped,
 /// and Raft or the caller's deadline handles the loss. Queues are bounded.
 pub trait Transport: Send + Sync + fmt::Debug + 'static {
-    /// Sends a message of a group on the connection for its kind: `Heartbeat`s and `VoteRequest`s
+    /// Sends a message on the connection for its kind: `Heartbeat`s and `VoteRequest`s
     /// on the control connection, `AppendRequest`s on the append connection. A `VoteResponse`
     /// answers the waiting call with the number in `call`; `AppendResponse` and `HeartbeatResponse`
     /// use the stream that the receiver opened to this node.
-    fn send(&self, to: NodeId, group: GroupId, message: Message);
+    fn send(&self, to: NodeId, message: Message);
 
     /// Sends a snapshot to a member on the snapshot connection, then reports
     /// [`Mailbox::snapshot_sent`].
-    fn send_snapshot(&self, to: NodeId, group: GroupId, snapshot: SnapshotSource);
+    fn send_snapshot(&self, to: NodeId, snapshot: SnapshotSource);
 
     /// Forwards requests to the leader. `false` if they were certainly not sent.
     fn forward(&self, to: NodeId, request: ForwardRequest) -> bool;
@@ -91,14 +91,12 @@ pub struct Mailbox {
 
 impl Mailbox {
     /// A message from a member whose identity was checked. Dropped if the queue is full.
-    pub fn deliver(&self, from: NodeId, group: GroupId, message: Message) {
+    pub fn deliver(&self, from: NodeId, message: Message) {
         if let Message::AppendRequest(append) = &message {
             let bytes = append.entries.iter().map(|entry| entry.payload.len()).sum();
             self.shared.metrics.record_log_received(bytes);
         }
-        if group == GroupId::SYSTEM {
-            self.shared.try_send(Event::Message { from, message });
-        }
+        self.shared.try_send(Event::Message { from, message });
     }
 
     /// A member has announced its feature levels; before [`Mailbox::connected`], and when they change.

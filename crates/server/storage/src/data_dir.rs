@@ -6,7 +6,7 @@
 //! disks       the disks of other members that this node has met
 //! joined      the members when this node joined; founders do not have it
 //! reserve     empty, but holds the disk space for one more segment of the log
-//! wal/        the log of all groups
+//! wal/        the log
 //! state/      the state store: rows, and incoming or delta during an installation
 //! snapshots/  snapshots on their way in
 //! ```
@@ -22,7 +22,7 @@ use std::{
 use rustix::fs::{FlockOperation, flock};
 
 use crate::{
-    ChunkFile, Disks, Error, Identity, LOST_MEMBER, RecoveredGroup, Step, Wal, WalOptions,
+    ChunkFile, Disks, Error, Identity, LOST_MEMBER, RecoveredLog, Step, Wal, WalOptions,
     joined::{self, JOINED_FILE},
     reached,
 };
@@ -32,7 +32,7 @@ use quorate_store::{
     files::{DiskFiles, blocks, sync_directory},
 };
 use quorate_store::{Store, StoreError};
-use quorate_types::{ClusterId, GroupId, Incarnation, NodeId};
+use quorate_types::{ClusterId, Incarnation, NodeId};
 
 const LOCK_FILE: &str = "lock";
 const RESERVE_FILE: &str = "reserve";
@@ -244,10 +244,7 @@ impl DataDir {
     ///
     /// # Errors
     /// If it is missing, corrupt or of an unknown version, or if the disk fails.
-    pub fn open_wal(
-        &self,
-        options: WalOptions,
-    ) -> Result<(Wal, BTreeMap<GroupId, RecoveredGroup>), Error> {
+    pub fn open_wal(&self, options: WalOptions) -> Result<(Wal, RecoveredLog), Error> {
         self.open_wal_loading(options, crate::Loaded::default())
     }
 
@@ -259,7 +256,7 @@ impl DataDir {
         &self,
         options: WalOptions,
         loaded: crate::Loaded,
-    ) -> Result<(Wal, BTreeMap<GroupId, RecoveredGroup>), Error> {
+    ) -> Result<(Wal, RecoveredLog), Error> {
         let path = self.inner.path.join(WAL_DIRECTORY);
         let files = DiskFiles::open(&path)
             .map_err(|error| Error::io("open", path.display().to_string(), error))?;

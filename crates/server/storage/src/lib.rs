@@ -28,4 +28,4 @@ pub use identity::Identity;
 #[cfg(any(test, feature = "simulated"))]
 pub use steps::DIES_AT;
 pub use steps::{Step, reached};
-pub use wal::{Loaded, LogReader, RecoveredGroup, Wal, WalOptions};
+pub use wal::{Loaded, LogReader, RecoveredLog, Wal, WalOptions};

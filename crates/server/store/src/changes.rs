@@ -304,6 +304,7 @@ impl Node {
         let slot = self.store(child.key(&child.slots[0]), Value::Deleted);
         self.slots.insert(index, slot);
         self.children.insert(index, Arc::new(child));
+        assert_eq!(self.slots.len(), self.children.len(), "a branch has one key for each child");
     }
 
     /// Returns the new right neighbour if the node was split.
@@ -356,6 +357,7 @@ impl Node {
         };
         let at = if ascending { (inserted + 1).min(SLOTS_MAX - 1) } else { SLOTS_MAX / 2 };
         let right = self.split_off(at);
+        assert!(!self.slots.is_empty() && !right.slots.is_empty(), "both halves have keys");
         self.repack_if_wasteful();
         right
     }

@@ -10,7 +10,7 @@ use quorate_raft::{
 use quorate_storage::{Wal, WalOptions};
 use quorate_store::files::MemoryFiles;
 use quorate_timeline::Node;
-use quorate_types::{Duration, GroupId, Instant, LogIndex, NodeId, Term};
+use quorate_types::{Duration, Instant, LogIndex, NodeId, Term};
 
 /// The answer to a client.
 #[derive(Debug)]
@@ -50,8 +50,7 @@ impl Member {
     /// Starts with the content of its disk.
     pub(super) fn start(id: u64, disk: &MemoryFiles, settings: &Settings) -> Self {
         let options = WalOptions { segment_bytes: 16 << 10, ..WalOptions::default() };
-        let (wal, mut groups) = Wal::open(disk.clone(), options).expect("the disk is intact");
-        let log = groups.remove(&GroupId::SYSTEM).unwrap_or_default();
+        let (wal, log) = Wal::open(disk.clone(), options).expect("the disk is intact");
         let voters = settings.nodes - settings.learners;
         let mut membership = Membership::of((1..=voters).map(NodeId::new));
         membership.learners.extend((voters + 1..=settings.nodes).map(NodeId::new));
@@ -108,7 +107,7 @@ impl Member {
             let mut ready = Ready::default();
             self.raft.step(self.clock, input, &mut ready);
             for append in &ready.appends {
-                let written = self.wal.append(GroupId::SYSTEM, append);
+                let written = self.wal.append(append);
                 written.and_then(|()| self.wal.sync()).expect("the disk is intact");
                 inputs.push_back(Input::Persisted { hard: append.hard_mark, log: append.log_mark });
             }

@@ -26,7 +26,7 @@ use quorate_storage as storage;
 use quorate_storage::{Loaded, Wal, WalOptions};
 use quorate_store::Store;
 use quorate_store::files::Fault;
-use quorate_types::{Duration, GroupId, Incarnation, Instant, NodeId};
+use quorate_types::{Duration, Incarnation, Instant, NodeId};
 
 use super::{
     World, WorldEvent,
@@ -154,9 +154,8 @@ impl World {
         me.paused_until = None;
         // The state is opened later, and has at least what its node removed from memory.
         let loaded = Loaded { from: me.evicted, bytes: settings.retained_log_bytes };
-        let (mut wal, mut groups) = Wal::open_loading(me.files.clone(), options, loaded)?;
+        let (mut wal, recovered) = Wal::open_loading(me.files.clone(), options, loaded)?;
         me.log_begun = true;
-        let recovered = groups.remove(&GroupId::SYSTEM).unwrap_or_default();
         let store = Arc::clone(&me.store);
         let shared: Arc<dyn Store> = Arc::clone(&store) as Arc<dyn Store>;
         let machine = Machine::open(shared, config)?;

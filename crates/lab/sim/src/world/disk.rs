@@ -12,7 +12,7 @@ use quorate_replica::{
     threads::wal_writer::{self, Written},
 };
 use quorate_store::Store as _;
-use quorate_types::{Duration, GroupId};
+use quorate_types::Duration;
 
 use super::{
     World, WorldEvent,
@@ -76,7 +76,7 @@ impl World {
             self.read_back(node)?;
         }
         self.counts.at_least("segments used again", segments);
-        self.tell(|| format!("n{}: is durable to {hard:?} {log:?}", node + 1));
+        self.trace_line(|| format!("n{}: is durable to {hard:?} {log:?}", node + 1));
         self.give(node, Event::Persisted { hard, log });
         self.write_log(node);
         Ok(())
@@ -89,7 +89,7 @@ impl World {
         let (Some(wal), Some(&last)) = (wal, me.durable.entries.keys().next_back()) else {
             return Ok(());
         };
-        let read = wal.reader().read(GroupId::SYSTEM, me.durable.start.next()..=last, usize::MAX);
+        let read = wal.reader().read(me.durable.start.next()..=last, usize::MAX);
         let is_right =
             read.iter().flatten().map(|entry| (&entry.index, &entry.term)).eq(&me.durable.entries);
         if is_right || me.damaged || me.durable.is_lost() {
@@ -118,7 +118,7 @@ impl World {
         let (is_damaged, returned) = (me.damaged, 4 * me.sync_rng.below(30) as usize);
         let Some(process) = me.running(boot.count) else { return Ok(()) };
         let reader = process.wal.as_ref().expect("a process has its log").reader();
-        let result = reader.read(GroupId::SYSTEM, read.from..=read.through, read.bytes_max);
+        let result = reader.read(read.from..=read.through, read.bytes_max);
         let raft = process.replica.raft();
         let is_ours = |entry: &Entry| raft.term_at(entry.index) == Some(entry.term);
         let is_right = result.as_ref().map_or(is_damaged, |entries| entries.iter().all(is_ours));

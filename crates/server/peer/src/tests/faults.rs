@@ -72,7 +72,7 @@ impl Node {
 }
 
 #[tokio::test]
-async fn a_lost_kind_vanishes_on_its_way_only() {
+async fn a_lost_kind_vanishes_in_its_direction_only() {
     for at_the_sender in [true, false] {
         let (mut one, mut two) = lab_pair().await;
         let (lossy, line) = match at_the_sender {
@@ -82,14 +82,14 @@ async fn a_lost_kind_vanishes_on_its_way_only() {
         lossy.breaks(Rule { drop: all(), ..rule(line.peer, line.way, &[line.kind]) }, LONG);
         until("loss", || {
             // On a busy machine, one may be lost before it gets this far.
-            one.transport.send(TWO, SYSTEM, heartbeat(1));
+            one.transport.send(TWO, heartbeat(1));
             let lossy = if at_the_sender { &one } else { &two };
             lossy.lab().counts().get(&line).is_some_and(|counts| counts.dropped > 0)
         })
         .await;
-        one.transport.send(TWO, SYSTEM, append(5));
+        one.transport.send(TWO, append(5));
         assert_eq!(two.message().await, (ONE, append(5)));
-        two.transport.send(ONE, SYSTEM, heartbeat(2));
+        two.transport.send(ONE, heartbeat(2));
         assert_eq!(one.message().await, (TWO, heartbeat(2)));
     }
 }
@@ -120,7 +120,7 @@ async fn late_messages_arrive_in_their_order_and_forwards_once() {
 async fn messages_of_raft_come_twice() {
     let (one, mut two) = lab_pair().await;
     one.breaks(Rule { duplicate: all(), ..rule(TWO, Way::To, &[Kind::Append]) }, LONG);
-    one.transport.send(TWO, SYSTEM, append(1));
+    one.transport.send(TWO, append(1));
     assert_eq!(two.message().await, (ONE, append(1)));
     assert_eq!(two.message().await, (ONE, append(1)));
     assert_eq!(one.lab().counts()[&Line::to(TWO, Kind::Append)].duplicated, 1);
@@ -133,7 +133,7 @@ async fn messages_of_raft_overtake_each_other_and_none_is_lost() {
     two.breaks(Rule { reorder: half, ..rule(ONE, Way::From, &[Kind::Append]) }, LONG);
     let sent: Vec<u64> = (1..=100).collect();
     for round in &sent {
-        one.transport.send(TWO, SYSTEM, append(*round));
+        one.transport.send(TWO, append(*round));
     }
     let mut arrived = Vec::new();
     for _ in &sent {
@@ -161,7 +161,7 @@ async fn votes_are_lost_at_either_end() {
         transfer: false,
         call: 0,
     };
-    let ask = || one.transport.send(TWO, SYSTEM, Message::VoteRequest(request.clone()));
+    let ask = || one.transport.send(TWO, Message::VoteRequest(request.clone()));
     let lost = Rule { drop: all(), ..rule(TWO, Way::To, &[Kind::Vote]) };
     let number = one.breaks(lost, LONG);
     ask();
@@ -179,14 +179,9 @@ async fn a_cut_breaks_what_stands_and_ends_with_its_lease() {
     let number = one.breaks(Rule { cut: true, ..rule(TWO, Way::To, &[]) }, LONG);
     one.disconnected(TWO).await;
     assert!(
-        !one.transport
-            .shared
-            .link(TWO)
-            .expect("they are peers")
-            .heartbeats
-            .offer((SYSTEM, heartbeat(1)))
+        !one.transport.shared.link(TWO).expect("they are peers").heartbeats.offer(heartbeat(1))
     );
-    two.transport.send(ONE, SYSTEM, heartbeat(2));
+    two.transport.send(ONE, heartbeat(2));
     assert_eq!(one.message().await, (TWO, heartbeat(2)), "the other way is whole");
     one.lab().clear(&[number]);
     one.connected(TWO).await;
@@ -219,7 +214,7 @@ async fn a_snapshot_gets_over_a_lost_chunk_and_a_late_answer() {
             }))
         }),
     };
-    one.transport.send_snapshot(TWO, SYSTEM, source);
+    one.transport.send_snapshot(TWO, source);
     // The next chunk is read ahead, because the sender must know which one is the last.
     made.send(Bytes::from_static(b"lost")).expect("it is accepted");
     made.send(Bytes::from_static(b"kept")).expect("it is accepted");

@@ -106,7 +106,7 @@ impl Peer {
     }
 
     fn send(&self, message: Message) {
-        self.transport().send(self.other(), SYSTEM, message);
+        self.transport().send(self.other(), message);
     }
 
     /// Sends appends until they arrive, and discards what arrived by then.
@@ -353,7 +353,7 @@ fn votes_and_what_is_forwarded_are_answered_and_a_lost_vote_is_no_refusal() {
 }
 
 #[test]
-fn a_snapshot_goes_on_where_cuts_and_a_restart_of_the_stream_left_it() {
+fn a_snapshot_continues_where_cuts_and_a_restart_of_the_stream_left_it() {
     const CHUNKS: u8 = 40;
     simulate(35, 2, async |mut one, two, _| {
         one.connected().await;
@@ -366,7 +366,7 @@ fn a_snapshot_goes_on_where_cuts_and_a_restart_of_the_stream_left_it() {
         let (index, last_term) = (LogIndex::new(50), Term::new(6));
         let source =
             SnapshotSource { term: TERM, index, last_term, state: None, chunks: Box::new(chunks) };
-        one.transport().send_snapshot(TWO, SYSTEM, source);
+        one.transport().send_snapshot(TWO, source);
         // One megabyte per second, and there are four.
         for _ in 0..2 {
             pause(Duration::from_secs(1)).await;

@@ -68,7 +68,7 @@ async fn a_snapshot_arrives_whole_and_leaves_no_file_behind() {
     let (mut one, two) = pair().await;
     let chunks = [vec![1; 700_000], vec![2; 3], vec![3; 100_000]].map(Bytes::from);
     let file = file_of(&chunks);
-    one.transport.send_snapshot(TWO, SYSTEM, snapshot(50, chunks.map(Ok).into()));
+    one.transport.send_snapshot(TWO, snapshot(50, chunks.map(Ok).into()));
     assert_eq!(snapshot_end(&mut one).await, Some(LogIndex::new(50)));
     let (offer, content) = two.recorder.snapshots.lock().unwrap().pop().expect("one snapshot");
     assert_eq!((offer.from, offer.term, offer.last_term), (ONE, TERM, Term::new(6)));
@@ -89,9 +89,9 @@ async fn a_snapshot_arrives_whole_and_leaves_no_file_behind() {
 async fn a_snapshot_that_fails_at_either_end_is_reported() {
     let (mut one, two) = pair().await;
     let chunks = vec![Ok("a".into()), Err("a block is damaged".to_owned()), Ok("b".into())];
-    one.transport.send_snapshot(TWO, SYSTEM, snapshot(50, chunks));
+    one.transport.send_snapshot(TWO, snapshot(50, chunks));
     assert_eq!(snapshot_end(&mut one).await, None);
-    one.transport.send_snapshot(TWO, SYSTEM, snapshot(REFUSED, vec![Ok("refused".into())]));
+    one.transport.send_snapshot(TWO, snapshot(REFUSED, vec![Ok("refused".into())]));
     assert_eq!(snapshot_end(&mut one).await, None);
     assert!(two.recorder.snapshots.lock().unwrap().is_empty());
 }
@@ -100,10 +100,10 @@ async fn a_snapshot_that_fails_at_either_end_is_reported() {
 async fn a_panic_while_installing_is_reported_and_the_next_snapshot_is_taken() {
     let (mut one, two) = pair().await;
     let source = snapshot(UNINSTALLABLE.value(), vec![Ok("a".into())]);
-    one.transport.send_snapshot(TWO, SYSTEM, source);
+    one.transport.send_snapshot(TWO, source);
     assert_eq!(snapshot_end(&mut one).await, None);
     until("removal", || is_empty(two.incoming_dir.path())).await;
-    one.transport.send_snapshot(TWO, SYSTEM, snapshot(67, vec![Ok("b".into())]));
+    one.transport.send_snapshot(TWO, snapshot(67, vec![Ok("b".into())]));
     assert_eq!(snapshot_end(&mut one).await, Some(LogIndex::new(67)));
 }
 
@@ -195,7 +195,7 @@ async fn proxied_pair() -> (Node, Node, Proxy) {
 async fn a_stream_that_breaks_is_gone_on_with_where_the_receiver_stands() {
     let (mut one, two, proxy) = proxied_pair().await;
     let (source, gate, begun, file) = gated();
-    one.transport.send_snapshot(TWO, SYSTEM, source);
+    one.transport.send_snapshot(TWO, source);
     for round in 1..=3 {
         // The last chunk before the gate is held back, because it might be the last of all.
         until("chunks", || counter(&two, "received_chunks") == GATE as u64 - 1).await;
@@ -214,7 +214,7 @@ async fn a_stream_that_breaks_is_gone_on_with_where_the_receiver_stands() {
 async fn a_receiver_that_was_restarted_gets_the_same_view_from_its_start() {
     let (mut one, mut two, proxy) = proxied_pair().await;
     let (source, gate, begun, file) = gated();
-    one.transport.send_snapshot(TWO, SYSTEM, source);
+    one.transport.send_snapshot(TWO, source);
     until("chunks", || counter(&two, "received_chunks") == GATE as u64 - 1).await;
     let (dir, address) = (two.incoming_dir.path().to_owned(), two.address);
     assert!(!is_empty(&dir), "chunks are kept");
@@ -237,14 +237,14 @@ async fn a_receiver_that_was_restarted_gets_the_same_view_from_its_start() {
 async fn one_snapshot_at_a_time_goes_to_a_peer_and_its_end_is_reported() {
     let (mut one, two) = pair().await;
     let (source, gate, _, file) = gated();
-    one.transport.send_snapshot(TWO, SYSTEM, source);
-    one.transport.send_snapshot(TWO, SYSTEM, snapshot(60, vec![Ok("later".into())]));
+    one.transport.send_snapshot(TWO, source);
+    one.transport.send_snapshot(TWO, snapshot(60, vec![Ok("later".into())]));
     gate.open();
     assert_eq!(snapshot_end(&mut one).await, Some(LogIndex::new(50)));
     let taken: Vec<_> = std::mem::take(&mut *two.recorder.snapshots.lock().unwrap());
     assert!(taken.len() == 1 && taken[0].1 == file);
     // Then the next one may start.
-    one.transport.send_snapshot(TWO, SYSTEM, snapshot(60, vec![Ok("later".into())]));
+    one.transport.send_snapshot(TWO, snapshot(60, vec![Ok("later".into())]));
     assert_eq!(snapshot_end(&mut one).await, Some(LogIndex::new(60)));
 }
 
@@ -257,7 +257,7 @@ async fn a_limited_rate_changes_nothing_about_what_arrives() {
     one.connected(TWO).await;
     let chunks: Vec<Bytes> = (0..9).map(|n| vec![n; 256 << 10].into()).collect();
     let file = file_of(&chunks);
-    one.transport.send_snapshot(TWO, SYSTEM, snapshot(50, chunks.into_iter().map(Ok).collect()));
+    one.transport.send_snapshot(TWO, snapshot(50, chunks.into_iter().map(Ok).collect()));
     assert_eq!(snapshot_end(&mut one).await, Some(LogIndex::new(50)));
     assert!(two.recorder.snapshots.lock().unwrap().pop().expect("one snapshot").1 == file);
 }
@@ -265,7 +265,6 @@ async fn a_limited_rate_changes_nothing_about_what_arrives() {
 fn head() -> InstallSnapshotRequest {
     InstallSnapshotRequest {
         identity: Some(identity_of_two()),
-        group_id: 1,
         leader_id: 2,
         last_included_index: 5,
         snapshot_id: 77,

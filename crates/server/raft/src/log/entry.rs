@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use quorate_types::{LogIndex, LogTime, NodeId, Term};
 
-/// One entry of a group's log.
+/// One entry of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
     /// Its index in the log.
@@ -53,7 +53,7 @@ impl Payload {
     }
 }
 
-/// The members of a group. During a change it is joint: decisions need the majorities of both
+/// The members of a cluster. During a change it is joint: decisions need the majorities of both
 /// configurations (Raft §6).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Membership {

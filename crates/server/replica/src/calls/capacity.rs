@@ -51,6 +51,7 @@ pub struct Reserved {
 impl Drop for Reserved {
     fn drop(&mut self) {
         self.capacity.0.send_if_modified(|in_flight| {
+            assert!(*in_flight >= self.bytes, "only reserved bytes are released");
             *in_flight -= self.bytes;
             *in_flight <= STREAMED_BYTES_MAX / 2
         });

@@ -94,6 +94,7 @@ impl<T> Intervals<T> {
     /// The tree of a node whose children have changed.
     fn of(mut node: Box<Node<T>>) -> Self {
         let children = [&node.left, &node.right].into_iter().flat_map(|child| &child.0);
+        assert!(children.clone().all(|child| child.priority <= node.priority), "a treap is a heap");
         let reach = children.map(|child| &child.reach).fold(&node.end, Ord::max);
         if *reach != node.reach {
             node.reach = reach.clone();

@@ -26,6 +26,7 @@ impl Replica {
         }
         let command = self.shortages.limited(command);
         let ticket = self.ticket(route);
+        assert!(self.batch.commands.is_empty() || self.batch.term == term, "a batch has one term");
         self.batch.term = term;
         self.batch.bytes += command.len();
         self.batch.commands.push((ticket, command));

@@ -112,6 +112,7 @@ impl LogKeeper {
             }
             self.chunks.pop_front();
             self.chunk_bytes -= chunk.bytes;
+            assert!(!self.chunks.is_empty() || self.chunk_bytes == 0, "only chunks are counted");
             cut = Some(chunk.index);
         }
         cut

@@ -17,7 +17,7 @@ use quorate_raft::{HardMark, Held, LogMark, Raft, Status, Ticket};
 use quorate_state_machine::Roster;
 use quorate_types::{Instant, LogIndex, LogTime, NodeId, SessionId, Term};
 
-/// The replica of one group on one node.
+/// The replica on one node.
 #[derive(Debug)]
 pub struct Replica {
     pub(super) config: ReplicaConfig,
@@ -109,6 +109,8 @@ pub enum Outage {
     NoLeader,
     /// It lacks committed entries, and has applied none for several seconds.
     Stalled,
+    /// It hears a leader that has not heard it for several election timeouts.
+    Unheard,
 }
 
 /// Whether this node can serve (`outage.rs`).
@@ -116,6 +118,7 @@ pub enum Outage {
 pub(super) struct Service {
     pub(super) outage: Option<Outage>,
     pub(super) leaderless_since: Option<Instant>,
+    pub(super) unheard_since: Option<Instant>,
     /// Since when it has lacked committed entries at this applied index.
     pub(super) behind: Option<(Instant, LogIndex)>,
     /// Since when the leader has answered no renewal of a parked call.

@@ -43,8 +43,8 @@ use quorate_raft::{
 };
 use quorate_runtime::Clock;
 use quorate_state_machine::{Head, Machine, MachineConfig};
-use quorate_storage::{DataDir, Loaded, RecoveredGroup, Wal, WalOptions};
-use quorate_types::{GroupId, LogIndex, NodeId, Term};
+use quorate_storage::{DataDir, Loaded, RecoveredLog, Wal, WalOptions};
+use quorate_types::{LogIndex, NodeId, Term};
 
 /// The parts and settings of a node.
 #[derive(Debug)]
@@ -154,8 +154,7 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
     let machine = Machine::open(store, config.clone())?;
     let wal_options = WalOptions { segment_bytes: tuning.segment_bytes, ..WalOptions::default() };
     let loaded = Loaded { from: machine.head().index, bytes: tuning.memory_log_bytes() };
-    let (mut wal, mut groups) = data.open_wal_loading(wal_options, loaded)?;
-    let recovered = groups.remove(&GroupId::SYSTEM).unwrap_or_default();
+    let (mut wal, recovered) = data.open_wal_loading(wal_options, loaded)?;
     let restored = restore(&mut wal, recovered, machine.head(), (!joined).then_some(&listed))?;
 
     let (applier, applier_jobs) = mpsc::channel();
@@ -290,11 +289,11 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
 /// log gets the founding members `listed`, durably; a node that has joined passes `None`.
 pub fn restore(
     wal: &mut Wal,
-    recovered: RecoveredGroup,
+    recovered: RecoveredLog,
     head: &Head,
     listed: Option<&BTreeSet<NodeId>>,
 ) -> Result<Restored, Error> {
-    let RecoveredGroup { mut hard, mut entries, .. } = recovered;
+    let RecoveredLog { mut hard, mut entries, .. } = recovered;
     let mut start = LogStart {
         index: recovered.purged_index,
         term: recovered.purged_term,
@@ -333,7 +332,7 @@ pub fn restore(
             hard_mark: HardMark { term: hard.term, vote: hard.vote },
             log_mark: LogMark { leader_term: term, index },
         };
-        wal.append(GroupId::SYSTEM, &begin)?;
+        wal.append(&begin)?;
         wal.sync()?;
     }
     Ok(Restored {
@@ -341,8 +340,7 @@ pub fn restore(
         purged_index: start.index,
         purged_term: start.term,
         last_time: start.time,
-        stored: wal
-            .stored(GroupId::SYSTEM, entries.first().map_or(start.index, |first| first.index)),
+        stored: wal.stored(entries.first().map_or(start.index, |first| first.index)),
         entries,
         applied: head.index,
         membership,

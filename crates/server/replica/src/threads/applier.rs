@@ -19,7 +19,7 @@ use quorate_raft::{Entry, SendSnapshot};
 use quorate_state_machine::{ApplyError, Head, Machine, MachineConfig, SnapshotError, View};
 use quorate_storage::{LOST_MEMBER, Step, reached, with_advice};
 use quorate_store::StoreError;
-use quorate_types::{GroupId, Instant};
+use quorate_types::Instant;
 
 /// How many entries are applied in one batch of the store, approximately.
 const ENTRIES_PER_BATCH: usize = 1_024;
@@ -208,7 +208,7 @@ impl Applier {
             }),
         };
         tracing::debug!(peer = send.to.value(), index = head.index.value(), "sending a snapshot");
-        self.transport.send_snapshot(send.to, GroupId::SYSTEM, source);
+        self.transport.send_snapshot(send.to, source);
         Ok(())
     }
 }

@@ -31,7 +31,7 @@ use crate::{
 use quorate_metrics::{Queue, ReadStage, Stage};
 use quorate_raft::{Diverged, Entry, Payload, ReadLog, RoleKind};
 use quorate_storage::{LOST_MEMBER, with_advice};
-use quorate_types::{GroupId, Instant, LogIndex, NodeId};
+use quorate_types::{Instant, LogIndex, NodeId};
 
 /// The most events in one turn.
 const EVENTS_PER_TURN_MAX: usize = 1_024;
@@ -167,7 +167,7 @@ impl Driver {
             let _ = self.wal.send(WalJobs { jobs: jobs.wal, handed: now });
         }
         for (to, message) in jobs.messages {
-            self.transport.send(to, GroupId::SYSTEM, message);
+            self.transport.send(to, message);
         }
         for (to, request) in jobs.forwards {
             self.forward(to, request);

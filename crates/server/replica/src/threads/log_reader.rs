@@ -1,14 +1,15 @@
 //! The thread that reads old entries for members that catch up, so that neither the driver nor a
 //! sync of the log waits for a read. The core asks for one read per member at a time.
 
+use std::io::ErrorKind;
+
 use crate::{replica::Event, threads::shared::Shared};
 use quorate_raft::ReadLog;
 use quorate_storage::{Error, LogReader};
-use quorate_types::GroupId;
 
 /// Carries out a read and reports its result.
 pub(crate) fn carry_out(reader: &LogReader, read: ReadLog, shared: &Shared) {
-    let entries = reader.read(GroupId::SYSTEM, read.from..=read.through, read.bytes_max);
+    let entries = reader.read(read.from..=read.through, read.bytes_max);
     match &entries {
         Ok(entries) => {
             let bytes = entries.iter().map(|entry| entry.payload.len()).sum();
@@ -19,8 +20,14 @@ pub(crate) fn carry_out(reader: &LogReader, read: ReadLog, shared: &Shared) {
         Err(error) => {
             shared.metrics.record_log_read_failure();
             tracing::warn!(peer = read.peer.value(), %error, "cannot read old entries from the log");
-            if let Error::Corrupt { file, offset, what } = error {
-                shared.report_damage("log", &format!("{file} at offset {offset}: {what}"));
+            match error {
+                Error::Corrupt { file, offset, what } => {
+                    shared.report_damage("log", &format!("{file} at offset {offset}: {what}"));
+                }
+                Error::Io { file, source, .. } if source.kind() == ErrorKind::UnexpectedEof => {
+                    shared.report_damage("log", &format!("{file} was shortened"));
+                }
+                _ => {}
             }
         }
     }

@@ -15,7 +15,7 @@ use crate::{
 use quorate_metrics::WalBatch;
 use quorate_raft::{HardMark, LogMark};
 use quorate_storage::{Step, Wal, reached};
-use quorate_types::{Duration, GroupId, Instant};
+use quorate_types::{Duration, Instant};
 
 /// The writes of one turn of the driver.
 #[derive(Debug)]
@@ -137,11 +137,11 @@ pub fn write(
                 written.hard = written.hard.max(append.hard_mark);
                 written.log = written.log.max(append.log_mark);
                 written.entries += append.entries.len();
-                wal.append(GroupId::SYSTEM, &append)?;
+                wal.append(&append)?;
                 written.reset |= append.reset_to.is_some();
             }
             WalJob::Purge(start) => {
-                wal.purge(GroupId::SYSTEM, start.index, start.term, start.time)?;
+                wal.purge(start.index, start.term, start.time)?;
             }
         }
     }

@@ -174,6 +174,7 @@ impl Lessor {
     /// expiry was not applied within a second. Until [`Lessor::expiry_proposed`], a renewal still
     /// keeps them alive.
     pub(crate) fn expire(&mut self, now: Instant, max: usize) -> Vec<(SessionId, u64)> {
+        assert!(self.deadlines.len() <= self.leases.len(), "a lease has at most one deadline");
         let mut expired = Vec::new();
         while expired.len() < max {
             let Some(&(deadline, session)) = self.deadlines.first() else { break };
@@ -182,6 +183,8 @@ impl Lessor {
             }
             self.deadlines.remove(&(deadline, session));
             let lease = self.leases.get_mut(&session).expect("a deadline belongs to a lease");
+            assert_eq!(lease.deadline, deadline, "only the current deadline of a lease counts");
+            assert!(!self.waiting.contains_key(&session), "no expiry overtakes a renewal");
             lease.deadline = now.after(EXPIRY_RETRY);
             self.deadlines.insert((lease.deadline, session));
             expired.push((session, lease.epoch));

@@ -25,18 +25,16 @@ fn fuzz_append_requests() {
     let target = Target::new("append requests", 4_000).allocating(256, 256 << 10);
     target.made(make("quorate.raft.v1.AppendEntriesRequest"), |input, _| {
         let Ok(request) = pb::AppendEntriesRequest::decode(input) else { return };
-        let Ok((group, message)) = wire::append_request_from_pb(&request) else { return };
+        let Ok(message) = wire::append_request_from_pb(&request) else { return };
         let identity = request.identity.clone().unwrap_or_default();
         let leader = NodeId::new(request.leader_id);
         let again = match &message {
-            Message::AppendRequest(append) => {
-                wire::append_request_to_pb(identity, group, leader, append)
-            }
-            Message::Heartbeat(beat) => wire::heartbeat_to_pb(identity, group, leader, beat),
+            Message::AppendRequest(append) => wire::append_request_to_pb(identity, leader, append),
+            Message::Heartbeat(beat) => wire::heartbeat_to_pb(identity, leader, beat),
             other => panic!("an append became {other:?}"),
         };
         let again = wire::append_request_from_pb(&again).expect("it was just written");
-        assert_eq!(again, (group, message));
+        assert_eq!(again, message);
     });
 }
 

@@ -10,7 +10,7 @@ use quorate_raft::{
     AppendRequest, AppendResponse, AppendResult, Entry, Heartbeat, HeartbeatResponse, Membership,
     Message, Needed, Payload, TimeoutNow, VoteRequest, VoteResponse,
 };
-use quorate_types::{GroupId, LogIndex, LogTime, NodeId, Term};
+use quorate_types::{LogIndex, LogTime, NodeId, Term};
 
 /// Payloads smaller than this are copied out of the receive buffer. Otherwise they would keep the
 /// whole buffer in memory for as long as the log holds them.
@@ -23,13 +23,11 @@ const MEMBERSHIP_VERSION: u8 = 1;
 #[must_use]
 pub fn vote_request_to_pb(
     identity: pb::Identity,
-    group: GroupId,
     candidate: NodeId,
     request: &VoteRequest,
 ) -> pb::RequestVoteRequest {
     pb::RequestVoteRequest {
         identity: Some(identity),
-        group_id: group.value(),
         term: request.term.value(),
         candidate_id: candidate.value(),
         last_log_index: request.last_index.value(),
@@ -49,8 +47,7 @@ pub fn vote_request_to_pb(
 pub fn vote_request_from_pb(
     request: &pb::RequestVoteRequest,
     call: u64,
-) -> Result<(GroupId, VoteRequest), String> {
-    let group = group(request.group_id)?;
+) -> Result<VoteRequest, String> {
     sender(request.identity.as_ref(), request.candidate_id)?;
     let request = VoteRequest {
         term: Term::new(request.term),
@@ -62,7 +59,7 @@ pub fn vote_request_from_pb(
         committed: (LogIndex::new(request.commit_index), Term::new(request.commit_term)),
         call,
     };
-    Ok((group, request))
+    Ok(request)
 }
 
 /// Encodes a vote response.
@@ -106,13 +103,11 @@ pub fn vote_response_from_pb(response: &pb::RequestVoteResponse, call: u64) -> V
 #[must_use]
 pub fn append_request_to_pb(
     identity: pb::Identity,
-    group: GroupId,
     leader: NodeId,
     request: &AppendRequest,
 ) -> pb::AppendEntriesRequest {
     pb::AppendEntriesRequest {
         identity: Some(identity),
-        group_id: group.value(),
         term: request.term.value(),
         leader_id: leader.value(),
         prev_log_index: request.prev_index.value(),
@@ -128,21 +123,20 @@ pub fn append_request_to_pb(
 #[must_use]
 pub fn heartbeat_to_pb(
     identity: pb::Identity,
-    group: GroupId,
     leader: NodeId,
     heartbeat: &Heartbeat,
 ) -> pb::AppendEntriesRequest {
     pb::AppendEntriesRequest {
         identity: Some(identity),
-        group_id: group.value(),
         term: heartbeat.term.value(),
         leader_id: leader.value(),
         leader_commit: heartbeat.commit.value(),
         round: heartbeat.round,
         heartbeat: true,
-        group_commit: heartbeat.group_commit.value(),
+        known_commit: heartbeat.known_commit.value(),
         needed_by_absent: heartbeat.needed.by_absent.value(),
         needed_by_catching_up: heartbeat.needed.by_catching_up.value(),
+        unheard: heartbeat.unheard,
         needed_after_snapshot: heartbeat.needed.after_snapshot.value(),
         ..Default::default()
     }
@@ -152,10 +146,7 @@ pub fn heartbeat_to_pb(
 ///
 /// # Errors
 /// A message that states what is wrong.
-pub fn append_request_from_pb(
-    request: &pb::AppendEntriesRequest,
-) -> Result<(GroupId, Message), String> {
-    let group = group(request.group_id)?;
+pub fn append_request_from_pb(request: &pb::AppendEntriesRequest) -> Result<Message, String> {
     sender(request.identity.as_ref(), request.leader_id)?;
     let (term, commit) = (Term::new(request.term), LogIndex::new(request.leader_commit));
     if request.heartbeat {
@@ -167,9 +158,16 @@ pub fn append_request_from_pb(
             by_catching_up: LogIndex::new(request.needed_by_catching_up),
             after_snapshot: LogIndex::new(request.needed_after_snapshot),
         };
-        let group_commit = LogIndex::new(request.group_commit);
-        let heartbeat = Heartbeat { term, commit, round: request.round, group_commit, needed };
-        return Ok((group, Message::Heartbeat(heartbeat)));
+        let known_commit = LogIndex::new(request.known_commit);
+        let heartbeat = Heartbeat {
+            term,
+            commit,
+            round: request.round,
+            known_commit,
+            needed,
+            unheard: request.unheard,
+        };
+        return Ok(Message::Heartbeat(heartbeat));
     }
     let append = AppendRequest {
         term,
@@ -179,19 +177,17 @@ pub fn append_request_from_pb(
         commit,
         round: request.round,
     };
-    Ok((group, Message::AppendRequest(append)))
+    Ok(Message::AppendRequest(append))
 }
 
 /// Encodes the answer to an append.
 #[must_use]
 pub fn append_response_to_pb(
     identity: pb::Identity,
-    group: GroupId,
     response: &AppendResponse,
 ) -> pb::AppendEntriesResponse {
     let mut answer = pb::AppendEntriesResponse {
         identity: Some(identity),
-        group_id: group.value(),
         term: response.term.value(),
         round: response.round,
         ..Default::default()
@@ -215,12 +211,10 @@ pub fn append_response_to_pb(
 #[must_use]
 pub fn heartbeat_response_to_pb(
     identity: pb::Identity,
-    group: GroupId,
     response: &HeartbeatResponse,
 ) -> pb::AppendEntriesResponse {
     pb::AppendEntriesResponse {
         identity: Some(identity),
-        group_id: group.value(),
         term: response.term.value(),
         round: response.round,
         heartbeat: true,
@@ -240,18 +234,15 @@ pub fn append_refusal_to_pb(identity: pb::Identity, reason: String) -> pb::Appen
 ///
 /// # Errors
 /// The peer's reason if it rejected the request entirely, or what is wrong with the answer.
-pub fn append_response_from_pb(
-    response: &pb::AppendEntriesResponse,
-) -> Result<(GroupId, Message), String> {
+pub fn append_response_from_pb(response: &pb::AppendEntriesResponse) -> Result<Message, String> {
     if !response.reason.is_empty() {
         return Err(response.reason.clone());
     }
-    let group = group(response.group_id)?;
     let (term, round) = (Term::new(response.term), response.round);
     if response.heartbeat {
         let clock = LogTime::from_millis(response.clock_ms);
         let response = HeartbeatResponse { term, round, clock, damaged: response.damaged };
-        return Ok((group, Message::HeartbeatResponse(response)));
+        return Ok(Message::HeartbeatResponse(response));
     }
     let result = if response.success {
         AppendResult::Matched { match_index: LogIndex::new(response.match_index) }
@@ -265,20 +256,18 @@ pub fn append_response_from_pb(
     } else {
         AppendResult::Stale
     };
-    Ok((group, Message::AppendResponse(AppendResponse { term, round, result })))
+    Ok(Message::AppendResponse(AppendResponse { term, round, result }))
 }
 
 /// Encodes TimeoutNow.
 #[must_use]
 pub fn timeout_now_to_pb(
     identity: pb::Identity,
-    group: GroupId,
     leader: NodeId,
     order: &TimeoutNow,
 ) -> pb::TimeoutNowRequest {
     pb::TimeoutNowRequest {
         identity: Some(identity),
-        group_id: group.value(),
         term: order.term.value(),
         leader_id: leader.value(),
     }
@@ -288,12 +277,9 @@ pub fn timeout_now_to_pb(
 ///
 /// # Errors
 /// A message that states what is wrong.
-pub fn timeout_now_from_pb(
-    request: &pb::TimeoutNowRequest,
-) -> Result<(GroupId, TimeoutNow), String> {
-    let group = group(request.group_id)?;
+pub fn timeout_now_from_pb(request: &pb::TimeoutNowRequest) -> Result<TimeoutNow, String> {
     sender(request.identity.as_ref(), request.leader_id)?;
-    Ok((group, TimeoutNow { term: Term::new(request.term) }))
+    Ok(TimeoutNow { term: Term::new(request.term) })
 }
 
 /// Encodes an entry. Its index follows from its position in the message.
@@ -338,7 +324,7 @@ pub fn encode_membership(membership: &Membership) -> Bytes {
     let mut out = BytesMut::with_capacity(1 + 4 * sets.len() + 8 * ids);
     out.put_u8(MEMBERSHIP_VERSION);
     for set in sets {
-        out.put_u32(u32::try_from(set.len()).expect("a group has few members"));
+        out.put_u32(u32::try_from(set.len()).expect("a cluster has few members"));
         for id in set {
             out.put_u64(id.value());
         }
@@ -383,10 +369,6 @@ fn entries_from_pb(prev_index: u64, entries: &[pb::Entry]) -> Result<Vec<Entry>,
         .collect()
 }
 
-fn group(id: u64) -> Result<GroupId, String> {
-    if id == 0 { Err("a message has no group".to_owned()) } else { Ok(GroupId::new(id)) }
-}
-
 /// The sender that the body names must be the one in the identity.
 fn sender(identity: Option<&pb::Identity>, claimed: u64) -> Result<(), String> {
     match identity {
@@ -402,7 +384,6 @@ fn sender(identity: Option<&pb::Identity>, claimed: u64) -> Result<(), String> {
 mod tests {
     use super::*;
 
-    const GROUP: GroupId = GroupId::SYSTEM;
     const NODE: NodeId = NodeId::new(2);
 
     fn identity() -> pb::Identity {
@@ -439,15 +420,16 @@ mod tests {
     #[test]
     fn requests_come_back_as_they_went() {
         let request = append();
-        let read = append_request_from_pb(&append_request_to_pb(identity(), GROUP, NODE, &request));
-        assert_eq!(read, Ok((GROUP, Message::AppendRequest(request))));
+        let read = append_request_from_pb(&append_request_to_pb(identity(), NODE, &request));
+        assert_eq!(read, Ok(Message::AppendRequest(request)));
 
-        let [commit, group_commit, by_absent, by_catching_up, after_snapshot] =
+        let [commit, known_commit, by_absent, by_catching_up, after_snapshot] =
             [2, 9, 4, 5, 6].map(LogIndex::new);
         let needed = Needed { by_absent, by_catching_up, after_snapshot };
-        let beat = Heartbeat { term: Term::new(3), commit, round: 8, group_commit, needed };
-        let read = append_request_from_pb(&heartbeat_to_pb(identity(), GROUP, NODE, &beat));
-        assert_eq!(read, Ok((GROUP, Message::Heartbeat(beat))));
+        let beat =
+            Heartbeat { term: Term::new(3), commit, round: 8, known_commit, needed, unheard: true };
+        let read = append_request_from_pb(&heartbeat_to_pb(identity(), NODE, &beat));
+        assert_eq!(read, Ok(Message::Heartbeat(beat)));
 
         let vote = VoteRequest {
             committed: (LogIndex::new(3), Term::new(2)),
@@ -459,12 +441,12 @@ mod tests {
             transfer: false,
             call: 77,
         };
-        let read = vote_request_from_pb(&vote_request_to_pb(identity(), GROUP, NODE, &vote), 77);
-        assert_eq!(read, Ok((GROUP, vote)));
+        let read = vote_request_from_pb(&vote_request_to_pb(identity(), NODE, &vote), 77);
+        assert_eq!(read, Ok(vote));
 
         let order = TimeoutNow { term: Term::new(5) };
-        let read = timeout_now_from_pb(&timeout_now_to_pb(identity(), GROUP, NODE, &order));
-        assert_eq!(read, Ok((GROUP, order)));
+        let read = timeout_now_from_pb(&timeout_now_to_pb(identity(), NODE, &order));
+        assert_eq!(read, Ok(order));
     }
 
     #[test]
@@ -481,14 +463,13 @@ mod tests {
         ];
         for result in results {
             let response = AppendResponse { term: Term::new(3), round: 12, result };
-            let read =
-                append_response_from_pb(&append_response_to_pb(identity(), GROUP, &response));
-            assert_eq!(read, Ok((GROUP, Message::AppendResponse(response))));
+            let read = append_response_from_pb(&append_response_to_pb(identity(), &response));
+            assert_eq!(read, Ok(Message::AppendResponse(response)));
         }
         let clock = LogTime::from_millis(1_700_000_000_000);
         let beat = HeartbeatResponse { term: Term::new(3), round: 8, clock, damaged: true };
-        let read = append_response_from_pb(&heartbeat_response_to_pb(identity(), GROUP, &beat));
-        assert_eq!(read, Ok((GROUP, Message::HeartbeatResponse(beat))));
+        let read = append_response_from_pb(&heartbeat_response_to_pb(identity(), &beat));
+        assert_eq!(read, Ok(Message::HeartbeatResponse(beat)));
         let refused = append_refusal_to_pb(identity(), "another cluster".to_owned());
         assert_eq!(append_response_from_pb(&refused), Err("another cluster".to_owned()));
 
@@ -508,14 +489,13 @@ mod tests {
 
     #[test]
     fn malformed_messages_are_refused() {
-        let good = append_request_to_pb(identity(), GROUP, NODE, &append());
+        let good = append_request_to_pb(identity(), NODE, &append());
         let refuses = |change: fn(&mut pb::AppendEntriesRequest), part: &str| {
             let mut bad = good.clone();
             change(&mut bad);
             let error = append_request_from_pb(&bad).unwrap_err();
             assert!(error.contains(part), "{error} does not say {part}");
         };
-        refuses(|bad| bad.group_id = 0, "no group");
         refuses(|bad| bad.identity = None, "no identity");
         refuses(|bad| bad.leader_id = 3, "as node 3");
         refuses(|bad| bad.heartbeat = true, "no entries");

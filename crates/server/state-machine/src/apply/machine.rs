@@ -150,6 +150,7 @@ impl Machine {
         }
         let Finished { batch, mut applied, counters, requests, timers_moved, timers_from } =
             buffer.finish();
+        assert!(applied.head.time >= self.head.time, "log time never goes back");
         self.store.commit_changes(batch)?;
         if timers_moved {
             let timer = match timers_from {

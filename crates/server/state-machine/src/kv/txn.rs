@@ -140,6 +140,8 @@ fn txn(buffer: &mut WriteBuffer<'_>, request: &TxnRequest) -> Decision<TxnRespon
             Err(refusal) => return Ok(Err(refusal)),
         }
     }
+    let is_complete = responses.len() == ops.len();
+    assert!(is_complete || buffer.budget.is_exceeded(), "a partial transaction is rejected");
     Ok(Ok(TxnResponse { succeeded, responses, revision: buffer.head.kv_revision().value() }))
 }
 
@@ -167,6 +169,7 @@ impl View {
         let (head, counters) = head::load(reader)?;
         let mut buffer = WriteBuffer::new(reader, &config, head, counters, Requests::default());
         let decision = txn(&mut buffer, request)?;
+        assert_eq!(buffer.weight, 0, "a transaction that only reads writes no row");
         let bytes = decision.as_ref().map_or(0, TxnResponse::encoded_len);
         Ok(buffer.budget.check(bytes).and(decision))
     }

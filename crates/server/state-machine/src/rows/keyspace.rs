@@ -339,6 +339,7 @@ impl WriteBuffer<'_> {
 
     fn take_change_id(&mut self, keyspace: Keyspace, key: &[u8]) -> ChangeId {
         let (revision, sub) = self.take_revision(keyspace, key);
+        assert_eq!(sub & KV_TABLE_FLAG, 0, "the highest bit of a pointer names the table");
         if keyspace == Keyspace::Locks && planted(Planted::LockTakesKvRevision) {
             self.head.kv.revision = self.head.kv.revision.next();
         }
@@ -383,6 +384,7 @@ impl WriteBuffer<'_> {
         row.push(if has_waypoint { kind.byte() | WAYPOINT_FLAG } else { kind.byte() });
         row.extend_from_slice(&replaced.encode());
         kv.encode(&mut row).expect("a vector takes everything");
+        assert_eq!(row.len(), bytes, "the header of a change has a fixed size");
         self.put(id.key(), row);
         let change =
             Change { keyspace, kind, kv, sub: id.sub, replaced: replaced.revision, prev: None };

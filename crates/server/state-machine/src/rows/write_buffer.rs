@@ -219,6 +219,8 @@ impl<'a> WriteBuffer<'a> {
 
     /// Undoes everything since [`WriteBuffer::begin`]. The unit stays open.
     pub(crate) fn rollback(&mut self) {
+        let mut effects = self.unit.effects.into_iter().zip(self.effects());
+        assert!(effects.all(|(before, now)| before <= now), "earlier effects are never removed");
         self.overlay.undo();
         for (uuid, number) in core::mem::take(&mut self.unit.requests).into_iter().rev() {
             self.requests.set(uuid, number);
@@ -406,6 +408,7 @@ impl WriteBuffer<'_> {
             self.head.set_revision(keyspace, revision);
             self.end_revision(keyspace);
         }
+        assert_eq!(revision, self.head.revision_of(keyspace), "a change has the newest revision");
         let touched = &mut self.unit.touched[Self::counter(keyspace)];
         let sub = touched.count();
         touched.insert(keyspace, key);

@@ -116,6 +116,8 @@ impl SnapshotWriter {
     }
 
     fn chunk(&mut self) -> Bytes {
+        let is_full = self.buffer.len() >= CHUNK_BYTES_MAX;
+        assert!(is_full || self.next.is_none(), "only the last chunk of rows is short");
         let chunk = self.buffer.split_to(self.buffer.len().min(CHUNK_BYTES_MAX)).freeze();
         self.hash.update(&chunk);
         chunk
@@ -141,6 +143,7 @@ impl Iterator for SnapshotWriter {
         }
         // The trailer is a separate chunk after the one with the last row.
         self.ended = true;
+        assert!(self.next.is_none(), "the trailer follows the last row");
         let mut trailer = BytesMut::new();
         trailer.put_u8(TRAILER);
         trailer.put_u64(self.rows);
@@ -275,6 +278,7 @@ impl<'a> SnapshotLoader<'a> {
             }
             self.head = Some(head);
         }
+        assert!(self.head.is_some(), "the head is the first row");
         self.rows += 1;
         self.last_key = key.clone();
         self.batch_bytes += key.len() + value.len();

@@ -165,10 +165,10 @@ pub fn load(path: &Path, store: &dyn Store) -> Result<Loaded, BackupError> {
         loader.feed(&chunk).map_err(|error| of_snapshot(error, reader.offset()))?;
     }
     let head = loader.finish().map_err(|error| of_snapshot(error, reader.offset()))?;
-    let told = (header.applied_index, header.term, header.revision, header.position);
+    let reported = (header.applied_index, header.term, header.revision, header.position);
     let held =
         (head.index.value(), head.term.value(), head.kv_revision().value(), head.position.value());
-    if told != held {
+    if reported != held {
         let what = "the header does not match the state".to_owned();
         return Err(BackupError::Damaged { path: path.into(), offset: 0, what });
     }

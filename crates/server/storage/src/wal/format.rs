@@ -1,4 +1,4 @@
-//! The bytes of a segment, version 1. All numbers are little endian.
+//! The bytes of a segment, version 2. All numbers are little endian.
 //!
 //! A segment is sectors of 512 bytes: the header in the first, then batches, each from the start
 //! of a sector to the end of one, so that no write touches a sector that holds durable bytes. The
@@ -25,22 +25,22 @@
 use bytes::Bytes;
 use crc32c::{crc32c, crc32c_append};
 
-use crate::wal::group::GroupState;
+use crate::wal::state::LogState;
 use quorate_raft::{Entry, HardState, LogStart, Membership, Payload};
-use quorate_types::{GroupId, LogIndex, LogTime, NodeId, Planted, Term, planted};
+use quorate_types::{LogIndex, LogTime, NodeId, Planted, Term, planted};
 
 pub(super) const SECTOR: u64 = 512;
 pub(super) const BATCH_HEADER: usize = 48;
 const RECORD_HEADER: usize = 9;
 const SEGMENT_HEADER: usize = 64;
-const VERSION: u32 = 1;
+const VERSION: u32 = 2;
 const MAGIC: [u8; 8] = *b"QUORWAL\n";
 const CLOSING_MAGIC: [u8; 8] = *b"QUOREND\n";
 
 const KIND_BATCH: u8 = 1;
 const KIND_APPEND: u8 = 2;
 const KIND_PURGE: u8 = 3;
-const KIND_GROUP: u8 = 4;
+const KIND_STATE: u8 = 4;
 
 const PAYLOAD_NOOP: u8 = 1;
 const PAYLOAD_COMMAND: u8 = 2;
@@ -204,6 +204,7 @@ pub(super) fn seal(
     chain: u32,
     durable: SegmentOffset,
 ) -> u32 {
+    assert!(offset.is_multiple_of(SECTOR), "a batch begins at the start of a sector");
     let records_bytes =
         u32::try_from(buffer.len() - BATCH_HEADER).expect("batches are below 4 GiB");
     let mut header = [0; BATCH_HEADER];
@@ -248,12 +249,11 @@ pub(super) fn check_record(bytes: &[u8], chain: u32) -> Option<(usize, u32)> {
     (record[4..8] == crc.to_le_bytes()).then_some((length, crc))
 }
 
-/// A record of a group.
+/// A record of the log.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Record {
     /// Hard state and entries were written.
     Append {
-        group: GroupId,
         hard: HardState,
         leader_term: Term,
         truncate_from: Option<LogIndex>,
@@ -261,16 +261,15 @@ pub(super) enum Record {
         entries: Vec<Entry>,
     },
     /// Entries up to an index are no longer needed.
-    Purge { group: GroupId, start: LogStart },
-    /// The state of a group when the segment was opened.
-    Group { group: GroupId, state: GroupState },
+    Purge(LogStart),
+    /// The state of the log when the segment was opened.
+    State(LogState),
 }
 
-fn begin(buffer: &mut Vec<u8>, kind: u8, group: GroupId) -> usize {
+fn begin(buffer: &mut Vec<u8>, kind: u8) -> usize {
     let start = buffer.len();
     buffer.extend_from_slice(&[0; 8]);
     buffer.push(kind);
-    put(buffer, group.value());
     start
 }
 
@@ -299,13 +298,12 @@ fn put_start(buffer: &mut Vec<u8>, start: LogStart) {
 
 pub(super) fn put_append(
     buffer: &mut Vec<u8>,
-    group: GroupId,
     (hard, leader_term): (HardState, Term),
     truncate_from: Option<LogIndex>,
     reset_to: Option<LogStart>,
     entries: &[Entry],
 ) {
-    let record = begin(buffer, KIND_APPEND, group);
+    let record = begin(buffer, KIND_APPEND);
     put_hard(buffer, hard, leader_term);
     put(buffer, truncate_from.map_or(0, LogIndex::value));
     buffer.push(u8::from(reset_to.is_some()));
@@ -340,14 +338,14 @@ fn put_entry(buffer: &mut Vec<u8>, entry: &Entry) {
     }
 }
 
-pub(super) fn put_purge(buffer: &mut Vec<u8>, group: GroupId, start: LogStart) {
-    let record = begin(buffer, KIND_PURGE, group);
+pub(super) fn put_purge(buffer: &mut Vec<u8>, start: LogStart) {
+    let record = begin(buffer, KIND_PURGE);
     put_start(buffer, start);
     finish(buffer, record);
 }
 
-pub(super) fn put_group(buffer: &mut Vec<u8>, group: GroupId, state: &GroupState) {
-    let record = begin(buffer, KIND_GROUP, group);
+pub(super) fn put_state(buffer: &mut Vec<u8>, state: &LogState) {
+    let record = begin(buffer, KIND_STATE);
     put_hard(buffer, state.hard, state.leader_term);
     put_start(buffer, state.start);
     put(buffer, state.last.value());
@@ -359,7 +357,6 @@ impl Record {
     pub(super) fn decode(record: &[u8]) -> Option<Self> {
         let kind = record[8];
         let mut rest = Cursor(&record[RECORD_HEADER..]);
-        let group = GroupId::new(rest.u64()?);
         let record = match kind {
             KIND_APPEND => {
                 let (hard, leader_term) = rest.hard()?;
@@ -370,13 +367,13 @@ impl Record {
                     _ => return None,
                 };
                 let entries = rest.entries()?;
-                Self::Append { group, hard, leader_term, truncate_from, reset_to, entries }
+                Self::Append { hard, leader_term, truncate_from, reset_to, entries }
             }
-            KIND_PURGE => Self::Purge { group, start: rest.start()? },
-            KIND_GROUP => {
+            KIND_PURGE => Self::Purge(rest.start()?),
+            KIND_STATE => {
                 let (hard, leader_term) = rest.hard()?;
                 let (start, last) = (rest.start()?, LogIndex::new(rest.u64()?));
-                Self::Group { group, state: GroupState { hard, leader_term, start, last } }
+                Self::State(LogState { hard, leader_term, start, last })
             }
             _ => return None,
         };

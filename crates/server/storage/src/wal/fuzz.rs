@@ -13,7 +13,7 @@ use quorate_fuzz as fuzz;
 use quorate_fuzz::Target;
 use quorate_raft::{Append, Entry, HardMark, HardState, LogMark, LogStart, Membership, Payload};
 use quorate_store::files::{Files as _, MemoryFiles};
-use quorate_types::{GroupId, LogIndex, LogTime, NodeId, Rng, Term};
+use quorate_types::{LogIndex, LogTime, NodeId, Rng, Term};
 
 const OPTIONS: WalOptions =
     WalOptions { segment_bytes: 4_096, spare_segments_max: 1, salt: 9, begun: false };
@@ -33,7 +33,7 @@ fn log(rng: &mut Rng) -> MemoryFiles {
         }
         let purged = LogIndex::new(last.saturating_sub(6));
         let time = LogTime::from_millis(5);
-        wal.purge(GroupId::SYSTEM, purged, Term::new(1), time).expect("the disk is well");
+        wal.purge(purged, Term::new(1), time).expect("the disk is well");
     }
     wal.prove().expect("the disk is well");
     files
@@ -60,18 +60,13 @@ fn append(wal: &mut Wal, term: u64, from: u64, to: u64, cut: Option<u64>, rng: &
     };
     let write = Append {
         hard,
-        reset_to: None,
+        reset_to: (from == 1).then(LogStart::default),
         truncate_from: cut.map(LogIndex::new),
         entries: entries.collect(),
         hard_mark: HardMark { term: hard.term, vote: hard.vote },
         log_mark: LogMark { leader_term: hard.term, index: LogIndex::new(to) },
     };
-    wal.append(GroupId::SYSTEM, &write).expect("the disk is well");
-    if from == 1 {
-        let start = LogStart { index: LogIndex::new(7), ..LogStart::default() };
-        let other = Append { reset_to: Some(start), entries: Vec::new(), ..write };
-        wal.append(GroupId::new(2), &other).expect("the disk is well");
-    }
+    wal.append(&write).expect("the disk is well");
 }
 
 /// The segments of a log, by name.
@@ -98,12 +93,10 @@ fn open(good: &[(String, Vec<u8>)], input: &[u8], forged: bool, rng: &mut Rng) {
     }
     let Ok((wal, first)) = Wal::open(files.clone(), OPTIONS) else { return };
     drop(wal);
-    for (group, log) in &first {
-        let mut next = log.purged_index.next();
-        for entry in &log.entries {
-            assert_eq!(entry.index, next, "{group:?} has a hole");
-            next = next.next();
-        }
+    let mut next = first.purged_index.next();
+    for entry in &first.entries {
+        assert_eq!(entry.index, next, "the log has a hole");
+        next = next.next();
     }
     let (mut wal, second) = match Wal::open(files, OPTIONS) {
         Ok(opened) => opened,
@@ -111,12 +104,10 @@ fn open(good: &[(String, Vec<u8>)], input: &[u8], forged: bool, rng: &mut Rng) {
         Err(error) => panic!("what opened opens again: {error}"),
     };
     assert!(forged || first == second, "{first:?} became {second:?}");
-    if let Some(log) = second.get(&GroupId::SYSTEM) {
-        let from = log.last_index().value().saturating_add(1);
-        if from < u64::MAX {
-            append(&mut wal, u64::MAX, from, from, None, rng);
-            wal.sync().expect("the disk is well");
-        }
+    let from = second.last_index().value().saturating_add(1);
+    if from < u64::MAX {
+        append(&mut wal, u64::MAX, from, from, None, rng);
+        wal.sync().expect("the disk is well");
     }
 }
 

@@ -3,24 +3,21 @@
 //! It never reads and never retries. After a failed write or sync the content of the disk is
 //! unknown, so the log accepts nothing more (rule 26) and the process must end.
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    sync::Arc,
-};
+use std::{collections::VecDeque, sync::Arc};
 
 use crate::{
     Error,
     wal::{
         format::{self, BATCH_HEADER, SECTOR, SegmentHeader, SegmentId, SegmentOffset},
-        group::{Group, GroupState, Loaded, RecoveredGroup},
         reader::{LogReader, Span},
         recover,
         segment::{Segment, Spare, Tail, segment_name, spare_name},
+        state::{LiveLog, Loaded, LogState, RecoveredLog},
     },
 };
 use quorate_raft::{Append, LogStart, Stored};
 use quorate_store::files::{File, Files};
-use quorate_types::{GroupId, LogIndex, LogTime, Planted, Term, planted};
+use quorate_types::{LogIndex, LogTime, Planted, Term, planted};
 
 /// A buffer larger than this is freed after the sync.
 const BUFFER_BYTES_KEPT: usize = 4 << 20;
@@ -49,27 +46,25 @@ impl Default for WalOptions {
     }
 }
 
-/// The log of all groups of a node. One thread writes it.
+/// The log of a node. One thread writes it.
 #[derive(Debug)]
 pub struct Wal {
     files: Arc<dyn Files>,
     reader: LogReader,
     options: WalOptions,
-    groups: BTreeMap<GroupId, Group>,
-    /// The states of the groups at the last sync, which the next segment starts with.
-    synced: BTreeMap<GroupId, GroupState>,
+    live: LiveLog,
+    /// The state at the last sync, which the next segment starts with.
+    synced: LogState,
     /// The full segments, oldest first.
     full: VecDeque<Segment>,
     tail: Tail,
     spares: Vec<Spare>,
     /// Space for the batch's header, then the records since the last sync.
     buffer: Vec<u8>,
-    /// The last index of each group with entries in the buffer.
-    buffered: BTreeMap<GroupId, LogIndex>,
-    /// The group and first index of each append in the buffer.
-    firsts: Vec<(GroupId, LogIndex)>,
-    /// The groups with records in the buffer.
-    touched: Vec<GroupId>,
+    /// The index of the last entry in the buffer; 0 if it has none.
+    buffered: LogIndex,
+    /// The first index of each append in the buffer.
+    firsts: Vec<LogIndex>,
     durable: SegmentOffset,
     /// Up to where the last batch on disk proves the log to be durable.
     proven: SegmentOffset,
@@ -80,7 +75,7 @@ pub struct Wal {
 }
 
 impl Wal {
-    /// Opens or creates the log of a directory, and returns the content of each group. A torn tail
+    /// Opens or creates the log of a directory, and returns its content. A torn tail
     /// is cut, and the cut is synced; everything returned is durable.
     ///
     /// # Errors
@@ -88,7 +83,7 @@ impl Wal {
     pub fn open(
         files: impl Files + 'static,
         options: WalOptions,
-    ) -> Result<(Self, BTreeMap<GroupId, RecoveredGroup>), Error> {
+    ) -> Result<(Self, RecoveredLog), Error> {
         Self::open_loading(files, options, Loaded::default())
     }
 
@@ -100,12 +95,10 @@ impl Wal {
         files: impl Files + 'static,
         options: WalOptions,
         loaded: Loaded,
-    ) -> Result<(Self, BTreeMap<GroupId, RecoveredGroup>), Error> {
+    ) -> Result<(Self, RecoveredLog), Error> {
         let files: Arc<dyn Files> = Arc::new(files);
         let recovered = recover::read(files.as_ref(), options.begun, loaded)?;
-        let groups: BTreeMap<_, _> =
-            recovered.groups.iter().map(|(&id, log)| (id, Group::recovered(log))).collect();
-        let logs = recovered.groups.into_iter().map(|(id, log)| (id, log.finish())).collect();
+        let live = LiveLog::recovered(&recovered.log);
         let tail = match recovered.tail {
             Some(tail) => tail,
             None => first_segment(files.as_ref(), options)?,
@@ -115,15 +108,14 @@ impl Wal {
             firsts: Vec::new(),
             files,
             options,
-            synced: groups.iter().map(|(&id, group)| (id, group.state)).collect(),
-            groups,
+            synced: live.state,
+            live,
             full: recovered.full,
             durable: SegmentOffset { sequence: tail.segment.sequence, offset: tail.offset },
             tail,
             spares: recovered.spares,
             buffer: vec![0; BATCH_HEADER],
-            buffered: BTreeMap::new(),
-            touched: Vec::new(),
+            buffered: LogIndex::ZERO,
             proven: SegmentOffset::default(),
             unproven: true,
             recycled: 0,
@@ -131,7 +123,7 @@ impl Wal {
         };
         wal.remove_odd_spares()?;
         wal.free_segments()?;
-        Ok((wal, logs))
+        Ok((wal, recovered.log.finish()))
     }
 
     /// Removes the spare files of another size: the setting has changed, or they are damaged.
@@ -150,17 +142,16 @@ impl Wal {
         self.reader.clone()
     }
 
-    /// A summary of a group's entries before an index.
+    /// A summary of the entries before an index.
     #[must_use]
-    pub fn stored(&self, id: GroupId, before: LogIndex) -> Stored {
-        let Some(group) = self.groups.get(&id) else { return Stored::default() };
-        let kept = group.state.start.index.next();
+    pub fn stored(&self, before: LogIndex) -> Stored {
+        let kept = self.live.state.start.index.next();
         if before <= kept {
             return Stored::default();
         }
-        let terms = group.terms.iter().filter(|&&(first, _)| first < before);
+        let terms = self.live.terms.iter().filter(|&&(first, _)| first < before);
         let terms = terms.map(|&(first, term)| (first.max(kept), term)).collect();
-        Stored { terms, sizes: self.reader.extents().sizes(id, before) }
+        Stored { terms, sizes: self.reader.extents().sizes(before) }
     }
 
     /// Adds a write to the buffer; [`Wal::sync`] makes it durable.
@@ -170,7 +161,7 @@ impl Wal {
     ///
     /// # Panics
     /// If the entries do not follow the log.
-    pub fn append(&mut self, group: GroupId, append: &Append) -> Result<(), Error> {
+    pub fn append(&mut self, append: &Append) -> Result<(), Error> {
         self.check()?;
         let mut hard = append.hard;
         if planted(Planted::VoteNotPersisted) {
@@ -178,51 +169,35 @@ impl Wal {
         }
         let hard = (hard, append.log_mark.leader_term);
         let mut reset_to = append.reset_to;
-        let state = self.groups.entry(group).or_default();
-        if let Some(start) = reset_to.take_if(|start| state.connects(*start)) {
-            state.purge(start);
-            format::put_purge(&mut self.buffer, group, start);
+        if let Some(start) = reset_to.take_if(|start| self.live.connects(*start)) {
+            self.live.purge(start);
+            format::put_purge(&mut self.buffer, start);
         }
-        state.append(hard, append.truncate_from, reset_to, &append.entries);
-        format::put_append(
-            &mut self.buffer,
-            group,
-            hard,
-            append.truncate_from,
-            reset_to,
-            &append.entries,
-        );
+        self.live.append(hard, append.truncate_from, reset_to, &append.entries);
+        format::put_append(&mut self.buffer, hard, append.truncate_from, reset_to, &append.entries);
         let void_from = reset_to.map(|_| LogIndex::ZERO).or(append.truncate_from);
         if let Some(from) = void_from {
-            self.full.iter_mut().for_each(|segment| segment.note_truncation(group, from));
-            self.tail.segment.note_truncation(group, from);
-            self.buffered.entry(group).and_modify(|last| *last = from.previous().min(*last));
+            self.full.iter_mut().for_each(|segment| segment.note_truncation(from));
+            self.tail.segment.note_truncation(from);
+            self.buffered = self.buffered.min(from.previous());
         }
         if let Some(entry) = append.entries.last() {
-            self.buffered.insert(group, entry.index);
-            self.firsts.push((group, append.entries[0].index));
+            self.buffered = entry.index;
+            self.firsts.push(append.entries[0].index);
         }
-        self.touch(group);
         Ok(())
     }
 
-    /// Removes a group's entries up to and including `index`. Disk space that only they used is
+    /// Removes the entries up to and including `index`. Disk space that only they used is
     /// freed by the [`Wal::sync`] that makes this durable.
     ///
     /// # Errors
     /// If an earlier write failed.
-    pub fn purge(
-        &mut self,
-        group: GroupId,
-        index: LogIndex,
-        term: Term,
-        time: LogTime,
-    ) -> Result<(), Error> {
+    pub fn purge(&mut self, index: LogIndex, term: Term, time: LogTime) -> Result<(), Error> {
         self.check()?;
         let start = LogStart { index, term, time };
-        self.groups.entry(group).or_default().purge(start);
-        format::put_purge(&mut self.buffer, group, start);
-        self.touch(group);
+        self.live.purge(start);
+        format::put_purge(&mut self.buffer, start);
         Ok(())
     }
 
@@ -298,12 +273,6 @@ impl Wal {
         }
     }
 
-    fn touch(&mut self, group: GroupId) {
-        if self.touched.last() != Some(&group) {
-            self.touched.push(group);
-        }
-    }
-
     fn write_batch(&mut self) -> Result<(), Error> {
         let bytes = (self.buffer.len() as u64).next_multiple_of(SECTOR);
         let is_full = self.tail.offset + bytes > self.tail.segment.limit();
@@ -312,8 +281,11 @@ impl Wal {
         }
         let tail = &mut self.tail;
         let place = SegmentOffset { sequence: tail.segment.sequence, offset: tail.offset };
+        assert!(place.offset + bytes <= tail.segment.limit(), "a batch spares the closing mark");
+        assert!(self.durable <= place, "a batch never overwrites durable data");
         let id = SegmentId { sequence: place.sequence, salt: tail.salt };
         let chain = format::seal(&mut self.buffer, id, place.offset, tail.chain, self.durable);
+        assert_eq!(self.buffer.len() as u64, bytes, "a batch fills whole sectors");
         let file =
             |error| Error::io("write", self.files.path_of(&segment_name(place.sequence)), error);
         tail.file.write_at(&self.buffer, place.offset).map_err(file)?;
@@ -326,16 +298,12 @@ impl Wal {
         (tail.offset, tail.chain) = (place.offset + bytes, chain);
         self.proven = self.durable;
         self.durable = SegmentOffset { offset: tail.offset, ..place };
-        for (group, last) in std::mem::take(&mut self.buffered) {
-            tail.segment.note(group, last);
-        }
+        tail.segment.note(std::mem::take(&mut self.buffered));
         let span = Span { id, start: place.offset, end: tail.offset };
-        for (group, first) in self.firsts.drain(..) {
-            self.reader.extents().note(group, first, span);
+        for first in self.firsts.drain(..) {
+            self.reader.extents().note(first, span);
         }
-        for group in self.touched.drain(..) {
-            self.synced.insert(group, self.groups[&group].state);
-        }
+        self.synced = self.live.state;
         self.buffer.truncate(BATCH_HEADER);
         self.buffer.shrink_to(BUFFER_BYTES_KEPT);
         self.free_segments()
@@ -344,6 +312,8 @@ impl Wal {
     /// Continues in a new segment with space for `bytes`. Everything in the old one is durable; the
     /// first batch of the new one becomes durable together with the next batch.
     fn open_next_segment(&mut self, bytes: u64) -> Result<(), Error> {
+        let end = SegmentOffset { sequence: self.tail.segment.sequence, offset: self.tail.offset };
+        assert_eq!(self.durable, end, "a segment is durable before the next one begins");
         let opening = Opening {
             id: SegmentId { sequence: self.tail.segment.sequence + 1, salt: self.tail.salt },
             previous_end: self.tail.offset,
@@ -351,9 +321,7 @@ impl Wal {
             durable: self.durable,
         };
         let mut batch = vec![0; BATCH_HEADER];
-        for (&group, state) in &self.synced {
-            format::put_group(&mut batch, group, state);
-        }
+        format::put_state(&mut batch, &self.synced);
         let needed = 2 * SECTOR + (batch.len() as u64).next_multiple_of(SECTOR) + bytes;
         let (file, bytes) = self.take_file(opening.id.sequence, needed)?;
         let next = opening.write(self.files.as_ref(), file, bytes, batch)?;
@@ -377,14 +345,10 @@ impl Wal {
         Ok((file, spare.bytes))
     }
 
-    /// Whether no group has live entries in the oldest full segment.
+    /// Whether the oldest full segment has no live entries.
     #[must_use]
     pub fn has_unused_segments(&self) -> bool {
-        self.full.front().is_some_and(|oldest| {
-            oldest.last.iter().all(|(group, &last)| {
-                self.synced.get(group).is_some_and(|state| last <= state.start.index)
-            })
-        })
+        self.full.front().is_some_and(|oldest| oldest.last <= self.synced.start.index)
     }
 
     /// Frees some unused segments, as each sync does. Each change is synced separately, so that a
@@ -396,13 +360,18 @@ impl Wal {
         let mut freed_bytes = 0;
         while freed_bytes < FREED_BYTES_MAX && self.has_unused_segments() {
             let oldest = &self.full[0];
+            assert!(oldest.sequence < self.tail.segment.sequence, "the tail is never freed");
             let (name, spare) = (segment_name(oldest.sequence), spare_name(oldest.sequence));
             let standard = oldest.bytes <= self.options.segment_bytes.next_multiple_of(SECTOR);
             let known = self.spares.iter().any(|kept| kept.name == spare);
             let keep = standard && !known && self.spares.len() < self.options.spare_segments_max;
             let freed =
                 if keep { self.files.rename(&name, &spare) } else { self.files.remove(&name) };
-            freed
+            // It was to be discarded anyway.
+            let is_gone =
+                freed.as_ref().is_err_and(|why| why.kind() == std::io::ErrorKind::NotFound);
+            let keep = keep && !is_gone;
+            (if is_gone { Ok(()) } else { freed })
                 .and_then(|()| self.files.sync_dir())
                 .map_err(|error| Error::io("free", self.files.path_of(&name), error))?;
             if keep {
@@ -459,7 +428,7 @@ impl Opening {
         start.extend_from_slice(&batch);
         file.write_at(&start, 0)
             .map_err(|error| Error::io("write", files.path_of(&segment_name(sequence)), error))?;
-        let segment = Segment { sequence, bytes, last: BTreeMap::new() };
+        let segment = Segment { sequence, bytes, last: LogIndex::ZERO };
         Ok(Tail { segment, salt: id.salt, file, offset: start.len() as u64, chain })
     }
 }

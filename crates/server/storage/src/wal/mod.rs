@@ -1,21 +1,21 @@
-//! The write-ahead log of all groups, in segments of fixed size.
+//! The write-ahead log, in segments of fixed size.
 //!
 //! Terms, votes and entries use one FIFO queue (rule 16), with one write and one sync for
 //! everything appended since the last sync. The log must never lose durable data; the state store
 //! may lose its last batches, because the log can repeat them.
 //!
-//! `format` defines the bytes, `recover` reads them at the start, `log` writes them, and `reader`
-//! reads old entries for members that catch up.
+//! `format` defines the bytes, `state` what they change, `recover` reads them at the start, `log`
+//! writes them, and `reader` reads old entries for members that catch up.
 
 mod format;
 #[cfg(test)]
 mod fuzz;
-mod group;
 mod log;
 mod reader;
 mod recover;
 mod segment;
+mod state;
 
-pub use group::{Loaded, RecoveredGroup};
 pub use log::{Wal, WalOptions};
 pub use reader::LogReader;
+pub use state::{Loaded, RecoveredLog};

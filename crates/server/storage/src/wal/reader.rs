@@ -13,13 +13,13 @@ use crate::{
     Error,
     wal::{
         format::{BATCH_HEADER, BatchHeader, Record, SegmentId, check_record},
-        group::memory_bytes,
         segment::segment_name,
+        state::memory_bytes,
     },
 };
 use quorate_raft::Entry;
 use quorate_store::files::Files;
-use quorate_types::{GroupId, LogIndex, Planted, planted};
+use quorate_types::{LogIndex, Planted, planted};
 
 /// Batches share a row of the index up to this size.
 const EXTENT_BYTES: u64 = 256 << 10;
@@ -35,12 +35,13 @@ pub(super) struct Span {
 /// The index. Each span has the entries from its index up to that of the next one. It may also have
 /// entries that were replaced: the last write of an index is the valid one.
 #[derive(Debug, Default)]
-pub(super) struct Extents(BTreeMap<GroupId, VecDeque<(LogIndex, Span)>>);
+pub(super) struct Extents(VecDeque<(LogIndex, Span)>);
 
 impl Extents {
     /// Records that a batch has written or replaced the entries from `first` on.
-    pub(super) fn note(&mut self, group: GroupId, first: LogIndex, batch: Span) {
-        let extents = self.0.entry(group).or_default();
+    pub(super) fn note(&mut self, first: LogIndex, batch: Span) {
+        assert!(batch.start < batch.end, "a batch has at least one sector");
+        let extents = &mut self.0;
         while extents.back().is_some_and(|&(from, _)| from >= first) {
             extents.pop_back();
         }
@@ -55,22 +56,19 @@ impl Extents {
 
     /// Forgets the segments up to this one.
     pub(super) fn forget(&mut self, sequence: u64) {
-        for extents in self.0.values_mut() {
-            extents.drain(..extents.partition_point(|(_, span)| span.id.sequence <= sequence));
-        }
+        self.0.drain(..self.0.partition_point(|(_, span)| span.id.sequence <= sequence));
     }
 
     /// The last index and the bytes of each span with entries before an index.
-    pub(super) fn sizes(&self, group: GroupId, before: LogIndex) -> Vec<(LogIndex, u64)> {
-        let extents =
-            self.0.get(&group).into_iter().flatten().take_while(|(first, _)| *first < before);
+    pub(super) fn sizes(&self, before: LogIndex) -> Vec<(LogIndex, u64)> {
+        let extents = self.0.iter().take_while(|(first, _)| *first < before);
         let ends = extents.clone().skip(1).map(|&(first, _)| first).chain([before]);
         extents.zip(ends).map(|((_, span), end)| (end.previous(), span.end - span.start)).collect()
     }
 
     /// The span with an entry, and the first index of the next one.
-    fn find(&self, group: GroupId, index: LogIndex) -> Option<(Span, Option<LogIndex>)> {
-        let extents = self.0.get(&group)?;
+    fn find(&self, index: LogIndex) -> Option<(Span, Option<LogIndex>)> {
+        let extents = &self.0;
         let next = extents.partition_point(|&(first, _)| first <= index);
         Some((extents[next.checked_sub(1)?].1, extents.get(next).map(|&(first, _)| first)))
     }
@@ -99,7 +97,6 @@ impl LogReader {
     /// If the entries were removed, a checksum is wrong, or the disk fails.
     pub fn read(
         &self,
-        group: GroupId,
         range: RangeInclusive<LogIndex>,
         bytes_max: usize,
     ) -> Result<Vec<Entry>, Error> {
@@ -107,8 +104,8 @@ impl LogReader {
         let (mut entries, mut bytes) = (Vec::new(), 0);
         let missing = |index| Error::Missing { what: format!("entry {index} of the log") };
         while index <= through {
-            let (span, next) = self.extents().find(group, index).ok_or_else(|| missing(index))?;
-            let mut found = self.load(group, span)?;
+            let (span, next) = self.extents().find(index).ok_or_else(|| missing(index))?;
+            let mut found = self.load(span)?;
             while index <= through && next != Some(index) {
                 let entry = found.remove(&index).ok_or_else(|| missing(index))?;
                 bytes += memory_bytes(&entry);
@@ -122,7 +119,7 @@ impl LogReader {
         Ok(entries)
     }
 
-    fn load(&self, group: GroupId, span: Span) -> Result<BTreeMap<LogIndex, Entry>, Error> {
+    fn load(&self, span: Span) -> Result<BTreeMap<LogIndex, Entry>, Error> {
         let name = segment_name(span.id.sequence);
         let place = |offset| usize::try_from(offset - span.start).expect("a batch fits in memory");
         let mut bytes = vec![0; place(span.end)];
@@ -143,9 +140,7 @@ impl LogReader {
             while !records.is_empty() {
                 let (length, crc) = check_record(records, chain).ok_or_else(corrupt)?;
                 let record = Record::decode(&records[..length]).ok_or_else(corrupt)?;
-                if let Record::Append { group: of, mut entries, .. } = record
-                    && of == group
-                {
+                if let Record::Append { mut entries, .. } = record {
                     if planted(Planted::ReplacedEntryRead) {
                         entries.retain(|entry| !found.contains_key(&entry.index));
                     }

@@ -6,7 +6,7 @@
 //! reported with file and offset. Anything after it was never acknowledged and is cut. A file that
 //! is shorter than its header states, and a closed segment without a successor, are damage too.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use crate::{
     Error,
@@ -15,18 +15,18 @@ use crate::{
             BATCH_HEADER, BatchHeader, HeaderRead, Record, SECTOR, SegmentHeader, SegmentId,
             SegmentOffset, check_record,
         },
-        group::{GroupLog, Loaded},
         reader::{Extents, Span},
         segment::{Segment, Spare, Tail, segment_name},
+        state::{Loaded, Replay},
     },
 };
 use quorate_store::files::Files;
-use quorate_types::{GroupId, LogIndex, Planted, planted};
+use quorate_types::{LogIndex, Planted, planted};
 
 /// The result of the recovery.
 #[derive(Debug, Default)]
 pub(super) struct Recovered {
-    pub(super) groups: BTreeMap<GroupId, GroupLog>,
+    pub(super) log: Replay,
     pub(super) full: VecDeque<Segment>,
     /// The segment to continue in; `None` if there is no log yet.
     pub(super) tail: Option<Tail>,
@@ -223,7 +223,7 @@ impl Reader<'_> {
     fn segment(&mut self, opened: &Opened) -> Result<Reached, Error> {
         let Opened { header, bytes } = opened;
         let sequence = header.id.sequence;
-        let segment = Segment { sequence, bytes: bytes.len() as u64, last: BTreeMap::new() };
+        let segment = Segment { sequence, bytes: bytes.len() as u64, last: LogIndex::ZERO };
         let proven = SegmentOffset::default();
         let (offset, chain) = (SECTOR, header.chain);
         let mut reached = Reached { segment, offset, chain, proven, damage: None };
@@ -259,36 +259,32 @@ impl Reader<'_> {
         span: Span,
     ) -> Result<(), &'static str> {
         match Record::decode(record).ok_or("the record is whole but unknown")? {
-            Record::Append { group, hard, leader_term, truncate_from, reset_to, entries } => {
+            Record::Append { hard, leader_term, truncate_from, reset_to, entries } => {
                 let void_from = reset_to.map(|_| LogIndex::ZERO).or(truncate_from);
                 if let Some(from) = void_from {
                     let full = self.out.full.iter_mut();
-                    full.chain([&mut *segment]).for_each(|s| s.note_truncation(group, from));
+                    full.chain([&mut *segment]).for_each(|s| s.note_truncation(from));
                 }
                 if let Some(entry) = entries.last() {
-                    segment.note(group, entry.index);
-                    self.out.extents.note(group, entries[0].index, span);
+                    segment.note(entry.index);
+                    self.out.extents.note(entries[0].index, span);
                 }
-                let log = self.out.groups.entry(group).or_default();
+                let log = &mut self.out.log;
                 if !log.append((hard, leader_term), truncate_from, reset_to, entries) {
                     return Err("the entries do not follow those before them");
                 }
-                if group == GroupId::SYSTEM {
-                    log.unload(self.loaded);
-                }
+                log.unload(self.loaded);
             }
-            Record::Purge { group, start } => {
-                self.out.groups.entry(group).or_default().purge(start);
+            Record::Purge(start) => self.out.log.purge(start),
+            Record::State(state) if state.last < state.start.index => {
+                return Err("the log ends before it starts");
             }
-            Record::Group { state, .. } if state.last < state.start.index => {
-                return Err("the group's log ends before it starts");
+            Record::State(state) if self.out.full.is_empty() => {
+                self.out.log = Replay::opened(state);
             }
-            Record::Group { group, state } if self.out.full.is_empty() => {
-                self.out.groups.insert(group, GroupLog::opened(state));
-            }
-            Record::Group { group, state } => {
-                if self.out.groups.get(&group).map(|log| log.state) != Some(state) {
-                    return Err("the group's state differs from the end of the segment before it");
+            Record::State(state) => {
+                if self.out.log.state != state {
+                    return Err("the log's state differs from the end of the segment before it");
                 }
             }
         }
@@ -301,12 +297,9 @@ impl Reader<'_> {
         end: Option<(Opened, Reached)>,
         unfinished: &[u64],
     ) -> Result<Recovered, Error> {
-        for (group, log) in &self.out.groups {
-            if let Some((first, last)) = log.missing() {
-                let path = self.files.path_of("");
-                let what = format!("entries {first} to {last} of group {group} in the log {path}");
-                return Err(Error::Missing { what });
-            }
+        if let Some((first, last)) = self.out.log.missing() {
+            let what = format!("entries {first} to {last} of the log {}", self.files.path_of(""));
+            return Err(Error::Missing { what });
         }
         if end.is_none() {
             // An unfinished first segment; nothing in it was ever acknowledged.
@@ -411,7 +404,7 @@ impl Reader<'_> {
     }
 }
 
-/// The first batch of a segment, with the states of the groups.
+/// The first batch of a segment, with the state of the log.
 fn opening(header: &SegmentHeader, bytes: &[u8]) -> Option<Batch> {
     batch(bytes, header.id, SECTOR, header.chain)?.ok()
 }

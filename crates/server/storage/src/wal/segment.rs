@@ -1,20 +1,18 @@
 //! The files of the log: full segments, the one that is written to, and spare files.
 
-use std::collections::BTreeMap;
-
 use crate::{
     Error,
     wal::format::{SECTOR, SegmentId},
 };
 use quorate_store::files::{File, Files};
-use quorate_types::{GroupId, LogIndex};
+use quorate_types::LogIndex;
 
-/// A segment, with the last entry of each group in it.
+/// A segment, with the index of the last entry in it; 0 if it has none.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Segment {
     pub(super) sequence: u64,
     pub(super) bytes: u64,
-    pub(super) last: BTreeMap<GroupId, LogIndex>,
+    pub(super) last: LogIndex,
 }
 
 /// The segment that is written to.
@@ -54,17 +52,14 @@ impl Segment {
         close().map_err(|error| Error::io("close", files.path_of(&name), error))
     }
 
-    /// Records that entries of a group up to `last` are in this segment.
-    pub(super) fn note(&mut self, group: GroupId, last: LogIndex) {
-        let known = self.last.entry(group).or_default();
-        *known = last.max(*known);
+    /// Records that entries up to `last` are in this segment.
+    pub(super) fn note(&mut self, last: LogIndex) {
+        self.last = self.last.max(last);
     }
 
-    /// Records that a group's entries from `from` on are void.
-    pub(super) fn note_truncation(&mut self, group: GroupId, from: LogIndex) {
-        if let Some(last) = self.last.get_mut(&group) {
-            *last = from.previous().min(*last);
-        }
+    /// Records that the entries from `from` on are void.
+    pub(super) fn note_truncation(&mut self, from: LogIndex) {
+        self.last = self.last.min(from.previous());
     }
 }
 

@@ -179,13 +179,13 @@ impl Checkpoint {
         let ends = |it: &Arc<Segment>| it.about.checksum.is_multiple_of(context.options.part);
         for (id, table) in &*tables {
             for run in &table.runs {
-                let mut groups = run.segments.split_inclusive(ends);
-                let tail = part(groups.next_back().unwrap_or_default());
+                let mut slices = run.segments.split_inclusive(ends);
+                let tail = part(slices.next_back().unwrap_or_default());
                 let mut record = RunRecord { table: (*id).into(), parts: Vec::new(), tail };
-                for group in groups {
-                    let offsets = offsets(group);
+                for slice in slices {
+                    let offsets = offsets(slice);
                     let known = self.parts.get(&offsets).cloned();
-                    let stored = known.map_or_else(|| Stored::write(space, &part(group)), Ok)?;
+                    let stored = known.map_or_else(|| Stored::write(space, &part(slice)), Ok)?;
                     record.parts.push(stored.pointer());
                     parts.insert(offsets, stored);
                 }

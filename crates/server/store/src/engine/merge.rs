@@ -142,6 +142,7 @@ impl Table {
         upper: usize,
         budget: u64,
     ) -> Result<(u64, bool)> {
+        assert!(upper > 0, "a run is merged into an older one");
         let Run { segments, merged_below } = self.runs[upper].clone();
         let from = (merged_below.as_deref().unwrap_or_default(), None);
         let mut newer = Cursor::new(Arc::clone(&segments), from, false, true)?;

@@ -99,6 +99,7 @@ impl Space {
             self.file(|file| file.write_at(pages, piece.offset))?;
             rest = later;
         }
+        assert!(rest.is_empty(), "the pieces have space for all pages");
         bytes.truncate(len);
         Ok(extent)
     }

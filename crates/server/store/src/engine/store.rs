@@ -157,6 +157,7 @@ impl Engine {
                 freed += size(None);
             }
         });
+        assert!(freed <= live.bytes + added, "only buffered rows are replaced");
         live.bytes = live.bytes + added - freed;
         let fitting = usize::try_from(self.available.load(Relaxed) / BUFFER_DIVISOR);
         let fitting = fitting.unwrap_or(usize::MAX).max(self.context.options.segment);
@@ -182,6 +183,8 @@ impl Engine {
         let checkpoint = durable.as_mut().map_err(|error| error.clone())?;
         let frozen = {
             let mut live = lock(&self.live);
+            assert!(live.persisting.is_none(), "one thread persists at a time");
+            assert!(live.view.frozen.is_none(), "the rows that were frozen before are on disk");
             (live.bytes, live.persisting) = (0, Some(Instant::now()));
             let view = Arc::make_mut(&mut live.view);
             view.frozen.insert(mem::take(&mut view.active)).clone()

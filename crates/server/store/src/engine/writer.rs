@@ -63,6 +63,7 @@ impl<'a> Writer<'a> {
         }
         self.about.largest = self.about.largest.max(len as u64);
         self.rows.push((filter::hash(key), self.bytes.len() as u32));
+        assert!(self.bytes.len() - self.block_start <= block::OFFSET_MAX, "an offset has 16 bits");
         self.offsets.push((self.bytes.len() - self.block_start) as u16);
         block::push_row(&mut self.bytes, (key, value));
         Ok(())
@@ -109,6 +110,9 @@ impl<'a> Writer<'a> {
         self.end_block();
         let Some(&(_, last)) = self.rows.last() else { return Ok(()) };
         let end = self.bytes.len();
+        assert_eq!(self.block_start, end, "a segment ends with a complete block");
+        let rows: u32 = self.summary.rows.iter().sum();
+        assert_eq!(rows as usize, self.rows.len(), "each row is in one block");
         let summary =
             Summary { filter: filter::filter(&self.rows), ..mem::take(&mut self.summary) };
         summary.encode(&mut self.bytes).expect("a vector takes everything");

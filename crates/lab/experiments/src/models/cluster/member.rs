@@ -19,7 +19,7 @@ use quorate_state_machine::Machine;
 use quorate_storage::{Wal, WalOptions};
 use quorate_store::files::{Files as _, MemoryFiles};
 use quorate_timeline::Node;
-use quorate_types::{GroupId, NodeId, Rng};
+use quorate_types::{NodeId, Rng};
 
 pub(super) const MEMBERS: u64 = 3;
 /// The duration of a sync on a healthy disk.
@@ -71,9 +71,7 @@ impl Member {
     /// Recovers the log, and returns the name of its last entry.
     pub(super) fn start(&mut self, now: u64, seed: u64) -> Result<String, String> {
         let options = WalOptions { segment_bytes: 64 << 10, ..WalOptions::default() };
-        let (wal, mut groups) =
-            Wal::open(self.files.clone(), options).map_err(|e| e.to_string())?;
-        let log = groups.remove(&GroupId::SYSTEM).unwrap_or_default();
+        let (wal, log) = Wal::open(self.files.clone(), options).map_err(|e| e.to_string())?;
         let (durable, last) = ((log.hard_mark(), log.log_mark()), log.entries.last().map(name));
         let membership = Membership::of((1..=MEMBERS).map(NodeId::new));
         let restored =
@@ -187,7 +185,7 @@ impl Member {
 impl Process {
     fn sync(&mut self, count: usize) {
         for append in self.unsynced.drain(..count) {
-            self.wal.append(GroupId::SYSTEM, &append).expect(IN_MEMORY);
+            self.wal.append(&append).expect(IN_MEMORY);
             self.durable =
                 (self.durable.0.max(append.hard_mark), self.durable.1.max(append.log_mark));
         }

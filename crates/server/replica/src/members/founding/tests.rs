@@ -5,7 +5,7 @@ use crate::{Error, start::restore};
 use quorate_raft::{Append, HardMark, HardState, LogMark, Restored};
 use quorate_storage::{Wal, WalOptions};
 use quorate_store::files::MemoryFiles;
-use quorate_types::{GroupId, LogIndex, LogTime, Rng};
+use quorate_types::{LogIndex, LogTime, Rng};
 
 fn nodes(ids: &[u64]) -> BTreeSet<NodeId> {
     ids.iter().copied().map(NodeId::new).collect()
@@ -13,8 +13,7 @@ fn nodes(ids: &[u64]) -> BTreeSet<NodeId> {
 
 /// Starts over these files and this state, then loses power.
 fn start(files: &MemoryFiles, head: &Head, listed: &[u64]) -> Result<Restored, Error> {
-    let (mut wal, mut groups) = Wal::open(files.clone(), WalOptions::default())?;
-    let recovered = groups.remove(&GroupId::SYSTEM).unwrap_or_default();
+    let (mut wal, recovered) = Wal::open(files.clone(), WalOptions::default())?;
     let restored = restore(&mut wal, recovered, head, Some(&nodes(listed)));
     drop(wal);
     files.crash(&mut Rng::new(1));
@@ -96,7 +95,7 @@ fn a_directory_that_names_no_members_is_refused() {
         hard_mark: HardMark { term, vote: None },
         log_mark: LogMark { leader_term: term, index },
     };
-    wal.append(GroupId::SYSTEM, &append).and_then(|()| wal.sync()).expect("memory takes it");
+    wal.append(&append).and_then(|()| wal.sync()).expect("memory takes it");
     drop(wal);
     let message = refusal(&files, &Head::default(), &[1, 2, 3]);
     assert!(

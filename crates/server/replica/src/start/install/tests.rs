@@ -27,7 +27,7 @@ use quorate_state_machine::{
 use quorate_storage::{Bootstrap, DIES_AT, DataDir, WalOptions};
 use quorate_store::MemoryStore;
 use quorate_store::{Batch, Store};
-use quorate_types::{Duration, GroupId, LogIndex, LogTime, NodeId, Term};
+use quorate_types::{Duration, LogIndex, LogTime, NodeId, Term};
 
 const ME: NodeId = NodeId::new(1);
 const TERM: Term = Term::new(3);
@@ -68,8 +68,8 @@ const DELTA_STEPS: [Step; 7] = [
 struct Mute;
 
 impl Transport for Mute {
-    fn send(&self, _: NodeId, _: GroupId, _: Message) {}
-    fn send_snapshot(&self, _: NodeId, _: GroupId, _: SnapshotSource) {}
+    fn send(&self, _: NodeId, _: Message) {}
+    fn send_snapshot(&self, _: NodeId, _: SnapshotSource) {}
     fn forward(&self, _: NodeId, _: ForwardRequest) -> bool {
         false
     }
@@ -149,7 +149,7 @@ fn prepare_dir(dir: &Path) {
         hard_mark: HardMark { term: TERM, vote: None },
         log_mark: LogMark { leader_term: TERM, index: LogIndex::new(OLD_LOG) },
     };
-    wal.append(GroupId::SYSTEM, &append).expect("the disk is well");
+    wal.append(&append).expect("the disk is well");
     wal.sync().expect("the disk is well");
     fs::write(dir.join("snapshot"), received(&*state(NEW))).expect("writes");
 }
@@ -294,8 +294,7 @@ async fn crash_at(steps: &[Step], snapshot: &[u8]) {
         catches_up(dir.path(), step).await;
         let data = DataDir::open(&dir.path().join("node"), ME, Bootstrap::No).expect("it opens");
         assert!(rows(&*data.open_state().expect("the state opens")) == new, "{step:?}");
-        let (_, groups) = data.open_wal(WalOptions::default()).expect("the log opens");
-        let log = &groups[&GroupId::SYSTEM];
+        let (_, log) = data.open_wal(WalOptions::default()).expect("the log opens");
         assert_eq!((log.purged_index, log.purged_term), (LogIndex::new(NEW), TERM), "{step:?}");
         assert!(log.entries.is_empty(), "{step:?}: the old log is gone");
     }

@@ -40,6 +40,7 @@ impl Overlay {
             }
             self.keys.truncate(start);
         }
+        assert!(self.keys.is_empty(), "each key belongs to a change since the mark");
     }
 
     /// Applies the changes to the store's scan of a range.

@@ -1,7 +1,7 @@
 //! Incremental snapshots: the rows in which a member's state differs from the sender's.
 //!
-//! The member [summarizes](summarize) its rows as hashes of groups. [`DeltaWriter`] narrows down the
-//! groups that differ, and writes the rows to replace or delete. The member verifies the [`Delta`]
+//! The member [summarizes](summarize) its rows as hashes of buckets. [`DeltaWriter`] narrows down the
+//! buckets that differ, and writes the rows to replace or delete. The member verifies the [`Delta`]
 //! against the hash of the sender's whole state before it changes anything. No code here knows what
 //! a table means, so a new table needs no change (decision 25).
 

@@ -1,4 +1,4 @@
-//! Hashes of groups of consecutive rows. Both sides must form the groups in the same way.
+//! Hashes of buckets of consecutive rows. Both sides must form the buckets in the same way.
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -9,16 +9,16 @@ use quorate_proto::raft::v1::{
 };
 use quorate_store::{Reader, Rows, StoreError};
 
-/// The weight of the largest groups. A small row weighs 1.
-pub(super) const GROUP_ROWS_MAX: u32 = 512;
+/// The weight of the largest buckets. A small row weighs 1.
+pub(super) const BUCKET_ROWS_MAX: u32 = 512;
 
 /// The weight of the rows that are compared at a time: at most about 32 MiB of values and 2 MiB of
 /// keys.
-const PAGE_ROWS: u32 = 32 * GROUP_ROWS_MAX;
+const PAGE_ROWS: u32 = 32 * BUCKET_ROWS_MAX;
 
 /// Consecutive rows.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Group {
+pub(super) struct Bucket {
     pub(super) after: Bytes,
     pub(super) last: Bytes,
     pub(super) hash: u64,
@@ -36,16 +36,16 @@ pub(super) fn hash_row(seed: u64, key: &[u8], value: &[u8]) -> u64 {
 }
 
 fn weight(key: &[u8], value: &[u8]) -> u32 {
-    (1 + key.len() / 128 + value.len() / 2_048).min(GROUP_ROWS_MAX as usize) as u32
+    (1 + key.len() / 128 + value.len() / 2_048).min(BUCKET_ROWS_MAX as usize) as u32
 }
 
-/// Takes the next group; returns its last key, its hash and its weight.
-pub(super) fn take_group(
+/// Takes the next bucket; returns its last key, its hash and its weight.
+pub(super) fn take_bucket(
     rows: &mut Rows<'_>,
     request: &SummarizeStateRequest,
 ) -> Result<Option<(Bytes, u64, u32)>, StoreError> {
     let (mut last, mut hash, mut taken) = (None, request.seed, 0);
-    while taken < request.group_rows.clamp(1, GROUP_ROWS_MAX)
+    while taken < request.bucket_rows.clamp(1, BUCKET_ROWS_MAX)
         && let Some((key, value)) = rows.next().transpose()?
     {
         hash = hash_row(hash, &key, &value);
@@ -71,7 +71,7 @@ pub fn summarize(
         let limit = if through.is_empty() { PAGE_ROWS } else { 2 * PAGE_ROWS };
         let mut rows = rows_in(reader, after, through);
         while read < limit
-            && let Some((last, hash, weight)) = take_group(&mut rows, request)?
+            && let Some((last, hash, weight)) = take_bucket(&mut rows, request)?
         {
             let shared = before.iter().zip(&last).take_while(|(one, other)| one == other).count();
             summary.shared_bytes.push(shared as u32);
@@ -83,24 +83,24 @@ pub fn summarize(
     Ok(summary)
 }
 
-/// The groups of a summary; `None` unless they cover exactly the requested ranges.
-pub(super) fn groups(ranges: &[Range], summary: &SummarizeStateResponse) -> Option<Vec<Group>> {
+/// The buckets of a summary; `None` unless they cover exactly the requested ranges.
+pub(super) fn buckets(ranges: &[Range], summary: &SummarizeStateResponse) -> Option<Vec<Bucket>> {
     let mut parts = summary.shared_bytes.iter().zip(&summary.suffixes).zip(&summary.hashes);
-    let (mut groups, mut last, mut read) = (Vec::new(), Bytes::new(), 0);
+    let (mut buckets, mut last, mut read) = (Vec::new(), Bytes::new(), 0);
     for range in ranges {
         let (mut after, is_open) = (range.after.clone(), range.through.is_empty());
         while is_open || after != range.through {
             let Some(((&shared, suffix), &hash)) = parts.next() else {
-                return is_open.then_some(groups);
+                return is_open.then_some(buckets);
             };
             last = [last.get(..shared as usize)?, suffix].concat().into();
             read += 1 + last.len() / 128;
             if last <= after || read > 2 * PAGE_ROWS as usize {
                 return None;
             }
-            groups.push(Group { after, last: last.clone(), hash });
+            buckets.push(Bucket { after, last: last.clone(), hash });
             after = last.clone();
         }
     }
-    parts.next().is_none().then_some(groups)
+    parts.next().is_none().then_some(buckets)
 }

@@ -1,6 +1,6 @@
 //! The sender of an incremental snapshot, without I/O.
 //!
-//! It handles one page of the receiver's rows at a time. It requests hashes of ever smaller groups
+//! It handles one page of the receiver's rows at a time. It requests hashes of ever smaller buckets
 //! for those that differ, down to single rows. Then it reads its own rows of the page, for the
 //! changes and for the hash of the whole state. The work and memory of a step are bounded.
 
@@ -13,7 +13,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::{
     format::{BLOCK_BYTES, BLOCK_END, Block, CONTINUED, MAGIC, RowChange},
-    summary::{self, GROUP_ROWS_MAX, Group, rows_in},
+    summary::{self, BUCKET_ROWS_MAX, Bucket, rows_in},
 };
 use crate::{
     rows::view::update,
@@ -24,7 +24,7 @@ use quorate_proto::raft::v1::{
 };
 use quorate_store::{Reader, StoreError};
 
-/// Into how many groups one that differs is divided.
+/// Into how many buckets one that differs is divided.
 const FAN_OUT: u32 = 8;
 
 /// What the caller of a [`DeltaWriter`] does next.
@@ -48,7 +48,7 @@ pub struct DeltaWriter {
     /// The rest of the page; it has no end after the receiver's last row.
     page: Range,
     /// The receiver's single rows in the parts of the page that differ.
-    theirs: VecDeque<Group>,
+    theirs: VecDeque<Bucket>,
     state_hash: Xxh3,
     block: Block,
     block_bytes: usize,
@@ -98,6 +98,7 @@ impl DeltaWriter {
                 return Ok(DeltaStep::Chunk(chunk));
             }
             if self.ended {
+                assert!(self.block.changes.is_empty(), "the trailer follows the last change");
                 let mut trailer = self.base.unwrap_or_default().to_be_bytes().to_vec();
                 trailer.extend(self.state_hash.digest128().to_be_bytes());
                 self.chunks_hash.update(&trailer);
@@ -114,21 +115,22 @@ impl DeltaWriter {
     /// If it is malformed, the receiver has deleted a row that is compared, or the store cannot be read.
     pub fn compare(&mut self, summary: &SummarizeStateResponse) -> Result<(), SnapshotError> {
         let has_moved = *self.base.get_or_insert(summary.applied_index) != summary.applied_index;
-        let groups = summary::groups(&mem::take(&mut self.request.ranges), summary);
-        if has_moved && groups.is_none() {
+        let buckets = summary::buckets(&mem::take(&mut self.request.ranges), summary);
+        if has_moved && buckets.is_none() {
             return Err(SnapshotError::BaseChanged);
         }
-        let groups = groups.ok_or(SnapshotError::Delta("the receiver's summary is malformed"))?;
-        if self.request.group_rows == 1 {
-            self.theirs = groups.into();
+        let buckets = buckets.ok_or(SnapshotError::Delta("the receiver's summary is malformed"))?;
+        if self.request.bucket_rows == 1 {
+            self.theirs = buckets.into();
             return Ok(());
         }
-        if self.request.group_rows == GROUP_ROWS_MAX {
-            self.page.through = groups.last().map(|group| group.last.clone()).unwrap_or_default();
+        if self.request.bucket_rows == BUCKET_ROWS_MAX {
+            self.page.through =
+                buckets.last().map(|bucket| bucket.last.clone()).unwrap_or_default();
         }
-        for Group { after, last, hash } in groups {
+        for Bucket { after, last, hash } in buckets {
             let mut rows = rows_in(self.reader.as_ref(), &after, &last);
-            if summary::take_group(&mut rows, &self.request)?.is_some_and(|ours| ours.1 == hash) {
+            if summary::take_bucket(&mut rows, &self.request)?.is_some_and(|ours| ours.1 == hash) {
                 continue;
             }
             match self.request.ranges.last_mut() {
@@ -136,7 +138,7 @@ impl DeltaWriter {
                 _ => self.request.ranges.push(Range { after, through: last }),
             }
         }
-        self.request.group_rows /= FAN_OUT;
+        self.request.bucket_rows /= FAN_OUT;
         Ok(())
     }
 
@@ -161,13 +163,15 @@ impl DeltaWriter {
     }
 
     fn next_page(&mut self) {
+        assert!(self.theirs.is_empty(), "each of the receiver's rows was compared");
         self.page.after = mem::take(&mut self.page.through);
         self.request.ranges = vec![self.page.clone()];
-        self.request.group_rows = GROUP_ROWS_MAX;
+        self.request.bucket_rows = BUCKET_ROWS_MAX;
     }
 
     /// Continues the page until there is a chunk or the page ends.
     fn write_page(&mut self) -> Result<(), StoreError> {
+        assert!(self.request.ranges.is_empty(), "a page is compared before it is written");
         let (reader, is_last) = (Arc::clone(&self.reader), self.page.through.is_empty());
         for row in rows_in(reader.as_ref(), &self.page.after, &self.page.through) {
             let (key, value) = row?;
@@ -199,7 +203,7 @@ impl DeltaWriter {
         Ok(())
     }
 
-    fn take_theirs(&mut self, fits: impl Fn(&Bytes) -> bool) -> Option<Group> {
+    fn take_theirs(&mut self, fits: impl Fn(&Bytes) -> bool) -> Option<Bucket> {
         self.theirs.front().filter(|row| fits(&row.last))?;
         self.theirs.pop_front()
     }

@@ -1,12 +1,11 @@
-//! The state of one group in the log, and how records change it, both while writing and while
-//! recovering.
+//! The state of the log, and how records change it, both while writing and while recovering.
 
 use std::collections::VecDeque;
 
 use quorate_raft::{Entry, HardMark, HardState, LogMark, LogStart};
 use quorate_types::{LogIndex, LogTime, Planted, Term, planted};
 
-/// Which entries of the system group a start loads into memory. The default loads all.
+/// Which entries a start loads into memory. The default loads all.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Loaded {
     /// The entries from this index on are always loaded.
@@ -20,9 +19,9 @@ pub(super) fn memory_bytes(entry: &Entry) -> u64 {
     entry.payload.len() as u64 + 64
 }
 
-/// The content of a group's log after a start.
+/// The content of the log after a start.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct RecoveredGroup {
+pub struct RecoveredLog {
     /// The term, the vote and the commit index at that time.
     pub hard: HardState,
     /// The term of the leader whose log this is.
@@ -37,7 +36,7 @@ pub struct RecoveredGroup {
     pub entries: Vec<Entry>,
 }
 
-impl RecoveredGroup {
+impl RecoveredLog {
     /// The index of the last entry; that of the last removed one if there is none.
     #[must_use]
     pub fn last_index(&self) -> LogIndex {
@@ -57,16 +56,16 @@ impl RecoveredGroup {
     }
 }
 
-/// The state of a group without its entries.
+/// The state of the log without its entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct GroupState {
+pub(super) struct LogState {
     pub(super) hard: HardState,
     pub(super) leader_term: Term,
     pub(super) start: LogStart,
     pub(super) last: LogIndex,
 }
 
-impl GroupState {
+impl LogState {
     /// Applies an append; `None` if its entries do not follow the log.
     #[must_use]
     pub(super) fn append(
@@ -104,20 +103,20 @@ impl GroupState {
     }
 }
 
-/// A group while the log is written.
+/// The log while it is written.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Group {
-    pub(super) state: GroupState,
+pub(super) struct LiveLog {
+    pub(super) state: LogState,
     /// The first kept index of each term, with the term.
     pub(super) terms: VecDeque<(LogIndex, Term)>,
 }
 
-impl Group {
-    pub(super) fn recovered(log: &GroupLog) -> Self {
-        let mut group = Self { state: log.state, terms: log.unloaded.clone() };
-        log.entries.iter().for_each(|entry| group.note_term(entry));
-        group.purge(log.state.start);
-        group
+impl LiveLog {
+    pub(super) fn recovered(log: &Replay) -> Self {
+        let mut live = Self { state: log.state, terms: log.unloaded.clone() };
+        log.entries.iter().for_each(|entry| live.note_term(entry));
+        live.purge(log.state.start);
+        live
     }
 
     /// Whether the log holds the last entry of a snapshot, so that later entries can stay.
@@ -172,10 +171,10 @@ impl Group {
     }
 }
 
-/// A group while the log is recovered.
+/// The log while it is recovered.
 #[derive(Debug, Default)]
-pub(super) struct GroupLog {
-    pub(super) state: GroupState,
+pub(super) struct Replay {
+    pub(super) state: LogState,
     /// Entries up to this index are in deleted segments; in the end, the start must be at least
     /// here.
     absent: LogIndex,
@@ -186,9 +185,9 @@ pub(super) struct GroupLog {
     unloaded: VecDeque<(LogIndex, Term)>,
 }
 
-impl GroupLog {
-    /// A group with the state at the start of the oldest segment.
-    pub(super) fn opened(state: GroupState) -> Self {
+impl Replay {
+    /// A log with the state at the start of the oldest segment.
+    pub(super) fn opened(state: LogState) -> Self {
         Self { state, absent: state.last, ..Self::default() }
     }
 
@@ -250,8 +249,12 @@ impl GroupLog {
         (first <= self.absent).then_some((first, self.absent))
     }
 
-    pub(super) fn finish(self) -> RecoveredGroup {
-        RecoveredGroup {
+    pub(super) fn finish(self) -> RecoveredLog {
+        let bytes: u64 = self.entries.iter().map(memory_bytes).sum();
+        assert_eq!(self.bytes, bytes, "the size of the loaded entries is counted");
+        let ends = self.entries.back().is_none_or(|entry| entry.index == self.state.last);
+        assert!(ends, "the last entry of the log is loaded");
+        RecoveredLog {
             hard: self.state.hard,
             leader_term: self.state.leader_term,
             purged_index: self.state.start.index,
