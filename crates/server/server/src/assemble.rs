@@ -110,12 +110,12 @@ impl Server {
         let certificates = Certificates::read(&config)?;
         // Lock the directory before binding ports: if a node is started twice, that error is more
         // specific.
-        let bootstrap = match (config.bootstrap, config.join.is_empty()) {
+        let bootstrap = match (config.given.bootstrap, config.join.is_empty()) {
             (true, _) => Bootstrap::Yes,
             (false, false) => Bootstrap::Join,
             (false, true) => Bootstrap::No,
         };
-        let data = DataDir::open(&config.data_dir, config.id, bootstrap)?;
+        let data = DataDir::open(&config.given.data_dir, config.id, bootstrap)?;
         let consensus = Dedicated::start("consensus").map_err(|why| Error::Io {
             what: "cannot start the thread for consensus".to_owned(),
             why,
@@ -125,7 +125,7 @@ impl Server {
             join(&config, &data, bound.addresses, certificates.peer.as_ref()).await?;
         }
         config.id = data.identity().node_id;
-        let spans = Spans::open(&config.otlp_endpoint, config.id)
+        let spans = Spans::open(&config.given.otlp_endpoint, config.id)
             .map_err(|why| Error::Start(format!("--otlp-endpoint: {why}")))?;
         let addresses = bound.addresses;
         let metrics = Metrics::new();
@@ -133,7 +133,7 @@ impl Server {
             what: "cannot start the threads for SQL".to_owned(),
             why,
         })?;
-        let lab = config.lab.then(Arc::<LinkLab>::default);
+        let lab = config.given.lab.then(Arc::<LinkLab>::default);
         if lab.is_some() {
             tracing::warn!(
                 node = %config.id,
@@ -142,7 +142,7 @@ impl Server {
         }
         let options = PeerOptions {
             incoming_dir: data.incoming_path(),
-            snapshot_rate: config.snapshot_rate,
+            snapshot_rate: config.given.snapshot_rate,
             metrics: metrics.clone(),
             tls: certificates.peer.clone(),
             lab,
@@ -157,8 +157,8 @@ impl Server {
         let handle = running.handle().clone();
         consensus.within(|| transport.start(&handle));
         // The node does not need the file, and must start on a full disk.
-        if let Err(error) = addresses.write(&config.data_dir) {
-            let dir = config.data_dir.display();
+        if let Err(error) = addresses.write(&config.given.data_dir) {
+            let dir = config.given.data_dir.display();
             tracing::warn!(%dir, %error, "cannot write the file with the addresses");
         }
         tracing::info!(
@@ -166,7 +166,7 @@ impl Server {
             admin = %addresses.admin, tls = certificates.client.is_some(),
             peer_tls = certificates.peer.is_some(), "serving"
         );
-        let registration = registration(&handle, addresses, config.zone, config.weight);
+        let registration = registration(&handle, addresses, config.given.zone, config.given.weight);
         let node =
             Opened { running, transport, registration, spans, metrics, certificates, consensus };
         let limits = Limits {
@@ -175,10 +175,10 @@ impl Server {
             probe_targets: config.discovery.probe_targets,
             pool,
         };
-        let server = Self::serve(bound, node, limits, config.slow_request);
+        let server = Self::serve(bound, node, limits, config.given.slow_request);
         server.leaving.spawn(
             "scrub",
-            handle.scrub_regularly(Arc::clone(&server.transport), config.scrub_interval),
+            handle.scrub_regularly(Arc::clone(&server.transport), config.given.scrub_interval),
         );
         Ok(server)
     }
@@ -373,13 +373,13 @@ fn open(
         transport: Arc::clone(&transport) as _,
         consensus,
         tuning: Tuning {
-            heartbeat_interval: config.heartbeat_interval,
-            election_timeout_min: config.election_timeout_min,
-            election_timeout_max: config.election_timeout_max,
-            retained_log_bytes: config.retained_log_bytes,
-            min_free_disk: config.min_free_disk,
-            index_memory: config.index_memory,
-            feature_level_max: config.feature_level_max,
+            heartbeat_interval: config.given.heartbeat_interval,
+            election_timeout_min: config.given.election_timeout_min,
+            election_timeout_max: config.given.election_timeout_max,
+            retained_log_bytes: config.given.retained_log_bytes,
+            min_free_disk: config.given.min_free_disk,
+            index_memory: config.given.index_memory,
+            feature_level_max: config.given.feature_level_max,
             calls_max: config.limits.calls_max,
             waiters_max: config.limits.waits_max,
             ..Tuning::default()

@@ -5,7 +5,7 @@ use std::{future::Future, pin::Pin};
 use crate::{
     Error, Scope, Server, Sources, descriptors,
     settings::reload::Reloader,
-    signals::{Signals, Stop, Told},
+    signals::{Request, Signals, Stop},
     supervisor, telemetry,
 };
 
@@ -25,7 +25,7 @@ async fn run_until_stopped(sources: Sources) -> Result<(), Error> {
     telemetry::init(config.log_format, &config.log_level)?;
     let mut config = config.validate()?;
     descriptors::reserve(&mut config)?;
-    let mut signals = Signals::take(config.stop_on_stdin_close)
+    let mut signals = Signals::take(config.given.stop_on_stdin_close)
         .map_err(|why| Error::Io { what: "cannot install signal handlers".to_owned(), why })?;
     let mut server = tokio::select! {
         started = Server::start(config) => started?,
@@ -42,10 +42,10 @@ async fn run_until_stopped(sources: Sources) -> Result<(), Error> {
             }
             scope = &mut removal => break (scope, true),
             () = settings.changed() => {}
-            told = signals.next() => match told {
-                Told::Stop(Stop::Signal) => break (Scope::Node, false),
-                Told::Stop(Stop::StdinClosed) => break (Scope::Cluster, false),
-                Told::Reload => {
+            request = signals.next() => match request {
+                Request::Stop(Stop::Signal) => break (Scope::Node, false),
+                Request::Stop(Stop::StdinClosed) => break (Scope::Cluster, false),
+                Request::Reload => {
                     server.reload();
                     settings.read();
                 }

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, path::PathBuf};
 use serde::{Deserialize, Serialize, de::IgnoredAny};
 use serde_json::{Map, Value, json};
 
-use crate::{Config, ConfigError, Settings};
+use crate::{Config, ConfigError, Settings, settings::flag::variable};
 use quorate_config::{Builder, Format, Source};
 use quorate_types::Duration;
 
@@ -51,7 +51,7 @@ impl Sources {
         }
         for (name, value) in table(&self.overrides)? {
             let source = match self.from_variables.contains(&name) {
-                true => Source::Variable(format!("QUORATE_{}", name.to_uppercase())),
+                true => Source::Variable(variable(&name)),
                 false => Source::Flag,
             };
             layers = layers.values(source, json!({ "node": { name: value } }));

@@ -70,7 +70,7 @@ fn faults_on_purpose_stay_on_this_machine() {
 }
 
 #[test]
-fn an_address_nobody_can_reach_is_not_advertised() {
+fn an_unreachable_address_is_not_advertised() {
     assert!(refusal(|c| c.advertise = "0.0.0.0:7401".into()).starts_with("--advertise"));
     assert!(refusal(|c| c.advertise = "host:0".into()).starts_with("--advertise"));
     assert!(refusal(|c| c.peer_advertise = "host".into()).starts_with("--peer-advertise"));
@@ -107,7 +107,7 @@ fn spans_go_to_a_collector_only_where_the_program_can_send_them() {
 }
 
 #[test]
-fn timeouts_leave_room_for_heartbeats() {
+fn timeouts_leave_time_for_heartbeats() {
     let ms = Duration::from_millis;
     assert!(refusal(|c| c.heartbeat_interval = ms(1)).starts_with("--heartbeat-interval"));
     assert!(refusal(|c| c.heartbeat_interval = ms(101)).starts_with("--election-timeout-min"));

@@ -1,0 +1,221 @@
+//! The settings of a node, each declared once.
+//!
+//! A row has the name, the type, the default as a user would write it, and the form of the flag.
+//! Without a default, the value is empty or false. The first paragraph of the documentation is the
+//! flag's help. `index_memory` is also `--index-memory` and `QUORATE_INDEX_MEMORY`.
+
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+use super::{
+    declare::settings,
+    flag::{Choices, bytes, choice, duration, input, switch, value},
+    layer::{bytes_text, duration_text},
+};
+use quorate_api::OverloadControl;
+use quorate_types::Duration;
+
+/// The heading of the certificate flags in the help.
+const TLS: &str = "TLS options; files are reloaded when they change and on SIGHUP";
+
+const LOG_FORMATS: Choices = &[("text", "Plain text"), ("json", "One JSON object per line")];
+
+const OVERLOAD_CONTROLS: Choices = &[
+    ("adaptive", "A limit that follows the latency, and load shedding by request class"),
+    ("fixed", "Only the fixed limits"),
+];
+
+/// The log format.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum LogFormat {
+    /// Plain text.
+    #[default]
+    Text,
+    /// One JSON object per line.
+    Json,
+}
+
+settings! {
+    /// Node id, unique in the cluster; required with --bootstrap. 0 is the id in the data
+    /// directory, or with --join one that the cluster assigns.
+    ///
+    /// An id is never changed or used again.
+    id: u64 = "0", value("ID");
+    /// Directory for the node's data.
+    ///
+    /// Required.
+    data_dir: PathBuf, value("DIR");
+    /// Address to listen on for clients.
+    ///
+    /// Port 0 uses any free port, as for the other listeners.
+    listen: String = "127.0.0.1:7401", value("IP:PORT");
+    /// Address to listen on for peers.
+    peer_listen: String = "127.0.0.1:7411", value("IP:PORT");
+    /// Address to serve health checks and metrics on, over HTTP.
+    admin_listen: String = "127.0.0.1:7421", value("IP:PORT");
+    /// Address that clients should connect to.
+    advertise: String, value("HOST:PORT").if_empty("the --listen address");
+    /// Address that peers should connect to.
+    ///
+    /// If `initial_cluster` does not list this node, the default is the `peer_listen` address.
+    peer_advertise: String, value("HOST:PORT").if_empty("from --initial-cluster");
+    /// Zone of this node, reported to clients.
+    zone: String, value("ZONE");
+    /// Weight of this node for clients that balance by weight; 1 to 65535.
+    weight: u32 = "1", value("N");
+    /// Addresses that probes of instances may go to: none, or a list of own-address, own-host and
+    /// networks such as 10.0.0.0/8.
+    probe_targets: String = "own-address", value("TARGET,...");
+    /// Address to answer DNS queries on, over UDP and TCP.
+    dns_listen: String, value("IP:PORT").if_empty("off");
+    /// Domain of the DNS queries.
+    ///
+    /// At most 100 bytes.
+    dns_domain: String = "quorate", value("NAME");
+    /// Create a new cluster if the data directory is empty.
+    bootstrap: bool, switch();
+    /// The founding members and their peer addresses; the same on each of them.
+    ///
+    /// A node with an empty data directory creates the cluster with them. Later the list is
+    /// optional and only gives addresses.
+    initial_cluster: String, value("ID=HOST:PORT,...");
+    /// Join the cluster of these members (peer addresses) if the data directory is empty.
+    join: String, value("HOST:PORT,...");
+    /// Create the cluster from a backup; needs --bootstrap and the same file on every initial node;
+    /// `-` reads standard input.
+    restore: PathBuf, input("FILE");
+    /// Allow plaintext on addresses other than loopback.
+    insecure_listen: bool, switch();
+    /// Server certificate for clients (PEM, with intermediates).
+    tls_cert: PathBuf, value("FILE").heading(TLS).if_empty("plaintext");
+    /// Private key of --tls-cert (PEM).
+    tls_key: PathBuf, value("FILE").heading(TLS);
+    /// Require client certificates signed by one of these CAs (PEM).
+    tls_client_ca: PathBuf, value("FILE").heading(TLS).if_empty("not required");
+    /// Certificate for connections between peers, in both directions (PEM).
+    peer_tls_cert: PathBuf, value("FILE").heading(TLS).if_empty("plaintext");
+    /// Private key of --peer-tls-cert (PEM).
+    peer_tls_key: PathBuf, value("FILE").heading(TLS);
+    /// CAs that sign the peers' certificates (PEM); peers always require certificates.
+    peer_tls_ca: PathBuf, value("FILE").heading(TLS);
+    /// Name that every peer's certificate must be valid for.
+    peer_tls_name: String, value("NAME").heading(TLS).if_empty("the host in the peer's address");
+    /// Log format: text or json.
+    log_format: LogFormat = "text", choice("FORMAT", LOG_FORMATS);
+    /// Log level, or directives such as info,quorate_raft=debug.
+    log_level: String = "info", value("LEVEL");
+    /// Stop when standard input closes; `up` passes this flag.
+    #[serde(skip)]
+    stop_on_stdin_close: bool, switch().hidden();
+    /// Interval of a leader's heartbeats.
+    ///
+    /// 5 ms to 10 s.
+    #[serde(deserialize_with = "duration_text")]
+    heartbeat_interval: Duration = "50ms", duration();
+    /// Minimum time without a heartbeat after which a follower starts an election.
+    ///
+    /// At least 3 heartbeat intervals.
+    #[serde(deserialize_with = "duration_text")]
+    election_timeout_min: Duration = "300ms", duration();
+    /// Maximum of that time; each follower picks a random one.
+    ///
+    /// More than the minimum.
+    #[serde(deserialize_with = "duration_text")]
+    election_timeout_max: Duration = "600ms", duration();
+    /// Bytes of applied log to keep for followers that lag behind; beyond 4MiB on disk, and only
+    /// while one needs it.
+    ///
+    /// At least 1 MiB.
+    #[serde(deserialize_with = "bytes_text")]
+    retained_log_bytes: u64 = "1GiB", bytes();
+    /// How often the members' states are compared in the background; 0 disables it.
+    ///
+    /// At least 1 s otherwise.
+    #[serde(deserialize_with = "duration_text")]
+    scrub_interval: Duration = "24h", duration();
+    /// Log requests that take at least this long, with the time of each stage; 0 disables it.
+    #[serde(deserialize_with = "duration_text")]
+    slow_request: Duration = "500ms", duration();
+    /// Export requests as OpenTelemetry spans to this collector; needs a build with feature `otel`.
+    otlp_endpoint: String, value("http://HOST:PORT");
+    /// Maximum bytes per second for sending snapshots; 0 for no limit.
+    ///
+    /// For all peers together; at least 1 MiB.
+    snapshot_rate: u64 = "67108864", value("BYTES");
+    /// Minimum free disk space; below it, writes are rejected; 0 disables the check.
+    #[serde(deserialize_with = "bytes_text")]
+    min_free_disk: u64 = "256MiB", bytes();
+    /// Memory for the index of keys; above it, new keys are rejected; 0 is no limit.
+    #[serde(deserialize_with = "bytes_text")]
+    index_memory: u64 = "4GiB", bytes();
+    /// Keep the cluster's feature level at or below this, so that an upgrade can be undone; 0 is no
+    /// limit.
+    feature_level_max: u32 = "0", value("N");
+    /// Maximum number of concurrent reads and writes; more are rejected.
+    ///
+    /// At least 1.
+    calls_max: usize = "4096", value("N");
+    /// Overload control: adaptive or fixed.
+    overload_control: OverloadControl = "adaptive", choice("HOW", OVERLOAD_CONTROLS);
+    /// Maximum number of calls that wait for a lock.
+    ///
+    /// At least 1.
+    waits_max: usize = "16384", value("N");
+    /// Maximum number of open streams; session keep-alive streams have a limit of the same size.
+    ///
+    /// At least 1.
+    streams_max: usize = "16384", value("N");
+    /// Maximum number of SQL statements that clients run at the same time.
+    ///
+    /// At least 1.
+    sql_queries_max: usize = "128", value("N");
+    /// Memory for all SQL queries; interactive ones get at most half.
+    ///
+    /// At least 16 MiB.
+    #[serde(deserialize_with = "bytes_text")]
+    sql_memory: u64 = "512MiB", bytes();
+    /// Memory for one interactive SQL query.
+    ///
+    /// At least 1 MiB.
+    #[serde(deserialize_with = "bytes_text")]
+    sql_query_memory: u64 = "128MiB", bytes();
+    /// Maximum number of client connections; more are closed.
+    ///
+    /// At least 1.
+    connections_max: usize = "4096", value("N");
+    /// Maximum number of peer connections; more are closed.
+    ///
+    /// At least 1.
+    peer_connections_max: usize = "256", value("N");
+    /// Maximum number of concurrent calls and streams per connection.
+    ///
+    /// At least 1.
+    streams_per_connection_max: u32 = "4096", value("N");
+    /// Maximum size of a message from a client, in bytes.
+    ///
+    /// 64 KiB to 64 MiB.
+    message_bytes_max: usize = "8388608", value("BYTES");
+    /// Maximum size of a call's headers, in bytes.
+    ///
+    /// 4 KiB to 1 MiB.
+    header_bytes_max: u32 = "16384", value("BYTES");
+    /// Time limit for a TLS handshake, and for the first bytes of a connection.
+    ///
+    /// 100 ms to 1 min.
+    #[serde(deserialize_with = "duration_text")]
+    handshake_timeout: Duration = "5s", duration();
+    /// Idle time after which a client connection is probed.
+    ///
+    /// 1 s to 1 h.
+    #[serde(deserialize_with = "duration_text")]
+    keepalive_interval: Duration = "20s", duration();
+    /// Time limit for the answer to that probe before the connection is closed.
+    ///
+    /// 1 s to 1 h.
+    #[serde(deserialize_with = "duration_text")]
+    keepalive_timeout: Duration = "10s", duration();
+    /// Let clients inject faults into this node's links (`quorate lab`); needs loopback addresses.
+    lab: bool, switch();
+}
