@@ -22,12 +22,12 @@ pub(super) type Answered = Result<Response<Body>, BoxError>;
 /// first attempt uses the original headers, which have capacity for additions.
 pub(super) fn head(first: &Parts, before: u32, due: Option<Due>) -> Parts {
     let mut parts = first.clone();
-    let told = parts.headers.get(PREVIOUS_ATTEMPTS).and_then(|told| told.to_str().ok());
-    let further_out = told.and_then(|told| told.parse().ok()).unwrap_or(0);
+    let reported = parts.headers.get(PREVIOUS_ATTEMPTS).and_then(|reported| reported.to_str().ok());
+    let further_out = reported.and_then(|reported| reported.parse().ok()).unwrap_or(0);
     let before = before.saturating_add(further_out);
     parts.headers.insert(PREVIOUS_ATTEMPTS, HeaderValue::from(before));
     if let Some(due) = due {
-        due.tell(&mut parts.headers);
+        due.write_timeout(&mut parts.headers);
     }
     parts
 }

@@ -166,9 +166,9 @@ mod tests {
     }
 
     #[test]
-    fn what_came_over_the_wire_is_believed_only_where_the_caller_says_so() {
-        let told = from_refusal(refusal(Reason::NotLeader, "of a service further on"));
-        let doubted = Failure::of(&Ok(told.into_http()), false).expect("it passes");
+    fn what_came_over_the_wire_is_believed_only_where_the_caller_allows_it() {
+        let reported = from_refusal(refusal(Reason::NotLeader, "of a service further on"));
+        let doubted = Failure::of(&Ok(reported.into_http()), false).expect("it passes");
         assert!(!doubted.not_done && matches!(doubted.asked, Asked::After(_)), "{doubted:?}");
         assert!(doubted.claims_not_done, "the layers above may rely on it");
         let here = Refusal {
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn what_others_answer_is_doubtful_also_where_it_invites_back() {
+    fn what_others_answer_is_doubtful_even_if_it_invites_back() {
         let plain = of(Status::unavailable("a proxy")).expect("it passes");
         assert!(!plain.not_done && plain.asked == Asked::Nothing);
         assert_eq!(of(Status::resource_exhausted("too large")), None);
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_tell_whether_the_request_left() {
+    fn errors_report_whether_the_request_left() {
         let not_done = |failure: Option<Failure>| failure.expect("it passes").not_done;
         assert!(not_done(of_error(NotSent::status("nowhere".into(), None))));
         let refused = h2::Error::from(h2::Reason::REFUSED_STREAM);

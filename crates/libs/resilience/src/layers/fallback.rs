@@ -21,7 +21,6 @@ use http::{Extensions, HeaderMap, HeaderValue, Request, Response, Uri, header::C
 use http_body::{Body as HttpBody, Frame};
 use prost::Message;
 use tonic::{Code, Status, body::Body};
-use tower::{Layer, Service};
 
 use super::{BoxError, BoxFuture, is_failure, outcome::status_of};
 
@@ -145,35 +144,14 @@ impl fmt::Debug for GrpcFallbackLayer {
     }
 }
 
-impl<S> Layer<S> for GrpcFallbackLayer {
-    type Service = GrpcFallback<S>;
-
-    fn layer(&self, inner: S) -> GrpcFallback<S> {
-        GrpcFallback { inner, layer: self.clone() }
-    }
+layer! {
+    /// A service with a fallback, from [`GrpcFallbackLayer`].
+    GrpcFallback from GrpcFallbackLayer
 }
 
-/// A service with a fallback, from [`GrpcFallbackLayer`].
-#[derive(Clone, Debug)]
-pub struct GrpcFallback<S> {
-    inner: S,
-    layer: GrpcFallbackLayer,
-}
-
-impl<S> Service<Request<Body>> for GrpcFallback<S>
-where
-    S: Service<Request<Body>, Response = Response<Body>> + Clone + Send + 'static,
-    S::Error: Into<BoxError> + Send + 'static,
-    S::Future: Send + 'static,
-{
-    type Response = Response<Body>;
-    type Error = BoxError;
-    type Future = BoxFuture<Result<Response<Body>, BoxError>>;
-
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
-        self.inner.poll_ready(context).map_err(Into::into)
-    }
-
+service!(
+    GrpcFallback<S>,
+    BoxError,
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let layer = self.layer.clone();
         layer.counters[0].fetch_add(1, Relaxed);
@@ -196,7 +174,7 @@ where
             }
         })
     }
-}
+);
 
 /// A response to a unary call: this message with the status OK.
 #[must_use]
@@ -244,7 +222,7 @@ mod tests {
     use proptest::prelude::*;
     use tonic::client::Grpc;
     use tonic_prost::ProstCodec;
-    use tower::service_fn;
+    use tower::{Layer as _, service_fn};
 
     use super::*;
     use quorate_proto::kv::v1::{RangeRequest, RangeResponse};

@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn the_number_of_keys_is_bounded_and_idle_ones_make_room() {
+    fn the_number_of_keys_is_bounded_and_idle_ones_are_evicted() {
         let key_of: KeyOf = Arc::new(|request| request.uri().path().into());
         let keyed = Keyed::new(Some(key_of), 2, Arc::new(Machine::default()));
         let at = |millis| Instant::ZERO.after(Duration::from_millis(millis));

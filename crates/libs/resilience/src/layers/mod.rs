@@ -4,43 +4,69 @@
 //! [`crate`], and applies its decisions. The result of a call is read from headers or trailers. If
 //! a layer rejects a call, it returns a response with a status and details, which other layers can
 //! read like any other response.
+//!
+//! All layers except the circuit breaker need the feature `all-layers`, which is on by default.
+//! Quorate's own client and server do not use them.
 
+#![cfg_attr(
+    not(feature = "all-layers"),
+    expect(dead_code, reason = "the shared modules also serve the layers that are left out")
+)]
+
+#[macro_use]
+mod service;
+
+#[cfg(feature = "all-layers")]
 mod attempts;
 pub mod circuit_breaker;
 pub mod concurrency_limit;
 pub mod deadline;
+#[cfg(feature = "all-layers")]
 mod failure;
+#[cfg(feature = "all-layers")]
 pub mod fallback;
+#[cfg(feature = "all-layers")]
 pub mod hedge;
 mod keyed;
 pub mod load_shed;
 mod marks;
 mod outcome;
+#[cfg(feature = "all-layers")]
 pub mod rate_limit;
 mod refusal;
+#[cfg(feature = "all-layers")]
 mod replay;
+#[cfg(feature = "all-layers")]
 pub mod retry;
 pub mod scope;
-#[cfg(test)]
+#[cfg(all(test, feature = "all-layers"))]
 mod tests;
 
 use std::{future::Future, pin::Pin};
 
 pub use circuit_breaker::{CircuitBreakerHandle, GrpcCircuitBreaker, GrpcCircuitBreakerLayer};
+pub use concurrency_limit::ConcurrencyLimitHandle;
+#[cfg(feature = "all-layers")]
 pub use concurrency_limit::{
-    BulkheadHandle, ConcurrencyLimitHandle, GrpcBulkhead, GrpcBulkheadLayer, GrpcConcurrencyLimit,
+    BulkheadHandle, GrpcBulkhead, GrpcBulkheadLayer, GrpcConcurrencyLimit,
     GrpcConcurrencyLimitLayer,
 };
-pub use deadline::{
-    Due, GrpcDeadline, GrpcDeadlineLayer, GrpcServerDeadline, GrpcServerDeadlineLayer, timeout_in,
-};
+pub use deadline::{Due, timeout_in};
+#[cfg(feature = "all-layers")]
+pub use deadline::{GrpcDeadline, GrpcDeadlineLayer, GrpcServerDeadline, GrpcServerDeadlineLayer};
+#[cfg(feature = "all-layers")]
 pub use fallback::{GrpcFallback, GrpcFallbackLayer};
+#[cfg(feature = "all-layers")]
 pub use hedge::{GrpcHedge, GrpcHedgeLayer};
-pub use load_shed::{GrpcLoadShed, GrpcLoadShedLayer, LoadShedHandle};
+pub use load_shed::LoadShedHandle;
+#[cfg(feature = "all-layers")]
+pub use load_shed::{GrpcLoadShed, GrpcLoadShedLayer};
 pub use marks::{NotSent, Repeatable, Tried};
 pub use outcome::{Outcome, code_in, code_of, is_failure, observe};
+#[cfg(feature = "all-layers")]
 pub use rate_limit::{GrpcRateLimit, GrpcRateLimitLayer, RateLimitHandle};
 pub use refusal::REFUSAL_DOMAIN;
+#[cfg(feature = "all-layers")]
 pub use retry::{GrpcRetry, GrpcRetryLayer};
 pub use scope::Scope;
 

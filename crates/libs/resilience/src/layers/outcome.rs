@@ -101,8 +101,8 @@ pub fn code_of<B>(response: &Response<B>) -> Option<Code> {
 /// As [`code_of`], with all details in the headers.
 pub(super) fn status_of<B>(response: &Response<B>) -> Option<Status> {
     let code = code_of(response)?;
-    let told = Status::from_header_map(response.headers());
-    Some(told.unwrap_or_else(|| {
+    let reported = Status::from_header_map(response.headers());
+    Some(reported.unwrap_or_else(|| {
         Status::new(code, format!("HTTP status {} instead of a gRPC status", response.status()))
     }))
 }
@@ -207,14 +207,14 @@ mod tests {
 
     use super::*;
 
-    type Told = Arc<Mutex<Vec<Outcome>>>;
+    type Reported = Arc<Mutex<Vec<Outcome>>>;
 
-    fn watched(frames: Vec<Result<Frame<Bytes>, Status>>) -> (Response<Body>, Told) {
-        let told = Told::default();
+    fn watched(frames: Vec<Result<Frame<Bytes>, Status>>) -> (Response<Body>, Reported) {
+        let reported = Reported::default();
         let body = Body::new(StreamBody::new(tokio_stream::iter(frames)));
-        let tell = Arc::clone(&told);
-        let tell = move |outcome| tell.lock().expect("not poisoned").push(outcome);
-        (observe(Response::new(body), tell), told)
+        let notifier = Arc::clone(&reported);
+        let notifier = move |outcome| notifier.lock().expect("not poisoned").push(outcome);
+        (observe(Response::new(body), notifier), reported)
     }
 
     fn trailers(code: &str) -> Result<Frame<Bytes>, Status> {
@@ -228,34 +228,34 @@ mod tests {
     }
 
     async fn outcome_of(frames: Vec<Result<Frame<Bytes>, Status>>) -> Vec<Outcome> {
-        let (response, told) = watched(frames);
+        let (response, reported) = watched(frames);
         let _ = response.into_body().collect().await;
-        told.lock().expect("not poisoned").clone()
+        reported.lock().expect("not poisoned").clone()
     }
 
     #[tokio::test]
-    async fn the_end_is_told_once_and_from_where_it_stands() {
+    async fn the_end_is_reported_once_and_from_where_it_stands() {
         use Outcome::{Broken, Cancelled, Status as Ended};
         assert_eq!(outcome_of(vec![data(), trailers("0")]).await, [Ended(Code::Ok)]);
         assert_eq!(outcome_of(vec![data(), trailers("14")]).await, [Ended(Code::Unavailable)]);
         assert_eq!(outcome_of(vec![data()]).await, [Broken], "no status came");
         assert_eq!(outcome_of(vec![data(), Err(Status::internal("reset"))]).await, [Broken]);
-        let (response, told) = watched(vec![data(), trailers("0")]);
+        let (response, reported) = watched(vec![data(), trailers("0")]);
         drop(response);
-        assert_eq!(*told.lock().expect("not poisoned"), [Cancelled]);
+        assert_eq!(*reported.lock().expect("not poisoned"), [Cancelled]);
     }
 
     #[tokio::test]
-    async fn a_status_in_the_headers_is_told_at_once() {
-        let told = Told::default();
-        let tell = Arc::clone(&told);
+    async fn a_status_in_the_headers_is_reported_at_once() {
+        let reported = Reported::default();
+        let notifier = Arc::clone(&reported);
         let response = Status::resource_exhausted("full").into_http::<Body>();
         let response =
-            observe(response, move |outcome| tell.lock().expect("no panic").push(outcome));
+            observe(response, move |outcome| notifier.lock().expect("no panic").push(outcome));
         let expected = [Outcome::Status(Code::ResourceExhausted)];
-        assert_eq!(*told.lock().expect("no panic"), expected);
+        assert_eq!(*reported.lock().expect("no panic"), expected);
         drop(response);
-        assert_eq!(*told.lock().expect("no panic"), expected, "and not again");
+        assert_eq!(*reported.lock().expect("no panic"), expected, "and not again");
     }
 
     #[test]

@@ -92,7 +92,7 @@ fn plans() -> impl Strategy<Value = Vec<Plan>> {
 /// What the service behind the layers receives.
 #[derive(Debug, Default)]
 struct Seen {
-    under_way: [usize; 3],
+    running: [usize; 3],
     most: [usize; 3],
     most_in_all: usize,
     begun: BTreeMap<usize, Vec<Instant>>,
@@ -112,9 +112,9 @@ struct Served(Shared, usize, Option<Due>);
 impl Served {
     fn begin(shared: &Shared, method: usize, due: Option<Due>) -> Self {
         let mut seen = look(shared);
-        seen.under_way[method] += 1;
-        seen.most[method] = seen.most[method].max(seen.under_way[method]);
-        seen.most_in_all = seen.most_in_all.max(seen.under_way.iter().sum());
+        seen.running[method] += 1;
+        seen.most[method] = seen.most[method].max(seen.running[method]);
+        seen.most_in_all = seen.most_in_all.max(seen.running.iter().sum());
         seen.begun.entry(method).or_default().push(Instant::now());
         Self(Arc::clone(shared), method, due)
     }
@@ -123,7 +123,7 @@ impl Served {
 impl Drop for Served {
     fn drop(&mut self) {
         let mut seen = look(&self.0);
-        seen.under_way[self.1] -= 1;
+        seen.running[self.1] -= 1;
         if let Some(due) = self.2 {
             seen.late = seen.late.max(due.instant().elapsed());
         }
@@ -262,7 +262,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
     #[test]
-    fn bounds_hold_while_calls_are_under_way_and_nothing_is_held_afterwards(
+    fn bounds_hold_while_calls_are_in_flight_and_nothing_is_held_afterwards(
         plans in plans(),
         algorithm in algorithms(),
     ) {
@@ -297,7 +297,7 @@ proptest! {
                 }
             }
         }
-        prop_assert_eq!(seen.under_way, [0; 3], "abandoned calls are dropped");
+        prop_assert_eq!(seen.running, [0; 3], "abandoned calls are dropped");
         prop_assert!(seen.late <= TIMER, "{:?}", seen.late);
         let limit = stack.limit.handle().stats();
         prop_assert_eq!((limit.in_flight, limit.queued), (0, 0));

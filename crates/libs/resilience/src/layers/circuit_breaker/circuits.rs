@@ -64,7 +64,7 @@ impl Observers {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).push(observer);
     }
 
-    fn tell(&self, key: Option<&str>, change: &Transition) {
+    fn notify(&self, key: Option<&str>, change: &Transition) {
         log(key, change);
         let observers = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
         observers.iter().for_each(|observer| observer(key, change));
@@ -93,7 +93,7 @@ impl Make {
         }
         // Observers may use the handle, so they are only notified once the breaker is registered.
         let (observers, name) = (Arc::clone(&self.observers), key.cloned());
-        breaker.observe(move |change| observers.tell(name.as_deref(), change));
+        breaker.observe(move |change| observers.notify(name.as_deref(), change));
         Arc::new(Circuit { key: key.cloned(), breaker })
     }
 }

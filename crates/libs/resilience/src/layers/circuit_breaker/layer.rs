@@ -1,21 +1,16 @@
 //! The layer and its service: passes calls to their breakers and evaluates the results.
 
-use std::{
-    borrow::Cow,
-    fmt,
-    sync::Arc,
-    task::{Context, Poll},
-};
+use std::{borrow::Cow, fmt, sync::Arc};
 
-use http::{HeaderMap, Request, Response};
+use http::{HeaderMap, Request};
 use tonic::{Code, body::Body};
-use tower::{Layer, Service};
+use tower::Layer;
 
 use super::circuits::{Circuit, Judge, Shared};
 use crate::{
     circuit_breaker::{Permit, ValidConfig, Verdict},
     layers::{
-        BoxError, BoxFuture, Due, Outcome,
+        Due, Outcome,
         circuit_breaker::CircuitBreakerHandle,
         keyed::{KEYS_MAX, KeyOf},
         marks::RefusedHere,
@@ -188,20 +183,9 @@ pub struct GrpcCircuitBreaker<S> {
     only: Option<Arc<Circuit>>,
 }
 
-impl<S> Service<Request<Body>> for GrpcCircuitBreaker<S>
-where
-    S: Service<Request<Body>, Response = Response<Body>> + Clone + Send + 'static,
-    S::Error: Into<BoxError> + Send,
-    S::Future: Send,
-{
-    type Response = Response<Body>;
-    type Error = S::Error;
-    type Future = BoxFuture<Result<Response<Body>, S::Error>>;
-
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
-        self.inner.poll_ready(context)
-    }
-
+service!(
+    GrpcCircuitBreaker<S>,
+    S::Error,
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let now = self.shared.clock.now();
         let only = self.only.as_ref().map(Arc::clone);
@@ -238,7 +222,7 @@ where
             }
         })
     }
-}
+);
 
 impl<S> fmt::Debug for GrpcCircuitBreaker<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -13,7 +13,7 @@ mod circuits;
 mod handle;
 mod layer;
 
-#[cfg(test)]
+#[cfg(all(test, feature = "all-layers"))]
 mod tests;
 
 pub use circuits::CIRCUIT_OPEN;

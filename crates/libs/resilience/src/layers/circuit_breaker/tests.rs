@@ -353,7 +353,7 @@ async fn which_codes_count_can_be_said() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_that_turns_away_some_calls_is_asked_for_the_others() {
+async fn a_server_that_rejects_some_calls_is_asked_for_the_others() {
     let layer = layer();
     let (mut client, says) = client(&layer);
     *says.lock().expect("not poisoned") = Answer::Headers(Code::ResourceExhausted);
@@ -474,7 +474,7 @@ async fn what_its_deadline_ends_after_its_headers_counts_too() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stream_that_goes_on_for_long_is_not_slow() {
+async fn a_stream_that_continues_for_long_is_not_slow() {
     let slow = SlowRate { percent: 50, threshold: Duration::from_secs(1) };
     let config = Config { slow_rate: Some(slow), minimum_calls: 2, ..config() };
     let layer = GrpcCircuitBreakerLayer::new(config.validate().expect("the figures work"));

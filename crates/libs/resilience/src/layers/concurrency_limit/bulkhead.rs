@@ -3,26 +3,20 @@
 //! Keys come from requests, so their number is limited: a key without calls in flight is replaced
 //! by a new key, and if all keys have calls, further keys share one limit.
 
-use std::{
-    borrow::Cow,
-    fmt,
-    sync::Arc,
-    task::{Context, Poll},
-};
+use std::{borrow::Cow, fmt, sync::Arc};
 
-use http::{Request, Response};
+use http::Request;
 use tonic::body::Body;
-use tower::{Layer, Service};
 
 use super::{
     entry::Entry,
-    layer::{Excepted, ready, through},
+    layer::{Excepted, through},
 };
 use crate::{
     concurrency_limit::{Stats, ValidConfig},
     layers::{
-        BoxError, BoxFuture,
         keyed::{KEYS_MAX, KeyOf, Keyed},
+        service::take_ready,
     },
 };
 use quorate_runtime::Clock;
@@ -116,14 +110,6 @@ impl Shared {
     }
 }
 
-impl<S> Layer<S> for GrpcBulkheadLayer {
-    type Service = GrpcBulkhead<S>;
-
-    fn layer(&self, inner: S) -> GrpcBulkhead<S> {
-        GrpcBulkhead { inner, layer: self.clone() }
-    }
-}
-
 impl fmt::Debug for GrpcBulkheadLayer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("GrpcBulkheadLayer")
@@ -166,32 +152,19 @@ impl fmt::Debug for BulkheadHandle {
     }
 }
 
-/// A service with a concurrency limit per key.
-#[derive(Clone, Debug)]
-pub struct GrpcBulkhead<S> {
-    inner: S,
-    layer: GrpcBulkheadLayer,
+layer! {
+    /// A service with a concurrency limit per key.
+    GrpcBulkhead from GrpcBulkheadLayer
 }
 
-impl<S> Service<Request<Body>> for GrpcBulkhead<S>
-where
-    S: Service<Request<Body>, Response = Response<Body>> + Clone + Send + 'static,
-    S::Error: Into<BoxError> + Send,
-    S::Future: Send,
-{
-    type Response = Response<Body>;
-    type Error = S::Error;
-    type Future = BoxFuture<Result<Response<Body>, S::Error>>;
-
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
-        self.inner.poll_ready(context)
-    }
-
+service!(
+    GrpcBulkhead<S>,
+    S::Error,
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         if self.layer.excepted.as_ref().is_some_and(|excepted| excepted(&request)) {
             return Box::pin(self.inner.call(request));
         }
         let entry = self.layer.shared.entry(&request);
-        Box::pin(through(entry, 0, ready(&mut self.inner), request))
+        Box::pin(through(entry, 0, take_ready(&mut self.inner), request))
     }
-}
+);

@@ -121,7 +121,7 @@ impl Entry {
         }
     }
 
-    pub(crate) fn telling(mut self, delays: Option<Delays>) -> Self {
+    pub(crate) fn with_delay_observer(mut self, delays: Option<Delays>) -> Self {
         self.delays = delays;
         self
     }
@@ -147,7 +147,7 @@ impl Entry {
         give_up_at: Option<TokioInstant>,
     ) -> Result<Permit, Why> {
         match self.arrive(class) {
-            Arrival::Told(entered) => entered,
+            Arrival::Reported(entered) => entered,
             Arrival::Queued(queued) => queued.turn(give_up_at).await,
         }
     }
@@ -163,10 +163,10 @@ impl Entry {
         });
         match admission {
             Admission::Admitted(permit) => {
-                self.tell(class, Duration::ZERO, now);
-                Arrival::Told(Ok(Permit::new(Arc::clone(self), permit)))
+                self.report_delay(class, Duration::ZERO, now);
+                Arrival::Reported(Ok(Permit::new(Arc::clone(self), permit)))
             }
-            Admission::Refused => Arrival::Told(Err(self.refused(Why::Full))),
+            Admission::Refused => Arrival::Reported(Err(self.refused(Why::Full))),
             Admission::Queued { ticket, until, displaced } => {
                 if let Some(displaced) = displaced {
                     // If its caller has just left, there is no receiver.
@@ -185,7 +185,7 @@ impl Entry {
             self.refused(Why::Full);
             return None;
         };
-        self.tell(class, Duration::ZERO, self.clock.now());
+        self.report_delay(class, Duration::ZERO, self.clock.now());
         Some(Permit::new(Arc::clone(self), permit))
     }
 
@@ -214,7 +214,7 @@ impl Entry {
                     let _ = waiter.send(Err(Why::Expired));
                 }
                 Some(Next::Admitted { waiter, permit, class, since }) => {
-                    self.tell(class, now.since(since), now);
+                    self.report_delay(class, now.since(since), now);
                     let permit = Permit::new(Arc::clone(self), permit);
                     if let Err(Ok(mut unused)) = waiter.send(Ok(permit))
                         && let Some(permit) = unused.inner.take()
@@ -229,7 +229,7 @@ impl Entry {
         }
     }
 
-    fn tell(&self, class: u8, delay: Duration, now: Instant) {
+    fn report_delay(&self, class: u8, delay: Duration, now: Instant) {
         if let Some(delays) = &self.delays {
             delays(class, delay);
         }
@@ -282,7 +282,7 @@ impl fmt::Debug for Entry {
 /// The result of an arrival.
 pub(super) enum Arrival {
     /// Immediate.
-    Told(Turn),
+    Reported(Turn),
     /// In the queue. Leaves it if dropped.
     Queued(Queued),
 }
@@ -306,7 +306,7 @@ impl Queued {
         let got = waiting.turn(turn, until).await;
         if matches!(got, Err(Why::Expired)) {
             let gone = entry.clock.now();
-            entry.tell(class, gone.since(since), gone);
+            entry.report_delay(class, gone.since(since), gone);
         }
         got.map_err(|why| entry.refused(why))
     }
@@ -320,8 +320,8 @@ struct Waiting {
 
 impl Waiting {
     async fn turn(self, mut turn: oneshot::Receiver<Turn>, until: TokioInstant) -> Turn {
-        if let Ok(told) = timeout_at(until, &mut turn).await {
-            return told.unwrap_or(Err(Why::Expired));
+        if let Ok(reported) = timeout_at(until, &mut turn).await {
+            return reported.unwrap_or(Err(Why::Expired));
         }
         if self.entry.machine().leave(self.ticket, true).is_some() {
             return Err(Why::Expired);

@@ -5,28 +5,24 @@
 //! headers: for a unary call on a server its whole duration, and for a stream the part that
 //! depends on the load.
 
-use std::{
-    fmt,
-    future::poll_fn,
-    mem,
-    sync::Arc,
-    task::{Context, Poll},
-};
+use std::{fmt, future::poll_fn, sync::Arc};
 
 use http::{Request, Response};
 use tonic::body::Body;
-use tower::{Layer, Service};
+use tower::Service;
 
 use super::entry::{Arrival, ConcurrencyLimitHandle, Delays, Entry, sample_of};
 use crate::{
     concurrency_limit::{Ended, ValidConfig},
-    layers::{BoxError, BoxFuture, Due, marks::RefusedHere, outcome::observe_status},
+    layers::{
+        Due,
+        marks::RefusedHere,
+        outcome::observe_status,
+        service::{Classes, take_ready},
+    },
 };
 use quorate_runtime::Clock;
 use quorate_types::Duration;
-
-/// Returns the class of a call; 0 is the most important.
-type Classes = Arc<dyn Fn(&Request<Body>) -> u8 + Send + Sync>;
 
 /// Whether a call is excluded.
 pub(super) type Excepted = Arc<dyn Fn(&Request<Body>) -> bool + Send + Sync>;
@@ -80,7 +76,7 @@ impl GrpcConcurrencyLimitLayer {
     /// for [`LoadShedHandle::observe`](crate::layers::load_shed::LoadShedHandle::observe), which
     /// sheds load before the queue grows.
     #[must_use]
-    pub fn telling(
+    pub fn with_delay_observer(
         config: ValidConfig,
         delays: impl Fn(u8, Duration) + Send + Sync + 'static,
     ) -> Self {
@@ -89,7 +85,7 @@ impl GrpcConcurrencyLimitLayer {
 
     fn build(config: ValidConfig, delays: Option<Delays>) -> Self {
         let entry = Entry::new(config, Clock::start(), "all calls".to_owned());
-        Self { entry: Arc::new(entry.telling(delays)), classes: None, excepted: None }
+        Self { entry: Arc::new(entry.with_delay_observer(delays)), classes: None, excepted: None }
     }
 
     /// Assigns a class to each call: 0 goes first and waits least, 7 last. Default: all are equal.
@@ -112,14 +108,6 @@ impl GrpcConcurrencyLimitLayer {
     }
 }
 
-impl<S> Layer<S> for GrpcConcurrencyLimitLayer {
-    type Service = GrpcConcurrencyLimit<S>;
-
-    fn layer(&self, inner: S) -> GrpcConcurrencyLimit<S> {
-        GrpcConcurrencyLimit { inner, layer: self.clone() }
-    }
-}
-
 impl fmt::Debug for GrpcConcurrencyLimitLayer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("GrpcConcurrencyLimitLayer")
@@ -128,42 +116,23 @@ impl fmt::Debug for GrpcConcurrencyLimitLayer {
     }
 }
 
-/// A service with a concurrency limit.
-#[derive(Clone, Debug)]
-pub struct GrpcConcurrencyLimit<S> {
-    inner: S,
-    layer: GrpcConcurrencyLimitLayer,
+layer! {
+    /// A service with a concurrency limit.
+    GrpcConcurrencyLimit from GrpcConcurrencyLimitLayer
 }
 
-impl<S> Service<Request<Body>> for GrpcConcurrencyLimit<S>
-where
-    S: Service<Request<Body>, Response = Response<Body>> + Clone + Send + 'static,
-    S::Error: Into<BoxError> + Send,
-    S::Future: Send,
-{
-    type Response = Response<Body>;
-    type Error = S::Error;
-    type Future = BoxFuture<Result<Response<Body>, S::Error>>;
-
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
-        self.inner.poll_ready(context)
-    }
-
+service!(
+    GrpcConcurrencyLimit<S>,
+    S::Error,
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         if self.layer.excepted.as_ref().is_some_and(|excepted| excepted(&request)) {
             return Box::pin(self.inner.call(request));
         }
         let class = self.layer.classes.as_ref().map_or(0, |classes| classes(&request));
         let entry = Arc::clone(&self.layer.entry);
-        Box::pin(through(entry, class, ready(&mut self.inner), request))
+        Box::pin(through(entry, class, take_ready(&mut self.inner), request))
     }
-}
-
-/// Takes the service that is ready, and leaves a clone in its place.
-pub(super) fn ready<S: Clone>(inner: &mut S) -> S {
-    let clone = inner.clone();
-    mem::replace(inner, clone)
-}
+);
 
 /// Executes a call with a known limit.
 pub(super) fn through<S>(
@@ -179,16 +148,16 @@ where
     // A block instead of an async function, which would store the request twice.
     async move {
         let entered = match entry.arrive(class) {
-            Arrival::Told(entered) => entered,
+            Arrival::Reported(entered) => entered,
             Arrival::Queued(queued) => {
                 // A service that is ready may hold a slot itself, as in a channel's buffer, and
                 // other calls need it while this one waits.
                 inner = inner.clone();
-                let told = Due::told_in(&request);
+                let header_due = Due::from_timeout_header(&request);
                 let entered = Box::pin(queued.turn(None)).await;
                 if entered.is_ok() {
                     poll_fn(|context| inner.poll_ready(context)).await?;
-                    told.inspect(|due| due.tell(request.headers_mut()));
+                    header_due.inspect(|due| due.write_timeout(request.headers_mut()));
                 }
                 entered
             }

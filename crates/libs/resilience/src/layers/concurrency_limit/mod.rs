@@ -4,14 +4,18 @@
 //! that one busy backend or method cannot use all slots. Both apply the decisions of
 //! [`crate::concurrency_limit`].
 
+#[cfg(feature = "all-layers")]
 mod bulkhead;
 mod entry;
+#[cfg(feature = "all-layers")]
 mod layer;
 
-#[cfg(test)]
+#[cfg(all(test, feature = "all-layers"))]
 mod tests;
 
+#[cfg(feature = "all-layers")]
 pub use bulkhead::{BulkheadHandle, GrpcBulkhead, GrpcBulkheadLayer};
 pub use entry::{ConcurrencyLimitHandle, LIMIT_REACHED, sample_of};
 pub use entry::{Entry, Permit};
+#[cfg(feature = "all-layers")]
 pub use layer::{GrpcConcurrencyLimit, GrpcConcurrencyLimitLayer};

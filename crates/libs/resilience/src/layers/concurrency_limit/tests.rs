@@ -124,7 +124,7 @@ async fn code(call: JoinHandle<Response<Body>>) -> Code {
 }
 
 #[tokio::test(start_paused = true)]
-async fn never_more_calls_are_under_way_than_the_limit_and_the_rest_wait_in_order() {
+async fn never_more_calls_are_in_flight_than_the_limit_and_the_rest_wait_in_order() {
     let backend = Backend::new();
     let layer = GrpcConcurrencyLimitLayer::new(valid(Config::fixed(2)));
     let service = backend.behind(|inner| layer.layer(inner));
@@ -253,11 +253,11 @@ async fn a_stream_holds_its_place_until_it_ends_or_is_dropped() {
 }
 
 /// A service with this many concurrent calls, each of which takes 10 ms; further calls wait there.
-fn server(room: Arc<Semaphore>) -> Inner {
+fn server(available: Arc<Semaphore>) -> Inner {
     service(Arc::new(move |_| {
-        let room = Arc::clone(&room);
+        let available = Arc::clone(&available);
         Box::pin(async move {
-            let _place = room.acquire_owned().await.expect("it is never closed");
+            let _place = available.acquire_owned().await.expect("it is never closed");
             sleep_until(Instant::now() + ms(10)).await;
             Ok(Status::ok("").into_http())
         })
@@ -300,14 +300,14 @@ async fn an_adaptive_limit_finds_what_the_server_bears_and_follows_it() {
         Algorithm::Aimd(Aimd { latency_max: ms(25), ..Aimd::default() }),
         Algorithm::Vegas(Vegas::default()),
     ] {
-        let room = Arc::new(Semaphore::new(40));
+        let available = Arc::new(Semaphore::new(40));
         let layer = GrpcConcurrencyLimitLayer::new(valid(Config { algorithm, ..patient() }));
-        let service = layer.layer(server(Arc::clone(&room)));
+        let service = layer.layer(server(Arc::clone(&available)));
         load(&service, 150, Duration::from_secs(15)).await;
         let many = layer.handle().stats().limit;
         assert!((30..=130).contains(&many), "{algorithm:?}: {many} for 40 places");
         // Most of the server's capacity is used.
-        room.acquire_many(32).await.expect("it is never closed").forget();
+        available.acquire_many(32).await.expect("it is never closed").forget();
         load(&service, 150, Duration::from_secs(15)).await;
         let few = layer.handle().stats().limit;
         assert!(few * 2 < many, "{algorithm:?}: {few} after {many}");
@@ -316,33 +316,36 @@ async fn an_adaptive_limit_finds_what_the_server_bears_and_follows_it() {
 
 #[tokio::test(start_paused = true)]
 async fn gradient2_backs_off_when_the_latency_jumps() {
-    let room = Arc::new(Semaphore::new(200));
+    let available = Arc::new(Semaphore::new(200));
     let algorithm = Algorithm::Gradient2(Gradient2::default());
     let layer = GrpcConcurrencyLimitLayer::new(valid(Config { algorithm, ..patient() }));
-    let service = layer.layer(server(Arc::clone(&room)));
+    let service = layer.layer(server(Arc::clone(&available)));
     load(&service, 150, Duration::from_secs(10)).await;
     let many = layer.handle().stats().limit;
-    room.acquire_many(190).await.expect("it is never closed").forget();
+    available.acquire_many(190).await.expect("it is never closed").forget();
     load(&service, 150, Duration::from_secs(4)).await;
     let few = layer.handle().stats().limit;
     assert!(few * 2 < many, "{few} after {many}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_queues_delay_is_told() {
+async fn the_queues_delay_is_reported() {
     let backend = Backend::new();
-    let told: Arc<Mutex<Vec<(u8, Duration)>>> = Arc::default();
-    let kept = Arc::clone(&told);
-    let layer = GrpcConcurrencyLimitLayer::telling(valid(Config::fixed(1)), move |class, delay| {
-        kept.lock().expect("not poisoned").push((class, delay));
-    });
+    let reported: Arc<Mutex<Vec<(u8, Duration)>>> = Arc::default();
+    let kept = Arc::clone(&reported);
+    let layer = GrpcConcurrencyLimitLayer::with_delay_observer(
+        valid(Config::fixed(1)),
+        move |class, delay| {
+            kept.lock().expect("not poisoned").push((class, delay));
+        },
+    );
     let service = backend.behind(|inner| layer.layer(inner));
     let first = start(&service, "/1").await;
     let second = start(&service, "/2").await;
     sleep_until(Instant::now() + ms(40)).await;
     backend.end(2).await;
     assert_eq!((code(first).await, code(second).await), (Code::Ok, Code::Ok));
-    assert_eq!(*told.lock().expect("not poisoned"), [(0, Duration::ZERO), (0, ms(40))]);
+    assert_eq!(*reported.lock().expect("not poisoned"), [(0, Duration::ZERO), (0, ms(40))]);
 }
 
 #[test]
@@ -405,7 +408,7 @@ async fn a_bulkhead_forgets_idle_keys_and_further_ones_share_a_limit() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_less_important_leave_room_for_the_others() {
+async fn the_less_important_leave_capacity_for_the_others() {
     let backend = Backend::new();
     let mut shares = [25; CLASSES];
     shares[0] = 100;

@@ -27,7 +27,7 @@ use crate::layers::{REFUSAL_DOMAIN, code_in, marks::RefusedHere};
 
 /// A transport may consider a call late by this much earlier, because `grpc-timeout` and timers
 /// have a resolution of milliseconds.
-const TOLD_WITHIN: Duration = Duration::from_millis(1);
+const TIMEOUT_RESOLUTION: Duration = Duration::from_millis(1);
 
 /// A response with one message up to this size needs no timer: it is sent as a whole, unless other
 /// streams have filled the connection's window. In that case it waits for their end, or for
@@ -67,7 +67,7 @@ pub(super) async fn run<E>(
         biased;
         answered = call => match answered {
             // tonic enforces the same deadline, but with the status CANCELLED.
-            Err(_) if side == Side::Client && due.left() < TOLD_WITHIN => {
+            Err(_) if side == Side::Client && due.left() < TIMEOUT_RESOLUTION => {
                 counters.expired.fetch_add(1, Relaxed);
                 return Ok(late(side).into_http());
             }

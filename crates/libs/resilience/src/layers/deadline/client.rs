@@ -4,14 +4,10 @@
 //! Does not rely on the server to end the call in time. Calls that are made while serving another
 //! call inherit its deadline.
 
-use std::{
-    sync::{Arc, atomic::Ordering::Relaxed},
-    task::{Context, Poll},
-};
+use std::sync::{Arc, atomic::Ordering::Relaxed};
 
-use http::{Request, Response};
+use http::Request;
 use tonic::body::Body;
-use tower::{Layer, Service};
 
 use super::{
     Due, Stats,
@@ -20,10 +16,7 @@ use super::{
     stats::Counters,
     timeout_in,
 };
-use crate::{
-    deadline::{self, ValidConfig},
-    layers::{BoxError, BoxFuture},
-};
+use crate::deadline::{self, ValidConfig};
 use quorate_runtime::Clock;
 
 /// Gives each call of a client a deadline: the earliest of the requested `grpc-timeout` or the
@@ -87,35 +80,14 @@ impl GrpcDeadlineLayer {
     }
 }
 
-impl<S> Layer<S> for GrpcDeadlineLayer {
-    type Service = GrpcDeadline<S>;
-
-    fn layer(&self, inner: S) -> GrpcDeadline<S> {
-        GrpcDeadline { inner, layer: self.clone() }
-    }
+layer! {
+    /// A service with deadlines, from [`GrpcDeadlineLayer`].
+    GrpcDeadline from GrpcDeadlineLayer
 }
 
-/// A service with deadlines, from [`GrpcDeadlineLayer`].
-#[derive(Clone, Debug)]
-pub struct GrpcDeadline<S> {
-    inner: S,
-    layer: GrpcDeadlineLayer,
-}
-
-impl<S> Service<Request<Body>> for GrpcDeadline<S>
-where
-    S: Service<Request<Body>, Response = Response<Body>> + Clone + Send + 'static,
-    S::Error: Into<BoxError> + Send + 'static,
-    S::Future: Send + 'static,
-{
-    type Response = Response<Body>;
-    type Error = S::Error;
-    type Future = BoxFuture<Result<Response<Body>, S::Error>>;
-
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
-        self.inner.poll_ready(context)
-    }
-
+service!(
+    GrpcDeadline<S>,
+    S::Error,
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         let GrpcDeadlineLayer { clock, counters, .. } = &self.layer;
         let deadline = self.layer.deadline(&request);
@@ -134,4 +106,4 @@ where
         let call = self.inner.call(request);
         Box::pin(run(Side::Client, due, Arc::clone(counters), call))
     }
-}
+);

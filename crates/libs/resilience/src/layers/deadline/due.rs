@@ -69,13 +69,13 @@ impl Due {
 
     /// The deadline of a request whose `grpc-timeout` has the remaining time, which must be
     /// updated after waiting.
-    pub(in crate::layers) fn told_in<B>(request: &Request<B>) -> Option<Self> {
+    pub(in crate::layers) fn from_timeout_header<B>(request: &Request<B>) -> Option<Self> {
         timeout_in(request.headers())?;
         Self::of(request)
     }
 
     /// Updates the remaining time in the headers.
-    pub fn tell(self, headers: &mut HeaderMap) {
+    pub fn write_timeout(self, headers: &mut HeaderMap) {
         set_timeout(headers, self.left());
     }
 

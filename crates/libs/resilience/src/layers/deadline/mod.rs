@@ -6,15 +6,19 @@
 //! whereas tonic's own timeout returns CANCELLED and does not apply to streams.
 
 mod body;
+#[cfg(feature = "all-layers")]
 mod client;
 mod due;
+#[cfg(feature = "all-layers")]
 mod server;
 mod stats;
-#[cfg(test)]
+#[cfg(all(test, feature = "all-layers"))]
 mod tests;
 
 pub use body::Held;
+#[cfg(feature = "all-layers")]
 pub use client::{GrpcDeadline, GrpcDeadlineLayer};
 pub use due::{Due, timeout_in};
+#[cfg(feature = "all-layers")]
 pub use server::{GrpcServerDeadline, GrpcServerDeadlineLayer};
 pub use stats::Stats;

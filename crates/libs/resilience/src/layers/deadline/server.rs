@@ -5,14 +5,10 @@
 //! that call and expires slightly earlier, so it wins. Therefore a server must not set tonic's
 //! `Server::timeout` below the maximum of this layer.
 
-use std::{
-    sync::{Arc, atomic::Ordering::Relaxed},
-    task::{Context, Poll},
-};
+use std::sync::{Arc, atomic::Ordering::Relaxed};
 
-use http::{Request, Response};
+use http::Request;
 use tonic::body::Body;
-use tower::{Layer, Service};
 
 use super::{
     Due, Stats,
@@ -22,7 +18,7 @@ use super::{
 };
 use crate::{
     deadline::{Deadline, ValidConfig},
-    layers::{BoxError, BoxFuture},
+    layers::service::take_ready,
 };
 use quorate_runtime::Clock;
 
@@ -74,35 +70,14 @@ impl GrpcServerDeadlineLayer {
     }
 }
 
-impl<S> Layer<S> for GrpcServerDeadlineLayer {
-    type Service = GrpcServerDeadline<S>;
-
-    fn layer(&self, inner: S) -> GrpcServerDeadline<S> {
-        GrpcServerDeadline { inner, layer: self.clone() }
-    }
+layer! {
+    /// A service with deadlines, from [`GrpcServerDeadlineLayer`].
+    GrpcServerDeadline from GrpcServerDeadlineLayer
 }
 
-/// A service with deadlines, from [`GrpcServerDeadlineLayer`].
-#[derive(Clone, Debug)]
-pub struct GrpcServerDeadline<S> {
-    inner: S,
-    layer: GrpcServerDeadlineLayer,
-}
-
-impl<S> Service<Request<Body>> for GrpcServerDeadline<S>
-where
-    S: Service<Request<Body>, Response = Response<Body>> + Clone + Send + 'static,
-    S::Error: Into<BoxError> + Send + 'static,
-    S::Future: Send + 'static,
-{
-    type Response = Response<Body>;
-    type Error = S::Error;
-    type Future = BoxFuture<Result<Response<Body>, S::Error>>;
-
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
-        self.inner.poll_ready(context)
-    }
-
+service!(
+    GrpcServerDeadline<S>,
+    S::Error,
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         let GrpcServerDeadlineLayer { config, clock, counters } = self.layer.clone();
         let now = clock.now();
@@ -114,8 +89,7 @@ where
         let deadline = asked.propagated(now, config.margin());
         let due = Due::at(clock.at(deadline.instant()));
         request.extensions_mut().insert(due);
-        let spare = self.inner.clone();
-        let mut inner = std::mem::replace(&mut self.inner, spare);
+        let mut inner = take_ready(&mut self.inner);
         Box::pin(due.scope(async move {
             // On a busy server this may run late.
             if deadline.has_passed(clock.now()) {
@@ -125,4 +99,4 @@ where
             run(Side::Server, due, counters, call).await
         }))
     }
-}
+);

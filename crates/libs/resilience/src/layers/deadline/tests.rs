@@ -99,7 +99,7 @@ async fn read(response: Response<Body>) -> (usize, Option<Code>) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_silent_server_costs_no_more_than_the_deadline_and_is_told_of_it() {
+async fn a_silent_server_costs_no_more_than_the_deadline_and_receives_it() {
     let layer = GrpcDeadlineLayer::new(config(100));
     let (silent, seen) = noting(pending);
     let mut client = layer.layer(silent);
@@ -114,8 +114,8 @@ async fn a_silent_server_costs_no_more_than_the_deadline_and_is_told_of_it() {
     let info = status.get_details_error_info().expect("it says who");
     assert_eq!((&*info.reason, &*info.domain), ("DEADLINE_EXCEEDED", REFUSAL_DOMAIN));
     let seen = seen.lock().expect("no panic");
-    let told: Vec<_> = seen.iter().map(|request| timeout_in(request.headers())).collect();
-    assert_eq!(told, [Some(millis(100)), Some(millis(30))]);
+    let reported: Vec<_> = seen.iter().map(|request| timeout_in(request.headers())).collect();
+    assert_eq!(reported, [Some(millis(100)), Some(millis(30))]);
     assert_eq!(layer.stats(), Stats { calls: 2, expired: 2, ..Stats::default() });
 }
 
@@ -247,9 +247,9 @@ async fn what_a_handler_calls_inherits_its_deadline_minus_the_margin() {
     let mut server = GrpcServerDeadlineLayer::new(ValidConfig::default()).layer(handler);
     call(&mut server, request("100m")).await;
     let seen = seen.lock().expect("no panic");
-    let told: Vec<_> = seen.iter().map(|request| timeout_in(request.headers())).collect();
+    let reported: Vec<_> = seen.iter().map(|request| timeout_in(request.headers())).collect();
     // 100 ms minus the margin of the response, the elapsed time, and the margin of the call.
-    assert_eq!(told, [Some(millis(100 - 4 - 36 - 4)); 2]);
+    assert_eq!(reported, [Some(millis(100 - 4 - 36 - 4)); 2]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -350,12 +350,12 @@ async fn a_transport_that_keeps_the_deadline_too_has_no_other_word_for_it() {
 
 /// After waiting on this side, a call has less time left than its `grpc-timeout` said at first.
 #[tokio::test(start_paused = true)]
-async fn after_a_wait_the_server_is_told_what_is_left_then() {
+async fn after_a_wait_the_server_receives_the_remaining_time() {
     let slow = async || {
         sleep_until(Instant::now() + millis(300)).await;
         fine().await
     };
-    let told = async |seen: &Seen, mut client: BoxCloneService<_, _, _>| {
+    let reported = async |seen: &Seen, mut client: BoxCloneService<_, _, _>| {
         let (first, second) = (request("5S"), request("5S"));
         let mut other = client.clone();
         tokio::join!(call(&mut client, first), call(&mut other, second));
@@ -369,11 +369,11 @@ async fn after_a_wait_the_server_is_told_what_is_left_then() {
     let one = GrpcConcurrencyLimitLayer::new(one.validate().expect("it works"));
     let (service, seen) = noting(slow);
     let limited = BoxCloneService::new(one.layer(service));
-    assert_eq!(told(&seen, limited).await, [Some(millis(5_000)), Some(millis(4_700))]);
+    assert_eq!(reported(&seen, limited).await, [Some(millis(5_000)), Some(millis(4_700))]);
 
     let rate = rate_limit::Config { rate: 2, burst: 1, ..rate_limit::Config::default() };
     let rate = GrpcRateLimitLayer::new(rate.validate().expect("it works")).wait(millis(1_000));
     let (service, seen) = noting(slow);
     let limited = BoxCloneService::new(rate.layer(service));
-    assert_eq!(told(&seen, limited).await, [Some(millis(5_000)), Some(millis(4_500))]);
+    assert_eq!(reported(&seen, limited).await, [Some(millis(5_000)), Some(millis(4_500))]);
 }

@@ -14,13 +14,13 @@ use std::{
     fmt,
     future::poll_fn,
     sync::{Arc, atomic::Ordering::Relaxed},
-    task::{Context, Poll},
+    task::Poll,
 };
 
 use http::{Request, Response, request::Parts};
 use tokio::time::sleep_until;
 use tonic::body::Body;
-use tower::{Layer, Service};
+use tower::Service;
 use tracing::Instrument as _;
 
 pub use stats::Stats;
@@ -144,35 +144,14 @@ impl fmt::Debug for GrpcHedgeLayer {
     }
 }
 
-impl<S> Layer<S> for GrpcHedgeLayer {
-    type Service = GrpcHedge<S>;
-
-    fn layer(&self, inner: S) -> GrpcHedge<S> {
-        GrpcHedge { inner, layer: Arc::new(self.clone()) }
-    }
+layer! {
+    /// A service with hedging, from [`GrpcHedgeLayer`].
+    GrpcHedge from GrpcHedgeLayer as Arc<GrpcHedgeLayer>
 }
 
-/// A service with hedging, from [`GrpcHedgeLayer`].
-#[derive(Clone, Debug)]
-pub struct GrpcHedge<S> {
-    inner: S,
-    layer: Arc<GrpcHedgeLayer>,
-}
-
-impl<S> Service<Request<Body>> for GrpcHedge<S>
-where
-    S: Service<Request<Body>, Response = Response<Body>> + Clone + Send + 'static,
-    S::Error: Into<BoxError> + Send + 'static,
-    S::Future: Send + 'static,
-{
-    type Response = Response<Body>;
-    type Error = BoxError;
-    type Future = BoxFuture<Result<Response<Body>, BoxError>>;
-
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
-        self.inner.poll_ready(context).map_err(Into::into)
-    }
-
+service!(
+    GrpcHedge<S>,
+    BoxError,
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let spare = self.inner.clone();
         let mut inner = std::mem::replace(&mut self.inner, spare.clone());
@@ -185,7 +164,7 @@ where
         }
         Box::pin(run(layer, inner, spare, parts, body))
     }
-}
+);
 
 /// A copy in flight.
 struct Running {

@@ -12,7 +12,7 @@ use proptest::prelude::*;
 use tokio::time::Instant as TokioInstant;
 use tonic::{Code, Status, body::Body};
 use tonic_types::{ErrorDetails, StatusExt as _};
-use tower::{ServiceExt as _, service_fn, util::BoxCloneService};
+use tower::{Layer as _, ServiceExt as _, service_fn, util::BoxCloneService};
 
 use super::*;
 use crate::{
@@ -171,7 +171,7 @@ async fn a_failed_copy_leaves_the_call_to_the_others() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refusal_for_good_is_an_answer() {
+async fn a_permanent_refusal_is_an_answer() {
     let (service, seen) = scripted([Turn(5_000, ok()), Turn(10, Status::not_found(""))]);
     let answer = call(&fixed(3), &service, request(true)).await;
     assert_eq!((code_in(answer.headers()), attempts(&seen)), (Some(Code::NotFound), 2));
@@ -219,14 +219,15 @@ async fn copies_and_retries_share_a_budget() {
     assert_eq!(code_in(answer.expect("it is answered").headers()), Some(Code::Ok));
     let seen = seen.lock().expect("no panic");
     let before = seen.headers.iter().map(|headers| headers.get(PREVIOUS_ATTEMPTS));
-    let before: Vec<_> =
-        before.map(|told| told.map_or("0", |told| told.to_str().unwrap())).collect();
+    let before: Vec<_> = before
+        .map(|reported| reported.map_or("0", |reported| reported.to_str().unwrap()))
+        .collect();
     assert_eq!(before, ["0", "1", "1", "2"], "those of the retries and of the copies");
     assert_eq!(budget.left(Instant::ZERO), 50 - 3 + 1, "three failures, and a tenth back");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_copy_is_told_what_is_left_of_the_deadline() {
+async fn a_copy_carries_the_remaining_deadline() {
     let (service, seen) = scripted([Turn(5_000, ok())]);
     let mut timed = request(true);
     timed.headers_mut().insert("grpc-timeout", "800m".parse().expect("ASCII"));
@@ -267,8 +268,8 @@ async fn a_copy_that_was_refused_does_not_speak_for_the_others() {
     let refused = Status::with_error_details(Code::Unavailable, "not here", refused);
     let (service, _) = scripted([Turn(150, Status::unavailable("a proxy")), Turn(100, refused)]);
     let answer = call(&fixed(2), &service, request(true)).await;
-    let told = Status::from_header_map(answer.headers()).expect("it failed");
-    assert_eq!((told.message(), told.details()), ("a proxy", &[][..]));
+    let reported = Status::from_header_map(answer.headers()).expect("it failed");
+    assert_eq!((reported.message(), reported.details()), ("a proxy", &[][..]));
 }
 
 proptest! {

@@ -5,9 +5,13 @@
 //! measured by the calls themselves, and on delays of other queues that are reported to the
 //! handle. On a server it should be the outermost layer, where rejections cost least.
 
+mod handle;
+#[cfg(feature = "all-layers")]
 mod layer;
 
-#[cfg(test)]
+#[cfg(all(test, feature = "all-layers"))]
 mod tests;
 
-pub use layer::{GrpcLoadShed, GrpcLoadShedLayer, LOAD_SHED, LoadShedHandle, LoadShedStats};
+pub use handle::{LoadShedHandle, LoadShedStats};
+#[cfg(feature = "all-layers")]
+pub use layer::{GrpcLoadShed, GrpcLoadShedLayer, LOAD_SHED};

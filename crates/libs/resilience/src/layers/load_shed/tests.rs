@@ -86,7 +86,7 @@ async fn the_time_until_a_calls_first_turn_is_the_queues_delay() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_delay_that_others_tell_sheds_the_least_important_first() {
+async fn a_delay_that_others_report_sheds_the_least_important_first() {
     let layer = layer();
     let (mut service, called) = service(&layer);
     let handle = layer.handle();
@@ -116,7 +116,7 @@ async fn a_delay_that_others_tell_sheds_the_least_important_first() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_shed_is_told_why_and_when_to_come_again() {
+async fn what_is_shed_learns_why_and_when_to_come_again() {
     let layer = layer();
     let (mut service, _) = service(&layer);
     stand(&layer.handle(), ms(30), ms(1_000)).await;

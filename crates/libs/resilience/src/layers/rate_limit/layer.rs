@@ -9,17 +9,16 @@ use std::{
         Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
-    task::{Context, Poll},
     time::Duration,
 };
 
 use http::{Request, Response};
 use tonic::{Code, body::Body};
-use tower::{Layer, Service};
+use tower::Layer;
 
 use crate::{
     layers::{
-        BoxError, BoxFuture, Due,
+        Due,
         keyed::{Idle, KEYS_MAX, KeyOf, Keyed},
         refusal::Refusal,
     },
@@ -283,20 +282,9 @@ pub struct GrpcRateLimit<S> {
     shared: Arc<Shared>,
 }
 
-impl<S> Service<Request<Body>> for GrpcRateLimit<S>
-where
-    S: Service<Request<Body>, Response = Response<Body>> + Clone + Send + 'static,
-    S::Error: Into<BoxError> + Send,
-    S::Future: Send,
-{
-    type Response = Response<Body>;
-    type Error = S::Error;
-    type Future = BoxFuture<Result<Response<Body>, S::Error>>;
-
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
-        self.inner.poll_ready(context)
-    }
-
+service!(
+    GrpcRateLimit<S>,
+    S::Error,
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         let shared = &self.shared;
         let now = shared.clock.now();
@@ -321,17 +309,17 @@ where
         let mut inner = self.inner.clone();
         self.inner = inner.clone();
         let at = shared.clock.at(reservation.at());
-        let told = Due::told_in(&request);
+        let header_due = Due::from_timeout_header(&request);
         let waits = Waits { shared: Arc::clone(shared), limiter, reservation: Some(reservation) };
         Box::pin(async move {
             tokio::time::sleep_until(at).await;
             waits.pass();
             poll_fn(|context| inner.poll_ready(context)).await?;
-            told.inspect(|due| due.tell(request.headers_mut()));
+            header_due.inspect(|due| due.write_timeout(request.headers_mut()));
             inner.call(request).await
         })
     }
-}
+);
 
 impl<S> fmt::Debug for GrpcRateLimit<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -86,7 +86,7 @@ async fn calls_wait_in_order_up_to_the_bound() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_that_is_given_up_while_it_waits_makes_room() {
+async fn a_call_that_is_given_up_while_it_waits_frees_its_slot() {
     let layer = layer().wait(Duration::from_millis(100));
     let mut client = client(&layer);
     for _ in 0..2 {
@@ -101,7 +101,7 @@ async fn a_call_that_is_given_up_while_it_waits_makes_room() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_key_has_its_own_rate_and_idle_keys_make_room() {
+async fn each_key_has_its_own_rate_and_idle_keys_are_evicted() {
     let layer = layer().by_path().keys_max(2);
     let mut client = client(&layer);
     let codes = async |client: &mut Client, path: &str| {
@@ -141,7 +141,7 @@ fn threads_together_get_no_more_than_the_burst() {
 /// For seconds, 1.5 times the permitted rate: a call that waited for its whole deadline would take
 /// the permit of one that could still finish in time.
 #[tokio::test(start_paused = true)]
-async fn nobody_waits_longer_than_leaves_time_for_an_answer() {
+async fn no_call_waits_longer_than_leaves_time_for_an_answer() {
     let layer = layer().wait(Duration::from_secs(60));
     let answers = |_: Request<Body>| async {
         tokio::time::sleep_until(tokio::time::Instant::now() + Duration::from_millis(300)).await;

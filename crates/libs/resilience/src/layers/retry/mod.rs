@@ -14,13 +14,12 @@ use std::{
     fmt,
     future::poll_fn,
     sync::{Arc, atomic::Ordering::Relaxed},
-    task::{Context, Poll},
 };
 
 use http::{Request, Response, request::Parts};
 use tokio::time::{sleep_until, timeout_at};
 use tonic::{Code, Status, body::Body};
-use tower::{Layer, Service};
+use tower::Service;
 use tracing::{Instrument as _, instrument::Instrumented};
 
 pub use stats::{GivenUp, Stats};
@@ -33,6 +32,7 @@ use super::{
     failure::Failure,
     marks::{ByPath, is_repeatable, must_report},
     replay::Replay,
+    service::take_ready,
 };
 use crate::{
     deadline::Deadline,
@@ -169,43 +169,21 @@ impl fmt::Debug for GrpcRetryLayer {
     }
 }
 
-impl<S> Layer<S> for GrpcRetryLayer {
-    type Service = GrpcRetry<S>;
-
-    fn layer(&self, inner: S) -> GrpcRetry<S> {
-        GrpcRetry { inner, layer: Arc::new(self.clone()) }
-    }
+layer! {
+    /// A service with retries, from [`GrpcRetryLayer`].
+    GrpcRetry from GrpcRetryLayer as Arc<GrpcRetryLayer>
 }
 
-/// A service with retries, from [`GrpcRetryLayer`].
-#[derive(Clone, Debug)]
-pub struct GrpcRetry<S> {
-    inner: S,
-    layer: Arc<GrpcRetryLayer>,
-}
-
-impl<S> Service<Request<Body>> for GrpcRetry<S>
-where
-    S: Service<Request<Body>, Response = Response<Body>> + Clone + Send + 'static,
-    S::Error: Into<BoxError> + Send + 'static,
-    S::Future: Send + 'static,
-{
-    type Response = Response<Body>;
-    type Error = BoxError;
-    type Future = BoxFuture<Result<Response<Body>, BoxError>>;
-
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
-        self.inner.poll_ready(context).map_err(Into::into)
-    }
-
+service!(
+    GrpcRetry<S>,
+    BoxError,
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let spare = self.inner.clone();
-        let inner = std::mem::replace(&mut self.inner, spare);
+        let inner = take_ready(&mut self.inner);
         let layer = Arc::clone(&self.layer);
         layer.counters.calls.fetch_add(1, Relaxed);
         first(layer, inner, request)
     }
-}
+);
 
 /// Sends the first attempt. Only a failed one needs more state than its own future.
 fn first<S>(layer: Arc<GrpcRetryLayer>, mut inner: S, request: Request<Body>) -> BoxFuture<Answered>
@@ -286,8 +264,8 @@ where
             match layer.decide(&failed, now) {
                 Decision::GiveUp(why) => {
                     layer.counters.gave_up(why, &self.origin, &failure, now);
-                    let told = doubtful.filter(|_| failure.claims_not_done).unwrap_or(answered);
-                    return told.map(|response| counted(response, attempts));
+                    let reported = doubtful.filter(|_| failure.claims_not_done).unwrap_or(answered);
+                    return reported.map(|response| counted(response, attempts));
                 }
                 Decision::After(at) => {
                     layer.counters.retries.fetch_add(1, Relaxed);

@@ -13,7 +13,7 @@ use proptest::prelude::*;
 use tokio::time::Instant as TokioInstant;
 use tokio_stream::StreamExt as _;
 use tonic::{Status, body::Body};
-use tower::{ServiceExt as _, service_fn, util::BoxCloneService};
+use tower::{Layer as _, ServiceExt as _, service_fn, util::BoxCloneService};
 
 use super::*;
 use crate::{
@@ -171,7 +171,7 @@ async fn the_path_says_what_is_repeatable_and_the_request_has_the_last_word() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_refused_for_good_is_not_sent_again() {
+async fn what_is_refused_permanently_is_not_sent_again() {
     for status in [Status::not_found(""), Status::internal(""), Status::deadline_exceeded("")] {
         let (service, seen) = scripted([Turn::Answer(status.clone())]);
         assert_eq!(code(&layer(), &service, request(true)).await, Some(status.code()));
@@ -192,7 +192,7 @@ async fn an_answer_that_has_begun_is_given_as_it_is() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn attempts_are_bounded_and_the_last_failure_is_told() {
+async fn attempts_are_bounded_and_the_last_failure_is_reported() {
     let (service, seen) = scripted((0..9).map(|_| not_leader()));
     let layer = layer();
     assert_eq!(code(&layer, &service, request(true)).await, Some(Code::Unavailable));
@@ -217,7 +217,7 @@ async fn the_server_says_when() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_attempt_outlives_the_deadline_and_each_is_told_what_is_left() {
+async fn no_attempt_outlives_the_deadline_and_each_receives_the_remaining_time() {
     let (service, seen) = scripted([pushed_back("300"), pushed_back("300"), pushed_back("300")]);
     let layer = layer();
     let mut timed = request(true);

@@ -121,7 +121,7 @@ async fn a_cancelled_task_is_dropped_where_it_stands() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_first_reason_of_a_cancellation_is_the_one_told() {
+async fn the_first_reason_of_a_cancellation_is_the_one_reported() {
     let scope = Scope::new();
     let handle = scope.handle().clone();
     assert!(!handle.is_cancelled() && handle.reason().is_none());
@@ -132,7 +132,7 @@ async fn the_first_reason_of_a_cancellation_is_the_one_told() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_task_that_is_told_ends_in_its_own_time_within_the_grace() {
+async fn a_cancelled_task_ends_in_its_own_time_within_the_grace() {
     let (scope, diary) = (Scope::new(), Diary::default());
     let said = diary.clone();
     let value = scope.spawn_with("heeds", async move |task| {
@@ -192,7 +192,7 @@ async fn a_deadline_of_a_child_leaves_its_parent_alone() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_first_failure_cancels_the_tree_and_is_told() {
+async fn the_first_failure_cancels_the_tree_and_is_reported() {
     let scope = Scope::new();
     let child = scope.child();
     let sibling = scope.child();
@@ -411,7 +411,7 @@ async fn a_cleanup_is_bounded_and_reported_and_the_others_still_run() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cleanup_that_comes_after_its_task_is_run_all_the_same() {
+async fn a_cleanup_that_comes_after_its_task_is_still_run() {
     let (scope, diary) = (Scope::new(), Diary::default());
     let (give, given) = oneshot::channel();
     scope.spawn_with("gives itself away", async move |task| {
@@ -429,7 +429,7 @@ async fn a_cleanup_that_comes_after_its_task_is_run_all_the_same() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_cannot_be_cancelled_is_waited_for_and_told() {
+async fn what_cannot_be_cancelled_is_waited_for_and_reported() {
     let (scope, diary) = (Scope::new(), Diary::default());
     let said = diary.clone();
     scope.spawn_with("proposer", async move |task| {
@@ -453,7 +453,7 @@ async fn what_cannot_be_cancelled_is_waited_for_and_told() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_section_that_ended_before_the_cancellation_is_not_told() {
+async fn a_section_that_ended_before_the_cancellation_is_not_reported() {
     let scope = Scope::new();
     let index = scope.spawn_with("proposer", async |task| {
         Ok::<_, io::Error>(task.uncancellable("propose", async { 7 }).await)
@@ -464,7 +464,7 @@ async fn a_section_that_ended_before_the_cancellation_is_not_told() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_section_goes_on_where_its_task_looks_away() {
+async fn a_section_continues_where_its_task_looks_away() {
     let (scope, diary) = (Scope::new(), Diary::default());
     let said = diary.clone();
     scope.spawn_with("impatient", async move |task| {
@@ -501,17 +501,17 @@ async fn a_panic_in_a_section_is_its_tasks_or_else_its_own() {
 
 #[tokio::test(start_paused = true)]
 async fn a_task_spawns_into_its_own_scope_and_below_it() {
-    let (scope, (tell, mut told)) = (Scope::new(), mpsc::channel(2));
+    let (scope, (notifier, mut reported)) = (Scope::new(), mpsc::channel(2));
     scope.spawn_with("parent", async move |task| {
-        let below = tell.clone();
+        let below = notifier.clone();
         task.scope().spawn("beside", async move { below.send("beside").await });
         let child = task.scope().child();
-        child.spawn("below", async move { tell.send("below").await });
+        child.spawn("below", async move { notifier.send("below").await });
         assert!(child.join().await.is_ok());
     });
     let outcome = scope.join().await;
     assert_eq!((outcome.is_ok(), outcome.counts.done), (true, 3), "{outcome:?}");
-    assert_eq!((told.recv().await, told.recv().await), (Some("beside"), Some("below")));
+    assert_eq!((reported.recv().await, reported.recv().await), (Some("beside"), Some("below")));
 }
 
 #[tokio::test(start_paused = true)]

@@ -320,7 +320,7 @@ impl Task {
     {
         let _inside = Inside::enter(&self.control);
         let node = Arc::clone(self.handle.node());
-        let (tell, told) = oneshot::channel();
+        let (notifier, reported) = oneshot::channel();
         let running = node.enter();
         tokio::spawn(async move {
             let ended = Caught::new(future).await;
@@ -328,12 +328,12 @@ impl Task {
                 tracing::debug!(section = name, "waited for an uncancellable section");
                 node.note(|tally| tally.waited_for(name));
             }
-            if let Err(Err(payload)) = tell.send(ended) {
+            if let Err(Err(payload)) = notifier.send(ended) {
                 node.fail(name, Cause::Panicked(panic_message(&payload)));
             }
             drop(running);
         });
-        match told.await {
+        match reported.await {
             Ok(Ok(output)) => output,
             Ok(Err(payload)) => resume_unwind(payload),
             // The runtime shuts down, and this task with it.
