@@ -21,6 +21,7 @@ mod hedging;
 #[allow(dead_code, reason = "the other benchmark has more columns")]
 mod load;
 #[path = "../plot.rs"]
+#[expect(dead_code, reason = "other benchmarks use the rest")]
 mod plot;
 #[path = "../rounds.rs"]
 mod rounds;

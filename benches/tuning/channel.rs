@@ -17,7 +17,7 @@ use tokio::{runtime::Builder, sync::mpsc};
 
 use crate::{
     Options,
-    plot::{self, Curve, Panel},
+    plot::{self, Chart, Curve},
     rounds::median,
     work::{Work, exponential, histogram},
 };
@@ -145,8 +145,8 @@ fn at_random(options: &Options, work: Work) {
     });
 }
 
-fn panel(title: &str, unit: &'static str, logarithmic: bool, curves: Vec<Curve>) -> Panel {
-    Panel { title: title.to_owned(), unit, logarithmic, curves }
+fn panel(title: &str, unit: &'static str, logarithmic: bool, curves: Vec<Curve>) -> Chart {
+    Chart { title: title.to_owned(), unit, logarithmic, curves }
 }
 
 /// The producer sends as fast as it works and the channel lets it.

@@ -11,6 +11,8 @@
 
 mod channel;
 mod permits;
+#[path = "../plot.rs"]
+#[expect(dead_code, reason = "other benchmarks use the rest")]
 mod plot;
 #[path = "../rounds.rs"]
 #[allow(dead_code, reason = "the other benchmarks compare two things")]

@@ -15,7 +15,7 @@ use tokio::{
 
 use crate::{
     Options, cores,
-    plot::{self, Curve, Panel},
+    plot::{self, Chart, Curve},
     rounds::median,
     runtime,
     work::{Probe, Work, histogram},
@@ -112,13 +112,13 @@ pub(crate) fn measure(options: &Options, work: Work) {
     }
     options.plot("permits", || {
         let panels = [
-            Panel {
+            Chart {
                 title: "Throughput".to_owned(),
                 unit: "% of the best",
                 logarithmic: false,
                 curves: rates,
             },
-            Panel {
+            Chart {
                 title: "Time of a job once let in, p99".to_owned(),
                 unit: "ms",
                 logarithmic: true,

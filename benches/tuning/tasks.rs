@@ -19,7 +19,7 @@ use tokio::{
 
 use crate::{
     Options,
-    plot::{self, Curve, Panel},
+    plot::{self, Chart, Curve},
     rounds::median,
     runtime,
     work::{Probe, Work},
@@ -34,7 +34,7 @@ const COUNTS: [usize; 6] = [1, 10, 100, 1_000, 10_000, 100_000];
 const BUSY_MAX: usize = 10_000;
 
 /// Fewer tasks than that are lost among what else is allocated meanwhile.
-const MEMORY_TOLD_FROM: usize = 1_000;
+const MEMORY_REPORTED_FROM: usize = 1_000;
 
 /// Long enough for some answers beside the most busy tasks.
 const RUN: Duration = Duration::from_millis(1_500);
@@ -85,7 +85,7 @@ pub(crate) fn measure(options: &Options, work: Work) {
             let of = |figure: fn(&Run) -> f64| median(runs.iter().map(figure));
             let (p50, p99) = (of(|run| run.answer_p50), of(|run| run.answer_p99));
             let memory = of(|run| run.bytes_each).round().to_string();
-            let memory = if count < MEMORY_TOLD_FROM { "" } else { &memory };
+            let memory = if count < MEMORY_REPORTED_FROM { "" } else { &memory };
             println!(
                 "| {count} | {:.0} | {memory} | {} | {} | {:.1} | {:.1} | {:.0} |",
                 of(|run| run.spawned_nanos),
@@ -101,7 +101,7 @@ pub(crate) fn measure(options: &Options, work: Work) {
     }
     options.plot("tasks", || {
         let title = "A timer of another task late, p99".to_owned();
-        let panel = Panel { title, unit: "ms", logarithmic: true, curves: turns };
+        let panel = Chart { title, unit: "ms", logarithmic: true, curves: turns };
         plot::draw("Scheduling by number of tasks", "tasks", &[panel])
     });
 }
