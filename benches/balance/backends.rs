@@ -112,11 +112,11 @@ fn serve(nature: &Arc<Nature>, address: SocketAddr) -> (Runtime, SocketAddr) {
         .expect("threads can be started");
     let answers = HealthServer::new(Answers(Arc::clone(nature)));
     // Bound with SO_REUSEADDR, off this thread: the caller is inside a runtime itself.
-    let (told, address_of) = std::sync::mpsc::channel();
+    let (reported, address_of) = std::sync::mpsc::channel();
     runtime.spawn(async move {
         let listener = TcpListener::bind(address).await.expect("the port is free");
         let address = listener.local_addr().expect("it is bound");
-        told.send(address).expect("it is waited for");
+        reported.send(address).expect("it is waited for");
         // Without it Nagle's algorithm and delayed acknowledgements add 40 ms to every few calls.
         let accepted = TcpListenerStream::new(listener).map(|stream| {
             let stream = stream?;

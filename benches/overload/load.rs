@@ -210,12 +210,12 @@ impl Target {
         }
     }
 
-    /// What stands at a place of the mix, due at a time; `tell` hears of each call's end. A lock is
+    /// What stands at a place of the mix, due at a time; `notifier` hears of each call's end. A lock is
     /// two of them, the release due once the lock is held.
-    async fn calls(&self, number: u64, at: Instant, deadline: Duration, tell: impl Fn(Ended)) {
+    async fn calls(&self, number: u64, at: Instant, deadline: Duration, notifier: impl Fn(Ended)) {
         let (mut kv, mut lock) = self.lines[number as usize % self.lines.len()].clone();
         let (op, behind) = (Op::of(number), at.elapsed());
-        let ended = |answer| tell(Ended { op, answer, at, behind, took: at.elapsed() });
+        let ended = |answer| notifier(Ended { op, answer, at, behind, took: at.elapsed() });
         let left = deadline.saturating_sub(behind).max(Duration::from_millis(1));
         let key = format!("key/{:04}", number % KEYS);
         match op {
@@ -240,7 +240,7 @@ impl Target {
                 let (at, behind) = (Instant::now(), Duration::ZERO);
                 let request = ReleaseRequest { name, fencing_token, ..Default::default() };
                 let answer = answered(lock.release(within(deadline, request))).await.map(drop);
-                tell(Ended { op, answer, at, behind, took: at.elapsed() });
+                notifier(Ended { op, answer, at, behind, took: at.elapsed() });
             }
         }
     }
@@ -283,8 +283,8 @@ pub(crate) async fn closed(
                     break;
                 }
                 number += 1;
-                let tell = |of| drop(ended.send(of));
-                target.calls(number, began, deadline, tell).await;
+                let notifier = |of| drop(ended.send(of));
+                target.calls(number, began, deadline, notifier).await;
             }
         });
     }

@@ -169,7 +169,7 @@ async fn run(control: &str, program: &Path, options: &Options) {
 
 /// How the nodes' protection stands.
 async fn gauges(cluster: &Cluster) -> String {
-    let mut told = Vec::new();
+    let mut reported = Vec::new();
     for id in cluster.ids() {
         let page = page(cluster, id).await.unwrap_or_default();
         let gauge = |name: &str| {
@@ -177,13 +177,13 @@ async fn gauges(cluster: &Cluster) -> String {
             row.map_or("?", str::trim).to_owned()
         };
         let limit = gauge("quorate_overload_limit ");
-        told.push(format!(
+        reported.push(format!(
             "node {id}: {} of {limit}, pressure {}",
             gauge("quorate_overload_in_flight "),
             gauge("quorate_overload_pressure ")
         ));
     }
-    told.join("; ")
+    reported.join("; ")
 }
 
 async fn page(cluster: &Cluster, id: u64) -> std::io::Result<String> {

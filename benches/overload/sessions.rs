@@ -26,7 +26,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 /// What came of them.
 #[derive(Debug, Default)]
-pub(crate) struct Told {
+pub(crate) struct Reported {
     pub(crate) expired: usize,
     pub(crate) renewals: u64,
     pub(crate) refused: u64,
@@ -36,7 +36,7 @@ pub(crate) struct Told {
     last: Option<Instant>,
 }
 
-impl Told {
+impl Reported {
     fn renewed(&mut self) {
         self.renewals += 1;
         self.waited();
@@ -60,7 +60,7 @@ impl Told {
 
 pub(crate) struct Kept {
     stop: CancellationToken,
-    tasks: JoinSet<Told>,
+    tasks: JoinSet<Reported>,
 }
 
 impl Kept {
@@ -94,16 +94,16 @@ impl Kept {
     }
 
     /// Ends the renewals and tells how they went.
-    pub(crate) async fn close(self) -> Told {
+    pub(crate) async fn close(self) -> Reported {
         self.stop.cancel();
-        let mut told = Told::default();
+        let mut reported = Reported::default();
         for one in self.tasks.join_all().await {
-            told.expired += one.expired;
-            told.renewals += one.renewals;
-            told.refused += one.refused;
-            told.slowest = told.slowest.max(one.slowest);
+            reported.expired += one.expired;
+            reported.renewals += one.renewals;
+            reported.refused += one.refused;
+            reported.slowest = reported.slowest.max(one.slowest);
         }
-        told
+        reported
     }
 }
 
@@ -126,8 +126,8 @@ async fn keep_session(
     mut client: SessionServiceClient<Channel>,
     session_id: u64,
     stop: CancellationToken,
-) -> Told {
-    let mut told = Told { last: Some(Instant::now()), ..Told::default() };
+) -> Reported {
+    let mut reported = Reported { last: Some(Instant::now()), ..Reported::default() };
     loop {
         let is_last = stop.is_cancelled();
         let asking = IntervalStream::new(tokio::time::interval(RENEWAL));
@@ -136,7 +136,7 @@ async fn keep_session(
         let renewing = async {
             let mut answers = client.keep_alive(requests).await?.into_inner();
             while answers.message().await?.is_some() {
-                told.renewed();
+                reported.renewed();
             }
             Ok::<_, tonic::Status>(())
         };
@@ -145,8 +145,8 @@ async fn keep_session(
             () = stop.cancelled(), if !is_last => continue,
         };
         match ended {
-            Ok(()) if is_last => return told,
-            Err(status) if told.failed(status.code()) => return told,
+            Ok(()) if is_last => return reported,
+            Err(status) if reported.failed(status.code()) => return reported,
             _ => sleep(PAUSE).await,
         }
     }
@@ -157,21 +157,21 @@ async fn keep_lock(
     mut client: LockServiceClient<Channel>,
     renewal: RenewRequest,
     stop: CancellationToken,
-) -> Told {
-    let mut told = Told { last: Some(Instant::now()), ..Told::default() };
+) -> Reported {
+    let mut reported = Reported { last: Some(Instant::now()), ..Reported::default() };
     loop {
         let is_last = stop.is_cancelled();
         let mut request = tonic::Request::new(renewal.clone());
         request.set_timeout(TTL);
         let pause = match client.renew(request).await {
             Ok(_) => {
-                told.renewed();
+                reported.renewed();
                 if is_last {
-                    return told;
+                    return reported;
                 }
                 RENEWAL
             }
-            Err(status) if told.failed(status.code()) => return told,
+            Err(status) if reported.failed(status.code()) => return reported,
             Err(_) => PAUSE,
         };
         tokio::select! {

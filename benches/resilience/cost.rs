@@ -59,10 +59,10 @@ async fn rows() {
     let fallback = GrpcFallbackLayer::new(|_| ready(None));
     let channel = || bare.clone();
     // The server knows when the response is due, so the deadline layer runs on both sides.
-    let told = || deadline.layer(channel());
+    let reported = || deadline.layer(channel());
     row("nothing", channel(), channel(), &backends).await;
     row("deadline", channel(), deadline.layer(channel()), &backends).await;
-    row("server's deadline", told(), served.layer(told()), &backends).await;
+    row("server's deadline", reported(), served.layer(reported()), &backends).await;
     row("retry", channel(), retry.layer(channel()), &backends).await;
     row("hedge", channel(), hedge.layer(channel()), &backends).await;
     row("circuit breaker", channel(), breaker.layer(channel()), &backends).await;

@@ -33,8 +33,8 @@ pub(crate) fn run() -> String {
     println!("| deadlines | good/s | worked on in vain |");
     println!("|---|--:|--:|");
     let mut panels = Vec::new();
-    for (name, passed_on) in [("not passed on", false), ("passed on", true)] {
-        let (good, useful, wasted) = virtually(|| once(passed_on, samples));
+    for (name, propagated) in [("not passed on", false), ("passed on", true)] {
+        let (good, useful, wasted) = virtually(|| once(propagated, samples));
         let rate = good.iter().sum::<f64>() / samples as f64;
         let sum = |counts: &[f64]| counts.iter().fold(0.0, |sum, count| sum + count);
         let share = 100.0 * sum(&wasted) / (sum(&useful) + sum(&wasted));
@@ -56,18 +56,18 @@ pub(crate) fn run() -> String {
     .draw(&panels)
 }
 
-async fn once(passed_on: bool, samples: usize) -> (Vec<f64>, Vec<f64>, Vec<f64>) {
+async fn once(propagated: bool, samples: usize) -> (Vec<f64>, Vec<f64>, Vec<f64>) {
     let unbounded = deadline::Config { default: None, ..deadline::Config::default() };
     let unbounded = unbounded.validate().expect("the figures work");
     let server = Server::heeding_deadlines(4, Duration::from_millis(20));
-    let back = if passed_on {
+    let back = if propagated {
         boxed(GrpcServerDeadlineLayer::new(unbounded).layer(server.clone()))
     } else {
         boxed(server.clone())
     };
     let back = wire(back);
     let to_back =
-        if passed_on { boxed(GrpcDeadlineLayer::new(unbounded).layer(back)) } else { back };
+        if propagated { boxed(GrpcDeadlineLayer::new(unbounded).layer(back)) } else { back };
     let front = service_fn(move |_: Request<Body>| {
         let to_back = to_back.clone();
         async move {

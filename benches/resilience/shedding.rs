@@ -82,8 +82,9 @@ async fn once(sheds: bool) -> Vec<Seen> {
         ..Config::fixed(WORKERS)
     };
     let limit = limit.validate().expect("the figures work");
-    let limit =
-        GrpcConcurrencyLimitLayer::telling(limit, move |class, delay| handle.observe(class, delay));
+    let limit = GrpcConcurrencyLimitLayer::with_delay_observer(limit, move |class, delay| {
+        handle.observe(class, delay)
+    });
     loads(shed.layer(limit.by_class(class).layer(server))).await
 }
 

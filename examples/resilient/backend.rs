@@ -102,7 +102,7 @@ pub(crate) async fn serve() -> Result<(), Box<dyn Error>> {
     let alike = load_shed::Config { classes: 1, ..load_shed::Config::default() };
     let shed = GrpcLoadShedLayer::new(alike.validate()?);
     let handle = shed.handle();
-    let limit = GrpcConcurrencyLimitLayer::telling(
+    let limit = GrpcConcurrencyLimitLayer::with_delay_observer(
         concurrency_limit::ValidConfig::default(),
         move |class, delay| handle.observe(class, delay),
     );

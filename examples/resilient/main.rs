@@ -52,7 +52,7 @@ const DEADLINE: Duration = Duration::from_secs(1);
 
 const SECONDS: u32 = 20;
 const STOPS_AT: u32 = 5;
-const GOES_ON_AT: u32 = 13;
+const RESUMES_AT: u32 = 13;
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
@@ -143,7 +143,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         story.row(second).await;
         let (signal, word) = match second {
             STOPS_AT => (Signal::STOP, "is paused: it accepts calls but answers none"),
-            GOES_ON_AT => (Signal::CONT, "continues"),
+            RESUMES_AT => (Signal::CONT, "continues"),
             _ => continue,
         };
         if !by_hand {

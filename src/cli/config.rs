@@ -308,7 +308,7 @@ async fn watch(context: &Context, request: WatchRequest) -> Result<(), Error> {
             Shown::Lines(response.events.iter().map(change).collect())
         })?;
         let place = format!("revision {}", response.revision);
-        markers.tell(watch.breaks(), response.caught_up, response.fell_behind, &place);
+        markers.annotate(watch.breaks(), response.caught_up, response.fell_behind, &place);
     }
     Ok(())
 }

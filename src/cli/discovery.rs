@@ -311,9 +311,9 @@ async fn run_while_registered(
     loop {
         tokio::select! {
             ending = &mut running => {
-                let_go(registration).await;
+                release_registration(registration).await;
                 return match ending? {
-                    Ending::Ended(status) => Ok(status.pass_on()),
+                    Ending::Ended(status) => Ok(status.propagate()),
                     Ending::Stopped => unreachable!("only a lock has a deadline"),
                 };
             }
@@ -333,7 +333,7 @@ async fn run_while_registered(
     }
 }
 
-async fn let_go(registration: Registration) {
+async fn release_registration(registration: Registration) {
     if let Err(error) = registration.deregister().await
         && !matches!(error.code(), Code::NotFound | Code::FailedPrecondition)
     {
@@ -458,7 +458,7 @@ async fn watch(context: &Context, args: WatchArgs) -> Result<(), Error> {
         context.show.message(&response, |response| {
             Shown::Lines(response.events.iter().map(change).collect())
         })?;
-        markers.tell(watch.breaks(), response.caught_up, response.fell_behind, &place);
+        markers.annotate(watch.breaks(), response.caught_up, response.fell_behind, &place);
     }
     Ok(())
 }

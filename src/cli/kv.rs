@@ -304,9 +304,9 @@ async fn delete_batch(
 
 fn deleted(answer: &DeleteRangeResponse) -> Shown {
     let what = if answer.deleted == 1 { "key" } else { "keys" };
-    let told = format!("deleted {} {what}, revision {}", answer.deleted, answer.revision);
+    let printed = format!("deleted {} {what}, revision {}", answer.deleted, answer.revision);
     let gone = answer.prev_kvs.iter().map(|kv| format!("{} = {}", text(&kv.key), text(&kv.value)));
-    Shown::Lines(std::iter::once(told).chain(gone).collect())
+    Shown::Lines(std::iter::once(printed).chain(gone).collect())
 }
 
 async fn list(context: &Context, args: ListArgs) -> Result<(), Error> {
@@ -381,7 +381,7 @@ async fn watch(context: &Context, args: WatchArgs) -> Result<(), Error> {
     while let Some(response) = watch.next().await? {
         let place = format!("revision {}", response.revision);
         context.show.message(&response, changes)?;
-        markers.tell(watch.breaks(), response.caught_up, response.fell_behind, &place);
+        markers.annotate(watch.breaks(), response.caught_up, response.fell_behind, &place);
     }
     Ok(())
 }
@@ -408,9 +408,9 @@ async fn txn(context: &Context, args: TxnArgs) -> Result<(), Error> {
     let answer = context.client.kv().txn(request).await?;
     context.show.answer(&answer, |answer| {
         let branch = if answer.succeeded { "success" } else { "failure" };
-        let told = format!("ran {branch}, revision {}", answer.revision);
+        let printed = format!("ran {branch}, revision {}", answer.revision);
         let rest = answer.responses.iter().flat_map(operation);
-        Shown::Lines(std::iter::once(told).chain(rest).collect())
+        Shown::Lines(std::iter::once(printed).chain(rest).collect())
     })
 }
 

@@ -278,7 +278,7 @@ async fn run_while_held(
         }
         say(&lost);
     }
-    Ok(status?.pass_on())
+    Ok(status?.propagate())
 }
 
 /// Fails if the lock had been lost, so that the command may have run without it.
@@ -450,7 +450,7 @@ async fn watch(context: &Context, args: WatchArgs) -> Result<(), Error> {
         context.show.message(&response, |response| {
             Shown::Lines(response.events.iter().map(change).collect())
         })?;
-        markers.tell(watch.breaks(), response.caught_up, response.fell_behind, &place);
+        markers.annotate(watch.breaks(), response.caught_up, response.fell_behind, &place);
     }
     Ok(())
 }

@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_frozen_child_does_nothing_until_it_is_let_go_on() {
+    async fn a_frozen_child_does_nothing_until_it_is_continued() {
         let dir = tempfile::tempdir().expect("a directory");
         let program = dir.path().join("fake");
         let script = "#!/bin/sh\nwhile :; do echo busy >&2; done\n";

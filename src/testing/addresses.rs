@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_moves_to_a_port_that_nobody_has() {
+    fn a_node_moves_to_a_free_port() {
         let nodes = reserve(3);
         let first = elsewhere(nodes[0].client, &nodes);
         assert_eq!(first.ip(), nodes[0].client.ip());

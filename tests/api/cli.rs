@@ -112,11 +112,11 @@ impl Cli {
         assert_eq!(ended.code, code, "{args:?}: {ended:?}");
         assert_eq!(ended.stdout, "", "{args:?}: an error is talk, not data");
         let lines: Vec<&str> = ended.stderr.lines().collect();
-        let told = lines.first().unwrap_or_else(|| panic!("{args:?}: not a word"));
-        assert!(told.starts_with("error: "), "{args:?}: {told}");
+        let printed = lines.first().unwrap_or_else(|| panic!("{args:?}: not a word"));
+        assert!(printed.starts_with("error: "), "{args:?}: {printed}");
         let hinted = lines.get(1).is_none_or(|line| line.starts_with("hint: "));
         assert!(lines.len() <= 2 && hinted, "{args:?}: {}", ended.stderr);
-        (*told).to_owned()
+        (*printed).to_owned()
     }
 
     /// Starts a command whose output is read line by line.

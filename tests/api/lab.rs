@@ -69,11 +69,11 @@ async fn links_are_broken_shown_and_healed_by_hand() {
         let args = link(more);
         cli.ok(&args.iter().map(String::as_str).collect::<Vec<_>>()).await
     };
-    let told = run(&["--kind", "heartbeat,append", "--delay", "20ms", "--for", "5m"]).await;
-    assert_eq!(told, format!("node {from}, fault 1: {from} to {to}: delay 20ms\n"));
-    let told = run(&["--both", "--drop", "0.1", "--for", "5m"]).await;
-    assert_eq!(told.lines().count(), 2, "{told}");
-    assert!(told.contains(&format!(": {to} to {from}: drop 0.1")), "{told}");
+    let text = run(&["--kind", "heartbeat,append", "--delay", "20ms", "--for", "5m"]).await;
+    assert_eq!(text, format!("node {from}, fault 1: {from} to {to}: delay 20ms\n"));
+    let text = run(&["--both", "--drop", "0.1", "--for", "5m"]).await;
+    assert_eq!(text.lines().count(), 2, "{text}");
+    assert!(text.contains(&format!(": {to} to {from}: drop 0.1")), "{text}");
 
     let listed = eventually("a heartbeat to be late", async || {
         let listed = cli.ok(&["lab", "links"]).await;
@@ -109,14 +109,14 @@ async fn what_cannot_be_broken_is_named() {
         (&["--from", "1", "--to", "2", "--kind", "gossip", "--for", "1s"], 2, "gossip"),
         (&["--from", "1", "--to", "2", "--cut", "--drop", "1", "--for", "1s"], invalid, "cut"),
     ] {
-        let told = link(more, code).await;
-        assert!(told.contains(named), "{more:?}: {told}");
+        let text = link(more, code).await;
+        assert!(text.contains(named), "{more:?}: {text}");
     }
 }
 
 /// A leader that no node can hear is replaced, and its cut ends by itself.
 #[tokio::test]
-async fn a_cut_that_nobody_heals_ends_with_its_lease() {
+async fn an_unhealed_cut_ends_with_its_lease() {
     let mut cluster = lab().await;
     let old = cluster.wait_for_leader().await;
     for peer_id in cluster.ids().into_iter().filter(|id| *id != old) {
@@ -154,10 +154,10 @@ async fn a_lab_that_others_could_reach_is_refused() {
             .kill_on_drop(true)
             .output();
         let output = timeout(LIMIT, output).await.expect("it ends").expect("it starts");
-        let told = String::from_utf8_lossy(&output.stderr);
-        assert_eq!(output.status.code(), Some(2), "{told}");
-        assert_eq!(told.lines().count(), 1, "{told}");
-        assert!(told.contains("--lab") && told.contains(listens), "{told}");
+        let text = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(2), "{text}");
+        assert_eq!(text.lines().count(), 1, "{text}");
+        assert!(text.contains("--lab") && text.contains(listens), "{text}");
         assert!(!dir.path().join("n1").exists(), "the data directory was touched");
     }
 }

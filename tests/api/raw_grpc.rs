@@ -123,8 +123,8 @@ pub(crate) fn refused<T: Debug>(
     let details = status.get_error_details();
     let info = details.error_info().unwrap_or_else(|| panic!("{what}: no ErrorInfo: {status:?}"));
     assert_eq!((info.reason.as_str(), info.domain.as_str()), (reason, "quorate"), "{what}");
-    let told = status.message();
-    assert!(!told.is_empty() && !told.contains('\n'), "{what}: one sentence: {told:?}");
+    let reported = status.message();
+    assert!(!reported.is_empty() && !reported.contains('\n'), "{what}: one sentence: {reported:?}");
     let passing = PASSING.contains(&reason);
     assert_eq!(details.retry_info().is_some(), passing, "{what}: RetryInfo where it helps");
     info.clone()

@@ -181,7 +181,7 @@ async fn an_idle_stream_lets_old_events_go_by_itself() {
 }
 
 #[tokio::test]
-async fn a_subscription_that_is_too_slow_for_a_trim_is_told() {
+async fn a_subscription_that_is_too_slow_for_a_trim_is_notified() {
     let cluster = settled().await;
     let mut node = Node::of(&cluster, 1).await;
     for _ in 0..32 {
@@ -241,8 +241,8 @@ async fn on_the_command_line() {
     let cli = Cli::of(&cluster);
     let lines = "{\"type\":\"T\"}\n".repeat(6);
     assert_eq!(cli.run_with(&["events", "append", "orders"], &lines).await.code, 0);
-    let told = cli.ok(&["events", "trim", "orders", "--before", "3"]).await;
-    assert_eq!(told, "orders: deleted 2 events, first version is now 3\n");
+    let text = cli.ok(&["events", "trim", "orders", "--before", "3"]).await;
+    assert_eq!(text, "orders: deleted 2 events, first version is now 3\n");
     let refused = cli.fails(&["events", "read", "orders", "--from", "1"], 75).await;
     assert!(refused.contains("begins with version 3"), "{refused}");
     assert_eq!(cli.ok(&["events", "read", "orders"]).await.lines().count(), 4);
@@ -251,23 +251,23 @@ async fn on_the_command_line() {
     assert!(cli.fails(&["events", "subscribe", "$all"], 67).await.contains("reserved"));
 
     let flags = ["events", "limits", "orders", "--max-count", "3", "--max-age", "30d"];
-    let told = cli.ok(&flags).await;
-    assert!(told.contains("count 3") && told.contains("age "), "{told}");
+    let text = cli.ok(&flags).await;
+    assert!(text.contains("count 3") && text.contains("age "), "{text}");
     let json = cli.json(&["events", "limits", "orders", "--max-bytes", "1MiB", "-o", "json"]).await;
     let stream = &json["stream"];
     assert_eq!((&stream["firstVersion"], &stream["version"]), (&"4".into(), &"6".into()), "{json}");
     assert_eq!(stream["limits"]["maxAge"], "2592000s");
     assert_eq!(stream["limits"]["maxBytes"], "1048576");
-    let told = cli.ok(&["events", "limits", "orders", "--max-age", "none"]).await;
-    assert!(told.contains("count 3") && !told.contains("age "), "{told}");
+    let text = cli.ok(&["events", "limits", "orders", "--max-age", "none"]).await;
+    assert!(text.contains("count 3") && !text.contains("age "), "{text}");
     let shown = cli.ok(&["events", "limits", "orders"]).await;
-    assert_eq!(shown, told, "without a limit to set it shows them");
+    assert_eq!(shown, text, "without a limit to set it shows them");
     assert!(cli.ok(&["events", "streams"]).await.contains("count 3"));
 
     let delete = ["events", "delete", "orders", "--expect", "5"];
     assert!(cli.fails(&delete, 74).await.contains('6'));
-    let told = cli.ok(&["events", "delete", "orders", "--expect", "6"]).await;
-    assert_eq!(told, "orders: deleted 3 events, last version was 6\n");
+    let text = cli.ok(&["events", "delete", "orders", "--expect", "6"]).await;
+    assert_eq!(text, "orders: deleted 3 events, last version was 6\n");
     cli.fails(&["events", "delete", "orders"], 69).await;
     cli.fails(&["events", "limits", "nothing"], 69).await;
     for wrong in [

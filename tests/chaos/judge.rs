@@ -34,8 +34,9 @@ fn verdicts(history: &History) -> (Report, Report) {
 pub(crate) fn lies_are_found(name: &str, history: &History) {
     for (lie, value) in [("lost", None), ("made up", Some("nobody wrote this".to_owned()))] {
         let mut history = history.clone();
-        let told = last_value(&mut history);
-        *told = value.map(|value| Versioned { value, ..told.clone().expect("it was there") });
+        let delivered = last_value(&mut history);
+        *delivered =
+            value.map(|value| Versioned { value, ..delivered.clone().expect("it was there") });
         let (log, search) = verdicts(&history);
         assert_eq!(log.verdict, Verdict::Illegal, "{name}: {lie}: the log witness");
         assert_eq!(search.verdict, Verdict::Illegal, "{name}: {lie}: the black box");

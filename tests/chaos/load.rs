@@ -59,7 +59,7 @@ pub(crate) struct Load {
     /// The progress of the watch, as a revision, and of the subscriptions, as versions and
     /// positions.
     watched: AtomicU64,
-    told: [AtomicU64; STREAMS.len()],
+    delivered: [AtomicU64; STREAMS.len()],
 }
 
 /// The subscribed streams; an empty name means all.
@@ -74,7 +74,7 @@ impl Load {
             clients: AtomicU64::new(CLIENTS),
             stop: AtomicBool::new(false),
             watched: AtomicU64::new(0),
-            told: Default::default(),
+            delivered: Default::default(),
         })
     }
 
@@ -111,8 +111,8 @@ impl Load {
 
     /// The position through which the subscriptions reported everything: of all streams, and of
     /// `e0`.
-    pub(crate) fn told(&self) -> [u64; STREAMS.len()] {
-        [0, 1].map(|number| self.told[number].load(Ordering::Relaxed))
+    pub(crate) fn delivered(&self) -> [u64; STREAMS.len()] {
+        [0, 1].map(|number| self.delivered[number].load(Ordering::Relaxed))
     }
 
     /// Executes one call at one node, and records it.
@@ -241,7 +241,7 @@ impl Load {
             let next = events.get(at + 1).and_then(|next| next.kv.as_ref());
             let last = next.map_or(!fragment, |next| next.mod_revision != kv.mod_revision);
             let put = event.kind() == kv_event::Kind::Put;
-            self.record.line(|time| Line::WatchTold {
+            self.record.line(|time| Line::WatchDelivered {
                 time,
                 watch: 1,
                 key: text(&kv.key),
@@ -274,15 +274,19 @@ impl Load {
             let request = SubscribeRequest { stream: stream.clone(), from, ..Default::default() };
             let leave = Instant::now() + Duration::from_millis(STAY_MS + rng.below(STAY_MS));
             let opened = timeout(leave - Instant::now(), client.events().subscribe(request)).await;
-            let Ok(Ok(mut told)) = opened else { continue };
+            let Ok(Ok(mut delivered)) = opened else { continue };
             while let Ok(Ok(Some(response))) =
-                timeout(leave - Instant::now().min(leave), told.next()).await
+                timeout(leave - Instant::now().min(leave), delivered.next()).await
             {
                 for event in response.events {
                     let event = executor::event(event);
                     from = 1 + if stream.is_empty() { event.position } else { event.version };
-                    self.record.line(|time| Line::SubscriptionTold { time, subscription, event });
-                    self.told[number].store(from - 1, Ordering::Relaxed);
+                    self.record.line(|time| Line::SubscriptionDelivered {
+                        time,
+                        subscription,
+                        event,
+                    });
+                    self.delivered[number].store(from - 1, Ordering::Relaxed);
                 }
             }
         }

@@ -103,7 +103,7 @@ async fn settle(cluster: &mut Cluster, load: &Load) {
     })
     .await;
     eventually("the subscriptions to report everything", async || {
-        let [all, one] = load.told();
+        let [all, one] = load.delivered();
         (all >= position && one >= version).then_some(())
     })
     .await;

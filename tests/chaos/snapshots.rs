@@ -59,8 +59,8 @@ async fn a_node_that_missed_much() {
         })
         .await;
         eventually("a leader to tell of its snapshot", async || {
-            let told = |id: &u64| cluster.log(*id).contains("snapshot installed by peer");
-            others.iter().any(told).then_some(())
+            let reported = |id: &u64| cluster.log(*id).contains("snapshot installed by peer");
+            others.iter().any(reported).then_some(())
         })
         .await;
     })

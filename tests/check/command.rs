@@ -65,7 +65,7 @@ fn an_illegal_history_is_1_and_draws_its_timeline_beside_it() {
 }
 
 #[test]
-fn what_nobody_can_tell_is_3() {
+fn an_unknown_outcome_is_3() {
     let register = histories().join("register-legal.jsonl").display().to_string();
     let output = check(&["--oracle", "witness", &register]);
     let out = text(&output.stdout);

@@ -140,7 +140,7 @@ async fn the_session_check_fails_once_the_cluster_has_ended_the_session() {
 }
 
 #[tokio::test]
-async fn metrics_tell_what_happened() {
+async fn metrics_report_what_happened() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.wait_for_leader().await;
     cluster.client_at(leader).kv().set("a", "1").await.expect("written");

@@ -83,6 +83,6 @@ async fn without_a_leader_nothing_is_named() {
     let mut cluster = Cluster::start(3).await;
     cluster.kill(1).await;
     cluster.kill(2).await;
-    let nobody = async || hint(&cluster, 3).await.is_none().then_some(());
-    eventually("node 3 to know no leader", nobody).await;
+    let no_leader = async || hint(&cluster, 3).await.is_none().then_some(());
+    eventually("node 3 to know no leader", no_leader).await;
 }

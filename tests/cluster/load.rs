@@ -37,7 +37,7 @@ const STREAMS: usize = 4;
 
 /// The outcome of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fate {
+enum WriteOutcome {
     Acknowledged,
     Refused,
     Unknown,
@@ -48,7 +48,7 @@ enum Fate {
 struct Put {
     key: String,
     value: Bytes,
-    fate: Fate,
+    outcome: WriteOutcome,
     revision: u64,
 }
 
@@ -57,7 +57,7 @@ struct Put {
 struct Append {
     stream: String,
     ids: Vec<String>,
-    fate: Fate,
+    outcome: WriteOutcome,
     first_version: u64,
     first_position: u64,
 }
@@ -130,8 +130,8 @@ async fn write(
         }
         let put = put(&client, format!("load/{number:02}/{round:06}")).await;
         let append = append(&client, format!("load-{}", number % STREAMS)).await;
-        let acknowledged =
-            [put.fate, append.fate].map(|fate| u64::from(fate == Fate::Acknowledged));
+        let acknowledged = [put.outcome, append.outcome]
+            .map(|outcome| u64::from(outcome == WriteOutcome::Acknowledged));
         count.send_modify(|count| *count += acknowledged.iter().sum::<u64>());
         written.puts.push(put);
         written.appends.push(append);
@@ -144,7 +144,12 @@ async fn put(client: &Client, key: String) -> Put {
     let request =
         PutRequest { key: key.clone().into(), value: value.clone(), ..Default::default() };
     let answer = client.kv().put(request).await;
-    Put { key, value, fate: fate(&answer), revision: answer.map_or(0, |answer| answer.revision) }
+    Put {
+        key,
+        value,
+        outcome: outcome(&answer),
+        revision: answer.map_or(0, |answer| answer.revision),
+    }
 }
 
 /// Appends two events. If the outcome is unknown, the event ids make it safe to append them again
@@ -152,18 +157,18 @@ async fn put(client: &Client, key: String) -> Put {
 async fn append(client: &Client, stream: String) -> Append {
     let ids: Vec<_> = (0..2).map(|_| Uuid::new_v4().to_string()).collect();
     let mut append =
-        Append { stream, ids, fate: Fate::Refused, first_version: 0, first_position: 0 };
+        Append { stream, ids, outcome: WriteOutcome::Refused, first_version: 0, first_position: 0 };
     for _ in 0..2 {
         let answer = client.events().append(request(&append.stream, &append.ids)).await;
-        append.fate = match (append.fate, fate(&answer)) {
-            (Fate::Unknown, Fate::Refused) => Fate::Unknown,
-            (_, fate) => fate,
+        append.outcome = match (append.outcome, outcome(&answer)) {
+            (WriteOutcome::Unknown, WriteOutcome::Refused) => WriteOutcome::Unknown,
+            (_, outcome) => outcome,
         };
         if let Ok(answer) = answer {
             (append.first_version, append.first_position) =
                 (answer.first_version, answer.first_position);
         }
-        if append.fate != Fate::Unknown {
+        if append.outcome != WriteOutcome::Unknown {
             break;
         }
     }
@@ -181,11 +186,11 @@ pub(crate) fn request(stream: &str, ids: &[String]) -> AppendRequest {
     AppendRequest { stream: stream.to_owned(), events: events.collect(), ..Default::default() }
 }
 
-fn fate<T>(answer: &Result<T, Error>) -> Fate {
+fn outcome<T>(answer: &Result<T, Error>) -> WriteOutcome {
     match answer {
-        Ok(_) => Fate::Acknowledged,
-        Err(error) if error.outcome_unknown() => Fate::Unknown,
-        Err(error) if error.code() == tonic::Code::Unavailable => Fate::Refused,
+        Ok(_) => WriteOutcome::Acknowledged,
+        Err(error) if error.outcome_unknown() => WriteOutcome::Unknown,
+        Err(error) if error.code() == tonic::Code::Unavailable => WriteOutcome::Refused,
         Err(error) => panic!("nothing is wrong with this request: {:?} {error}", error.code()),
     }
 }
@@ -203,18 +208,20 @@ impl Written {
         let mut acknowledged = 0;
         for put in &self.puts {
             let there = found.remove(put.key.as_bytes());
-            match (put.fate, there) {
-                (Fate::Acknowledged, None) => panic!("lost: {put:?}"),
-                (Fate::Refused, Some(there)) => panic!("refused, and done: {put:?}, {there:?}"),
-                (fate, Some(there)) => {
+            match (put.outcome, there) {
+                (WriteOutcome::Acknowledged, None) => panic!("lost: {put:?}"),
+                (WriteOutcome::Refused, Some(there)) => {
+                    panic!("refused, and done: {put:?}, {there:?}")
+                }
+                (outcome, Some(there)) => {
                     assert_eq!(there.value, put.value, "{put:?}");
                     assert_eq!(there.version, 1, "written twice: {put:?}, {there:?}");
-                    if fate == Fate::Acknowledged {
+                    if outcome == WriteOutcome::Acknowledged {
                         acknowledged += 1;
                         assert_eq!(there.mod_revision, put.revision, "{put:?}, {there:?}");
                     }
                 }
-                (Fate::Refused | Fate::Unknown, None) => {}
+                (WriteOutcome::Refused | WriteOutcome::Unknown, None) => {}
             }
         }
         assert!(found.is_empty(), "no client wrote these: {:?}", found.keys());
@@ -234,10 +241,12 @@ impl Written {
         }
         for append in &self.appends {
             let there: Vec<_> = append.ids.iter().filter_map(|id| by_id.remove(&**id)).collect();
-            match append.fate {
-                Fate::Refused => assert!(there.is_empty(), "refused, and done: {append:?}"),
-                Fate::Unknown => assert!(there.is_empty() || there.len() == append.ids.len()),
-                Fate::Acknowledged => {
+            match append.outcome {
+                WriteOutcome::Refused => assert!(there.is_empty(), "refused, and done: {append:?}"),
+                WriteOutcome::Unknown => {
+                    assert!(there.is_empty() || there.len() == append.ids.len())
+                }
+                WriteOutcome::Acknowledged => {
                     assert_eq!(there.len(), append.ids.len(), "lost: {append:?}");
                     for (event, offset) in there.iter().zip(0..) {
                         assert_eq!(event.stream, append.stream);

@@ -16,7 +16,7 @@ use quorate_types::{Duration, Instant, LogIndex, LogTime, NodeId, Term};
 use crate::{
     checks::Checks,
     disk::{Disk, Snapshot, entry},
-    speech::write_in_words,
+    notation::describe_write,
 };
 
 pub(crate) fn n(id: u64) -> NodeId {
@@ -83,7 +83,7 @@ pub(crate) struct Network {
     /// What happened, in words, where someone wants to read it.
     pub(crate) trace: Option<Vec<String>>,
     /// Whether that includes what beats all the time.
-    pub(crate) tells_heartbeats: bool,
+    pub(crate) traces_heartbeats: bool,
     /// Whether a restarted member counts as unverified, as in a node (rule 34).
     pub(crate) distrusts_restarts: bool,
     configs: BTreeMap<NodeId, Config>,
@@ -139,7 +139,7 @@ impl Network {
             disk_stands: BTreeSet::new(),
             state_stands: BTreeSet::new(),
             trace: None,
-            tells_heartbeats: false,
+            traces_heartbeats: false,
             distrusts_restarts: false,
             configs: BTreeMap::new(),
             checks: Checks::default(),
@@ -257,7 +257,7 @@ impl Network {
         let before = node.raft.status();
         node.raft.step(now, input, &mut ready);
         node.raft.check_invariants();
-        self.tell_step(id, &before, &ready);
+        self.trace_step(id, &before, &ready);
         self.checks.answered(id, &ready);
         assert!(self.checks.forged || ready.diverged.is_none(), "{:?}", ready.diverged);
         self.checks.stepped(id, &self.nodes);
@@ -290,7 +290,7 @@ impl Network {
     }
 
     fn send(&mut self, from: NodeId, to: NodeId, message: Message) {
-        self.tell_message(from, to, &message);
+        self.trace_message(from, to, &message);
         if !self.cut.contains(&(from, to)) && self.nodes.contains_key(&to) {
             self.packets.push_back(Packet { from, to, message });
         }
@@ -302,7 +302,7 @@ impl Network {
         let Some(write) = node.writes.pop_front() else { return false };
         let before = node.disk.hard;
         node.disk.write(&write);
-        self.tell(|| format!("n{id} disk: {}", write_in_words(before, &write)));
+        self.trace_line(|| format!("n{id} disk: {}", describe_write(before, &write)));
         let node = self.node_mut(n(id));
         node.durable.0 = node.durable.0.max(write.hard_mark);
         node.durable.1 = node.durable.1.max(write.log_mark);
@@ -330,7 +330,7 @@ impl Network {
             Piece::Snapshot => node.disk.install(),
         }
         let index = self.node(id).disk.applied.index;
-        self.tell(|| format!("n{id} applied through {index:?}"));
+        self.trace_line(|| format!("n{id} applied through {index:?}"));
         self.step(id, Input::Applied { index });
         true
     }

@@ -7,7 +7,7 @@ use quorate_raft::{AppendResponse, AppendResult, Input, Message, ProposeOutcome,
 use crate::{
     disk::entry,
     network::{Network, i, ms, n, t},
-    speech::{append, granted, heartbeat, matched, pre_granted, refused, timeout_now, vote},
+    notation::{append, granted, heartbeat, matched, pre_granted, refused, timeout_now, vote},
 };
 
 /// A follower with these entries, whose disk and peers do only what the test says.
@@ -407,7 +407,7 @@ fn leaders_commit_what_a_majority_has() {
 // §5.
 
 #[test]
-fn section_5_2_a_split_vote_elects_nobody_and_time_elects_somebody() {
+fn section_5_2_a_split_vote_elects_no_leader_and_a_later_vote_does() {
     let mut network = Network::new(4);
     // All campaign in the same term, each with its own vote.
     network.now = network.now.after(ms(600));
@@ -497,7 +497,7 @@ fn section_8_a_new_leader_commits_an_entry_of_its_own_at_once() {
 }
 
 #[test]
-fn thesis_3_10_a_target_that_is_told_campaigns_without_waiting() {
+fn thesis_3_10_a_target_that_receives_timeout_now_campaigns_without_waiting() {
     let mut network = follower(&[]);
     network.inject(2, 1, heartbeat(1, 0));
     network.inject(2, 1, timeout_now(1));

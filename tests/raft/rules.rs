@@ -11,7 +11,7 @@ use quorate_types::LogTime;
 use crate::{
     disk::{Snapshot, entry},
     network::{Network, i, ms, n, t},
-    speech::{append, granted, heartbeat, pre_granted, pre_refused, pre_vote, vote},
+    notation::{append, granted, heartbeat, pre_granted, pre_refused, pre_vote, vote},
 };
 
 /// Voters 1 to 3 and outgoing ones 3 to 5.
@@ -149,7 +149,7 @@ fn rule_03_a_stale_snapshot_changes_nothing() {
 }
 
 #[test]
-fn rule_03_a_snapshot_of_a_former_leader_is_taken_all_the_same() {
+fn rule_03_a_snapshot_of_a_former_leader_is_still_taken() {
     let mut network = Network::new(3);
     network.inject(3, 1, heartbeat(4, 0));
     let start = LogStart { index: i(9), term: t(1), time: LogTime::ZERO };
@@ -240,7 +240,7 @@ fn rule_07_pre_vote_grants_echo_the_requested_term() {
 }
 
 #[test]
-fn rule_07_a_long_log_in_an_old_term_and_a_short_log_in_a_new_one_elect_somebody() {
+fn rule_07_a_long_log_in_an_old_term_and_a_short_log_in_a_new_one_elect_a_leader() {
     let logs: [&[u64]; 3] = [&[1, 1, 1], &[1], &[1]];
     let mut network = Network::with_logs(&logs);
     network.inject(3, 2, heartbeat(7, 0));
@@ -286,7 +286,7 @@ fn rule_08_a_member_with_a_later_term_comes_back_in() {
     network.isolate(3);
     network.transfer(1, Some(3));
     network.checks.forged = true;
-    network.step(3, Input::Message { from: n(1), message: crate::speech::timeout_now(1) });
+    network.step(3, Input::Message { from: n(1), message: crate::notation::timeout_now(1) });
     assert_eq!(network.term(3), t(2));
     network.checks.forged = false;
     network.run(ms(1_000));

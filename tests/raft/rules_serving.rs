@@ -10,7 +10,7 @@ use quorate_types::LogTime;
 use crate::{
     disk::entry,
     network::{Network, i, ms, n, t},
-    speech::{append, heartbeat, heartbeat_response, matched, vote},
+    notation::{append, heartbeat, heartbeat_response, matched, vote},
 };
 
 #[test]
@@ -356,7 +356,7 @@ fn rule_22_a_failed_snapshot_is_tried_again_after_a_while() {
 }
 
 #[test]
-fn rule_22_a_transfer_that_nobody_takes_up_ends() {
+fn rule_22_a_transfer_that_no_node_takes_up_ends() {
     let mut network = Network::new(3);
     network.elect(1);
     network.isolate(3);
@@ -488,7 +488,7 @@ fn a_restart_applies_what_was_committed_before_and_keeps_the_vote() {
 }
 
 #[test]
-fn in_the_last_term_nobody_campaigns() {
+fn in_the_last_term_no_node_campaigns() {
     let mut network = Network::new(3);
     network.inject(2, 1, Message::VoteRequest(vote(u64::MAX, 0, 0)));
     assert_eq!(network.term(1), t(u64::MAX));

@@ -9,7 +9,7 @@ use quorate_types::{LogTime, NodeId};
 use crate::{
     disk::entry,
     network::{Network, Packet, i, ms, n, t},
-    speech::in_words,
+    notation::describe,
 };
 
 #[macro_use]
@@ -178,7 +178,7 @@ impl Player {
                 let ahead = words.word(1).trim_end_matches("ms").parse().expect("a span in ms");
                 self.clocks.insert(words.id(0), ahead);
             }
-            "heartbeats" => network.tells_heartbeats = words.word(0) == "shown",
+            "heartbeats" => network.traces_heartbeats = words.word(0) == "shown",
             "status" => self.status(),
             "members" => self.members(),
             "peers" => self.peers(words.id(0)),
@@ -268,7 +268,7 @@ impl Player {
         self.network.packets = rest;
         let late: VecDeque<Packet> = late;
         for packet in late {
-            self.say(format!("{} is delayed", told(&packet)));
+            self.say(format!("{} is delayed", summary(&packet)));
             self.delayed.push_back(packet);
         }
     }
@@ -276,7 +276,7 @@ impl Player {
     /// What was delayed arrives now.
     fn arrive(&mut self) {
         for packet in std::mem::take(&mut self.delayed) {
-            self.say(format!("{} arrives late", told(&packet)));
+            self.say(format!("{} arrives late", summary(&packet)));
             self.network.deliver(packet);
         }
     }
@@ -308,7 +308,10 @@ impl Player {
     /// The membership that each member has in force.
     fn members(&mut self) {
         let members = self.network.nodes.iter().map(|(id, node)| {
-            format!("{id:?} goes by {}", crate::speech::membership(&node.raft.status().membership))
+            format!(
+                "{id:?} goes by {}",
+                crate::notation::membership(&node.raft.status().membership)
+            )
         });
         let lines: Vec<String> = members.collect();
         lines.into_iter().for_each(|line| self.say(line));
@@ -346,8 +349,8 @@ impl Player {
     }
 }
 
-fn told(packet: &Packet) -> String {
-    format!("{:?} -> {:?} {}", packet.from, packet.to, in_words(&packet.message))
+fn summary(packet: &Packet) -> String {
+    format!("{:?} -> {:?} {}", packet.from, packet.to, describe(&packet.message))
 }
 
 /// The course's index lists every scenario, in order, under the title that its first line gives.

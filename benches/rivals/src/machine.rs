@@ -41,8 +41,8 @@ pub fn require_disk(dir: &Path) -> Result<(), Error> {
 
 fn file_system(dir: &Path) -> String {
     let dir = dir.display().to_string();
-    let told = said("findmnt", &["--noheadings", "--output", "FSTYPE", "--target", &dir]);
-    if told.is_empty() { said("stat", &["-f", "-c", "%T", &dir]) } else { told }
+    let reported = said("findmnt", &["--noheadings", "--output", "FSTYPE", "--target", &dir]);
+    if reported.is_empty() { said("stat", &["-f", "-c", "%T", &dir]) } else { reported }
 }
 
 fn said(program: &str, args: &[&str]) -> String {

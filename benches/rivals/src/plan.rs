@@ -96,7 +96,7 @@ async fn reference(
         let bench = Arc::new(bench);
         for clients in options.clients_of(Workload::Echo) {
             let measured = bench.cell(clients, options.times()).await?;
-            tell(Cell::Rate(Workload::Echo, clients), &measured);
+            print(Cell::Rate(Workload::Echo, clients), &measured);
             report.reference(Cell::Rate(Workload::Echo, clients), measured.rate);
         }
         if options.clients.is_empty() {
@@ -185,7 +185,7 @@ impl Turn<'_> {
                 let ((again, measured), used) = self.watched(roles.clone(), run).await?;
                 report.add_cost(self.recipe.system, cell, measured.rate, used);
                 bench = again;
-                tell(cell, &measured);
+                print(cell, &measured);
                 report.add(self.recipe.system, cell, measured.rate, Some(&measured));
             }
         }
@@ -221,7 +221,7 @@ fn micros(span: Duration) -> f64 {
     span.as_secs_f64() * 1e6
 }
 
-fn tell(cell: Cell, measured: &Measured) {
+fn print(cell: Cell, measured: &Measured) {
     let Measured { rate, p50_micros, p99_micros, .. } = measured;
     let name = cell.name();
     say(&format!("  {name:24} {rate:8.0}/s  p50 {p50_micros} us  p99 {p99_micros} us"));

@@ -59,9 +59,9 @@ pub async fn send(
 ) -> Result<(), Error> {
     let value = Bytes::from(vec![b'x'; value_size]);
     let (sender, receiver) = mpsc::channel(WINDOW);
-    let room = Arc::new(Semaphore::new(WINDOW));
+    let capacity = Arc::new(Semaphore::new(WINDOW));
     let sent = Arc::new(AtomicU64::new(0));
-    let (gate, total) = (room.clone(), sent.clone());
+    let (gate, total) = (capacity.clone(), sent.clone());
     tokio::spawn(async move {
         while let Ok(place) = gate.acquire().await {
             // The acknowledgement gives it back.
@@ -86,7 +86,7 @@ pub async fn send(
         count(answer.last_sequence - acknowledged);
         acknowledged = answer.last_sequence;
         let done = usize::try_from(acknowledged / BATCH)?;
-        room.add_permits(done - freed);
+        capacity.add_permits(done - freed);
         freed = done;
     }
     if acknowledged != sent.load(Ordering::Relaxed) {

@@ -113,9 +113,9 @@ impl Report {
     pub fn add(&mut self, system: System, cell: Cell, figure: f64, measured: Option<&Measured>) {
         self.figures.entry(cell).or_default().entry(system).or_default().push(figure);
         if let Some(Measured { p50_micros, p99_micros, errors, .. }) = measured {
-            let told =
+            let reported =
                 json!({ "p50Micros": p50_micros, "p99Micros": p99_micros, "errors": errors });
-            self.latencies.entry((cell, system)).or_default().push(told);
+            self.latencies.entry((cell, system)).or_default().push(reported);
         }
     }
 
@@ -166,8 +166,8 @@ impl Report {
             lines.push("|---|--:|".to_owned());
             for (cell, figures) in &self.references {
                 let (least, most) = ends(figures);
-                let told = [median(figures), least, most].map(number);
-                let [median, least, most] = told;
+                let reported = [median(figures), least, most].map(number);
+                let [median, least, most] = reported;
                 lines.push(format!("| {} | {median} ({least}..{most}) |", cell.name()));
             }
         }
@@ -176,7 +176,7 @@ impl Report {
     }
 
     fn row(&self, cell: Cell) -> String {
-        let told = |system| {
+        let reported = |system| {
             let figures = self.of(cell, system);
             if figures.is_empty() {
                 return "–".to_owned();
@@ -201,7 +201,7 @@ impl Report {
             Some(true) => "reached",
             Some(false) => "**not reached**",
         };
-        let (quorate, etcd) = (told(System::Quorate), told(System::Etcd));
+        let (quorate, etcd) = (reported(System::Quorate), reported(System::Etcd));
         format!("| {} | {quorate} | {etcd} | {ratio} | {wanted} | {reached} |", cell.name())
     }
 

@@ -98,7 +98,7 @@ impl Status {
 
     /// Returns the exit code, or dies of SIGINT if the command did so at a terminal: a shell ends
     /// its loop or script after Ctrl-C only then.
-    pub(crate) fn pass_on(self) -> u8 {
+    pub(crate) fn propagate(self) -> u8 {
         // The first process of a container cannot kill itself.
         if self == Self::Killed(Signal::SIGINT as u8) && has_terminal() && std::process::id() != 1 {
             let _ = signal_hook::low_level::emulate_default_handler(Signal::SIGINT as i32);

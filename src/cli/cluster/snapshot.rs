@@ -113,14 +113,14 @@ async fn receive(
     path: &Path,
     args: &SaveArgs,
 ) -> Result<SnapshotSummary, Error> {
-    BackupFile::check(path, args.force).map_err(told)?;
+    BackupFile::check(path, args.force).map_err(backup_error)?;
     let request = SaveSnapshotRequest { stale: args.stale };
     let mut parts = context.client.cluster().save_snapshot(request).await?;
     let broken = |what: &str| Error::failed(format!("the snapshot is incomplete: {what}"));
     let Some(Part::Header(header)) = parts.next().await?.and_then(|part| part.part) else {
         return Err(broken("it has no header"));
     };
-    let mut file = BackupFile::create(path, &header, args.force).map_err(told)?;
+    let mut file = BackupFile::create(path, &header, args.force).map_err(backup_error)?;
     let (mut chunks, mut bytes, mut progress) = (0, 0, Progress::every(PROGRESS_BYTES));
     loop {
         match parts.next().await?.and_then(|part| part.part) {
@@ -131,7 +131,7 @@ async fn receive(
                 chunks += 1;
                 bytes += chunk.data.len() as u64;
                 progress.show(bytes, || format!("{} received", size(bytes)));
-                file.chunk(&chunk.data).map_err(told)?;
+                file.chunk(&chunk.data).map_err(backup_error)?;
             }
             Some(Part::End(end)) if (end.chunks, end.bytes) == (chunks, bytes) => break,
             Some(Part::End(_)) => return Err(broken("chunks are missing")),
@@ -141,10 +141,10 @@ async fn receive(
     }
     drop(progress);
     let _remover = file.remover();
-    blocking(move || file.finish()).await?.map_err(told)
+    blocking(move || file.finish()).await?.map_err(backup_error)
 }
 
-fn told(error: BackupError) -> Error {
+fn backup_error(error: BackupError) -> Error {
     match &error {
         BackupError::Exists { path } if Path::is_file(path) => Error::with_hint(
             error.to_string(),

@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_that_nobody_leads_is_in_trouble() {
+    fn a_cluster_without_a_leader_is_in_trouble() {
         let node = |node_id, role: Role, term| NodeStatus {
             node_id,
             reachable: true,

@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_are_told_in_a_few_words() {
+    fn limits_are_reported_in_a_few_words() {
         let mut stream = Stream::default();
         assert_eq!(describe(&stream), "-");
         let max_age = Some(prost_types::Duration { seconds: 90, nanos: 0 });

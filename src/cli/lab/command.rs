@@ -437,7 +437,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fault_is_told_in_the_words_of_its_flags() {
+    fn a_fault_is_described_by_its_flags() {
         let fault = LinkFault {
             drop: 0.5,
             delay: Some(prost_types::Duration { seconds: 0, nanos: 200_000_000 }),

@@ -150,7 +150,13 @@ pub(crate) struct Markers {
 }
 
 impl Markers {
-    pub(crate) fn tell(&mut self, breaks: u64, caught_up: bool, fell_behind: bool, place: &str) {
+    pub(crate) fn annotate(
+        &mut self,
+        breaks: u64,
+        caught_up: bool,
+        fell_behind: bool,
+        place: &str,
+    ) {
         if breaks > self.breaks {
             self.breaks = breaks;
             say("connection lost, resumed");

@@ -144,12 +144,12 @@ fn dial(
 
 impl File {
     fn read(path: &Path) -> Result<Self, Error> {
-        let told = |error: &dyn std::fmt::Display| {
+        let printed = |error: &dyn std::fmt::Display| {
             let first = error.to_string();
             Error::failed(format!("{}: {}", path.display(), first.trim().replace('\n', "; ")))
         };
-        let text = fs::read_to_string(path).map_err(|error| told(&error))?;
-        let tables: Tables = toml::from_str(&text).map_err(|error| told(&error.message()))?;
+        let text = fs::read_to_string(path).map_err(|error| printed(&error))?;
+        let tables: Tables = toml::from_str(&text).map_err(|error| printed(&error.message()))?;
         Ok(tables.client)
     }
 }
@@ -308,15 +308,15 @@ mod tests {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let written = write(directory.path(), "endpoints", "127.0.0.1:1\n");
         let ca = write(directory.path(), CA_FILE, "-----BEGIN CERTIFICATE-----\nMIIB");
-        let told = |globals: &Globals| {
+        let printed = |globals: &Globals| {
             let error = Context::from_layers(globals, &written).expect_err("it is torn");
             assert_eq!(error.exit_code(), 1, "{error}");
             error.to_string()
         };
-        let found = told(&Globals::default());
+        let found = printed(&Globals::default());
         assert!(found.starts_with(&ca.display().to_string()), "{found}");
         let other = write(directory.path(), "other.pem", "nothing");
-        let named = told(&Globals { tls_ca: Some(other.clone()), ..Default::default() });
+        let named = printed(&Globals { tls_ca: Some(other.clone()), ..Default::default() });
         assert!(named.starts_with(&other.display().to_string()), "{named}");
     }
 }

@@ -76,7 +76,7 @@ pub(crate) fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Cli
             ExitCode::from(2)
         }
         _ => {
-            for line in told(&error.to_string()) {
+            for line in summary(&error.to_string()) {
                 eprintln!("{line}");
             }
             ExitCode::from(2)
@@ -204,7 +204,7 @@ fn refuse_lab_flags(matches: &ArgMatches) -> Result<(), clap::Error> {
 }
 
 /// The error of an invalid command line in one line, and a second line with the next step if known.
-fn told(rendered: &str) -> Vec<String> {
+fn summary(rendered: &str) -> Vec<String> {
     let mut what = Vec::new();
     let mut hint = None;
     for line in rendered.lines().map(str::trim).filter(|line| !line.is_empty()) {
@@ -225,7 +225,7 @@ mod tests {
 
     fn refused(line: &str) -> Vec<String> {
         let error = read(line.split(' ').map(OsString::from)).expect_err(line);
-        told(&error.to_string())
+        summary(&error.to_string())
     }
 
     #[test]

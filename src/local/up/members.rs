@@ -15,7 +15,7 @@ use crate::{
         process::NodeSpec,
         up::{
             Error,
-            place::{self, Place},
+            directory::{self, Directory},
             screen::say,
         },
     },
@@ -134,9 +134,9 @@ impl Members {
     }
 
     /// Asks the cluster, and records what has changed. Does nothing without a quorum. Cancel-safe.
-    pub(super) async fn refresh(&mut self, place: &Place) {
+    pub(super) async fn refresh(&mut self, directory: &Directory) {
         // Before the question, so that a node that joins meanwhile does not look removed.
-        let mut gone: BTreeSet<u64> = directories(place.dir())
+        let mut gone: BTreeSet<u64> = directories(directory.dir())
             .into_iter()
             .map(|(id, _)| id)
             .chain(1..=self.founders)
@@ -152,21 +152,21 @@ impl Members {
             return;
         }
         self.list = list;
-        if let Err(error) = self.record(place, &gone) {
+        if let Err(error) = self.record(directory, &gone) {
             say(error);
         }
     }
 
-    fn record(&mut self, place: &Place, gone: &BTreeSet<u64>) -> Result<(), Error> {
+    fn record(&mut self, directory: &Directory, gone: &BTreeSet<u64>) -> Result<(), Error> {
         for id in gone {
             self.removed.insert(*id);
             let lines: Vec<String> = self.removed.iter().map(u64::to_string).collect();
-            place::replace(&place.dir().join(REMOVED_FILE), &(lines.join("\n") + "\n"))?;
+            directory::replace(&directory.dir().join(REMOVED_FILE), &(lines.join("\n") + "\n"))?;
             say(format_args!("node {id} was removed from the cluster"));
         }
         let serving = self.list.iter().filter(|it| it.state() != MemberState::CatchingUp);
         let endpoints: Vec<&str> =
             serving.map(|it| &*it.client_address).filter(|it| !it.is_empty()).collect();
-        place.update_endpoints(&endpoints.join(","))
+        directory.update_endpoints(&endpoints.join(","))
     }
 }

@@ -4,11 +4,11 @@
 //! exit, and stops everything at the end. It restarts a node only to end a fault of the laboratory,
 //! and never modifies a node's data.
 
+mod directory;
 mod error;
 mod members;
 #[cfg_attr(not(feature = "lab"), path = "no_page.rs")]
 mod page;
-mod place;
 mod screen;
 mod supervise;
 
@@ -20,8 +20,8 @@ use crate::{
 };
 use quorate_storage::backup;
 
+pub(crate) use directory::founders;
 pub use error::Error;
-pub(crate) use place::founders;
 pub use supervise::run;
 
 /// The maximum number of nodes: with more, the port ranges would overlap.

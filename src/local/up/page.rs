@@ -7,7 +7,7 @@ use tokio::{
     sync::{mpsc, oneshot},
 };
 
-use crate::local::up::{Error, UpOptions, place::OTHER_PORTS, screen::say};
+use crate::local::up::{Error, UpOptions, directory::OTHER_PORTS, screen::say};
 use quorate_client::Client;
 use quorate_web::{
     Access, Site,

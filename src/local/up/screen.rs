@@ -11,7 +11,7 @@ use std::{
 
 use crate::local::{
     process::{NodeSpec, shell_word},
-    up::place,
+    up::directory,
 };
 
 /// Prints a line.
@@ -98,7 +98,7 @@ fn commands(specs: &[NodeSpec], hints: Hints<'_>) -> String {
     let ca = hints.ca.map(|ca| shell_word(&ca.to_string_lossy()));
     let mut program = hints.typed_as.to_owned();
     if hints.endpoints {
-        program += &format!(" --endpoints {}", place::endpoints(specs));
+        program += &format!(" --endpoints {}", directory::endpoints(specs));
         program += &ca.as_ref().map(|ca| format!(" --tls-ca {ca}")).unwrap_or_default();
     }
     let grpcurl = ca.map_or_else(|| "-plaintext".to_owned(), |ca| format!("-cacert {ca}"));
@@ -155,11 +155,11 @@ mod tests {
         let plain = commands(&specs(), hints("target/release/quorate", false, None));
         assert!(plain.starts_with("  target/release/quorate status\n"), "{plain}");
         assert_eq!(plain.lines().count(), 4);
-        let told = commands(&specs(), hints("q", true, None));
+        let printed = commands(&specs(), hints("q", true, None));
         let endpoints = "--endpoints 127.0.0.1:7401,127.0.0.1:7402,127.0.0.1:7403";
-        assert!(told.starts_with(&format!("  q {endpoints} status\n")), "{told}");
-        assert!(told.contains("127.0.0.1:7401 quorate.lock.v1.LockService/Acquire"));
-        assert!(told.contains("grpcurl -plaintext "), "{told}");
+        assert!(printed.starts_with(&format!("  q {endpoints} status\n")), "{printed}");
+        assert!(printed.contains("127.0.0.1:7401 quorate.lock.v1.LockService/Acquire"));
+        assert!(printed.contains("grpcurl -plaintext "), "{printed}");
         let ca = Some(Path::new("/my data/ca.pem"));
         let secure = commands(&specs(), hints("q", true, ca));
         let flags = format!("  q {endpoints} --tls-ca '/my data/ca.pem' status\n");

@@ -22,9 +22,9 @@ use crate::local::{
     process::{NodeProcess, NodeSpec},
     up::{
         Error, UpOptions,
+        directory::{self, Directory},
         members::{self, Members},
         page::{self, Listener, Order, Server},
-        place::{self, Place},
         screen::{self, Hints, Progress, say},
     },
 };
@@ -59,32 +59,32 @@ const DEFAULT_BASE_PORT: u16 = 7400;
 pub async fn run(options: UpOptions) -> Result<(), Error> {
     options.check()?;
     let mut interrupts = Interrupts::take()?;
-    if options.ephemeral || place::founders(&options.data_dir).is_none() {
-        place::check_ports(&options.specs(&options.data_dir, false, None))?;
+    if options.ephemeral || directory::founders(&options.data_dir).is_none() {
+        directory::check_ports(&options.specs(&options.data_dir, false, None))?;
         page::bind(&options).await?;
     }
-    let mut place = Place::take(&options)?;
-    let ended = run_in(&mut place, &options, &mut interrupts).await;
-    place.leave();
+    let mut directory = Directory::take(&options)?;
+    let ended = run_in(&mut directory, &options, &mut interrupts).await;
+    directory.leave();
     ended
 }
 
 async fn run_in(
-    place: &mut Place,
+    directory: &mut Directory,
     options: &UpOptions,
     interrupts: &mut Interrupts,
 ) -> Result<(), Error> {
-    let tls = options.tls.then(|| place.certificates()).transpose()?;
-    let mut specs = options.specs(place.dir(), !place.is_founded(), tls.as_ref());
-    if place.is_founded() {
-        specs = members::current(place.dir(), &specs)?;
+    let tls = options.tls.then(|| directory.certificates()).transpose()?;
+    let mut specs = options.specs(directory.dir(), !directory.is_founded(), tls.as_ref());
+    if directory.is_founded() {
+        specs = members::current(directory.dir(), &specs)?;
         let stopped: Vec<_> =
             specs.iter().filter(|it| !runs_by_hand(it, options)).cloned().collect();
-        place::check_ports(&stopped)?;
+        directory::check_ports(&stopped)?;
     }
     let listener = page::bind(options).await?;
     let mut supervisor = Supervisor::start(specs, tls, options)?;
-    supervisor.run(options, place, listener, interrupts).await
+    supervisor.run(options, directory, listener, interrupts).await
 }
 
 /// Whether a node that the user started with `--join` is still running.
@@ -158,23 +158,23 @@ impl Supervisor {
     async fn run(
         &mut self,
         options: &UpOptions,
-        place: &mut Place,
+        directory: &mut Directory,
         listener: Listener,
         interrupts: &mut Interrupts,
     ) -> Result<(), Error> {
         let leader = tokio::select! {
-            leader = self.wait_for_leader(place.dir()) => leader,
+            leader = self.wait_for_leader(directory.dir()) => leader,
             () = interrupts.next() => {
                 self.stop(interrupts).await;
                 return Ok(());
             }
         };
         let ready = leader.and_then(|leader| {
-            place.found()?;
-            place.write_endpoints(&self.specs(), self.tls.as_ref())?;
+            directory.found()?;
+            directory.write_endpoints(&self.specs(), self.tls.as_ref())?;
             Ok((
                 leader,
-                Members::new(place.dir(), options.nodes, &self.specs(), self.tls.as_ref())?,
+                Members::new(directory.dir(), options.nodes, &self.specs(), self.tls.as_ref())?,
             ))
         });
         let (leader, members) = match ready {
@@ -185,13 +185,13 @@ impl Supervisor {
             }
         };
         let specs = self.specs();
-        let ca = options.tls.then(|| place.ca_file());
+        let ca = options.tls.then(|| directory.ca_file());
         let endpoints = needs_endpoints(options);
         let hints = Hints { typed_as: &options.typed_as, endpoints, ca: ca.as_deref() };
-        screen::welcome(&specs, leader, hints, place.dir(), page::url(&listener));
+        screen::welcome(&specs, leader, hints, directory.dir(), page::url(&listener));
         let (server, orders) = page::serve(listener, members.client.clone(), options);
         self.page = Some(server);
-        self.watch(options, place, members, orders, interrupts).await
+        self.watch(options, directory, members, orders, interrupts).await
     }
 
     fn specs(&self) -> Vec<NodeSpec> {
@@ -217,7 +217,10 @@ impl Supervisor {
             Some((id, how)) => {
                 let words = specs.iter().find(|spec| spec.id == id).and_then(NodeSpec::last_words);
                 let words = words.map(|words| format!(": {words}")).unwrap_or_default();
-                Error::new(format!("node {id} exited during startup ({}){words}", told(&how)), logs)
+                Error::new(
+                    format!("node {id} exited during startup ({}){words}", summary(&how)),
+                    logs,
+                )
             }
         })
     }
@@ -226,7 +229,7 @@ impl Supervisor {
     async fn watch(
         &mut self,
         options: &UpOptions,
-        place: &Place,
+        directory: &Directory,
         mut members: Members,
         mut orders: mpsc::Receiver<Order>,
         interrupts: &mut Interrupts,
@@ -235,7 +238,7 @@ impl Supervisor {
             self.nodes.iter().filter(|it| it.1.is_some()).map(|it| it.0.id).collect();
         loop {
             let follow = async {
-                members.refresh(place).await;
+                members.refresh(directory).await;
                 sleep_until(Instant::now() + MEMBERS_INTERVAL).await;
             };
             let (id, how) = tokio::select! {
@@ -247,7 +250,7 @@ impl Supervisor {
                         let _gone = done.send(self.obey(node, action, options, &members).await);
                         continue;
                     }
-                }
+                },
                 () = interrupts.next() => {
                     drop(orders);
                     self.stop(interrupts).await;
@@ -260,7 +263,7 @@ impl Supervisor {
             self.faulted.remove(&id);
             let ended = matches!(&how, Ok(status) if status.success());
             if ended {
-                members.refresh(place).await;
+                members.refresh(directory).await;
             }
             if members.is_removed(id) {
                 continue;
@@ -271,7 +274,7 @@ impl Supervisor {
                 let what = if ended { "stopped" } else { "died" };
                 say(format_args!(
                     "node {id} {what} ({}); its log: {}\nto restart it:\n  {}",
-                    told(&how),
+                    summary(&how),
                     spec.log().display(),
                     spec.shell_command(&options.typed_as)
                 ));
@@ -428,7 +431,7 @@ async fn first_failure(
 }
 
 /// How a process ended, as text: `exit status: 1`, `signal: 9 (SIGKILL)`.
-fn told(how: &io::Result<ExitStatus>) -> String {
+fn summary(how: &io::Result<ExitStatus>) -> String {
     match how {
         Ok(status) => status.to_string(),
         Err(error) => format!("unknown: {error}"),

@@ -121,7 +121,7 @@ async fn line_of(client: &Client, waiters: u64) -> Duration {
 }
 
 #[test]
-fn whoever_stops_waiting_for_a_lock_leaves_the_line_at_once() {
+fn a_client_that_stops_waiting_for_a_lock_leaves_the_queue_at_once() {
     simulate(Setup::new(4, 3), async |world: World| {
         let leader = world.leader(&[]).await;
         let client = world.client();

@@ -194,8 +194,8 @@ fn config(id: u64, nodes: u64, dir: &Path, settings: &dyn Fn(&mut Config)) -> Va
 fn scratch() -> TempDir {
     let memory = PathBuf::from("/dev/shm");
     // In a container it may have only 64 MiB, less than a node's log needs.
-    let has_room = free_bytes(&memory).is_ok_and(|free| free > 1 << 30);
-    let dir = if has_room { TempDir::new_in(memory) } else { TempDir::new() };
+    let has_capacity = free_bytes(&memory).is_ok_and(|free| free > 1 << 30);
+    let dir = if has_capacity { TempDir::new_in(memory) } else { TempDir::new() };
     dir.expect("there is room for a directory")
 }
 

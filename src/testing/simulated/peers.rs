@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::*;
 
 #[test]
-fn a_leader_that_reaches_nobody_is_replaced_and_follows_when_it_is_back() {
+fn a_leader_that_reaches_no_node_is_replaced_and_follows_when_it_is_back() {
     simulate(Setup::new(21, 3), async |world: World| {
         let old = world.leader(&[]).await;
         let client = world.client_of(world.ids().filter(|id| *id != old));
@@ -54,7 +54,7 @@ fn one_way_losses_cost_no_acknowledged_change() {
 }
 
 #[test]
-fn a_node_far_behind_gets_a_snapshot_also_where_the_transfer_is_cut_again_and_again() {
+fn a_node_far_behind_gets_a_snapshot_even_if_the_transfer_is_cut_again_and_again() {
     let settings = |config: &mut Config| config.retained_log_bytes = 1 << 20;
     let setup = Setup { settings: &settings, ..Setup::new(23, 3) };
     simulate(setup, async |world: World| {
@@ -88,7 +88,7 @@ fn a_node_far_behind_gets_a_snapshot_also_where_the_transfer_is_cut_again_and_ag
 }
 
 #[test]
-fn a_node_whose_disk_was_wiped_is_refused_and_the_others_go_on() {
+fn a_node_whose_disk_was_wiped_is_refused_and_the_others_continue() {
     let trace = simulate(Setup::new(24, 3), async |world: World| {
         let leader = world.leader(&[]).await;
         let wiped = world.ids().find(|id| *id != leader).expect("there are three");

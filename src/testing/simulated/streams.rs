@@ -151,7 +151,7 @@ fn readers_at_a_node_that_is_cut_off_from_its_peers_get_the_rest_when_it_is_back
 }
 
 #[test]
-fn nobody_has_caught_up_at_a_node_that_is_cut_off() {
+fn no_reader_has_caught_up_at_a_node_that_is_cut_off() {
     simulate(Setup::new(16, 3), async |world: World| {
         world.leader(&[]).await;
         let (reader, writer) = (patient(world.client_of([3])), patient(world.client_of([1, 2])));
@@ -227,7 +227,7 @@ fn a_node_that_drains_hands_its_readers_and_callers_over() {
 }
 
 #[test]
-fn a_reader_that_was_away_beyond_a_compaction_is_told_and_gets_no_gap() {
+fn a_reader_that_was_away_beyond_a_compaction_is_notified_and_gets_no_gap() {
     simulate(Setup::new(15, 3), async |world: World| {
         world.leader(&[]).await;
         let (reader, writer) = (patient(world.client_of([1])), world.client_of([2, 3]));

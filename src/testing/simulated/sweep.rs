@@ -23,13 +23,13 @@ const WRITERS: u64 = 3;
 
 /// The outcome of an append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fate {
+enum WriteOutcome {
     Appended,
     Unknown,
     Refused,
 }
 
-impl Fate {
+impl WriteOutcome {
     fn of<T>(answer: &Result<T, Error>) -> Self {
         match answer {
             Ok(_) => Self::Appended,
@@ -79,9 +79,9 @@ fn run(seed: u64, count: u64) -> Vec<String> {
         world.leader(&[]).await;
         stop.cancel();
 
-        let mut fates = BTreeMap::new();
+        let mut outcomes = BTreeMap::new();
         for writer in writers {
-            fates.extend(soon("a writer", writer).await.expect("no panic"));
+            outcomes.extend(soon("a writer", writer).await.expect("no panic"));
         }
         let mut tokens = Vec::new();
         for locker in lockers {
@@ -93,37 +93,37 @@ fn run(seed: u64, count: u64) -> Vec<String> {
         let seen = soon("the subscription", subscription).await.expect("no panic");
         let there = read(client(0), last.last_version).await;
         assert_eq!(seen, there, "the subscription got everything once, in order");
-        check(&fates, &there);
+        check(&outcomes, &there);
         // There is one holder after the other; a token is never granted twice.
         let distinct: BTreeSet<_> = tokens.iter().collect();
         assert_eq!(distinct.len(), tokens.len(), "a token was given twice");
-        let count = |fate| fates.values().filter(|it| **it == fate).count();
+        let count = |outcome| outcomes.values().filter(|it| **it == outcome).count();
         world.note(format!(
             "{} appended, {} unknown, {} refused, {} grants, {} events",
-            count(Fate::Appended),
-            count(Fate::Unknown),
-            count(Fate::Refused),
+            count(WriteOutcome::Appended),
+            count(WriteOutcome::Unknown),
+            count(WriteOutcome::Refused),
             tokens.len(),
             there.len()
         ));
-        assert!(count(Fate::Appended) > 20 && tokens.len() > 5, "hardly anything was done");
+        assert!(count(WriteOutcome::Appended) > 20 && tokens.len() > 5, "hardly anything was done");
     })
 }
 
 /// Checks that acknowledged events exist once, refused ones do not exist, and there are no others.
-fn check(fates: &BTreeMap<String, Fate>, there: &[String]) {
+fn check(outcomes: &BTreeMap<String, WriteOutcome>, there: &[String]) {
     let mut counts = BTreeMap::<&str, usize>::new();
     for event in there {
         *counts.entry(event).or_default() += 1;
     }
-    for (event, fate) in fates {
+    for (event, outcome) in outcomes {
         let count = counts.remove(event.as_str()).unwrap_or(0);
-        let fits = match fate {
-            Fate::Appended => count == 1,
-            Fate::Unknown => count <= 1,
-            Fate::Refused => count == 0,
+        let fits = match outcome {
+            WriteOutcome::Appended => count == 1,
+            WriteOutcome::Unknown => count <= 1,
+            WriteOutcome::Refused => count == 0,
         };
-        assert!(fits, "{event}: {fate:?}, and is there {count} times");
+        assert!(fits, "{event}: {outcome:?}, and is there {count} times");
     }
     assert_eq!(counts.remove("end"), Some(1));
     assert!(counts.is_empty(), "no client sent {counts:?}");
@@ -139,15 +139,15 @@ async fn append(
     writer: u64,
     client: Client,
     stop: tokio_util::sync::CancellationToken,
-) -> Vec<(String, Fate)> {
-    let mut fates = Vec::new();
+) -> Vec<(String, WriteOutcome)> {
+    let mut outcomes = Vec::new();
     while !stop.is_cancelled() {
-        let event = format!("{writer}-{}", fates.len());
+        let event = format!("{writer}-{}", outcomes.len());
         let answer = client.events().append(request(&event)).await;
-        fates.push((event, Fate::of(&answer)));
+        outcomes.push((event, WriteOutcome::of(&answer)));
         pause(Duration::from_millis(150)).await;
     }
-    fates
+    outcomes
 }
 
 /// Acquires a lock repeatedly; returns the tokens.

@@ -41,10 +41,10 @@ async fn keys() {
 
     let revision = cli.json(&["kv", "put", "a", "3"]).await["revision"].clone();
     let revision = revision.as_str().expect("64-bit numbers are strings").to_owned();
-    let told = cli.ok(&["cluster", "compact"]).await;
-    assert!(told.starts_with("compacted up to coordination revision "), "{told}");
-    let told = cli.ok(&["kv", "compact", &revision]).await;
-    assert!(told.starts_with(&format!("compacted up to revision {revision}; ")), "{told}");
+    let text = cli.ok(&["cluster", "compact"]).await;
+    assert!(text.starts_with("compacted up to coordination revision "), "{text}");
+    let text = cli.ok(&["kv", "compact", &revision]).await;
+    assert!(text.starts_with(&format!("compacted up to revision {revision}; ")), "{text}");
     let gone = cli.fails(&["kv", "get", "a", "--revision", "1"], 64 + 11).await;
     assert!(gone.contains("compacted"), "{gone}");
     let future = cli.fails(&["kv", "get", "a", "--revision", "999999"], 64 + 11).await;
@@ -105,8 +105,8 @@ async fn status_and_leadership() {
     assert_eq!(status["nodes"].as_array().map(Vec::len), Some(3));
 
     let target = cluster.ids().into_iter().find(|id| *id != leader).expect("three nodes");
-    let told = cli.ok_at_last(&["cluster", "transfer", "--to", &target.to_string()]).await;
-    assert!(told.starts_with(&format!("node {target} is the leader in term ")), "{told}");
+    let text = cli.ok_at_last(&["cluster", "transfer", "--to", &target.to_string()]).await;
+    assert!(text.starts_with(&format!("node {target} is the leader in term ")), "{text}");
     assert_eq!(cluster.wait_for_leader().await, target);
     let stranger = cli.fails(&["cluster", "transfer", "--to", "9"], 64 + 9).await;
     assert!(stranger.contains('9'), "{stranger}");
@@ -166,8 +166,8 @@ async fn services() {
     }
     let resumed = cli.ok(&["service", "resume", "web", "two"]).await;
     assert!(resumed.starts_with("two is serving, revision "), "{resumed}");
-    let told = watch.line().await.expect("the watch tells it");
-    assert!(told.contains("REGISTERED") && told.ends_with("two  h:1"), "{told}");
+    let text = watch.line().await.expect("the watch tells it");
+    assert!(text.contains("REGISTERED") && text.ends_with("two  h:1"), "{text}");
     let gone = cli.fails(&["service", "drain", "web", "three"], 69).await;
     assert!(gone.contains("three"), "{gone}");
     let first = ["service", "register", "web", "--address", "h:1", "--instance-id", "four"];
@@ -212,9 +212,9 @@ async fn events() {
     let cluster = settled().await;
     let cli = Cli::of(&cluster);
     let line = "{\"type\":\"Created\",\"data\":{\"n\":1}}\n";
-    let told = cli.run_with(&["events", "append", "orders"], line).await;
-    assert_eq!((told.code, told.stderr.as_str()), (0, ""), "{told:?}");
-    assert!(told.stdout.starts_with("orders: version 1, position "), "{told:?}");
+    let text = cli.run_with(&["events", "append", "orders"], line).await;
+    assert_eq!((text.code, text.stderr.as_str()), (0, ""), "{text:?}");
+    assert!(text.stdout.starts_with("orders: version 1, position "), "{text:?}");
     let read = cli.ok(&["events", "read", "orders"]).await;
     let event: serde_json::Value = serde_json::from_str(&read).expect("a line of JSON");
     assert_eq!((&event["type"], &event["data"]["n"]), (&"Created".into(), &1.into()));
@@ -223,8 +223,8 @@ async fn events() {
     let again = cli.run_with(&["events", "append", "orders"], &read).await;
     assert!(again.stdout.contains("already appended earlier"), "{again:?}");
     let lines = line.repeat(3);
-    let told = cli.run_with(&["events", "append", "orders", "--expect", "1"], &lines).await;
-    assert!(told.stdout.starts_with("orders: versions 2 to 4, "), "{told:?}");
+    let text = cli.run_with(&["events", "append", "orders", "--expect", "1"], &lines).await;
+    assert!(text.stdout.starts_with("orders: versions 2 to 4, "), "{text:?}");
     let late = cli.fails_with(&["events", "append", "orders", "--expect", "1"], line, 74).await;
     assert!(late.contains('4'), "the actual version is printed: {late}");
     let exists = ["events", "append", "orders", "--expect", "no-stream"];
@@ -343,9 +343,9 @@ async fn what_is_typed_wrong_is_named_in_one_line() {
         (&["--endpoints", "nowhere", "status"], "nowhere"),
     ];
     for (args, named) in wrong {
-        let told = cli.fails(args, 2).await;
-        assert!(told.contains(named), "{args:?}: {told}");
+        let text = cli.fails(args, 2).await;
+        assert!(text.contains(named), "{args:?}: {text}");
     }
-    let nobody = cli.fails(&["--timeout", "500ms", "kv", "get", "a"], 64 + 14).await;
-    assert!(nobody.contains("127.0.0.1:1"), "it names the endpoint: {nobody}");
+    let unreachable = cli.fails(&["--timeout", "500ms", "kv", "get", "a"], 64 + 14).await;
+    assert!(unreachable.contains("127.0.0.1:1"), "it names the endpoint: {unreachable}");
 }

@@ -68,8 +68,8 @@ async fn exported_events_can_be_imported_and_both_continue_after_an_interruption
     }
     append("Third", 0..5).await;
     run(&source, "export").await;
-    let told = run(&target, "import").await;
-    assert_eq!(told, "imported 5 events; 1400 existed already\n");
+    let printed = run(&target, "import").await;
+    assert_eq!(printed, "imported 5 events; 1400 existed already\n");
     assert!(content(&from).await == content(&to).await, "the events differ");
 
     let valid = r#"{"type":"A","stream":"s","id":"0190b6e4-e57b-7fed-afaf-814e2c7ab05a"}"#;

@@ -17,8 +17,8 @@ const HOLD: &str = "trap 'echo terminated; exit 0' TERM; \
 async fn hold(cli: &Cli, name: &str, more: &[&str]) -> (Running, String) {
     let args = [&["lock", "acquire", name, "--ttl", "10s"], more, &["--", "sh", "-c", HOLD]];
     let mut holder = cli.start(&args.concat());
-    let told = holder.line().await.expect("the command runs");
-    let (of, token) = told.split_once(' ').expect("a name and a token");
+    let text = holder.line().await.expect("the command runs");
+    let (of, token) = text.split_once(' ').expect("a name and a token");
     assert_eq!(of, name);
     (holder, token.to_owned())
 }
@@ -90,8 +90,8 @@ async fn a_command_whose_lock_is_lost_is_stopped() {
     assert_eq!(holder.line().await, None);
     let (code, said) = holder.end().await;
     assert_eq!(code, 74);
-    let told = said.lines().any(|line| line.starts_with("error: ") && line.contains("\"demo\""));
-    assert!(told, "{said}");
+    let text = said.lines().any(|line| line.starts_with("error: ") && line.contains("\"demo\""));
+    assert!(text, "{said}");
 }
 
 #[tokio::test]

@@ -143,8 +143,8 @@ async fn of_instances() {
         malformed("a state that is none", node.discovery.set_instance_state(request).await);
     }
     let request = RegisterRequest { metadata, ..good() };
-    let told = node.discovery.register(request).await.expect_err("too much metadata");
-    assert_eq!(told.code(), Code::InvalidArgument, "{told:?}");
+    let reported = node.discovery.register(request).await.expect_err("too much metadata");
+    assert_eq!(reported.code(), Code::InvalidArgument, "{reported:?}");
     assert_eq!(node.footprint().await, before, "refusals changed something");
     node.discovery.register(good()).await.expect("what was varied is right");
 }

@@ -28,7 +28,7 @@ use crate::{
 };
 
 /// A session, instance or node that does not exist.
-const NOBODY: u64 = 9_999_999;
+const MISSING_ID: u64 = 9_999_999;
 
 /// The leader, then a follower.
 async fn both(cluster: &mut quorate::testing::Cluster) -> [Node; 2] {
@@ -54,7 +54,7 @@ async fn a_lock_answers_only_to_its_token() {
         let grant = node.lock.acquire(acquire(&name)).await.expect("granted").into_inner();
         let before = node.footprint().await;
         let wrong = Code::FailedPrecondition;
-        for token in [grant.fencing_token - 1, grant.fencing_token + 1, NOBODY] {
+        for token in [grant.fencing_token - 1, grant.fencing_token + 1, MISSING_ID] {
             let release =
                 ReleaseRequest { name: name.clone(), fencing_token: token, ..Default::default() };
             let answer = node.lock.release(release).await;
@@ -136,17 +136,17 @@ async fn what_does_not_exist_is_not_found() {
         assert_eq!(info.metadata["stream"], "none");
 
         let session = "SESSION_NOT_FOUND";
-        let bound = PutRequest { session_id: NOBODY, ..put("bound", "1") };
+        let bound = PutRequest { session_id: MISSING_ID, ..put("bound", "1") };
         refused("put", node.kv.put(bound).await, missing, session);
-        let close = CloseSessionRequest { session_id: NOBODY, ..Default::default() };
+        let close = CloseSessionRequest { session_id: MISSING_ID, ..Default::default() };
         refused("close", node.session.close_session(close).await, missing, session);
-        let under = AcquireRequest { session_id: NOBODY, ..acquire("under") };
+        let under = AcquireRequest { session_id: MISSING_ID, ..acquire("under") };
         refused("acquire", node.lock.acquire(under).await, missing, session);
         let (service, address) = ("web".to_owned(), "127.0.0.1:1".to_owned());
         let register = RegisterRequest {
             service: service.clone(),
             address,
-            session_id: NOBODY,
+            session_id: MISSING_ID,
             ..Default::default()
         };
         refused("register", node.discovery.register(register).await, missing, session);
@@ -172,7 +172,7 @@ async fn what_does_not_exist_is_not_found() {
         let answer = node.discovery.deregister(deregister).await;
         refused("deregister", answer, missing, "INSTANCE_NOT_FOUND");
 
-        let transfer = TransferLeadershipRequest { target_id: NOBODY };
+        let transfer = TransferLeadershipRequest { target_id: MISSING_ID };
         let answer = node.cluster.transfer_leadership(transfer).await;
         refused("transfer", answer, Code::FailedPrecondition, "NOT_A_VOTER");
         assert_eq!(node.footprint().await, before, "refusals changed something");
@@ -245,7 +245,7 @@ async fn a_request_id_belongs_to_one_request() {
         refused("release", answer, Code::InvalidArgument, "REQUEST_ID_REUSED");
 
         let sequence = |id: String| PutRequest { request_id: id, ..put("k", "3") };
-        let answer = node.kv.put(sequence(format!("{NOBODY}:1:1"))).await;
+        let answer = node.kv.put(sequence(format!("{MISSING_ID}:1:1"))).await;
         refused("put", answer, Code::FailedPrecondition, "SESSION_EXPIRED");
         assert_eq!(node.footprint().await, before, "refusals changed something");
 
@@ -261,7 +261,7 @@ async fn a_request_id_belongs_to_one_request() {
 }
 
 #[tokio::test]
-async fn a_deadline_that_ran_out_says_so() {
+async fn a_deadline_that_ran_out_is_reported() {
     let mut cluster = settled().await;
     for (number, mut node) in both(&mut cluster).await.into_iter().enumerate() {
         let name = format!("lock-{number}");

@@ -71,11 +71,11 @@ async fn a_session_that_is_gone_leaves_the_others_on_its_stream_alive() {
     let renewals = [alive, 9_999_999, alive].map(|session_id| KeepAliveRequest { session_id });
     let answers = node.session.keep_alive(tokio_stream::iter(renewals)).await.expect("a stream");
     let mut answers = answers.into_inner();
-    let mut told = Vec::new();
+    let mut reported = Vec::new();
     while let Some(answer) = answers.message().await.expect("the stream ends well") {
-        told.push((answer.session_id, answer.ttl.is_some(), answer.expired));
+        reported.push((answer.session_id, answer.ttl.is_some(), answer.expired));
     }
-    assert_eq!(told, [(alive, true, false), (9_999_999, false, true), (alive, true, false)]);
+    assert_eq!(reported, [(alive, true, false), (9_999_999, false, true), (alive, true, false)]);
 }
 
 #[tokio::test]

@@ -103,7 +103,7 @@ async fn read(node: &mut Node, key: &str) -> Option<String> {
 }
 
 #[tokio::test]
-async fn waiters_beyond_the_limit_are_refused_and_get_no_place_in_line() {
+async fn waiters_beyond_the_limit_are_refused_and_get_no_position_in_the_queue() {
     let cluster = small().await;
     let mut node = Node::of(&cluster, 1).await;
     let request = AcquireRequest { name: "busy".to_owned(), ..Default::default() };
@@ -115,21 +115,21 @@ async fn waiters_beyond_the_limit_are_refused_and_get_no_place_in_line() {
         waiting.spawn(async move { lock.acquire(request).await });
     }
     let describe = || DescribeRequest { name: "busy".to_owned(), ..Default::default() };
-    let in_line = async |node: &Node| {
+    let queued = async |node: &Node| {
         let answer = node.lock.clone().describe(describe()).await.ok()?;
         Some(answer.into_inner().lock?.waiter_count)
     };
-    eventually("two waiters", async || (in_line(&node).await == Some(2)).then_some(())).await;
+    eventually("two waiters", async || (queued(&node).await == Some(2)).then_some(())).await;
     let before = node.footprint().await;
     let answer = node.lock.acquire(request).await;
     refused("a third waiter", answer, Code::ResourceExhausted, "OVERLOADED");
-    assert_eq!(in_line(&node).await, Some(2));
+    assert_eq!(queued(&node).await, Some(2));
     assert_eq!(node.footprint().await, before);
     let free = AcquireRequest { name: "free".to_owned(), wait: span(0, 0), ..Default::default() };
     node.lock.acquire(free).await.expect("a try takes no permit of those that wait");
     // A cancelled call frees its place.
     waiting.abort_all();
-    eventually("the line to be empty", async || (in_line(&node).await == Some(0)).then_some(()))
+    eventually("the line to be empty", async || (queued(&node).await == Some(0)).then_some(()))
         .await;
     let held = AcquireRequest { name: "busy".to_owned(), wait: span(0, 0), ..Default::default() };
     let answer = node.lock.acquire(held).await;

@@ -65,13 +65,13 @@ async fn without_a_quorum_nothing_is_proposed_and_stale_reads_work() {
     refused("put within less than a node's patience", answer.await, gone, reason);
     assert_eq!(node.footprint().await, before, "refusals changed something");
     let cli = Cli::of(&cluster);
-    let told = eventually("a refusal of the command in time", async || {
+    let reported = eventually("a refusal of the command in time", async || {
         let ended = cli.run(&["--timeout", "3s", "kv", "put", "a", "4"]).await;
         (ended.code != 64 + 4).then_some(ended)
     });
-    let told = told.await;
-    let believed = told.code == 78 && told.stderr.contains("no leader has a quorum");
-    assert!(believed, "a node that answers is believed: {told:?}");
+    let reported = reported.await;
+    let believed = reported.code == 78 && reported.stderr.contains("no leader has a quorum");
+    assert!(believed, "a node that answers is believed: {reported:?}");
 
     let stale = RangeRequest { key: "a".into(), stale: true, ..Default::default() };
     let found = node.kv.range(stale).await.expect("a stale read needs no other node").into_inner();

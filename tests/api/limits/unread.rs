@@ -100,7 +100,7 @@ async fn refused(cluster: &Cluster, codes: &mut JoinSet<Option<String>>, count: 
 }
 
 #[tokio::test]
-async fn answers_that_nobody_reads_take_a_share_of_the_memory_and_no_more() {
+async fn unread_responses_take_a_share_of_the_memory_and_no_more() {
     let cluster = one().await;
     let mut node = Node::of(&cluster, 1).await;
     let value = "x".repeat(ANSWER / 3);
@@ -190,4 +190,28 @@ async fn stalled_subscribers_on_many_connections_stay_within_the_limit_and_are_c
         tokio::time::timeout(crate::LIMIT, subscription.next()).await.expect("it is served");
     assert_eq!(first.expect("no error").expect("no end").events.len(), 1);
     connections.iter().for_each(JoinHandle::abort);
+}
+
+#[tokio::test]
+async fn requests_that_are_only_announced_keep_no_other_caller_out() {
+    let cluster = one().await;
+    let put = PutRequest { key: "k".into(), value: vec![0; ANSWER].into(), ..Default::default() };
+    let prefix = framed(&put).slice(..6);
+    let mut open = Vec::new();
+    // More calls than `--calls-max`, and more announced bytes than the node buffers.
+    for _ in 0..12 {
+        let (requests, connection) = closed_window(&cluster).await;
+        for _ in 0..400 {
+            open.push(send(&requests, "kv.v1.KvService/Put", &prefix, false).await);
+        }
+        drop(connection);
+    }
+    eventually("all calls to wait", async || {
+        (buffered(&cluster).await >= 3_000 * 4_096).then_some(())
+    })
+    .await;
+    let node = Node::of(&cluster, 1).await;
+    // The node may shed calls for a moment after so many.
+    eventually("others to be served", async || node.kv.clone().put(put.clone()).await.ok()).await;
+    assert!(buffered(&cluster).await < SHARE);
 }

@@ -116,7 +116,7 @@ async fn grpcurl_is_let_in_with_the_ca_and_not_with_another() {
 }
 
 #[tokio::test]
-async fn what_does_not_fit_is_told_on_both_sides() {
+async fn what_does_not_fit_is_reported_on_both_sides() {
     let pki = Pki::new();
     let (server, clients, other) =
         (pki.authority("server"), pki.authority("clients"), pki.authority("other"));
@@ -125,28 +125,28 @@ async fn what_does_not_fit_is_told_on_both_sides() {
     let good = cli.clone().showing(&clients.sign("alice"));
     good.ok(&["kv", "put", "a", "1"]).await;
 
-    let told = cli.fails(&["kv", "get", "a"], 78).await;
-    assert!(told.contains("requires a client certificate"), "{told}");
+    let printed = cli.fails(&["kv", "get", "a"], 78).await;
+    assert!(printed.contains("requires a client certificate"), "{printed}");
     let line = logged(&cluster, 1, "client", "no_certificate").await;
     assert!(line.contains("from=127.0.0.1:"), "{line}");
 
     let stranger = cli.clone().showing(&other.sign("mallory"));
-    let told = stranger.fails(&["kv", "put", "a", "2"], 78).await;
-    assert!(told.contains("does not trust the certificate"), "{told}");
+    let printed = stranger.fails(&["kv", "put", "a", "2"], 78).await;
+    assert!(printed.contains("does not trust the certificate"), "{printed}");
     logged(&cluster, 1, "client", "unknown_ca").await;
 
     let late = cli.clone().showing(&clients.sign_expired("bob"));
-    let told = late.fails(&["kv", "put", "a", "2"], 78).await;
-    assert!(told.contains("expired"), "{told}");
+    let printed = late.fails(&["kv", "put", "a", "2"], 78).await;
+    assert!(printed.contains("expired"), "{printed}");
     logged(&cluster, 1, "client", "expired").await;
 
-    let told = Cli::of(&cluster).fails(&["kv", "put", "a", "2"], 78).await;
-    assert!(told.contains("the node requires TLS"), "{told}");
+    let printed = Cli::of(&cluster).fails(&["kv", "put", "a", "2"], 78).await;
+    assert!(printed.contains("the node requires TLS"), "{printed}");
     logged(&cluster, 1, "client", "plaintext").await;
 
     let deceived = SecureCli::of(&cluster, other.ca());
-    let told = deceived.fails(&["kv", "get", "a"], 78).await;
-    assert!(told.contains("not signed by a trusted CA"), "{told}");
+    let printed = deceived.fails(&["kv", "get", "a"], 78).await;
+    assert!(printed.contains("not signed by a trusted CA"), "{printed}");
     let failures = "quorate_tls_handshake_failures_total{listener=\"client\",reason=";
     for reason in ["no_certificate", "unknown_ca", "expired", "plaintext"] {
         counted(&cluster, 1, &format!("{failures}\"{reason}\"}}")).await;
@@ -171,20 +171,20 @@ async fn an_expired_node_and_one_by_another_name_are_not_talked_to() {
             .then_some(())
     })
     .await;
-    let told = SecureCli::of(&expired, server.ca()).fails(&["status"], 78).await;
-    assert!(told.contains("its certificate has expired"), "{told}");
+    let printed = SecureCli::of(&expired, server.ca()).fails(&["status"], 78).await;
+    assert!(printed.contains("its certificate has expired"), "{printed}");
 
     let named = |params: &mut CertificateParams| {
         let name = "elsewhere".to_owned().try_into().expect("a name");
         params.subject_alt_names = vec![SanType::DnsName(name)];
     };
     let (elsewhere, _) = one_node(&server, named, None).await;
-    let told = SecureCli::of(&elsewhere, server.ca()).fails(&["status"], 78).await;
-    assert!(told.contains("for a different name"), "{told}");
+    let printed = SecureCli::of(&elsewhere, server.ca()).fails(&["status"], 78).await;
+    assert!(printed.contains("for a different name"), "{printed}");
 
     let plain = Cluster::processes(PROGRAM, 1).await;
-    let told = SecureCli::of(&plain, server.ca()).fails(&["status"], 78).await;
-    assert!(told.contains("the node does not use TLS"), "{told}");
+    let printed = SecureCli::of(&plain, server.ca()).fails(&["status"], 78).await;
+    assert!(printed.contains("the node does not use TLS"), "{printed}");
     logged(&plain, 1, "client", "tls").await;
 }
 
@@ -217,8 +217,8 @@ async fn new_files_are_shown_to_new_connections_and_old_ones_live_on() {
         (after.cli.run(&after.args(&["kv", "put", "a", "3"])).await.code == 0).then_some(())
     })
     .await;
-    let told = before.fails(&["kv", "get", "a"], 78).await;
-    assert!(told.contains("not signed by a trusted CA"), "{told}");
+    let printed = before.fails(&["kv", "get", "a"], 78).await;
+    assert!(printed.contains("not signed by a trusted CA"), "{printed}");
     for expected in ["a = 2", "a = 3"] {
         let seen = watch.line().await.expect("the old connection lives on");
         assert!(seen.ends_with(expected), "{seen}");

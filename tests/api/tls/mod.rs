@@ -54,10 +54,10 @@ async fn logged(cluster: &Cluster, node: u64, listener: &str, reason: &str) -> S
     let (listener, reason) = (format!("listener=\"{listener}\""), format!("reason=\"{reason}\""));
     eventually(&format!("node {node} to log {listener} {reason}"), async || {
         let log = cluster.log(node);
-        let told = |line: &&str| {
+        let reported = |line: &&str| {
             line.contains("WARN") && line.contains(&listener) && line.contains(&reason)
         };
-        log.lines().find(told).map(str::to_owned)
+        log.lines().find(reported).map(str::to_owned)
     })
     .await
 }

@@ -47,7 +47,7 @@ async fn quorate(endpoints: &str, arguments: &[&str]) -> Output {
     timeout(LIMIT, command.output()).await.expect("it ends").expect("it starts")
 }
 
-fn told(output: &Output) -> String {
+fn text(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
@@ -56,7 +56,7 @@ async fn save(cluster: &Cluster, id: u64, file: &Path) -> Value {
     let file = file.to_str().expect("text");
     let saved =
         quorate(&cluster.endpoint(id), &["-o", "json", "cluster", "snapshot", "save", file]).await;
-    assert!(saved.status.success(), "{}", told(&saved));
+    assert!(saved.status.success(), "{}", text(&saved));
     serde_json::from_slice(&saved.stdout).expect("JSON")
 }
 
@@ -135,7 +135,7 @@ async fn a_backup_taken_under_load_founds_a_new_cluster() {
     load.progress(20).await;
     load.stop().await;
     let verified = verify(&file).await;
-    assert!(verified.status.success(), "{}", told(&verified));
+    assert!(verified.status.success(), "{}", text(&verified));
     let verified: Value = serde_json::from_slice(&verified.stdout).expect("JSON");
     assert_eq!(verified, summary, "saved and verified are one");
     assert_eq!(summary["header"]["clusterId"], old_id);
@@ -224,7 +224,7 @@ async fn founding_nodes_with_different_files_refuse_each_other() {
 }
 
 #[tokio::test]
-async fn a_used_directory_is_not_restored_over_and_a_restored_one_goes_on() {
+async fn a_used_directory_is_not_restored_over_and_a_restored_one_continues() {
     let (_dir, [first, second], mut new) = restored().await;
     let plain = Cluster::processes(PROGRAM, 1).await;
     let elsewhere = plain.data_dir(1).to_owned();
@@ -274,13 +274,13 @@ async fn what_cannot_be_restored_is_refused_in_one_line() {
     let file = first.to_str().expect("text");
     let lone = node(&new, 1, 1, &fresh(), &["--restore", file]).output();
     let lone = timeout(LIMIT, lone).await.expect("it ends").expect("it starts");
-    assert_eq!(lone.status.code(), Some(2), "{}", told(&lone));
-    assert!(told(&lone).contains("--restore: a backup creates a new cluster"), "{}", told(&lone));
+    assert_eq!(lone.status.code(), Some(2), "{}", text(&lone));
+    assert!(text(&lone).contains("--restore: a backup creates a new cluster"), "{}", text(&lone));
 
     let damaged = verify(&bad).await;
     assert_eq!(damaged.status.code(), Some(1));
-    assert!(told(&damaged).contains("at byte") && damaged.stdout.is_empty(), "{}", told(&damaged));
-    assert_eq!(told(&damaged).lines().count(), 1, "{}", told(&damaged));
+    assert!(text(&damaged).contains("at byte") && damaged.stdout.is_empty(), "{}", text(&damaged));
+    assert_eq!(text(&damaged).lines().count(), 1, "{}", text(&damaged));
 }
 
 #[tokio::test]
@@ -290,10 +290,10 @@ async fn a_file_that_exists_is_left_alone_unless_it_is_meant() {
     let before = fs::read(&first).expect("it is there");
     let taken = quorate(&endpoint, &["cluster", "snapshot", "save", file]).await;
     assert_eq!(taken.status.code(), Some(1));
-    assert!(told(&taken).contains("exists already") && told(&taken).contains("--force"));
+    assert!(text(&taken).contains("exists already") && text(&taken).contains("--force"));
     assert_eq!(fs::read(&first).expect("it is there"), before);
     let meant = quorate(&endpoint, &["cluster", "snapshot", "save", file, "--force"]).await;
-    assert!(meant.status.success(), "{}", told(&meant));
+    assert!(meant.status.success(), "{}", text(&meant));
     assert_ne!(fs::read(&first).expect("it is there"), before);
     let names = fs::read_dir(dir.path()).expect("a directory").count();
     assert_eq!(names, 2, "nothing is left beside the files");
@@ -301,8 +301,8 @@ async fn a_file_that_exists_is_left_alone_unless_it_is_meant() {
     let nowhere = dir.path().join("x");
     let nowhere = nowhere.to_str().expect("text");
     let save = ["--timeout", "200ms", "cluster", "snapshot", "save", nowhere];
-    let nobody = quorate("127.0.0.1:1", &save).await;
-    assert!(matches!(nobody.status.code(), Some(78 | 68)), "{}", told(&nobody));
+    let unreachable = quorate("127.0.0.1:1", &save).await;
+    assert!(matches!(unreachable.status.code(), Some(78 | 68)), "{}", text(&unreachable));
     assert!(!Path::new(nowhere).exists());
 }
 
@@ -326,7 +326,7 @@ async fn a_node_that_is_cut_off_can_still_be_saved() {
     let refused = quorate(&endpoint, &save).await;
     assert!(!refused.status.success(), "it may not be the newest");
     let saved = quorate(&endpoint, &[&save[..], &["--stale"]].concat()).await;
-    assert!(saved.status.success(), "{}", told(&saved));
+    assert!(saved.status.success(), "{}", text(&saved));
     let alone = Cluster::builder(1).program(PROGRAM).restore(file).start().await;
     assert!(alone.client().kv().get("a").await.expect("read").is_some());
 }
@@ -347,7 +347,7 @@ async fn neither_a_subscription_nor_an_export_continues_after_a_restore() {
         append(&new.client()).await;
     }
     let refused = quorate(&new.endpoint(1), &export).await;
-    assert!(told(&refused).contains("another cluster"), "{}", told(&refused));
+    assert!(text(&refused).contains("another cluster"), "{}", text(&refused));
 
     // The client resumes at the second endpoint.
     let client = Client::builder().endpoints([old.endpoint(1), new.endpoint(1)]);

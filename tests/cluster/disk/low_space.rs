@@ -76,7 +76,7 @@ async fn alarms(client: &Client) -> usize {
 }
 
 #[tokio::test]
-async fn a_cluster_that_never_has_room_starts_and_answers_and_takes_nothing() {
+async fn a_cluster_that_never_has_disk_space_starts_and_answers_and_takes_nothing() {
     let cluster = Cluster::builder(3)
         .program(PROGRAM)
         .settings("min_free_disk = \"1000000TiB\"")
@@ -107,11 +107,11 @@ async fn a_cluster_that_never_has_room_starts_and_answers_and_takes_nothing() {
 }
 
 #[tokio::test]
-async fn a_disk_that_fills_refuses_what_grows_until_there_is_room_again() {
+async fn a_disk_that_fills_refuses_what_grows_until_there_is_space_again() {
     let free = statvfs(std::env::temp_dir()).expect("a file system");
     let free = free.f_bavail * free.f_frsize;
     if free < 4 * NOISE {
-        eprintln!("skipped: {free} bytes are free, too few to fill");
+        crate::skip::because(&format!("{free} bytes are free, too few to fill"));
         return;
     }
     let settings = format!("min_free_disk = {}", free - NOISE);
@@ -129,7 +129,7 @@ async fn a_disk_that_fills_refuses_what_grows_until_there_is_room_again() {
     let instance = client.discovery().register_instance(register).await.expect("registered");
 
     let Some(ballast) = Ballast::lay() else {
-        eprintln!("skipped: the file system cannot be filled");
+        crate::skip::because("the file system cannot be filled");
         return;
     };
     let key = eventually("writes to be refused", async || refused(&client).await).await;

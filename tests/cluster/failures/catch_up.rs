@@ -38,7 +38,7 @@ const VALUES_PAUSED: usize = 64;
 const VALUE_BYTES: usize = 256 << 10;
 
 #[tokio::test]
-async fn a_follower_behind_the_log_installs_a_snapshot_while_writes_go_on() {
+async fn a_follower_behind_the_log_installs_a_snapshot_while_writes_continue() {
     let mut cluster = Cluster::builder(3).program(PROGRAM).settings(SETTINGS).start().await;
     let away = a_follower(&mut cluster).await;
     cluster.kill(away).await;
@@ -152,7 +152,7 @@ async fn a_paused_follower_that_installs_a_snapshot_keeps_its_readers_and_waiter
 
 /// The stream of a slow snapshot breaks while its receiver is paused, and resumes where it was.
 #[tokio::test]
-async fn a_snapshot_goes_on_after_its_receiver_stood_still() {
+async fn a_snapshot_continues_after_its_receiver_was_paused() {
     let settings = format!("{SETTINGS}snapshot_rate = 1048576\n");
     let mut cluster = Cluster::builder(3).program(PROGRAM).settings(settings).start().await;
     let away = a_follower(&mut cluster).await;

@@ -29,7 +29,7 @@ fn picks(client: &Client, address: &str) -> u64 {
 }
 
 #[tokio::test]
-async fn a_stopped_node_is_asked_no_more_and_again_once_it_goes_on() {
+async fn a_stopped_node_is_asked_no_more_and_again_once_it_continues() {
     let mut cluster = Cluster::processes(PROGRAM, 3).await;
     let leader = cluster.wait_for_leader().await;
     let stopped = cluster.ids().into_iter().find(|id| *id != leader).expect("three nodes");

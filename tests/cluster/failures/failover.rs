@@ -72,16 +72,16 @@ async fn watch_leaders(
 /// Waits until every node follows one leader in one term; returns the term and the leader.
 async fn all_agree(cluster: &Cluster) -> (u64, u64) {
     eventually("every node to agree", async || {
-        let mut told = BTreeSet::new();
+        let mut reported = BTreeSet::new();
         for id in cluster.ids() {
             let node = status_of(&cluster.client_at(id)).await?;
             let role = if id == node.leader_id { Role::Leader } else { Role::Follower };
             if node.leader_id == 0 || node.role() != role {
                 return None;
             }
-            told.insert((node.term, node.leader_id));
+            reported.insert((node.term, node.leader_id));
         }
-        told.pop_first().filter(|_| told.is_empty())
+        reported.pop_first().filter(|_| reported.is_empty())
     })
     .await
 }

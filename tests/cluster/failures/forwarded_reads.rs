@@ -95,19 +95,19 @@ async fn a_follower_that_is_cut_off_from_the_leader_reads_through_the_third_node
     put(&there, "before").await.expect("it is taken");
     assert_eq!(read(&here, false).await.expect("it is well"), "before");
     // On a slow machine some reads are forwarded before the links break.
-    let passed_on = count(&cluster, follower, "quorate_reads_passed_on_total");
+    let forwarded = count(&cluster, follower, "quorate_reads_passed_on_total");
     let by_the_leader = count(&cluster, leader, "quorate_reads_for_others_total");
     let by_the_third = count(&cluster, third, "quorate_reads_for_others_total");
 
     cut(&cluster, leader, follower).await;
     put(&there, "after").await.expect("a majority is there");
     assert_eq!(read(&here, false).await.expect("through the third node"), "after");
-    assert!(count(&cluster, follower, "quorate_reads_passed_on_total") > passed_on);
+    assert!(count(&cluster, follower, "quorate_reads_passed_on_total") > forwarded);
     assert!(count(&cluster, third, "quorate_reads_for_others_total") > by_the_third);
     assert_eq!(count(&cluster, leader, "quorate_reads_for_others_total"), by_the_leader);
 
-    let nobody = async || hint(&cluster, follower).await.is_none().then_some(());
-    eventually("the follower to know no leader", nobody).await;
+    let no_leader = async || hint(&cluster, follower).await.is_none().then_some(());
+    eventually("the follower to know no leader", no_leader).await;
     assert_ne!(read(&here, true).await.expect("a stale read is served"), "after");
     assert_eq!(read(&here, false).await.expect("again"), "after");
     let refused = put(&here, "lost").await.expect_err("writes are not passed on");
@@ -162,7 +162,7 @@ async fn every_unary_read_finds_its_way_around_a_broken_link() {
 }
 
 #[tokio::test]
-async fn reads_are_passed_on_by_the_certificates_for_peers() {
+async fn reads_are_forwarded_by_the_certificates_for_peers() {
     let mut cluster = Cluster::builder(3).settings(CALM).tls().lab().start().await;
     let (leader, follower, third) = leader_and_others(&mut cluster).await;
     let before = count(&cluster, third, "quorate_reads_for_others_total");

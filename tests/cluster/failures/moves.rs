@@ -24,11 +24,11 @@ const READ_INTERVAL: Duration = Duration::from_millis(5);
 
 /// What a watch of the service `quorate` reported about one node, in order: its address, and
 /// whether it was draining; `None` if it was gone.
-type Told = Option<(String, InstanceState)>;
+type Reported = Option<(String, InstanceState)>;
 
 /// Records the reports about a node. The watch has seen the node when this returns.
-async fn watch_node(client: Client, id: u64) -> (watch::Receiver<Vec<Told>>, JoinHandle<()>) {
-    let (sender, mut told) = watch::channel(Vec::new());
+async fn watch_node(client: Client, id: u64) -> (watch::Receiver<Vec<Reported>>, JoinHandle<()>) {
+    let (sender, mut reported) = watch::channel(Vec::new());
     let task = tokio::spawn(async move {
         let request = WatchRequest { service: "quorate".to_owned() };
         let mut changes = client.discovery().watch(request);
@@ -39,16 +39,16 @@ async fn watch_node(client: Client, id: u64) -> (watch::Receiver<Vec<Told>>, Joi
                 if instance.instance_id == format!("node-{id}") {
                     let gone = event.kind() == Kind::Removed;
                     let state = instance.state();
-                    sender.send_modify(|told| {
-                        told.push((!gone).then_some((instance.address, state)));
+                    sender.send_modify(|reported| {
+                        reported.push((!gone).then_some((instance.address, state)));
                     });
                 }
             }
         }
     });
-    let first = told.wait_for(|told| !told.is_empty());
+    let first = reported.wait_for(|reported| !reported.is_empty());
     timeout(LIMIT, first).await.expect("in time").expect("the watch continues");
-    (told, task)
+    (reported, task)
 }
 
 async fn registered(client: &Client, id: u64) -> Option<Instance> {
@@ -82,10 +82,10 @@ async fn a_node_says_that_it_drains_before_it_goes_and_deregisters_last() {
         let leader = cluster.wait_for_leader().await;
         let id = if of_leader { leader } else { follower(&mut cluster).await };
         let other = cluster.ids().into_iter().find(|other| *other != id).expect("three nodes");
-        let (mut told, watching) = watch_node(cluster.client_at(other), id).await;
+        let (mut reported, watching) = watch_node(cluster.client_at(other), id).await;
         let at = cluster.endpoint(id);
         cluster.stop(id).await;
-        let gone = told.wait_for(|told| told.last() == Some(&None));
+        let gone = reported.wait_for(|reported| reported.last() == Some(&None));
         let gone =
             timeout(LIMIT, gone).await.expect("in time").expect("the watch continues").clone();
         let expected =
@@ -117,7 +117,7 @@ async fn a_node_that_moves_replaces_its_registration_while_the_old_one_still_liv
     let id = follower(&mut cluster).await;
     let other = cluster.ids().into_iter().find(|other| *other != id).expect("three nodes");
     let client = cluster.client_at(other);
-    let (mut told, watching) = watch_node(client.clone(), id).await;
+    let (mut reported, watching) = watch_node(client.clone(), id).await;
     let old = cluster.endpoint(id);
     cluster.kill(id).await;
     let before = registered(&client, id).await.expect("its session has not run out yet");
@@ -125,7 +125,7 @@ async fn a_node_that_moves_replaces_its_registration_while_the_old_one_still_liv
     let new = cluster.restart_elsewhere(id).await;
     assert_ne!(new, old);
     assert_eq!(cluster.endpoint(id), new);
-    let moved = told.wait_for(|told| told.len() > 1);
+    let moved = reported.wait_for(|reported| reported.len() > 1);
     let moved = timeout(LIMIT, moved).await.expect("in time").expect("the watch continues").clone();
     let serving = |at: &str| Some((at.to_owned(), InstanceState::Serving));
     assert_eq!(moved, [serving(&old), serving(&new)], "replaced, never gone");
@@ -147,8 +147,8 @@ async fn the_hint_names_the_new_address_of_a_leader_that_moved() {
     let moved = async || nodes.transfer_leadership(transfer).await.ok();
     eventually("leadership to be handed over", moved).await;
     for id in cluster.ids() {
-        let told = async || (hint(&cluster, id).await.as_ref() == Some(&new)).then_some(());
-        eventually(&format!("node {id} to name {new}"), told).await;
+        let reported = async || (hint(&cluster, id).await.as_ref() == Some(&new)).then_some(());
+        eventually(&format!("node {id} to name {new}"), reported).await;
     }
 }
 

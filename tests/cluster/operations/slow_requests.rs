@@ -12,7 +12,7 @@ use crate::{PROGRAM, eventually, page};
 const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
 
 /// The fields of the node's first line about a slow request to `method`.
-fn told(cluster: &Cluster, node: u64, method: &str, about: &str) -> Option<serde_json::Value> {
+fn reported(cluster: &Cluster, node: u64, method: &str, about: &str) -> Option<serde_json::Value> {
     let log = cluster.log(node);
     let lines = log.lines().filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok());
     let mut slow = lines.filter(|line| line["message"] == "slow request");
@@ -32,7 +32,7 @@ async fn a_slow_request_is_logged_with_its_stages_and_its_trace() {
     let put = "quorate.kv.v1.KvService/Put";
     at(leader).kv().set("at-the-leader", "secret").await.expect("written");
     let line =
-        eventually("the leader's line", async || told(&cluster, leader, put, "at-the-leader"));
+        eventually("the leader's line", async || reported(&cluster, leader, put, "at-the-leader"));
     let line = line.await;
     assert_eq!((&line["level"], &line["code"]), (&"WARN".into(), &"OK".into()), "{line}");
     assert_eq!(line["trace_id"], TRACE);
@@ -42,14 +42,15 @@ async fn a_slow_request_is_logged_with_its_stages_and_its_trace() {
 
     at(follower).kv().set("passed-on", "secret").await.expect("written");
     let line =
-        eventually("the follower's line", async || told(&cluster, follower, put, "passed-on"));
+        eventually("the follower's line", async || reported(&cluster, follower, put, "passed-on"));
     let line = line.await;
     assert_eq!(line["passed_on_to"], leader, "{line}");
     assert!(line["leader_ms"].is_number() && line["fsync_ms"].is_null(), "{line}");
 
     at(follower).kv().get("passed-on").await.expect("read");
     let range = "quorate.kv.v1.KvService/Range";
-    let line = eventually("a read's line", async || told(&cluster, follower, range, "passed-on"));
+    let line =
+        eventually("a read's line", async || reported(&cluster, follower, range, "passed-on"));
     assert!(line.await["read_index_ms"].is_number());
     for id in cluster.ids() {
         assert!(!cluster.log(id).contains("secret"), "values are never logged");
@@ -70,7 +71,7 @@ async fn a_write_without_a_majority_says_what_it_waits_for() {
     let client = client.with_timeout(std::time::Duration::from_secs(2));
     client.kv().set("stuck", "x").await.expect_err("no majority has it");
     let put = "quorate.kv.v1.KvService/Put";
-    let line = eventually("the line", async || told(&cluster, leader, put, "stuck")).await;
+    let line = eventually("the line", async || reported(&cluster, leader, put, "stuck")).await;
     assert_eq!(line["unfinished"], "replicate", "{line}");
     assert!(line["queue_ms"].is_number() && line["replicate_ms"].is_null(), "{line}");
 }
@@ -88,7 +89,7 @@ async fn a_fetch_that_waits_for_events_is_not_slow() {
     client.groups().fetch(fetch).await.expect("it finds nothing");
     client.kv().set("later", "x").await.expect("written");
     let put = "quorate.kv.v1.KvService/Put";
-    eventually("a later line", async || told(&cluster, 1, put, "later")).await;
+    eventually("a later line", async || reported(&cluster, 1, put, "later")).await;
     assert!(!cluster.log(1).contains("GroupService/Fetch"), "{}", cluster.log(1));
 }
 

@@ -44,7 +44,7 @@ async fn a_guard_keeps_its_lock_when_the_leader_is_killed() {
 }
 
 #[tokio::test]
-async fn handles_outlive_a_node_that_stands_still() {
+async fn handles_outlive_a_stalled_node() {
     let mut cluster = Cluster::processes(PROGRAM, 3).await;
     let leader = cluster.wait_for_leader().await;
     let frozen = cluster.ids().into_iter().find(|id| *id != leader).expect("three nodes");
@@ -67,7 +67,7 @@ async fn handles_outlive_a_node_that_stands_still() {
 }
 
 #[tokio::test]
-async fn a_lock_is_lost_when_its_session_is_closed_by_somebody_else() {
+async fn a_lock_is_lost_when_its_session_is_closed_by_another_client() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client();
     let guard = client.locks().lock("lock").ttl(TTL).await.expect("it is free");
@@ -84,7 +84,7 @@ async fn a_lock_is_lost_when_its_session_is_closed_by_somebody_else() {
 }
 
 #[tokio::test]
-async fn a_dropped_guard_lets_the_next_in_line_in_at_once() {
+async fn a_dropped_guard_lets_the_next_waiter_in_at_once() {
     let cluster = Cluster::start(3).await;
     let client = cluster.client();
     let guard = client.locks().lock("lock").ttl(LONG_TTL).await.expect("it is free");
@@ -105,7 +105,7 @@ async fn a_dropped_guard_lets_the_next_in_line_in_at_once() {
 }
 
 #[tokio::test]
-async fn work_ends_when_somebody_else_releases_its_lock() {
+async fn work_ends_when_another_client_releases_its_lock() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client();
     let guard = client.locks().lock("lock").ttl(TTL).await.expect("it is free");
@@ -168,7 +168,7 @@ async fn what_is_bound_to_a_guarded_session_goes_with_its_guard() {
 }
 
 #[tokio::test]
-async fn a_session_lives_on_while_it_is_kept_and_is_lost_when_somebody_closes_it() {
+async fn a_session_lives_on_while_it_is_kept_and_is_lost_when_a_client_closes_it() {
     let mut cluster = Cluster::processes(PROGRAM, 3).await;
     let client = cluster.client();
     let session = client.sessions().start().ttl(TTL).await.expect("open");
@@ -187,7 +187,7 @@ async fn a_session_lives_on_while_it_is_kept_and_is_lost_when_somebody_closes_it
 }
 
 #[tokio::test]
-async fn an_instance_comes_back_when_somebody_deregisters_it_and_goes_with_its_handle() {
+async fn an_instance_comes_back_when_a_client_deregisters_it_and_goes_with_its_handle() {
     let cluster = Cluster::start(3).await;
     let client = cluster.client();
     let discovery = client.discovery();

@@ -41,10 +41,10 @@ const LONG_TTL: Duration = Duration::from_secs(600);
 const PROMPT: Duration = Duration::from_secs(5);
 
 #[tokio::test]
-async fn the_lock_of_a_killed_holder_passes_on_with_a_larger_token() {
+async fn the_lock_of_a_killed_holder_is_handed_over_with_a_larger_token() {
     let cluster = Cluster::processes(PROGRAM, 3).await;
     let (holder, token) = hold(&cluster, &cluster.endpoints()).await;
-    let waiter = wait_in_line(&cluster.client(), LONG_TTL);
+    let waiter = wait_in_queue(&cluster.client(), LONG_TTL);
     line(&cluster.client(), 1).await;
 
     let killed = Instant::now();
@@ -60,7 +60,7 @@ async fn the_lock_of_a_killed_holder_passes_on_with_a_larger_token() {
 }
 
 #[tokio::test]
-async fn the_lock_of_a_killed_holder_passes_on_when_the_leader_dies_as_well() {
+async fn the_lock_of_a_killed_holder_is_handed_over_when_the_leader_dies_as_well() {
     let mut cluster = Cluster::processes(PROGRAM, 3).await;
     let (holder, token) = hold(&cluster, &cluster.endpoints()).await;
     let leader = cluster.wait_for_leader().await;
@@ -68,9 +68,9 @@ async fn the_lock_of_a_killed_holder_passes_on_when_the_leader_dies_as_well() {
     // The first waits at the node that is killed, and must get its place in the queue again; the
     // second waits behind it at another node. The first has only its TTL, so the second gets the
     // lock next.
-    let first = wait_in_line(&starting_at(&cluster, leader), TTL);
+    let first = wait_in_queue(&starting_at(&cluster, leader), TTL);
     line(&cluster.client(), 1).await;
-    let second = wait_in_line(&starting_at(&cluster, follower), LONG_TTL);
+    let second = wait_in_queue(&starting_at(&cluster, follower), LONG_TTL);
     line(&cluster.client(), 2).await;
 
     holder.kill();
@@ -104,7 +104,7 @@ async fn a_holder_that_renews_keeps_the_lock_when_the_leader_dies() {
 }
 
 #[tokio::test]
-async fn a_holder_that_stood_still_past_its_ttl_stops_its_command_when_it_goes_on() {
+async fn a_holder_paused_past_its_ttl_stops_its_command_when_it_continues() {
     let cluster = Cluster::processes(PROGRAM, 3).await;
     let (mut holder, token) = hold(&cluster, &cluster.endpoints()).await;
     let holder_id = Pid::from_raw(holder.child.id().expect("it runs").cast_signed());
@@ -147,7 +147,7 @@ async fn a_waiter_that_disconnects_leaves_the_line_at_once() {
 }
 
 #[tokio::test]
-async fn waiters_of_a_killed_node_do_not_stay_in_line() {
+async fn waiters_of_a_killed_node_do_not_stay_in_the_queue() {
     let mut cluster = Cluster::processes(PROGRAM, 3).await;
     let leader = cluster.wait_for_leader().await;
     let follower = cluster.ids().into_iter().find(|id| *id != leader).expect("three nodes");
@@ -155,7 +155,7 @@ async fn waiters_of_a_killed_node_do_not_stay_in_line() {
     let hold =
         AcquireRequest { name: "lock".into(), ttl: Some(proto(LONG_TTL)), ..Default::default() };
     client.locks().acquire(hold).await.expect("it is free");
-    let gone = wait_in_line(&cluster.client_at(follower), TTL);
+    let gone = wait_in_queue(&cluster.client_at(follower), TTL);
     line(&client, 1).await;
     // Node and waiter are killed together, so neither can cancel the acquire.
     cluster.kill(follower).await;
@@ -243,10 +243,10 @@ async fn the_order_of_the_queue_survives_a_node_that_is_stopped() {
         panic!("three nodes");
     };
     let client = starting_at(&cluster, leader);
-    let held = granted(wait_in_line(&client, LONG_TTL)).await;
-    let first = wait_in_line(&starting_at(&cluster, stopped), LONG_TTL);
+    let held = granted(wait_in_queue(&client, LONG_TTL)).await;
+    let first = wait_in_queue(&starting_at(&cluster, stopped), LONG_TTL);
     line(&client, 1).await;
-    let second = wait_in_line(&starting_at(&cluster, other), LONG_TTL);
+    let second = wait_in_queue(&starting_at(&cluster, other), LONG_TTL);
     line(&client, 2).await;
 
     cluster.stop(stopped).await;
@@ -297,7 +297,7 @@ fn starting_at(cluster: &Cluster, id: u64) -> Client {
     Client::builder().endpoints(endpoints).build().expect("well formed")
 }
 
-fn wait_in_line(client: &Client, ttl: Duration) -> JoinHandle<Result<AcquireResponse, Error>> {
+fn wait_in_queue(client: &Client, ttl: Duration) -> JoinHandle<Result<AcquireResponse, Error>> {
     let client = client.clone();
     tokio::spawn(async move {
         let ttl = Some(proto(ttl));

@@ -107,7 +107,7 @@ async fn history(cluster: &Cluster, id: u64, prefix: &str, count: usize) -> Vec<
 }
 
 #[tokio::test]
-async fn a_response_tells_the_revision_of_each_put() {
+async fn a_response_reports_the_revision_of_each_put() {
     let mut cluster = Cluster::start(1).await;
     let leader = cluster.wait_for_leader().await;
     let mut stream = Stream::open(channel(&cluster, leader).await).await;
@@ -210,7 +210,7 @@ async fn misnumbered_and_misnamed_messages_are_refused() {
 }
 
 #[tokio::test]
-async fn a_stream_goes_on_elsewhere_and_what_comes_twice_is_done_once() {
+async fn a_stream_continues_elsewhere_and_what_comes_twice_is_done_once() {
     let mut cluster = Cluster::start(3).await;
     cluster.wait_for_leader().await;
     let id = Uuid::new_v4().to_string();
@@ -219,8 +219,8 @@ async fn a_stream_goes_on_elsewhere_and_what_comes_twice_is_done_once() {
     };
     let mut first = Stream::open(channel(&cluster, 1).await).await;
     first.send(&id, 1, puts(1..=10)).await;
-    let told = first.until(10).await;
-    assert!(told.stream_id.is_empty(), "the client chose it");
+    let reported = first.until(10).await;
+    assert!(reported.stream_id.is_empty(), "the client chose it");
     drop(first);
     let mut second = Stream::open(channel(&cluster, 2).await).await;
     second.send(&id, 6, puts(6..=20)).await;

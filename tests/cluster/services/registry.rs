@@ -64,7 +64,7 @@ async fn until_served_by(balance: &Balancer, ids: &[&str]) {
 }
 
 #[tokio::test]
-async fn a_balancer_follows_the_registry_and_keeps_what_it_told_last() {
+async fn a_balancer_follows_the_registry_and_keeps_the_last_list() {
     let mut cluster = Cluster::start(1).await;
     let discovery = cluster.client().discovery();
     let registry = Registry::new(cluster.client(), SERVICE);

@@ -7,7 +7,9 @@
 //! `CircuitBreakerMetrics`), as a list of calls that is added up anew for each question: held against
 //! the same traces, it stands for resilience4j in thousands of others.
 
-use quorate_resilience::circuit_breaker::{Breaker, Config, Permit, Reason, SlowRate, State, Verdict, Window};
+use quorate_resilience::circuit_breaker::{
+    Breaker, Config, Permit, Reason, SlowRate, State, Verdict, Window,
+};
 use quorate_types::{Duration, Instant};
 use tower::{Service, ServiceExt, service_fn};
 use tower_resilience_circuitbreaker::{CircuitBreakerLayer, CircuitState, SlidingWindowType};
@@ -26,7 +28,7 @@ struct Ended {
 }
 
 /// resilience4j's breaker with a window of time.
-struct Told {
+struct Reference {
     window_seconds: u64,
     minimum: usize,
     failure_percent: f32,
@@ -43,7 +45,7 @@ enum Phase {
     HalfOpen { begun: usize, ended: Vec<Ended> },
 }
 
-impl Told {
+impl Reference {
     /// Open for so long, half-open from the first call after that.
     fn permits(&mut self, now: Instant) -> bool {
         if let Phase::Open { until } = self.phase
@@ -108,7 +110,7 @@ struct Shape {
     probes: u32,
 }
 
-fn both(shape: Shape) -> (Breaker, Told) {
+fn both(shape: Shape) -> (Breaker, Reference) {
     let ours = breaker(Config {
         failure_rate: Some(shape.failure_percent),
         slow_rate: Some(SlowRate { threshold: shape.slow_after, percent: shape.slow_percent }),
@@ -119,7 +121,7 @@ fn both(shape: Shape) -> (Breaker, Told) {
         probe_successes: shape.probes,
         ..quiet()
     });
-    let told = Told {
+    let theirs = Reference {
         window_seconds: u64::from(shape.window_seconds),
         minimum: shape.minimum as usize,
         failure_percent: shape.failure_percent as f32,
@@ -129,7 +131,7 @@ fn both(shape: Shape) -> (Breaker, Told) {
         probes: shape.probes as usize,
         phase: Phase::Closed(Vec::new()),
     };
-    (ours, told)
+    (ours, theirs)
 }
 
 /// The state and what the window holds.
@@ -145,13 +147,13 @@ fn stands(ours: &Breaker, now: Instant) -> (&'static str, usize, usize, usize) {
     (state, count(tally.calls), count(tally.failures), count(tally.slow))
 }
 
-fn told_stands(told: &Told, now: Instant) -> (&'static str, usize, usize, usize) {
-    let state = match told.phase {
+fn their_state(theirs: &Reference, now: Instant) -> (&'static str, usize, usize, usize) {
+    let state = match theirs.phase {
         Phase::Closed(_) => "closed",
         Phase::Open { .. } => "open",
         Phase::HalfOpen { .. } => "half-open",
     };
-    let calls = told.window(now);
+    let calls = theirs.window(now);
     let count = |is: fn(&Ended) -> bool| calls.iter().filter(|call| is(call)).count();
     (state, calls.len(), count(|call| call.failed), count(|call| call.slow))
 }
@@ -181,21 +183,21 @@ fn ours_does_what_resilience4j_did() {
             }));
             continue;
         }
-        let (ours, told) = both_of.as_mut().expect("a trace begins with a breaker");
+        let (ours, theirs) = both_of.as_mut().expect("a trace begins with a breaker");
         let (pause, took, ended, state) = (number(0), number(1), words[2], words[3]);
         now = now.after(uneven(pause));
         let permit = ours.try_acquire(now);
         let is_sent = ended != "refused";
-        assert_eq!((permit.is_ok(), told.permits(now)), (is_sent, is_sent), "line {}", line + 1);
+        assert_eq!((permit.is_ok(), theirs.permits(now)), (is_sent, is_sent), "line {}", line + 1);
         if let Ok(permit) = permit {
             now = now.after(uneven(took));
             ours.record(permit, verdict(ended == "ok"), now);
-            told.ended(ended == "error", uneven(took), now);
+            theirs.ended(ended == "error", uneven(took), now);
         }
         let count = |at: usize| if state == "closed" { number(at) as usize } else { 0 };
         let expected = (state, count(4), count(5), count(6));
         assert_eq!(stands(ours, now), expected, "ours, line {}", line + 1);
-        assert_eq!(told_stands(told, now), expected, "the transcription, line {}", line + 1);
+        assert_eq!(their_state(theirs, now), expected, "the transcription, line {}", line + 1);
         seen[usize::from(state == "open") + usize::from(!is_sent)] += 1;
     }
     assert!(seen.iter().all(|count| *count > 300), "closed, opened, refused: {seen:?}");
@@ -205,7 +207,7 @@ fn ours_does_what_resilience4j_did() {
 fn windows_of_time_and_slow_calls_are_resilience4js() {
     let (mut for_failures, mut for_slow, mut closed) = (0, 0, 0);
     traces(3_000, |_, rng| {
-        let (ours, mut told) = both(Shape {
+        let (ours, mut theirs) = both(Shape {
             window_seconds: pick(rng, 1, 10) as u32,
             minimum: pick(rng, 1, 20) as u32,
             failure_percent: pick(rng, 5, 100) as u32,
@@ -222,13 +224,13 @@ fn windows_of_time_and_slow_calls_are_resilience4js() {
                 now = now.after(uneven(pick(rng, 0, 2_500)));
             }
             let permit = ours.try_acquire(now);
-            assert_eq!(permit.is_ok(), told.permits(now), "step {step}");
+            assert_eq!(permit.is_ok(), theirs.permits(now), "step {step}");
             if let Ok(permit) = permit {
                 let took = uneven(pick(rng, 0, 400));
                 let failed = chance(rng, failing);
                 now = now.after(took);
                 ours.record(permit, verdict(!failed), now);
-                told.ended(failed, took, now);
+                theirs.ended(failed, took, now);
                 match ours.last_transition().filter(|last| last.at == now) {
                     Some(last) if matches!(last.reason, Reason::FailureRate(_)) => {
                         for_failures += 1
@@ -238,7 +240,7 @@ fn windows_of_time_and_slow_calls_are_resilience4js() {
                     _ => {}
                 }
             }
-            assert_eq!(stands(&ours, now), told_stands(&told, now), "step {step}");
+            assert_eq!(stands(&ours, now), their_state(&theirs, now), "step {step}");
         }
     });
     let all = (for_failures, for_slow, closed);
@@ -257,39 +259,39 @@ const PLAIN: Shape = Shape {
 
 #[test]
 fn resilience4j_takes_what_lasts_just_as_long_as_the_threshold_for_fast() {
-    let (ours, mut told) = both(PLAIN);
+    let (ours, mut theirs) = both(PLAIN);
     let end = Instant::ZERO.after(SECOND);
     let permit = ours.try_acquire(Instant::ZERO).expect("it is closed");
-    assert!(told.permits(Instant::ZERO));
+    assert!(theirs.permits(Instant::ZERO));
     ours.record(permit, Verdict::Success, end);
-    told.ended(false, SECOND, end);
+    theirs.ended(false, SECOND, end);
     assert!(matches!(ours.state(), State::Open { .. }), "ours from the threshold on");
-    assert_eq!(told_stands(&told, end), ("closed", 1, 0, 0), "it is greater or it is fast");
+    assert_eq!(their_state(&theirs, end), ("closed", 1, 0, 0), "it is greater or it is fast");
 }
 
 #[test]
 fn resilience4j_judges_several_probes_by_their_share_and_waits_for_all() {
-    let (ours, mut told) = both(Shape { minimum: 10, ..PLAIN });
+    let (ours, mut theirs) = both(Shape { minimum: 10, ..PLAIN });
     let mut permits: Vec<Permit> = Vec::new();
     for _ in 0..10 {
         permits.push(ours.try_acquire(Instant::ZERO).expect("it is closed"));
-        assert!(told.permits(Instant::ZERO));
+        assert!(theirs.permits(Instant::ZERO));
     }
     for permit in permits {
         ours.record(permit, Verdict::Failure, Instant::ZERO);
-        told.ended(true, Duration::ZERO, Instant::ZERO);
+        theirs.ended(true, Duration::ZERO, Instant::ZERO);
     }
     assert!(matches!(ours.state(), State::Open { .. }));
     let now = Instant::ZERO.after(SECOND * 2);
     let probe = ours.try_acquire(now).expect("the first probe");
-    assert!((0..3).all(|_| told.permits(now)) && !told.permits(now), "three, and no more");
+    assert!((0..3).all(|_| theirs.permits(now)) && !theirs.permits(now), "three, and no more");
     ours.record(probe, Verdict::Failure, now);
-    told.ended(true, Duration::ZERO, now);
+    theirs.ended(true, Duration::ZERO, now);
     assert!(matches!(ours.state(), State::Open { .. }), "ours opens with the first that fails");
-    assert_eq!(told_stands(&told, now).0, "half-open", "it waits for the others");
-    told.ended(false, Duration::ZERO, now);
-    told.ended(false, Duration::ZERO, now);
-    assert_eq!(told_stands(&told, now).0, "closed", "a third is less than a half");
+    assert_eq!(their_state(&theirs, now).0, "half-open", "it waits for the others");
+    theirs.ended(false, Duration::ZERO, now);
+    theirs.ended(false, Duration::ZERO, now);
+    assert_eq!(their_state(&theirs, now).0, "closed", "a third is less than a half");
 }
 
 #[test]

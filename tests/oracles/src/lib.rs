@@ -18,16 +18,16 @@ use quorate_types::{Duration, Rng};
 /// Runs `trace` for so many seeds; one that fails tells its seed.
 fn traces(count: u64, mut trace: impl FnMut(u64, &mut Rng)) {
     for seed in 0..count {
-        let told = Told(seed);
+        let reporter = SeedReporter(seed);
         trace(seed, &mut Rng::new(seed));
-        std::mem::forget(told);
+        std::mem::forget(reporter);
     }
 }
 
 /// Tells the seed of a trace that panics.
-struct Told(u64);
+struct SeedReporter(u64);
 
-impl Drop for Told {
+impl Drop for SeedReporter {
     fn drop(&mut self) {
         eprintln!("the trace of seed {} failed", self.0);
     }

@@ -11,7 +11,9 @@
 
 use std::sync::Arc;
 
-use quorate_resilience::outlier::{Config, ConsecutiveFailures, Detector, Event, FailurePercentage, SuccessRate, Tally};
+use quorate_resilience::outlier::{
+    Config, ConsecutiveFailures, Detector, Event, FailurePercentage, SuccessRate, Tally,
+};
 use quorate_types::{Duration, Instant, Rng};
 use tower_resilience_outlier::OutlierDetector;
 
@@ -163,7 +165,7 @@ fn ours_does_what_grpc_go_did() {
     for (line, text) in include_str!("../grpc-go/traces.txt").lines().enumerate() {
         let words: Vec<&str> = text.split(' ').collect();
         let number = |word: &str| word.parse::<u32>().expect("a number");
-        if let Some(config) = told(&words) {
+        if let Some(config) = reported(&words) {
             let mut ours = Detector::new(config.validate().expect("it works"), Instant::ZERO);
             let tallies = (0..number(words[7]) as usize).map(|host| ours.insert(host)).collect();
             (detector, now) = (Some((ours, tallies)), Duration::ZERO);
@@ -187,7 +189,7 @@ fn ours_does_what_grpc_go_did() {
 }
 
 /// What a trace begins with.
-fn told(words: &[&str]) -> Option<Config> {
+fn reported(words: &[&str]) -> Option<Config> {
     let number = |at: usize| words[at].parse::<u32>().expect("a number");
     let mut config = Config::off();
     match words[0] {
@@ -425,7 +427,7 @@ fn failures_in_a_row_are_tower_resiliences() {
 }
 
 #[test]
-fn tower_resilience_ejects_nobody_where_one_is_more_than_the_share() {
+fn tower_resilience_ejects_no_endpoint_where_one_is_more_than_the_share() {
     let (mut ours, theirs) = in_a_row(1, 10, 5);
     let tallies: Vec<Arc<Tally>> = (0..5).map(|host| ours.insert(host)).collect();
     assert!(tallies[0].record(false));

@@ -84,9 +84,9 @@ fn write_edge(bytes: &mut [u8], at: usize, rng: &mut Rng) {
     let width = [1, 2, 4, 8][rng.below(4) as usize];
     let (little, big) = (number.to_le_bytes(), number.to_be_bytes());
     let written = if rng.below(2) == 0 { &little[..width] } else { &big[8 - width..] };
-    let room = bytes.len().saturating_sub(at).min(width);
-    if room > 0 {
-        bytes[at..at + room].copy_from_slice(&written[..room]);
+    let available = bytes.len().saturating_sub(at).min(width);
+    if available > 0 {
+        bytes[at..at + available].copy_from_slice(&written[..available]);
     }
 }
 

@@ -70,7 +70,7 @@ impl Fault {
 
     /// The message for users.
     #[must_use]
-    pub const fn told(self) -> &'static str {
+    pub const fn description(self) -> &'static str {
         match self {
             Self::Plaintext => "the client does not use TLS",
             Self::Tls => "the client uses TLS but this listener does not",
@@ -128,6 +128,14 @@ impl Fault {
             cause = error.source();
         }
         None
+    }
+
+    /// The description, with the details of the handshake if `error` or one of its causes has them.
+    #[must_use]
+    pub fn explain(self, error: &(dyn StdError + 'static)) -> String {
+        std::iter::successors(Some(error), |&error| error.source())
+            .find_map(|error| error.downcast_ref::<DialError>())
+            .map_or_else(|| self.description().to_owned(), DialError::to_string)
     }
 
     fn of_tls(error: &Error, accepting: bool) -> Self {
@@ -209,9 +217,9 @@ impl fmt::Display for DialError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.fault {
             Fault::WrongName | Fault::BadCertificate | Fault::Protocol => {
-                write!(f, "{}: {}", self.fault.told(), self.detail)
+                write!(f, "{}: {}", self.fault.description(), self.detail)
             }
-            fault => f.write_str(fault.told()),
+            fault => f.write_str(fault.description()),
         }
     }
 }

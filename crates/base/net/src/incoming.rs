@@ -213,14 +213,14 @@ pub(crate) async fn in_turns<F: Future>(turns: &Semaphore, future: F) -> F::Outp
 /// Lets a rejected client read the reason. Reads its data in the meantime: closing a socket with
 /// unread data would discard what was sent.
 async fn see_off(mut tcp: TcpStream, message: &[u8]) {
-    let told = async {
+    let reported = async {
         tcp.write_all(message).await?;
         tcp.shutdown().await?;
         let mut unread = tcp.take(FAREWELL_BYTES_MAX);
         tokio::io::copy(&mut unread, &mut tokio::io::sink()).await
     };
     // It does not matter whether the client reads it.
-    let _told = timeout_at(Instant::now() + FAREWELL_LIMIT, told).await;
+    let _reported = timeout_at(Instant::now() + FAREWELL_LIMIT, reported).await;
 }
 
 /// The slot of a connection, from its first packet to its end.

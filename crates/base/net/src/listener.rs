@@ -69,7 +69,7 @@ impl Shared {
             // Port scanners and health checks do this.
             tracing::debug!(listener, %from, reason, detail, "connection refused");
         } else if let Some(left_out) = self.may_log() {
-            let why = fault.told();
+            let why = fault.description();
             tracing::warn!(listener, %from, reason, why, detail, left_out, "connection refused");
         }
     }

@@ -141,7 +141,7 @@ async fn a_required_name_counts_on_both_sides_and_the_address_no_more() {
 }
 
 #[tokio::test]
-async fn plaintext_is_told_apart_in_both_directions() {
+async fn plaintext_is_distinguished_in_both_directions() {
     let place = Place::new();
     let tls = place.tls(&["127.0.0.1"], None);
     let plain = listen(None).await;

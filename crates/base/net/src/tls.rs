@@ -414,7 +414,7 @@ impl Purpose {
                 format!("{error}; it must be valid for both servers and clients")
             }
             Some(fault @ (Fault::Expired | Fault::NotYetValid)) => {
-                own.date_flaw(now).unwrap_or_else(|| fault.told().to_owned())
+                own.date_flaw(now).unwrap_or_else(|| fault.description().to_owned())
             }
             _ => error.to_string(),
         })

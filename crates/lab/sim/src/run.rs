@@ -118,8 +118,8 @@ fn panicked(panic: &(dyn core::any::Any + Send)) -> Broken {
         .map(String::as_str)
         .or_else(|| panic.downcast_ref::<&str>().copied())
         .unwrap_or("a panic without a message");
-    let told = message.split_once("` failed: ").map_or(message, |(_, told)| told);
-    let rule = told.split([':', '\n']).next().unwrap_or(told);
+    let printed = message.split_once("` failed: ").map_or(message, |(_, printed)| printed);
+    let rule = printed.split([':', '\n']).next().unwrap_or(printed);
     let rule: String = rule.chars().filter(|c| !c.is_ascii_digit()).take(80).collect();
     let message: String = message.chars().take(600).collect();
     Broken { rule: format!("panic, {}", rule.trim()), message, op: None }

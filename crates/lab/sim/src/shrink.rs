@@ -22,15 +22,16 @@ pub struct Progress {
 }
 
 /// Returns a minimal plan that violates the same rule, as far as possible with `runs_max` runs.
-/// `told` is called with the progress after each smaller plan; if it returns `false`, the search
+/// `on_progress` is called with the progress after each smaller plan; if it returns `false`, the search
 /// ends.
 pub fn shrink(
     plan: &Plan,
     rule: &str,
     runs_max: u64,
-    told: &mut dyn FnMut(Progress) -> bool,
+    on_progress: &mut dyn FnMut(Progress) -> bool,
 ) -> Plan {
-    let mut search = Search { best: plan.clone(), rule, runs: 0, runs_max, told, stopped: false };
+    let mut search =
+        Search { best: plan.clone(), rule, runs: 0, runs_max, on_progress, stopped: false };
     loop {
         let before = search.best.clone();
         search.lists();
@@ -48,7 +49,7 @@ struct Search<'a> {
     rule: &'a str,
     runs: u64,
     runs_max: u64,
-    told: &'a mut dyn FnMut(Progress) -> bool,
+    on_progress: &'a mut dyn FnMut(Progress) -> bool,
     stopped: bool,
 }
 
@@ -74,7 +75,7 @@ impl Search<'_> {
             faults: self.best.faults.len(),
             intents: self.best.intents.len(),
         };
-        self.stopped |= !(self.told)(progress);
+        self.stopped |= !(self.on_progress)(progress);
         same
     }
 
@@ -201,9 +202,15 @@ mod tests {
         let mut plan = draw(5);
         plan.settings.nodes = 3;
         plan.faults = vec![Timed { at_ms: 1, fault: Fault::Wipe { node: 1, for_ms: 0 } }];
-        let told = &mut |_| true;
-        let mut search =
-            Search { best: plan.clone(), rule: "any", runs: 0, runs_max: 9, told, stopped: false };
+        let on_progress = &mut |_| true;
+        let mut search = Search {
+            best: plan.clone(),
+            rule: "any",
+            runs: 0,
+            runs_max: 9,
+            on_progress,
+            stopped: false,
+        };
         search.nodes();
         assert_eq!((search.best, search.runs), (plan, 0));
     }

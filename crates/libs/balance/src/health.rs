@@ -25,7 +25,7 @@ const AGAIN: Duration = Duration::from_secs(1);
 pub(crate) async fn watch<F>(
     connection: Arc<dyn Connection>,
     service: Arc<str>,
-    mut told: impl FnMut(Health) -> F,
+    mut reported: impl FnMut(Health) -> F,
 ) where
     F: Future<Output = ()>,
 {
@@ -39,7 +39,8 @@ pub(crate) async fn watch<F>(
                     match answers.message().await {
                         Ok(Some(answer)) => {
                             let serves = answer.status() == ServingStatus::Serving;
-                            told(if serves { Health::Serving } else { Health::NotServing }).await;
+                            reported(if serves { Health::Serving } else { Health::NotServing })
+                                .await;
                         }
                         Ok(None) => break Status::unavailable("the health watch ended"),
                         Err(status) => break status,
@@ -49,10 +50,10 @@ pub(crate) async fn watch<F>(
             Err(status) => status,
         };
         if ended.code() == Code::Unimplemented {
-            told(Health::Serving).await;
+            reported(Health::Serving).await;
             return;
         }
-        told(Health::NotServing).await;
+        reported(Health::NotServing).await;
         sleep_until(Instant::now() + AGAIN).await;
     }
 }

@@ -53,8 +53,8 @@ impl Heard {
     /// Records bytes. Returns whether enough are kept.
     fn keep(&self, said: &[u8]) -> bool {
         let mut first = self.lock();
-        let room = HEARD_BYTES_MAX - first.len();
-        first.extend_from_slice(&said[..said.len().min(room)]);
+        let available = HEARD_BYTES_MAX - first.len();
+        first.extend_from_slice(&said[..said.len().min(available)]);
         self.spoken.cancel();
         first.len() == HEARD_BYTES_MAX
     }

@@ -271,7 +271,7 @@ impl Calls {
         };
         match answer.await {
             Ok(answer) => Ok(answer.map(|stream| Body::new(Answer { stream, _rest: rest }))),
-            Err(error) => Err(CallError::Broken(self.told(error).into())),
+            Err(error) => Err(CallError::Broken(self.status_of(error).into())),
         }
     }
 
@@ -322,11 +322,12 @@ impl Calls {
         let begun = sender.send_request(Request::from_parts(head, ()), body.is_end_stream());
         self.heard.asked();
         // Fails if the connection has just ended, or if a header is not valid in HTTP/2.
-        let (answer, stream) = begun.map_err(|error| CallError::Broken(self.told(error).into()))?;
+        let (answer, stream) =
+            begun.map_err(|error| CallError::Broken(self.status_of(error).into()))?;
         Ok((answer, Opening { sender, body_and_stream: Some((body, stream)) }))
     }
 
-    fn told(&self, error: h2::Error) -> Status {
+    fn status_of(&self, error: h2::Error) -> Status {
         if !self.silent.is_cancelled() {
             return Status::from_error(error.into());
         }

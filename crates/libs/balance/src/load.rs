@@ -81,7 +81,7 @@ impl Load {
     }
 
     /// For an endpoint without a balancer, with calls in flight that never end.
-    pub(crate) fn of_nobody(in_flight: u32) -> Self {
+    pub(crate) fn detached(in_flight: u32) -> Self {
         let load = Self::new(Arc::default(), Arc::default(), Instant::ZERO);
         load.in_flight.store(in_flight, Ordering::Relaxed);
         load

@@ -81,20 +81,20 @@ pub struct Discovered {
 impl Discovered {
     /// Starts `resolver`. Must be called within a tokio runtime.
     pub fn new<R: Resolver>(resolver: R) -> Self {
-        let (told, changes) = mpsc::channel(CHANGES_WAITING_MAX);
+        let (sender, changes) = mpsc::channel(CHANGES_WAITING_MAX);
         tokio::spawn(async move {
             tokio::select! {
-                () = tell(resolver, &told) => {}
-                () = told.closed() => {}
+                () = send_changes(resolver, &sender) => {}
+                () = sender.closed() => {}
             }
         });
         Self { changes }
     }
 }
 
-async fn tell<R: Resolver>(
+async fn send_changes<R: Resolver>(
     mut resolver: R,
-    told: &mpsc::Sender<Result<Change<Arc<str>, Endpoint>, Error>>,
+    sender: &mpsc::Sender<Result<Change<Arc<str>, Endpoint>, Error>>,
 ) {
     let mut known: BTreeMap<Arc<str>, Endpoint> = BTreeMap::new();
     loop {
@@ -103,22 +103,22 @@ async fn tell<R: Resolver>(
                 let changes = difference(&mut known, endpoints);
                 // Reports an empty first list too, because callers may be waiting for it.
                 if known.is_empty() && changes.is_empty() {
-                    let nobody = Error::Unresolved("no endpoints known".to_owned());
-                    if told.send(Err(nobody)).await.is_err() {
+                    let unresolved = Error::Unresolved("no endpoints known".to_owned());
+                    if sender.send(Err(unresolved)).await.is_err() {
                         return;
                     }
                 }
                 changes
             }
             Err(error) => {
-                if told.send(Err(error)).await.is_err() {
+                if sender.send(Err(error)).await.is_err() {
                     return;
                 }
                 continue;
             }
         };
         for change in changes {
-            if told.send(Ok(change)).await.is_err() {
+            if sender.send(Ok(change)).await.is_err() {
                 return;
             }
         }
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_list_only_the_difference_is_told_and_what_comes_goes_first() {
+    fn of_a_list_only_the_difference_is_reported_and_what_comes_goes_first() {
         let mut known = BTreeMap::new();
         let first = vec![endpoint("b:1"), endpoint("a:1")];
         assert_eq!(words(difference(&mut known, first.clone())), ["+b:1@b:1", "+a:1@a:1"]);

@@ -293,7 +293,7 @@ fn send(
                 }
             };
             if let Some(deadline) = deadline.filter(|_| waited) {
-                Due::at(deadline).tell(request.headers_mut());
+                Due::at(deadline).write_timeout(request.headers_mut());
             }
             if let Some(tried) = request.extensions().get::<Tried>() {
                 tried.note(Arc::clone(picked.backend.endpoint().shared_address()));

@@ -48,7 +48,7 @@ async fn calls_wait_while_connections_are_made_and_are_then_shared() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn where_nothing_can_be_called_a_call_fails_fast_and_names_each_endpoint() {
+async fn if_nothing_can_be_called_a_call_fails_fast_and_names_each_endpoint() {
     let fleet = Fleet::of(2);
     fleet.each(|nature| nature.refuses = true);
     let balance = round_robin(&fleet);
@@ -160,7 +160,7 @@ async fn one_that_drains_finishes_what_it_has_and_gets_nothing_new() {
     let calls: Vec<_> = (0..10).map(|_| fleet.start(&balance)).collect();
     fleet.until_in_flight(10).await;
     let had = fleet.taken()[0];
-    fleet.tell(|endpoints| endpoints[0] = endpoints[0].clone().draining(true));
+    fleet.publish(|endpoints| endpoints[0] = endpoints[0].clone().draining(true));
     fleet.until_view(&balance, |view| view.endpoints[0].draining).await;
     for _ in 0..20 {
         fleet.call(&balance).await.expect("the other answers");
@@ -176,7 +176,7 @@ async fn endpoints_that_drain_are_called_while_all_others_have_failed() {
     let fleet = Fleet::of(3);
     let balance = round_robin(&fleet);
     let drain = |ids: std::ops::Range<usize>| {
-        fleet.tell(|endpoints| {
+        fleet.publish(|endpoints| {
             for at in ids {
                 endpoints[at] = endpoints[at].clone().draining(true);
             }
@@ -216,7 +216,7 @@ async fn one_that_is_gone_from_the_list_finishes_what_it_has() {
     balance.ready().await.expect("it comes up");
     let calls: Vec<_> = (0..10).map(|_| fleet.start(&balance)).collect();
     fleet.until_in_flight(10).await;
-    fleet.tell(|endpoints| drop(endpoints.remove(0)));
+    fleet.publish(|endpoints| drop(endpoints.remove(0)));
     fleet.until_view(&balance, |view| view.endpoints.len() == 1).await;
     for call in calls {
         call.await.expect("no panic").expect("it finishes what it has");
@@ -266,15 +266,16 @@ async fn an_answer_that_ends_before_its_status_is_a_failure_that_may_have_been_c
 }
 
 #[tokio::test(start_paused = true)]
-async fn of_however_many_that_are_told_at_once_none_is_missed() {
+async fn of_however_many_that_are_woken_at_once_none_is_missed() {
     const MANY: usize = 2_500;
     let fleet = Fleet::of(MANY);
-    let told: Vec<_> = fleet.endpoints();
+    let reported: Vec<_> = fleet.endpoints();
     let insert = |endpoint: Endpoint| {
         Ok::<_, Infallible>(Change::Insert(endpoint.id().to_owned(), endpoint))
     };
-    let told = tokio_stream::iter(told.into_iter().map(insert)).chain(tokio_stream::pending());
-    let balance = Balancer::builder().policy(PickFirst).connect(fleet.clone()).discover(told);
+    let reported =
+        tokio_stream::iter(reported.into_iter().map(insert)).chain(tokio_stream::pending());
+    let balance = Balancer::builder().policy(PickFirst).connect(fleet.clone()).discover(reported);
     balance.ready().await.expect("it comes up");
     fleet.until_view(&balance, |view| view.endpoints.len() == MANY).await;
 }
@@ -414,7 +415,7 @@ async fn dropping_the_last_clone_closes_the_connections() {
 
 #[cfg(feature = "metrics")]
 #[tokio::test(start_paused = true)]
-async fn the_metrics_tell_each_endpoint() {
+async fn the_metrics_report_each_endpoint() {
     let fleet = Fleet::of(2);
     let balance = round_robin(&fleet);
     fleet.until_view(&balance, |view| view.endpoints.iter().all(|e| e.state == "READY")).await;

@@ -37,7 +37,7 @@ enum Event {
 }
 
 /// An event, with the member and the attempt that it belongs to.
-struct Told {
+struct Report {
     number: u64,
     attempt: u64,
     event: Event,
@@ -58,8 +58,8 @@ pub(crate) struct Worker<D> {
     numbers: u64,
     detector: Detector<u64>,
     suspicion: Arc<Notify>,
-    events: mpsc::Receiver<Told>,
-    teller: mpsc::Sender<Told>,
+    events: mpsc::Receiver<Report>,
+    reports: mpsc::Sender<Report>,
     rng: Rng,
     /// The endpoints for which the current picker was created, besides the available ones.
     all: Vec<Endpoint>,
@@ -72,7 +72,7 @@ where
     D::Error: fmt::Display,
 {
     pub(crate) fn new(shared: Arc<Shared>, discover: D) -> Self {
-        let (teller, events) = mpsc::channel(EVENTS_WAITING_MAX);
+        let (reports, events) = mpsc::channel(EVENTS_WAITING_MAX);
         let now = shared.clock.now();
         Self {
             detector: Detector::new(shared.options.outlier, now),
@@ -85,7 +85,7 @@ where
             numbers: 0,
             suspicion: Arc::default(),
             events,
-            teller,
+            reports,
             all: Vec::new(),
         }
     }
@@ -104,7 +104,7 @@ where
             tokio::select! {
                 () = stop.cancelled() => break,
                 change = next_change(&mut self.discover) => self.take_changes(change).await,
-                Some(told) = self.events.recv() => self.take_events(told),
+                Some(reported) = self.events.recv() => self.take_events(reported),
                 () = suspicion.notified() => {}
                 () = timer => {}
             }
@@ -193,15 +193,15 @@ where
         tracing::debug!(endpoint = member.endpoint.address(), "endpoint removed");
     }
 
-    fn take_events(&mut self, first: Told) {
+    fn take_events(&mut self, first: Report) {
         let mut next = Some(first);
-        while let Some(told) = next {
-            self.take_event(told);
+        while let Some(reported) = next {
+            self.take_event(reported);
             next = self.events.try_recv().ok();
         }
     }
 
-    fn take_event(&mut self, Told { number, attempt, event }: Told) {
+    fn take_event(&mut self, Report { number, attempt, event }: Report) {
         let now = self.now();
         let asks = self.shared.options.health.is_some();
         let Some(member) = self.members.iter_mut().find(|member| member.number == number) else {
@@ -279,7 +279,7 @@ where
             let work = keep(
                 Arc::clone(&self.shared),
                 member.endpoint.clone(),
-                Reporter { number: member.number, attempt, teller: self.teller.clone() },
+                Reporter { number: member.number, attempt, reports: self.reports.clone() },
             );
             tokio::spawn(run_until(token, work));
         }
@@ -452,14 +452,14 @@ impl<D> Drop for Worker<D> {
 struct Reporter {
     number: u64,
     attempt: u64,
-    teller: mpsc::Sender<Told>,
+    reports: mpsc::Sender<Report>,
 }
 
 impl Reporter {
-    async fn tell(&self, event: Event) {
-        let told = Told { number: self.number, attempt: self.attempt, event };
+    async fn report(&self, event: Event) {
+        let reported = Report { number: self.number, attempt: self.attempt, event };
         // Fails if the balancer has ended.
-        let _ = self.teller.send(told).await;
+        let _ = self.reports.send(reported).await;
     }
 }
 
@@ -467,9 +467,9 @@ impl Reporter {
 async fn keep(shared: Arc<Shared>, endpoint: Endpoint, reporter: Reporter) {
     let connection = match shared.options.connect.connect(&endpoint).await {
         Ok(connection) => shared.options.interceptors.over(connection),
-        Err(error) => return reporter.tell(Event::Failed(error)).await,
+        Err(error) => return reporter.report(Event::Failed(error)).await,
     };
-    reporter.tell(Event::Connected(Arc::clone(&connection))).await;
+    reporter.report(Event::Connected(Arc::clone(&connection))).await;
     let closed = connection.closed();
     let why = match &shared.options.health {
         None => {
@@ -478,13 +478,13 @@ async fn keep(shared: Arc<Shared>, endpoint: Endpoint, reporter: Reporter) {
             closed.await
         }
         Some(service) => {
-            let teller = reporter.clone();
-            let told = move |health| {
-                let teller = teller.clone();
-                async move { teller.tell(Event::Health(health)).await }
+            let reports = reporter.clone();
+            let reported = move |health| {
+                let reports = reports.clone();
+                async move { reports.report(Event::Health(health)).await }
             };
             let watching = async {
-                health::watch(connection, Arc::clone(service), told).await;
+                health::watch(connection, Arc::clone(service), reported).await;
                 // The endpoint has no health service.
                 std::future::pending().await
             };
@@ -494,7 +494,7 @@ async fn keep(shared: Arc<Shared>, endpoint: Endpoint, reporter: Reporter) {
             }
         }
     };
-    reporter.tell(Event::Closed(why)).await;
+    reporter.report(Event::Closed(why)).await;
 }
 
 async fn run_until(token: CancellationToken, work: impl Future<Output = ()>) {

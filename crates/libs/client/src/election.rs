@@ -8,7 +8,7 @@ use crate::{
     Client, Error, LockGuard, LockRequest, Resuming,
     call::{
         reconcile::is_overtaken,
-        resume::{Outlook, Resume},
+        resume::{Disposition, Resume},
         stack::Node,
     },
     lease::renewal::awaited,
@@ -215,10 +215,10 @@ impl Resume for Observing {
         is_overtaken(error)
     }
 
-    fn advance(&mut self, response: &mut ObserveResponse) -> Outlook {
+    fn advance(&mut self, response: &mut ObserveResponse) -> Disposition {
         match self.last.replace(response.clone()) {
-            Some(last) if last.leader == response.leader => Outlook::Skip,
-            _ => Outlook::Deliver,
+            Some(last) if last.leader == response.leader => Disposition::Skip,
+            _ => Disposition::Deliver,
         }
     }
 }

@@ -6,7 +6,7 @@ use crate::{
     Client, Error, Resuming,
     call::{
         ANSWER_BYTES_MAX,
-        resume::{Outlook, Resume},
+        resume::{Disposition, Resume},
         stack::Node,
     },
 };
@@ -203,21 +203,21 @@ impl Resume for ReadRequest {
         self.backwards && refusal.reason() == Some(crate::Reason::Trimmed)
     }
 
-    fn advance(&mut self, response: &mut ReadResponse) -> Outlook {
+    fn advance(&mut self, response: &mut ReadResponse) -> Disposition {
         if let Some(next) = after(&self.stream, &response.events) {
             self.from = if self.backwards { next - 2 } else { next };
             if self.from == 0 {
-                return Outlook::Last;
+                return Disposition::Last;
             }
         }
         if self.limit > 0 {
             let delivered = u64::try_from(response.events.len()).unwrap_or(u64::MAX);
             self.limit = self.limit.saturating_sub(delivered);
             if self.limit == 0 {
-                return Outlook::Last;
+                return Disposition::Last;
             }
         }
-        Outlook::Deliver
+        Disposition::Deliver
     }
 }
 
@@ -228,7 +228,7 @@ impl Resume for SubscribeRequest {
         Ok(stub(node).subscribe(self).await?.into_inner())
     }
 
-    fn advance(&mut self, response: &mut SubscribeResponse) -> Outlook {
+    fn advance(&mut self, response: &mut SubscribeResponse) -> Disposition {
         if !response.cluster_id.is_empty() {
             self.cluster_id = std::mem::take(&mut response.cluster_id);
         }
@@ -240,7 +240,7 @@ impl Resume for SubscribeRequest {
         if let Some(next) = passed {
             self.from = self.from.max(next);
         }
-        Outlook::Deliver
+        Disposition::Deliver
     }
 }
 
@@ -259,24 +259,27 @@ mod tests {
     }
 
     #[test]
-    fn a_read_goes_on_behind_the_last_event_and_ends_at_its_limit() {
+    fn a_read_continues_behind_the_last_event_and_ends_at_its_limit() {
         let mut read = ReadRequest { stream: "s".to_owned(), limit: 3, ..Default::default() };
         let mut two = ReadResponse { events: vec![event(1, 10), event(2, 14)] };
-        assert_eq!(read.advance(&mut two), Outlook::Deliver);
+        assert_eq!(read.advance(&mut two), Disposition::Deliver);
         assert_eq!((read.from, read.limit), (3, 1));
         let mut third = ReadResponse { events: vec![event(3, 15)] };
-        assert_eq!(read.advance(&mut third), Outlook::Last);
+        assert_eq!(read.advance(&mut third), Disposition::Last);
     }
 
     #[test]
-    fn a_read_backwards_goes_on_before_the_last_event_and_ends_at_the_first() {
+    fn a_read_backwards_continues_before_the_last_event_and_ends_at_the_first() {
         let mut read = ReadRequest { backwards: true, ..Default::default() };
         assert_eq!(
             read.advance(&mut ReadResponse { events: vec![event(3, 9), event(2, 4)] }),
-            Outlook::Deliver
+            Disposition::Deliver
         );
         assert_eq!(read.from, 3);
-        assert_eq!(read.advance(&mut ReadResponse { events: vec![event(1, 1)] }), Outlook::Last);
+        assert_eq!(
+            read.advance(&mut ReadResponse { events: vec![event(1, 1)] }),
+            Disposition::Last
+        );
     }
 
     #[test]

@@ -87,7 +87,7 @@ pub use quorate_balance as balance;
 pub use quorate_proto::command::v1::Reason;
 pub use quorate_types::{FencingToken, KeyRange, Revision, SessionId};
 
-pub use call::resume::{Outlook, Resume};
+pub use call::resume::{Disposition, Resume};
 /// How watches resume, for the simulator. Not part of the API.
 #[doc(hidden)]
 pub use kv::Watching;

@@ -335,7 +335,7 @@ fn full(reason: &str) -> Turn {
 }
 
 #[tokio::test]
-async fn a_node_that_has_no_room_says_nothing_of_an_attempt_before() {
+async fn a_node_without_disk_space_says_nothing_of_an_attempt_before() {
     let node = Node::start([Turn::Break, full("NO_SPACE")]).await;
     let error = put(&client(&[node.endpoint()], LIMIT)).await.expect_err("it is not taken");
     assert!(error.outcome_unknown(), "the first attempt may have been carried out: {error}");
@@ -419,7 +419,7 @@ async fn a_deadline_leaves_a_change_unknown_and_travels_with_the_request() {
     let error = put(&client).await.expect_err("it hangs");
     assert_eq!(error.code(), Code::DeadlineExceeded);
     assert!(error.outcome_unknown(), "{error}");
-    assert!(node.script().deadlines.iter().all(|told| *told));
+    assert!(node.script().deadlines.iter().all(|reported| *reported));
 
     let read = timeout(LIMIT, client.kv().get("k")).await.expect("the client's limit is shorter");
     let error = read.expect_err("it hangs");
@@ -449,7 +449,7 @@ async fn where_no_node_answers_the_error_names_them() {
 }
 
 #[tokio::test]
-async fn a_watch_goes_on_behind_its_last_revision() {
+async fn a_watch_continues_behind_its_last_revision() {
     let node = Node::start([
         Turn::Revisions(vec![3, 4]),
         Turn::Refuse(unavailable("DRAINING", None)),

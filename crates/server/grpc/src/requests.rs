@@ -23,7 +23,6 @@ use crate::{
     leader::LeaderHint,
     methods::{METHODS, names},
     router::{Answer, Services},
-    services::too_large,
     slow::{Ended, SlowLog},
     spans::Spans,
 };
@@ -38,9 +37,6 @@ use quorate_types::Duration;
 
 /// The header that carries a request's outcome.
 const GRPC_STATUS: &str = "grpc-status";
-
-/// The header with the details of a status.
-const STATUS_DETAILS: &str = "grpc-status-details-bin";
 
 /// The services, and what happens to each call before and after them.
 #[derive(Debug)]
@@ -99,7 +95,7 @@ impl Requests {
             connection: Some(connection),
             timeout: timeout_in(request.headers()),
         });
-        let (call, ticket) = match admitted {
+        let (mut call, mut ticket) = match admitted {
             Ok(admitted) => admitted,
             Err(rejection) => {
                 let response = self.reject(rejection);
@@ -112,19 +108,23 @@ impl Requests {
         let mut open = Open::new(&self.reporters, measured, &request, parent);
         let buffers = Buffers::of(&call, &ticket);
         let (mut request, held) = buffers.count_request(request);
-        request.extensions_mut().insert(call);
         // No task of the request layer holds the permit of such a stream, so the response does.
         let permit = ticket.permit().filter(|_| operation.kind.is_exempt());
-        let answer = self.services.call(request);
         let this = Arc::clone(self);
         Box::pin(async move {
-            let run = ticket.run(answer, |response| response.as_ref().is_ok_and(is_rejection));
-            let Ok(mut response) =
-                traced(&mut open.trace, run).await.unwrap_or_else(|refusal| Ok(refuse(refusal)));
-            if !operation.kind.is_exempt() {
-                if is_too_large_to_decode(&response) {
-                    response = refuse(too_large(this.admission.message_bytes_max()));
+            let serve = async {
+                if matches!(operation.kind, Kind::Read | Kind::Change) {
+                    ticket.receive(&mut call, request.body_mut().receive()).await??;
                 }
+                request.extensions_mut().insert(call);
+                let answer = this.services.call(request.map(Body::new));
+                let run = ticket.run(answer, |response| response.as_ref().is_ok_and(is_rejection));
+                let Ok(response) = run.await?;
+                Ok(response)
+            };
+            let mut response =
+                traced(&mut open.trace, serve).await.unwrap_or_else(Status::into_http);
+            if !operation.kind.is_exempt() {
                 this.leader.annotate(response.headers_mut());
             }
             // A stream keeps parts of its request, such as a name.
@@ -158,13 +158,6 @@ fn refuse(refusal: Refusal) -> Response<Body> {
 
 fn is_rejection(response: &Response<Body>) -> bool {
     matches!(code_in(response.headers()), Some(Code::Unavailable | Code::ResourceExhausted))
-}
-
-/// Whether tonic refused to decode the request because of its size. tonic then returns OUT_OF_RANGE
-/// without details; every OUT_OF_RANGE of Quorate has details.
-fn is_too_large_to_decode(response: &Response<Body>) -> bool {
-    let headers = response.headers();
-    code_in(headers) == Some(Code::OutOfRange) && !headers.contains_key(STATUS_DETAILS)
 }
 
 /// All RPCs by path.
@@ -271,7 +264,7 @@ impl Drop for Open {
         if let (Some(_), Some(answer)) = (self.trace.replicate, ended.answer()) {
             reporters.metrics.observe_stage(Stage::Answer, answer, 1);
         }
-        reporters.slow.tell(&reporters.metrics, &ended);
+        reporters.slow.log_if_slow(&reporters.metrics, &ended);
         reporters.spans.export(&reporters.metrics, &ended);
     }
 }

@@ -48,7 +48,7 @@ impl Ended<'_> {
     /// The time of this node's own disk, in parallel with replication: until the batch was
     /// complete, and for its write and fsync.
     pub(crate) fn disk(&self, metrics: &Metrics) -> Option<(Duration, Duration)> {
-        let here = self.trace.passed_on_to == 0 && self.trace.confirm.is_none();
+        let here = self.trace.forwarded_to == 0 && self.trace.confirm.is_none();
         let handed = self.trace.sent.filter(|_| here)?;
         let batch = metrics.wal_batch_at(handed)?;
         Some((batch.append.saturating_sub(handed.since(batch.handed)), batch.fsync))
@@ -65,7 +65,7 @@ impl Ended<'_> {
             stages.push(("append", sent, append));
             stages.push(("fsync", sent + append, fsync));
         }
-        let way = if trace.passed_on_to == 0 { "replicate" } else { "leader" };
+        let way = if trace.forwarded_to == 0 { "replicate" } else { "leader" };
         let way = trace.replicate.map(|span| (way, span));
         let mut at = sent;
         for (name, span) in [way, trace.confirm.map(|span| ("read index", span))]
@@ -85,7 +85,7 @@ impl Ended<'_> {
         match self.trace {
             Trace { settled: Some(_), .. } | Trace { taken: None, .. } => None,
             Trace { sent: None, .. } => Some("queue"),
-            Trace { passed_on_to: 0, .. } => Some("replicate"),
+            Trace { forwarded_to: 0, .. } => Some("replicate"),
             _ => Some("leader"),
         }
     }
@@ -116,7 +116,7 @@ impl SlowLog {
     }
 
     /// Logs the request if it was slow.
-    pub(crate) fn tell(&self, metrics: &Metrics, ended: &Ended<'_>) {
+    pub(crate) fn log_if_slow(&self, metrics: &Metrics, ended: &Ended<'_>) {
         let threshold = Duration::from_nanos(self.threshold.load(Relaxed));
         if threshold.is_zero() || ended.total < threshold {
             return;
@@ -147,8 +147,8 @@ impl SlowLog {
 
 fn write(metrics: &Metrics, ended: &Ended<'_>, left_out: u64) {
     let trace = ended.trace;
-    let passed_on = trace.passed_on_to != 0;
-    let (leader, here) = if passed_on { (trace.replicate, None) } else { (None, trace.replicate) };
+    let forwarded = trace.forwarded_to != 0;
+    let (leader, here) = if forwarded { (trace.replicate, None) } else { (None, trace.replicate) };
     let disk = ended.disk(metrics);
     let subject = (!trace.subject.is_empty()).then(|| trace.subject.to_text());
     let trace_id = ended.parent.map(|parent| format!("{:032x}", parent.trace_id));
@@ -159,7 +159,7 @@ fn write(metrics: &Metrics, ended: &Ended<'_>, left_out: u64) {
         total_ms = ms(ended.total),
         before_ms = ended.before().map(ms),
         queue_ms = trace.queue.map(ms),
-        passed_on_to = passed_on.then_some(trace.passed_on_to),
+        passed_on_to = forwarded.then_some(trace.forwarded_to),
         leader_ms = leader.map(ms),
         append_ms = disk.map(|(append, _)| ms(append)),
         fsync_ms = disk.map(|(_, fsync)| ms(fsync)),
@@ -217,7 +217,7 @@ mod tests {
     }
 
     /// The log output when a request with this trace ends after `total`.
-    fn told(
+    fn reported(
         log: &SlowLog,
         metrics: &Metrics,
         trace: &Trace,
@@ -236,7 +236,7 @@ mod tests {
             let parent = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01".parse().ok();
             let code = Code::Ok;
             let ended = Ended { method: &method, code, started, total, trace, parent, kind };
-            log.tell(metrics, &ended);
+            log.log_if_slow(metrics, &ended);
         });
         let bytes = lines.0.lock().expect("no writer panicked").clone();
         String::from_utf8(bytes).expect("text")
@@ -266,7 +266,7 @@ mod tests {
             fsync: Duration::from_millis(9),
             ..WalBatch::default()
         });
-        let line = told(&log, &metrics, &written(), Duration::from_millis(40), Kind::Change);
+        let line = reported(&log, &metrics, &written(), Duration::from_millis(40), Kind::Change);
         let line: serde_json::Value = serde_json::from_str(&line).expect("one line of JSON");
         let fields = &line["fields"];
         assert_eq!(line["level"], "WARN");
@@ -293,47 +293,50 @@ mod tests {
     }
 
     #[test]
-    fn a_write_that_was_passed_on_names_the_leader() {
+    fn a_write_that_was_forwarded_names_the_leader() {
         let (log, metrics) = (SlowLog::new(Duration::from_nanos(1)), Metrics::new());
-        let trace = Trace { passed_on_to: 2, ..written() };
-        let line = told(&log, &metrics, &trace, Duration::from_millis(40), Kind::Change);
+        let trace = Trace { forwarded_to: 2, ..written() };
+        let line = reported(&log, &metrics, &trace, Duration::from_millis(40), Kind::Change);
         assert!(line.contains("\"passed_on_to\":2,\"leader_ms\":30.0"), "{line}");
         assert!(!line.contains("fsync_ms") && !line.contains("replicate_ms"), "{line}");
         let unanswered = Trace { settled: None, replicate: None, apply: None, ..trace };
-        let line = told(&log, &metrics, &unanswered, Duration::from_millis(40), Kind::Change);
+        let line = reported(&log, &metrics, &unanswered, Duration::from_millis(40), Kind::Change);
         assert!(line.contains("\"unfinished\":\"leader\""), "{line}");
     }
 
     #[test]
-    fn what_is_quick_or_waits_by_its_nature_is_not_told() {
+    fn what_is_quick_or_waits_by_its_nature_is_not_logged() {
         let metrics = Metrics::new();
         let log = SlowLog::new(Duration::from_millis(50));
-        assert_eq!(told(&log, &metrics, &written(), Duration::from_millis(49), Kind::Change), "");
+        assert_eq!(
+            reported(&log, &metrics, &written(), Duration::from_millis(49), Kind::Change),
+            ""
+        );
         let log = SlowLog::new(Duration::ZERO);
         assert_eq!(
-            told(&log, &metrics, &written(), Duration::from_secs(9), Kind::Change),
+            reported(&log, &metrics, &written(), Duration::from_secs(9), Kind::Change),
             "",
             "off"
         );
         let log = SlowLog::new(Duration::from_nanos(1));
-        let in_line = Trace { waited: true, ..written() };
-        assert_eq!(told(&log, &metrics, &in_line, Duration::from_secs(9), Kind::Wait), "");
+        let queued = Trace { waited: true, ..written() };
+        assert_eq!(reported(&log, &metrics, &queued, Duration::from_secs(9), Kind::Wait), "");
         assert_ne!(
-            told(&log, &metrics, &written(), Duration::from_secs(9), Kind::Wait),
+            reported(&log, &metrics, &written(), Duration::from_secs(9), Kind::Wait),
             "",
             "at once"
         );
         for trace in [Trace::default(), written()] {
             let long = Duration::from_secs(9);
-            assert_eq!(told(&log, &metrics, &trace, long, Kind::Stream), "", "streams never");
+            assert_eq!(reported(&log, &metrics, &trace, long, Kind::Stream), "", "streams never");
         }
     }
 
     #[test]
-    fn of_a_flood_some_are_told_and_the_others_counted() {
+    fn of_a_flood_some_are_logged_and_the_others_counted() {
         let (log, now) = (SlowLog::new(Duration::ZERO), Stamp::ZERO);
-        let told = (0..25).filter(|_| log.take_line(now).is_some()).count();
-        assert_eq!(told, 10);
+        let reported = (0..25).filter(|_| log.take_line(now).is_some()).count();
+        assert_eq!(reported, 10);
         let later = now.after(Duration::from_secs(1));
         assert_eq!(log.take_line(later), Some(15));
         assert_eq!(log.take_line(later), Some(0));

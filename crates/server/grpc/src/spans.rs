@@ -138,7 +138,7 @@ mod otel {
                 let from = start + from;
                 let mut builder = self.tracer.span_builder(name).with_start_time(from);
                 if name == "leader" {
-                    let leader = i64::try_from(ended.trace.passed_on_to).unwrap_or(i64::MAX);
+                    let leader = i64::try_from(ended.trace.forwarded_to).unwrap_or(i64::MAX);
                     builder = builder.with_attributes([KeyValue::new("quorate.leader_id", leader)]);
                 }
                 let mut stage = builder.start_with_context(&self.tracer, &within);

@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn bounds_grow_and_counts_are_told_as_they_are() {
+    fn bounds_grow_and_counts_are_reported_as_they_are() {
         for bounds in [&TIMES, &COUNTS, &SIZES] {
             assert!(bounds.limits.is_sorted_by(|a, b| a < b));
             Histogram::new(bounds).observe(u64::MAX, 1);

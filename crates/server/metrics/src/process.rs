@@ -18,7 +18,7 @@ impl Collector for Process {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), core::fmt::Error> {
         let Ok(status) = fs::read_to_string("/proc/self/status") else { return Ok(()) };
         let files = fs::read_dir("/proc/self/fd").map(Iterator::count).ok();
-        let told = [
+        let reported = [
             (
                 "process_resident_memory_bytes",
                 "Resident memory of this process",
@@ -36,7 +36,7 @@ impl Collector for Process {
                 files.and_then(|files| i64::try_from(files).ok()),
             ),
         ];
-        for (name, help, value) in told {
+        for (name, help, value) in reported {
             if let Some(value) = value {
                 let row = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
                 ConstGauge::new(value).encode(row)?;

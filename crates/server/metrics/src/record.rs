@@ -242,8 +242,8 @@ impl Metrics {
     }
 
     /// Counts a read of this node's clients that another node answered.
-    pub fn record_read_passed_on(&self) {
-        self.inner.reads_passed_on.inc();
+    pub fn record_read_forwarded(&self) {
+        self.inner.reads_forwarded.inc();
     }
 
     /// Counts a read that this node answered for another node.

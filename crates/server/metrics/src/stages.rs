@@ -206,7 +206,7 @@ pub struct Trace {
     /// From then until it was proposed or forwarded.
     pub queue: Option<Duration>,
     /// The leader to which it was forwarded; 0 if it was not forwarded.
-    pub passed_on_to: u64,
+    pub forwarded_to: u64,
     /// When it was proposed or forwarded, according to the node's clock.
     pub sent: Option<Instant>,
     /// From then until this node learned that it was committed.
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_name_is_cut_and_says_so() {
+    fn a_long_name_is_cut_and_marked() {
         assert_eq!(Subject::new(&[b'a'; 40]).to_text(), "a".repeat(32) + "...");
         assert_eq!(Subject::new(&[b'a'; 32]).to_text(), "a".repeat(32));
         assert!(Subject::new(b"").is_empty());

@@ -96,7 +96,7 @@ pub(crate) fn backoff() -> Backoff {
 #[must_use]
 pub fn text(status: &Status) -> String {
     match Fault::behind(status) {
-        Some(fault) => fault.told().to_owned(),
+        Some(fault) => fault.description().to_owned(),
         None => format!("{:?}: {}", status.code(), status.message()),
     }
 }
@@ -104,7 +104,7 @@ pub fn text(status: &Status) -> String {
 /// An error with its causes: tonic's own message is only "transport error".
 fn causes(error: &(dyn std::error::Error + 'static)) -> String {
     if let Some(fault) = Fault::behind(error) {
-        return fault.told().to_owned();
+        return fault.description().to_owned();
     }
     let mut text = error.to_string();
     let mut source = error.source();

@@ -203,7 +203,7 @@ impl Rule {
 
 /// What happens to a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub(crate) enum Action {
     /// It is delivered immediately.
     Passes,
     /// It is dropped.
@@ -300,7 +300,7 @@ impl LinkFaults {
     }
 
     /// Decides what happens to a message that is sent or received now.
-    pub(crate) fn judge(&mut self, now: Instant, line: Line) -> Fate {
+    pub(crate) fn judge(&mut self, now: Instant, line: Line) -> Action {
         self.expire(now);
         let mut hit = Counts::default();
         let (mut at, mut twin, mut held_back) = (now, None, None);
@@ -333,7 +333,7 @@ impl LinkFaults {
             } else {
                 counts.dropped += 1;
             }
-            return Fate::Lost;
+            return Action::Lost;
         }
         (hit.duplicated, hit.reordered) = (twin.is_some().into(), held_back.is_some().into());
         if hit != Counts::default() {
@@ -349,7 +349,7 @@ impl LinkFaults {
         };
         let copies: Vec<_> =
             [Some(first), twin.map(|span| at.after(span))].into_iter().flatten().collect();
-        if copies == [now] { Fate::Passes } else { Fate::Held { copies, in_order } }
+        if copies == [now] { Action::Passes } else { Action::Held { copies, in_order } }
     }
 
     /// The delivery time of a message due at `at`, after earlier messages of its line.

@@ -50,7 +50,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// The maximum number of concurrent forwarded reads; further ones wait, so that a cluster that is
 /// only slow does not have to process every read twice.
-const PASSED_ON_MAX: usize = 64;
+const FORWARDED_MAX: usize = 64;
 
 /// The pause before the local state is read again after an error.
 const AGAIN: Duration = Duration::from_secs(1);
@@ -71,7 +71,7 @@ pub(crate) struct Reads {
 
 impl Reads {
     pub(crate) const fn new(shared: Arc<Shared>, node: Handle) -> Self {
-        let places = Semaphore::const_new(PASSED_ON_MAX);
+        let places = Semaphore::const_new(FORWARDED_MAX);
         Self { shared, node, balance: OnceLock::new(), places }
     }
 
@@ -117,7 +117,7 @@ impl Reads {
             let answer = timeout_at(until, self.ask_one(picked, method, &message, until)).await;
             match answer.unwrap_or_else(|_| Err("no response in time".to_owned())) {
                 Ok(answer) => {
-                    self.shared.options.metrics.record_read_passed_on();
+                    self.shared.options.metrics.record_read_forwarded();
                     return Some(answer);
                 }
                 Err(reason) => {
@@ -142,7 +142,7 @@ impl Reads {
     ) -> Result<Result<Bytes, Refusal>, String> {
         let shared = &self.shared;
         let peer = node_of(picked.backend().endpoint().id()).ok_or("it is not a node")?;
-        if shared.turns_away(peer, Way::To) || !shared.hold(Line::to(peer, Kind::Forward)).await {
+        if shared.rejects(peer, Way::To) || !shared.hold(Line::to(peer, Kind::Forward)).await {
             return Err("the lab dropped the read".to_owned());
         }
         let left = until.saturating_duration_since(Instant::now()).as_millis();

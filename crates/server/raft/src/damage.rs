@@ -30,7 +30,7 @@ impl Raft {
     pub(crate) fn verify_log(&mut self) {
         let needed = match self.verification {
             Verification::Done => return,
-            Verification::AwaitsLeader => self.group_commit,
+            Verification::AwaitsLeader => self.known_commit,
             Verification::AwaitsCommit(index) => index,
         };
         let commit = self.hard.commit;

@@ -124,8 +124,8 @@ mod tests {
 
     #[test]
     fn without_voters_nothing_is_reached_and_every_vote_is_lost() {
-        let nobody = Membership::default();
-        assert_eq!(reached(&nobody, |_| 7), None);
-        assert_eq!(vote_result(&nobody, |_| Some(true)), VoteResult::Lost);
+        let empty = Membership::default();
+        assert_eq!(reached(&empty, |_| 7), None);
+        assert_eq!(vote_result(&empty, |_| Some(true)), VoteResult::Lost);
     }
 }

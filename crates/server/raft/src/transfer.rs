@@ -85,7 +85,8 @@ impl Raft {
     ) {
         let until = self.now.after(self.config.election_timeout_max);
         let Role::Leader(leading) = &mut self.role else { return };
-        let fresh = Transfer { target, tickets: Vec::new(), until, step_down, told: false };
+        let fresh =
+            Transfer { target, tickets: Vec::new(), until, step_down, timeout_now_sent: false };
         // A transfer to another target replaces the current one.
         let same = leading.transfer.as_ref().is_some_and(|before| before.target == target);
         if !same && let Some(before) = leading.transfer.take() {
@@ -107,12 +108,14 @@ impl Raft {
     pub(crate) fn press_transfer(&mut self, ready: &mut Ready) {
         let last = self.log.last_index();
         let Role::Leader(leading) = &mut self.role else { return };
-        let Some(transfer) = leading.transfer.as_mut().filter(|transfer| !transfer.told) else {
+        let Some(transfer) =
+            leading.transfer.as_mut().filter(|transfer| !transfer.timeout_now_sent)
+        else {
             return;
         };
         let progress = leading.progress.get(&transfer.target);
         if progress.is_some_and(|progress| progress.matched == last) {
-            transfer.told = true;
+            transfer.timeout_now_sent = true;
             let timeout = TimeoutNow { term: self.hard.term };
             ready.messages.push((transfer.target, Message::TimeoutNow(timeout)));
         }
@@ -123,7 +126,7 @@ impl Raft {
         if let Role::Leader(leading) = &mut self.role
             && let Some(transfer) = &mut leading.transfer
         {
-            transfer.told = false;
+            transfer.timeout_now_sent = false;
         }
     }
 

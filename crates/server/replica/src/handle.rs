@@ -419,7 +419,7 @@ impl<'a> Open<'a> {
         quorate_metrics::note(|trace| {
             trace.sent = sent.map(|(at, _)| at);
             let leader = sent.map(|(_, leader)| leader).filter(|leader| *leader != me);
-            trace.passed_on_to = leader.map_or(0, NodeId::value);
+            trace.forwarded_to = leader.map_or(0, NodeId::value);
             trace.queue = sent.map(|(at, _)| at.since(self.taken));
         });
         sent

@@ -14,7 +14,7 @@ use quorate_types::Duration;
 const LIMIT: Duration = Duration::from_secs(10);
 
 /// The time limit for reporting this node as draining.
-const TELL_LIMIT: Duration = Duration::from_secs(1);
+const REPORT_LIMIT: Duration = Duration::from_secs(1);
 
 /// The minimum time for clients to switch to other nodes after that.
 const NOTICE: Duration = Duration::from_millis(200);
@@ -68,7 +68,7 @@ impl Server {
         self.handle().set_draining();
         let _logged = mem::take(&mut self.leaving).close("node draining").await;
         if scope == Scope::Node {
-            tokio::join!(self.registration.drain(TELL_LIMIT), self.queries.leave(TELL_LIMIT));
+            tokio::join!(self.registration.drain(REPORT_LIMIT), self.queries.leave(REPORT_LIMIT));
             let noticed = Instant::now() + NOTICE;
             self.hand_over().await;
             sleep_until(noticed).await;

@@ -21,7 +21,7 @@ pub(crate) enum Stop {
 
 /// A request to the node's process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Told {
+pub(crate) enum Request {
     /// To stop; the second time, immediately.
     Stop(Stop),
     /// To reload files that may have changed.
@@ -49,14 +49,14 @@ impl Signals {
     }
 
     /// Waits for the next request.
-    pub(crate) async fn next(&mut self) -> Told {
+    pub(crate) async fn next(&mut self) -> Request {
         tokio::select! {
-            _ = self.terminate.recv() => Told::Stop(Stop::Signal),
-            _ = self.interrupt.recv() => Told::Stop(Stop::Signal),
-            _ = self.hangup.recv() => Told::Reload,
+            _ = self.terminate.recv() => Request::Stop(Stop::Signal),
+            _ = self.interrupt.recv() => Request::Stop(Stop::Signal),
+            _ = self.hangup.recv() => Request::Reload,
             () = closed(&mut self.stdin) => {
                 self.stdin = None;
-                Told::Stop(Stop::StdinClosed)
+                Request::Stop(Stop::StdinClosed)
             }
         }
     }
@@ -64,7 +64,7 @@ impl Signals {
     /// Waits for the next request to stop.
     pub(crate) async fn stop(&mut self) -> Stop {
         loop {
-            if let Told::Stop(stop) = self.next().await {
+            if let Request::Stop(stop) = self.next().await {
                 return stop;
             }
         }
@@ -84,7 +84,7 @@ fn stdin_closed() -> oneshot::Receiver<()> {
     // parent is in another session, which is often not so in a container.
     #[cfg(target_os = "linux")]
     let _ = rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::CONT));
-    let (tell, told) = oneshot::channel();
+    let (notifier, request) = oneshot::channel();
     let watch = move || {
         let mut buffer = [0_u8; 64];
         loop {
@@ -95,10 +95,10 @@ fn stdin_closed() -> oneshot::Receiver<()> {
                 Err(_) => break,
             }
         }
-        drop(tell);
+        drop(notifier);
     };
     // If the thread cannot be started, the node could outlive its parent. Dropping the sender
     // stops it immediately instead.
     drop(std::thread::Builder::new().name("stdin".to_owned()).spawn(watch));
-    told
+    request
 }

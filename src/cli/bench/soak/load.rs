@@ -169,7 +169,7 @@ async fn lock(nth: u64, client: Client, shared: Shared) -> Found {
         };
         tokio::select! {
             // The outcome is already recorded; a lock holder has nothing to verify at the end.
-            _told = shared.tally.call(Kind::LockPair, pair) => {}
+            _reported = shared.tally.call(Kind::LockPair, pair) => {}
             () = shared.tally.stopped() => break,
         }
     }
@@ -239,11 +239,11 @@ async fn subscribe(nth: u64, client: Client, shared: Shared) -> Wrongs {
         let error = match subscribed {
             Err(error) => error,
             Ok(mut subscription) => loop {
-                let told = tokio::select! {
-                    told = subscription.next() => told,
+                let received = tokio::select! {
+                    received = subscription.next() => received,
                     () = shared.tally.stopped() => return wrongs,
                 };
-                let response = match told {
+                let response = match received {
                     Ok(Some(response)) => response,
                     Ok(None) => continue,
                     Err(error) => break error,

@@ -122,9 +122,9 @@ impl Report {
             ]);
         }
         show.shown(&table.into())?;
-        let told: Vec<_> =
+        let text: Vec<_> =
             self.operations().iter().map(|(kind, count)| format!("{kind} {count}")).collect();
-        show.line(&format!("operations    {}", told.join(", ")))?;
+        show.line(&format!("operations    {}", text.join(", ")))?;
         let errors = self.errors();
         let errors: Vec<_> =
             errors.iter().map(|(class, count)| format!("{class} {count}")).collect();

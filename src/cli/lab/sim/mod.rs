@@ -155,9 +155,9 @@ impl SimArgs {
             report.history.write(&mut text).map_err(|error| file.error(&error))?;
             file.write(text)?;
         }
-        tell_counts(&report.counts)?;
+        print_counts(&report.counts)?;
         if report.broken.is_some() {
-            tell_failure(plan, &report, &self.replay(replay))?;
+            print_failure(plan, &report, &self.replay(replay))?;
             return Ok(1);
         }
         let seconds = report.simulated.as_secs_f64();
@@ -194,11 +194,11 @@ impl SimArgs {
         if std::io::stderr().is_terminal() {
             eprintln!();
         }
-        tell_counts(&found.counts)?;
+        print_counts(&found.counts)?;
         for &seed in &found.failed {
             let plan = self.with_bug(draw(seed));
             let report = simulate(&plan, true);
-            tell_failure(&plan, &report, &self.replay(&format!("--seed {seed}")))?;
+            print_failure(&plan, &report, &self.replay(&format!("--seed {seed}")))?;
         }
         let seconds = began.elapsed().as_secs_f64();
         say(format_args!(
@@ -267,7 +267,7 @@ impl ShrinkArgs {
         };
         say(format_args!("breaks {broken}"))?;
         let terminal = std::io::stderr().is_terminal();
-        let mut told = |progress: Progress| {
+        let mut on_progress = |progress: Progress| {
             if terminal && progress.runs.is_multiple_of(10) {
                 let Progress { runs, faults, intents } = progress;
                 eprint!("\r{runs} runs: {faults} faults, {intents} intents left   ");
@@ -275,7 +275,7 @@ impl ShrinkArgs {
             true
         };
         SIMULATES.set(true);
-        let smaller = shrink(&plan, &broken.rule, self.runs, &mut told);
+        let smaller = shrink(&plan, &broken.rule, self.runs, &mut on_progress);
         SIMULATES.set(false);
         if terminal {
             eprintln!();
@@ -288,7 +288,7 @@ impl ShrinkArgs {
             smaller.settings.nodes,
         ))?;
         let report = simulate(&smaller, true);
-        tell_failure(&smaller, &report, &format!("--plan {}", out.path().display()))?;
+        print_failure(&smaller, &report, &format!("--plan {}", out.path().display()))?;
         Ok(0)
     }
 }
@@ -328,7 +328,7 @@ fn say(line: impl Display) -> Result<(), Error> {
     writeln!(file::report(), "{line}").or_else(|error| Error::output(&error).unless_closed())
 }
 
-fn tell_counts(counts: &Counts) -> Result<(), Error> {
+fn print_counts(counts: &Counts) -> Result<(), Error> {
     let line = |(name, count): (&str, &u64)| format!("{name} {count}");
     let faults = counts.faults.iter().map(|(name, count)| line((name, count)));
     say(format_args!("faults:  {}", faults.collect::<Vec<_>>().join(", ")))?;
@@ -344,7 +344,7 @@ fn tell_counts(counts: &Counts) -> Result<(), Error> {
     say(format_args!("calls:   {}", operations.collect::<Vec<_>>().join(", ")))
 }
 
-fn tell_failure(plan: &Plan, report: &Report, replay: &str) -> Result<(), Error> {
+fn print_failure(plan: &Plan, report: &Report, replay: &str) -> Result<(), Error> {
     let again;
     let traced = if report.trace.is_empty() {
         again = simulate(plan, true);

@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_budget_ends_after_its_steps_or_when_told() {
+    fn a_budget_ends_after_its_steps_or_when_stopped() {
         let mut budget = Budget::steps(2);
         assert!(budget.spend() && budget.spend());
         assert!(!budget.spend());

@@ -136,11 +136,11 @@ fn largest(line: &Line) -> u64 {
         },
         Line::Return { outcome: Outcome::Refused { actual, .. }, .. } => actual.unwrap_or(0),
         Line::WatchBegins { after: number, .. }
-        | Line::WatchTold { revision: number, .. }
+        | Line::WatchDelivered { revision: number, .. }
         | Line::WatchProgress { revision: number, .. }
         | Line::WatchCompacted { through: number, .. }
         | Line::SubscriptionBegins { from: number, .. } => *number,
-        Line::SubscriptionTold { event, .. } => event.version.max(event.position),
+        Line::SubscriptionDelivered { event, .. } => event.version.max(event.position),
         _ => 0,
     }
 }

@@ -236,7 +236,7 @@ fn feeds(history: &History, report: &Report, lines: &core::ops::Range<usize>) ->
                 format!("watch {watch}"),
                 format!("begins at {key:?}..{range_end:?} after revision {after}"),
             ),
-            Line::WatchTold { watch, key, value, revision, .. } => (
+            Line::WatchDelivered { watch, key, value, revision, .. } => (
                 format!("watch {watch}"),
                 format!("{key} = {} at revision {revision}", describe::value(value.as_deref())),
             ),
@@ -250,7 +250,7 @@ fn feeds(history: &History, report: &Report, lines: &core::ops::Range<usize>) ->
                 format!("subscription {subscription}"),
                 format!("begins with stream {stream:?} from {from}"),
             ),
-            Line::SubscriptionTold { subscription, event, .. } => (
+            Line::SubscriptionDelivered { subscription, event, .. } => (
                 format!("subscription {subscription}"),
                 format!(
                     "{}:{} {:?} at position {}",

@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn many_places_are_told_apart() {
+    fn many_places_are_distinguished() {
         let mut seen = Seen::default();
         let mut done = Done::new((0..3_000).map(|_| true));
         for entry in 0..3_000 {

@@ -344,7 +344,7 @@ pub(super) fn legal_history(families: &[Family], clients: u64, intents: u64, see
             At::Done => At::Done,
         };
         if rng.below(4) == 0 {
-            feeds.tell(&service, now, &mut recorder, &mut rng);
+            feeds.deliver(&service, now, &mut recorder, &mut rng);
         }
     }
     recorder.into_history()
@@ -352,14 +352,14 @@ pub(super) fn legal_history(families: &[Family], clients: u64, intents: u64, see
 
 /// A watch and two subscriptions.
 struct Feeds {
-    told: u64,
+    delivered: u64,
     positions: u64,
     versions: u64,
 }
 
 impl Feeds {
     fn begin(recorder: &mut Recorder) -> Self {
-        let mut feeds = Self { told: 0, positions: 0, versions: 0 };
+        let mut feeds = Self { delivered: 0, positions: 0, versions: 0 };
         feeds.watch(recorder, 0);
         for (subscription, stream) in [(1, ""), (2, "e0")] {
             recorder.line(Line::SubscriptionBegins {
@@ -374,21 +374,21 @@ impl Feeds {
 
     fn watch(&mut self, recorder: &mut Recorder, time: u64) {
         let (key, range_end) = ("k".into(), "l".into());
-        recorder.line(Line::WatchBegins { time, watch: 1, key, range_end, after: self.told });
+        recorder.line(Line::WatchBegins { time, watch: 1, key, range_end, after: self.delivered });
     }
 
-    fn tell(&mut self, service: &Service, time: u64, recorder: &mut Recorder, rng: &mut Rng) {
-        if self.told < service.compacted && rng.below(4) == 0 {
+    fn deliver(&mut self, service: &Service, time: u64, recorder: &mut Recorder, rng: &mut Rng) {
+        if self.delivered < service.compacted && rng.below(4) == 0 {
             let through = service.compacted;
             recorder.line(Line::WatchCompacted { time, watch: 1, through });
-            self.told = through;
+            self.delivered = through;
             self.watch(recorder, time);
         }
         let mut changes = service.changes.clone();
-        changes.retain(|(at, ..)| *at > self.told);
+        changes.retain(|(at, ..)| *at > self.delivered);
         for (at, (revision, key, value)) in changes.iter().enumerate() {
             let last = changes.get(at + 1).is_none_or(|(next, ..)| next != revision);
-            recorder.line(Line::WatchTold {
+            recorder.line(Line::WatchDelivered {
                 time,
                 watch: 1,
                 key: key.clone(),
@@ -396,16 +396,17 @@ impl Feeds {
                 revision: *revision,
                 last,
             });
-            self.told = *revision;
+            self.delivered = *revision;
         }
         match rng.below(4) {
             0 => {
-                self.told = service.revision;
-                let revision = self.told;
+                self.delivered = service.revision;
+                let revision = self.delivered;
                 recorder.line(Line::WatchProgress { time, watch: 1, revision });
             }
             1 => {
-                self.told -= rng.below(3).min(self.told - service.compacted.min(self.told));
+                self.delivered -=
+                    rng.below(3).min(self.delivered - service.compacted.min(self.delivered));
                 self.watch(recorder, time);
             }
             _ => {}
@@ -414,14 +415,14 @@ impl Feeds {
             if event.position > self.positions {
                 self.positions = event.position;
                 let event = event.clone();
-                recorder.line(Line::SubscriptionTold { time, subscription: 1, event });
+                recorder.line(Line::SubscriptionDelivered { time, subscription: 1, event });
             }
         }
         for event in service.events.iter().filter(|event| event.stream == "e0") {
             if event.version > self.versions {
                 self.versions = event.version;
                 let event = event.clone();
-                recorder.line(Line::SubscriptionTold { time, subscription: 2, event });
+                recorder.line(Line::SubscriptionDelivered { time, subscription: 2, event });
             }
         }
     }
@@ -454,8 +455,8 @@ fn falsify(history: &History, rng: &mut Rng) -> Option<(History, usize)> {
             Answer::Events { events } => events.last_mut()?.data = "never".into(),
             _ => return None,
         },
-        Line::WatchTold { revision, .. } => *revision -= 1,
-        Line::SubscriptionTold { event, .. } => event.version += 1,
+        Line::WatchDelivered { revision, .. } => *revision -= 1,
+        Line::SubscriptionDelivered { event, .. } => event.version += 1,
         _ => return None,
     }
     Some((history, at))

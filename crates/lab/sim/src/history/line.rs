@@ -69,7 +69,8 @@ pub enum Line {
         after: u64,
     },
     /// A watch delivers a change.
-    WatchTold {
+    #[serde(rename = "watch_told")]
+    WatchDelivered {
         /// When.
         time: u64,
         /// Its number.
@@ -113,7 +114,8 @@ pub enum Line {
         from: u64,
     },
     /// A subscription delivers an event.
-    SubscriptionTold {
+    #[serde(rename = "subscription_told")]
+    SubscriptionDelivered {
         /// When.
         time: u64,
         /// Its number.
@@ -142,11 +144,11 @@ impl Line {
             Self::Call { time, .. }
             | Self::Return { time, .. }
             | Self::WatchBegins { time, .. }
-            | Self::WatchTold { time, .. }
+            | Self::WatchDelivered { time, .. }
             | Self::WatchProgress { time, .. }
             | Self::WatchCompacted { time, .. }
             | Self::SubscriptionBegins { time, .. }
-            | Self::SubscriptionTold { time, .. }
+            | Self::SubscriptionDelivered { time, .. }
             | Self::Note { time, .. } => *time,
         }
     }

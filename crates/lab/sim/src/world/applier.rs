@@ -31,14 +31,14 @@ const ENTRIES_PER_BATCH: usize = 1_024;
 
 /// The outcomes of a run of entries for the calls of a process.
 #[derive(Debug, Default)]
-struct Told {
+struct Reported {
     /// The calls that wait for an outcome.
     waiting: std::collections::BTreeSet<u64>,
     outcomes: Vec<(u64, Outcome)>,
     refused: Option<String>,
 }
 
-impl Callers for Told {
+impl Callers for Reported {
     fn settle(&mut self, sequence: u64, outcome: Outcome) -> bool {
         self.outcomes.push((sequence, outcome));
         self.waiting.contains(&sequence)
@@ -122,10 +122,10 @@ impl World {
         self.readers.replay.add(&applied.events);
         self.checks.groups.check(&before, entries, &applied, &view)?;
         self.promises.applied(self.now, entries, &applied)?;
-        let mut told = Told::default();
-        told.waiting.extend(process.pending.keys());
+        let mut reported = Reported::default();
+        reported.waiting.extend(process.pending.keys());
         let own = (NodeId::new(node as u64 + 1), process.name);
-        let report = complete(applied, &before, &process.feed, own, &mut told);
+        let report = complete(applied, &before, &process.feed, own, &mut reported);
         let (report, learned) = {
             let mut report = report;
             let learned =
@@ -137,7 +137,7 @@ impl World {
             (report, learned)
         };
         let cluster = process.directory.cluster_id();
-        for (sequence, outcome) in &told.outcomes {
+        for (sequence, outcome) in &reported.outcomes {
             process.owners.answered(*sequence, outcome);
             if !process.answered.insert(*sequence) {
                 let message = format!("call {sequence} of node {} was answered twice", node + 1);
@@ -148,13 +148,13 @@ impl World {
         if let Some(Learned::Foreign(message)) = learned {
             return Err(Broken::new("one-cluster", message));
         }
-        self.tell(|| format!("n{}: applied through {:?}", node + 1, head.index));
+        self.trace_line(|| format!("n{}: applied through {:?}", node + 1, head.index));
         self.give(node, Event::Applied(report));
-        for (sequence, outcome) in told.outcomes {
+        for (sequence, outcome) in reported.outcomes {
             self.settled(node, sequence, outcome);
         }
         self.serve_reads(node);
-        if let Some(message) = told.refused {
+        if let Some(message) = reported.refused {
             self.counts.count("disk refused by the log");
             self.die(node, &format!("stops: {message}"));
             self.lose(node);

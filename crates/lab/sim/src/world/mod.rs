@@ -185,7 +185,7 @@ impl World {
     }
 
     /// Adds a line to the trace, if there is one.
-    fn tell(&mut self, line: impl FnOnce() -> String) {
+    fn trace_line(&mut self, line: impl FnOnce() -> String) {
         if let Some(trace) = &mut self.trace {
             let at = self.now.as_nanos() / 1_000;
             trace.push(format!("{:>9}.{:03}ms  {}", at / 1_000, at % 1_000, line()));
@@ -194,7 +194,7 @@ impl World {
 
     /// Records an event in the cluster, in the trace and in the history.
     fn note(&mut self, node: Option<usize>, text: &str) {
-        self.tell(|| match node {
+        self.trace_line(|| match node {
             Some(node) => format!("n{}: {text}", node + 1),
             None => text.to_owned(),
         });

@@ -163,23 +163,23 @@ impl World {
         match cargo {
             Cargo::Message(Message::VoteRequest(_)) if !votes(&self.nodes[to]) => {}
             Cargo::Message(message) => {
-                self.tell(|| {
+                self.trace_line(|| {
                     let text = describe::message(&message, describe::payload);
                     format!("n{} -> n{}: {text}", from + 1, to + 1)
                 });
                 self.give(to, Event::Message { from: peer, message });
             }
             Cargo::Forward(request) => {
-                self.tell(|| format!("n{} -> n{}: forwards calls", from + 1, to + 1));
+                self.trace_line(|| format!("n{} -> n{}: forwards calls", from + 1, to + 1));
                 self.renewals_arrived(to, from, &request);
                 self.give(to, Event::Forwarded { from: peer, request });
             }
             Cargo::Answer(response) => {
-                self.tell(|| format!("n{} -> n{}: answers calls", from + 1, to + 1));
+                self.trace_line(|| format!("n{} -> n{}: answers calls", from + 1, to + 1));
                 self.give(to, Event::Answered { from: peer, response });
             }
             Cargo::Snapshot(transfer) => {
-                self.tell(|| format!("n{} -> n{}: a snapshot", from + 1, to + 1));
+                self.trace_line(|| format!("n{} -> n{}: a snapshot", from + 1, to + 1));
                 self.snapshot_arrived(to, transfer)?;
             }
             Cargo::SnapshotDone(installed) => {
@@ -222,7 +222,7 @@ impl World {
         };
         let identity = sender.directory.identity(NodeId::new(to as u64 + 1));
         let Err(message) = receiver.directory.check(Some(&identity)) else { return true };
-        self.tell(|| format!("n{} refuses n{}: {message}", to + 1, from + 1));
+        self.trace_line(|| format!("n{} refuses n{}: {message}", to + 1, from + 1));
         if !wiped {
             return false;
         }
@@ -298,7 +298,7 @@ impl World {
                 self.give(node, Event::SnapshotSent { peer: peer(other), installed: None });
             }
         }
-        self.tell(|| format!("n{} and n{} lose their connection", a + 1, b + 1));
+        self.trace_line(|| format!("n{} and n{} lose their connection", a + 1, b + 1));
         self.connect_soon(a, b);
     }
 

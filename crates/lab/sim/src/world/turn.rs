@@ -80,7 +80,7 @@ impl World {
             if after.role == RoleKind::Leader {
                 self.counts.count("leaders elected");
             }
-            self.tell(|| line);
+            self.trace_line(|| line);
         }
         if let Some(diverged) = jobs.diverged {
             let message = format!("n{}: {diverged:?}", node + 1);

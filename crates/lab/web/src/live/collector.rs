@@ -1,4 +1,4 @@
-//! Samples each node, and in a lab makes its rules follow the book.
+//! Samples each node, and in a lab makes its rules follow the desired faults.
 //!
 //! Each address has a task and a connection of its own, so a silent node delays no other, and nothing
 //! needs a quorum. Outside of a lab it changes nothing, and rests while there is no subscriber.
@@ -14,7 +14,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::Code;
 
 use super::{
-    book::{Book, Step},
+    desired::{DesiredFaults, Step},
     fault::{Rule, RuleId},
     feed::lock,
     shared::{INTERVAL, Shared},
@@ -40,7 +40,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
         }
         collect(&shared).await;
         lock(&shared.picture).clear();
-        *lock(&shared.book) = Book::new(Arc::clone(&shared.feed));
+        *lock(&shared.desired) = DesiredFaults::new(Arc::clone(&shared.feed));
         shared.feed.clear();
     }
 }
@@ -99,7 +99,7 @@ async fn sample(shared: Arc<Shared>, address: String) {
                     pause *= SLOWER;
                 }
                 if let Some(node) = node {
-                    // After a change, the book must see the new rules before a client can clear them.
+                    // After a change, the new rules must be recorded before a client can clear them.
                     is_confirming = follow(&shared, &client, node, &seen).await && !is_confirming;
                     if is_confirming {
                         continue;
@@ -141,10 +141,11 @@ async fn observe(client: &Client) -> Result<ObserveResponse, Error> {
     }
 }
 
-/// Makes a node follow the book; returns whether it differed. The next sample shows what is left.
+/// Makes a node follow the desired faults; returns whether it differed. The next sample shows what
+/// is left.
 async fn follow(shared: &Shared, client: &Client, node: u64, seen: &ObserveResponse) -> bool {
     let members = lock(&shared.picture).members();
-    let steps = lock(&shared.book).compare(node, seen, &members);
+    let steps = lock(&shared.desired).compare(node, seen, &members);
     if steps.is_empty() || !shared.is_lab {
         return false;
     }
@@ -152,7 +153,7 @@ async fn follow(shared: &Shared, client: &Client, node: u64, seen: &ObserveRespo
     for step in steps {
         let fault = if let Step::Add { fault, .. } = step { Some(fault) } else { None };
         let fail = |why: &str| {
-            lock(&shared.book)
+            lock(&shared.desired)
                 .fail(|id, _| Some(id) == fault, &format!("node {node} refuses the fault: {why}"));
         };
         let error = match step {

@@ -9,8 +9,8 @@ use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::{
-    book::Book,
     collector,
+    desired::DesiredFaults,
     fault::{Error, FaultRequest},
     feed::{Feed, Subscription, lock},
     picture::Picture,
@@ -55,7 +55,7 @@ impl Live {
             client,
             is_lab: lab.is_some(),
             picture: Mutex::new(Picture::new(Arc::clone(&feed))),
-            book: Mutex::new(Book::new(Arc::clone(&feed))),
+            desired: Mutex::new(DesiredFaults::new(Arc::clone(&feed))),
             feed,
             edition: watch::Sender::default(),
             followed: watch::Sender::default(),
@@ -98,9 +98,9 @@ impl Live {
             timeout(PATIENCE, self.shared.followed.subscribe().wait_for(|_| !members().is_empty()))
                 .await;
         let members = members();
-        let id = lock(&self.shared.book).add(request, &members)?;
+        let id = lock(&self.shared.desired).add(request, &members)?;
         self.publish().await;
-        lock(&self.shared.book).failure(id).map_or(Ok(id), |why| Err(Error::Failed(why)))
+        lock(&self.shared.desired).failure(id).map_or(Ok(id), |why| Err(Error::Failed(why)))
     }
 
     /// Ends a fault early, also one of another client. Safe to repeat.
@@ -109,7 +109,7 @@ impl Live {
     /// If there never was such a fault.
     pub async fn end(&self, id: u64) -> Result<(), Error> {
         self.check_lab()?;
-        lock(&self.shared.book).end(id)?;
+        lock(&self.shared.desired).end(id)?;
         self.publish().await;
         Ok(())
     }
@@ -120,7 +120,7 @@ impl Live {
     /// If this is no lab.
     pub async fn end_all(&self) -> Result<(), Error> {
         self.check_lab()?;
-        lock(&self.shared.book).end_all();
+        lock(&self.shared.desired).end_all();
         self.publish().await;
         Ok(())
     }
@@ -148,7 +148,7 @@ impl Live {
     pub async fn stop(&self) {
         if self.check_lab().is_ok() {
             self.closing.cancel();
-            lock(&self.shared.book).end_all();
+            lock(&self.shared.desired).end_all();
             self.publish().await;
         }
         self.shared.feed.stop.cancel();
@@ -164,7 +164,7 @@ impl Live {
         Ok(())
     }
 
-    /// Wakes the tasks that follow the book, and waits until they have.
+    /// Wakes the tasks that follow the desired faults, and waits until they have.
     async fn publish(&self) {
         self.shared.edition.send_modify(|edition| *edition += 1);
         let edition = *self.shared.edition.borrow();

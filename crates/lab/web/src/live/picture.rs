@@ -9,7 +9,7 @@ use std::{
     sync::Arc,
 };
 
-use super::{book::Process, fault::kind_name, feed::Feed};
+use super::{desired::Process, fault::kind_name, feed::Feed};
 use quorate_proto::{
     cluster::v1::{Alarm, Member, MemberState, NodeStatus, ObserveResponse, Role},
     lab::v1::MessageKind,

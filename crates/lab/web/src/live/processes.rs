@@ -1,4 +1,4 @@
-//! Makes the processes of a lab follow the book: kills, pauses, resumes and starts them.
+//! Makes the processes of a lab follow the desired faults: kills, pauses, resumes and starts them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    book::Process,
+    desired::Process,
     feed::lock,
     shared::{INTERVAL, PROCESSES, Shared},
 };
@@ -51,7 +51,7 @@ pub(super) async fn run(
     let mut states = BTreeMap::<u64, Process>::new();
     loop {
         let edition = *shared.edition.borrow();
-        let demands = lock(&shared.book).take_demands();
+        let demands = lock(&shared.desired).take_demands();
         let members = lock(&shared.picture).members();
         for node in states.keys().chain(demands.keys()).copied().collect::<BTreeSet<_>>() {
             let demand = demands.get(&node).copied().unwrap_or_default();
@@ -71,7 +71,7 @@ pub(super) async fn run(
                 *state = if done.is_ok() { next } else { Process::Running };
                 lock(&shared.picture).set_process(node, *state);
                 if let Err(why) = done {
-                    lock(&shared.book)
+                    lock(&shared.desired)
                         .fail(|_, kind| kind.is_of_process() && kind.nodes() == [node], &why);
                     break;
                 }

@@ -47,7 +47,7 @@ fn call(
 }
 
 /// A body whose frames are sent later.
-fn told() -> (mpsc::Sender<Result<Frame<Bytes>, Status>>, Body) {
+fn reported() -> (mpsc::Sender<Result<Frame<Bytes>, Status>>, Body) {
     let (sender, frames) = mpsc::channel(4);
     (sender, Body::new(StreamBody::new(ReceiverStream::new(frames))))
 }
@@ -72,11 +72,11 @@ fn answer(mut call: Arrived) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_waits_for_room_and_who_streams_do_not_take_each_others_turn() {
+async fn waiting_senders_and_streams_do_not_take_each_others_turn() {
     let (calls, mut arrivals) = connect(1, None).await;
     let first = call(&calls, "/first", Body::empty());
     let held = within(arrivals.recv()).await.expect("it arrives");
-    let (says, stream) = told();
+    let (says, stream) = reported();
     let second = call(&calls, "/second", stream);
     settle().await;
     let third = call(&calls, "/third", Body::empty());
@@ -123,9 +123,9 @@ async fn large_messages_pass_windows_that_are_smaller_both_ways() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_that_is_given_up_is_reset_and_makes_room() {
+async fn a_call_that_is_given_up_is_reset_and_frees_its_stream() {
     let (calls, mut arrivals) = connect(1, None).await;
-    let running = call(&calls, "/running", told().1);
+    let running = call(&calls, "/running", reported().1);
     let mut held = within(arrivals.recv()).await.expect("it arrives");
     let waiting = call(&calls, "/waiting", Body::empty());
     settle().await;
@@ -147,7 +147,7 @@ async fn a_call_that_is_given_up_is_reset_and_makes_room() {
 #[tokio::test(start_paused = true)]
 async fn an_answer_that_is_dropped_ends_its_request_too() {
     let (calls, mut arrivals) = connect(1, None).await;
-    let (says, stream) = told();
+    let (says, stream) = reported();
     let both = call(&calls, "/both", stream);
     let (_request, mut response) = within(arrivals.recv()).await.expect("it arrives");
     let mut stream = response.send_response(Response::new(()), false).expect("it is awaited");
@@ -202,7 +202,7 @@ async fn silence_ends_a_connection_and_slowness_does_not() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_that_nobody_polls_hold_up_no_others() {
+async fn unpolled_calls_hold_up_no_others() {
     let (calls, mut arrivals) = connect(2, None).await;
     let server = tokio::spawn(async move {
         while let Some(mut arrived) = arrivals.recv().await {

@@ -56,7 +56,7 @@ impl Bound {
     ///
     /// The loads are read one after the other, so concurrent picks may exceed the bound by their
     /// number.
-    pub(super) fn first_with_room(
+    pub(super) fn first_with_capacity(
         &self,
         ready: &[Arc<Backend>],
         (home, now): (usize, Instant),
@@ -68,13 +68,13 @@ impl Bound {
         for place in order {
             let own = in_flight(place);
             // An idle endpoint always has capacity.
-            let has_room = own == 0 || {
+            let has_capacity = own == 0 || {
                 let all = *all.get_or_insert_with(|| {
                     (0..ready.len()).map(|place| u64::from(in_flight(place))).sum::<u64>()
                 });
                 f64::from(own) + 1.0 <= self.capacity(place, all)
             };
-            if has_room && (place == home || takes_others(place)) {
+            if has_capacity && (place == home || takes_others(place)) {
                 return Some(place);
             }
         }

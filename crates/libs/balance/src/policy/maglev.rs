@@ -111,7 +111,7 @@ impl Picker for Table {
             .map(|number| self.places[((at + number * step) % size) as usize] as usize);
         let in_turn = (1..ready.len()).map(|number| (home + number) % ready.len());
         // All can be full only because of concurrent picks.
-        bound.first_with_room(ready, (home, call.now), walk.chain(in_turn)).unwrap_or(home)
+        bound.first_with_capacity(ready, (home, call.now), walk.chain(in_turn)).unwrap_or(home)
     }
 }
 
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_leaves_for_good_moves_few_other_keys() {
+    fn one_that_leaves_permanently_moves_few_other_keys() {
         let all = backends(20);
         let left = without(&all, "n7:1");
         let (before, after) =
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_agree_in_whatever_order_they_were_told() {
+    fn clients_agree_in_whatever_order_they_receive_the_list() {
         let one = backends(9);
         let other: Vec<_> = one.iter().rev().cloned().collect();
         // In a small table, many entries have conflicts.

@@ -139,7 +139,7 @@ impl Backend {
     /// An endpoint without a connection and with this many calls in flight, for testing your own
     /// policy.
     pub fn unconnected(endpoint: Endpoint, in_flight: u32) -> Self {
-        Self::new(endpoint, Arc::new(Load::of_nobody(in_flight)), Instant::ZERO)
+        Self::new(endpoint, Arc::new(Load::detached(in_flight)), Instant::ZERO)
     }
 
     /// The endpoint's data.

@@ -121,7 +121,7 @@ impl Picker for Ring {
         let (before, from) = self.places.split_at(at);
         let order = from.iter().chain(before).map(|place| *place as usize);
         // All can be full only because of concurrent picks.
-        bound.first_with_room(ready, (home, call.now), order).unwrap_or(home)
+        bound.first_with_capacity(ready, (home, call.now), order).unwrap_or(home)
     }
 }
 
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_agree_in_whatever_order_they_were_told() {
+    fn clients_agree_in_whatever_order_they_receive_the_list() {
         let one = backends(9);
         let other: Vec<_> = one.iter().rev().cloned().collect();
         let (first, second) = (ring(&one), ring(&other));

@@ -106,7 +106,7 @@ proptest! {
 }
 
 #[test]
-fn a_key_stays_at_home_while_there_is_room_and_returns_there() {
+fn a_key_stays_at_home_while_there_is_capacity_and_returns_there() {
     for policy in by_key(1.25) {
         let ready = backends(10);
         let picker = policy.picker(&Candidates { ready: &ready, all: &[] });

@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_begin_in_different_places_and_a_new_picker_goes_on() {
+    fn clients_begin_in_different_places_and_a_new_picker_continues() {
         let ready = weighing(&[1; 10]);
         let first = |seed| {
             let counts = picked(&Weighted::new(), &ready, 1, seed);

@@ -181,17 +181,18 @@ mod tests {
     }
 
     fn fleet(local: (usize, usize), others: (usize, usize)) -> (Vec<Arc<Backend>>, Vec<Endpoint>) {
-        let mut told = Vec::new();
+        let mut reported = Vec::new();
         for (name, (ready, all)) in [("a", local), ("b", others)] {
             for at in 0..all {
                 // Some of the others are in a zone and some in none.
                 let zone = if name == "b" && at % 2 == 1 { "" } else { name };
                 let endpoint = Endpoint::new(format!("{name}{at}:1")).expect("well formed");
-                told.push((endpoint.in_zone(zone), at < ready));
+                reported.push((endpoint.in_zone(zone), at < ready));
             }
         }
-        let ready = told.iter().filter(|(_, ready)| *ready).map(|(endpoint, _)| endpoint.clone());
-        (backends_at(ready), told.into_iter().map(|(endpoint, _)| endpoint).collect())
+        let ready =
+            reported.iter().filter(|(_, ready)| *ready).map(|(endpoint, _)| endpoint.clone());
+        (backends_at(ready), reported.into_iter().map(|(endpoint, _)| endpoint).collect())
     }
 
     #[test]

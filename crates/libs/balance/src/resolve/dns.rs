@@ -104,8 +104,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_name_that_is_not_found_is_an_error_that_names_it() {
-        let mut nobody = Dns::new("nobody.invalid:1").expect("it is host:port");
-        let refused = nobody.next().await.expect_err("the name is reserved for this");
+        let mut unresolved = Dns::new("nobody.invalid:1").expect("it is host:port");
+        let refused = unresolved.next().await.expect_err("the name is reserved for this");
         assert!(refused.to_string().contains("nobody.invalid"), "{refused}");
     }
 

@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn a_small_fleet_is_told_whole() {
+    fn a_small_fleet_is_reported_whole() {
         assert_eq!(part(1, 20, fleet(0..20)).len(), 20);
         assert_eq!(part(1, 20, fleet(0..21)).len(), 20);
         assert_eq!(part(1, 20, Vec::new()), []);
@@ -121,10 +121,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_the_part_is_told() {
+    async fn only_the_part_is_reported() {
         let mut some = Subset::new(super::super::Static::new(fleet(0..100)), "client-1", 7);
-        let told = some.next().await.expect("a list never fails");
-        assert_eq!(told, part(1, 7, fleet(0..100)));
+        let reported = some.next().await.expect("a list never fails");
+        assert_eq!(reported, part(1, 7, fleet(0..100)));
     }
 
     proptest! {
@@ -151,7 +151,7 @@ mod tests {
         }
 
         #[test]
-        fn the_order_told_does_not_matter(client: u32, size in 1_usize..40) {
+        fn the_order_of_the_list_does_not_matter(client: u32, size in 1_usize..40) {
             let there = ids(&part(client, size, fleet(0..60)));
             prop_assert_eq!(there, ids(&part(client, size, fleet((0..60).rev()))));
         }

@@ -90,12 +90,12 @@ struct Server {
 #[derive(Clone)]
 pub(super) struct Fleet {
     servers: Arc<Vec<Arc<Server>>>,
-    list: watch::Sender<Told>,
+    list: watch::Sender<Listing>,
 }
 
 /// What the resolver returns, and whether it is unavailable.
 #[derive(Debug, Default)]
-struct Told {
+struct Listing {
     endpoints: Vec<Endpoint>,
     away: bool,
 }
@@ -120,14 +120,14 @@ impl Fleet {
         };
         Self {
             servers: Arc::new((0..count).map(|_| server()).collect()),
-            list: watch::Sender::new(Told { endpoints: endpoints.collect(), away: false }),
+            list: watch::Sender::new(Listing { endpoints: endpoints.collect(), away: false }),
         }
     }
 
     pub(super) fn list(&self) -> List {
-        let mut told = self.list.subscribe();
-        told.mark_changed();
-        List(told)
+        let mut reported = self.list.subscribe();
+        reported.mark_changed();
+        List(reported)
     }
 
     pub(super) fn endpoints(&self) -> Vec<Endpoint> {
@@ -135,16 +135,16 @@ impl Fleet {
     }
 
     /// Changes the resolver's list; the resolver is available again.
-    pub(super) fn tell(&self, change: impl FnOnce(&mut Vec<Endpoint>)) {
-        self.list.send_modify(|told| {
-            told.away = false;
-            change(&mut told.endpoints);
+    pub(super) fn publish(&self, change: impl FnOnce(&mut Vec<Endpoint>)) {
+        self.list.send_modify(|reported| {
+            reported.away = false;
+            change(&mut reported.endpoints);
         });
     }
 
     /// The resolver fails until its list changes.
     pub(super) fn lose_resolver(&self) {
-        self.list.send_modify(|told| told.away = true);
+        self.list.send_modify(|reported| reported.away = true);
     }
 
     pub(super) fn change(&self, at: usize, change: impl FnOnce(&mut Nature)) {
@@ -312,17 +312,17 @@ async fn answered(response: Response<Body>) -> Result<(), Status> {
 
 /// A resolver that returns the fleet's list.
 #[derive(Debug)]
-pub(super) struct List(watch::Receiver<Told>);
+pub(super) struct List(watch::Receiver<Listing>);
 
 impl Resolver for List {
     async fn next(&mut self) -> Result<Vec<Endpoint>, Error> {
         match self.0.changed().await {
             Ok(()) => {
-                let told = self.0.borrow_and_update();
-                if told.away {
+                let reported = self.0.borrow_and_update();
+                if reported.away {
                     return Err(Error::Unresolved("the resolver is away".to_owned()));
                 }
-                Ok(told.endpoints.clone())
+                Ok(reported.endpoints.clone())
             }
             Err(_) => std::future::pending().await,
         }

@@ -305,7 +305,7 @@ async fn with_any_policy_a_drained_one_finishes_its_calls_and_gets_no_more() {
         let name = row.name();
         let drain = async {
             fleet.until_taken(1_000).await;
-            fleet.tell(|endpoints| endpoints[0] = endpoints[0].clone().draining(true));
+            fleet.publish(|endpoints| endpoints[0] = endpoints[0].clone().draining(true));
             fleet.until_view(&balance, |view| view.endpoints[0].draining).await;
             fleet.taken()[0]
         };
@@ -432,7 +432,7 @@ async fn with_any_policy_one_that_came_up_is_spared_at_first() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn while_the_resolver_is_away_what_it_told_last_stays() {
+async fn while_the_resolver_is_away_its_last_list_stays() {
     for row in rows() {
         let (fleet, balance) = row.up(|builder| builder).await;
         let name = row.name();
@@ -444,7 +444,7 @@ async fn while_the_resolver_is_away_what_it_told_last_stays() {
         fleet.revive(0);
         assert_eq!(load(&fleet, &balance, 640).await.failed, 0, "{name}");
         assert_eq!(balance.view().endpoints.len(), 3, "{name}");
-        fleet.tell(|endpoints| drop(endpoints.remove(2)));
+        fleet.publish(|endpoints| drop(endpoints.remove(2)));
         fleet.until_view(&balance, |view| view.endpoints.len() == 2).await;
         assert_eq!(balance.view().resolver_error, None, "{name}: it is back");
     }
@@ -454,7 +454,7 @@ async fn while_the_resolver_is_away_what_it_told_last_stays() {
 async fn calls_leave_their_zone_when_it_is_gone_and_come_back_with_it() {
     let fleet = Fleet::of(4);
     fleet.each(|nature| nature.answers_in = 10 * MS);
-    fleet.tell(|endpoints| {
+    fleet.publish(|endpoints| {
         for endpoint in &mut endpoints[2..] {
             *endpoint = endpoint.clone().in_zone("far");
         }

@@ -28,14 +28,14 @@ async fn calls(fleet: &Fleet, balance: &Balancer, count: u32) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn weights_are_kept_and_follow_what_is_told() {
+async fn weights_are_kept_and_follow_what_is_reported() {
     let fleet = Fleet::of(3);
-    fleet.tell(|list| list[2] = list[2].clone().with_weight(8));
+    fleet.publish(|list| list[2] = list[2].clone().with_weight(8));
     let balance = over(&fleet, Weighted::new()).await;
     calls(&fleet, &balance, 1_000).await;
     let served = fleet.served();
     assert!(served[2].abs_diff(800) <= 6, "{served:?}");
-    fleet.tell(|list| list[2] = list[2].clone().with_weight(1));
+    fleet.publish(|list| list[2] = list[2].clone().with_weight(1));
     fleet.until_view(&balance, |view| view.endpoints[2].weight == 1).await;
     calls(&fleet, &balance, 300).await;
     assert!(fleet.served()[2].abs_diff(served[2] + 100) <= 6, "{:?}", fleet.served());
@@ -75,7 +75,7 @@ async fn a_key_comes_home(policy: impl Policy) {
 #[tokio::test(start_paused = true)]
 async fn a_zone_that_lacks_an_endpoint_spills_in_proportion() {
     let fleet = Fleet::of(4);
-    fleet.tell(|list| {
+    fleet.publish(|list| {
         for (at, endpoint) in list.iter_mut().enumerate() {
             *endpoint = endpoint.clone().in_zone(if at < 2 { "here" } else { "there" });
         }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::{Error, call::resume::Outlook};
+use crate::{Error, call::resume::Disposition};
 use quorate_proto::command::v1::Reason;
 
 /// Whether a stream ended because its reader fell behind the stored history. The changes in
@@ -75,7 +75,7 @@ impl<Q: Watched> Reconciling<Q> {
         events: &mut Vec<Q::Event>,
         caught_up: bool,
         revision: u64,
-    ) -> Outlook {
+    ) -> Disposition {
         let in_snapshot = self.missing.is_some();
         for event in std::mem::take(events) {
             let is_first = !self.known.contains_key(&event.name());
@@ -103,9 +103,9 @@ impl<Q: Watched> Reconciling<Q> {
             }
         }
         if in_snapshot && events.is_empty() && !caught_up {
-            return Outlook::Skip;
+            return Disposition::Skip;
         }
-        Outlook::Deliver
+        Disposition::Deliver
     }
 
     fn is_news(&mut self, event: &Q::Event) -> bool {
@@ -133,7 +133,7 @@ mod tests {
         LockEvent { kind: Kind::Granted.into(), lock, revision: token }
     }
 
-    fn told(
+    fn reported(
         watch: &mut Reconciling<WatchRequest>,
         mut events: Vec<LockEvent>,
         end: bool,
@@ -151,26 +151,27 @@ mod tests {
             event
         };
         let mut watch = Reconciling::new(WatchRequest::default());
-        told(&mut watch, vec![shared(1), shared(2)], true);
+        reported(&mut watch, vec![shared(1), shared(2)], true);
         watch.begin();
-        assert_eq!(told(&mut watch, vec![shared(2)], true), [("a".to_owned(), Kind::Left)]);
+        assert_eq!(reported(&mut watch, vec![shared(2)], true), [("a".to_owned(), Kind::Left)]);
         for (new, end) in [(granted("a", 3), Kind::Left), (shared(4), Kind::Freed)] {
             watch.begin();
             let expected = [end, Kind::Granted].map(|kind| ("a".to_owned(), kind));
-            assert_eq!(told(&mut watch, vec![new], false), expected);
-            assert_eq!(told(&mut watch, Vec::new(), true), []);
+            assert_eq!(reported(&mut watch, vec![new], false), expected);
+            assert_eq!(reported(&mut watch, Vec::new(), true), []);
         }
     }
 
     #[test]
-    fn a_second_snapshot_tells_only_what_changed_and_what_is_gone() {
+    fn a_second_snapshot_reports_only_what_changed_and_what_is_gone() {
         let mut watch = Reconciling::new(WatchRequest::default());
-        let first = told(&mut watch, vec![granted("a", 1), granted("b", 2), granted("c", 3)], true);
+        let first =
+            reported(&mut watch, vec![granted("a", 1), granted("b", 2), granted("c", 3)], true);
         assert_eq!(first.len(), 3);
 
         watch.begin();
-        assert_eq!(told(&mut watch, vec![granted("a", 1)], false), []);
-        let rest = told(&mut watch, vec![granted("c", 7), granted("d", 8)], true);
+        assert_eq!(reported(&mut watch, vec![granted("a", 1)], false), []);
+        let rest = reported(&mut watch, vec![granted("c", 7), granted("d", 8)], true);
         assert_eq!(
             rest,
             [
@@ -180,7 +181,7 @@ mod tests {
             ]
         );
 
-        let live = told(&mut watch, vec![granted("a", 1).gone(100)], false);
+        let live = reported(&mut watch, vec![granted("a", 1).gone(100)], false);
         assert_eq!(live, [("a".to_owned(), Kind::Freed)]);
     }
 }

@@ -82,15 +82,15 @@ mod tests {
         assert_ne!(ids.draw(), ids.draw());
 
         let hour = 3_600_000;
-        let told = |reason: &str, cluster_time_ms: u64| {
+        let reported = |reason: &str, cluster_time_ms: u64| {
             let facts = [("cluster_time_ms".to_owned(), cluster_time_ms.to_string())];
             let details = ErrorDetails::with_error_info(reason, "quorate", facts);
             Error::from(Status::with_error_details(Code::FailedPrecondition, "no", details))
         };
-        assert!(ids.may_draw_again(&told("REQUEST_FORGOTTEN", now + hour)));
+        assert!(ids.may_draw_again(&reported("REQUEST_FORGOTTEN", now + hour)));
         assert!(time(&ids.draw()) >= now + hour);
         // A clock that is ahead is not corrected: its ids are new to the cluster.
-        assert!(!ids.may_draw_again(&told("OUTCOME_UNKNOWN", now - hour)));
+        assert!(!ids.may_draw_again(&reported("OUTCOME_UNKNOWN", now - hour)));
         assert!(time(&ids.draw()) >= now + hour);
     }
 }

@@ -25,7 +25,7 @@ use quorate_resilience::layers::BoxFuture;
 
 /// What to do with a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outlook {
+pub enum Disposition {
     /// Deliver it.
     Deliver,
     /// Skip it, because it has nothing new.
@@ -63,7 +63,7 @@ pub trait Resume: Clone + Send + Unpin + 'static {
     }
 
     /// Advances the position after a response.
-    fn advance(&mut self, response: &mut Self::Response) -> Outlook;
+    fn advance(&mut self, response: &mut Self::Response) -> Disposition;
 }
 
 /// A stream that resumes.
@@ -153,7 +153,7 @@ impl<Q: Resume> Resuming<Q> {
             return Ok(());
         }
         // A stream that fails in the middle may fail at the same position repeatedly.
-        if !error.is_passing() || error.is_fault() {
+        if !error.is_transient() || error.is_fault() {
             self.state = State::Ended;
             return Err(broken.2);
         }
@@ -191,9 +191,9 @@ impl<Q: Resume> Stream for Resuming<Q> {
                     let responses = Pin::new(&mut connected.responses);
                     let error = match ready!(responses.poll_next(context)) {
                         Some(Ok(mut response)) => match this.request.advance(&mut response) {
-                            Outlook::Skip => continue,
-                            Outlook::Deliver => return Poll::Ready(Some(Ok(response))),
-                            Outlook::Last => {
+                            Disposition::Skip => continue,
+                            Disposition::Deliver => return Poll::Ready(Some(Ok(response))),
+                            Disposition::Last => {
                                 this.state = State::Ended;
                                 return Poll::Ready(Some(Ok(response)));
                             }

@@ -47,7 +47,7 @@ pub(crate) struct Router {
 #[derive(Debug, Default)]
 struct Known {
     /// Configured, or named in a refusal.
-    told: Vec<Endpoint>,
+    configured: Vec<Endpoint>,
     registered: Vec<Endpoint>,
 }
 
@@ -55,15 +55,15 @@ impl Known {
     /// All known nodes, each address once. The data in the registry wins, and the address is the
     /// id, so that a node that is both configured and registered counts once.
     fn merged(&self) -> Vec<Endpoint> {
-        let mut merged: Vec<Endpoint> = Vec::with_capacity(self.told.len());
-        for endpoint in self.registered.iter().chain(&self.told) {
+        let mut merged: Vec<Endpoint> = Vec::with_capacity(self.configured.len());
+        for endpoint in self.registered.iter().chain(&self.configured) {
             if merged.iter().all(|known| known.address() != endpoint.address()) {
                 merged.push(endpoint.clone().with_id(endpoint.address()));
             }
         }
         // In the configured order, so that the first endpoint is tried first.
         let place = |endpoint: &Endpoint| {
-            self.told.iter().position(|told| told.address() == endpoint.address())
+            self.configured.iter().position(|configured| configured.address() == endpoint.address())
         };
         merged.sort_by_key(|endpoint| place(endpoint).unwrap_or(usize::MAX));
         merged
@@ -73,7 +73,7 @@ impl Known {
 impl Router {
     pub(crate) fn new(endpoints: Vec<Endpoint>, builder: BalancerBuilder) -> Self {
         assert!(!endpoints.is_empty(), "the builder refuses a client without endpoints");
-        let known = Known { told: endpoints, registered: Vec::new() };
+        let known = Known { configured: endpoints, registered: Vec::new() };
         Self {
             balance: OnceLock::new(),
             builder,
@@ -139,11 +139,11 @@ impl Router {
         let is_known = || self.list.borrow().iter().any(|known| known.address() == address);
         if !is_known() {
             let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
-            if known.told.len() >= NODES_MAX {
+            if known.configured.len() >= NODES_MAX {
                 return false;
             }
             if !is_known() {
-                known.told.push(endpoint);
+                known.configured.push(endpoint);
                 self.list.send_replace(known.merged());
             }
         }

@@ -320,8 +320,8 @@ mod tests {
     fn a_node_that_gives_a_reason_lives() {
         for code in [Code::Unavailable, Code::Unknown, Code::Internal, Code::DeadlineExceeded] {
             let details = ErrorDetails::with_error_info("NO_QUORUM", "quorate", []);
-            let told = Status::with_error_details(code, "a sentence", details);
-            assert_eq!(verdict_on(told), Verdict::Success, "{code:?}");
+            let reported = Status::with_error_details(code, "a sentence", details);
+            assert_eq!(verdict_on(reported), Verdict::Success, "{code:?}");
             assert_eq!(verdict_on(Status::new(code, "a sentence")), Verdict::Failure, "{code:?}");
         }
         assert_eq!(verdict_on(Status::not_found("no")), Verdict::Success);

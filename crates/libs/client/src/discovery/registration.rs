@@ -197,13 +197,13 @@ impl Registration {
         };
         let service = request.service.clone();
         let shared = Arc::new(Shared { client, request: Mutex::new(request) });
-        let (tell, standing) = watch::channel(RegistrationState::Registered { again: 0 });
+        let (publish, standing) = watch::channel(RegistrationState::Registered { again: 0 });
         let registered = Registered {
             service: service.clone(),
             instance_id: answer.instance_id.clone(),
             registration_id: answer.registration_id,
             shared: Arc::clone(&shared),
-            standing: tell,
+            standing: publish,
             again: AtomicU64::new(0),
         };
         let kept = Kept::start(registered, lease.persistent(), clock);
@@ -365,7 +365,7 @@ struct Registered {
 }
 
 impl Registered {
-    fn tell(&self, standing: RegistrationState) {
+    fn publish(&self, standing: RegistrationState) {
         let is_replaced = |state: &RegistrationState| match state {
             RegistrationState::Missing(error) => error.reason() == Some(Reason::InstanceReplaced),
             _ => false,
@@ -406,17 +406,17 @@ impl Renewable for Registered {
                 let request = self.shared.request.lock().await;
                 let answer = discovery.register_instance(request.clone()).await;
                 let answer = answer
-                    .inspect_err(|error| self.tell(RegistrationState::Missing(error.clone())));
+                    .inspect_err(|error| self.publish(RegistrationState::Missing(error.clone())));
                 let ttl = answer?.ttl;
                 self.confirm(true);
                 ttl
             }
             Err(error) if error.reason() == Some(Reason::InstanceReplaced) => {
-                self.tell(RegistrationState::Missing(error.clone()));
+                self.publish(RegistrationState::Missing(error.clone()));
                 return Err(error);
             }
             Err(error) => {
-                self.tell(RegistrationState::Unconfirmed(error.clone()));
+                self.publish(RegistrationState::Unconfirmed(error.clone()));
                 return Err(error);
             }
         };

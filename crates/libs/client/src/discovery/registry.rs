@@ -96,9 +96,9 @@ impl Registry {
                 self.client.discovery().watch(request)
             });
             let error = match watch.next().await {
-                Ok(Some(told)) => {
-                    told.events.into_iter().for_each(|event| self.take(event));
-                    self.complete |= told.caught_up;
+                Ok(Some(reported)) => {
+                    reported.events.into_iter().for_each(|event| self.take(event));
+                    self.complete |= reported.caught_up;
                     // An incomplete list would look as if the rest had been removed.
                     if self.complete {
                         return Ok(self.endpoints());

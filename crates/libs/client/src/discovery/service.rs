@@ -8,7 +8,7 @@ use crate::{
     call::{
         ANSWER_BYTES_MAX,
         reconcile::{Entry, Reconciling, is_overtaken},
-        resume::{Outlook, Resume},
+        resume::{Disposition, Resume},
         stack::Node,
     },
 };
@@ -214,7 +214,7 @@ impl Resume for Reconciling<WatchRequest> {
         is_overtaken(error)
     }
 
-    fn advance(&mut self, response: &mut WatchResponse) -> Outlook {
+    fn advance(&mut self, response: &mut WatchResponse) -> Disposition {
         self.reconcile(&mut response.events, response.caught_up, response.revision)
     }
 }

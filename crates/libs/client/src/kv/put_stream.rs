@@ -101,7 +101,7 @@ struct Shared {
     /// Notified when the buffer has puts, or no more will come.
     filled: Notify,
     /// Notified when the buffer has space, or the stream has ended.
-    room: Notify,
+    capacity: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -126,7 +126,7 @@ impl PutStream {
             message_puts: message_puts.unwrap_or(MESSAGE_PUTS).clamp(1, MESSAGE_PUTS_MAX),
             buffer: Mutex::default(),
             filled: Notify::new(),
-            room: Notify::new(),
+            capacity: Notify::new(),
         });
         let (sender, progress) = watch::channel(Progress::default());
         let carrier = Carrier {
@@ -163,13 +163,13 @@ impl PutStream {
                 Ok(sequence) => return Ok(sequence),
                 Err(put) => put,
             };
-            let mut room = pin::pin!(self.shared.room.notified());
-            room.as_mut().enable();
+            let mut capacity = pin::pin!(self.shared.capacity.notified());
+            capacity.as_mut().enable();
             put = match self.shared.offer(put)? {
                 Ok(sequence) => return Ok(sequence),
                 Err(put) => put,
             };
-            room.await;
+            capacity.await;
         }
     }
 
@@ -308,7 +308,7 @@ impl Shared {
         buffer.bytes -= bytes;
         let puts = mem::replace(&mut buffer.puts, rest);
         drop(buffer);
-        self.room.notify_waiters();
+        self.capacity.notify_waiters();
         Some(puts)
     }
 
@@ -352,7 +352,7 @@ impl Carrier {
             buffer.failed = ended.as_ref().err().cloned();
         }
         self.progress.send_modify(|progress| progress.ended = Some(ended));
-        self.shared.room.notify_waiters();
+        self.shared.capacity.notify_waiters();
     }
 
     async fn carry(&mut self) -> Result<(), Error> {

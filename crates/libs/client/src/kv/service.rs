@@ -7,7 +7,7 @@ use crate::{
     Client, Delete, Error, Put, PutStream, Range, Resuming,
     call::{
         ANSWER_BYTES_MAX,
-        resume::{Outlook, Resume},
+        resume::{Disposition, Resume},
         stack::Node,
     },
 };
@@ -255,7 +255,7 @@ impl Resume for Watching {
         self.repeated = self.delivered;
     }
 
-    fn advance(&mut self, response: &mut WatchResponse) -> Outlook {
+    fn advance(&mut self, response: &mut WatchResponse) -> Disposition {
         let again = self.repeated.min(response.events.len());
         response.events.drain(..again);
         self.repeated -= again;
@@ -264,10 +264,10 @@ impl Resume for Watching {
             (self.delivered, self.repeated) = (0, 0);
         }
         if !response.fragment {
-            return Outlook::Deliver;
+            return Disposition::Deliver;
         }
         self.delivered += response.events.len();
-        if response.events.is_empty() { Outlook::Skip } else { Outlook::Deliver }
+        if response.events.is_empty() { Disposition::Skip } else { Disposition::Deliver }
     }
 }
 
@@ -292,32 +292,36 @@ mod tests {
         }
     }
 
-    fn told(watch: &mut Watching, keys: &[&str], fragment: bool) -> (Outlook, Vec<String>) {
+    fn reported(watch: &mut Watching, keys: &[&str], fragment: bool) -> (Disposition, Vec<String>) {
         let mut response = response(keys, fragment);
-        let outlook = watch.advance(&mut response);
+        let disposition = watch.advance(&mut response);
         let key = |event: KvEvent| event.kv.expect("it has one").key;
         let text = |key: Bytes| String::from_utf8(key.to_vec()).expect("text");
-        (outlook, response.events.into_iter().map(key).map(text).collect())
+        (disposition, response.events.into_iter().map(key).map(text).collect())
     }
 
     #[test]
     fn a_watch_that_breaks_within_a_revision_resumes_behind_the_last_change_that_was_delivered() {
         let mut watch = Watching::new(WatchRequest { start_revision: 2, ..Default::default() });
-        assert_eq!(told(&mut watch, &["a", "b"], true).1, ["a", "b"]);
-        assert_eq!(told(&mut watch, &["c"], true).1, ["c"]);
+        assert_eq!(reported(&mut watch, &["a", "b"], true).1, ["a", "b"]);
+        assert_eq!(reported(&mut watch, &["c"], true).1, ["c"]);
         assert_eq!(watch.request().start_revision, 7, "the revision is asked for again");
 
         watch.reopened();
-        assert_eq!(told(&mut watch, &["a"], true), (Outlook::Skip, vec![]), "cut in other places");
-        assert_eq!(told(&mut watch, &["b", "c", "d"], true).1, ["d"]);
+        assert_eq!(
+            reported(&mut watch, &["a"], true),
+            (Disposition::Skip, vec![]),
+            "cut in other places"
+        );
+        assert_eq!(reported(&mut watch, &["b", "c", "d"], true).1, ["d"]);
         watch.reopened();
-        assert_eq!(told(&mut watch, &["a", "b", "c", "d", "e"], false).1, ["e"]);
+        assert_eq!(reported(&mut watch, &["a", "b", "c", "d", "e"], false).1, ["e"]);
         assert_eq!(watch.request().start_revision, 8);
 
         watch.reopened();
         let mut marker = WatchResponse { revision: 9, ..Default::default() };
-        assert_eq!(watch.advance(&mut marker), Outlook::Deliver);
+        assert_eq!(watch.advance(&mut marker), Disposition::Deliver);
         let mut next = response(&["f"], false);
-        assert_eq!((watch.advance(&mut next), next.events.len()), (Outlook::Deliver, 1));
+        assert_eq!((watch.advance(&mut next), next.events.len()), (Disposition::Deliver, 1));
     }
 }

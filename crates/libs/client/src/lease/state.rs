@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn what_persists_is_not_claimed_when_its_time_is_up_but_renewed_all_the_same() {
+    fn what_persists_is_not_claimed_when_its_time_is_up_but_still_renewed() {
         let mut lease = held().persistent();
         assert!(!lease.is_valid(at(60_000)) && lease.loss(at(60_000)).is_none());
         assert!(matches!(lease.next(at(60_000)), Next::Renew { within } if within == TTL / 3));

@@ -8,7 +8,7 @@ use crate::{
     call::{
         Limit,
         reconcile::{Entry, Reconciling, is_overtaken},
-        resume::{Outlook, Resume},
+        resume::{Disposition, Resume},
         stack::Node,
     },
     client::bounded,
@@ -179,7 +179,7 @@ impl Resume for Reconciling<WatchRequest> {
         is_overtaken(error)
     }
 
-    fn advance(&mut self, response: &mut WatchResponse) -> Outlook {
+    fn advance(&mut self, response: &mut WatchResponse) -> Disposition {
         self.reconcile(&mut response.events, response.caught_up, response.revision)
     }
 }

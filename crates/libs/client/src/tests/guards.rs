@@ -166,9 +166,9 @@ async fn a_watch_of_locks_that_fell_behind_a_compaction_takes_itself_up_again() 
     let mut next = async || {
         let next = timeout(LIMIT, watch.next()).await.expect("a response comes");
         let events = next.expect("it does not fail").expect("it has no end").events;
-        let told =
+        let reported =
             events.into_iter().map(|event| (event.kind(), event.lock.expect("its lock").name));
-        told.collect::<Vec<_>>()
+        reported.collect::<Vec<_>>()
     };
     let event = |kind, name: &str| (kind, name.to_owned());
     assert_eq!(next().await, [event(Kind::Granted, "a"), event(Kind::Granted, "b")]);
@@ -216,7 +216,7 @@ async fn a_lock_is_lost_at_its_time_when_no_renewal_is_answered() {
 }
 
 #[tokio::test]
-async fn a_guard_claims_nothing_at_its_time_though_nobody_looked_before() {
+async fn a_guard_claims_nothing_at_its_time_even_if_it_was_never_polled() {
     let (node, _calls) = Node::start(SHORT_TTL).await;
     let guard = node.lock().await;
     node.turns(IS_SILENT);

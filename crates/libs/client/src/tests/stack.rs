@@ -36,7 +36,7 @@ fn built(builder: ClientBuilder) -> (Client, CircuitBreakerHandle) {
 }
 
 /// Like the default, but an open breaker stays open.
-fn for_good() -> circuit_breaker::ValidConfig {
+fn permanently_open() -> circuit_breaker::ValidConfig {
     let config = circuit_breaker::Config {
         consecutive_failures: Some(3),
         bursts_count_once: true,
@@ -114,7 +114,7 @@ fn always(turn: Turn) -> impl Iterator<Item = Turn> {
 #[tokio::test]
 async fn a_node_that_is_broken_is_asked_no_more() {
     let (bad, good) = (Node::start(always(broken())).await, Node::start([]).await);
-    let builder = builder(&[&bad, &good], LIMIT).circuit_breaker(Some(for_good()));
+    let builder = builder(&[&bad, &good], LIMIT).circuit_breaker(Some(permanently_open()));
     let (client, breakers) = built(builder);
     put_until(&client, || is_open(&breakers, &bad), Some(Code::Internal)).await;
     assert_eq!(asked(&bad), 3);
@@ -131,7 +131,7 @@ async fn a_node_that_is_silent_is_asked_no_more() {
     let (silent, good) = (Node::start(always(Turn::Hang)).await, Node::start([]).await);
     let one = concurrency_limit::Config::fixed(1).validate().expect("it works");
     let builder = builder(&[&silent, &good], Duration::from_secs(2))
-        .circuit_breaker(Some(for_good()))
+        .circuit_breaker(Some(permanently_open()))
         .concurrency_limit(Some(one));
     let (client, breakers) = built(builder);
     // The other node responds, within the same limit.
@@ -161,7 +161,7 @@ async fn a_refused_call_waits_for_the_node_and_is_sent_once() {
 }
 
 #[tokio::test]
-async fn refused_everywhere_a_call_is_sent_all_the_same_before_its_time_is_over() {
+async fn refused_everywhere_a_call_is_still_sent_before_its_time_is_over() {
     let node = Node::start([]).await;
     let (client, breakers) = built(builder(&[&node], LIMIT));
     put(&client).await.expect("now there is a connection");
@@ -293,7 +293,7 @@ async fn without_a_limit_all_are_sent() {
 }
 
 #[tokio::test]
-async fn without_retries_the_first_failure_is_told() {
+async fn without_retries_the_first_failure_is_reported() {
     let leader = Node::start([]).await;
     let turns = [
         Turn::Refuse(unavailable("NOT_LEADER", Some(&leader))),
@@ -302,9 +302,13 @@ async fn without_retries_the_first_failure_is_told() {
     ];
     let node = Node::start(turns).await;
     let client = builder(&[&node], LIMIT).retry(None).build().expect("well formed");
-    let told = put(&client).await.expect_err("it is reported");
-    assert_eq!((told.reason_name(), told.outcome_unknown()), ("NOT_LEADER", false), "{told}");
-    assert_eq!(told.fact("leader_address"), Some(&*leader.endpoint()));
+    let reported = put(&client).await.expect_err("it is reported");
+    assert_eq!(
+        (reported.reason_name(), reported.outcome_unknown()),
+        ("NOT_LEADER", false),
+        "{reported}"
+    );
+    assert_eq!(reported.fact("leader_address"), Some(&*leader.endpoint()));
     assert_eq!((asked(&node), asked(&leader)), (1, 0));
 
     let client = builder(&[&node], LIMIT).retry(None).build().expect("well formed");
@@ -394,7 +398,7 @@ async fn an_expired_session_says_nothing_of_an_attempt_before() {
 }
 
 #[tokio::test]
-async fn a_broken_node_is_answered_for_by_another_and_all_broken_ones_are_told_at_once() {
+async fn a_broken_node_is_answered_for_by_another_and_all_broken_ones_are_reported_at_once() {
     let (bad, good) = (Node::start(always(broken())).await, Node::start([]).await);
     let client = builder(&[&bad, &good], LONG).circuit_breaker(None).build().expect("well formed");
     for _ in 0..4 {
@@ -419,7 +423,7 @@ async fn one_restart_leaves_no_node_out() {
 }
 
 #[tokio::test]
-async fn a_limit_may_be_for_ever() {
+async fn a_limit_may_be_infinite() {
     let node = Node::start([Turn::Break, Turn::Break]).await;
     let client = builder(&[&node], Duration::MAX).patience(Duration::MAX).build();
     let client = client.expect("well formed");
@@ -434,7 +438,7 @@ async fn a_limit_may_be_for_ever() {
 
 /// If it were resumed, it would fail at the same place again and again.
 #[tokio::test]
-async fn a_stream_that_fails_in_the_middle_tells_so() {
+async fn a_stream_that_fails_in_the_middle_reports_it() {
     let node = Node::start([Turn::Fail(3, Status::internal("it cannot be encoded"))]).await;
     let client = builder(&[&node], LIMIT).build().expect("well formed");
     let mut watch = watch(&client).await;

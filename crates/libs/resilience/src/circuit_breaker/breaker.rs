@@ -202,7 +202,7 @@ impl Breaker {
             State::Open { .. } | State::ForcedOpen | State::ForcedClosed => None,
         };
         drop(core);
-        self.tell(transition);
+        self.notify(transition);
     }
 
     /// Rejects all calls until [`reset`](Self::reset) or [`force_close`](Self::force_close).
@@ -248,7 +248,7 @@ impl Breaker {
             State::Closed | State::ForcedClosed => false,
             State::ForcedOpen => true,
             State::Open { until } => now < until,
-            State::HalfOpen => core.probes_under_way(&self.config, now) >= self.config.probes(),
+            State::HalfOpen => core.probes_in_flight(&self.config, now) >= self.config.probes(),
         }
     }
 
@@ -321,7 +321,7 @@ impl Breaker {
             State::HalfOpen => core.probe(&self.config, now),
         };
         drop(core);
-        self.tell(transition);
+        self.notify(transition);
         admitted
     }
 
@@ -403,7 +403,7 @@ impl Breaker {
             to => self.become_forced(&mut core, to, now),
         };
         drop(core);
-        self.tell((!same).then_some(transition));
+        self.notify((!same).then_some(transition));
     }
 
     fn become_open(&self, core: &mut Core, reason: Reason, now: Instant) -> Transition {
@@ -445,7 +445,7 @@ impl Breaker {
     }
 
     /// Notifies the observers, without holding a lock, because they may use the breaker.
-    fn tell(&self, transition: Option<Transition>) {
+    fn notify(&self, transition: Option<Transition>) {
         let Some(transition) = transition else { return };
         let observers = self.observers.lock().unwrap_or_else(PoisonError::into_inner).clone();
         observers.iter().for_each(|observer| observer(&transition));
@@ -463,7 +463,7 @@ impl Core {
     }
 
     /// The number of probes that have not timed out.
-    fn probes_under_way(&self, config: &ValidConfig, now: Instant) -> usize {
+    fn probes_in_flight(&self, config: &ValidConfig, now: Instant) -> usize {
         let timeout = config.config.probe_timeout;
         self.probes.iter().filter(|(_, started)| now < started.after(timeout)).count()
     }

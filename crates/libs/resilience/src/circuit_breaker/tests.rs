@@ -32,14 +32,14 @@ fn in_a_row(failures: u32) -> Config {
     Config { consecutive_failures: Some(failures), ..quiet() }
 }
 
-type Told = Arc<Mutex<Vec<Transition>>>;
+type Reported = Arc<Mutex<Vec<Transition>>>;
 
-fn watched(config: Config) -> (Breaker, Told) {
+fn watched(config: Config) -> (Breaker, Reported) {
     let breaker = Breaker::new(config.validate().expect("the figures work"), Rng::new(1));
-    let told = Told::default();
-    let tell = Arc::clone(&told);
-    breaker.observe(move |transition| tell.lock().expect("not poisoned").push(*transition));
-    (breaker, told)
+    let reported = Reported::default();
+    let notifier = Arc::clone(&reported);
+    breaker.observe(move |transition| notifier.lock().expect("not poisoned").push(*transition));
+    (breaker, reported)
 }
 
 fn call(breaker: &Breaker, verdict: Verdict, now: Instant) {
@@ -51,9 +51,9 @@ fn call_lasting(breaker: &Breaker, verdict: Verdict, now: Instant, span: Duratio
     breaker.record(permit, verdict, now.after(span));
 }
 
-fn told(told: &Told) -> Vec<(&'static str, &'static str, Reason)> {
-    let told = std::mem::take(&mut *told.lock().expect("not poisoned"));
-    told.iter().map(|change| (change.from.name(), change.to.name(), change.reason)).collect()
+fn reported(reported: &Reported) -> Vec<(&'static str, &'static str, Reason)> {
+    let reported = std::mem::take(&mut *reported.lock().expect("not poisoned"));
+    reported.iter().map(|change| (change.from.name(), change.to.name(), change.reason)).collect()
 }
 
 #[test]
@@ -67,7 +67,7 @@ fn failures_in_a_row_open_it_and_a_success_between_does_not() {
     assert_eq!((breaker.state(), breaker.run()), (State::Closed, 2), "neutral breaks no row");
     call(&breaker, Verdict::Failure, at(2));
     assert_eq!(breaker.state(), State::Open { until: at(102) });
-    assert_eq!(told(&heard), [("closed", "open", Reason::FailuresInARow(3))]);
+    assert_eq!(reported(&heard), [("closed", "open", Reason::FailuresInARow(3))]);
     let refused = Refused { why: Why::Open, until: Some(at(102)) };
     assert_eq!(breaker.try_acquire(at(101)).unwrap_err(), refused);
     let Stats { permitted, refused, successes, failures, neutral, opened, .. } = breaker.stats();
@@ -88,7 +88,7 @@ fn a_share_of_failures_among_the_last_calls_opens_it() {
     assert_eq!(breaker.state(), State::Closed, "three calls say too little");
     call(&breaker, Verdict::Success, at(0));
     let tally = Tally { calls: 4, failures: 2, slow: 0 };
-    assert_eq!(told(&heard), [("closed", "open", Reason::FailureRate(tally))]);
+    assert_eq!(reported(&heard), [("closed", "open", Reason::FailureRate(tally))]);
     assert_eq!(breaker.window(at(0)), Tally::default(), "the next epoch counts from nothing");
 }
 
@@ -132,12 +132,12 @@ fn what_fails_together_is_one_failure_in_a_row_where_that_is_asked_for() {
     assert_eq!(breaker.run(), 1, "after a success the row begins anew");
     burst(8, 9);
     burst(9, 10);
-    assert_eq!(told(&heard), [("closed", "open", Reason::FailuresInARow(3))]);
+    assert_eq!(reported(&heard), [("closed", "open", Reason::FailuresInARow(3))]);
     assert_eq!(breaker.stats().stale, 3, "the rest of the last burst");
 }
 
 #[test]
-fn whether_it_would_refuse_is_told_without_a_probe() {
+fn whether_it_would_refuse_is_reported_without_a_probe() {
     let (breaker, _) = watched(in_a_row(1));
     assert!(!breaker.refuses(at(0)));
     call(&breaker, Verdict::Failure, at(0));
@@ -169,7 +169,7 @@ fn a_share_of_failures_in_the_time_just_past_opens_it() {
     }
     call(&breaker, Verdict::Failure, at(199));
     let tally = Tally { calls: 4, failures: 2, slow: 0 };
-    assert_eq!(told(&heard), [("closed", "open", Reason::FailureRate(tally))]);
+    assert_eq!(reported(&heard), [("closed", "open", Reason::FailureRate(tally))]);
 }
 
 #[test]
@@ -185,12 +185,12 @@ fn a_share_of_slow_calls_opens_it_and_a_slow_probe_does_not_close_it() {
         call_lasting(&breaker, verdict, at(0), threshold);
     }
     let tally = Tally { calls: 4, failures: 1, slow: 3 };
-    assert_eq!(told(&heard), [("closed", "open", Reason::SlowRate(tally))]);
+    assert_eq!(reported(&heard), [("closed", "open", Reason::SlowRate(tally))]);
     assert_eq!(breaker.stats().slow, 3);
     call_lasting(&breaker, Verdict::Success, at(200), threshold);
     let expected =
         [("open", "half-open", Reason::TimeOver), ("half-open", "open", Reason::ProbeFailed)];
-    assert_eq!(told(&heard), expected);
+    assert_eq!(reported(&heard), expected);
 }
 
 #[test]
@@ -251,7 +251,7 @@ fn probes_are_limited_and_enough_successes_close_it() {
         ("open", "half-open", Reason::TimeOver),
         ("half-open", "closed", Reason::ProbesSucceeded(3)),
     ];
-    assert_eq!(told(&heard), expected);
+    assert_eq!(reported(&heard), expected);
 }
 
 #[test]
@@ -319,7 +319,7 @@ fn forced_states_stay_until_they_are_taken_back() {
         ("forced open", "forced closed", Reason::Forced),
         ("forced closed", "closed", Reason::Reset),
     ];
-    assert_eq!(told(&heard), expected, "what changes nothing is not told");
+    assert_eq!(reported(&heard), expected, "what changes nothing is not told");
     call(&breaker, Verdict::Failure, at(9));
     breaker.reset(at(10));
     assert_eq!(breaker.state(), State::Closed, "from open too");

@@ -251,7 +251,7 @@ fn the_important_go_first_and_within_a_class_who_came_first() {
 }
 
 #[test]
-fn nobody_overtakes_one_who_waits_in_its_class() {
+fn no_call_overtakes_one_who_waits_in_its_class() {
     let mut limiter = limiter(Config::fixed(1));
     let permit = admitted(limiter.arrive(1, NOW, || ""));
     queued(limiter.arrive(1, NOW, || "waits"));

@@ -33,7 +33,7 @@ fn the_first_round_trip_replaces_the_guess() {
 }
 
 #[test]
-fn a_peak_is_taken_at_once_and_let_go_by_time() {
+fn a_peak_is_taken_at_once_and_decays_over_time() {
     let cost = PeakEwma::new(config(1_000), Instant::ZERO);
     cost.observe(Duration::from_millis(2), at_ms(1));
     cost.observe(Duration::from_millis(100), at_ms(2));

@@ -175,8 +175,8 @@ mod tests {
             sorted.sort_unstable();
             let place = (sorted.len() as f64 * share).ceil() as usize;
             let exact = sorted[place - 1];
-            let told = latencies.percentile().expect("it is known").as_micros() as u64;
-            prop_assert!(told > exact && told <= exact + exact / SUB + 1, "{told}, not {exact}");
+            let reported = latencies.percentile().expect("it is known").as_micros() as u64;
+            prop_assert!(reported > exact && reported <= exact + exact / SUB + 1, "{reported}, not {exact}");
         }
     }
 }

@@ -165,8 +165,8 @@ proptest! {
             prop_assert_eq!(race.is_over(), open == 0);
             prop_assert!(!stopped || race.next_at().is_none());
             prop_assert!(race.copies() < copies_max || race.next_at().is_none());
-            let may_go_on = !stopped && open > 0 && race.copies() < copies_max;
-            prop_assert!(!may_go_on || race.next_at().is_some(), "a slow call is sent again");
+            let may_continue = !stopped && open > 0 && race.copies() < copies_max;
+            prop_assert!(!may_continue || race.next_at().is_some(), "a slow call is sent again");
         }
     }
 }

@@ -46,7 +46,7 @@ pub struct Shedder {
     /// Whether a call was admitted in it.
     came: bool,
     /// The time of the last reported delay.
-    told: Instant,
+    reported_at: Instant,
     /// The number of recent steps up: CoDel's count.
     count: u32,
     /// The time of the last increase.
@@ -101,7 +101,7 @@ impl Shedder {
             since: now,
             least: None,
             came: false,
-            told: now,
+            reported_at: now,
             count: 0,
             rose: now,
             due: 0,
@@ -116,7 +116,7 @@ impl Shedder {
         let before = self.top();
         // If an interval is over, this delay belongs to the new one.
         self.step(now);
-        self.told = now;
+        self.reported_at = now;
         self.least = match self.least {
             Some((seen, least)) if seen > class => Some((seen, least)),
             Some((seen, least)) if seen == class => Some((seen, least.min(delay))),
@@ -173,7 +173,7 @@ impl Shedder {
             (Some(least), _) if least * 2 >= self.config.0.target => self.hold(),
             // Calls arrived but none left the queue, so it is slow, which is no improvement. Only
             // for a while, because the calls may have bypassed the queue.
-            (None, true) if now.since(self.told) < interval * REMEMBERED => {}
+            (None, true) if now.since(self.reported_at) < interval * REMEMBERED => {}
             (Some(_) | None, _) => self.fall(1),
         }
         // There were no calls in the other intervals.

@@ -155,7 +155,7 @@ fn what_stands_again_soon_is_pressed_at_the_pace_that_helped() {
 }
 
 #[test]
-fn who_overtakes_the_queue_tells_nothing_of_it() {
+fn a_call_that_overtakes_the_queue_reports_no_delay() {
     let mut shedder = shedder(Config::default());
     for millis in 0..1_000 {
         shedder.observe(2, ms(30), at(millis));
@@ -190,7 +190,7 @@ fn a_queue_that_hardly_moves_is_shed() {
 /// Only one class reports its queueing delays. If it is shed completely, there are no reports any
 /// more, and it is tried again.
 #[test]
-fn a_class_that_is_shed_comes_back_though_others_go_on() {
+fn a_class_that_is_shed_comes_back_though_others_continue() {
     let mut shedder = shedder(Config::default());
     let mut admitted = 0;
     for now in 0..30_000 {

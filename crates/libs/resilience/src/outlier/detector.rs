@@ -169,7 +169,7 @@ impl<K: Ord + Clone> Detector<K> {
     ) -> Vec<Event<K>> {
         let mut events = Vec::new();
         for key in suspects {
-            if !self.has_room() {
+            if !self.has_capacity() {
                 break;
             }
             let config = &self.config;
@@ -188,7 +188,7 @@ impl<K: Ord + Clone> Detector<K> {
     }
 
     /// Whether another host can be ejected: according to A50's percentage, but always one.
-    fn has_room(&self) -> bool {
+    fn has_capacity(&self) -> bool {
         let (ejected, all) = (self.ejected() as u64, self.hosts.len() as u64);
         ejected == 0 || ejected * 100 < u64::from(self.config.0.max_ejection_percent) * all
     }

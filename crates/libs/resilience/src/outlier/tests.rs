@@ -167,7 +167,7 @@ fn a_missed_wake_up_is_made_up_for_by_the_sweep() {
 }
 
 #[test]
-fn a_run_without_room_must_be_failed_anew() {
+fn a_run_without_disk_space_must_be_failed_anew() {
     let mut bench = Bench::new(only_consecutive(), 10);
     let fail = |bench: &Bench, host: usize, times| {
         (0..times).for_each(|_| _ = bench.tallies[host].record(false));

@@ -173,8 +173,8 @@ impl RateLimiter {
     #[must_use]
     pub fn available(&self, now: Instant) -> u32 {
         let ahead = self.ahead.load(Relaxed).saturating_sub(now.as_nanos());
-        let room = self.config.reach().saturating_sub(ahead) / self.config.interval;
-        u32::try_from(room).unwrap_or(u32::MAX)
+        let capacity = self.config.reach().saturating_sub(ahead) / self.config.interval;
+        u32::try_from(capacity).unwrap_or(u32::MAX)
     }
 
     /// Whether it is idle, so that a new one would be equivalent.

@@ -66,7 +66,7 @@ fn reservations_are_in_order_and_within_the_bound() {
 }
 
 #[test]
-fn a_reservation_given_back_makes_room_where_it_was_the_last() {
+fn a_reservation_given_back_frees_capacity_if_it_was_the_last() {
     let limiter = limiter(1);
     let wait = Duration::from_secs(1);
     let [first, second, third] =

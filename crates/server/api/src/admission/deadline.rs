@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_waits_may_wait_for_ever() {
+    fn only_what_waits_may_wait_indefinitely() {
         let of = |kind| Deadline::of(None, kind, Instant::now());
         assert!(of(Kind::Read).is_some() && of(Kind::Change).is_some());
         assert!(of(Kind::Wait).is_none() && of(Kind::Stream).is_none());

@@ -215,7 +215,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_may_stay_open_is_shared_out_by_connection_and_says_so() {
+    fn what_may_stay_open_is_shared_out_by_connection_and_reported() {
         let quotas = Quotas::new(&Limits::default(), Metrics::new());
         let greedy = Caller::default();
         for (kind, class, share) in [

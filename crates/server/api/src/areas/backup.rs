@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_reader_that_is_too_slow_in_all_is_told_so() {
+    async fn a_reader_that_is_too_slow_in_all_is_notified() {
         let (queue, _reader) = Queue::new(1, None);
         let part = || Part::End(SnapshotEnd::default());
         let due = Instant::now();

@@ -176,7 +176,7 @@ mod tests {
     use quorate_types::Revision;
 
     #[test]
-    fn rows_are_told_as_registrations_and_removals() {
+    fn rows_are_reported_as_registrations_and_removals() {
         let instance = Instance {
             service: "api".to_owned(),
             instance_id: "a1".to_owned(),
@@ -197,7 +197,7 @@ mod tests {
             replaced: Revision::ZERO,
             prev: None,
         };
-        let told = watch_response(Update {
+        let response = watch_response(Update {
             items: vec![
                 change(ChangeKind::Put, 3, instance.encode_to_vec().into()),
                 change(ChangeKind::Delete, 4, Default::default()),
@@ -213,15 +213,15 @@ mod tests {
             checked_health: Health::Passing.into(),
             ..instance
         };
-        let first = &told.events[0];
+        let first = &response.events[0];
         assert_eq!((first.kind(), first.revision), (instance_event::Kind::Registered, 3));
         assert_eq!(first.instance, Some(serving));
         assert_eq!(
-            (told.events[1].kind(), told.events[1].revision),
+            (response.events[1].kind(), response.events[1].revision),
             (instance_event::Kind::Removed, 4)
         );
-        let removed = told.events[1].instance.as_ref().unwrap();
+        let removed = response.events[1].instance.as_ref().unwrap();
         assert_eq!((removed.service.as_str(), removed.instance_id.as_str()), ("api", "a1"));
-        assert!(told.caught_up);
+        assert!(response.caught_up);
     }
 }

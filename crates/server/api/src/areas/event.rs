@@ -143,7 +143,7 @@ async fn read_all(
     let of = Arc::new((stream, filters));
     let mut left = if limit == 0 { u64::MAX } else { limit };
     while left > 0 && from <= last && (from > 0 || !backwards) {
-        let Ok(room) = queue.reserve_read().await else { return Ok(()) };
+        let Ok(permit) = queue.reserve_read().await else { return Ok(()) };
         let count_max =
             usize::try_from(left).map_or(READ_EVENTS_MAX, |left| left.min(READ_EVENTS_MAX));
         let (read_of, start) = (Arc::clone(&of), from);
@@ -156,7 +156,7 @@ async fn read_all(
         events.retain(|event| order_in(&of.0, event) <= last);
         left = left.saturating_sub(events.len() as u64);
         if !events.is_empty() {
-            room.send(ReadResponse { events });
+            permit.send(ReadResponse { events });
         }
         if !more {
             break;

@@ -106,7 +106,7 @@ mod tests {
     use quorate_types::Revision;
 
     #[test]
-    fn rows_are_told_as_grants_and_releases() {
+    fn rows_are_reported_as_grants_and_releases() {
         let holder = Holder { fencing_token: 7, ..Default::default() };
         let lock = Lock { name: "jobs".to_owned(), holder: Some(holder), ..Default::default() };
         let change = |kind, revision, value| Change {
@@ -132,16 +132,16 @@ mod tests {
             fell_behind: false,
             fragment: false,
         };
-        let told = watch_response(update);
-        assert_eq!(told.revision, 9);
+        let response = watch_response(update);
+        assert_eq!(response.revision, 9);
         assert_eq!(
-            (told.events[0].kind(), told.events[0].revision),
+            (response.events[0].kind(), response.events[0].revision),
             (lock_event::Kind::Granted, 7)
         );
-        assert_eq!(told.events[0].lock, Some(lock));
-        assert_eq!(told.events[1].kind(), lock_event::Kind::Freed);
-        assert_eq!(told.events[1].revision, 8);
-        let freed = told.events[1].lock.as_ref().unwrap();
+        assert_eq!(response.events[0].lock, Some(lock));
+        assert_eq!(response.events[1].kind(), lock_event::Kind::Freed);
+        assert_eq!(response.events[1].revision, 8);
+        let freed = response.events[1].lock.as_ref().unwrap();
         assert_eq!((freed.name.as_str(), freed.holder.is_some()), ("jobs", false));
     }
 }

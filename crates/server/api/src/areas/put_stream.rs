@@ -133,7 +133,7 @@ struct PutStream<S> {
     /// The stream's id, from the first message.
     id: Option<Uuid>,
     /// Whether the client has received the stream's id.
-    told: bool,
+    id_sent: bool,
     /// The first put on this connection.
     first: u64,
     /// The number of the next put to receive.
@@ -161,7 +161,7 @@ where
             requests: Some(requests),
             responses,
             id: None,
-            told: false,
+            id_sent: false,
             first: 1,
             next: 1,
             waiting: VecDeque::new(),
@@ -183,7 +183,8 @@ where
             if self.window.is_empty() && self.requests.is_none() && !self.crowded {
                 return self.end;
             }
-            let room = self.waiting.len() < ENTRY_PUTS_MAX && self.waiting_bytes < ENTRY_BYTES_MAX;
+            let has_space =
+                self.waiting.len() < ENTRY_PUTS_MAX && self.waiting_bytes < ENTRY_BYTES_MAX;
             tokio::select! {
                 biased;
                 outcome = outcome(&mut self.window) => self.settle(outcome).await?,
@@ -194,7 +195,7 @@ where
                     self.finish(Err(refusal));
                 }
                 () = self.api.node.capacity(), if self.crowded => {}
-                request = next(&mut self.requests), if room => self.take(request),
+                request = next(&mut self.requests), if has_space => self.take(request),
             }
             self.take_ready().await;
         }
@@ -297,7 +298,7 @@ where
             }
             self.first = first.max(1);
             self.next = self.first;
-            self.told = named.is_some();
+            self.id_sent = named.is_some();
             self.id = Some(named.unwrap_or_else(quorate_runtime::random));
             return Ok(());
         }
@@ -394,7 +395,7 @@ where
         let again = overtook || unknown || reason == Reason::Overloaded;
         let serves = self.api.node.outages().current(Needs::CurrentState).is_none();
         if !again || !serves || since.elapsed() >= PATIENCE {
-            return Err(self.api.refused(self.told_of(refusal)));
+            return Err(self.api.refused(self.with_position(refusal)));
         }
         if !overtook {
             sleep_until(Instant::now() + RETRY_PAUSE).await;
@@ -408,7 +409,7 @@ where
     }
 
     /// Adds the stream's position to a refusal of the oldest entry.
-    fn told_of(&self, mut refusal: Refusal) -> Refusal {
+    fn with_position(&self, mut refusal: Refusal) -> Refusal {
         let entry = self.window.front().expect("it is still there");
         let acknowledged = entry.batch.first_sequence - 1;
         let state_says = matches!(refusal.reason(), Reason::PutStreamGap | Reason::SessionNotFound);
@@ -427,7 +428,7 @@ where
         let entry = self.window.pop_front().expect("its outcome came");
         self.window_bytes -= entry.bytes;
         self.acknowledged = true;
-        let id = self.id.filter(|_| !core::mem::replace(&mut self.told, true));
+        let id = self.id.filter(|_| !core::mem::replace(&mut self.id_sent, true));
         let first_sequence = done.first_sequence.min(entry.last_sequence() + 1);
         let response = PutStreamResponse {
             stream_id: id.map(|id| id.to_string()).unwrap_or_default(),

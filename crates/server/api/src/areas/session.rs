@@ -66,11 +66,11 @@ async fn keep_alive(
     let (line, mut answers) = mpsc::channel::<Answer>(RENEWALS_MAX);
     let take = async move {
         while let Some(request) = requests.next().await {
-            let Ok(room) = line.reserve().await else { break };
+            let Ok(permit) = line.reserve().await else { break };
             let (answer, receiver) = oneshot::channel();
             let (api, request) = (Arc::clone(&api), request?);
             tokio::spawn(async move { answer.send(renew(&api, request).await) });
-            room.send(receiver);
+            permit.send(receiver);
         }
         drop(line);
         Ok(())

@@ -89,7 +89,7 @@ async fn find_without_here(others: &Others, call: &Call) -> Option<Result<RangeR
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_read_that_could_only_wait_is_passed_on_at_once() {
+async fn a_read_that_could_only_wait_is_forwarded_at_once() {
     let (others, began) = (Others::new(true, vec![given()]), Instant::now());
     let found = find_without_here(&others, &call()).await.expect("an answer");
     assert_eq!(found.expect("not a refusal"), answer());
@@ -99,7 +99,7 @@ async fn a_read_that_could_only_wait_is_passed_on_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_read_that_waits_for_long_is_passed_on_although_nothing_seems_wrong() {
+async fn a_read_that_waits_for_long_is_forwarded_although_nothing_seems_wrong() {
     for (left, patience) in [(None, PATIENCE), (Some(100), Duration::from_millis(50))] {
         let (others, began) = (Others::new(false, vec![given()]), Instant::now());
         let deadline = left.map(|left| began + Duration::from_millis(left));
@@ -111,7 +111,7 @@ async fn a_read_that_waits_for_long_is_passed_on_although_nothing_seems_wrong() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_read_is_never_passed_on_twice() {
+async fn a_read_is_never_forwarded_twice() {
     let call = Call { principal: Principal::Node(quorate_types::NodeId::new(2)), ..call() };
     let needed = Others::new(true, vec![given()]);
     let refused = find_without_here(&needed, &call).await.expect("at once").expect_err("refused");
@@ -124,7 +124,7 @@ async fn a_read_is_never_passed_on_twice() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn where_nobody_else_can_say_this_node_refuses_as_ever() {
+async fn if_no_other_node_can_respond_this_node_refuses_as_ever() {
     let others = Others::new(true, Vec::new());
     let here = async {
         sleep_until(Instant::now() + Duration::from_secs(2)).await;

@@ -86,24 +86,27 @@ fn message(sent: usize, size: usize) -> Request<Body> {
 }
 
 #[tokio::test]
-async fn a_request_is_counted_from_its_prefix_until_it_is_answered() {
+async fn a_request_is_counted_as_far_as_it_has_arrived_until_it_is_answered() {
     let node = Node::new();
     let read = async |sent, size| {
         let (request, held) = node.buffers(PUT).count_request(message(sent, size));
         let mut body = request.into_body();
-        let frame = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await;
-        frame.expect("a frame").map(|_| (body, held))
+        (body.receive().await, body, held)
     };
-    let (stream, _) = read(0, 100_000).await.expect("there is memory");
+    let announced = read(0, 200_000).await;
+    assert_eq!(node.buffered(), 0);
+    let (cut, stream, _) = read(100_000, 200_000).await;
+    assert_eq!(cut.expect_err("half is missing").code(), Code::Internal);
     assert_eq!(node.buffered(), PREFIX_BYTES + 100_000);
-    let (_, handler) = read(100_000, 100_000).await.expect("there is memory");
+    let (whole, _, handler) = read(100_000, 100_000).await;
+    whole.expect("there is memory");
     assert_eq!(node.buffered(), 2 * (PREFIX_BYTES + 100_000));
-    let refused = read(0, 100_000).await.expect_err("more than a quarter");
+    let refused = read(100_000, 100_000).await.0.expect_err("more than a quarter");
     assert_eq!(
         (refused.code(), reason(&refused)),
         (Code::ResourceExhausted, Some(Reason::Overloaded))
     );
-    drop((stream, handler));
+    drop((announced, stream, handler));
     assert_eq!(node.buffered(), 0);
 }
 
@@ -125,7 +128,7 @@ async fn a_call_steps_aside_before_a_large_message_is_decoded_and_before_its_han
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_nobody_reads_of_an_answer_is_freed_at_its_deadline() {
+async fn the_unread_part_of_a_response_is_freed_at_its_deadline() {
     let node = Node::new();
     let mut answer = node.answer(RANGE, 200_000);
     let first = next(&mut answer).await.expect("a piece");

@@ -111,7 +111,7 @@ async fn hang(_: Request) -> Response {
 }
 
 #[tokio::test]
-async fn an_expired_deadline_is_never_told_as_cancelled() {
+async fn an_expired_deadline_is_never_reported_as_cancelled() {
     let node = Node::new(Limits::default(), hang);
     let server = serve(&node).await;
     let mut calls = tokio::task::JoinSet::new();

@@ -45,7 +45,7 @@ fn with(rules: impl IntoIterator<Item = Rule>) -> LinkFaults {
 #[test]
 fn without_a_rule_everything_passes() {
     let mut faults = with([]);
-    assert_eq!(faults.judge(at(1), APPEND), Fate::Passes);
+    assert_eq!(faults.judge(at(1), APPEND), Action::Passes);
     assert!(faults.counts().is_empty());
 }
 
@@ -53,14 +53,14 @@ fn without_a_rule_everything_passes() {
 fn a_rule_concerns_its_peer_its_way_and_its_kinds() {
     let kinds = BTreeSet::from([Kind::Append]);
     let mut faults = with([Rule { drop: all(), kinds, ..rule() }]);
-    assert_eq!(faults.judge(at(1), APPEND), Fate::Lost);
+    assert_eq!(faults.judge(at(1), APPEND), Action::Lost);
     let others = [
         Line::to(PEER, Kind::Heartbeat),
         Line::from(PEER, Kind::Append),
         Line::to(NodeId::new(3), Kind::Append),
     ];
     for line in others {
-        assert_eq!(faults.judge(at(1), line), Fate::Passes, "{line:?}");
+        assert_eq!(faults.judge(at(1), line), Action::Passes, "{line:?}");
     }
     assert_eq!(faults.counts()[&APPEND].dropped, 1);
     assert_eq!(faults.counts().len(), 1);
@@ -69,23 +69,23 @@ fn a_rule_concerns_its_peer_its_way_and_its_kinds() {
 #[test]
 fn a_rule_ends_with_its_lease_and_its_counts_stay() {
     let mut faults = with([Rule { drop: all(), ..rule() }]);
-    assert_eq!(faults.judge(at(999), APPEND), Fate::Lost);
+    assert_eq!(faults.judge(at(999), APPEND), Action::Lost);
     assert_eq!(faults.rules(at(999))[0].2, Duration::from_millis(1));
-    assert_eq!(faults.judge(at(1_000), APPEND), Fate::Passes);
+    assert_eq!(faults.judge(at(1_000), APPEND), Action::Passes);
     assert!(faults.rules(at(1_000)).is_empty());
     assert_eq!(faults.counts()[&APPEND].dropped, 1);
 }
 
 #[test]
 fn a_share_of_messages_is_lost_the_same_ones_for_one_seed() {
-    let fates = |seed| {
+    let actions = |seed| {
         let mut faults = with([Rule { drop: half(), seed, ..rule() }]);
-        (0..1_000).map(|_| faults.judge(at(1), APPEND) == Fate::Lost).collect::<Vec<_>>()
+        (0..1_000).map(|_| faults.judge(at(1), APPEND) == Action::Lost).collect::<Vec<_>>()
     };
-    let lost = fates(1).into_iter().filter(|lost| *lost).count();
+    let lost = actions(1).into_iter().filter(|lost| *lost).count();
     assert!((400..600).contains(&lost), "{lost} of 1000");
-    assert_eq!(fates(1), fates(1));
-    assert_ne!(fates(1), fates(2));
+    assert_eq!(actions(1), actions(1));
+    assert_ne!(actions(1), actions(2));
 }
 
 #[test]
@@ -94,7 +94,7 @@ fn late_messages_keep_their_order() {
     let mut faults = with([Rule { delay, jitter, ..rule() }]);
     let mut last = at(0);
     for now in 1..200 {
-        let Fate::Held { copies, in_order: true } = faults.judge(at(now), FORWARD) else {
+        let Action::Held { copies, in_order: true } = faults.judge(at(now), FORWARD) else {
             panic!("it was not held");
         };
         assert_eq!(copies.len(), 1);
@@ -110,13 +110,13 @@ fn late_messages_are_due_when_their_rule_ends() {
     let mut faults = with([Rule { delay: Duration::from_secs(2), ..rule() }]);
     assert_eq!(
         faults.judge(at(1), FORWARD),
-        Fate::Held { copies: vec![at(1_000)], in_order: true }
+        Action::Held { copies: vec![at(1_000)], in_order: true }
     );
     assert_eq!(
         faults.judge(at(999), FORWARD),
-        Fate::Held { copies: vec![at(1_000)], in_order: true }
+        Action::Held { copies: vec![at(1_000)], in_order: true }
     );
-    assert_eq!(faults.judge(at(1_000), FORWARD), Fate::Passes);
+    assert_eq!(faults.judge(at(1_000), FORWARD), Action::Passes);
 }
 
 #[test]
@@ -124,8 +124,8 @@ fn only_messages_of_raft_come_twice_and_out_of_order() {
     let mut faults = with([Rule { duplicate: all(), reorder: half(), ..rule() }]);
     let (mut twice, mut overtaken) = (0, 0);
     for now in 1..100 {
-        assert_eq!(faults.judge(at(now), FORWARD), Fate::Passes);
-        let Fate::Held { copies, in_order } = faults.judge(at(now), APPEND) else {
+        assert_eq!(faults.judge(at(now), FORWARD), Action::Passes);
+        let Action::Held { copies, in_order } = faults.judge(at(now), APPEND) else {
             panic!("it was not held");
         };
         twice += usize::from(copies.len() == 2);
@@ -144,7 +144,7 @@ fn a_cut_lets_nothing_through_and_is_seen_as_one() {
     let mut faults = with([Rule { cut: true, ..rule() }]);
     assert!(faults.is_cut(at(1), PEER, Way::To));
     assert!(!faults.is_cut(at(1), PEER, Way::From));
-    assert_eq!(faults.judge(at(1), FORWARD), Fate::Lost);
+    assert_eq!(faults.judge(at(1), FORWARD), Action::Lost);
     assert_eq!((faults.counts()[&FORWARD].cut, faults.counts()[&FORWARD].dropped), (1, 0));
     faults.count_cut(PEER, Way::To);
     assert_eq!(faults.counts()[&Line::to(PEER, Kind::Control)].cut, 1);
@@ -158,11 +158,11 @@ fn rules_are_cleared_by_number_or_all_at_once() {
     let left: Vec<_> = faults.rules(at(1)).into_iter().map(|(number, ..)| number).collect();
     assert_eq!(left, [1, 3]);
     assert_eq!(faults.clear(at(1), &[]), 2);
-    assert_eq!(faults.judge(at(1), APPEND), Fate::Passes);
+    assert_eq!(faults.judge(at(1), APPEND), Action::Passes);
 }
 
 #[test]
-fn there_is_room_for_so_many_rules_and_no_more() {
+fn the_number_of_rules_is_bounded() {
     let mut faults = LinkFaults::default();
     for _ in 0..RULES_MAX {
         assert!(faults.add(at(0), Rule { drop: all(), ..rule() }, LEASE_MAX).is_some());

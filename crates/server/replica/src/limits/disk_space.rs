@@ -2,7 +2,7 @@
 //!
 //! `disk_guard.rs` measures it. Free space within the state's own file counts, because the store
 //! reuses it before the file grows. But it never counts for everything, because the log needs space
-//! too (`docs/decisions/0007-room-on-the-disk.md`).
+//! too (`docs/decisions/0007-disk-space.md`).
 
 use std::{
     collections::BTreeMap,
@@ -21,7 +21,7 @@ use quorate_proto::{
     command::v1::{Command, Reason, Refusal, command},
     refusal,
 };
-use quorate_state_machine::{limit_deletion, properties};
+use quorate_state_machine::{limit_deletion, properties, uses_reserve};
 use quorate_types::{Duration, Instant, NodeId};
 
 /// How often it measures the free space in the state's file while that matters; this persists the
@@ -34,6 +34,9 @@ const DELETION_MARGIN_BYTES: u64 = 512 << 20;
 const DELETION_BYTES_MIN: u64 = 2 << 20;
 /// The most additional free space that is required before writes are accepted again.
 const CLEAR_BYTES_MAX: u64 = 16 << 20;
+
+/// A larger reserve counts as this one for commands that may use it.
+const RESERVE_BYTES_MAX: u64 = 256 << 20;
 
 /// A disk with too little free space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,12 +52,21 @@ pub struct Shortage {
 }
 
 impl Shortage {
+    /// Whether a command is rejected. Fetches and changes of health continue at first, so that
+    /// consumers can drain the streams that are to be trimmed.
+    fn rejects(&self, op: &command::Op) -> bool {
+        let floor = self.needed.min(RESERVE_BYTES_MAX) * 3 / 4;
+        properties(op).needs_space
+            || (uses_reserve(op) && self.free.saturating_add(self.reusable) < floor)
+    }
+
     /// The refusal for commands that need space.
     pub(crate) fn refusal(&self) -> Refusal {
         let sentence = format!(
             "node {} has {} bytes left on its disk and needs {}: trim or delete streams, delete \
-             keys and run `quorate kv compact` with the revision of the deletion, or free disk \
-             space there; reads, renewals and deletions still work",
+             keys and run `quorate kv compact` with the revision of the deletion, delete \
+             documents or instances and run `quorate cluster compact`, or free disk space there; \
+             reads, renewals and deletions still work",
             self.node,
             self.free.saturating_add(self.reusable),
             self.needed
@@ -91,15 +103,15 @@ pub(crate) struct Shortages {
 }
 
 impl Shortages {
-    fn any(&self) -> Option<&Shortage> {
-        self.own.as_ref().or_else(|| self.heard.values().map(|(shortage, _)| shortage).next())
+    fn all(&self) -> impl Iterator<Item = &Shortage> {
+        self.own.iter().chain(self.heard.values().map(|(shortage, _)| shortage))
     }
 
     /// The refusal for a command that needs space while any node has too little.
     pub(crate) fn refuse(&self, command: &Bytes) -> Option<Refusal> {
-        let shortage = self.any()?;
+        self.all().next()?;
         let op = Command::decode(command.clone()).ok()?.op?;
-        properties(&op).needs_space.then(|| shortage.refusal())
+        self.all().find(|shortage| shortage.rejects(&op)).map(Shortage::refusal)
     }
 
     /// The command to propose: with the lowest limit of all nodes, if it deletes keys.
@@ -171,7 +183,7 @@ impl Seen {
             return Err(refusal(Reason::NoQuorum, message));
         }
         match &*self.shortage.load() {
-            Some(shortage) if properties(op).needs_space => Err(shortage.refusal()),
+            Some(shortage) if shortage.rejects(op) => Err(shortage.refusal()),
             _ => Ok(()),
         }
     }
@@ -276,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn room_inside_the_state_counts_but_the_log_needs_some_outside() {
+    fn space_inside_the_state_counts_but_the_log_needs_some_outside() {
         let mut guard = guard();
         assert_eq!(guard.look(at(1), NEEDED / 2, || NEEDED), None);
         let asked_again = || panic!("the answer is kept for a while");

@@ -47,7 +47,7 @@ impl Replica {
         self.introduce(now, time, jobs);
         self.watch_applier(now, jobs);
         if let Some(leader) = self.status.leader {
-            let is_far = self.lag.observe(now, self.applied, self.raft.group_commit());
+            let is_far = self.lag.observe(now, self.applied, self.raft.known_commit());
             let is_stalled = self.service.outage.is_some();
             self.is_far_behind = (is_far || is_stalled) && leader != self.config.raft.id;
         }

@@ -28,6 +28,7 @@ impl Outage {
         match self {
             Self::NoLeader => "has known no leader for several election timeouts",
             Self::Stalled => "lacks committed entries and does not catch up",
+            Self::Unheard => "hears its leader, and cannot reach it",
         }
     }
 }
@@ -58,7 +59,9 @@ impl Replica {
         let limit = limit.max(self.config.patience);
         service.leaderless_since =
             self.status.leader.is_none().then(|| service.leaderless_since.unwrap_or(now));
-        let lacks = self.applied < self.raft.group_commit();
+        service.unheard_since =
+            self.raft.is_unheard().then(|| service.unheard_since.unwrap_or(now));
+        let lacks = self.applied < self.raft.known_commit();
         let unmoved = service.behind.filter(|&(_, applied)| applied == self.applied);
         service.behind = lacks.then(|| unmoved.unwrap_or((now, self.applied)));
         // A leader whose state machine has stalled hands over instead (`duties.rs`).
@@ -66,6 +69,12 @@ impl Replica {
             && service.behind.is_some_and(|(since, _)| now.since(since) >= limit.max(STALL_MAX));
         let outage = match service.leaderless_since {
             Some(since) if now.since(since) >= limit => Some(Outage::NoLeader),
+            _ if service
+                .unheard_since
+                .is_some_and(|since| now.since(since) >= limit.max(STALL_MAX)) =>
+            {
+                Some(Outage::Unheard)
+            }
             _ => is_stalled.then_some(Outage::Stalled),
         };
         if core::mem::replace(&mut service.outage, outage) != outage
@@ -81,7 +90,7 @@ impl Replica {
     fn end_calls(&mut self, now: Instant, outage: Outage, jobs: &mut Jobs) {
         let ended = self.calls.take(|call, _| {
             let needs_state = matches!(call.kind, CallKind::Propose { .. });
-            !is_internal(call.sequence) && (needs_state || outage == Outage::NoLeader)
+            !is_internal(call.sequence) && (needs_state || outage != Outage::Stalled)
         });
         let mut unknown = Vec::new();
         for (call, stage) in ended {

@@ -53,7 +53,7 @@ impl Replica {
         }
         match self.status.leader {
             Some(_) if self.status.role == RoleKind::Leader => self.call_here(now, time, jobs),
-            Some(leader) if leader != self.config.raft.id => self.pass_on(leader, jobs),
+            Some(leader) if leader != self.config.raft.id => self.forward_to_leader(leader, jobs),
             _ => {}
         }
     }
@@ -98,7 +98,7 @@ impl Replica {
         self.step(now, Input::Read { ticket }, jobs);
     }
 
-    fn pass_on(&mut self, leader: NodeId, jobs: &mut Jobs) {
+    fn forward_to_leader(&mut self, leader: NodeId, jobs: &mut Jobs) {
         let term = self.status.term;
         let mut batch = ForwardRequest::default();
         let mut bytes = 0;

@@ -296,7 +296,7 @@ fn a_late_refusal_of_an_earlier_attempt_does_not_repeat_a_call() {
     let result = Some(answer::Result::Refusal(refusal));
     let answers = vec![Answer { sequence: write, result, expected_term: 0 }];
     let response = ForwardResponse { answers };
-    world.tell(follower, Event::Answered { from: leader, response });
+    world.input(follower, Event::Answered { from: leader, response });
     world.pass_for(Duration::from_millis(100));
     world.cut.clear();
     world.outcome(follower, write);
@@ -308,7 +308,7 @@ fn a_late_refusal_of_an_earlier_attempt_does_not_repeat_a_call() {
 }
 
 #[test]
-fn a_write_lost_on_its_way_to_a_leader_that_stays_ends_as_unknown() {
+fn a_write_lost_in_flight_to_a_leader_that_stays_ends_as_unknown() {
     let mut world = World::new();
     let leader = world.wait_for_leader();
     let [follower, _] = world.others(leader);
@@ -316,20 +316,20 @@ fn a_write_lost_on_its_way_to_a_leader_that_stays_ends_as_unknown() {
     world.swallow = true;
     world.pass();
     world.swallow = false;
-    world.tell(follower, Event::ForwardBroken { leader });
+    world.input(follower, Event::ForwardBroken { leader });
     world.until("it is answered", |world| world.nodes[&follower].replies.contains_key(&write));
     assert_eq!(refused(&world, follower, write).reason(), Reason::OutcomeUnknown);
 }
 
 #[test]
-fn a_grant_that_nobody_took_is_given_back() {
+fn an_unclaimed_grant_is_given_back() {
     let mut world = World::new();
     let leader = world.wait_for_leader();
     let [holder, _] = world.others(leader);
     world.granted(holder);
     let sequence = world.sequence;
     // The outcome was settled, and the caller went away before it looked.
-    world.tell(holder, world.abandoned(holder, sequence, "l"));
+    world.input(holder, world.abandoned(holder, sequence, "l"));
     let soon = world.now.after(Duration::from_secs(1));
     world.until("it is free", |world| world.lock(leader).holder.is_none());
     assert!(world.now < soon, "not by its TTL");
@@ -415,7 +415,7 @@ fn the_waiters_of_a_node_that_stops_keep_their_positions_for_their_retries() {
         world.until("it waits", |world| waiting(world) == 3);
 
         world.nodes.get_mut(&stopping).expect("three nodes").gone.insert(first);
-        world.tell(stopping, Event::Leaving);
+        world.input(stopping, Event::Leaving);
         world.until("who has no request id leaves", |world| waiting(world) == 2);
         for call in [nameless, first] {
             assert_eq!(refused(&world, stopping, call).reason(), Reason::Draining);
@@ -445,7 +445,7 @@ fn the_waiters_of_a_node_that_stops_keep_their_positions_for_their_retries() {
 }
 
 #[test]
-fn while_any_node_is_short_of_room_nothing_that_grows_is_proposed() {
+fn while_any_node_is_short_of_disk_space_nothing_that_grows_is_proposed() {
     let mut world = World::new();
     let leader = world.wait_for_leader();
     let [short, other] = world.others(leader);
@@ -453,7 +453,7 @@ fn while_any_node_is_short_of_room_nothing_that_grows_is_proposed() {
     assert!(matches!(world.outcome(short, written), outcome::Result::Put(_)));
     let session = world.session(other);
     let shortage = Shortage { node: short, free: 5, reusable: 2, needed: 9 };
-    world.tell(short, Event::Space(Some(shortage)));
+    world.input(short, Event::Space(Some(shortage)));
     world.pass_for(Duration::from_millis(50));
     for on in [leader, short, other] {
         let index = world.nodes[&leader].replica.status().last;
@@ -474,20 +474,20 @@ fn while_any_node_is_short_of_room_nothing_that_grows_is_proposed() {
         let range = DeleteRangeRequest { key: "a".into(), ..Default::default() };
         let deleted = world.propose(on, command::Op::DeleteRange(range));
         assert!(matches!(world.outcome(on, deleted), outcome::Result::DeleteRange(_)));
-        world.tell(short, Event::Space(Some(shortage)));
+        world.input(short, Event::Space(Some(shortage)));
     }
     let renewal = world.call(other, CallKind::Renew { session });
     world.until("it is renewed", |world| {
         matches!(world.nodes[&other].replies.get(&renewal), Some(Reply::Renewed(_)))
     });
-    world.tell(short, Event::Space(None));
+    world.input(short, Event::Space(None));
     world.pass_for(Duration::from_millis(50));
     let written = world.propose(other, put("b", "2"));
     assert!(matches!(world.outcome(other, written), outcome::Result::Put(_)));
 }
 
 #[test]
-fn a_node_that_falls_silent_holds_up_nobody_and_a_new_leader_is_told() {
+fn a_node_that_falls_silent_blocks_no_call_and_a_new_leader_is_reported() {
     let mut world = World::new();
     let leader = world.wait_for_leader();
     let [short, other] = world.others(leader);
@@ -504,7 +504,7 @@ fn a_node_that_falls_silent_holds_up_nobody_and_a_new_leader_is_told() {
     world.until("another leads", |world| world.leader().is_some_and(|id| id != leader));
     let next = world.leader().expect("it leads");
     let last = if next == short { other } else { short };
-    world.tell(last, Event::Space(Some(Shortage { node: last, ..shortage })));
+    world.input(last, Event::Space(Some(Shortage { node: last, ..shortage })));
     world.pass_for(Duration::from_millis(50));
     assert!(refused(&mut world, next));
     world.nodes.get_mut(&leader).expect("three").up = true;
@@ -530,7 +530,7 @@ fn a_voter_catches_up_in_its_reserve_without_stopping_writes_and_keeps_the_last_
         world.restart(short, false);
         let shortage = Shortage { node: short, free, reusable: 0, needed: 256 << 20 };
         for _ in 0..3 {
-            world.tell(short, Event::Space(Some(shortage)));
+            world.input(short, Event::Space(Some(shortage)));
             world.pass_for(Duration::from_secs(1));
             write(&mut world, put("b", "1"));
         }

@@ -50,17 +50,17 @@ mod tests {
 
     #[test]
     fn a_change_is_answered_with_what_it_replaced() {
-        let told = WatchResponse::from(update(ChangeKind::Put, 0));
-        assert_eq!((told.revision, told.caught_up, told.fell_behind), (6, false, true));
-        assert_eq!((told.events[0].kind(), told.fragment), (Kind::Put, false));
-        assert_eq!(told.events[0].prev_kv.as_ref().map(|kv| kv.mod_revision), Some(4));
-        let told = WatchResponse::from(update(ChangeKind::Delete, 0));
-        assert_eq!(told.events[0].kind(), Kind::Delete);
+        let response = WatchResponse::from(update(ChangeKind::Put, 0));
+        assert_eq!((response.revision, response.caught_up, response.fell_behind), (6, false, true));
+        assert_eq!((response.events[0].kind(), response.fragment), (Kind::Put, false));
+        assert_eq!(response.events[0].prev_kv.as_ref().map(|kv| kv.mod_revision), Some(4));
+        let response = WatchResponse::from(update(ChangeKind::Delete, 0));
+        assert_eq!(response.events[0].kind(), Kind::Delete);
     }
 
     #[test]
     fn a_part_of_a_revision_names_the_revision_before_as_the_last_whole_one() {
-        let told = WatchResponse::from(update(ChangeKind::Put, 1));
-        assert_eq!((told.revision, told.fragment), (5, true));
+        let response = WatchResponse::from(update(ChangeKind::Put, 1));
+        assert_eq!((response.revision, response.fragment), (5, true));
     }
 }

@@ -126,7 +126,7 @@ impl<S: Source + Send + Sync + 'static> Cursor<S> {
             }
             let step = self.core.step(&head);
             let found = self.find_live_end(head).await;
-            self.tell_place();
+            self.report_position();
             match step {
                 Step::Deliver(update) => return Ok(update),
                 Step::Wait if found => {}
@@ -141,7 +141,7 @@ impl<S: Source + Send + Sync + 'static> Cursor<S> {
                     let piece = read_history(self.core.source().clone(), after).await?;
                     self.find_live_end(head).await;
                     let update = self.core.take_history(piece);
-                    self.tell_place();
+                    self.report_position();
                     if let Some(update) = update {
                         return Ok(update);
                     }
@@ -153,7 +153,7 @@ impl<S: Source + Send + Sync + 'static> Cursor<S> {
     /// Brings the position up to date after a call of [`Cursor::next`] was dropped.
     pub(super) fn skip_quiet(&mut self) {
         self.core.skip_quiet();
-        self.tell_place();
+        self.report_position();
     }
 
     /// Waits for the memory for one update that is read from the state.
@@ -163,7 +163,7 @@ impl<S: Source + Send + Sync + 'static> Cursor<S> {
         }
     }
 
-    fn tell_place(&self) {
+    fn report_position(&self) {
         if let Some(reader) = &self.reader {
             reader.at(S::number(self.core.place()));
         }

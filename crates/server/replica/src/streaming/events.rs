@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_starts_at_its_version_also_where_that_is_still_to_come() {
+    fn a_stream_starts_at_its_version_even_if_that_is_still_to_come() {
         assert_eq!(gathered("a", 0, 2, 10_000), (vec![4], 5, false));
         assert_eq!(gathered("a", 0, 9, 10_000), (vec![], 5, false));
     }

@@ -103,7 +103,7 @@ mod tests {
     use quorate_net::{Caller, Quota, Resource};
 
     #[tokio::test(start_paused = true)]
-    async fn readers_that_stand_still_hold_a_bounded_part_of_the_state() {
+    async fn stalled_readers_hold_a_bounded_part_of_the_state() {
         let quota = Quota::new(Resource::Queued, 16 * READ_BYTES);
         let caller = Caller::default();
         let stream = || Queue::<u64>::new(2, Some(quota.of(Some(&caller))));

@@ -137,7 +137,7 @@ pub struct CursorCore<S: Source> {
     /// Whether it reads the feed instead of history.
     live: bool,
     /// Whether the reader was notified that it is at the live end.
-    told: bool,
+    notified: bool,
     /// The position that it must reach for this notice, confirmed by a quorum since it began to
     /// catch up.
     confirmed: Option<FeedHead>,
@@ -156,7 +156,7 @@ impl<S: Source> CursorCore<S> {
             installs: head.installs,
             place: after,
             live: false,
-            told: false,
+            notified: false,
             confirmed: None,
             fell_behind: false,
             reported: S::number(after),
@@ -167,7 +167,7 @@ impl<S: Source> CursorCore<S> {
     /// Starts after a position that the reader already knows to be the live end.
     #[must_use]
     pub fn caught_up(source: S, head: &FeedHead, after: S::Place) -> Self {
-        Self { live: true, told: true, ..Self::catching_up(source, head, after) }
+        Self { live: true, notified: true, ..Self::catching_up(source, head, after) }
     }
 
     /// Whether to ask a quorum for the end of the log. Until [`CursorCore::confirm`] has the
@@ -175,7 +175,7 @@ impl<S: Source> CursorCore<S> {
     /// off.
     #[must_use]
     pub const fn wants_confirmation(&self) -> bool {
-        !self.told && self.confirmed.is_none()
+        !self.notified && self.confirmed.is_none()
     }
 
     /// Sets the answer: at `head`, this node has everything that was committed when the quorum was
@@ -248,7 +248,7 @@ impl<S: Source> CursorCore<S> {
         if self.reaches_live_end() {
             return Step::Deliver(self.update(Vec::new()));
         }
-        if self.told && self.sleeper.is_none() {
+        if self.notified && self.sleeper.is_none() {
             self.sleeper = self.source.sleep(self.place);
         }
         Step::Wait
@@ -259,8 +259,8 @@ impl<S: Source> CursorCore<S> {
     pub fn take_history(&mut self, piece: Piece<S>) -> Option<Update<S>> {
         self.place = piece.place;
         self.live = !piece.more;
-        let tells = self.reaches_live_end() || !piece.items.is_empty() || self.progressed();
-        tells.then(|| self.update(piece.items))
+        let reports = self.reaches_live_end() || !piece.items.is_empty() || self.progressed();
+        reports.then(|| self.update(piece.items))
     }
 
     /// The next update, for callers that may block while history is read; `None` if there is
@@ -298,7 +298,7 @@ impl<S: Source> CursorCore<S> {
 
     fn update(&mut self, items: Vec<S::Item>) -> Update<S> {
         let caught_up = self.reaches_live_end();
-        self.told |= caught_up;
+        self.notified |= caught_up;
         let fell_behind = mem::take(&mut self.fell_behind);
         self.reported = S::number(self.place);
         let fragment = S::splits_step(self.place);
@@ -318,15 +318,15 @@ impl<S: Source> CursorCore<S> {
         if planted(Planted::CaughtUpWithoutQuorum) {
             confirmed = true;
         }
-        self.live && !self.told && confirmed && !S::splits_step(self.place)
+        self.live && !self.notified && confirmed && !S::splits_step(self.place)
     }
 
     fn fall_behind(&mut self) {
         self.sleeper = None;
         self.fell_behind |= self.live;
         self.live = false;
-        if self.told {
-            (self.told, self.confirmed) = (false, None);
+        if self.notified {
+            (self.notified, self.confirmed) = (false, None);
         }
     }
 }

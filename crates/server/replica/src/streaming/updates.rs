@@ -132,7 +132,7 @@ async fn deliver_paced<S: Source + Send + Sync + 'static, R: Send>(
 ) -> Result<(), Refusal> {
     let mut progress = interval_at(Instant::now() + pace, pace);
     progress.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut told = cursor.place();
+    let mut reported = cursor.place();
     cursor.memory.clone_from(&queue.memory);
     loop {
         let Ok(mut slot) = queue.reserve().await else { return Ok(()) };
@@ -143,7 +143,7 @@ async fn deliver_paced<S: Source + Send + Sync + 'static, R: Send>(
                 _ = progress.tick(), if live => {
                     cursor.skip_quiet();
                     let place = cursor.place();
-                    if cursor.is_live() && place != told {
+                    if cursor.is_live() && place != reported {
                         break Update {
                             items: Vec::new(),
                             place,
@@ -155,7 +155,7 @@ async fn deliver_paced<S: Source + Send + Sync + 'static, R: Send>(
                 }
             }
         };
-        told = update.place;
+        reported = update.place;
         if update.fell_behind {
             metrics.record_fell_behind();
         }

@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn log_time_that_is_ahead_goes_on_at_half_speed_until_the_clocks_have_caught_up() {
+    fn log_time_that_is_ahead_continues_at_half_speed_until_the_clocks_have_caught_up() {
         let mut clock = LogClock::default();
         assert_eq!(clock.turn(at(0), time(100), time(160)), time(160));
         assert_eq!(clock.turn(at(20), time(120), time(160)), time(170));

@@ -26,7 +26,7 @@ const TERM: u64 = 3;
 
 /// The outcome of a call.
 #[derive(Clone, Debug, PartialEq)]
-enum Told {
+enum Reply {
     Granted(&'static str),
     Again(AcquireResponse),
     Refused(Reason),
@@ -46,7 +46,7 @@ struct Party {
 struct LockState {
     holder: Option<(Party, u64)>,
     /// The calls that received the grant and were not cancelled.
-    told: Vec<u64>,
+    reported: Vec<u64>,
     line: Vec<Party>,
 }
 
@@ -59,7 +59,7 @@ struct Model {
     waiting: BTreeSet<u64>,
     answers: BTreeMap<usize, AcquireResponse>,
     tokens: BTreeMap<&'static str, u64>,
-    told: BTreeMap<u64, Told>,
+    reported: BTreeMap<u64, Reply>,
     /// Grants of this entry whose tokens the machine has yet to name.
     granted: Vec<&'static str>,
 }
@@ -73,8 +73,8 @@ impl Model {
         assert!(self.lock(name).holder.is_none(), "rules L1, L3: only a free lock is granted");
         assert!(!self.granted.contains(&name), "an entry grants a name once");
         self.waiting.remove(&party.session);
-        self.told.insert(party.call, Told::Granted(name));
-        self.lock(name).told = vec![party.call];
+        self.reported.insert(party.call, Reply::Granted(name));
+        self.lock(name).reported = vec![party.call];
         self.lock(name).holder = Some((party, 0));
         self.granted.push(name);
     }
@@ -92,7 +92,7 @@ impl Model {
             let line = core::mem::take(&mut self.lock(name).line);
             for party in line {
                 if sessions.contains(&party.session) {
-                    self.told.insert(party.call, Told::Refused(Reason::SessionNotFound));
+                    self.reported.insert(party.call, Reply::Refused(Reason::SessionNotFound));
                 } else {
                     self.lock(name).line.push(party);
                 }
@@ -117,7 +117,7 @@ impl Model {
 
     fn quit(&mut self, name: &'static str, at: usize, why: Reason) {
         let party = self.lock(name).line.remove(at);
-        self.told.insert(party.call, Told::Refused(why));
+        self.reported.insert(party.call, Reply::Refused(why));
         if party.own {
             self.end(&[party.session]);
         }
@@ -128,7 +128,7 @@ impl Model {
             let due = |party: &Party| party.deadline.is_some_and(|at| at <= self.now);
             while let Some(at) = self.locks[name].line.iter().position(due) {
                 let party = self.locks.get_mut(name).expect("it is there").line.remove(at);
-                self.told.insert(party.call, Told::Refused(Reason::LockHeld));
+                self.reported.insert(party.call, Reply::Refused(Reason::LockHeld));
                 if party.own {
                     self.sessions.remove(&party.session);
                     self.waiting.remove(&party.session);
@@ -143,21 +143,23 @@ impl Model {
             let lock = self.lock(name);
             let same =
                 lock.holder.as_ref().is_some_and(|(_, token)| *token == answer.fencing_token);
-            if same && lock.told.len() < RECEIVERS_MAX {
-                lock.told.push(index);
+            if same && lock.reported.len() < RECEIVERS_MAX {
+                lock.reported.push(index);
             }
-            let told = if same { Told::Again(answer) } else { Told::Refused(Reason::GrantEnded) };
-            self.told.insert(index, told);
+            let reported =
+                if same { Reply::Again(answer) } else { Reply::Refused(Reason::GrantEnded) };
+            self.reported.insert(index, reported);
             return;
         }
         let same = |party: &&mut Party| ask.request.is_some() && party.request == ask.request;
         if let Some(party) = self.lock(name).line.iter_mut().find(same) {
             let before = core::mem::replace(&mut party.call, index);
             party.deadline = deadline;
-            self.told.insert(before, Told::Refused(Reason::WaitCancelled));
+            self.reported.insert(before, Reply::Refused(Reason::WaitCancelled));
             return;
         }
-        let refuse = |model: &mut Self, reason| model.told.insert(index, Told::Refused(reason));
+        let refuse =
+            |model: &mut Self, reason| model.reported.insert(index, Reply::Refused(reason));
         if ask.session != 0
             && (!self.sessions.contains(&ask.session) || self.waiting.contains(&ask.session))
         {
@@ -214,7 +216,7 @@ impl Walk {
         let name = NAMES[usize::from(a) % NAMES.len()];
         let index = self.h.index().next().value();
         self.model.now += u64::from(c % 4) * 400;
-        self.model.told.clear();
+        self.model.reported.clear();
         self.model.granted.clear();
         let state = (kind % 16 == 11).then(|| self.h.state());
         self.model.fire();
@@ -222,7 +224,7 @@ impl Walk {
         let applied = self.apply(op);
         self.compare(&applied);
         if let Some(state) = state
-            && self.model.told.len() == 1
+            && self.model.reported.len() == 1
         {
             assert!(self.h.state() == state, "rule L5: a wrong token changes nothing");
         }
@@ -233,16 +235,16 @@ impl Walk {
         match kind % 16 {
             0 => {
                 model.sessions.insert(index);
-                model.told.insert(index, Told::Done);
+                model.reported.insert(index, Reply::Done);
                 Op::OpenSession(OpenSessionRequest::default())
             }
             1 => {
                 let session_id = pick(&model.sessions, b);
                 if model.sessions.contains(&session_id) {
                     model.end(&[session_id]);
-                    model.told.insert(index, Told::Done);
+                    model.reported.insert(index, Reply::Done);
                 } else {
-                    model.told.insert(index, Told::Refused(Reason::SessionNotFound));
+                    model.reported.insert(index, Reply::Refused(Reason::SessionNotFound));
                 }
                 Op::CloseSession(CloseSessionRequest { session_id, ..Default::default() })
             }
@@ -251,22 +253,22 @@ impl Walk {
             8..=10 => {
                 let held = model.lock(name).holder.as_ref().map_or(0, |(_, token)| *token);
                 let done = if held == 0 {
-                    Told::Refused(Reason::WrongFencingToken)
+                    Reply::Refused(Reason::WrongFencingToken)
                 } else {
                     model.release(name);
-                    Told::Done
+                    Reply::Done
                 };
-                model.told.insert(index, done);
+                model.reported.insert(index, done);
                 release(name, held)
             }
             11 => {
                 let held = model.lock(name).holder.as_ref().map_or(0, |(_, token)| *token);
-                model.told.insert(index, Told::Refused(Reason::WrongFencingToken));
+                model.reported.insert(index, Reply::Refused(Reason::WrongFencingToken));
                 release(name, held + 1 + u64::from(b))
             }
             12..=14 => self.cancel(index, name, b),
             _ => {
-                model.told.insert(index, Told::Done);
+                model.reported.insert(index, Reply::Done);
                 Op::AdvanceTime(AdvanceTime {})
             }
         }
@@ -289,7 +291,7 @@ impl Walk {
             let alive: Vec<_> = picked.intersection(&self.model.sessions).copied().collect();
             self.model.end(&alive);
         }
-        self.model.told.insert(index, Told::Done);
+        self.model.reported.insert(index, Reply::Done);
         Op::ExpireSessions(ExpireSessions { term: TERM - u64::from(old_term), sessions })
     }
 
@@ -322,25 +324,25 @@ impl Walk {
         let model = &mut self.model;
         let lock = model.lock(name);
         let mut calls: Vec<u64> = lock.line.iter().map(|party| party.call).collect();
-        calls.extend(lock.holder.iter().flat_map(|_| &lock.told));
+        calls.extend(lock.holder.iter().flat_map(|_| &lock.reported));
         // Now and then a call that is long gone.
         calls.push(1);
         let sequence = calls[usize::from(b) % calls.len()];
         if let Some(at) = lock.line.iter().position(|party| party.call == sequence) {
             model.quit(name, at, Reason::WaitCancelled);
         } else if let Some((party, _)) = lock.holder.clone()
-            && lock.told.contains(&sequence)
-            && lock.told.len() < RECEIVERS_MAX
+            && lock.reported.contains(&sequence)
+            && lock.reported.len() < RECEIVERS_MAX
         {
-            lock.told.retain(|told| *told != sequence);
-            if lock.told.is_empty() {
+            lock.reported.retain(|reported| *reported != sequence);
+            if lock.reported.is_empty() {
                 if let Some(request) = party.request {
                     model.answers.remove(&request);
                 }
                 model.release(name);
             }
         }
-        model.told.insert(index, Told::Done);
+        model.reported.insert(index, Reply::Done);
         let attachment = Some(Origin { node_id: 1, boot: 7, sequence });
         Op::CancelAcquire(CancelAcquire { name: name.to_owned(), attachment })
     }
@@ -362,12 +364,12 @@ impl Walk {
     /// compares the state.
     fn compare(&mut self, applied: &Applied) {
         let model = &mut self.model;
-        let mut told = BTreeMap::new();
+        let mut reported = BTreeMap::new();
         for (call, outcome) in &applied.outcomes {
             let what = match outcome.result.as_ref().unwrap() {
                 outcome::Result::Acquire(granted) => {
                     let name = NAMES.into_iter().find(|name| *name == granted.name).unwrap();
-                    if model.told.get(&call.sequence) == Some(&Told::Granted(name)) {
+                    if model.reported.get(&call.sequence) == Some(&Reply::Granted(name)) {
                         let last = model.tokens.insert(name, granted.fencing_token);
                         assert!(last < Some(granted.fencing_token), "rule L2: tokens grow");
                         let (holder, token) = model.lock(name).holder.as_mut().unwrap();
@@ -376,17 +378,17 @@ impl Walk {
                         if let Some(request) = holder.request {
                             model.answers.insert(request, granted.clone());
                         }
-                        Told::Granted(name)
+                        Reply::Granted(name)
                     } else {
-                        Told::Again(granted.clone())
+                        Reply::Again(granted.clone())
                     }
                 }
-                outcome::Result::Refusal(refusal) => Told::Refused(refusal.reason()),
-                _ => Told::Done,
+                outcome::Result::Refusal(refusal) => Reply::Refused(refusal.reason()),
+                _ => Reply::Done,
             };
-            assert_eq!(told.insert(call.sequence, what), None, "a call gets one outcome");
+            assert_eq!(reported.insert(call.sequence, what), None, "a call gets one outcome");
         }
-        assert_eq!(told, model.told, "rules L7, L8: exactly these calls get outcomes");
+        assert_eq!(reported, model.reported, "rules L7, L8: exactly these calls get outcomes");
         let view = self.h.view();
         for (name, lock) in &model.locks {
             let seen = view.lock(name).unwrap().lock.unwrap();

@@ -205,7 +205,7 @@ fn l7_the_waiters_behind_one_that_left_keep_their_order() {
 }
 
 #[test]
-fn l8_a_retry_takes_up_its_place_in_line() {
+fn l8_a_retry_takes_up_its_position_in_the_queue() {
     let mut h = Harness::new();
     let token = granted(&mut h, acquire("a")).fencing_token;
     let first = parked(&mut h, with_id("a", 7));
@@ -289,7 +289,7 @@ fn l8_an_attempt_that_comes_late_takes_nothing_from_the_retry_that_overtook_it()
 }
 
 #[test]
-fn a_grant_ends_when_each_call_that_was_told_of_it_is_cancelled() {
+fn a_grant_ends_when_each_call_that_received_it_is_cancelled() {
     let mut h = Harness::new();
     let calls = [(); 3].map(|()| {
         let call = h.next_origin();
@@ -304,7 +304,7 @@ fn a_grant_ends_when_each_call_that_was_told_of_it_is_cancelled() {
 }
 
 #[test]
-fn no_cancel_ends_a_grant_that_more_calls_were_told_of_than_are_kept_in_mind() {
+fn no_cancel_ends_a_grant_that_more_calls_received_than_are_kept_in_mind() {
     let mut h = Harness::new();
     let calls: Vec<_> = (0..=RECEIVERS_MAX)
         .map(|_| {

@@ -99,9 +99,9 @@ fn in_time(orders: &[Order], limit: u64, late_max: u64) -> Finding {
         orders.len()
     );
     let Some(order) = late.get(late_max as usize) else { return Finding::Held(total) };
-    let fate = latency(order).map_or("got no answer".into(), |ms| format!("took {ms} ms"));
+    let outcome = latency(order).map_or("got no answer".into(), |ms| format!("took {ms} ms"));
     Finding::Broken(
         vec![order.op],
-        format!("{fate}, and is the first late one beyond the limit. In all, {total}"),
+        format!("{outcome}, and is the first late one beyond the limit. In all, {total}"),
     )
 }

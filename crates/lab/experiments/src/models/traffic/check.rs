@@ -52,8 +52,11 @@ fn p99(calls: &[Call], from: u64, within: u64) -> Finding {
     );
     // The first late call beyond the permitted hundredth breaks the guarantee.
     let Some(call) = late.get(calls.len() / 100) else { return Finding::Held(total) };
-    let fate = call.latency.map_or("got no answer".into(), |ms| format!("took {ms} ms"));
-    Finding::Broken(vec![call.op], format!("{fate}, and is the first late one beyond 1 %; {total}"))
+    let outcome = call.latency.map_or("got no answer".into(), |ms| format!("took {ms} ms"));
+    Finding::Broken(
+        vec![call.op],
+        format!("{outcome}, and is the first late one beyond 1 %; {total}"),
+    )
 }
 
 fn no_abandoned_work(calls: &[Call]) -> Finding {

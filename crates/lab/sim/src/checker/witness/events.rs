@@ -10,7 +10,7 @@ use crate::{
 
 /// The source of an observation: an operation, or a subscription by number, and the line.
 #[derive(Clone, Copy, Debug)]
-struct Teller {
+struct Observer {
     op: Option<usize>,
     subscription: u64,
     line: usize,
@@ -30,7 +30,7 @@ struct Place<'a> {
 pub(super) fn judge(judge: &mut Judge<'_>) {
     let mut events = Events::new(judge);
     events.note_acknowledged();
-    events.note_told();
+    events.note_delivered();
     events.check_places();
     events.check_order();
     events.check_reads();
@@ -66,18 +66,18 @@ impl<'j, 'a> Events<'j, 'a> {
         }
     }
 
-    fn tell(&mut self, rule: &'static str, teller: Teller, why: String) {
-        match teller.op {
+    fn violation(&mut self, rule: &'static str, observer: Observer, why: String) {
+        match observer.op {
             Some(op) => self.judge.find(rule, op, why, Vec::new()),
             None => {
-                let feed = format!("subscription {}", teller.subscription);
-                self.judge.find_fed(rule, &feed, teller.line, why);
+                let feed = format!("subscription {}", observer.subscription);
+                self.judge.find_fed(rule, &feed, observer.line, why);
             }
         }
     }
 
     /// Records an event at a position; reports a conflict with another event.
-    fn put(&mut self, position: u64, place: Place<'a>, teller: Teller) {
+    fn put(&mut self, position: u64, place: Place<'a>, observer: Observer) {
         let Place { stream, version, data, op } = place;
         if let Some(there) = self.places.get_mut(&position) {
             if (there.stream, there.version, there.data) == (stream, version, data) {
@@ -88,13 +88,13 @@ impl<'j, 'a> Events<'j, 'a> {
                 "position {position} is {stream}:{version} {data:?}, but was also {}:{} {:?}",
                 there.stream, there.version, there.data
             );
-            return self.tell("event-agree", teller, why);
+            return self.violation("event-agree", observer, why);
         }
         if let Some(other) = self.by_version.insert((stream, version), position) {
             let why = format!(
                 "version {version} of {stream} is at position {position}, but was also at {other}"
             );
-            return self.tell("event-agree", teller, why);
+            return self.violation("event-agree", observer, why);
         }
         self.places.insert(position, place);
     }
@@ -106,34 +106,34 @@ impl<'j, 'a> Events<'j, 'a> {
             let End::Ok(Answer::Appended { first_version, first_position, .. }) = op.end else {
                 continue;
             };
-            let teller = Teller { op: Some(at), subscription: 0, line: op.returned };
+            let observer = Observer { op: Some(at), subscription: 0, line: op.returned };
             for (offset, data) in (0_u64..).zip(data) {
                 let version = first_version.saturating_add(offset);
                 let place = Place { stream, version, data, op: Some(at) };
-                self.put(first_position.saturating_add(offset), place, teller);
+                self.put(first_position.saturating_add(offset), place, observer);
             }
         }
     }
 
-    fn note_told(&mut self) {
+    fn note_delivered(&mut self) {
         for at in 0..self.judge.ops.len() {
             let op = self.judge.ops[at];
             let End::Ok(Answer::Events { events }) = op.end else { continue };
-            let teller = Teller { op: Some(at), subscription: 0, line: op.returned };
+            let observer = Observer { op: Some(at), subscription: 0, line: op.returned };
             for event in events {
-                self.told(event, teller);
+                self.delivered(event, observer);
             }
         }
         let history = self.judge.history;
         for (line, what) in history.lines.iter().enumerate() {
-            if let Line::SubscriptionTold { subscription, event, .. } = what {
-                self.told(event, Teller { op: None, subscription: *subscription, line });
+            if let Line::SubscriptionDelivered { subscription, event, .. } = what {
+                self.delivered(event, Observer { op: None, subscription: *subscription, line });
             }
         }
     }
 
     /// Checks an observed event against the appends.
-    fn told(&mut self, event: &'a Event, teller: Teller) {
+    fn delivered(&mut self, event: &'a Event, observer: Observer) {
         let Event { stream, version, position, data } = event;
         let known = self.places.get(position);
         let same = known.is_some_and(|place| {
@@ -144,7 +144,7 @@ impl<'j, 'a> Events<'j, 'a> {
         }
         let writers =
             self.writers.get(&(stream.as_str(), data.as_str())).cloned().unwrap_or_default();
-        let before = |(at, _): &&(usize, u64)| self.judge.ops[*at].called < teller.line;
+        let before = |(at, _): &&(usize, u64)| self.judge.ops[*at].called < observer.line;
         let open = writers.iter().filter(before).find(|(at, offset)| {
             let fits =
                 self.placed.get(at).is_none_or(|first| first.saturating_add(*offset) == *position);
@@ -155,11 +155,11 @@ impl<'j, 'a> Events<'j, 'a> {
         if let Some((at, offset)) = open.copied() {
             self.judge.note_placed(at);
             self.placed.insert(at, position.saturating_sub(offset));
-            return self.put(*position, Place { op: Some(at), ..place }, teller);
+            return self.put(*position, Place { op: Some(at), ..place }, observer);
         }
         let Some((at, _)) = writers.iter().find(before).copied() else {
             let why = format!("no client had appended {what}");
-            return self.tell("event-phantom", teller, why);
+            return self.violation("event-phantom", observer, why);
         };
         let message = self.judge.ops[at].describe();
         let rule = match self.judge.ops[at].end {
@@ -168,7 +168,7 @@ impl<'j, 'a> Events<'j, 'a> {
             End::Unknown => "event-once",
             End::Ok(_) => "event-acknowledged",
         };
-        self.tell(rule, teller, format!("{what} was appended by {message}"));
+        self.violation(rule, observer, format!("{what} was appended by {message}"));
     }
 
     /// Checks that versions and positions increase together, and that gaps can be explained by
@@ -181,14 +181,14 @@ impl<'j, 'a> Events<'j, 'a> {
                 && op.is_unknown()
             {
                 // Some events of an observed append may not have been observed.
-                let untold = match self.placed.get(&at) {
+                let undelivered = match self.placed.get(&at) {
                     None => data.len() as u64,
                     Some(first) => (*first..first.saturating_add(data.len() as u64))
                         .filter(|position| !self.places.contains_key(position))
                         .count() as u64,
                 };
-                *open_of_stream.entry(stream).or_default() += untold;
-                open += untold;
+                *open_of_stream.entry(stream).or_default() += undelivered;
+                open += undelivered;
             }
         }
         let mut last: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
@@ -256,7 +256,7 @@ impl<'j, 'a> Events<'j, 'a> {
             }
             let known = match what {
                 Line::Return { .. } => returns.get(&line).copied(),
-                Line::SubscriptionTold { event, .. } => Some(event.position),
+                Line::SubscriptionDelivered { event, .. } => Some(event.position),
                 _ => None,
             };
             floor = floor.max(known.unwrap_or(0));
@@ -341,7 +341,7 @@ impl<'j, 'a> Events<'j, 'a> {
             }
         }
         for (line, what) in self.judge.history.lines.iter().enumerate() {
-            if let Line::SubscriptionTold { event, .. } = what {
+            if let Line::SubscriptionDelivered { event, .. } = what {
                 all.push((event.stream.as_str(), line, event.version));
                 all.push(("", line, event.position));
             }
@@ -415,8 +415,8 @@ fn subscriptions(judge: &mut Judge<'_>) {
                 judge.note_feed(&format!("subscription {subscription}"));
                 open.insert(*subscription, (stream, (*from).max(1)));
             }
-            Line::SubscriptionTold { subscription, event, .. } => {
-                judge.counts.told_events += 1;
+            Line::SubscriptionDelivered { subscription, event, .. } => {
+                judge.counts.delivered_events += 1;
                 let name = format!("subscription {subscription}");
                 judge.note_feed(&name);
                 let Some((stream, next)) = open.get_mut(subscription) else {

@@ -349,7 +349,7 @@ fn floors(history: &History, ops: &[Op<'_>]) -> (Vec<Floor>, Vec<u64>) {
             Line::Return { .. } => returns
                 .next_if(|(line, _)| *line == at)
                 .and_then(|(_, op)| Some((stamp(&ops[op])?.revision, Some(op)))),
-            Line::WatchTold { revision, .. } | Line::WatchProgress { revision, .. } => {
+            Line::WatchDelivered { revision, .. } | Line::WatchProgress { revision, .. } => {
                 Some((*revision, None))
             }
             _ => None,

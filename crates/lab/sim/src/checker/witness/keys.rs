@@ -163,10 +163,10 @@ impl<'j, 'a> Keys<'j, 'a> {
         let mut deleted: BTreeMap<u64, (usize, Vec<&'a str>)> = BTreeMap::new();
         for (at, line) in self.judge.history.lines.iter().enumerate() {
             match line {
-                Line::WatchTold { key, value: Some(value), revision, .. } => {
+                Line::WatchDelivered { key, value: Some(value), revision, .. } => {
                     seen.push((*revision, at, key, value, None));
                 }
-                Line::WatchTold { key, value: None, revision, .. } => {
+                Line::WatchDelivered { key, value: None, revision, .. } => {
                     deleted.entry(*revision).or_insert((at, Vec::new())).1.push(key);
                 }
                 _ => {}
@@ -224,7 +224,7 @@ impl<'j, 'a> Keys<'j, 'a> {
             return self.place(at, revision, line);
         }
         let (rule, why) = self.why_not(&writers, key, value, revision, line);
-        self.tell(rule, op, line, why);
+        self.violation(rule, op, line, why);
     }
 
     /// Why no operation can have written a value at a revision.
@@ -257,11 +257,12 @@ impl<'j, 'a> Keys<'j, 'a> {
         }
     }
 
-    fn tell(&mut self, rule: &'static str, op: Option<usize>, line: usize, why: String) {
+    fn violation(&mut self, rule: &'static str, op: Option<usize>, line: usize, why: String) {
         match op {
             Some(op) => self.judge.find(rule, op, why, Vec::new()),
             None => {
-                let Some(Line::WatchTold { watch, .. }) = self.judge.history.lines.get(line) else {
+                let Some(Line::WatchDelivered { watch, .. }) = self.judge.history.lines.get(line)
+                else {
                     return;
                 };
                 self.judge.find_fed(rule, &format!("watch {watch}"), line, why);

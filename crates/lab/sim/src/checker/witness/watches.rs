@@ -60,11 +60,11 @@ pub(super) fn judge(judge: &mut Judge<'_>, changes: &[Change<'_>]) {
                 };
                 watches.insert(*watch, begun);
             }
-            Line::WatchTold { watch, key, value, revision, last, .. } => {
+            Line::WatchDelivered { watch, key, value, revision, last, .. } => {
                 if let Some(watch) = begun(judge, &mut watches, *watch, at) {
-                    let told = Told { key, value: value.as_deref(), revision: *revision };
-                    watch.told(judge, changes, at, told, *last);
-                    judge.counts.told_changes += 1;
+                    let delivered = Delivery { key, value: value.as_deref(), revision: *revision };
+                    watch.delivered(judge, changes, at, delivered, *last);
+                    judge.counts.delivered_changes += 1;
                 }
             }
             Line::WatchProgress { watch, revision, .. } => {
@@ -74,7 +74,7 @@ pub(super) fn judge(judge: &mut Judge<'_>, changes: &[Change<'_>]) {
             }
             Line::WatchCompacted { watch, through, .. } => {
                 if let Some(watch) = begun(judge, &mut watches, *watch, at) {
-                    watch.turned_away(judge, at, *through, compacted);
+                    watch.check_compacted(judge, at, *through, compacted);
                 }
             }
             _ => {}
@@ -100,7 +100,7 @@ fn begun<'w, 'a>(
 
 /// A delivered change.
 #[derive(Clone, Copy)]
-struct Told<'a> {
+struct Delivery<'a> {
     key: &'a str,
     value: Option<&'a str>,
     revision: u64,
@@ -111,15 +111,15 @@ impl<'a> Watch<'a> {
         key >= self.key && key < self.range_end
     }
 
-    fn told(
+    fn delivered(
         &mut self,
         judge: &mut Judge<'_>,
         changes: &[Change<'_>],
         at: usize,
-        told: Told<'a>,
+        delivered: Delivery<'a>,
         last: bool,
     ) {
-        let Told { key, revision, .. } = told;
+        let Delivery { key, revision, .. } = delivered;
         let mut wrong = |rule, why: String| judge.find_fed(rule, &self.name, at, why);
         if !self.covers(key) || revision <= self.after {
             let range = format!("{:?}..{:?} after {}", self.key, self.range_end, self.after);
@@ -159,7 +159,7 @@ impl<'a> Watch<'a> {
             self.keys.clear();
         }
         self.keys.push(key);
-        self.check_value(judge, changes, at, told);
+        self.check_value(judge, changes, at, delivered);
         if last {
             self.complete = true;
             self.check_missing_of_revision(judge, changes, at);
@@ -173,9 +173,9 @@ impl<'a> Watch<'a> {
         judge: &mut Judge<'_>,
         changes: &[Change<'_>],
         at: usize,
-        told: Told<'_>,
+        delivered: Delivery<'_>,
     ) {
-        let Told { key, value, revision } = told;
+        let Delivery { key, value, revision } = delivered;
         let place = changes.binary_search_by(|one| (one.revision, one.key).cmp(&(revision, key)));
         let what = |value: Option<&str>| match value {
             Some(value) => format!("{key} = {value:?}"),
@@ -224,8 +224,8 @@ impl<'a> Watch<'a> {
                 break;
             }
             self.next += 1;
-            let told = self.keys.contains(&change.key);
-            if !told && change.sure && self.covers(change.key) {
+            let delivered = self.keys.contains(&change.key);
+            if !delivered && change.sure && self.covers(change.key) {
                 self.missing(judge, at, change);
             }
         }
@@ -256,7 +256,7 @@ impl<'a> Watch<'a> {
         self.through = to;
     }
 
-    fn turned_away(&mut self, judge: &mut Judge<'_>, at: usize, through: u64, compacted: u64) {
+    fn check_compacted(&mut self, judge: &mut Judge<'_>, at: usize, through: u64, compacted: u64) {
         self.over = true;
         if through > compacted {
             let why = format!(

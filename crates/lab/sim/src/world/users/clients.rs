@@ -104,7 +104,9 @@ impl World {
         };
         let request_id = self.draw_request_id(client);
         let until = self.now.after(PATIENCE + wait);
-        self.tell(|| format!("c{}: call {id}: {}", client + 1, checker::describe_call(&call)));
+        self.trace_line(|| {
+            format!("c{}: call {id}: {}", client + 1, checker::describe_call(&call))
+        });
         let guarded = matches!(call, Call::GuardedWrite { .. });
         self.clients.clients[client].open = Some(Open {
             id,
@@ -464,7 +466,7 @@ impl World {
                 self.counts.operation("unknown");
             }
         }
-        self.tell(|| format!("c{}: call {}: {}", client + 1, open.id, told(&outcome)));
+        self.trace_line(|| format!("c{}: call {}: {}", client + 1, open.id, summary(&outcome)));
         if let Some(second) = open.second {
             let outcome = match &outcome {
                 Outcome::Refused { .. } => outcome.clone(),
@@ -477,7 +479,7 @@ impl World {
     }
 }
 
-fn told(outcome: &Outcome) -> String {
+fn summary(outcome: &Outcome) -> String {
     match outcome {
         Outcome::Ok(answer) => checker::describe_answer(answer),
         Outcome::Refused { reason, .. } => format!("refused: {reason}"),

@@ -43,7 +43,7 @@ impl World {
             && self.phase == Phase::Faults
             && let Some(op) = self.draw_change(&roster, &mut operator)
         {
-            self.tell(|| format!("the operator asks n{} for {op:?}", node + 1));
+            self.trace_line(|| format!("the operator asks n{} for {op:?}", node + 1));
             self.propose(node, op);
         }
         let longest = Duration::from_millis(if operator.rng.below(2) == 0 { 30 } else { 1_000 });

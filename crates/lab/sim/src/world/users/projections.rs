@@ -90,7 +90,7 @@ impl Projected {
     }
 
     /// Applies a batch, again after each crash, and checks the view after each attempt.
-    pub(in crate::world) fn told(
+    pub(in crate::world) fn delivered(
         &mut self,
         events: &[RecordedEvent],
         through: u64,

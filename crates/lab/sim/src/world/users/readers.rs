@@ -9,7 +9,7 @@ use crate::{
     history::{Event, Line},
     invariants::Broken,
 };
-use quorate_client::{Outlook, Resume as _};
+use quorate_client::{Disposition, Resume as _};
 use quorate_proto::{
     command::v1::{Reason, Refusal},
     kv::v1::{KvEvent, WatchRequest, WatchResponse, kv_event::Kind},
@@ -162,7 +162,7 @@ impl World {
                     match cursor.poll(head).expect(readable) {
                         Ok(Some(update)) => {
                             self.check_caught_up(at, head, update.caught_up)?;
-                            self.watch_told(at, update.into())?;
+                            self.watch_delivered(at, update.into())?;
                         }
                         Ok(None) => return Ok(()),
                         Err(refusal) => return self.watch_refused(at, &refusal),
@@ -172,7 +172,7 @@ impl World {
                     match cursor.poll(head).expect(readable) {
                         Ok(Some(update)) => {
                             self.check_caught_up(at, head, update.caught_up)?;
-                            self.subscription_told(at, update)?;
+                            self.subscription_delivered(at, update)?;
                         }
                         Ok(None) => return Ok(()),
                         Err(refusal) => {
@@ -191,7 +191,7 @@ impl World {
         }
     }
 
-    fn watch_told(&mut self, at: usize, mut response: WatchResponse) -> Result<(), Broken> {
+    fn watch_delivered(&mut self, at: usize, mut response: WatchResponse) -> Result<(), Broken> {
         let (time, number) = (self.now.as_nanos(), at as u64 + 1);
         if response.fell_behind {
             self.counts.count("watch fell behind");
@@ -200,7 +200,7 @@ impl World {
             self.counts.count("watch told a revision in parts");
         }
         let What::Watch(watch) = &mut self.readers.readers[at].what else { return Ok(()) };
-        if watch.client.advance(&mut response) == Outlook::Skip {
+        if watch.client.advance(&mut response) == Disposition::Skip {
             return Ok(());
         }
         let WatchResponse { events, revision, fragment, .. } = response;
@@ -208,7 +208,7 @@ impl World {
         for (n, event) in events.iter().enumerate() {
             watch.check_replaced(event)?;
             let kv = event.kv.clone().unwrap_or_default();
-            self.recorder.line(Line::WatchTold {
+            self.recorder.line(Line::WatchDelivered {
                 time,
                 watch: number,
                 key: text(&kv.key),
@@ -236,7 +236,7 @@ impl World {
         Ok(())
     }
 
-    fn subscription_told(
+    fn subscription_delivered(
         &mut self,
         at: usize,
         update: Update<Events<NodeState>>,
@@ -252,12 +252,12 @@ impl World {
                 position: event.position,
                 data: String::from_utf8_lossy(event.data()).into_owned(),
             };
-            self.recorder.line(Line::SubscriptionTold { time, subscription, event });
+            self.recorder.line(Line::SubscriptionDelivered { time, subscription, event });
         }
         let Readers { readers, replay, .. } = &mut self.readers;
         if let What::Subscription { stream, from, projected, .. } = &mut readers[at].what {
             if stream.is_empty() {
-                projected.told(&update.items, update.place.position.value(), replay)?;
+                projected.delivered(&update.items, update.place.position.value(), replay)?;
             }
             *from = match update.items.last() {
                 Some(last) if stream.is_empty() => last.position + 1,

@@ -98,7 +98,7 @@ pub(in crate::world) struct Watch {
     /// Whether its start was recorded in the history.
     pub(in crate::world) begun: bool,
     /// The last delivered revision and value of each key.
-    pub(in crate::world) told: BTreeMap<String, (u64, Option<String>)>,
+    pub(in crate::world) delivered: BTreeMap<String, (u64, Option<String>)>,
 }
 
 impl Watch {
@@ -110,14 +110,14 @@ impl Watch {
             ..Default::default()
         };
         let client = Watching::new(request);
-        What::Watch(Self { client, cursor: None, begun: false, told: BTreeMap::new() })
+        What::Watch(Self { client, cursor: None, begun: false, delivered: BTreeMap::new() })
     }
 
     /// Checks that the replaced version in a change is the one that was delivered before.
     pub(in crate::world) fn check_replaced(&mut self, event: &KvEvent) -> Result<(), Broken> {
         let kv = event.kv.clone().unwrap_or_default();
         let (key, value) = (text(&kv.key), (event.kind() == Kind::Put).then(|| text(&kv.value)));
-        let before = self.told.insert(key.clone(), (kv.mod_revision, value));
+        let before = self.delivered.insert(key.clone(), (kv.mod_revision, value));
         if let (Some(prev), Some(before)) = (&event.prev_kv, before)
             && (prev.mod_revision, Some(text(&prev.value))) != before
         {

@@ -140,7 +140,7 @@ async fn a_refused_renewal_loses_it_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_process_that_stood_still_claims_nothing_before_any_task_ran() {
+async fn a_paused_process_claims_nothing_before_any_task_ran() {
     let (kept, _seen) = keep([Turn::Confirm, Turn::Confirm], false);
     tokio::task::yield_now().await;
     let lost = kept.claim().lost();
@@ -190,7 +190,7 @@ async fn dropping_it_ends_it_in_the_background_also_while_a_renewal_hangs() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_end_that_hangs_holds_nobody_up() {
+async fn an_end_that_hangs_blocks_no_other() {
     let (kept, mut seen) = keep([], true);
     let claim = kept.claim().clone();
     drop(kept);

@@ -10,8 +10,8 @@ fn the_limit_of_a_follower_applies_to_all_deletions_until_it_is_lifted() {
     let written = world.propose(full, put("a", "1"));
     world.outcome(full, written);
     let delete = |world: &mut World, limit, on| {
-        world.tell(full, Event::DeletionLimit(limit));
-        world.tell(full, Event::Space(None));
+        world.input(full, Event::DeletionLimit(limit));
+        world.input(full, Event::Space(None));
         world.pass_for(Duration::from_millis(50));
         let range = DeleteRangeRequest { key: "a".into(), ..Default::default() };
         let sequence = world.propose(on, command::Op::DeleteRange(range));

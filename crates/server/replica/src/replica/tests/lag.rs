@@ -20,7 +20,7 @@ fn holder(world: &World, node: NodeId) -> Option<u64> {
 }
 
 #[test]
-fn a_session_that_is_renewed_in_time_outlives_a_state_machine_that_stands_still() {
+fn a_session_that_is_renewed_in_time_outlives_a_stalled_state_machine() {
     let mut world = World::new();
     let leader = world.wait_for_leader();
     let [follower, _] = world.others(leader);
@@ -47,7 +47,7 @@ fn a_session_that_is_renewed_in_time_outlives_a_state_machine_that_stands_still(
 }
 
 #[test]
-fn a_leader_whose_state_machine_stands_still_hands_over() {
+fn a_leader_whose_state_machine_is_stalled_hands_over() {
     let mut world = World::new();
     let leader = world.wait_for_leader();
     world.standing.insert(leader);

@@ -20,9 +20,9 @@ fn held() -> (World, NodeId, [NodeId; 2]) {
 }
 
 fn announce(world: &mut World, node: NodeId, support: Support) {
-    (1..=3).for_each(|to| world.tell(n(to), Event::Announced { node, support }));
+    (1..=3).for_each(|to| world.input(n(to), Event::Announced { node, support }));
     for to in world.others(node) {
-        world.tell(to, Event::Connected { peer: node });
+        world.input(to, Event::Connected { peer: node });
     }
 }
 
@@ -47,12 +47,12 @@ fn the_level_rises_only_when_no_member_is_old_held_or_silent() {
     announce(&mut world, other, HELD);
     assert!(refusal_at(&mut world, leader).ends_with(&format!("_max on node {other}")));
     announce(&mut world, other, NEW);
-    world.tell(leader, Event::Disconnected { peer: other });
+    world.input(leader, Event::Disconnected { peer: other });
     world.pass_for(Duration::from_secs(2));
     assert!(refusal_at(&mut world, one).contains(&format!("1: start node {other}")));
 
     // A command that arrives during the raise waits for it.
-    world.tell(leader, Event::Connected { peer: other });
+    world.input(leader, Event::Connected { peer: other });
     let sequence = world.propose(leader, of_test_level());
     world.outcome(leader, sequence);
     assert_eq!(world.nodes[&leader].machine.feature_level(), TEST_LEVEL);
@@ -94,7 +94,7 @@ fn a_broken_peer_gets_nothing_into_the_log_that_would_stop_a_node() {
     let proposals =
         commands.map(|data| Propose { sequence: 0, command: data.into(), expected_term });
     let request = ForwardRequest { proposals: proposals.into(), ..ForwardRequest::default() };
-    world.tell(leader, Event::Forwarded { from: world.others(leader)[0], request });
+    world.input(leader, Event::Forwarded { from: world.others(leader)[0], request });
     world.until("the put", |world| world.value(leader, "k").is_some());
     assert_eq!(world.nodes[&leader].replica.status().last, status.last.next());
 }

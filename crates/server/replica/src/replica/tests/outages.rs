@@ -115,7 +115,7 @@ fn an_unconfirmed_grant_is_taken_back_after_the_time_for_a_retry() {
     let Event::Abandoned { cancellation, .. } = world.abandoned(node, sequence, "l") else {
         unreachable!("as its name says");
     };
-    world.tell(node, Event::Unconfirmed { sequence, cancellation });
+    world.input(node, Event::Unconfirmed { sequence, cancellation });
     world.pass_for(Duration::from_secs(5));
     assert!(world.lock(leader).holder.is_some());
     world.until("it is free", |world| world.lock(leader).holder.is_none());

@@ -115,7 +115,7 @@ impl Player {
         if let Some(op) = self.op(verb, &words) {
             let on = words.node(0);
             let call = self.world.propose(on, op);
-            self.world.story.tell(format!("{on:?} takes call {call}: {command}"));
+            self.world.story.note(format!("{on:?} takes call {call}: {command}"));
             if verb == "open" {
                 self.opening.push((on, call, words.word(1).to_owned()));
             }
@@ -221,33 +221,33 @@ impl Player {
             }
             "abandon" => {
                 let (on, sequence) = (words.node(0), words.number("call"));
-                world.story.tell(format!("nobody waits for {on:?}'s call {sequence} any more"));
+                world.story.note(format!("nobody waits for {on:?}'s call {sequence} any more"));
                 world.nodes.get_mut(&on).expect("three nodes").gone.insert(sequence);
                 let abandoned = match words.option("lock") {
                     Some(lock) => world.abandoned(on, sequence, lock),
                     None => Event::Abandoned { sequence, cancellation: None },
                 };
-                world.tell(on, abandoned);
+                world.input(on, abandoned);
             }
             "cut" => drop(world.cut.insert((words.node(0), words.node(1)))),
             "isolate" => {
                 let others = world.others(words.node(0));
                 world.cut.extend(others.map(|other| (words.node(0), other)));
-                world.story.tell(format!("{:?} is cut off", words.node(0)));
+                world.story.note(format!("{:?} is cut off", words.node(0)));
             }
             "heal" => {
                 world.cut.clear();
-                world.story.tell("all links work");
+                world.story.note("all links work");
             }
             "crash" => {
                 world.crash(words.node(0));
-                world.story.tell(format!("{:?} is down", words.node(0)));
+                world.story.note(format!("{:?} is down", words.node(0)));
             }
             "restart" | "wipe" => {
                 let (id, wiped) = (words.node(0), verb == "wipe");
                 world.restart(id, wiped);
                 let disk = if wiped { " with an empty disk under its old name" } else { "" };
-                world.story.tell(format!("{id:?} is up{disk}"));
+                world.story.note(format!("{id:?} is up{disk}"));
             }
             "watch" => {
                 let next = Revision::new(words.number("from"));
@@ -278,7 +278,7 @@ impl Player {
         world.sequence = 0;
         world.story.begin(world.now);
         let head = world.story.machine().head().clone();
-        world.story.tell(format!(
+        world.story.note(format!(
             "{wanted:?} leads {:?}, {:?} is committed, revision {}",
             head.term,
             head.index,
@@ -290,7 +290,7 @@ impl Player {
     fn call(&mut self, words: &Words<'_>, kind: CallKind) -> u64 {
         let on = words.node(0);
         let call = self.world.call(on, kind);
-        self.world.story.tell(format!("{on:?} takes call {call}: {}", words.0));
+        self.world.story.note(format!("{on:?} takes call {call}: {}", words.0));
         call
     }
 
@@ -331,7 +331,7 @@ impl Player {
             let at = world.nodes[on].machine.head().index;
             if index.is_some_and(|index| index <= at) {
                 let value = stored(world, *on, key);
-                world.story.tell(format!("call {call} reads {key} = {value}, on {on:?} at {at:?}"));
+                world.story.note(format!("call {call} reads {key} = {value}, on {on:?} at {at:?}"));
                 *index = Some(LogIndex::new(u64::MAX));
             }
         }
@@ -349,12 +349,12 @@ impl Player {
             format!("is held with token {}", holder.fencing_token)
         });
         let waiting = lock.waiter_count;
-        self.world.story.tell(format!("{on:?} knows: lock {name} {holder}, {waiting} wait"));
+        self.world.story.note(format!("{on:?} knows: lock {name} {holder}, {waiting} wait"));
     }
 
     fn value(&mut self, on: NodeId, key: &str) {
         let value = stored(&self.world, on, key);
-        self.world.story.tell(format!("{on:?} knows: {key} = {value}"));
+        self.world.story.note(format!("{on:?} knows: {key} = {value}"));
     }
 
     /// Everyone's state, beside that of the one who applied each entry alone.
@@ -379,7 +379,7 @@ impl Player {
             format!("{id:?} {role:<9} {:?} applied {at:?}, {state}{open}", status.term)
         });
         let lines: Vec<String> = nodes.collect();
-        lines.into_iter().for_each(|line| world.story.tell(line));
+        lines.into_iter().for_each(|line| world.story.note(line));
     }
 }
 
@@ -404,12 +404,12 @@ impl Watch {
                     let revision = change.kv.mod_revision;
                     let line =
                         format!("the watch on {on:?} sees revision {revision}: {key} = {value}");
-                    world.story.tell(line);
+                    world.story.note(line);
                 }
                 self.next = self.next.max(place.revision.next());
             }
             Err(refusal) => {
-                world.story.tell(format!("the watch on {on:?} ends: {}", refused(&refusal)));
+                world.story.note(format!("the watch on {on:?} ends: {}", refused(&refusal)));
                 self.next = Revision::ZERO;
             }
         }

@@ -32,7 +32,7 @@ pub(super) struct Story {
     /// What scenarios call their sessions.
     sessions: BTreeMap<u64, String>,
     /// Whether events are recorded.
-    pub(super) told: bool,
+    pub(super) enabled: bool,
 }
 
 impl Story {
@@ -40,12 +40,12 @@ impl Story {
         let store = Arc::new(MapStore::default());
         let machine = Machine::open(store, super::world::machine_config()).expect("an empty store");
         let (zero, now) = (Instant::ZERO, Instant::ZERO);
-        Self { lines: Vec::new(), zero, now, machine, sessions: BTreeMap::new(), told: false }
+        Self { lines: Vec::new(), zero, now, machine, sessions: BTreeMap::new(), enabled: false }
     }
 
     /// Starts recording, and the clock.
     pub(super) fn begin(&mut self, now: Instant) {
-        (self.zero, self.now, self.told) = (now, now, true);
+        (self.zero, self.now, self.enabled) = (now, now, true);
     }
 
     pub(super) fn at(&mut self, now: Instant) {
@@ -56,8 +56,8 @@ impl Story {
         core::mem::take(&mut self.lines)
     }
 
-    pub(super) fn tell(&mut self, line: impl Into<String>) {
-        if self.told {
+    pub(super) fn note(&mut self, line: impl Into<String>) {
+        if self.enabled {
             let seconds = self.now.since(self.zero).as_millis();
             let (whole, rest) = (seconds / 1_000, seconds % 1_000);
             self.lines.push(format!("{whole:>3}.{rest:03}s  {}", line.into()));
@@ -66,7 +66,7 @@ impl Story {
 
     /// Told under the line before.
     fn add(&mut self, line: impl AsRef<str>) {
-        if self.told {
+        if self.enabled {
             self.lines.push(format!("          | {}", line.as_ref()));
         }
     }
@@ -82,8 +82,8 @@ impl Story {
     pub(super) fn role(&mut self, id: NodeId, before: &Status, after: &Status) {
         let leads = |status: &Status| status.role == RoleKind::Leader;
         match (leads(before), leads(after)) {
-            (false, true) => self.tell(format!("{id:?} leads {:?}", after.term)),
-            (true, false) => self.tell(format!("{id:?} leads no longer")),
+            (false, true) => self.note(format!("{id:?} leads {:?}", after.term)),
+            (true, false) => self.note(format!("{id:?} leads no longer")),
             _ => {}
         }
     }
@@ -93,7 +93,7 @@ impl Story {
         let reads = request.reads.iter().map(|read| read.sequence);
         let renewals = request.renewals.iter().map(|renew| renew.sequence);
         for call in proposals.chain(reads).chain(renewals).filter(|call| !is_internal(*call)) {
-            self.tell(format!("{from:?} passes call {call} on to {to:?}"));
+            self.note(format!("{from:?} passes call {call} on to {to:?}"));
         }
     }
 
@@ -104,7 +104,7 @@ impl Story {
             Reply::Renewed(ttl) => format!("renewed for {}", span(*ttl)),
             Reply::Transferred(leader) => format!("{leader:?} leads"),
         };
-        self.tell(format!("{id:?} answers call {call}: {words}"));
+        self.note(format!("{id:?} answers call {call}: {words}"));
     }
 
     pub(super) fn answered(&mut self, id: NodeId, call: u64, outcome: &Outcome) {
@@ -112,18 +112,18 @@ impl Story {
             if let Some(outcome::Result::Refusal(refusal)) = &outcome.result
                 && refusal.reason() == Reason::WrongIdentity
             {
-                self.tell(format!("{id:?} stops: {}", refusal.message));
+                self.note(format!("{id:?} stops: {}", refusal.message));
             }
             return;
         }
-        let words = self.outcome_in_words(outcome);
-        self.tell(format!("{id:?} answers call {call}: {words}"));
+        let words = self.describe_outcome(outcome);
+        self.note(format!("{id:?} answers call {call}: {words}"));
     }
 
     /// What a leader writes into its log of its own accord, and what any node cuts off its own.
     pub(super) fn written(&mut self, id: NodeId, append: &Append) {
         if let Some(from) = append.truncate_from {
-            self.tell(format!("{id:?} cuts its log from {from:?}"));
+            self.note(format!("{id:?} cuts its log from {from:?}"));
         }
         for entry in append.entries.iter().filter(|entry| entry.term == append.hard.term) {
             let Payload::Command(data) = &entry.payload else { continue };
@@ -131,8 +131,8 @@ impl Story {
             if let (None, true, Some(op)) =
                 (command.origin, append.hard.vote == Some(id), command.op)
             {
-                let words = self.op_in_words(&op);
-                self.tell(format!("{id:?} writes {:?} {:?}: {words}", entry.index, entry.term));
+                let words = self.describe_op(&op);
+                self.note(format!("{id:?} writes {:?} {:?}: {words}", entry.index, entry.term));
             }
         }
     }
@@ -146,8 +146,8 @@ impl Story {
             let revision = self.machine.head().revision;
             let applied =
                 self.machine.apply(core::slice::from_ref(entry)).expect("the store works");
-            let words = self.entry_in_words(entry);
-            self.tell(format!("committed {:?} {:?}: {words}", entry.index, entry.term));
+            let words = self.describe_entry(entry);
+            self.note(format!("committed {:?} {:?}: {words}", entry.index, entry.term));
             self.effects(&applied);
             let now = applied.head.revision;
             assert!(now >= revision, "revisions grow");
@@ -206,13 +206,13 @@ impl Story {
         }
         for (origin, outcome) in &applied.outcomes {
             if matches!(&outcome.result, Some(outcome::Result::Refusal(_))) {
-                let words = self.outcome_in_words(outcome);
+                let words = self.describe_outcome(outcome);
                 self.add(format!("{}: {words}", caller(origin)));
             }
         }
     }
 
-    fn entry_in_words(&self, entry: &Entry) -> String {
+    fn describe_entry(&self, entry: &Entry) -> String {
         let data = match &entry.payload {
             Payload::Noop => return "the new leader's first entry".to_owned(),
             Payload::Membership(_) => return "a membership".to_owned(),
@@ -220,11 +220,11 @@ impl Story {
         };
         let command = Command::decode(data.clone()).expect("the scenarios' commands are well made");
         let who = command.origin.as_ref().map_or_else(|| "the leader".to_owned(), caller);
-        let what = self.op_in_words(command.op.as_ref().expect("it has one"));
+        let what = self.describe_op(command.op.as_ref().expect("it has one"));
         format!("{who} {what}")
     }
 
-    fn op_in_words(&self, op: &Op) -> String {
+    fn describe_op(&self, op: &Op) -> String {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         match op {
             Op::Put(put) => {
@@ -286,7 +286,7 @@ impl Story {
         }
     }
 
-    fn outcome_in_words(&self, outcome: &Outcome) -> String {
+    fn describe_outcome(&self, outcome: &Outcome) -> String {
         match outcome.result.as_ref().expect("an outcome has a result") {
             outcome::Result::Refusal(refusal) => refused(refusal),
             outcome::Result::Put(put) => format!("written at revision {}", put.revision),

@@ -242,7 +242,7 @@ impl World {
             }
             let head = loader.finish().expect("it was just written");
             installed = Some(head.index);
-            self.story.tell(format!("{from:?} sends {to:?} a snapshot of {:?}", head.index));
+            self.story.note(format!("{from:?} sends {to:?} a snapshot of {:?}", head.index));
             if head.index > target.machine.head().index {
                 target.machine = Machine::open(store, machine_config()).expect("it opens");
                 let event = Event::Installed(target.installed(from, term));
@@ -370,7 +370,7 @@ impl World {
         view.lock("l").expect("the store works").lock.expect("a lock is described")
     }
 
-    pub(super) fn tell(&mut self, node: NodeId, event: Event) {
+    pub(super) fn input(&mut self, node: NodeId, event: Event) {
         self.nodes.get_mut(&node).expect("three nodes").inbox.push_back(event);
     }
 

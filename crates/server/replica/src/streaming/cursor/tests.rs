@@ -139,7 +139,7 @@ async fn history_comes_first_then_the_marker_then_live() {
 }
 
 #[tokio::test]
-async fn a_reader_with_no_history_is_told_that_it_is_live() {
+async fn a_reader_with_no_history_is_notified_that_it_is_live() {
     let numbers = Numbers::new(5, 100);
     let update = next(&mut numbers.catching_up(5)).await;
     assert_eq!((update.items, update.place, update.caught_up), (vec![], 5, true));

@@ -167,7 +167,7 @@ fn history_that_was_compacted_is_refused_and_never_a_gap() {
 }
 
 #[test]
-fn whoever_reads_history_elsewhere_takes_the_steps_himself() {
+fn a_caller_that_reads_history_elsewhere_takes_the_steps_itself() {
     let world = World::new();
     world.put("a1");
     let mut core = world.changes().core_catching_up(Revision::ZERO);
@@ -186,7 +186,7 @@ fn whoever_reads_history_elsewhere_takes_the_steps_himself() {
 }
 
 #[test]
-fn nobody_is_told_to_have_caught_up_before_what_a_quorum_confirmed() {
+fn no_reader_is_reported_to_have_caught_up_before_what_a_quorum_confirmed() {
     let world = World::new();
     world.put("a1");
     let mut core = world.changes().core_catching_up(Revision::ZERO);
@@ -221,7 +221,7 @@ fn put_together(keys: &[&str]) -> Op {
 }
 
 #[test]
-fn a_reader_that_falls_out_of_the_feed_within_a_revision_goes_on_in_history_and_back() {
+fn a_reader_that_falls_out_of_the_feed_within_a_revision_continues_in_history_and_back() {
     let keys = ["a1", "a2", "b", "a3", "a4"];
     let expected = ["a1", "a2", "a3", "a4", "a5"];
     for fall in 0..5 {
@@ -231,7 +231,7 @@ fn a_reader_that_falls_out_of_the_feed_within_a_revision_goes_on_in_history_and_
             let mut core = changes.core_caught_up(Revision::ZERO);
             world.apply(put_together(&keys));
             world.put("a5");
-            let mut told = Vec::new();
+            let mut notified = Vec::new();
             for turn in 0..5 {
                 if turn == fall {
                     world.install();
@@ -242,9 +242,9 @@ fn a_reader_that_falls_out_of_the_feed_within_a_revision_goes_on_in_history_and_
                 };
                 assert_eq!(update.fragment, turn < 3, "all parts but the last: {update:?}");
                 assert_eq!(update.place.whole(), Revision::new([0, 0, 0, 1, 2][turn]));
-                told.push(String::from_utf8(change.kv.key.to_vec()).expect("text"));
+                notified.push(String::from_utf8(change.kv.key.to_vec()).expect("text"));
             }
-            assert_eq!(told, expected, "falls at {fall}");
+            assert_eq!(notified, expected, "falls at {fall}");
             // The next one comes out of the feed again.
             while next(&world, &mut core).is_some() {}
             world.put("a6");

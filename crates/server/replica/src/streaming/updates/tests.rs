@@ -55,7 +55,7 @@ async fn the_opening_comes_before_what_the_cursor_delivers() {
 }
 
 #[tokio::test]
-async fn a_reader_that_does_not_read_costs_a_few_responses_and_holds_up_nobody() {
+async fn a_reader_that_does_not_read_costs_a_few_responses_and_blocks_no_other() {
     let numbers = Numbers::new(10_000, 4);
     let mut updates = stream(scope(), Vec::new(), numbers.catching_up(0));
     until(|| numbers.reads().0 == QUEUED_RESPONSES_MAX).await;
@@ -161,7 +161,7 @@ mod unconcerned {
     }
 
     #[tokio::test]
-    async fn a_reader_that_nothing_concerns_is_told_how_far_it_is() {
+    async fn a_reader_that_nothing_concerns_receives_its_position() {
         let (sender, head) = watch::channel(FeedHead::default());
         let cursor = Cursor::caught_up(Nothing(head.clone()), head, 0);
         let respond = |update: Update<_>| (update.items, update.place, false);

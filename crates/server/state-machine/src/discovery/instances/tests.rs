@@ -297,7 +297,7 @@ fn an_instance_that_was_written_before_there_were_states_is_serving() {
 }
 
 #[test]
-fn a_state_that_is_none_is_refused_and_so_is_one_of_nobody() {
+fn a_state_that_is_none_is_refused_and_so_is_one_without_an_owner() {
     let mut h = Harness::new();
     register(&mut h, web("one"));
     let revision = revision_of(&h);

@@ -115,7 +115,7 @@ proptest! {
 }
 
 #[test]
-fn a_page_without_matches_tells_how_far_it_has_come() {
+fn a_page_without_matches_reports_its_position() {
     let mut h = Harness::new();
     let append = |stream| Step::Append { stream, kind: 0, tags: 0 };
     run(&mut h, &[0, 1].map(append).repeat(10));

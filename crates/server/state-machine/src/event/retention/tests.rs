@@ -124,7 +124,7 @@ fn settle(h: &mut Harness, millis: u64) {
 }
 
 #[test]
-fn a_trim_hides_at_once_and_versions_and_positions_go_on() {
+fn a_trim_hides_at_once_and_versions_and_positions_continue() {
     let mut h = Harness::new();
     append(&mut h, "a", 3);
     append(&mut h, "b", 2);
@@ -331,7 +331,7 @@ fn a_shorter_age_counts_at_once_and_a_longer_one_keeps() {
 }
 
 #[test]
-fn rows_go_little_by_little_also_while_nobody_writes() {
+fn rows_go_little_by_little_even_without_writes() {
     let mut h = Harness::new();
     for _ in 0..3 {
         append(&mut h, "a", 1_000);
@@ -357,7 +357,7 @@ fn rows_go_little_by_little_also_while_nobody_writes() {
 }
 
 #[test]
-fn a_deleted_stream_is_none_and_its_versions_go_on() {
+fn a_deleted_stream_is_none_and_its_versions_continue() {
     let mut h = Harness::new();
     append(&mut h, "a", 3);
     h.outcome(limit("a", StreamLimits { max_count: Some(9), ..age(5_000) }));

@@ -54,7 +54,7 @@ fn a_batch_is_the_same_as_its_puts_one_by_one() {
 }
 
 #[test]
-fn each_put_has_a_revision_of_its_own_and_the_outcome_tells_first_and_last() {
+fn each_put_has_a_revision_of_its_own_and_the_outcome_reports_first_and_last() {
     let mut h = Harness::new();
     h.put("x", "0");
     assert_eq!(

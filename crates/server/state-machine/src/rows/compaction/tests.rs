@@ -151,7 +151,7 @@ fn without_a_number_to_keep_nothing_is_compacted() {
 }
 
 #[test]
-fn a_compaction_is_swept_though_nobody_writes() {
+fn a_compaction_is_swept_without_further_writes() {
     let mut harness = Harness::new();
     for key in 0..3_000 {
         harness.put(&format!("{key:04}"), "");

@@ -128,12 +128,12 @@ fn a_lock_is_never_handed_to_a_session_that_has_ended() {
     let released = h.apply(Op::Release(release));
     let lock = h.view().lock(name).unwrap().lock.unwrap_or_default();
     assert_eq!(lock.holder.map(|holder| holder.session_id), Some(next));
-    let told =
+    let reported =
         [closed, released].into_iter().chain(idle(&mut h)).flat_map(|applied| applied.outcomes);
-    let mut told: Vec<_> = told.filter(|(call, _)| waiting.contains(call)).collect();
-    told.sort_by_key(|(call, _)| call.sequence);
-    assert_eq!(told.iter().map(|(call, _)| *call).collect::<Vec<_>>(), waiting, "each once");
-    for (_, outcome) in told {
+    let mut reported: Vec<_> = reported.filter(|(call, _)| waiting.contains(call)).collect();
+    reported.sort_by_key(|(call, _)| call.sequence);
+    assert_eq!(reported.iter().map(|(call, _)| *call).collect::<Vec<_>>(), waiting, "each once");
+    for (_, outcome) in reported {
         match outcome.result {
             Some(outcome::Result::Refusal(refusal)) => {
                 assert_eq!(refusal.reason(), Reason::SessionNotFound);

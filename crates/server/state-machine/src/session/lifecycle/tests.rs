@@ -103,8 +103,8 @@ fn malformed_requests_are_refused() {
     let owner = "x".repeat(257);
     let request = OpenSessionRequest { owner, ..OpenSessionRequest::default() };
     assert_eq!(h.refused(Op::OpenSession(request)).reason(), Reason::TooLarge);
-    let nobody = CloseSessionRequest::default();
-    assert_eq!(h.refused(Op::CloseSession(nobody)).reason(), Reason::InvalidArgument);
+    let missing = CloseSessionRequest::default();
+    assert_eq!(h.refused(Op::CloseSession(missing)).reason(), Reason::InvalidArgument);
 }
 
 /// The pages of a listing.

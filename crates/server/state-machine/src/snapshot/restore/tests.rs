@@ -149,7 +149,7 @@ fn a_backup_that_is_restored_again_later_stands_above_the_first_restore() {
 }
 
 #[test]
-fn a_clock_that_stands_still_does_not_take_tokens_back() {
+fn a_stalled_clock_does_not_take_tokens_back() {
     let first = begun(&old());
     let mut second = restored(&first);
     second.now_ms = 5;
@@ -161,7 +161,7 @@ fn a_clock_that_stands_still_does_not_take_tokens_back() {
 }
 
 #[test]
-fn keys_events_and_leases_are_there_and_events_go_on_without_a_gap() {
+fn keys_events_and_leases_are_there_and_events_continue_without_a_gap() {
     let mut old = old();
     let mut new = begun(&old);
     let read = new.view().range(&range("a", "", 0)).unwrap().unwrap();
@@ -216,7 +216,7 @@ fn the_leap_waits_for_an_entry_with_a_clock() {
 }
 
 #[test]
-fn a_watcher_of_the_old_cluster_is_told_that_history_is_gone() {
+fn a_watcher_of_the_old_cluster_is_notified_that_history_is_gone() {
     let old = old();
     let newest = old.machine.head().kv.revision;
     let new = begun(&old);

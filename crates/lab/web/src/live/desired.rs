@@ -44,7 +44,7 @@ pub(super) enum Step {
 
 /// The faults of a cluster.
 #[derive(Debug)]
-pub(super) struct Book {
+pub(super) struct DesiredFaults {
     feed: Arc<Feed>,
     /// A rule's tag is this random number plus the id of its fault.
     tags: u64,
@@ -65,7 +65,7 @@ struct Entry {
     failure: Option<String>,
 }
 
-impl Book {
+impl DesiredFaults {
     pub(super) fn new(feed: Arc<Feed>) -> Self {
         Self {
             feed,

@@ -57,7 +57,7 @@ struct ClusterFile {
 
 /// A cluster's directory, locked for this `up`.
 #[derive(Debug)]
-pub(super) struct Place {
+pub(super) struct Directory {
     dir: PathBuf,
     nodes: u8,
     founded: bool,
@@ -66,7 +66,7 @@ pub(super) struct Place {
     _lock: fs::File,
 }
 
-impl Place {
+impl Directory {
     /// Locks the directory, creating it if necessary.
     pub(super) fn take(options: &UpOptions) -> Result<Self, Error> {
         let dir = if options.ephemeral {
@@ -105,10 +105,10 @@ impl Place {
                 false
             }
         };
-        let place =
+        let directory =
             Self { dir, nodes: options.nodes, founded, ephemeral: options.ephemeral, _lock: lock };
-        place.write_cluster()?;
-        Ok(place)
+        directory.write_cluster()?;
+        Ok(directory)
     }
 
     /// The directory, absolute.
@@ -361,38 +361,38 @@ mod tests {
     fn a_place_is_taken_once_at_a_time_and_remembers_what_it_is() {
         let parent = tempfile::tempdir().expect("a directory");
         let dir = parent.path().join("data");
-        let mut place = Place::take(&options(&dir, 3)).expect("free");
-        assert!(!place.is_founded());
-        let taken = Place::take(&options(&dir, 3)).expect_err("taken");
+        let mut directory = Directory::take(&options(&dir, 3)).expect("free");
+        assert!(!directory.is_founded());
+        let taken = Directory::take(&options(&dir, 3)).expect_err("taken");
         assert!(taken.to_string().contains("in use by another"), "{taken}");
-        place.found().expect("written");
-        place.leave();
+        directory.found().expect("written");
+        directory.leave();
 
-        let other = Place::take(&options(&dir, 5)).expect_err("another size");
+        let other = Directory::take(&options(&dir, 5)).expect_err("another size");
         assert!(other.to_string().contains("was created with --nodes 3, not 5"), "{other}");
         assert!(other.to_string().contains("use --nodes 3"), "{other}");
         let backup = UpOptions { restore: Some("b".into()), ..options(&dir, 3) };
-        let used = Place::take(&backup).expect_err("a backup does not replace it");
+        let used = Directory::take(&backup).expect_err("a backup does not replace it");
         assert!(used.to_string().contains("already contains a cluster"), "{used}");
-        let again = Place::take(&options(&dir, 3)).expect("free again");
+        let again = Directory::take(&options(&dir, 3)).expect("free again");
         assert!(again.is_founded());
     }
 
     #[test]
-    fn somebody_elses_directory_is_left_alone() {
+    fn an_unrelated_directory_is_left_alone() {
         let dir = tempfile::tempdir().expect("a directory");
         fs::write(dir.path().join("thesis.tex"), "dear").expect("written");
-        let refused = Place::take(&options(dir.path(), 3)).expect_err("foreign");
+        let refused = Directory::take(&options(dir.path(), 3)).expect_err("foreign");
         assert!(refused.to_string().contains("contains other files: thesis.tex"), "{refused}");
     }
 
     #[test]
     fn an_ephemeral_place_is_gone_afterwards() {
         let options = UpOptions { ephemeral: true, ..options("quorate-data".as_ref(), 1) };
-        let place = Place::take(&options).expect("made");
-        let dir = place.dir().to_owned();
+        let directory = Directory::take(&options).expect("made");
+        let dir = directory.dir().to_owned();
         assert!(dir.is_dir() && !dir.ends_with("quorate-data"));
-        place.leave();
+        directory.leave();
         assert!(!dir.exists());
     }
 

@@ -102,7 +102,7 @@ pub(crate) fn timeout_now(term: u64) -> Message {
 }
 
 /// A message as scenarios show it.
-pub(crate) fn in_words(message: &Message) -> String {
+pub(crate) fn describe(message: &Message) -> String {
     match message {
         Message::VoteRequest(r) => {
             let kind = if r.pre_vote { "pre-vote" } else { "vote" };
@@ -119,7 +119,7 @@ pub(crate) fn in_words(message: &Message) -> String {
             }
         }
         Message::AppendRequest(r) => {
-            let entries: Vec<String> = r.entries.iter().map(entry_in_words).collect();
+            let entries: Vec<String> = r.entries.iter().map(describe_entry).collect();
             let after = format!("after {:?} {:?}", r.prev_index, r.prev_term);
             let commit = r.commit;
             format!("append in {:?} {after} [{}], commit {commit:?}", r.term, entries.join(", "))
@@ -148,7 +148,7 @@ pub(crate) const fn beats(message: &Message) -> bool {
 }
 
 /// A write as scenarios show it.
-pub(crate) fn write_in_words(before: HardState, write: &Append) -> String {
+pub(crate) fn describe_write(before: HardState, write: &Append) -> String {
     let mut words = Vec::new();
     if (before.term, before.vote) != (write.hard.term, write.hard.vote) {
         let vote =
@@ -157,14 +157,14 @@ pub(crate) fn write_in_words(before: HardState, write: &Append) -> String {
     }
     words.extend(write.reset_to.map(|start| format!("log starts after {:?}", start.index)));
     words.extend(write.truncate_from.map(|from| format!("cut from {from:?}")));
-    words.extend(write.entries.iter().map(entry_in_words));
+    words.extend(write.entries.iter().map(describe_entry));
     if words.is_empty() {
         words.push(format!("{:?}", write.log_mark));
     }
     words.join(", ")
 }
 
-pub(crate) fn entry_in_words(entry: &Entry) -> String {
+pub(crate) fn describe_entry(entry: &Entry) -> String {
     let what = match &entry.payload {
         Payload::Noop => "noop".to_owned(),
         Payload::Command(data) => String::from_utf8_lossy(data).into_owned(),
