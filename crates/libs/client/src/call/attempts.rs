@@ -8,8 +8,7 @@
 //!
 //! Requests that were certainly not proposed are always retried, within a budget for all calls;
 //! while it is exhausted, the call waits. Requests that may have been proposed are retried only if
-//! repeating is harmless. The final error reflects this: if every attempt was rejected, it is a
-//! definite refusal, otherwise the outcome is unknown.
+//! repeating is harmless. [`super::outcome`] decides that, and whether the outcome is unknown.
 
 use std::{
     borrow::Cow,
@@ -20,11 +19,12 @@ use std::{
 
 use bytes::Bytes;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
-use tonic::{Code, Status};
+use tonic::Status;
 
 use crate::{
     Client, Error,
     call::{
+        outcome::{Cause, Verdict, decide, settles_both},
         raw,
         router::Effect,
         stack::{Node, judged_after, leave, unjudged},
@@ -32,7 +32,7 @@ use crate::{
 };
 use quorate_balance::Picked;
 use quorate_net::Fault;
-use quorate_proto::{Method, TRACEPARENT, Unary};
+use quorate_proto::{Method, TRACEPARENT, Unary, command::v1::Reason};
 use quorate_resilience::{
     layers::{Due, circuit_breaker::CIRCUIT_OPEN, concurrency_limit::Permit},
     retry::Pauses,
@@ -299,7 +299,8 @@ pub(crate) struct Attempts<'a> {
     pub(crate) deadline: Option<Instant>,
     outage_since: Option<Instant>,
     established: bool,
-    unknown: bool,
+    /// Whether an attempt may have taken effect.
+    in_doubt: bool,
     last: Option<Error>,
     failures: u32,
     /// The call fails after this many failures.
@@ -307,7 +308,7 @@ pub(crate) struct Attempts<'a> {
     /// The nodes at which attempts failed, until all were tried.
     failed_at: Vec<Arc<str>>,
     /// The number of consecutive failures that waiting does not fix.
-    closed_doors: usize,
+    permanent_failures: usize,
     pauses: Pauses,
 }
 
@@ -329,12 +330,12 @@ impl<'a> Attempts<'a> {
             deadline,
             outage_since: None,
             established: false,
-            unknown: false,
+            in_doubt: false,
             last: None,
             failures: 0,
             failures_max,
             failed_at: Vec::new(),
-            closed_doors: 0,
+            permanent_failures: 0,
             pauses: new_pauses(client),
         }
     }
@@ -391,18 +392,16 @@ impl<'a> Attempts<'a> {
             if first_is_sooner { (first_at, second_at) } else { (second_at, first_at) };
         let Err(status) = answer else { return (at, answer) };
         let error = Error::from(status.clone());
-        // If a refusal does not determine the outcome of the other attempt, that attempt's own
-        // response is more useful.
-        if error.is_passing() || self.effect != Effect::Read && !error.settles_earlier_attempts() {
+        if !settles_both(self.effect, &error) {
             let other = async { if first_is_sooner { second.await } else { first.await } };
             if let Ok(answer) = timeout(silence, other).await {
-                self.unknown |= error.outcome_unknown();
+                self.in_doubt |= error.outcome_unknown();
                 return (other_at, answer);
             }
             self.failed_at.push(Arc::clone(other_at.shared_address()));
         }
         // The outcome of the other attempt is unknown.
-        self.unknown = true;
+        self.in_doubt = true;
         (at, Err(status))
     }
 
@@ -416,17 +415,13 @@ impl<'a> Attempts<'a> {
         started: Instant,
         mut error: Error,
     ) -> Result<(), Error> {
-        self.unknown |= error.outcome_unknown();
-        if error.code() == Code::DeadlineExceeded {
-            return Err(self.expired());
-        }
-        if !error.is_passing() {
-            let earlier_is_open = self.unknown && self.effect != Effect::Read;
-            let stays_open = earlier_is_open && !error.settles_earlier_attempts();
-            return Err(if stays_open { error.into_unknown() } else { error });
-        }
-        if self.effect == Effect::Once && error.outcome_unknown() {
-            return Err(error.into_unknown());
+        let verdict = decide(self.effect, self.in_doubt, Cause::Failed, &error);
+        self.in_doubt |= error.outcome_unknown();
+        match verdict {
+            Verdict::Retry => {}
+            Verdict::Fail => return Err(error),
+            Verdict::Unknown => return Err(error.into_unknown()),
+            Verdict::Expired => return Err(self.expired()),
         }
         if at.is_none()
             && let Some(last) = &self.last
@@ -435,76 +430,85 @@ impl<'a> Attempts<'a> {
             // The last error of a node explains better why no node is available.
             error = last.clone();
         }
-        let closed = error.tls_fault().is_some_and(Fault::stays) || error.is_fault();
-        let router = &self.client.router;
-        // If no node was available, this applies to all of them.
-        let doors = if at.is_some() { 1 } else { router.len() };
-        self.closed_doors = if closed { self.closed_doors + doors } else { 0 };
         let now = Instant::now();
-        // A call that waited only to be refused was never established.
-        let was_cut = error.outcome_unknown() || error.reason_name() == "DRAINING";
-        if was_cut && now - started >= ESTABLISHED_AFTER {
-            self.established = true;
-            self.outage_since = None;
-            self.pauses = new_pauses(self.client);
-        }
+        self.record(at, now - started, &error);
+        let router = &self.client.router;
         let leader = error.fact("leader_address").map(str::to_owned);
         let leader = leader.filter(|leader| router.follow(at, leader));
-        let led = leader.is_some();
-        // Nothing was sent, and the breaker's reason does not apply to other nodes.
-        let refused_here = error.reason_name() == CIRCUIT_OPEN;
-        if !refused_here {
-            self.failures = self.failures.saturating_add(1);
-        }
-        self.failed_at.extend(at.map(Arc::from));
-        // The pause that one node requests does not apply to others: it counts only after all were
-        // tried.
-        let all_asked = at.is_none() || self.failed_at.len() >= router.len();
-        if all_asked {
-            self.failed_at.clear();
-        }
-        let asked = error.retry_after().filter(|_| all_asked && !led);
-        let pause = match (refused_here, all_asked) {
-            (true, false) => Duration::ZERO,
-            // Leave time for the attempt that ignores the breakers.
-            (true, true) => {
-                self.pauses.next_pause(asked).min(self.left().map_or(Duration::MAX, unjudged))
-            }
-            (false, _) => self.pauses.next_pause(asked),
-        };
+        let pause = self.next_pause(at, &error, leader.is_some());
+        let was_sent = at.is_some() && !is_circuit_open(&error);
         // An error with a node's reason is more useful than one about unreachable or avoided nodes.
-        let said =
-            |error: &Error| !error.reason_name().is_empty() && error.reason_name() != CIRCUIT_OPEN;
-        if said(&error) || !self.last.as_ref().is_some_and(said) {
+        if has_node_reason(&error) || !self.last.as_ref().is_some_and(has_node_reason) {
             self.last = Some(error);
         }
         if self.failures >= self.failures_max {
-            return Err(self.given_up(at.is_none()));
+            return Err(self.give_up(Cause::OutOfAttempts, at.is_none()));
+        }
+        if !self.established && self.permanent_failures >= router.len() {
+            return Err(self.give_up(Cause::OutOfAttempts, true));
         }
         // The time in which no node was available is part of the outage.
         let outage_since =
             *self.outage_since.get_or_insert(if at.is_some() { now } else { started });
-        let give_up_at = self.gives_up_at(outage_since);
-        let locked_out = !self.established && self.closed_doors >= router.len();
-        // If the deadline interrupts an attempt, a definite refusal becomes an unknown outcome.
-        let margin = match self.limit {
-            Limit::Within(span) if at.is_some() && self.effect != Effect::Read && !self.unknown => {
-                ((now - started) * 2).min(span / MARGIN_SHARE)
-            }
-            _ => Duration::ZERO,
-        };
-        if locked_out {
-            return Err(self.given_up(true));
-        }
+        let margin = if at.is_some() { self.margin(now - started) } else { Duration::ZERO };
         // Attempts that were not sent cost the cluster nothing, and waiting calls reconnect one by
         // one.
-        let counts = at.is_some() && !refused_here && matches!(self.limit, Limit::Within(_));
-        self.wait(pause, counts, margin, give_up_at).await?;
+        let counts = was_sent && matches!(self.limit, Limit::Within(_));
+        self.wait(pause, counts, margin, self.gives_up_at(outage_since)).await?;
         if let Some(leader) = leader {
             // Otherwise the next attempt would go to a node that is not the leader.
             router.reach(&leader).await;
         }
         Ok(())
+    }
+
+    /// Counts a failure, and begins a new outage if the attempt was established.
+    fn record(&mut self, at: Option<&str>, lasted: Duration, error: &Error) {
+        if !is_circuit_open(error) {
+            self.failures = self.failures.saturating_add(1);
+        }
+        let is_permanent = error.tls_fault().is_some_and(Fault::stays) || error.is_fault();
+        // If no node was available, this applies to all of them.
+        let nodes = if at.is_some() { 1 } else { self.client.router.len() };
+        self.permanent_failures = if is_permanent { self.permanent_failures + nodes } else { 0 };
+        // A call that waited only to be refused was never established.
+        let was_cut = error.outcome_unknown() || error.reason() == Some(Reason::Draining);
+        if was_cut && lasted >= ESTABLISHED_AFTER {
+            self.established = true;
+            self.outage_since = None;
+            self.pauses = new_pauses(self.client);
+        }
+    }
+
+    /// Marks the node as tried, and returns the pause before the next attempt.
+    fn next_pause(&mut self, at: Option<&str>, error: &Error, redirected: bool) -> Duration {
+        self.failed_at.extend(at.map(Arc::from));
+        let all_tried = at.is_none() || self.failed_at.len() >= self.client.router.len();
+        if all_tried {
+            self.failed_at.clear();
+        }
+        // The pause that one node requests does not apply to others: it counts only after all were
+        // tried.
+        let requested = error.retry_after().filter(|_| all_tried && !redirected);
+        match (is_circuit_open(error), all_tried) {
+            (true, false) => Duration::ZERO,
+            // Leave time for the attempt that ignores the breakers.
+            (true, true) => {
+                self.pauses.next_pause(requested).min(self.left().map_or(Duration::MAX, unjudged))
+            }
+            (false, _) => self.pauses.next_pause(requested),
+        }
+    }
+
+    /// The time that another attempt needs, if the last one `lasted` this long. If the deadline
+    /// interrupted it, a definite refusal would become an unknown outcome.
+    fn margin(&self, lasted: Duration) -> Duration {
+        match self.limit {
+            Limit::Within(span) if self.effect != Effect::Read && !self.in_doubt => {
+                (lasted * 2).min(span / MARGIN_SHARE)
+            }
+            _ => Duration::ZERO,
+        }
     }
 
     /// Waits for the next attempt, and for the budget if the attempt `counts`.
@@ -518,7 +522,7 @@ impl<'a> Attempts<'a> {
         loop {
             let now = Instant::now();
             if now + pause + margin >= give_up_at {
-                return Err(self.exhausted());
+                return Err(self.give_up(Cause::OutOfTime, true));
             }
             sleep_until(now + pause).await;
             if !counts || self.client.retries.allows() {
@@ -537,30 +541,26 @@ impl<'a> Attempts<'a> {
         Error::deadline(within, self.effect != Effect::Read, self.last.as_ref())
     }
 
-    fn last_error(&mut self) -> Error {
-        let last = self.last.take().expect("set before a call is given up");
-        if self.effect == Effect::Read { last.of_read() } else { last }
-    }
-
-    /// The error after the maximum number of attempts.
-    fn given_up(&mut self, nowhere: bool) -> Error {
-        let last = self.last_error();
-        let open = self.unknown && self.effect != Effect::Read && !last.outcome_unknown();
-        match (open, nowhere) {
-            (true, _) => last.into_unknown(),
-            (false, true) => last.of_all(&self.client.router.addresses()),
-            (false, false) => last,
+    /// The error of a call that is not retried again. It names `all_nodes` if none was reached.
+    fn give_up(&self, cause: Cause, all_nodes: bool) -> Error {
+        let last = self.last.clone().expect("set before a call is given up");
+        let last = if self.effect == Effect::Read { last.of_read() } else { last };
+        match decide(self.effect, self.in_doubt, cause, &last) {
+            Verdict::Expired => self.expired(),
+            Verdict::Unknown => last.into_unknown(),
+            Verdict::Fail if all_nodes => last.of_all(&self.client.router.addresses()),
+            Verdict::Fail | Verdict::Retry => last,
         }
     }
+}
 
-    /// The error if the time limit was reached between two attempts. If all were rejected, nothing
-    /// has happened.
-    fn exhausted(&mut self) -> Error {
-        if self.unknown && self.effect != Effect::Read {
-            return self.expired();
-        }
-        self.last_error().of_all(&self.client.router.addresses())
-    }
+/// Whether a breaker rejected the attempt. Nothing was sent, and other nodes are not affected.
+fn is_circuit_open(error: &Error) -> bool {
+    error.reason_name() == CIRCUIT_OPEN
+}
+
+fn has_node_reason(error: &Error) -> bool {
+    !error.reason_name().is_empty() && !is_circuit_open(error)
 }
 
 fn new_pauses(client: &Client) -> Pauses {

@@ -2,6 +2,7 @@
 
 mod attempts;
 pub(crate) mod change;
+mod outcome;
 pub(crate) mod raw;
 pub(crate) mod reconcile;
 pub(crate) mod request_ids;
