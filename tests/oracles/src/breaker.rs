@@ -2,7 +2,10 @@
 //! (the count window) and tower-resilience (the half-open state, slots and cancelled probes).
 
 use failsafe::{StateMachine, backoff as failsafe_backoff, clock, failure_policy};
-use quorate_resilience::{backoff, circuit_breaker::{Breaker, Config, State, Verdict, Window}};
+use quorate_resilience::{
+    backoff,
+    circuit_breaker::{Breaker, Config, State, Verdict, Window},
+};
 use quorate_types::{Duration, Instant, Rng};
 use recloser::{Error, Recloser};
 use tower::{Service, ServiceExt, service_fn};

@@ -3,7 +3,9 @@
 //! Both take the latency, the calls in flight and whether the call was dropped. Ours can judge a
 //! window of samples as one; here it judges each, as tower-acc does.
 
-use quorate_resilience::concurrency_limit::{Aimd, Algorithm, Config, Ended, Gradient2, Limit, Sample, Vegas};
+use quorate_resilience::concurrency_limit::{
+    Aimd, Algorithm, Config, Ended, Gradient2, Limit, Sample, Vegas,
+};
 use quorate_types::{Duration, Instant, Rng};
 use tower_acc::Algorithm as _;
 

@@ -2,7 +2,10 @@
 //! and those of connections beside tower-resilience-retry.
 
 use backon::{BackoffBuilder as _, ExponentialBuilder};
-use quorate_resilience::{backoff, retry, retry_budget::{Config, RetryBudget, Share}};
+use quorate_resilience::{
+    backoff, retry,
+    retry_budget::{Config, RetryBudget, Share},
+};
 use quorate_types::{Duration, Instant, Rng};
 use tower::retry::budget::{Budget as _, TpsBudget};
 use tower_resilience_retry::{ExponentialBackoff, IntervalFunction as _};
