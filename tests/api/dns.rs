@@ -1,8 +1,4 @@
 //! Tests of the DNS interface with the real dig.
-//!
-//! Without dig they are skipped with a message; with `QUORATE_REQUIRE_DIG=1` they fail.
-
-use std::env;
 
 use quorate::{
     pb::discovery::v1::{Health, InstanceState, RegisterRequest},
@@ -16,8 +12,7 @@ use crate::PROGRAM;
 /// A node that answers DNS queries about these instances; `None` without dig.
 async fn node(instances: impl IntoIterator<Item = RegisterRequest>) -> Option<Cluster> {
     if Command::new("dig").arg("-v").output().await.is_err() {
-        assert!(!env::var("QUORATE_REQUIRE_DIG").is_ok_and(|it| it == "1"), "there is no dig");
-        println!("skipped: there is no dig on the search path; .ci/run installs it");
+        crate::skip::without("dig");
         return None;
     }
     let settings = "dns_listen = '127.0.0.1:0'\ndns_domain = 'q.test'";

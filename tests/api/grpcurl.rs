@@ -1,6 +1,4 @@
 //! Tests of every service with the real grpcurl: reflection works, and its JSON equals `-o json`.
-//!
-//! Without grpcurl the test is skipped with a message; with `QUORATE_REQUIRE_GRPCURL=1` it fails.
 
 use std::{env, fs, process::Stdio};
 
@@ -38,15 +36,12 @@ fn program() -> Command {
     command
 }
 
-/// Whether it is installed. Without it a test is skipped with a message; with
-/// `QUORATE_REQUIRE_GRPCURL=1` it fails.
+/// Whether it is installed. Without it, the calling test is skipped.
 pub(crate) async fn is_there() -> bool {
     if program().arg("-version").output().await.is_ok_and(|output| output.status.success()) {
         return true;
     }
-    let required = env::var("QUORATE_REQUIRE_GRPCURL").is_ok_and(|value| value == "1");
-    assert!(!required, "QUORATE_REQUIRE_GRPCURL=1, and there is no grpcurl");
-    println!("skipped: there is no grpcurl on the search path; .ci/run installs it");
+    crate::skip::without("grpcurl");
     false
 }
 

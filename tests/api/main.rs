@@ -22,6 +22,8 @@ mod raw_grpc;
 mod reload;
 mod retention;
 mod shell;
+#[path = "../cluster/skip.rs"]
+mod skip;
 mod sql;
 mod tls;
 

@@ -14,6 +14,7 @@ mod load;
 mod operations;
 mod ports;
 mod services;
+mod skip;
 mod web;
 
 use std::{

@@ -69,6 +69,8 @@ const MACHINE_PATHS: &[(&str, &str)] = &[
 ];
 
 mod circles;
+mod layers;
+mod links;
 mod phrases;
 mod rules;
 
@@ -86,6 +88,7 @@ fn the_house_is_tidy() {
     assert!(sources.iter().any(|source| source.path == "src/lib.rs"), "no sources were found");
     let mut problems = problems(&sources, LONGER);
     problems.extend(circles::check(&sources, circles::LARGEST));
+    problems.extend(layers::check(&sources));
     problems.extend(rules::check(&sources));
     assert!(problems.is_empty(), "\n{}\n", problems.join("\n"));
 }
@@ -107,8 +110,8 @@ fn no_code_of_a_node_plants_a_bug() {
 const TABLES: &[(&str, &str)] = &[
     ("benches/balance/README.md", "Comparison with other balancers"),
     ("benches/resilience/README.md", "Comparison with other libraries"),
-    ("docs/comparison.md", "Features"),
-    ("docs/found-bugs.md", "Faults and their tests"),
+    ("docs/reference/feature-comparison.md", "Features"),
+    ("docs/internals/found-bugs.md", "Faults and their tests"),
 ];
 
 #[test]
@@ -156,7 +159,7 @@ fn the_tests_that_tables_name_exist() {
 /// A sum of no series is no series, so such an alert is silent when all nodes are down.
 #[test]
 fn no_documented_query_compares_an_aggregate_with_zero() {
-    let rows = include_str!("../../docs/metrics.md").lines();
+    let rows = include_str!("../../docs/reference/metrics.md").lines();
     let mut aggregates = rows.filter(|row| row.contains("`sum") || row.contains("`count"));
     assert_eq!(aggregates.find(|row| row.contains(") == 0")), None, "use absent()");
 }

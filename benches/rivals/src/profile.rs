@@ -39,9 +39,9 @@ const IN_KERNEL: [(&[&str], usize); 3] = [
 /// The same for the name of a function of the program.
 const IN_PROGRAM: [(&[&str], usize); 7] = [
     (&["prost", "quorate_proto", "rivals::pb"], 1),
-    (&["quorate_state_machine", "quorate_storage::store", "xxhash", "applier"], 7),
+    (&["quorate_state_machine", "quorate_store", "xxhash", "applier"], 7),
     (&["quorate_storage", "crc32c", "wal_writer"], 6),
-    (&["quorate_raft", "quorate_replica", "services::peer::"], 5),
+    (&["quorate_raft", "quorate_replica", "quorate_peer"], 5),
     (&["quorate_", "rivals::"], 4),
     (&["h2::", "hyper", "http", "tonic", "axum", "tower", "matchit"], 0),
     (&["tokio", "std::sync", "std::sys::sync", "parking_lot", "mio::", "futures_"], 3),

@@ -69,3 +69,33 @@ async fn a_voter_that_the_quorum_needs_is_not_replaced_at_its_address() {
     let replaced = cli.run(&["--timeout", "20s", "cluster", "replace", "2"]).await;
     assert_eq!(replaced.code, 0, "{replaced:?}");
 }
+
+#[tokio::test]
+async fn a_follower_that_only_receives_is_not_ready() {
+    let mut cluster = settle(Cluster::builder(3).program(PROGRAM).lab().start().await).await;
+    let leader = cluster.wait_for_leader().await;
+    let mute = cluster.ids().into_iter().find(|id| *id != leader).expect("there are three");
+    for peer_id in cluster.ids().into_iter().filter(|id| *id != mute) {
+        let direction = Direction::ToPeer.into();
+        let fault = LinkFault { peer_id, direction, drop: 1.0, ..Default::default() };
+        cluster.break_link(mute, fault, 4 * LIMIT).await.expect("it has a lab");
+    }
+    eventually("the follower to be not ready", async || {
+        readiness(cluster.admin_address(mute)).await.contains("cannot reach it").then_some(())
+    })
+    .await;
+    cluster.heal_links().await;
+    cluster.wait_until_ready().await;
+}
+
+#[tokio::test]
+async fn a_leader_whose_entries_are_lost_steps_down_although_its_heartbeats_arrive() {
+    let mut cluster = settle(Cluster::builder(3).program(PROGRAM).lab().start().await).await;
+    let leader = cluster.wait_for_leader().await;
+    for peer_id in cluster.ids().into_iter().filter(|id| *id != leader) {
+        let (direction, kinds) = (Direction::ToPeer.into(), vec![MessageKind::Append.into()]);
+        let fault = LinkFault { peer_id, direction, kinds, drop: 1.0, ..Default::default() };
+        cluster.break_link(leader, fault, 4 * LIMIT).await.expect("it has a lab");
+    }
+    cluster.client().with_timeout(2 * LIMIT).kv().set("k", "v").await.expect("another node leads");
+}

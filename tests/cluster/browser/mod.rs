@@ -1,6 +1,6 @@
 //! Tests of the web page in a real Chromium, against the real program.
 //!
-//! Without `chromedriver` they are skipped; with `QUORATE_REQUIRE_CHROMIUM=1` they fail instead.
+//! Without `chromedriver` they are skipped.
 
 mod cluster;
 mod data;

@@ -4,7 +4,7 @@
 //! them. Every action waits until it is possible. The browser resolves no address but 127.0.0.1.
 
 use std::{
-    env, fs,
+    fs,
     io::{self, BufRead as _, BufReader, Read as _, Write as _},
     net::TcpStream,
     path::{Path, PathBuf},
@@ -62,7 +62,7 @@ pub(crate) struct Browser {
 }
 
 impl Browser {
-    /// Starts the browser; `None` without `chromedriver`, unless `QUORATE_REQUIRE_CHROMIUM=1`.
+    /// Starts the browser; `None` without `chromedriver`.
     pub(crate) fn start() -> Option<Self> {
         let dir = tempfile::tempdir().expect("a directory");
         let log = dir.path().join("driver.log");
@@ -74,9 +74,7 @@ impl Browser {
             .stderr(Stdio::null())
             .spawn();
         let Ok(driver) = driver else {
-            let required = env::var("QUORATE_REQUIRE_CHROMIUM").is_ok_and(|value| value == "1");
-            assert!(!required, "QUORATE_REQUIRE_CHROMIUM=1, and there is no chromedriver");
-            println!("skipped: there is no chromedriver on the search path; .ci/run installs it");
+            crate::skip::without("chromedriver");
             return None;
         };
         let mut browser = Self { driver, port: 0, session: "/session".to_owned(), dir };

@@ -42,7 +42,7 @@ fn namespace(test: &str) -> Option<PathBuf> {
     };
     let mounted = unshare().args(["mount", "-t", "tmpfs", "none"]).arg(dir.path()).output();
     if !mounted.is_ok_and(|output| output.status.success()) {
-        eprintln!("skipped: this user cannot mount a file system in a namespace");
+        crate::skip::because("this user cannot mount a file system in a namespace");
         return None;
     }
     let mut again = unshare();
@@ -224,6 +224,45 @@ async fn deleting_a_stream_that_is_mostly_index_ends_a_shortage() {
         ticks.tick().await;
     }
     node.wait_for_space(true).await;
+}
+
+#[tokio::test]
+async fn changes_of_health_stop_before_their_history_fills_the_disk() {
+    use quorate::pb::discovery::v1::{Health, RegisterRequest, SetInstanceHealthRequest};
+
+    let Some(root) = namespace("changes_of_health_stop_before_their_history_fills_the_disk") else {
+        return;
+    };
+    let dir = disk(&root, "1");
+    let node = Node::found(&dir).await;
+    let (service, instance_id) = ("web".to_owned(), "one".to_owned());
+    let register = RegisterRequest {
+        service: service.clone(),
+        instance_id: instance_id.clone(),
+        address: "127.0.0.1:1".into(),
+        metadata: (0..15).map(|key| (key.to_string(), "x".repeat(1_000))).collect(),
+        ttl: Some(prost_types::Duration { seconds: 3_600, nanos: 0 }),
+        ..Default::default()
+    };
+    node.client.discovery().register_instance(register).await.expect("registered");
+    let taken = quorate_storage::free_bytes(&dir).expect("it is mounted") as usize - 30 * MIB;
+    fs::write(dir.join("fill"), vec![1; taken]).expect("it fits");
+    node.wait_for_space(false).await;
+    let mut accepted = 0;
+    loop {
+        let request = SetInstanceHealthRequest {
+            service: service.clone(),
+            instance_id: instance_id.clone(),
+            health: [Health::Critical, Health::Passing][accepted % 2].into(),
+            ..Default::default()
+        };
+        if !is_accepted(node.client.discovery().set_instance_health(request).await) {
+            break;
+        }
+        accepted += 1;
+    }
+    assert!(accepted > 0, "a part of the reserve is for them");
+    assert_eq!(node.client.kv().get("none").await.expect("the node runs"), None);
 }
 
 #[tokio::test]

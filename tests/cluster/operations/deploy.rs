@@ -1,6 +1,4 @@
 //! The files in `deploy/` against the real program and the validators of Kubernetes and systemd.
-//!
-//! A test whose tool is missing is skipped; with `QUORATE_REQUIRE_DEPLOY_TOOLS=1` it fails.
 
 use std::{env, fs, net::SocketAddr, path::Path};
 
@@ -25,8 +23,7 @@ fn installed(tool: &str) -> bool {
     let path = env::var_os("PATH").unwrap_or_default();
     let found = env::split_paths(&path).any(|folder| folder.join(tool).exists());
     if !found {
-        assert!(env::var_os("QUORATE_REQUIRE_DEPLOY_TOOLS").is_none(), "there is no {tool}");
-        println!("skipped: there is no {tool} on the search path; .ci/run installs it");
+        crate::skip::without(tool);
     }
     found
 }

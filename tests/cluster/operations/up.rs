@@ -300,7 +300,7 @@ async fn with_dns_it_prints_a_dig_command_that_finds_the_nodes() {
     eventually("dig to find three nodes", async || {
         let Ok(dig) = Command::new("dig").args(line.split_whitespace().skip(1)).output().await
         else {
-            println!("skipped: there is no dig on the search path; .ci/run installs it");
+            crate::skip::without("dig");
             return Some(());
         };
         String::from_utf8_lossy(&dig.stdout).contains("ANSWER: 3,").then_some(())

@@ -28,7 +28,7 @@ const SHORT_LOG: [&str; 2] = ["--retained-log-bytes", "1048576"];
 pub(crate) fn previous() -> Option<String> {
     let program = env::var("QUORATE_PREVIOUS_PROGRAM").ok();
     if program.is_none() {
-        eprintln!("skipped: QUORATE_PREVIOUS_PROGRAM is not set");
+        crate::skip::because("QUORATE_PREVIOUS_PROGRAM is not set");
     }
     program
 }

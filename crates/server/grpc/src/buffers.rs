@@ -7,6 +7,7 @@
 //! deadline can end it even if the client reads nothing.
 
 use std::{
+    future::poll_fn,
     mem,
     pin::Pin,
     sync::{Arc, Mutex, PoisonError},
@@ -19,7 +20,7 @@ use http_body::{Body as HttpBody, Frame, SizeHint};
 use tokio::time::{Sleep, sleep_until};
 use tonic::{Status, body::Body};
 
-use crate::shape::Scanner;
+use crate::{services::too_large, shape::Scanner};
 use quorate_api::{Call, Kind, Memory, Ticket, deadline_exceeded};
 use quorate_net::Permit;
 use quorate_resilience::layers::{BoxFuture, Due, deadline};
@@ -49,11 +50,17 @@ impl Buffers {
 
     /// Wraps a request so that its messages are checked and counted. Keep the second result as
     /// long as the handler may keep the request.
-    pub(crate) fn count_request(&self, request: Request<Body>) -> (Request<Body>, Held) {
+    pub(crate) fn count_request(&self, request: Request<Body>) -> (Request<Incoming>, Held) {
         let (scanner, held) = (Scanner::new(request.uri().clone()), Held::default());
-        let request = request.map(|body| {
-            let (buffers, held) = (self.clone(), held.clone());
-            Body::new(Incoming { body, buffers, scanner, held, large: false, delayed: None })
+        let request = request.map(|body| Incoming {
+            body: Some(body),
+            memory: self.memory.clone(),
+            scanner,
+            held: held.clone(),
+            partial: Vec::new(),
+            received: None,
+            large: false,
+            delayed: None,
         });
         (request, held)
     }
@@ -77,30 +84,78 @@ impl Wait {
     }
 }
 
-/// The memory of a call's largest message, from its prefix on: tonic allocates it then, and keeps
-/// it for the next message. Counted until the body and all clones are dropped.
+/// The memory of a call's largest message, as far as it has arrived. tonic keeps that much for the
+/// next message. Counted until the body and all clones are dropped.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Held(Arc<Mutex<Option<Permit>>>);
 
-/// The body of a request.
-struct Incoming {
-    body: Body,
-    buffers: Buffers,
+/// The body of a request. It passes on only whole messages, because tonic allocates what a prefix
+/// announces: five bytes could take megabytes of the quota.
+pub(crate) struct Incoming {
+    /// `None` after its end.
+    body: Option<Body>,
+    memory: Memory,
     scanner: Scanner,
     held: Held,
+    /// The start of a message.
+    partial: Vec<u8>,
+    /// What [`Incoming::receive`] has read.
+    received: Option<Bytes>,
     /// Whether it had a large message.
     large: bool,
     /// What the next poll returns, after the task has stepped aside.
-    delayed: Option<Option<Result<Frame<Bytes>, Status>>>,
+    delayed: Option<Option<Bytes>>,
 }
 
 impl Incoming {
-    fn hold(&self, bytes: usize) -> Result<(), Status> {
-        if bytes <= Memory::UNCOUNTED_MAX {
-            return Ok(());
+    /// Reads the whole body of a call with one request.
+    pub(crate) async fn receive(&mut self) -> Result<(), Status> {
+        while let Some(messages) = poll_fn(|context| self.poll_messages(context)).await? {
+            if self.received.replace(messages).is_some() {
+                return Err(Status::internal("this method takes only one request"));
+            }
         }
-        let mut held = self.held.0.lock().unwrap_or_else(PoisonError::into_inner);
-        Ok(self.buffers.memory.hold_request(&mut held, bytes)?)
+        Ok(())
+    }
+
+    /// The next whole messages; `None` at the end.
+    fn poll_messages(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
+        while let Some(body) = &mut self.body {
+            let Some(frame) = ready!(Pin::new(body).poll_frame(context)).transpose()? else {
+                self.body = None;
+                break;
+            };
+            // Trailers of a request mean nothing.
+            let Ok(data) = frame.into_data() else { continue };
+            if let Some(messages) = self.add(data)? {
+                return Poll::Ready(Ok(Some(messages)));
+            }
+        }
+        Poll::Ready(match self.partial.is_empty() {
+            true => Ok(None),
+            false => Err(Status::internal("the request ends within a message")),
+        })
+    }
+
+    /// Returns the messages that end in `data`.
+    fn add(&mut self, data: Bytes) -> Result<Option<Bytes>, Status> {
+        let bytes_max = self.memory.message_bytes_max();
+        let finished = self.scanner.read(&data, bytes_max)?;
+        let incomplete = self.scanner.incomplete(bytes_max).ok_or_else(|| too_large(bytes_max))?;
+        let bytes = finished.max(incomplete);
+        if bytes > Memory::UNCOUNTED_MAX {
+            let mut held = self.held.0.lock().unwrap_or_else(PoisonError::into_inner);
+            self.memory.hold_request(&mut held, bytes)?;
+        }
+        if incomplete == 0 && self.partial.is_empty() {
+            return Ok(Some(data).filter(|data| !data.is_empty()));
+        }
+        self.partial.extend_from_slice(&data);
+        let whole = self.partial.len() - incomplete;
+        Ok((whole > 0).then(|| {
+            let rest = self.partial.split_off(whole);
+            mem::replace(&mut self.partial, rest).into()
+        }))
     }
 }
 
@@ -112,30 +167,22 @@ impl HttpBody for Incoming {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let frame = |messages: Option<Bytes>| Poll::Ready(messages.map(Frame::data).map(Ok));
         if let Some(delayed) = self.delayed.take() {
-            return Poll::Ready(delayed);
+            return frame(delayed);
         }
-        let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
-        let data = frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref());
-        let bytes_max = self.buffers.memory.message_bytes_max();
-        let sizes = self.scanner.read(data.map_or(&[][..], |data| &data[..]), bytes_max)?;
-        self.hold(sizes.announced)?;
-        let decodes = sizes.finished > INLINE_BYTES_MAX;
+        let messages = match self.received.take() {
+            Some(received) => Some(received),
+            None => ready!(self.poll_messages(context))?,
+        };
+        let decodes = messages.as_ref().is_some_and(|data| data.len() > INLINE_BYTES_MAX);
         self.large |= decodes;
         // The handler of a unary call runs at the end of the body.
-        if decodes || (self.large && data.is_none()) {
-            self.delayed = Some(frame);
+        if decodes || (self.large && messages.is_none()) {
+            self.delayed = Some(messages);
             return quorate_runtime::step_aside(context);
         }
-        Poll::Ready(frame)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.delayed.is_none() && self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
+        frame(messages)
     }
 }
 

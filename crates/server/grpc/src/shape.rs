@@ -47,26 +47,25 @@ pub(crate) struct Scanner {
     walk: Option<Box<Walk>>,
 }
 
-/// The sizes of the messages in some data, with their prefixes; 0 if there is none.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Sizes {
-    /// The largest message that has begun, as its prefix announces it.
-    pub(crate) announced: usize,
-    /// The largest message that has ended.
-    pub(crate) finished: usize,
-}
-
 impl Scanner {
     pub(crate) const fn new(uri: Uri) -> Self {
         Self { uri, prefix: [0; PREFIX_BYTES], read: 0, walk: None }
     }
 
-    /// Processes the next data. Messages above `bytes_max` are ignored: tonic refuses them.
+    /// How many bytes of the incomplete message were read. `None` if it announces more than `bytes_max`.
+    pub(crate) fn incomplete(&self, bytes_max: usize) -> Option<usize> {
+        let [_, length @ ..] = self.prefix;
+        let fits = self.read < PREFIX_BYTES || u32::from_be_bytes(length) as usize <= bytes_max;
+        fits.then_some(self.read)
+    }
+
+    /// Processes the next data, and returns the size of the largest message that ends in it, with its
+    /// prefix. It stops at a message above `bytes_max`.
     ///
     /// # Errors
     /// The refusal of a message that must not be decoded.
-    pub(crate) fn read(&mut self, mut data: &[u8], bytes_max: usize) -> Result<Sizes, Status> {
-        let mut sizes = Sizes::default();
+    pub(crate) fn read(&mut self, mut data: &[u8], bytes_max: usize) -> Result<usize, Status> {
+        let mut largest = 0;
         while !data.is_empty() {
             let begins = self.read < PREFIX_BYTES;
             if begins {
@@ -93,13 +92,12 @@ impl Scanner {
             }
             self.read += content.len();
             data = rest;
-            sizes.announced = sizes.announced.max(size);
             if self.read == size {
                 (self.read, self.walk) = (0, None);
-                sizes.finished = sizes.finished.max(size);
+                largest = largest.max(size);
             }
         }
-        Ok(sizes)
+        Ok(largest)
     }
 }
 

@@ -128,6 +128,7 @@ impl Raft {
             reads: Reads::new(self.round),
             transfer: None,
             uncommitted_bytes: 0,
+            unreplicated_since: None,
         }));
         // The leader's whole log counts as the log of its term.
         self.accepted = LogMark { leader_term: self.hard.term, index: last };

@@ -25,7 +25,7 @@ pub mod testing;
 
 pub use apply::applied::Applied;
 pub use apply::command::{
-    COMMAND_VERSION, Properties, cancellation, may_wait, properties, validate,
+    COMMAND_VERSION, Properties, cancellation, may_wait, properties, uses_reserve, validate,
 };
 pub use apply::effect::{Change, ChangeKind, Keyspace, SessionEffect};
 pub use apply::level::{FEATURE_LEVEL, FIRST_LEVEL, Need, TEST_LEVEL, need};

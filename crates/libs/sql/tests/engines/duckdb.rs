@@ -15,9 +15,9 @@ const QUERIES_PER_LOG: u64 = 25;
 #[test]
 fn generated_queries_give_the_results_of_duckdb() {
     let Some(mut duckdb) = DuckDb::start() else {
-        eprintln!(
-            "skipped: `pip install duckdb`, or name a Python with it in QUORATE_DUCKDB_PYTHON"
-        );
+        // The test harness would hide what `eprintln!` prints.
+        let line = "skipped the comparison with DuckDB: no Python has it (`pip install duckdb`)\n";
+        let _ = std::io::stderr().write_all(line.as_bytes());
         return;
     };
     let setting = |name, default| env::var(name).map_or(default, |n| n.parse().expect("a number"));

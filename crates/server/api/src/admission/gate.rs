@@ -3,14 +3,15 @@
 //!
 //! A rejected call was certainly not proposed, and its request was not read.
 
-use core::pin::pin;
+use core::{future::poll_fn, pin::pin, task::Poll};
 use std::sync::Arc;
 
 use tokio::time::{Instant, timeout_at};
 
 use super::{
-    deadline::{self, Deadline, deadline_exceeded},
+    deadline::{self, DEADLINE_DEFAULT, Deadline, deadline_exceeded},
     drain::Drain,
+    memory::Memory,
     overload::{Overload, OverloadControl, Why, leave},
     quotas::{Limits, Quotas},
 };
@@ -91,8 +92,7 @@ impl Admission {
         let mut slot = None;
         if !kind.is_exempt() {
             if self.drain.streams.is_cancelled() {
-                let message = "this node is shutting down; use another node";
-                return Err(Rejection::Refused(refusal(Reason::Draining, message)));
+                return Err(Rejection::Refused(draining()));
             }
             if let Some(overload) = overload {
                 slot =
@@ -153,6 +153,10 @@ impl Admission {
     }
 }
 
+fn draining() -> Refusal {
+    refusal(Reason::Draining, "this node is shutting down; use another node")
+}
+
 /// The right to run an admitted call.
 #[derive(Debug)]
 #[must_use = "a call is held to its deadline only inside `run`"]
@@ -179,7 +183,47 @@ impl Ticket {
         self.permit.clone()
     }
 
-    /// Runs everything from reading the request until the response, or a stream's first response.
+    /// Waits for the request of a read or a change. If it is not there at once, the call gives up its
+    /// place among the node's calls until it is, and counts as memory of its connection instead. So
+    /// callers that never finish their requests keep no other caller out.
+    ///
+    /// # Errors
+    /// As [`Ticket::run`], and `OVERLOADED`. Nothing was done.
+    pub async fn receive<T>(
+        &mut self,
+        call: &mut Call,
+        request: impl Future<Output = T>,
+    ) -> Result<T, Refusal> {
+        let mut request = pin!(request);
+        if let Poll::Ready(request) =
+            poll_fn(|context| Poll::Ready(request.as_mut().poll(context))).await
+        {
+            return Ok(request);
+        }
+        let Operation { kind, class, .. } = *self.operation;
+        let had_slot = self.slot.take().map(|slot| leave(slot, true, None)).is_some();
+        (self.permit, call.permit) = (None, None);
+        let mut held = None;
+        Memory::of(call).hold_request(&mut held, Memory::UNCOUNTED_MAX)?;
+        let limit = self.at + DEADLINE_DEFAULT;
+        let limit = self.deadline().map_or(limit, |deadline| deadline.min(limit));
+        let request = tokio::select! {
+            biased;
+            request = timeout_at(limit, request) => request.map_err(|_| deadline::passed())?,
+            () = self.drain.requests.cancelled() => return Err(draining()),
+        };
+        match self.overload.as_ref().filter(|_| had_slot) {
+            Some(overload) => {
+                self.slot = Some(overload.acquire_slot(class).map_err(|why| why.refusal(class))?);
+            }
+            None => self.permit = Some(call.quotas.admit(kind, class, None)?),
+        }
+        // The wait for the caller is no delay of this node.
+        self.at = Instant::now();
+        Ok(request)
+    }
+
+    /// Runs everything from decoding the request until the response, or a stream's first response.
     /// The latency steers overload control, unless `is_rejection` finds that the node did no work
     /// because it is unavailable or full.
     ///

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::{TryStreamExt as _, stream::MapErr};
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 
 use quorate_api::{Api, COMMAND_BYTES_MAX, Call, Refusal, Updates};
 use quorate_proto::{command::v1::Reason, refusal, status::to_refusal};
@@ -27,13 +27,10 @@ pub(super) fn parts<T>(mut request: Request<T>) -> (Call, T) {
 
 /// Why a stream of requests has ended early.
 pub(super) fn broken(status: Status) -> Refusal {
-    to_refusal(&status).unwrap_or_else(|| match status.code() {
-        Code::OutOfRange => too_large(COMMAND_BYTES_MAX),
-        _ => refusal(Reason::Internal, status.message()),
-    })
+    to_refusal(&status).unwrap_or_else(|| refusal(Reason::Internal, status.message()))
 }
 
-/// The refusal of a message that tonic does not decode because of its size.
+/// The refusal of a message that is not decoded because of its size.
 pub(crate) fn too_large(message_bytes_max: usize) -> Refusal {
     let limit = COMMAND_BYTES_MAX.min(message_bytes_max);
     let message = format!("the request is larger than the limit of {limit} bytes");

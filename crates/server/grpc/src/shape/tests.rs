@@ -30,18 +30,21 @@ fn refusal_of(path: &str, message: &[u8]) -> Option<Reason> {
 }
 
 #[test]
-fn a_message_counts_from_its_prefix_with_its_whole_size() {
+fn the_ends_of_messages_are_found_however_the_data_is_split() {
     let mut scanner = Scanner::new(Uri::from_static(TXN));
     let mut read = |data: &[u8]| {
-        let Sizes { announced, finished } = scanner.read(data, 200).unwrap();
-        (announced, finished)
+        let finished = scanner.read(data, 200).unwrap();
+        (scanner.incomplete(200), finished)
     };
     let sizes: Vec<_> = framed(&[9; 2]).chunks(1).map(&mut read).collect();
-    assert_eq!(sizes, [(0, 0), (0, 0), (0, 0), (0, 0), (7, 0), (7, 0), (7, 7)]);
+    assert_eq!(
+        sizes,
+        [1, 2, 3, 4, 5, 6, 0].map(|read| (Some(read), if read == 0 { 7 } else { 0 }))
+    );
     let several = [framed(&[]), framed(&[9; 100]), framed(&[9; 200])].concat();
-    assert_eq!(read(&several[..several.len() - 1]), (205, 105));
-    assert_eq!(read(&[9]), (205, 205));
-    assert_eq!(read(&framed(&[9; 201])), (0, 0), "tonic refuses it");
+    assert_eq!(read(&several[..several.len() - 1]), (Some(204), 105));
+    assert_eq!(read(&[9]), (Some(0), 205));
+    assert_eq!(read(&framed(&[9; 201])), (None, 0), "it is too large");
 }
 
 #[test]

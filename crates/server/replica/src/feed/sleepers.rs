@@ -113,7 +113,7 @@ impl Sleepers {
             before = through;
         }
         for bell in &found {
-            bell.before.get_or_init(|| before);
+            bell.before.set(before).expect("a sleeper leaves the index when it is woken");
         }
         drop(index);
         found.iter().for_each(|bell| bell.notify.notify_one());

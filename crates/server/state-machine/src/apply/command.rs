@@ -66,6 +66,12 @@ pub(crate) trait Command {
         false
     }
 
+    /// Whether it is accepted in a shortage although repeating it can make the state larger without
+    /// end. It is rejected once a quarter of the reserve is used.
+    fn uses_reserve(&self) -> bool {
+        false
+    }
+
     /// Whether its caller is willing to wait for a later command.
     fn may_wait(&self) -> bool {
         false
@@ -184,6 +190,13 @@ pub fn validate(op: &Op) -> Result<(), Refusal> {
 #[must_use]
 pub fn properties(op: &Op) -> Properties<'_> {
     of(op).properties()
+}
+
+/// Whether a command needs no [space](Properties::needs_space) to be accepted, but adds rows or
+/// history each time, so that it must stop before a disk is really full.
+#[must_use]
+pub fn uses_reserve(op: &Op) -> bool {
+    of(op).uses_reserve()
 }
 
 /// Whether a command's caller is willing to wait for a later command, as for a lock that is held.

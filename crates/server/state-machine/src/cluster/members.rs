@@ -316,6 +316,10 @@ impl Command for PromoteMemberRequest {
 impl Command for SetPriorityRequest {
     client_request!(SetPriority, needs_space: false);
 
+    fn uses_reserve(&self) -> bool {
+        true
+    }
+
     fn check(&self) -> Result<(), Refusal> {
         check_id(self.node_id)
     }

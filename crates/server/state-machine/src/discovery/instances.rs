@@ -200,6 +200,10 @@ impl Command for RegisterRequest {
 impl Command for SetInstanceStateRequest {
     client_request!(SetInstanceState, needs_space: false, subject: instance_id);
 
+    fn uses_reserve(&self) -> bool {
+        true
+    }
+
     fn check(&self) -> Result<(), Refusal> {
         check_text("service", &self.service, 1, NAME_BYTES_MAX)?;
         check_text("instance_id", &self.instance_id, 1, NAME_BYTES_MAX)?;
@@ -224,6 +228,10 @@ impl Command for SetInstanceStateRequest {
 /// Sets the health of an instance that checks itself. Setting the current health changes nothing.
 impl Command for SetInstanceHealthRequest {
     client_request!(SetInstanceHealth, needs_space: false, subject: instance_id);
+
+    fn uses_reserve(&self) -> bool {
+        true
+    }
 
     fn check(&self) -> Result<(), Refusal> {
         check_text("service", &self.service, 1, NAME_BYTES_MAX)?;
@@ -261,6 +269,10 @@ impl Command for SetInstanceHealthRequest {
 impl Command for ReportProbe {
     fn properties(&self) -> Properties<'_> {
         Properties::INTERNAL
+    }
+
+    fn uses_reserve(&self) -> bool {
+        true
     }
 
     fn check(&self) -> Result<(), Refusal> {

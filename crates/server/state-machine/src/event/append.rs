@@ -2,7 +2,7 @@
 //!
 //! Event ids are checked before the conditions: a retry gets the first answer even if the streams
 //! have grown since. Events are not part of the revision history, and nothing here uses a revision.
-//! The rows are in `stream.rs`, the index of types and tags in `labels.rs`; `retention.rs` removes
+//! The rows are in `stream.rs`, the index of types and tags in `index.rs`; `retention.rs` removes
 //! old events.
 
 use std::collections::BTreeSet;

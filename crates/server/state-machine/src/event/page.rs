@@ -1,7 +1,7 @@
 //! Reads events in pages: of one stream or of all, forwards or backwards, all or those that match
 //! filters.
 //!
-//! A filter by types or tags uses the index (`labels.rs`), so that its cost follows the matches.
+//! A filter by types or tags uses the index (`index.rs`), so that its cost follows the matches.
 //! Within one stream, the rows of its versions have types and tags too, and only matching events
 //! are read.
 

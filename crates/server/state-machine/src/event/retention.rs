@@ -53,6 +53,10 @@ const AGE_INTERVAL: Duration = Duration::from_secs(1);
 impl Command for SetStreamLimitsRequest {
     client_request!(SetStreamLimits, needs_space: false, subject: stream);
 
+    fn uses_reserve(&self) -> bool {
+        true
+    }
+
     fn check(&self) -> Result<(), Refusal> {
         check_stream(&self.stream)?;
         let limits = self.limits.unwrap_or_default();

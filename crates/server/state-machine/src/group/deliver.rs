@@ -46,6 +46,10 @@ impl Command for FetchRequest {
         Properties { subject: self.group.as_bytes(), ..Properties::INTERNAL }
     }
 
+    fn uses_reserve(&self) -> bool {
+        true
+    }
+
     fn check(&self) -> Result<(), Refusal> {
         check_text("group", &self.group, 1, NAME_BYTES_MAX)?;
         check_text("consumer", &self.consumer, 1, NAME_BYTES_MAX)?;

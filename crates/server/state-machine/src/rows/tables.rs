@@ -61,7 +61,7 @@ pub(crate) enum Table {
     EventId = 0x43,
     /// `stream` with rows of removed events to sweep (`retention.rs`).
     StreamSweep = 0x44,
-    /// `kind, label, position` of events with a type or tag (`labels.rs`).
+    /// `kind, label, position` of events with a type or tag (`event/index.rs`).
     EventLabel = 0x45,
     /// `deadline, kind, key` of timers.
     Timer = 0x50,

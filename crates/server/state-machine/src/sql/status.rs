@@ -28,6 +28,10 @@ pub const REASON_BYTES_MAX: usize = 2_048;
 impl Command for PauseQuery {
     client_request!(PauseQuery, needs_space: false, subject: name);
 
+    fn uses_reserve(&self) -> bool {
+        true
+    }
+
     fn check(&self) -> Result<(), Refusal> {
         check_name(&self.name)?;
         check_size("`reason`", self.reason.len(), REASON_BYTES_MAX)
@@ -58,6 +62,10 @@ impl Command for PauseQuery {
 
 impl Command for ResumeQuery {
     client_request!(ResumeQuery, needs_space: false, subject: name);
+
+    fn uses_reserve(&self) -> bool {
+        true
+    }
 
     fn check(&self) -> Result<(), Refusal> {
         check_name(&self.name)
