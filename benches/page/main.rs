@@ -6,6 +6,8 @@
 #![allow(missing_docs)]
 #![expect(clippy::disallowed_methods, reason = "measures real processes for a fixed time")]
 
+#[path = "../../tests/cluster/skip.rs"]
+mod skip;
 #[path = "../../tests/cluster/browser/webdriver.rs"]
 #[expect(dead_code, reason = "the tests use the rest")]
 mod webdriver;

@@ -17,7 +17,7 @@ use tower::ServiceExt as _;
 
 use crate::{
     Endpoint,
-    error::NotConnected,
+    error::{CallError, NotConnected},
     http2::{Calls, KeepAlive},
 };
 use quorate_net::{Dial, Tls};
@@ -56,15 +56,6 @@ pub trait Connection: Send + Sync + 'static {
     /// Resolves once no more calls can be sent, with the reason if the other side gave one; calls
     /// in flight may continue.
     fn closed(&self) -> BoxFuture<Option<BoxError>>;
-}
-
-/// Why a request got no response.
-#[derive(Debug)]
-pub enum CallError {
-    /// It was not sent; contains the request.
-    NotSent(Box<Request<Body>>, BoxError),
-    /// It was sent, and may have been processed.
-    Broken(BoxError),
 }
 
 /// Connects with TCP, and with TLS if configured. The default of a balancer.

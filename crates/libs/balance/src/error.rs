@@ -1,6 +1,19 @@
-//! Why there are no endpoints, or no connection to one.
+//! Why there are no endpoints, no connection to one, or no response.
 
+use http::Request;
+use tonic::body::Body;
+
+use quorate_resilience::layers::BoxError;
 use quorate_types::Duration;
+
+/// Why a request got no response.
+#[derive(Debug)]
+pub enum CallError {
+    /// It was not sent; contains the request.
+    NotSent(Box<Request<Body>>, BoxError),
+    /// It was sent, and may have been processed.
+    Broken(BoxError),
+}
 
 /// An error of an endpoint or a resolver.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

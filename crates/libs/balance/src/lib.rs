@@ -47,9 +47,9 @@ mod worker;
 
 pub use builder::BalancerBuilder;
 pub use connection::KEEPALIVE_INTERVAL;
-pub use connection::{CallError, Connect, Connection, Http2Connector};
+pub use connection::{Connect, Connection, Http2Connector};
 pub use endpoint::Endpoint;
-pub use error::{Error, NotConnected};
+pub use error::{CallError, Error, NotConnected};
 pub use hints::Hints;
 pub use hints::{Avoid, HashKey, Prefer, ServedBy, WaitForReady};
 pub use intercept::Interceptors;

@@ -46,8 +46,6 @@ pub trait ProbePolicy: fmt::Debug + Send + Sync + 'static {
 /// What the request layer is built from.
 #[derive(Debug)]
 pub struct ApiOptions {
-    /// The replica.
-    pub node: Handle,
     /// The limits of calls.
     pub limits: Limits,
     /// Ends calls when the node stops.
@@ -86,8 +84,8 @@ pub struct Api {
 impl Api {
     /// The request layer over a replica.
     #[must_use]
-    pub fn new(options: ApiOptions) -> Arc<Self> {
-        let ApiOptions { node, limits, drain, peers, peer_reads, probes, pool, activity } = options;
+    pub fn new(node: Handle, options: ApiOptions) -> Arc<Self> {
+        let ApiOptions { limits, drain, peers, peer_reads, probes, pool, activity } = options;
         Arc::new(Self {
             admission: Admission::new(&limits, drain, node.outages(), node.metrics()),
             node,

@@ -25,15 +25,10 @@ mod scrub;
 mod serve_read;
 mod service;
 mod shared;
-mod snapshot_arrivals;
-mod snapshot_chunks;
-mod snapshot_in;
-mod snapshot_out;
-mod snapshot_pace;
-mod transport;
-
+mod snapshot;
 #[cfg(test)]
 mod tests;
+mod transport;
 
 pub use channel::{connect, text};
 pub use lab::LinkLab;

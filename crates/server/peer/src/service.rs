@@ -34,7 +34,7 @@ use crate::{
     link::lock,
     members, serve_read,
     shared::{CLUSTER_ID_METADATA, Shared},
-    snapshot_in,
+    snapshot::receive,
 };
 
 /// How long a voter may take to write its vote to disk.
@@ -153,10 +153,10 @@ impl RaftService for PeerService {
         request: Request<Streaming<InstallSnapshotRequest>>,
     ) -> Result<Response<Self::InstallSnapshotStream>, Status> {
         let inbox = self.inbox()?;
-        let (sender, answers) = mpsc::channel(snapshot_in::ANSWERS_MAX);
+        let (sender, answers) = mpsc::channel(receive::ANSWERS_MAX);
         let shared = Arc::clone(&self.shared);
         let chunks = request.into_inner();
-        self.shared.tasks.spawn(snapshot_in::receive(shared, inbox, chunks, sender));
+        self.shared.tasks.spawn(receive::receive(shared, inbox, chunks, sender));
         Ok(Response::new(ReceiverStream::new(answers)))
     }
 
@@ -174,7 +174,7 @@ impl RaftService for PeerService {
         if status.applied_index < status.commit_index {
             return Err(Status::unavailable("the node still applies its own log"));
         }
-        let summary = snapshot_in::summarize(&self.shared, inbox, request.into_inner());
+        let summary = receive::summarize(&self.shared, inbox, request.into_inner());
         summary.await.map(Response::new)
     }
 

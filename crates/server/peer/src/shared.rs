@@ -20,8 +20,7 @@ use crate::{
     link::{Link, lock},
     members,
     responses::{Answers, Votes},
-    snapshot_arrivals::Arrivals,
-    snapshot_pace::SnapshotPace,
+    snapshot::{arrivals::Arrivals, pace::SnapshotPace},
 };
 use quorate_api::{Activity, Api};
 use quorate_metrics::Metrics;

@@ -25,9 +25,7 @@ use crate::{
     link::{Link, lock},
     service::PeerService,
     shared::{PeerOptions, Shared, Started},
-    snapshot_arrivals::remove_leftovers,
-    snapshot_out,
-    snapshot_pace::SnapshotPace,
+    snapshot::{arrivals::remove_leftovers, pace::SnapshotPace, send},
 };
 use quorate_api::{Activity, Api};
 use quorate_proto::{
@@ -192,7 +190,7 @@ impl Transport for PeerTransport {
     }
 
     fn send_snapshot(&self, to: NodeId, snapshot: SnapshotSource) {
-        snapshot_out::start(&self.shared, to, snapshot);
+        send::start(&self.shared, to, snapshot);
     }
 
     fn forward(&self, to: NodeId, request: ForwardRequest) -> bool {

@@ -195,16 +195,18 @@ impl Server {
         if lab.is_some() {
             tasks.spawn("log time", repair_log_time(handle.clone()));
         }
-        let api = Api::new(ApiOptions {
-            node: handle.clone(),
-            limits: limits.calls,
-            drain: Drain::default(),
-            peers: transport.peers(&handle),
-            peer_reads: transport.peer_reads(&handle),
-            probes: Arc::new(limits.probe_targets.clone()),
-            pool: limits.pool.clone(),
-            activity: transport.activity(),
-        });
+        let api = Api::new(
+            handle.clone(),
+            ApiOptions {
+                limits: limits.calls,
+                drain: Drain::default(),
+                peers: transport.peers(&handle),
+                peer_reads: transport.peer_reads(&handle),
+                probes: Arc::new(limits.probe_targets.clone()),
+                pool: limits.pool.clone(),
+                activity: transport.activity(),
+            },
+        );
         transport.serve_reads(&api);
         let health = NodeHealth::new(handle.clone(), certificates.client.clone());
         let options = quorate_grpc::Options {

@@ -34,8 +34,8 @@ pub use error::Error;
 pub use quorate_api::OverloadControl;
 pub use run::run;
 pub use settings::sources::Sources;
-pub use settings::validate::{ConfigError, ValidConfig};
 pub use settings::{Config, LogFormat, Settings, parse_bytes, parse_duration};
+pub use settings::{ConfigError, validate::ValidConfig};
 
 /// A future that is compiled in this crate, and not again in each program that awaits it.
 type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;

@@ -45,15 +45,39 @@ macro_rules! settings {
                 Config { $($name: self.$name.unwrap_or(defaults.$name)),+ }
             }
 
-            pub(super) fn args() -> Vec<clap::Arg> {
-                vec![$({
+            /// Parses a layer from TOML.
+            ///
+            /// # Errors
+            /// If the text is not TOML, or has an unknown name or a value of the wrong type.
+            pub fn from_toml(text: &str) -> Result<Self, super::ConfigError> {
+                toml::from_str(text).map_err(|error| super::ConfigError::Syntax(error.to_string()))
+            }
+        }
+
+        impl clap::Args for Settings {
+            fn augment_args(command: clap::Command) -> clap::Command {
+                command.args(vec![$({
                     let flag: super::flag::Flag<$type> = $flag$(.with_default($default))?;
                     flag.arg(stringify!($name), &[$($doc),+])
-                }),+]
+                }),+])
             }
 
-            pub(super) fn from_matches(matches: &clap::ArgMatches) -> Self {
-                Self { $($name: $flag.read(matches, stringify!($name))),+ }
+            fn augment_args_for_update(command: clap::Command) -> clap::Command {
+                Self::augment_args(command)
+            }
+        }
+
+        impl clap::FromArgMatches for Settings {
+            fn from_arg_matches(matches: &clap::ArgMatches) -> Result<Self, clap::Error> {
+                Ok(Self { $($name: $flag.read(matches, stringify!($name))),+ })
+            }
+
+            fn update_from_arg_matches(
+                &mut self,
+                matches: &clap::ArgMatches,
+            ) -> Result<(), clap::Error> {
+                *self = Self::from_arg_matches(matches)?.over(self.clone());
+                Ok(())
             }
         }
     };

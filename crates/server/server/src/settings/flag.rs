@@ -5,13 +5,13 @@
 use std::{ffi::OsString, path::PathBuf, str::FromStr};
 
 use clap::{
-    Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches,
+    Arg, ArgAction, ArgMatches,
     builder::{PossibleValue, PossibleValuesParser, TypedValueParser as _, ValueParser},
     value_parser,
 };
 use serde::de::DeserializeOwned;
 
-use super::{Settings, parse_bytes, parse_duration};
+use super::units::{parse_bytes, parse_duration};
 use quorate_types::Duration;
 
 /// The names of an enum's values, each with its help.
@@ -134,25 +134,4 @@ impl<T: Clone + Default + Send + Sync + 'static> Flag<T> {
 /// The name of a setting's environment variable.
 pub(super) fn variable(setting: &str) -> String {
     format!("QUORATE_{}", setting.to_uppercase())
-}
-
-impl Args for Settings {
-    fn augment_args(command: Command) -> Command {
-        command.args(Self::args())
-    }
-
-    fn augment_args_for_update(command: Command) -> Command {
-        Self::augment_args(command)
-    }
-}
-
-impl FromArgMatches for Settings {
-    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        Ok(Self::from_matches(matches))
-    }
-
-    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        *self = Self::from_matches(matches).over(self.clone());
-        Ok(())
-    }
 }

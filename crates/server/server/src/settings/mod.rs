@@ -1,13 +1,15 @@
 //! The settings of a node: their declaration, their sources, their validation, and their reload.
 
 mod declare;
+mod error;
 mod flag;
-mod layer;
 pub(crate) mod reload;
 pub(crate) mod secure;
 pub(crate) mod sources;
 mod table;
+mod units;
 pub(crate) mod validate;
 
-pub use layer::{parse_bytes, parse_duration};
+pub use error::ConfigError;
 pub use table::{Config, LogFormat, Settings};
+pub use units::{parse_bytes, parse_duration};

@@ -6,7 +6,7 @@ use std::{net::SocketAddr, path::Path};
 
 use rustls::pki_types::ServerName;
 
-use crate::{Config, ConfigError, settings::validate::refuse};
+use super::{Config, ConfigError, error::refuse};
 use quorate_net::ConnectionLimits;
 use quorate_net::TlsFiles;
 use quorate_types::Duration;

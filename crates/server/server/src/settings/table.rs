@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     declare::settings,
     flag::{Choices, bytes, choice, duration, input, switch, value},
-    layer::{bytes_text, duration_text},
+    units::{bytes_text, duration_text},
 };
 use quorate_api::OverloadControl;
 use quorate_types::Duration;

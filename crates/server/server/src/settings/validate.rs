@@ -5,7 +5,8 @@
 
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf};
 
-use crate::{Config, discovery::DiscoverySettings, settings::secure::PeerTls};
+use super::{Config, ConfigError, error::refuse, secure::PeerTls};
+use crate::discovery::DiscoverySettings;
 use quorate_api::{Limits, sql::SqlLimits};
 use quorate_net::ConnectionLimits;
 use quorate_net::TlsFiles;
@@ -38,26 +39,6 @@ impl ValidConfig {
     pub const fn id(&self) -> NodeId {
         self.id
     }
-}
-
-/// An invalid configuration. Each message names the setting and what it must be.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum ConfigError {
-    /// The settings file is malformed.
-    #[error("{0}")]
-    Syntax(String),
-    /// A source cannot be read, or the sources together are invalid.
-    #[error(transparent)]
-    Sources(#[from] quorate_config::Error),
-    /// A setting is missing or out of range.
-    #[error("{setting}: {why}")]
-    Setting {
-        /// The setting's name as a flag.
-        setting: &'static str,
-        /// What is wrong with it.
-        why: String,
-    },
 }
 
 impl Config {
@@ -273,10 +254,6 @@ fn check_collector(endpoint: &str) -> Result<(), ConfigError> {
         return refuse(setting, format!("`{endpoint}` is not http://HOST:PORT"));
     }
     Ok(())
-}
-
-pub(crate) fn refuse<T>(setting: &'static str, why: impl Into<String>) -> Result<T, ConfigError> {
-    Err(ConfigError::Setting { setting, why: why.into() })
 }
 
 /// Parses an address for other machines; rejects one to which they cannot connect.

@@ -1,7 +1,8 @@
 //! What discovery promises: one live incarnation an instance id, and removal with a logged cause.
 
 use super::*;
-use crate::{Applied, ChangeKind, testing::Harness};
+use crate::{Applied, ChangeKind, testing::Harness, validate_resolve};
+use quorate_proto::discovery::v1::ResolveRequest;
 use quorate_proto::{
     command::v1::{ExpireSessions, ExpiredSession, command::Op, outcome},
     discovery::v1::Probe,

@@ -26,7 +26,7 @@ use crate::{
     channel::{backoff, client, connect, text},
     faults::{Action, Kind, Line, Way},
     shared::Shared,
-    snapshot_chunks::{Chunk, Made, Summaries, make},
+    snapshot::chunks::{Chunk, Made, Summaries, make},
 };
 
 /// The maximum number of unacknowledged chunks; they are kept in memory, up to 8 MiB.

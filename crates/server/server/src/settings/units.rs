@@ -1,22 +1,9 @@
-//! Reads a layer of settings from TOML, and parses durations and sizes.
-//!
-//! A layer contains only the values that it sets. `Config::validate` validates them.
+//! Parses the durations and sizes of settings.
 
 use serde::{Deserialize, Deserializer, de::Error as _};
 
-use crate::{ConfigError, Settings};
 use quorate_types::Duration;
 pub use quorate_types::parse_bytes;
-
-impl Settings {
-    /// Parses a layer from TOML.
-    ///
-    /// # Errors
-    /// If the text is not TOML, or has an unknown name or a value of the wrong type.
-    pub fn from_toml(text: &str) -> Result<Self, ConfigError> {
-        toml::from_str(text).map_err(|error| ConfigError::Syntax(error.to_string()))
-    }
-}
 
 /// Parses a duration such as `250ms`, `5s`, `1.5s`, `2m` or `1h`. `0` needs no unit.
 ///
@@ -66,7 +53,7 @@ pub(super) fn duration_text<'de, D: Deserializer<'de>>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Config;
+    use crate::{Config, Settings};
 
     #[test]
     fn a_flag_beats_the_file_and_the_file_beats_the_default() {

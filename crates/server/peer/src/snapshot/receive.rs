@@ -32,7 +32,7 @@ use crate::{
     inbox::Inbox,
     link::lock,
     shared::Shared,
-    snapshot_arrivals::{Arrival, Key, NotEntered},
+    snapshot::arrivals::{Arrival, Key, NotEntered},
 };
 
 /// The maximum number of queued responses. They are cumulative, so the next one makes up for a

@@ -1,0 +1,123 @@
+//! Reads of instances and services.
+
+use prost::Message as _;
+
+use super::instances::{NAME_BYTES_MAX, decode_instance, row_key};
+use crate::{
+    apply::{effect::Keyspace, outcome::invalid},
+    limits::{check_metadata, check_text},
+    rows::{keyspace, page::page_start, view::View, write_buffer},
+};
+use quorate_proto::{
+    command::v1::Refusal,
+    discovery::v1::{
+        Health, Instance, ListServicesResponse, ResolveRequest, ResolveResponse, Service,
+    },
+};
+use quorate_store::StoreError;
+use quorate_types::KeyRange;
+
+/// The bytes of examined instances after which a page ends. It fits into the 4 MiB that gRPC
+/// clients accept by default.
+const PAGE_BYTES_MAX: usize = 3 << 20;
+
+/// Checks the filters of a request for instances.
+///
+/// # Errors
+/// The refusal of the request.
+pub fn validate_resolve(request: &ResolveRequest) -> Result<(), Refusal> {
+    if request.service.is_empty() {
+        return Err(invalid("service is empty"));
+    }
+    for (at, health) in request.health.iter().enumerate() {
+        if matches!(Health::try_from(*health), Ok(Health::Unspecified) | Err(_))
+            || request.health[..at].contains(health)
+        {
+            let message = format!("`health` has {health}; it takes each of 1 to 5 at most once");
+            return Err(invalid(message));
+        }
+    }
+    check_text("version", &request.version, 0, NAME_BYTES_MAX)?;
+    check_text("page_token", &request.page_token, 0, NAME_BYTES_MAX)?;
+    check_metadata(&request.metadata)
+}
+
+/// Whether an instance passes the filters of a request.
+fn is_selected(request: &ResolveRequest, instance: &Instance) -> bool {
+    let has_version = match request.version.strip_suffix('*') {
+        Some(prefix) => instance.version.starts_with(prefix),
+        None => request.version.is_empty() || instance.version == request.version,
+    };
+    has_version
+        && (request.zone.is_empty() || instance.zone == request.zone)
+        && (request.health.is_empty() || request.health.contains(&instance.health))
+        && request.metadata.iter().all(|(key, value)| instance.metadata.get(key) == Some(value))
+}
+
+impl View {
+    /// `discovery.v1.DiscoveryService/Resolve`.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn resolve(&self, request: &ResolveRequest) -> Result<ResolveResponse, StoreError> {
+        let mut range = KeyRange::prefix(&row_key(&request.service, ""));
+        range.start = page_start(range.start, &row_key(&request.service, &request.page_token));
+        let revision = self.head()?.revision.value();
+        let mut page = ResolveResponse { revision, ..ResolveResponse::default() };
+        let mut last = String::new();
+        let mut bytes = 0;
+        for row in keyspace::rows(self.reader().as_ref(), Keyspace::Instances, &range) {
+            let is_full = (1..=page.instances.len()).contains(&(request.page_size as usize));
+            if is_full || bytes >= PAGE_BYTES_MAX {
+                page.next_page_token = last;
+                break;
+            }
+            let instance = decode_instance(row?.value)?;
+            bytes += instance.encoded_len();
+            last.clone_from(&instance.instance_id);
+            if is_selected(request, &instance) {
+                page.instances.push(instance);
+            }
+        }
+        Ok(page)
+    }
+
+    /// One instance; `None` if it does not exist.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn instance(&self, service: &str, id: &str) -> Result<Option<Instance>, StoreError> {
+        let row =
+            keyspace::row(self.reader().as_ref(), Keyspace::Instances, &row_key(service, id))?;
+        row.map(|row| decode_instance(row.value)).transpose()
+    }
+
+    /// All instances, by service and id, for a watch of all services.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn instances(&self) -> Result<Vec<Instance>, StoreError> {
+        let all = KeyRange::prefix(b"");
+        let rows = keyspace::rows(self.reader().as_ref(), Keyspace::Instances, &all);
+        rows.map(|row| decode_instance(row?.value)).collect()
+    }
+
+    /// `discovery.v1.DiscoveryService/ListServices`.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn services(&self) -> Result<ListServicesResponse, StoreError> {
+        let mut services: Vec<Service> = Vec::new();
+        let all = KeyRange::prefix(b"");
+        // The keys have the names, so no instance is read.
+        for row in keyspace::currents(self.reader().as_ref(), Keyspace::Instances, &all) {
+            let (key, _) = row?;
+            let name = key.split(|byte| *byte == 0).next().unwrap_or_default();
+            match services.last_mut() {
+                Some(last) if last.name.as_bytes() == name => last.instance_count += 1,
+                _ => services.push(Service { name: write_buffer::text(name)?, instance_count: 1 }),
+            }
+        }
+        Ok(ListServicesResponse { services, revision: self.head()?.revision.value() })
+    }
+}
