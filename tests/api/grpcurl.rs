@@ -226,7 +226,7 @@ async fn votes(cluster: &mut Cluster, leader: u64, voter: u64) {
     });
     let ask = |identity: &Value, candidate: u64, term: u64| {
         json!({
-            "identity": identity, "groupId": 1, "term": term, "candidateId": candidate,
+            "identity": identity, "term": term, "candidateId": candidate,
             "lastLogIndex": 1_000_000, "lastLogTerm": term,
         })
     };

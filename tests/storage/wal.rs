@@ -257,14 +257,14 @@ fn rule_25_segments_are_recycled_and_their_old_records_stay_dead() {
 #[test]
 fn one_sync_serves_all_that_was_appended() {
     let mut model = Model::new(3);
-    for _ in 0..4 {
+    for _ in 0..8 {
         model.append();
     }
     let before = model.files.syncs();
     model.sync();
     model.sync();
     assert!(
-        model.files.syncs() - before <= 3,
-        "one, and two more where a segment was opened and closed"
+        model.files.syncs() - before <= 4,
+        "one, and three more where a segment was opened, closed and freed"
     );
 }

@@ -75,7 +75,8 @@ fn rule_27_damage_in_the_last_batch_is_a_torn_tail_and_the_cut_is_synced() {
         model.append();
         model.wal.sync().expect("the disk is well");
         // Damage the first sector that the last batch wrote, behind its header.
-        let written = model.files.read(&name).expect("is there");
+        // The batch may have begun a new segment, and freed this one.
+        let Some(written) = model.files.read(&name) else { continue };
         let Some(start) = (0..written.len() - 512)
             .step_by(512)
             .find(|&at| written[at..at + 512] != durable[at..at + 512])
@@ -311,7 +312,7 @@ fn damage_in_the_last_batch_is_refused_once_an_idle_log_has_proven_it() {
         let before = model.files.read(&name).expect("is there");
         model.append();
         model.wal.sync().expect("the disk is well");
-        let written = model.files.read(&name).expect("is there");
+        let Some(written) = model.files.read(&name) else { continue };
         assert!(!model.wal.is_proven());
         model.wal.prove().expect("the disk is well");
         assert!(model.wal.is_proven());

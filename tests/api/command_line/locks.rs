@@ -105,7 +105,7 @@ async fn a_killed_command_and_a_dropped_guard_get_their_lock_delay() {
 #[tokio::test]
 async fn a_command_that_succeeds_after_its_lock_was_broken_reports_the_loss() {
     let cluster = crate::settled().await;
-    let script = format!("{} lock break c --reason test", crate::PROGRAM);
+    let script = format!("{} lock break c --reason test >/dev/null", crate::PROGRAM);
     let arguments = ["lock", "acquire", "c", "--", "sh", "-c", &script];
     assert!(Cli::of(&cluster).fails(&arguments, 74).await.contains("was lost"));
 }

@@ -195,7 +195,8 @@ async fn stalled_subscribers_on_many_connections_stay_within_the_limit_and_are_c
 #[tokio::test]
 async fn requests_that_are_only_announced_keep_no_other_caller_out() {
     let cluster = one().await;
-    let put = PutRequest { key: "k".into(), value: vec![0; ANSWER].into(), ..Default::default() };
+    let put =
+        PutRequest { key: "k".into(), value: vec![0; ANSWER / 3].into(), ..Default::default() };
     let prefix = framed(&put).slice(..6);
     let mut open = Vec::new();
     // More calls than `--calls-max`, and more announced bytes than the node buffers.

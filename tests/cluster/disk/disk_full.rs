@@ -245,7 +245,8 @@ async fn changes_of_health_stop_before_their_history_fills_the_disk() {
         ..Default::default()
     };
     node.client.discovery().register_instance(register).await.expect("registered");
-    let taken = quorate_storage::free_bytes(&dir).expect("it is mounted") as usize - 30 * MIB;
+    // With the 16 MiB that the state has reserved, this is just below the limit.
+    let taken = quorate_storage::free_bytes(&dir).expect("it is mounted") as usize - 14 * MIB;
     fs::write(dir.join("fill"), vec![1; taken]).expect("it fits");
     node.wait_for_space(false).await;
     let mut accepted = 0;

@@ -14,11 +14,12 @@ const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../..");
 const LIST: &str = "crates/server/state-machine/levels.txt";
 
 /// The code whose constants decide what is stored: the state machine, and checkpoints of queries.
-const SOURCES: [&str; 3] = ["proto/src/lib.rs", "machine/src", "sql/src/engine/graph.rs"];
+const SOURCES: [&str; 3] =
+    ["base/proto/src/lib.rs", "server/state-machine/src", "libs/sql/src/engine/graph.rs"];
 
 /// Tests, and code that applying an entry never runs.
 const EXEMPT: [&str; 9] =
-    ["scrub", "test", "late.rs", "fuzz", "model", "format", "snapshot", "delta", "level"];
+    ["scrub", "test", "late.rs", "fuzz", "model", "format", "full.rs", "delta", "level"];
 
 fn read(path: &str) -> String {
     fs::read_to_string(Path::new(ROOT).join(path)).expect("the file is readable")
@@ -75,7 +76,8 @@ fn add_constants(facts: &mut BTreeSet<String>, path: &str) {
         let is_constant = !name.contains(char::is_lowercase);
         if is_constant && !value.contains('"') {
             let value = value.split_whitespace().collect::<Vec<_>>().join(" ");
-            facts.insert(format!("const {} {name} = {value}", path.replace("/src", "")));
+            let (_group, file) = path.split_once('/').expect("a crate is in a group");
+            facts.insert(format!("const {} {name} = {value}", file.replace("/src", "")));
         }
     }
 }

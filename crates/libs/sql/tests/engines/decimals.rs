@@ -64,7 +64,7 @@ fn evaluate(query: &Query, data: &str) -> Option<String> {
     if let Err(error) =
         engine.push(&Event { stream: "t", data: data.as_bytes(), ..Event::default() })
     {
-        assert!(error.to_string().contains(": overflow"), "{error}");
+        assert!(error.to_string().contains("overflow: "), "{error}");
         return None;
     }
     let mut out = Vec::new();

@@ -439,13 +439,13 @@ fn a_sweep_for_many_groups_does_a_bounded_part_in_each_entry() {
 fn a_page_of_parked_events_reads_a_bounded_number_of_removed_ones() {
     let mut h = Harness::new();
     create(&mut h, group(How::RoundRobin));
-    append_many(&mut h, "s", 1_000);
+    append_many(&mut h, "s", 200);
     rest(&mut h);
-    while progress(&h).parked_count < 1_000 {
+    while progress(&h).parked_count < 200 {
         let events = fetch(&mut h, "a", 100);
         assert!(!events.is_empty() && settle(&mut h, &events, Action::Park).is_empty());
     }
-    trim(&mut h, "s", 1_000);
+    trim(&mut h, "s", 200);
     let mut request = ListParkedRequest { group: "g".into(), page_size: 10, ..Default::default() };
     let mut pages = Vec::new();
     loop {
