@@ -80,7 +80,7 @@ impl<'a> Cluster<'a> {
     /// Among the members that believe that they lead, the one with the highest term.
     pub(super) fn leader(&self) -> Option<u64> {
         let leaders = self.members.iter().filter(|(_, member)| member.leads());
-        leaders.max_by_key(|(_, member)| member.raft.hard_state().term).map(|(&id, _)| id)
+        leaders.max_by_key(|(_, member)| member.consensus.raft.hard_state().term).map(|(&id, _)| id)
     }
 
     /// The highest term.
@@ -129,7 +129,7 @@ impl<'a> Cluster<'a> {
         for id in 1..=self.settings.nodes {
             let Some(member) = self.members.get_mut(&id) else { continue };
             member.advance(self.timers);
-            if member.paused.is_none() && member.clock >= member.raft.next_deadline() {
+            if member.paused.is_none() && member.clock >= member.consensus.raft.next_deadline() {
                 self.give(id, Input::Tick);
             }
         }

@@ -1,13 +1,13 @@
 //! The process of a member: the Raft core, its log on a disk that syncs at once, and the register.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 use super::script::Settings;
+use crate::consensus::Consensus;
 use quorate_raft::{
-    Config, Entry, Input, Membership, Message, Payload, ProposeOutcome, Raft, ReadOutcome, Ready,
-    Restored, RoleKind, Ticket,
+    Config, Entry, Input, Membership, Message, Payload, ProposeOutcome, ReadOutcome, RoleKind,
+    Ticket,
 };
-use quorate_storage::{Wal, WalOptions};
 use quorate_store::files::MemoryFiles;
 use quorate_timeline::Node;
 use quorate_types::{Duration, Instant, LogIndex, NodeId, Term};
@@ -30,13 +30,12 @@ pub(super) struct Output {
 
 #[derive(Debug)]
 pub(super) struct Member {
-    pub(super) raft: Raft,
+    pub(super) consensus: Consensus,
     pub(super) clock: Instant,
     /// The speed of its clock.
     pub(super) percent: u64,
     /// While it is paused, the inputs that wait for it.
     pub(super) paused: Option<Vec<Input>>,
-    wal: Wal,
     value: Option<String>,
     writes: Vec<(Ticket, LogIndex, Term)>,
     /// When each open read arrived.
@@ -49,8 +48,6 @@ pub(super) struct Member {
 impl Member {
     /// Starts with the content of its disk.
     pub(super) fn start(id: u64, disk: &MemoryFiles, settings: &Settings) -> Self {
-        let options = WalOptions { segment_bytes: 16 << 10, ..WalOptions::default() };
-        let (wal, log) = Wal::open(disk.clone(), options).expect("the disk is intact");
         let voters = settings.nodes - settings.learners;
         let mut membership = Membership::of((1..=voters).map(NodeId::new));
         membership.learners.extend((voters + 1..=settings.nodes).map(NodeId::new));
@@ -59,14 +56,12 @@ impl Member {
             append_entries_max: settings.append_entries as usize,
             ..Config::new(NodeId::new(id))
         };
-        let restored =
-            Restored { hard: log.hard, entries: log.entries, membership, ..Restored::default() };
+        let started = Consensus::start(disk, config, membership, Instant::ZERO);
         Self {
-            raft: Raft::new(config, restored, Instant::ZERO),
+            consensus: started.expect("the disk is intact").0,
             clock: Instant::ZERO,
             percent: 100,
             paused: None,
-            wal,
             value: None,
             writes: Vec::new(),
             reads: BTreeMap::new(),
@@ -76,13 +71,13 @@ impl Member {
     }
 
     pub(super) fn leads(&self) -> bool {
-        self.raft.status().role == RoleKind::Leader
+        self.consensus.raft.status().role == RoleKind::Leader
     }
 
     /// Lets a millisecond pass. Without `timers`, the clock stops just before an election timeout.
     pub(super) fn advance(&mut self, timers: bool) {
         let next = self.clock.after(Duration::from_micros(10 * self.percent));
-        if timers || next < self.raft.next_deadline() || self.leads() {
+        if timers || next < self.consensus.raft.next_deadline() || self.leads() {
             self.clock = next;
         }
     }
@@ -101,34 +96,17 @@ impl Member {
             }
             self.reads.insert(ticket, self.clock);
         }
-        let mut reads = Vec::new();
-        let mut inputs = VecDeque::from([input]);
-        while let Some(input) = inputs.pop_front() {
-            let mut ready = Ready::default();
-            self.raft.step(self.clock, input, &mut ready);
-            for append in &ready.appends {
-                let written = self.wal.append(append);
-                written.and_then(|()| self.wal.sync()).expect("the disk is intact");
-                inputs.push_back(Input::Persisted { hard: append.hard_mark, log: append.log_mark });
+        let effects = self.consensus.step(self.clock, input, Duration::ZERO);
+        out.messages = effects.messages;
+        for (ticket, outcome) in effects.proposals {
+            match outcome {
+                ProposeOutcome::Accepted { index, term } => self.writes.push((ticket, index, term)),
+                _ => out.replies.push((ticket, Reply::Refused("not the leader"))),
             }
-            out.messages.extend(ready.messages);
-            out.messages.extend(ready.held.into_iter().map(|held| (held.to, held.message)));
-            for (ticket, outcome) in ready.proposals {
-                match outcome {
-                    ProposeOutcome::Accepted { index, term } => {
-                        self.writes.push((ticket, index, term))
-                    }
-                    _ => out.replies.push((ticket, Reply::Refused("not the leader"))),
-                }
-            }
-            for entry in ready.apply.into_iter().flat_map(|apply| apply.entries) {
-                self.apply(&entry, &mut out);
-                inputs.push_back(Input::Applied { index: entry.index });
-            }
-            reads.extend(ready.reads);
         }
+        effects.committed.iter().for_each(|entry| self.apply(entry, &mut out));
         // Every committed entry is applied by now, so no read has to wait for its index.
-        for (ticket, outcome) in reads {
+        for (ticket, outcome) in effects.reads {
             let arrived = self.reads.remove(&ticket).expect("a read has one outcome");
             let reply = match outcome {
                 ReadOutcome::Ready { .. } => {
@@ -154,7 +132,7 @@ impl Member {
     }
 
     pub(super) fn card(&self, id: u64) -> Node {
-        let mut card = quorate_sim::member_card(id, &self.raft, describe);
+        let mut card = quorate_sim::member_card(id, &self.consensus.raft, describe);
         card.details.insert("x".to_owned(), self.value.as_deref().unwrap_or("nothing").to_owned());
         if self.clock < self.lease_ends {
             card.details.insert("lease".to_owned(), "valid by its own clock".to_owned());

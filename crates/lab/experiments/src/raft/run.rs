@@ -104,7 +104,7 @@ impl Cluster<'_> {
         let Some(member) = self.members.get_mut(&id).filter(|member| !member.leads()) else {
             return;
         };
-        member.clock = member.clock.max(member.raft.next_deadline());
+        member.clock = member.clock.max(member.consensus.raft.next_deadline());
         self.give(id, Input::Tick);
     }
 
@@ -118,7 +118,7 @@ impl Cluster<'_> {
     }
 
     fn holds(&self, condition: &Condition) -> bool {
-        let status = |id| self.members.get(id).map(|member| member.raft.status());
+        let status = |id| self.members.get(id).map(|member| member.consensus.raft.status());
         match condition {
             Condition::Not(condition) => !self.holds(condition),
             Condition::Leads(ids) => {

@@ -63,7 +63,10 @@ impl Replica {
             let Some(CallKind::Propose { command, .. }) = kind else { return true };
             let admission = if self.is_far_behind && !is_internal(sequence) {
                 let message = "this node is far behind and is catching up; use another node";
-                Admission::Refused(refusal(Reason::NotLeader, message).with("leader_id", leader))
+                Admission::Refused(match self.service.outage {
+                    Some(outage) => self.refusal_in(outage),
+                    None => refusal(Reason::NotLeader, message).with("leader_id", leader),
+                })
             } else {
                 self.admit(&command.clone(), leader)
             };

@@ -215,7 +215,9 @@ impl Driver {
         let was_far = self.shared.is_far_behind.swap(is_far, Relaxed);
         match (was_far, is_far) {
             (false, true) => {
-                tracing::info!("far behind the leader: sending clients to other nodes")
+                tracing::info!(
+                    "far behind the leader or cut off from it: sending clients to other nodes"
+                )
             }
             (true, false) => tracing::info!("caught up with the leader"),
             _ => {}

@@ -6,20 +6,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message as _;
 
+use crate::consensus::Consensus;
 use crate::models::{
     parameters::instant,
     service::{Answer, IN_MEMORY, empty_machine, hash},
 };
 use quorate_proto::command::v1::Command;
-use quorate_raft::{
-    Append, Config, Entry, HardMark, Held, Input, LogMark, Membership, Message, Payload, Raft,
-    Ready, Restored,
-};
+use quorate_raft::{Config, Entry, Input, Membership, Message, Payload};
 use quorate_state_machine::Machine;
-use quorate_storage::{Wal, WalOptions};
 use quorate_store::files::{Files as _, MemoryFiles};
 use quorate_timeline::Node;
-use quorate_types::{NodeId, Rng};
+use quorate_types::{Duration, NodeId, Rng};
 
 pub(super) const MEMBERS: u64 = 3;
 /// The duration of a sync on a healthy disk.
@@ -30,15 +27,9 @@ const SECTOR_BYTES: usize = 512;
 type Image = BTreeMap<String, Vec<u8>>;
 
 pub(super) struct Process {
-    pub(super) raft: Raft,
+    pub(super) consensus: Consensus,
     pub(super) machine: Machine,
     hash: String,
-    wal: Wal,
-    unsynced: Vec<Append>,
-    /// When the current sync ends, and how many of `unsynced` it covers.
-    syncing: Option<(u64, usize)>,
-    durable: (HardMark, LogMark),
-    held: Vec<Held>,
     /// The orders whose client waits for this process.
     calls: BTreeSet<u64>,
 }
@@ -70,20 +61,15 @@ impl Member {
 
     /// Recovers the log, and returns the name of its last entry.
     pub(super) fn start(&mut self, now: u64, seed: u64) -> Result<String, String> {
-        let options = WalOptions { segment_bytes: 64 << 10, ..WalOptions::default() };
-        let (wal, log) = Wal::open(self.files.clone(), options).map_err(|e| e.to_string())?;
-        let (durable, last) = ((log.hard_mark(), log.log_mark()), log.entries.last().map(name));
         let membership = Membership::of((1..=MEMBERS).map(NodeId::new));
-        let restored =
-            Restored { hard: log.hard, entries: log.entries, membership, ..Default::default() };
         let seed = Rng::new(seed).stream(&format!("{} {now}", self.id)).next_u64();
-        let raft =
-            Raft::new(Config { seed, ..Config::new(NodeId::new(self.id)) }, restored, instant(now));
-        let (machine, (unsynced, syncing, held, calls)) = (empty_machine(), Default::default());
+        let config = Config { seed, ..Config::new(NodeId::new(self.id)) };
+        let (consensus, last) = Consensus::start(&self.files, config, membership, instant(now))
+            .map_err(|error| error.to_string())?;
+        let machine = empty_machine();
         let hash = hash(&machine);
-        self.process =
-            Some(Process { raft, machine, hash, wal, unsynced, syncing, durable, held, calls });
-        Ok(last.unwrap_or_else(|| "nothing".into()))
+        self.process = Some(Process { consensus, machine, hash, calls: BTreeSet::new() });
+        Ok(last.as_ref().map_or_else(|| "nothing".into(), name))
     }
 
     fn image(&self) -> Image {
@@ -100,8 +86,8 @@ impl Member {
     /// write reaches the disk.
     pub(super) fn cut_power(&mut self, torn: Option<u64>) {
         let mut image = self.flushed.clone().unwrap_or_else(|| self.image());
-        if let (Some(mut process), Some(sector)) = (self.process.take(), torn) {
-            process.sync(process.unsynced.len());
+        if let (Some(process), Some(sector)) = (self.process.take(), torn) {
+            process.consensus.write_rest();
             for (name, old) in &mut image {
                 let new = self.files.read(name).unwrap_or_default();
                 let sectors = old.chunks_mut(SECTOR_BYTES).zip(new.chunks(SECTOR_BYTES));
@@ -122,31 +108,23 @@ impl Member {
 
     /// Whether a timer or the end of a sync is due.
     pub(super) fn is_due(&self, now: u64) -> bool {
-        self.process.as_ref().is_some_and(|process| {
-            process.raft.next_deadline() <= instant(now)
-                || process.syncing.is_some_and(|(end, _)| end <= now)
-        })
+        self.process.as_ref().is_some_and(|process| process.consensus.is_due(instant(now)))
     }
 
     /// Handles an input. An error is the reason for which the process must stop.
     pub(super) fn step(&mut self, now: u64, input: Input) -> Result<Output, String> {
-        let (sync_ms, mut output, mut ready) =
-            (self.sync_ms(now), Output::default(), Ready::default());
-        let Some(process) = &mut self.process else { return Ok(output) };
-        if let Some((_, count)) = process.syncing.take_if(|(end, _)| *end <= now) {
-            process.sync(count);
-            let (hard, log) = process.durable;
-            process.raft.step(instant(now), Input::Persisted { hard, log }, &mut ready);
-        }
+        let sync_time = Duration::from_millis(self.sync_ms(now));
+        let Some(process) = &mut self.process else { return Ok(Output::default()) };
         if let Input::Propose { commands, .. } = &input {
             process.calls.extend(commands.iter().map(|(ticket, _)| ticket.0));
         }
-        process.raft.step(instant(now), input, &mut ready);
-        if let Some(diverged) = ready.diverged {
-            return Err(format!("its committed entry {} is not the leader's", diverged.index));
+        let effects = process.consensus.step(instant(now), input, sync_time);
+        if let Some(index) = effects.diverged {
+            return Err(format!("its committed entry {index} is not the leader's"));
         }
-        while let Some(apply) = ready.apply.take() {
-            let applied = process.machine.apply(&apply.entries).map_err(|e| e.to_string())?;
+        let mut output = Output { messages: effects.messages, answers: Vec::new() };
+        if !effects.committed.is_empty() {
+            let applied = process.machine.apply(&effects.committed).map_err(|e| e.to_string())?;
             for (origin, outcome) in applied.outcomes {
                 if let Some(Answer::Append(done)) = outcome.result
                     && origin.node_id == self.id
@@ -156,40 +134,16 @@ impl Member {
                 }
             }
             process.hash = hash(&process.machine);
-            process.raft.step(
-                instant(now),
-                Input::Applied { index: applied.head.index },
-                &mut ready,
-            );
         }
-        process.unsynced.append(&mut ready.appends);
-        if process.syncing.is_none() && !process.unsynced.is_empty() {
-            process.syncing = Some((now + sync_ms, process.unsynced.len()));
-        }
-        process.held.append(&mut ready.held);
-        let (hard, log) = process.durable;
-        let free = process.held.extract_if(.., |held| held.hard <= hard && held.log <= log);
-        output.messages = free.map(|held| (held.to, held.message)).chain(ready.messages).collect();
         Ok(output)
     }
 
     pub(super) fn card(&self, now: u64) -> Option<Node> {
-        let Process { raft, hash, .. } = self.process.as_ref()?;
-        let mut card = quorate_sim::member_card(self.id, raft, name);
+        let Process { consensus, hash, .. } = self.process.as_ref()?;
+        let mut card = quorate_sim::member_card(self.id, &consensus.raft, name);
         card.disk_ms = Some(self.sync_ms(now) as f64);
         card.details.insert("state hash".into(), hash.clone());
         Some(card)
-    }
-}
-
-impl Process {
-    fn sync(&mut self, count: usize) {
-        for append in self.unsynced.drain(..count) {
-            self.wal.append(&append).expect(IN_MEMORY);
-            self.durable =
-                (self.durable.0.max(append.hard_mark), self.durable.1.max(append.log_mark));
-        }
-        self.wal.sync().expect(IN_MEMORY);
     }
 }
 

@@ -294,8 +294,8 @@ impl Run<'_> {
     fn read(&mut self) -> Option<Vec<Read>> {
         let running = self.members.iter().map(|one| Some((one.id, one.process.as_ref()?)));
         let mut running: Vec<_> = running.collect::<Option<_>>()?;
-        running.sort_by_key(|(_, process)| !process.raft.status().leader_ready);
-        let leader = running[0].1.raft.status();
+        running.sort_by_key(|(_, process)| !process.consensus.raft.status().leader_ready);
+        let leader = running[0].1.consensus.raft.status();
         if !leader.leader_ready
             || running.iter().any(|(_, p)| p.machine.head().index != leader.last)
         {
