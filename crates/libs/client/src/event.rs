@@ -230,7 +230,7 @@ impl Resume for SubscribeRequest {
 
     fn advance(&mut self, response: &mut SubscribeResponse) -> Disposition {
         if !response.cluster_id.is_empty() {
-            self.cluster_id = std::mem::take(&mut response.cluster_id);
+            self.cluster_id.clone_from(&response.cluster_id);
         }
         // A reader that has reached the end of a stream has a position in it, even without events.
         let passed = if self.stream.is_empty() { response.position } else { response.version };
