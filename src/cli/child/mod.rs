@@ -12,4 +12,5 @@ mod tree;
 pub(crate) mod watchdog;
 
 pub(crate) use handle::{Ending, Job, Watchdog};
+#[cfg(feature = "lab")]
 pub(crate) use signals::Signals;

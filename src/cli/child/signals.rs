@@ -20,6 +20,7 @@ pub(crate) struct Signals(Vec<(Signal, unix::Signal)>);
 
 impl Signals {
     /// Handles SIGHUP, SIGINT and SIGTERM.
+    #[cfg(feature = "lab")]
     pub(crate) fn listen() -> Result<Self, Error> {
         Self::of(&[SIGHUP, SIGINT, SIGTERM])
     }

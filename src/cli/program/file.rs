@@ -84,6 +84,7 @@ impl Input {
     }
 
     /// Opens it as text, behind a byte order mark.
+    #[cfg_attr(not(feature = "lab"), expect(dead_code, reason = "reads plans and histories"))]
     pub(crate) fn open_text(&self) -> io::Result<BufReader<File>> {
         let mut text = BufReader::new(self.open()?);
         if text.fill_buf()?.starts_with(BYTE_ORDER_MARK.as_bytes()) {

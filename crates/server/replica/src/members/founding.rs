@@ -3,7 +3,7 @@
 //!
 //! Every founding member starts its log with the same entry, which lists the voters of
 //! `--initial-cluster`, and makes it durable before it sends any message. From then on the flag
-//! only provides addresses. These are pure functions; `start.rs` accesses the disk.
+//! only provides addresses. These are pure functions; `start/node.rs` accesses the disk.
 
 use std::collections::BTreeSet;
 

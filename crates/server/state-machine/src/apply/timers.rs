@@ -1,5 +1,5 @@
 //! Timers in log time. Each entry first handles those that are due at its time, then executes its
-//! command (`apply.rs`). The log's time is the only clock (rule 30).
+//! command (`machine.rs`). The log's time is the only clock (rule 30).
 
 use crate::{
     group,

@@ -16,7 +16,7 @@ use quorate_types::KeyRange;
 pub(crate) enum Table {
     /// One row: the head. It has the smallest key, so that snapshots start with it.
     Head = 0x01,
-    /// The identity of the cluster (`cluster.rs`).
+    /// The identity of the cluster (`cluster/identity.rs`).
     Cluster = 0x08,
     /// `keyspace, key` -> the position of the newest version, and what else a write needs to know
     /// of it.
@@ -29,11 +29,11 @@ pub(crate) enum Table {
     KvChange = 0x14,
     /// `name(key), revision` of a few of those changes -> the version that the change replaced.
     Waypoint = 0x15,
-    /// Sessions (`session.rs`).
+    /// Sessions (`session/`).
     Session = 0x20,
-    /// Other rows of sessions (`session.rs`).
+    /// Other rows of sessions (`session/`).
     SessionDetail = 0x21,
-    /// `stage, session` of ended sessions that still have something bound to them (`ending.rs`).
+    /// `stage, session` of ended sessions that still have something bound to them (`session/ending.rs`).
     EndedSession = 0x22,
     /// Locks (`lock/`).
     Lock = 0x30,
@@ -51,15 +51,15 @@ pub(crate) enum Table {
     HoldRequest = 0x36,
     /// Their grants by session (`lock/holds.rs`).
     HoldSession = 0x37,
-    /// `position` -> an event (`events.rs`).
+    /// `position` -> an event (`event/stream.rs`).
     Event = 0x40,
-    /// Streams (`events.rs`).
+    /// Streams (`event/stream.rs`).
     Stream = 0x41,
-    /// Events of a stream (`events.rs`).
+    /// Events of a stream (`event/stream.rs`).
     StreamEvent = 0x42,
-    /// Event ids of a stream (`events.rs`).
+    /// Event ids of a stream (`event/stream.rs`).
     EventId = 0x43,
-    /// `stream` with rows of removed events to sweep (`retention.rs`).
+    /// `stream` with rows of removed events to sweep (`event/retention.rs`).
     StreamSweep = 0x44,
     /// `kind, label, position` of events with a type or tag (`event/index.rs`).
     EventLabel = 0x45,
