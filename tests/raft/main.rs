@@ -9,6 +9,7 @@ mod members;
 mod network;
 mod notation;
 mod paper;
+mod partial_links;
 mod random;
 mod rules;
 mod rules_serving;

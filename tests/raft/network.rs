@@ -76,6 +76,9 @@ pub(crate) struct Network {
     pub(crate) packets: VecDeque<Packet>,
     /// Directed links that drop everything.
     pub(crate) cut: BTreeSet<(NodeId, NodeId)>,
+    /// How long `run` holds back requests with entries.
+    pub(crate) append_delay: Duration,
+    delayed: Vec<(Instant, Packet)>,
     /// Whether `settle` and `run` let this member's disk work.
     pub(crate) disk_stands: BTreeSet<NodeId>,
     /// Whether `settle` and `run` let this member's state machine work.
@@ -136,6 +139,8 @@ impl Network {
             nodes: BTreeMap::new(),
             packets: VecDeque::new(),
             cut: BTreeSet::new(),
+            append_delay: Duration::ZERO,
+            delayed: Vec::new(),
             disk_stands: BTreeSet::new(),
             state_stands: BTreeSet::new(),
             trace: None,
@@ -381,7 +386,13 @@ impl Network {
     /// Delivers the oldest packet. Returns whether there was one.
     pub(crate) fn deliver_one(&mut self) -> bool {
         let Some(packet) = self.packets.pop_front() else { return false };
-        self.deliver(packet);
+        let has_entries =
+            matches!(&packet.message, Message::AppendRequest(it) if !it.entries.is_empty());
+        if has_entries && self.append_delay > Duration::ZERO {
+            self.delayed.push((self.now.after(self.append_delay), packet));
+        } else {
+            self.deliver(packet);
+        }
         true
     }
 
@@ -437,6 +448,9 @@ impl Network {
     pub(crate) fn run(&mut self, span: Duration) {
         let end = self.now.after(span);
         loop {
+            let now = self.now;
+            let due = Vec::from_iter(self.delayed.extract_if(.., |(at, _)| *at <= now));
+            due.into_iter().for_each(|(_, packet)| self.deliver(packet));
             self.settle();
             let up = self.nodes.iter().filter(|(_, node)| node.up);
             let next = up.map(|(&id, node)| (node.raft.next_deadline(), id)).min();

@@ -201,7 +201,7 @@ pub(crate) struct Outgoing {
 impl Outgoing {
     pub(crate) fn of(buffers: Buffers, body: Body, permit: Option<Arc<Permit>>) -> Self {
         // The request layer enforces the deadlines of its own streams.
-        let due = buffers.due.filter(|_| buffers.kind == Kind::Exempt);
+        let due = buffers.due.filter(|_| buffers.kind.is_exempt());
         let body = deadline::Held::Here(body);
         let mut outgoing = Self {
             body,

@@ -82,7 +82,8 @@ impl Scanner {
             if length > bytes_max {
                 break;
             }
-            if begins && length > UNSCANNED_BYTES_MAX {
+            // tonic refuses a compressed message without decoding it.
+            if begins && length > UNSCANNED_BYTES_MAX && self.prefix[0] == 0 {
                 self.walk = Some(Walk::new(self.uri.path(), length).into());
             }
             let size = PREFIX_BYTES + length;

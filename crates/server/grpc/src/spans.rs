@@ -147,7 +147,7 @@ mod otel {
             span.end_with_timestamp(end);
         }
 
-        pub fn close(&self) {
+        pub(super) fn close(&self) {
             if let Err(error) = self.provider.shutdown_with_timeout(CLOSE_LIMIT) {
                 tracing::warn!(%error, "exporting the last spans failed");
             }

@@ -15,6 +15,10 @@ use quorate_types::{Duration, NodeId};
 /// link of 4 Mbit/s.
 const UNREPLICATED_MAX: Duration = Duration::from_secs(10);
 
+/// Each time, the member's limit doubles, so many times at most. If all links are slow, no other
+/// leader would do better, and one must stay long enough.
+const DOUBLINGS_MAX: u32 = 4;
+
 impl Raft {
     /// Whether this follower hears its leader, and the leader does not hear it.
     #[must_use]
@@ -46,6 +50,7 @@ impl Raft {
             leading.unreplicated_since = since;
         }
         let limit = UNREPLICATED_MAX.max(self.config.election_timeout_max.saturating_mul(3));
+        let limit = limit.saturating_mul(1 << self.leaderships_given_up.min(DOUBLINGS_MAX));
         since.is_some_and(|since| self.now.since(since) >= limit)
     }
 
@@ -53,6 +58,7 @@ impl Raft {
     /// win again.
     pub(crate) fn give_up_leading(&mut self, ready: &mut Ready) {
         tracing::warn!(node = %self.config.id, "entries reach no quorum: stepping down");
+        self.leaderships_given_up = self.leaderships_given_up.saturating_add(1);
         self.become_follower(self.hard.term, None, ready);
         self.deadline = self.now.after(self.config.election_timeout_max.saturating_mul(3));
     }

@@ -45,6 +45,8 @@ pub struct Raft {
     pub(crate) lags: bool,
     /// Whether the last heartbeat reported that this member's answers do not arrive.
     pub(crate) unheard: bool,
+    /// How often it has stepped down because its entries reached no quorum.
+    pub(crate) leaderships_given_up: u32,
     /// The highest commit index in a message of a leader.
     pub(crate) known_commit: LogIndex,
     /// What the members need according to the leader; on a leader, according to the one before it.

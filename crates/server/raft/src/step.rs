@@ -62,6 +62,7 @@ impl Raft {
             },
             lags: false,
             unheard: false,
+            leaderships_given_up: 0,
             known_commit: LogIndex::ZERO,
             needed: Needed::default(),
             needed_at: now,

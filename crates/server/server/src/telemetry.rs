@@ -44,6 +44,9 @@ pub(crate) fn filter(level: &str) -> Result<EnvFilter, ConfigError> {
         setting: "--log-level",
         why: format!("`{level}`: {why}"),
     };
+    if level.trim().is_empty() {
+        return Err(ConfigError::Setting { setting: "--log-level", why: "is empty".into() });
+    }
     // A misspelt level would count as the name of a module, and silence all others.
     for word in level.split(',').filter(|directive| !directive.contains(['=', '['])) {
         word.parse::<tracing::level_filters::LevelFilter>().map_err(|why| invalid(&why))?;
@@ -57,5 +60,6 @@ mod tests {
     fn a_misspelt_level_is_refused() {
         assert!(super::filter("info,quorate_raft=debug").is_ok());
         assert!(super::filter("degub").is_err());
+        assert!(super::filter("").is_err(), "it would silence the log");
     }
 }

@@ -29,6 +29,9 @@ use quorate_replica::Outages;
 use quorate_resilience::layers::concurrency_limit::Permit as Slot;
 use quorate_types::Duration;
 
+/// The measured memory of a call that waits for its request.
+const OPEN_CALL_BYTES: usize = 8 << 10;
+
 /// What a front end knows of a call before it reads the request.
 #[derive(Clone, Debug)]
 pub struct Arrival {
@@ -204,7 +207,7 @@ impl Ticket {
         let had_slot = self.slot.take().map(|slot| leave(slot, true, None)).is_some();
         (self.permit, call.permit) = (None, None);
         let mut held = None;
-        Memory::of(call).hold_request(&mut held, Memory::UNCOUNTED_MAX)?;
+        Memory::of(call).hold_request(&mut held, OPEN_CALL_BYTES)?;
         let limit = self.at + DEADLINE_DEFAULT;
         let limit = self.deadline().map_or(limit, |deadline| deadline.min(limit));
         let request = tokio::select! {

@@ -48,6 +48,14 @@ fn the_ends_of_messages_are_found_however_the_data_is_split() {
 }
 
 #[test]
+fn a_compressed_message_is_not_taken_for_a_malformed_one() {
+    let mut body = framed(&[0xff; 2 * UNSCANNED_BYTES_MAX]);
+    assert!(Scanner::new(Uri::from_static(TXN)).read(&body, 1 << 20).is_err());
+    body[0] = 1;
+    assert!(Scanner::new(Uri::from_static(TXN)).read(&body, 1 << 20).is_ok());
+}
+
+#[test]
 fn the_longest_lists_of_the_api_are_admitted() {
     let event = Event {
         metadata: (0..64).map(|key| (key.to_string(), "v".to_owned())).collect(),
