@@ -75,6 +75,8 @@ pub struct Running {
     handle: Handle,
     fatal: watch::Receiver<Option<String>>,
     threads: Vec<JoinHandle<()>>,
+    /// The driver and its relay. Each returns the threads that it has left running.
+    tasks: Vec<tokio::task::JoinHandle<Vec<JoinHandle<()>>>>,
     /// Dropping it stops the disk guard.
     guard: Option<mpsc::Sender<()>>,
     /// Replaces the threads in a simulation.
@@ -105,10 +107,10 @@ impl Running {
     }
 
     /// Stops the node: waiting writes are completed, and calls end with an unknown outcome. Takes
-    /// as long as the last write.
+    /// as long as the last write. The data directory is then free, once no [`Handle`] is left.
     pub async fn stop(mut self) {
         let shared = Arc::clone(&self.handle.shared);
-        let threads = core::mem::take(&mut self.threads);
+        let mut threads = core::mem::take(&mut self.threads);
         drop(self.guard.take());
         shared.faults.clear(&[]);
         #[cfg(any(test, feature = "simulated"))]
@@ -116,6 +118,9 @@ impl Running {
             task.stop(&shared).await;
         }
         shared.driver.send(DriverInput::Stop);
+        for task in core::mem::take(&mut self.tasks) {
+            threads.extend(task.await.unwrap_or_default());
+        }
         let stop = move || {
             // They end after the driver.
             for thread in threads {
@@ -240,6 +245,7 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
         proposed: VecDeque::new(),
         again: Vec::new(),
         taken: Vec::new(),
+        persisting: Vec::new(),
     };
     let applier = Applier { machine, config, shared: Arc::clone(&shared), transport };
 
@@ -257,7 +263,8 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
         };
         let stepped = Some(crate::threads::stepped::Task::spawn(parts));
         let handle = Handle { shared };
-        return Ok(Running { handle, fatal, threads: Vec::new(), guard: None, stepped });
+        let (threads, tasks) = (Vec::new(), Vec::new());
+        return Ok(Running { handle, fatal, threads, tasks, guard: None, stepped });
     }
     let id = shared.directory.node_id;
     let (writer, watched) = (Arc::clone(&shared), Arc::clone(&shared));
@@ -270,14 +277,18 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
         thread(&shared, format!("applier-{id}"), move || applier.run(&applier_jobs))?,
         thread(&shared, format!("space-{id}"), move || disk_guard::run(&watched, &stop))?,
     ];
-    consensus.spawn(driver.run());
     let relayed = Arc::clone(&shared);
-    tokio::spawn(async move { relayed.driver.relay().await });
+    let relay = async move {
+        relayed.driver.relay().await;
+        Vec::new()
+    };
+    let tasks = vec![consensus.spawn(driver.run()), tokio::spawn(relay)];
     let fatal = shared.fatal.subscribe();
     Ok(Running {
         handle: Handle { shared },
         fatal,
         threads,
+        tasks,
         guard: Some(guard),
         #[cfg(any(test, feature = "simulated"))]
         stepped: None,

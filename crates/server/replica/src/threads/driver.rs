@@ -9,6 +9,7 @@ use std::{
     pin::{Pin, pin},
     sync::{Arc, PoisonError, atomic::Ordering::Relaxed, mpsc::Sender},
     task::Poll,
+    thread::JoinHandle,
 };
 
 use tokio::time::{Instant as Deadline, Sleep, sleep_until};
@@ -58,6 +59,8 @@ pub(crate) struct Driver {
     pub(crate) again: Vec<Event>,
     /// Reused memory for the inputs of a turn.
     pub(crate) taken: Vec<DriverInput>,
+    /// The threads that make the state durable and may still run.
+    pub(crate) persisting: Vec<JoinHandle<()>>,
 }
 
 impl Drop for Driver {
@@ -81,8 +84,8 @@ pub(crate) struct Proposed {
 }
 
 impl Driver {
-    /// Runs until it receives the order to stop.
-    pub(crate) async fn run(mut self) {
+    /// Runs until it receives the order to stop, and returns the threads that may still run.
+    pub(crate) async fn run(mut self) -> Vec<JoinHandle<()>> {
         let (mut events, mut timer) = (Vec::new(), pin!(sleep_until(Deadline::now())));
         self.publish_status();
         loop {
@@ -90,7 +93,7 @@ impl Driver {
             // All tasks that are ready run first, so the turns grow with the load.
             tokio::task::yield_now().await;
             if !self.take_in(&mut events) {
-                return;
+                return core::mem::take(&mut self.persisting);
             }
             self.turn(&mut events);
         }
@@ -310,7 +313,7 @@ impl Driver {
 
     /// Makes the state durable on a separate thread, so that ticks never wait for it. The applier
     /// does this itself when the store's buffer is full, so the thread has normal priority.
-    fn persist_state(&self) {
+    fn persist_state(&mut self) {
         #[cfg(any(test, feature = "simulated"))]
         if quorate_runtime::simulated::is_on() {
             return super::stepped::persist_state(&self.shared);
@@ -328,9 +331,10 @@ impl Driver {
                 }
             }
         };
-        let thread = std::thread::Builder::new().name("persist".into()).spawn(persist);
-        if let Err(error) = thread {
-            self.shared.fail(format!("cannot start a thread: {error}"));
+        self.persisting.retain(|thread| !thread.is_finished());
+        match std::thread::Builder::new().name("persist".into()).spawn(persist) {
+            Ok(thread) => self.persisting.push(thread),
+            Err(error) => self.shared.fail(format!("cannot start a thread: {error}")),
         }
     }
 

@@ -240,6 +240,16 @@ async fn after_changes_with_a_wrong_result_the_node_requests_a_full_snapshot() {
     node.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stopped_node_has_released_its_directory() {
+    let dir = tempfile::tempdir().expect("a directory");
+    prepare_dir(dir.path());
+    for _ in 0..50 {
+        start(dir.path()).stop().await;
+        assert!(!DataDir::is_in_use(&dir.path().join("node")));
+    }
+}
+
 #[test]
 fn a_damaged_delta_of_an_interrupted_merge_is_refused_with_the_remedy() {
     let dir = died_at(Step::Merging, &changes_since(&*state(OLD)));
