@@ -148,6 +148,7 @@ impl Replica {
         let message = "the connection to the leader broke before it answered: retry with the same \
                      request id, or read the state";
         self.end_as_unknown(now, uncertain, message, jobs);
+        assert!(self.batch.commands.is_empty(), "no proposal waits beyond its turn");
         self.status = self.raft.status();
         self.woken_at = now;
     }

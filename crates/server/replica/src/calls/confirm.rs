@@ -57,6 +57,7 @@ impl Confirmations {
 
     /// Passes the answer to the streams that wait for it.
     pub(crate) fn answer(&self, question: u64, index: LogIndex) {
-        self.answered.send_replace((question, index));
+        let (before, _) = self.answered.send_replace((question, index));
+        assert!(before < question, "reads are answered in order");
     }
 }

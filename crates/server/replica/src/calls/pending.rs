@@ -61,7 +61,8 @@ impl Pending {
     ) -> oneshot::Receiver<(Settled, Marks)> {
         let (sender, receiver) = oneshot::channel();
         let waiter = Waiter { sender, waited: false, _reserved: reserved };
-        self.shard(sequence).insert(sequence, waiter);
+        let known = self.shard(sequence).insert(sequence, waiter);
+        assert!(known.is_none(), "a call has one caller");
         receiver
     }
 

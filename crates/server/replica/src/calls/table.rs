@@ -192,7 +192,7 @@ impl ByState {
     fn remove(&mut self, sequence: u64, state: &State) {
         match *state {
             State::Queued => {
-                self.queue.remove(&sequence);
+                assert!(self.queue.remove(&sequence), "a queued call is in the queue");
             }
             State::Sent { term, doubt, .. } => {
                 self.proposed.remove(&(term, sequence));
@@ -201,7 +201,7 @@ impl ByState {
                 }
             }
             State::Parked { renew_at, .. } => {
-                self.parked.remove(&(renew_at, sequence));
+                assert!(self.parked.remove(&(renew_at, sequence)), "a parked call has a renewal");
             }
         }
     }
@@ -230,7 +230,8 @@ impl Calls {
         let sequence = call.sequence;
         let tracked = Tracked { call, state: State::Queued, since: now };
         self.look_at = self.look_at.min(tracked.gives_up_at(self.patience));
-        self.calls.insert(sequence, tracked);
+        let known = self.calls.insert(sequence, tracked);
+        assert!(known.is_none(), "open calls have different numbers");
         self.found.queue.insert(sequence);
     }
 
@@ -283,6 +284,7 @@ impl Calls {
 
     /// A queued call was sent.
     pub(crate) fn sent(&mut self, sequence: u64, leader: NodeId, term: Term) {
+        assert!(self.is_queued(sequence), "a call that may have been executed is not sent again");
         self.change(sequence, State::Sent { leader, term, accepted: false, doubt: None });
     }
 
@@ -355,6 +357,10 @@ impl Calls {
     pub(crate) fn finish(&mut self, sequence: u64) -> Option<Call> {
         let tracked = self.calls.remove(&sequence)?;
         self.found.remove(sequence, &tracked.state);
+        let ByState { queue, parked, proposed, uncertain } = &self.found;
+        let indexed = queue.len() + parked.len() + proposed.len();
+        assert!(indexed <= self.calls.len(), "a finished call is in no index");
+        assert!(uncertain.len() <= proposed.len(), "only proposals in flight are in doubt");
         Some(tracked.call)
     }
 

@@ -26,9 +26,12 @@ impl Disk {
     }
 
     /// The oldest batches, as many as given, are durable.
+    ///
+    /// # Panics
+    /// If fewer batches are unsynced.
     pub fn synced(&mut self, batches: u64) {
         for _ in 0..batches {
-            self.waiting.pop_front();
+            assert!(self.waiting.pop_front().is_some(), "only what was handed out is synced");
         }
     }
 

@@ -102,6 +102,7 @@ impl Replica {
         if !self.lessor.leading() {
             return;
         }
+        assert_eq!(self.status.role, RoleKind::Leader, "only the leader expires sessions");
         for session in self.calls.queued_renewals() {
             self.lessor.spare(session, now.after(self.config.raft.heartbeat_interval));
         }

@@ -242,7 +242,8 @@ impl Replica {
         let Some(route) = self.routes.remove(&ticket) else { return };
         match outcome {
             ProposeOutcome::Accepted { index, term } => {
-                if matches!(route, Route::Remote { .. }) {
+                if let Route::Remote { term: expected, .. } = route {
+                    assert_eq!(term, expected, "a proposal is accepted only in its expected term");
                     let accepted = Accepted { index: index.value(), term: term.value() };
                     answer_to(jobs, &route, answer::Result::Accepted(accepted));
                 }

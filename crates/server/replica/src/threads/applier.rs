@@ -95,6 +95,7 @@ impl Applier {
         let through = applied.head.index;
         let (entries, rest) =
             entries.split_at(entries.partition_point(|entry| entry.index <= through));
+        assert!(!entries.is_empty(), "a run takes at least one entry");
         let settled = self.shared.clock.now();
         self.shared.scrub.applied(settled, entries, &self.machine);
         self.shared.metrics.record_applied(entries.len(), settled.since(committed));

@@ -24,6 +24,9 @@ pub trait Callers {
 /// Publishes the changes, then completes the calls of this process, so that a caller with an answer
 /// finds its effect in the feed. `before` is the head before the entries, `own` identifies this
 /// process.
+///
+/// # Panics
+/// If the feed is not at `before`.
 pub fn complete(
     applied: Applied,
     before: &Head,
@@ -32,6 +35,10 @@ pub fn complete(
     callers: &mut impl Callers,
 ) -> AppliedReport {
     let head = applied.head;
+    assert_eq!(feed.head().index, before.index, "the feed has no gap");
+    assert!(head.revision >= before.revision, "coordination revisions never go back");
+    assert!(head.kv_revision() >= before.kv_revision(), "revisions of keys never go back");
+    assert!(head.position >= before.position, "positions never go back");
     if applied.leapt {
         feed.installed(feed_head(&head));
     } else {

@@ -244,6 +244,8 @@ impl Lessor {
 
     /// When the next action is due.
     pub(crate) fn next_deadline(&self) -> Instant {
+        let is_idle = self.deadlines.is_empty() && self.renewed.is_empty();
+        assert!(self.leading || is_idle, "only the leader's timers run");
         let expiry = self.deadlines.first().map_or(Instant::FAR, |&(deadline, _)| deadline);
         if !self.renewed.is_empty() {
             Instant::ZERO
