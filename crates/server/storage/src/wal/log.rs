@@ -361,6 +361,8 @@ impl Wal {
         while freed_bytes < FREED_BYTES_MAX && self.has_unused_segments() {
             let oldest = &self.full[0];
             assert!(oldest.sequence < self.tail.segment.sequence, "the tail is never freed");
+            let next = self.full.get(1).unwrap_or(&self.tail.segment);
+            assert_eq!(oldest.sequence + 1, next.sequence, "the segments of a log have no gap");
             let (name, spare) = (segment_name(oldest.sequence), spare_name(oldest.sequence));
             let standard = oldest.bytes <= self.options.segment_bytes.next_multiple_of(SECTOR);
             let known = self.spares.iter().any(|kept| kept.name == spare);
@@ -426,6 +428,8 @@ impl Opening {
         let mut start = SegmentHeader { id, previous_end, chain, file_bytes: bytes }.encode();
         let chain = format::seal(&mut batch, id, SECTOR, chain, durable);
         start.extend_from_slice(&batch);
+        assert!(bytes.is_multiple_of(SECTOR), "a segment has whole sectors");
+        assert!(start.len() as u64 + SECTOR <= bytes, "the first batch spares the closing mark");
         file.write_at(&start, 0)
             .map_err(|error| Error::io("write", files.path_of(&segment_name(sequence)), error))?;
         let segment = Segment { sequence, bytes, last: LogIndex::ZERO };

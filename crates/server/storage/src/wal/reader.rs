@@ -42,6 +42,9 @@ impl Extents {
     pub(super) fn note(&mut self, first: LogIndex, batch: Span) {
         assert!(batch.start < batch.end, "a batch has at least one sector");
         let extents = &mut self.0;
+        let place = |span: Span| (span.id.sequence, span.start);
+        let is_newest = extents.back().is_none_or(|&(_, last)| place(last) <= place(batch));
+        assert!(is_newest, "batches are indexed in the order of the log");
         while extents.back().is_some_and(|&(from, _)| from >= first) {
             extents.pop_back();
         }

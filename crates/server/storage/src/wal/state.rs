@@ -154,6 +154,8 @@ impl LiveLog {
             }
         }
         entries.iter().for_each(|entry| self.note_term(entry));
+        let is_inside = self.terms.back().is_none_or(|&(first, _)| first <= self.state.last);
+        assert!(is_inside, "no term begins after the end of the log");
     }
 
     pub(super) fn purge(&mut self, start: LogStart) {
