@@ -91,6 +91,8 @@ impl Table {
             }
             self.runs[0].segments = writer.finish()?;
         }
+        let is_past = changes.change().is_none_or(|(key, _)| table_of(key) > id);
+        assert!(is_past, "a flush takes all changes of its table");
         let weight = weight(&segments);
         if !segments.is_empty() {
             self.runs.push(Run { segments, merged_below: None });
@@ -143,6 +145,8 @@ impl Table {
         budget: u64,
     ) -> Result<(u64, bool)> {
         assert!(upper > 0, "a run is merged into an older one");
+        assert!(self.runs[upper - 1].merged_below.is_none(), "a run is in one merge at a time");
+        assert!(budget > 0, "a merge advances");
         let Run { segments, merged_below } = self.runs[upper].clone();
         let from = (merged_below.as_deref().unwrap_or_default(), None);
         let mut newer = Cursor::new(Arc::clone(&segments), from, false, true)?;

@@ -127,6 +127,7 @@ impl<'a> Writer<'a> {
         };
         let segment = Segment::new(self.context, about, self.context.space.write(&mut self.bytes)?);
         if segment.is_index() {
+            assert!(last < (1 << 24) - 1, "an offset in the index has 24 bits");
             segment.keep(summary, Bytes::copy_from_slice(&self.bytes[..end]), &self.rows);
         }
         self.segments.push(segment);
