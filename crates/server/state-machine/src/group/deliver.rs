@@ -133,6 +133,7 @@ impl Group {
         let work_max = buffer.config.limits.keys / WORK_SHARE;
         let walk = Walk { after: self.row.through, count_max: count, work_max };
         let mut walked = walk.over(buffer, &self.row.settings, buffer.head.position)?;
+        assert!(walked.found.len() as u64 <= count, "a group takes in only what it has space for");
         let mut work = 0;
         for (place, position) in walked.found {
             let row = load_event(buffer, position)?;

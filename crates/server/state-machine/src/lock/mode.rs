@@ -49,7 +49,10 @@ impl Mode {
         match self {
             Self::Exclusive => 0,
             Self::Shared => u32::MAX,
-            Self::Semaphore(permits) => permits,
+            Self::Semaphore(permits) => {
+                assert!(permits != 0 && permits != u32::MAX, "each mode has its own numbers");
+                permits
+            }
         }
     }
 
