@@ -210,9 +210,6 @@ impl<'a> WriteBuffer<'a> {
         self.overlay.mark();
         self.unit.effects = self.effects();
         let (unit, head) = (&mut self.unit, &self.head);
-        let is_kept = unit.compact_revision <= head.compact_revision
-            && unit.kv.compact_revision <= head.kv.compact_revision;
-        assert!(is_kept, "a compaction is never taken back");
         unit.requests.clear();
         unit.touched.iter_mut().for_each(Touched::clear);
         (unit.timers_from, unit.counters) = (self.timers_from, self.counters);

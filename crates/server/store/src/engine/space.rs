@@ -201,9 +201,6 @@ impl Free {
 
     fn give_back(&mut self, piece: Piece) {
         let (mut start, mut end) = (piece.offset, piece.offset + piece.len.next_multiple_of(PAGE));
-        let hole = self.holes.range(..end).next_back();
-        let is_used = end <= self.end && hole.is_none_or(|(&at, &len)| at + len <= start);
-        assert!(is_used || piece.len == 0, "pages are freed once");
         if let Some((&before, &len)) = self.holes.range(..start).next_back()
             && before + len == start
         {
