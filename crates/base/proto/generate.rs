@@ -8,7 +8,8 @@ use std::{error::Error, fmt::Write as _, fs, path::Path};
 use prost::Message as _;
 use prost_types::FileDescriptorSet;
 
-const AREAS: [&str; 13] = [
+const AREAS: [&str; 14] = [
+    "auth",
     "cluster",
     "command",
     "config",

@@ -9,10 +9,13 @@ pub struct Command {
     /// The call that waits for the outcome.
     #[prost(message, optional, tag = "2")]
     pub origin: ::core::option::Option<Origin>,
+    /// On whose behalf it is proposed; absent for a node's own command, which needs no grant.
+    #[prost(message, optional, tag = "3")]
+    pub actor: ::core::option::Option<Actor>,
     /// The operation.
     #[prost(
         oneof = "command::Op",
-        tags = "10, 11, 12, 200, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 30, 31, 32, 33, 34, 60, 61, 35, 36, 37, 38, 39, 47, 50, 51, 52, 40, 41, 2046, 42, 43, 70, 71, 72, 73, 74, 75, 80, 81, 82, 83, 84, 85, 86"
+        tags = "10, 11, 12, 200, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 30, 31, 32, 33, 34, 60, 61, 35, 36, 37, 38, 39, 47, 50, 51, 52, 40, 41, 2046, 42, 43, 70, 71, 72, 73, 74, 75, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102, 110, 111"
     )]
     pub op: ::core::option::Option<command::Op>,
 }
@@ -177,6 +180,51 @@ pub mod command {
         /// Ends the removal of members.
         #[prost(message, tag = "86")]
         RetireMembers(super::RetireMembers),
+        /// Creates the first administrator.
+        #[prost(message, tag = "90")]
+        InitAuth(super::super::super::auth::v1::InitRequest),
+        /// Sets whether grants are enforced.
+        #[prost(message, tag = "91")]
+        SetAuthMode(super::super::super::auth::v1::SetModeRequest),
+        /// Creates a user.
+        #[prost(message, tag = "92")]
+        CreateUser(super::super::super::auth::v1::CreateUserRequest),
+        /// Changes a user.
+        #[prost(message, tag = "93")]
+        UpdateUser(super::super::super::auth::v1::UpdateUserRequest),
+        /// Deletes a user.
+        #[prost(message, tag = "94")]
+        DeleteUser(super::super::super::auth::v1::DeleteUserRequest),
+        /// Adds a token.
+        #[prost(message, tag = "95")]
+        CreateToken(super::super::super::auth::v1::CreateTokenRequest),
+        /// Removes a token.
+        #[prost(message, tag = "96")]
+        RevokeToken(super::super::super::auth::v1::RevokeTokenRequest),
+        /// Creates a role.
+        #[prost(message, tag = "97")]
+        CreateRole(super::super::super::auth::v1::CreateRoleRequest),
+        /// Changes a role.
+        #[prost(message, tag = "98")]
+        UpdateRole(super::super::super::auth::v1::UpdateRoleRequest),
+        /// Deletes a role.
+        #[prost(message, tag = "99")]
+        DeleteRole(super::super::super::auth::v1::DeleteRoleRequest),
+        /// Creates a namespace.
+        #[prost(message, tag = "100")]
+        CreateNamespace(super::super::super::auth::v1::CreateNamespaceRequest),
+        /// Changes quotas.
+        #[prost(message, tag = "101")]
+        UpdateNamespace(super::super::super::auth::v1::UpdateNamespaceRequest),
+        /// Deletes a namespace.
+        #[prost(message, tag = "102")]
+        DeleteNamespace(super::super::super::auth::v1::DeleteNamespaceRequest),
+        /// Gives the user `admin` a new token, from a file on a node's disk.
+        #[prost(message, tag = "110")]
+        RecoverAdmin(super::RecoverAdmin),
+        /// Records an administrative call that has no command of its own.
+        #[prost(message, tag = "111")]
+        RecordCall(super::RecordCall),
     }
 }
 impl ::prost::Name for Command {
@@ -187,6 +235,74 @@ impl ::prost::Name for Command {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/quorate.command.v1.Command".into()
+    }
+}
+/// The caller of a command. Ids are never used again.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Actor {
+    /// Its user; 0 without a known credential.
+    #[prost(uint64, tag = "1")]
+    pub user_id: u64,
+    /// Its token or identity; 0 if a node acts as the user, as for a persistent query.
+    #[prost(uint64, tag = "2")]
+    pub credential_id: u64,
+}
+impl ::prost::Name for Actor {
+    const NAME: &'static str = "Actor";
+    const PACKAGE: &'static str = "quorate.command.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.command.v1.Actor".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.command.v1.Actor".into()
+    }
+}
+/// Creates the user `admin` if it is missing, and gives it the role `admin` and a token for one day.
+/// Only a node proposes it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecoverAdmin {
+    /// The token.
+    #[prost(message, optional, tag = "1")]
+    pub secret: ::core::option::Option<super::super::auth::v1::Secret>,
+}
+impl ::prost::Name for RecoverAdmin {
+    const NAME: &'static str = "RecoverAdmin";
+    const PACKAGE: &'static str = "quorate.command.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.command.v1.RecoverAdmin".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.command.v1.RecoverAdmin".into()
+    }
+}
+/// Judges an administrative call that is about to run, and appends it to `$audit`.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordCall {
+    /// The call.
+    #[prost(oneof = "record_call::Call", tags = "1, 2")]
+    pub call: ::core::option::Option<record_call::Call>,
+}
+/// Nested message and enum types in `RecordCall`.
+pub mod record_call {
+    /// The call.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Call {
+        /// A transfer of leadership.
+        #[prost(message, tag = "1")]
+        TransferLeadership(super::super::super::cluster::v1::TransferLeadershipRequest),
+        /// A backup.
+        #[prost(message, tag = "2")]
+        SaveSnapshot(super::super::super::cluster::v1::SaveSnapshotRequest),
+    }
+}
+impl ::prost::Name for RecordCall {
+    const NAME: &'static str = "RecordCall";
+    const PACKAGE: &'static str = "quorate.command.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.command.v1.RecordCall".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.command.v1.RecordCall".into()
     }
 }
 /// Ends the removal of members. The leader proposes it after it has applied the membership in which
@@ -902,7 +1018,7 @@ pub struct Outcome {
     /// The result.
     #[prost(
         oneof = "outcome::Result",
-        tags = "1, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 32, 33, 34, 60, 50, 51, 52, 35, 36, 37, 38, 39, 47, 42, 43, 70, 80, 81, 82, 83, 84, 85"
+        tags = "1, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 32, 33, 34, 60, 50, 51, 52, 35, 36, 37, 38, 39, 47, 42, 43, 70, 80, 81, 82, 83, 84, 85, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102"
     )]
     pub result: ::core::option::Option<outcome::Result>,
 }
@@ -1022,6 +1138,45 @@ pub mod outcome {
         /// Of Join.
         #[prost(message, tag = "85")]
         Join(super::super::super::raft::v1::JoinResponse),
+        /// Of Init.
+        #[prost(message, tag = "90")]
+        InitAuth(super::super::super::auth::v1::InitResponse),
+        /// Of SetMode.
+        #[prost(message, tag = "91")]
+        SetAuthMode(super::super::super::auth::v1::SetModeResponse),
+        /// Of CreateUser.
+        #[prost(message, tag = "92")]
+        CreateUser(super::super::super::auth::v1::CreateUserResponse),
+        /// Of UpdateUser.
+        #[prost(message, tag = "93")]
+        UpdateUser(super::super::super::auth::v1::UpdateUserResponse),
+        /// Of DeleteUser.
+        #[prost(message, tag = "94")]
+        DeleteUser(super::super::super::auth::v1::DeleteUserResponse),
+        /// Of CreateToken.
+        #[prost(message, tag = "95")]
+        CreateToken(super::super::super::auth::v1::CreateTokenResponse),
+        /// Of RevokeToken.
+        #[prost(message, tag = "96")]
+        RevokeToken(super::super::super::auth::v1::RevokeTokenResponse),
+        /// Of CreateRole.
+        #[prost(message, tag = "97")]
+        CreateRole(super::super::super::auth::v1::CreateRoleResponse),
+        /// Of UpdateRole.
+        #[prost(message, tag = "98")]
+        UpdateRole(super::super::super::auth::v1::UpdateRoleResponse),
+        /// Of DeleteRole.
+        #[prost(message, tag = "99")]
+        DeleteRole(super::super::super::auth::v1::DeleteRoleResponse),
+        /// Of CreateNamespace.
+        #[prost(message, tag = "100")]
+        CreateNamespace(super::super::super::auth::v1::CreateNamespaceResponse),
+        /// Of UpdateNamespace.
+        #[prost(message, tag = "101")]
+        UpdateNamespace(super::super::super::auth::v1::UpdateNamespaceResponse),
+        /// Of DeleteNamespace.
+        #[prost(message, tag = "102")]
+        DeleteNamespace(super::super::super::auth::v1::DeleteNamespaceResponse),
     }
 }
 impl ::prost::Name for Outcome {
@@ -1159,6 +1314,24 @@ pub enum Reason {
     MembershipConflict = 62,
     /// The node failed, as on a damaged disk. The status has no details: INTERNAL.
     Internal = 81,
+    /// The call has no valid credential: UNAUTHENTICATED.
+    Unauthenticated = 90,
+    /// The user lacks a grant: PERMISSION_DENIED.
+    PermissionDenied = 91,
+    /// A namespace would exceed a quota or its share of a limit: RESOURCE_EXHAUSTED.
+    QuotaExceeded = 92,
+    /// A namespace has used its writes per second on this node: RESOURCE_EXHAUSTED.
+    RateLimited = 93,
+    /// The cluster has no users yet: FAILED_PRECONDITION.
+    AuthNotInitialized = 94,
+    /// The user, role, token, identity, grant or namespace does not exist: NOT_FOUND.
+    AuthObjectNotFound = 95,
+    /// It exists already: ALREADY_EXISTS.
+    AuthObjectExists = 96,
+    /// The role or namespace is in use: FAILED_PRECONDITION.
+    AuthObjectInUse = 97,
+    /// No administrator with a valid credential would remain: FAILED_PRECONDITION.
+    LastAdministrator = 98,
 }
 impl Reason {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1221,6 +1394,15 @@ impl Reason {
             Self::MemberExists => "REASON_MEMBER_EXISTS",
             Self::MembershipConflict => "REASON_MEMBERSHIP_CONFLICT",
             Self::Internal => "REASON_INTERNAL",
+            Self::Unauthenticated => "REASON_UNAUTHENTICATED",
+            Self::PermissionDenied => "REASON_PERMISSION_DENIED",
+            Self::QuotaExceeded => "REASON_QUOTA_EXCEEDED",
+            Self::RateLimited => "REASON_RATE_LIMITED",
+            Self::AuthNotInitialized => "REASON_AUTH_NOT_INITIALIZED",
+            Self::AuthObjectNotFound => "REASON_AUTH_OBJECT_NOT_FOUND",
+            Self::AuthObjectExists => "REASON_AUTH_OBJECT_EXISTS",
+            Self::AuthObjectInUse => "REASON_AUTH_OBJECT_IN_USE",
+            Self::LastAdministrator => "REASON_LAST_ADMINISTRATOR",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1280,6 +1462,15 @@ impl Reason {
             "REASON_MEMBER_EXISTS" => Some(Self::MemberExists),
             "REASON_MEMBERSHIP_CONFLICT" => Some(Self::MembershipConflict),
             "REASON_INTERNAL" => Some(Self::Internal),
+            "REASON_UNAUTHENTICATED" => Some(Self::Unauthenticated),
+            "REASON_PERMISSION_DENIED" => Some(Self::PermissionDenied),
+            "REASON_QUOTA_EXCEEDED" => Some(Self::QuotaExceeded),
+            "REASON_RATE_LIMITED" => Some(Self::RateLimited),
+            "REASON_AUTH_NOT_INITIALIZED" => Some(Self::AuthNotInitialized),
+            "REASON_AUTH_OBJECT_NOT_FOUND" => Some(Self::AuthObjectNotFound),
+            "REASON_AUTH_OBJECT_EXISTS" => Some(Self::AuthObjectExists),
+            "REASON_AUTH_OBJECT_IN_USE" => Some(Self::AuthObjectInUse),
+            "REASON_LAST_ADMINISTRATOR" => Some(Self::LastAdministrator),
             _ => None,
         }
     }

@@ -1006,6 +1006,12 @@ pub struct ServeReadRequest {
     /// How long the sender waits for the response, in milliseconds; at least 1.
     #[prost(uint32, tag = "4")]
     pub timeout_ms: u32,
+    /// The SHA-256 hash of the client's token; empty if it sent none.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub token_sha256: ::prost::bytes::Bytes,
+    /// Otherwise the names in the client's certificate.
+    #[prost(string, repeated, tag = "6")]
+    pub identities: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for ServeReadRequest {
     const NAME: &'static str = "ServeReadRequest";

@@ -151,6 +151,9 @@ pub struct Session {
     /// The number of locks that it waits for.
     #[prost(uint64, tag = "8")]
     pub wait_count: u64,
+    /// The user that opened it; empty if it was opened without a credential, or the user was deleted.
+    #[prost(string, tag = "9")]
+    pub user: ::prost::alloc::string::String,
 }
 /// Nested message and enum types in `Session`.
 pub mod session {
@@ -352,6 +355,8 @@ pub mod session_service_client {
     /// same step. If there are more, lock waiters and locks are released first, then instances, then
     /// keys, in steps of at most 512 about every 10 ms. Until then, a lock still appears as held, and
     /// an instance or a key can still be read.
+    ///
+    /// If permissions are enforced, a session exists only for its user and for administrators.
     #[derive(Debug, Clone)]
     pub struct SessionServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -633,6 +638,8 @@ pub mod session_service_server {
     /// same step. If there are more, lock waiters and locks are released first, then instances, then
     /// keys, in steps of at most 512 about every 10 ms. Until then, a lock still appears as held, and
     /// an instance or a key can still be read.
+    ///
+    /// If permissions are enforced, a session exists only for its user and for administrators.
     #[derive(Debug)]
     pub struct SessionServiceServer<T> {
         inner: Arc<T>,

@@ -1,3 +1,111 @@
+impl Unary for crate::auth::v1::InitRequest {
+    type Response = crate::auth::v1::InitResponse;
+    const METHOD: Method = Method {
+        service: "quorate.auth.v1.AuthService", name: "Init", path: "/quorate.auth.v1.AuthService/Init",
+    };
+}
+impl Unary for crate::auth::v1::SetModeRequest {
+    type Response = crate::auth::v1::SetModeResponse;
+    const METHOD: Method = Method {
+        service: "quorate.auth.v1.AuthService", name: "SetMode", path: "/quorate.auth.v1.AuthService/SetMode",
+    };
+}
+impl Unary for crate::auth::v1::StatusRequest {
+    type Response = crate::auth::v1::StatusResponse;
+    const METHOD: Method = Method {
+        service: "quorate.auth.v1.AuthService", name: "Status", path: "/quorate.auth.v1.AuthService/Status",
+    };
+}
+impl Unary for crate::auth::v1::CanRequest {
+    type Response = crate::auth::v1::CanResponse;
+    const METHOD: Method = Method {
+        service: "quorate.auth.v1.AuthService", name: "Can", path: "/quorate.auth.v1.AuthService/Can",
+    };
+}
+impl Unary for crate::auth::v1::CreateUserRequest {
+    type Response = crate::auth::v1::CreateUserResponse;
+    const METHOD: Method = Method {
+        service: "quorate.auth.v1.AuthService", name: "CreateUser", path: "/quorate.auth.v1.AuthService/CreateUser",
+    };
+}
+impl Unary for crate::auth::v1::UpdateUserRequest {
+    type Response = crate::auth::v1::UpdateUserResponse;
+    const METHOD: Method = Method {
+        service: "quorate.auth.v1.AuthService", name: "UpdateUser", path: "/quorate.auth.v1.AuthService/UpdateUser",
+    };
+}
+impl Unary for crate::auth::v1::DeleteUserRequest {
+    type Response = crate::auth::v1::DeleteUserResponse;
+    const METHOD: Method = Method {
+        service: "quorate.auth.v1.AuthService", name: "DeleteUser", path: "/quorate.auth.v1.AuthService/DeleteUser",
+    };
+}
+impl Unary for crate::auth::v1::ListUsersRequest {
+    type Response = crate::auth::v1::ListUsersResponse;
+    const METHOD: Method = Method {
+        service: "quorate.auth.v1.AuthService", name: "ListUsers", path: "/quorate.auth.v1.AuthService/ListUsers",
+    };
+}
+impl Unary for crate::auth::v1::CreateTokenRequest {
+    type Response = crate::auth::v1::CreateTokenResponse;
+    const METHOD: Method = Method {
+        service: "quorate.auth.v1.AuthService", name: "CreateToken", path: "/quorate.auth.v1.AuthService/CreateToken",
+    };
+}
+impl Unary for crate::auth::v1::RevokeTokenRequest {
+    type Response = crate::auth::v1::RevokeTokenResponse;
+    const METHOD: Method = Method {
+        service: "quorate.auth.v1.AuthService", name: "RevokeToken", path: "/quorate.auth.v1.AuthService/RevokeToken",
+    };
+}
+impl Unary for crate::auth::v1::CreateRoleRequest {
+    type Response = crate::auth::v1::CreateRoleResponse;
+    const METHOD: Method = Method {
+        service: "quorate.auth.v1.AuthService", name: "CreateRole", path: "/quorate.auth.v1.AuthService/CreateRole",
+    };
+}
+impl Unary for crate::auth::v1::UpdateRoleRequest {
+    type Response = crate::auth::v1::UpdateRoleResponse;
+    const METHOD: Method = Method {
+        service: "quorate.auth.v1.AuthService", name: "UpdateRole", path: "/quorate.auth.v1.AuthService/UpdateRole",
+    };
+}
+impl Unary for crate::auth::v1::DeleteRoleRequest {
+    type Response = crate::auth::v1::DeleteRoleResponse;
+    const METHOD: Method = Method {
+        service: "quorate.auth.v1.AuthService", name: "DeleteRole", path: "/quorate.auth.v1.AuthService/DeleteRole",
+    };
+}
+impl Unary for crate::auth::v1::ListRolesRequest {
+    type Response = crate::auth::v1::ListRolesResponse;
+    const METHOD: Method = Method {
+        service: "quorate.auth.v1.AuthService", name: "ListRoles", path: "/quorate.auth.v1.AuthService/ListRoles",
+    };
+}
+impl Unary for crate::auth::v1::CreateNamespaceRequest {
+    type Response = crate::auth::v1::CreateNamespaceResponse;
+    const METHOD: Method = Method {
+        service: "quorate.auth.v1.AuthService", name: "CreateNamespace", path: "/quorate.auth.v1.AuthService/CreateNamespace",
+    };
+}
+impl Unary for crate::auth::v1::UpdateNamespaceRequest {
+    type Response = crate::auth::v1::UpdateNamespaceResponse;
+    const METHOD: Method = Method {
+        service: "quorate.auth.v1.AuthService", name: "UpdateNamespace", path: "/quorate.auth.v1.AuthService/UpdateNamespace",
+    };
+}
+impl Unary for crate::auth::v1::DeleteNamespaceRequest {
+    type Response = crate::auth::v1::DeleteNamespaceResponse;
+    const METHOD: Method = Method {
+        service: "quorate.auth.v1.AuthService", name: "DeleteNamespace", path: "/quorate.auth.v1.AuthService/DeleteNamespace",
+    };
+}
+impl Unary for crate::auth::v1::ListNamespacesRequest {
+    type Response = crate::auth::v1::ListNamespacesResponse;
+    const METHOD: Method = Method {
+        service: "quorate.auth.v1.AuthService", name: "ListNamespaces", path: "/quorate.auth.v1.AuthService/ListNamespaces",
+    };
+}
 impl Unary for crate::lab::v1::AddLinkFaultRequest {
     type Response = crate::lab::v1::AddLinkFaultResponse;
     const METHOD: Method = Method {

@@ -4,6 +4,7 @@
 mod codec;
 #[cfg(test)]
 mod compatibility;
+mod grant;
 #[cfg(test)]
 mod levels;
 mod outcome;
@@ -31,6 +32,9 @@ pub const TTL_DEFAULT: core::time::Duration = core::time::Duration::from_secs(30
 /// The service under which the nodes of a cluster register themselves. Clients cannot change it.
 pub const NODE_SERVICE: &str = "quorate";
 
+/// The stream of audit events. Only the state machine appends to it.
+pub const AUDIT_STREAM: &str = "$audit";
+
 /// What precedes an election's name in the name of its lock.
 pub const ELECTION_PREFIX: &str = "election/";
 
@@ -52,6 +56,7 @@ macro_rules! area {
     };
 }
 
+area!(auth);
 area!(cluster);
 area!(command);
 area!(config);

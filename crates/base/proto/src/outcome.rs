@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::{
+    auth::v1 as auth,
     cluster::v1 as cluster,
     command::v1::{
         CatalogChanged, Deliveries, Done, Outcome, PublishConfig, PutBatchDone, Reason, Refusal,
@@ -134,4 +135,17 @@ outcomes! {
     SetStreamLimitsResponse => SetStreamLimits,
     TrimStreamResponse => TrimStream,
     DeleteStreamResponse => DeleteStream,
+    auth::InitResponse => InitAuth,
+    auth::SetModeResponse => SetAuthMode,
+    auth::CreateUserResponse => CreateUser,
+    auth::UpdateUserResponse => UpdateUser,
+    auth::DeleteUserResponse => DeleteUser,
+    auth::CreateTokenResponse => CreateToken,
+    auth::RevokeTokenResponse => RevokeToken,
+    auth::CreateRoleResponse => CreateRole,
+    auth::UpdateRoleResponse => UpdateRole,
+    auth::DeleteRoleResponse => DeleteRole,
+    auth::CreateNamespaceResponse => CreateNamespace,
+    auth::UpdateNamespaceResponse => UpdateNamespace,
+    auth::DeleteNamespaceResponse => DeleteNamespace,
 }

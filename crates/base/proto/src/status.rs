@@ -41,6 +41,7 @@ pub const fn code(reason: Reason) -> Code {
         | Reason::DefinitionNotFound
         | Reason::MemberNotFound
         | Reason::StreamNotFound
+        | Reason::AuthObjectNotFound
         | Reason::GroupNotFound => Code::NotFound,
         Reason::LockHeld
         | Reason::PermitsDiffer
@@ -59,6 +60,9 @@ pub const fn code(reason: Reason) -> Code {
         | Reason::QueryFailed
         | Reason::QueryLimit
         | Reason::MembershipConflict
+        | Reason::AuthNotInitialized
+        | Reason::AuthObjectInUse
+        | Reason::LastAdministrator
         | Reason::ClocksDiffer => Code::FailedPrecondition,
         Reason::WaitCancelled => Code::Cancelled,
         Reason::WrongExpectedVersion
@@ -71,9 +75,12 @@ pub const fn code(reason: Reason) -> Code {
         | Reason::GroupExists
         | Reason::DefinitionExists
         | Reason::MemberExists
+        | Reason::AuthObjectExists
         | Reason::ResultNotKept => Code::AlreadyExists,
         Reason::NotLeader | Reason::NoQuorum | Reason::Draining => Code::Unavailable,
-        Reason::Overloaded | Reason::NoSpace => Code::ResourceExhausted,
+        Reason::Overloaded | Reason::NoSpace | Reason::QuotaExceeded | Reason::RateLimited => Code::ResourceExhausted,
+        Reason::Unauthenticated => Code::Unauthenticated,
+        Reason::PermissionDenied => Code::PermissionDenied,
         Reason::DeadlineExceeded => Code::DeadlineExceeded,
         Reason::Internal => Code::Internal,
         Reason::OutcomeUnknown | Reason::Unspecified => Code::Unknown,
@@ -88,7 +95,7 @@ pub const fn retry_delay(reason: Reason) -> Option<Duration> {
         // Another node responds immediately; an election takes less than a second.
         Reason::Draining => Some(Duration::from_millis(50)),
         Reason::NotLeader => Some(Duration::from_millis(100)),
-        Reason::Overloaded => Some(Duration::from_millis(200)),
+        Reason::Overloaded | Reason::RateLimited => Some(Duration::from_millis(200)),
         Reason::NoQuorum => Some(Duration::from_millis(500)),
         // An operator must free space first.
         Reason::NoSpace => Some(Duration::from_secs(5)),

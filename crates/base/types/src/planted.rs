@@ -214,6 +214,20 @@ pub enum Planted {
     DeletionNotWritten,
     /// Blocks of the state are read without a check of their checksums.
     BlockChecksumIgnored,
+    /// The comparisons of a transaction need no grant.
+    CompareNeedsNoGrant,
+    /// An event that names its own stream is judged by the stream of its request.
+    EventStreamNotJudged,
+    /// The state machine keeps the rights of a user after its permissions have changed.
+    RevokedRightsKept,
+    /// A session can be used by any user.
+    ForeignSessionUsable,
+    /// The value that a put replaces stays in the usage of its namespace.
+    ReplacedValueCounted,
+    /// A deletion of a range inside a transaction has no audit event.
+    DeletionNotAudited,
+    /// The last administrator can be removed.
+    LastAdministratorRemoved,
 }
 
 /// The bugs that the program contains, by their names in experiments and plans.

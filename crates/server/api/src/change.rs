@@ -67,6 +67,19 @@ changes! {
     cluster::ReplaceMemberRequest => ReplaceMember,
     cluster::PromoteMemberRequest => PromoteMember,
     cluster::SetPriorityRequest => SetPriority,
+    auth::InitRequest => InitAuth,
+    auth::SetModeRequest => SetAuthMode,
+    auth::CreateUserRequest => CreateUser,
+    auth::UpdateUserRequest => UpdateUser,
+    auth::DeleteUserRequest => DeleteUser,
+    auth::CreateTokenRequest => CreateToken,
+    auth::RevokeTokenRequest => RevokeToken,
+    auth::CreateRoleRequest => CreateRole,
+    auth::UpdateRoleRequest => UpdateRole,
+    auth::DeleteRoleRequest => DeleteRole,
+    auth::CreateNamespaceRequest => CreateNamespace,
+    auth::UpdateNamespaceRequest => UpdateNamespace,
+    auth::DeleteNamespaceRequest => DeleteNamespace,
 }
 
 impl Api {

@@ -312,7 +312,7 @@ impl Handle {
 
     pub(super) fn encode(&self, sequence: u64, op: command::Op) -> bytes::Bytes {
         let origin = Some(self.origin(sequence));
-        Command { version: 1, origin, op: Some(op) }.encode_to_vec().into()
+        Command { version: 1, actor: None, origin, op: Some(op) }.encode_to_vec().into()
     }
 
     /// Sets the feature level above which the cluster is not raised; 0 is no limit. The transport

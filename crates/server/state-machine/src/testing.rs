@@ -160,7 +160,7 @@ impl Harness {
     /// Applies one command with the origin of [`Harness::next_origin`].
     pub fn apply(&mut self, op: Op) -> Applied {
         let command =
-            Command { version: COMMAND_VERSION, origin: Some(self.next_origin()), op: Some(op) };
+            Command { version: COMMAND_VERSION, actor: None, origin: Some(self.next_origin()), op: Some(op) };
         self.apply_payload(Payload::Command(command.encode_to_vec().into()))
     }
 
@@ -191,7 +191,7 @@ impl Harness {
     /// Applies one command that must be rejected. One with an unknown enum value never reaches a
     /// log, so it is only validated, as by the node that receives it.
     pub fn refused(&mut self, op: Op) -> Refusal {
-        let command = Command { version: COMMAND_VERSION, origin: None, op: Some(op.clone()) };
+        let command = Command { version: COMMAND_VERSION, actor: None, origin: None, op: Some(op.clone()) };
         if crate::need(&command.encode_to_vec()).is_err() {
             return crate::validate(&op).expect_err("an unknown value is invalid");
         }

@@ -160,6 +160,21 @@ pub(crate) fn of(op: &Op) -> &dyn Command {
         Op::RaiseStateFormat(command) => command,
         Op::TestCommand(command) => command,
         Op::RegisterMember(command) => command,
+        Op::InitAuth(command) => command,
+        Op::SetAuthMode(command) => command,
+        Op::CreateUser(command) => command,
+        Op::UpdateUser(command) => command,
+        Op::DeleteUser(command) => command,
+        Op::CreateToken(command) => command,
+        Op::RevokeToken(command) => command,
+        Op::CreateRole(command) => command,
+        Op::UpdateRole(command) => command,
+        Op::DeleteRole(command) => command,
+        Op::CreateNamespace(command) => command,
+        Op::UpdateNamespace(command) => command,
+        Op::DeleteNamespace(command) => command,
+        Op::RecoverAdmin(command) => command,
+        Op::RecordCall(command) => command,
     }
 }
 

@@ -21,7 +21,7 @@ impl World {
     /// Proposes a command at a node. Returns the call's number if the node runs.
     pub(in crate::world) fn propose(&mut self, node: usize, op: Op) -> Option<u64> {
         self.ask(node, |origin| {
-            let command = Command { version: 1, origin: Some(origin), op: Some(op) };
+            let command = Command { version: 1, actor: None, origin: Some(origin), op: Some(op) };
             CallKind::Propose { command: command.encode_to_vec().into(), cancellation: None }
         })
     }

@@ -85,7 +85,7 @@ fn entries(last: u64) -> Vec<Entry> {
             ..PutRequest::default()
         };
         let command =
-            LogCommand { version: COMMAND_VERSION, origin: None, op: Some(Op::Put(request)) };
+            LogCommand { version: COMMAND_VERSION, actor: None, origin: None, op: Some(Op::Put(request)) };
         Entry {
             index: LogIndex::new(index),
             term: TERM,

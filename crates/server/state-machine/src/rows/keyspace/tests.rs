@@ -203,7 +203,7 @@ fn what_cannot_be_read_changes_nothing() {
     let applied = harness.apply_payload(Payload::Command((&b"\xff\xff\xff"[..]).into()));
     assert!(applied.outcomes.is_empty() && applied.changes.is_empty());
     let unknown = quorate_proto::command::v1::Command {
-        version: 0,
+        version: 0, actor: None,
         origin: Some(harness.next_origin()),
         op: Some(put("a", "2")),
     };
@@ -310,7 +310,7 @@ fn a_row_that_is_newer_than_the_state_is_damage() {
     harness.store.commit(Batch { rows: vec![(key, Some(row.encode().to_vec().into()))] }).unwrap();
 
     let (version, origin) = (COMMAND_VERSION, Some(harness.next_origin()));
-    let command = Command { version, origin, op: Some(delete("a", "")) };
+    let command = Command { version, actor: None, origin, op: Some(delete("a", "")) };
     let applied = harness.try_apply(Payload::Command(command.encode_to_vec().into()));
     assert!(applied.unwrap_err().to_string().ends_with("revision 2 replaces revision 9"));
 }

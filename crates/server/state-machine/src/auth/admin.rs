@@ -1,0 +1,101 @@
+//! What all changes of permissions share: the rules for names, refusals, and the new version.
+
+use crate::{
+    apply::outcome::{Decision, invalid},
+    auth::{names::NAMESPACE_BYTES_MAX, rows::NamespaceRow, usage::quota_exceeded},
+    limits::too_many,
+    rows::{tables::Key, write_buffer::WriteBuffer},
+};
+use quorate_proto::{
+    command::v1::{Outcome, Reason, Refusal},
+    refusal,
+};
+
+/// The longest name of a user or role, without its namespace, in bytes.
+const NAME_BYTES_MAX: usize = 128;
+
+/// Returns the refusal of a step, or continues with its value.
+macro_rules! or_refuse {
+    ($step:expr) => {
+        match $step {
+            Ok(value) => value,
+            Err(refusal) => return Ok(Err(refusal)),
+        }
+    };
+}
+pub(super) use or_refuse;
+
+/// The outcome of a change of permissions. Rights that were read before it are outdated.
+pub(super) fn changed(
+    buffer: &mut WriteBuffer<'_>,
+    response: impl Into<Outcome>,
+) -> Decision<Option<Outcome>> {
+    buffer.head.auth.version = buffer.entry_number();
+    Ok(Ok(Some(response.into())))
+}
+
+pub(super) fn check_namespace(name: &str) -> Result<(), Refusal> {
+    let is_allowed = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-');
+    if !(1..=NAMESPACE_BYTES_MAX).contains(&name.len()) || !name.bytes().all(is_allowed)
+    {
+        let name = &name[..name.floor_char_boundary(NAME_BYTES_MAX)];
+        return Err(invalid(format!(
+            "namespace {name:?} must have 1 to 63 lower-case letters, digits and `-`"
+        )));
+    }
+    // Locks with these prefixes are judged by the rest of their names.
+    if ["election", "shard"].contains(&name) {
+        return Err(invalid(format!("namespace {name:?} is reserved: choose another name")));
+    }
+    Ok(())
+}
+
+/// Checks the name of a user or role.
+pub(super) fn check_name(what: &str, name: &str) -> Result<(), Refusal> {
+    let own = match name.split_once('/') {
+        Some((namespace, own)) => check_namespace(namespace).map(|()| own)?,
+        None => name,
+    };
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_.@-".contains(&byte);
+    if (1..=NAME_BYTES_MAX).contains(&own.len()) && own.bytes().all(is_allowed) {
+        return Ok(());
+    }
+    let quoted = &name[..name.floor_char_boundary(2 * NAME_BYTES_MAX)];
+    Err(invalid(format!(
+        "{what} {quoted:?} must have 1 to {NAME_BYTES_MAX} letters, digits and `_.@-`, after an \
+         optional `NAMESPACE/`"
+    )))
+}
+
+pub(super) fn check_count(what: &str, count: usize, limit: usize) -> Result<(), Refusal> {
+    if count <= limit { Ok(()) } else { Err(too_many(what, count, limit)) }
+}
+
+/// Checks that the namespace of a new user or role exists, and has fewer than `limit` of them. `key`
+/// makes the row of a name.
+pub(super) fn admit_to_namespace(
+    buffer: &WriteBuffer<'_>,
+    name: &str,
+    (what, limit): (&str, usize),
+    key: fn(&str) -> Key,
+) -> Decision<()> {
+    let Some((namespace, _)) = name.split_once('/') else { return Ok(Ok(())) };
+    if NamespaceRow::load(buffer, namespace.as_bytes())?.is_none() {
+        return Ok(Err(not_found("namespace", namespace)));
+    }
+    if buffer.scan_prefix(key(&name[..=namespace.len()])).nth(limit - 1).transpose()?.is_none() {
+        return Ok(Ok(()));
+    }
+    let message = format!("namespace {namespace:?} has {limit} {what}, the limit: delete one");
+    Ok(Err(quota_exceeded(namespace, what, limit as u64, message)))
+}
+
+pub(super) fn not_found(what: &str, name: &str) -> Refusal {
+    let message = format!("there is no {what} {name:?}: `quorate {what} list` shows the names");
+    refusal(Reason::AuthObjectNotFound, message).with(what, name)
+}
+
+pub(super) fn exists(what: &str, name: &str) -> Refusal {
+    let message = format!("{what} {name:?} exists: change it, or choose another name");
+    refusal(Reason::AuthObjectExists, message).with(what, name)
+}

@@ -1,0 +1,300 @@
+//! The audit log: changes of permissions, and administrative and destructive commands, become events
+//! of the stream `$audit` in the entry that carries them out.
+//!
+//! It begins with the first user, and then runs in every mode. A refused command has no event, and
+//! neither has a retry. An event never contains a value, a document or a secret.
+
+use core::fmt::Display;
+
+use crate::{
+    apply::{
+        command::{Command, Properties, done},
+        outcome::{Decision, invalid},
+    },
+    event, lock,
+    rows::write_buffer::WriteBuffer,
+    session,
+};
+use quorate_proto::{
+    AUDIT_STREAM,
+    auth::v1::{Grant, Namespace, Token},
+    command::v1::{
+        Done, Origin, Outcome, RecordCall, Refusal, command::Op, limited_deletion,
+        outcome::Result as Answer, record_call::Call,
+    },
+    event::v1::Event,
+    group::v1::ParkedAction,
+    kv::v1::{
+        DeleteRangeRequest, DeleteRangeResponse, TxnRequest, TxnResponse, request_op::Request,
+        response_op::Response,
+    },
+};
+use quorate_store::StoreError;
+use quorate_types::{Planted, SessionId, planted};
+
+/// The user of an event that a node has caused.
+pub(crate) const NODE: &str = "node";
+
+/// What an event reports.
+pub(crate) struct Record {
+    /// The type of the event: the name of the call.
+    action: &'static str,
+    /// The name that the call concerns.
+    object: String,
+    /// The rest, for people.
+    detail: String,
+}
+
+impl Record {
+    pub(crate) fn new(action: &'static str, object: impl Display, detail: impl Display) -> Self {
+        Self { action, object: object.to_string(), detail: detail.to_string() }
+    }
+}
+
+/// Appends an event, if the cluster has users.
+pub(crate) fn append(buffer: &mut WriteBuffer<'_>, record: Record) -> Result<(), StoreError> {
+    if buffer.head.auth.version == 0 {
+        return Ok(());
+    }
+    let Record { action, object, detail } = record;
+    let (user, credential) = match &buffer.rights {
+        Some(rights) => (rights.user(), rights.actor().credential_id),
+        None => (NODE, 0),
+    };
+    let [user, object, detail] = [user, &object, &detail].map(serde_json::Value::from);
+    let time = buffer.time_of_day().to_timestamp();
+    let data = format!(
+        r#"{{"time":"{time}","user":{user},"credential_id":{credential},"action":"{action}","object":{object},"detail":{detail}}}"#
+    );
+    let event = Event {
+        r#type: action.to_owned(),
+        data: Some(data.into()),
+        content_type: "application/json".to_owned(),
+        ..Event::default()
+    };
+    event::append_own(buffer, AUDIT_STREAM, &event)
+}
+
+/// The record of a command with which an administrator is about to end something of another user.
+pub(crate) fn intervention(buffer: &WriteBuffer<'_>, op: &Op) -> Result<Option<Record>, StoreError> {
+    let Some(rights) = buffer.rights.as_ref().filter(|it| it.is_administrator()) else {
+        return Ok(None);
+    };
+    let (session, record) = match op {
+        Op::CloseSession(it) => {
+            (Some(SessionId::new(it.session_id)), Record::new("CloseSession", it.session_id, ""))
+        }
+        Op::Release(it) => (
+            lock::holder(buffer, &it.name, it.fencing_token)?,
+            Record::new("Release", &it.name, format_args!("token {}", it.fencing_token)),
+        ),
+        _ => return Ok(None),
+    };
+    let user = session::user_of(buffer, session.unwrap_or_default())?;
+    Ok(user.filter(|user| *user != rights.actor().user_id).map(|_| record))
+}
+
+/// The records of a command that has succeeded. There is no default: each command is listed.
+pub(crate) fn records(buffer: &WriteBuffer<'_>, op: &Op, outcome: &Outcome) -> Vec<Record> {
+    let Some(answer) = &outcome.result else { return Vec::new() };
+    let of = |action, object: &dyn Display, detail: &dyn Display| {
+        vec![Record::new(action, object, detail)]
+    };
+    match op {
+        Op::DeleteRange(it) => deletions(Some(it), None, answer),
+        Op::Txn(it) => deletions(None, Some(it), answer),
+        Op::LimitedDeletion(it) => match &it.request {
+            Some(limited_deletion::Request::DeleteRange(it)) => deletions(Some(it), None, answer),
+            Some(limited_deletion::Request::Txn(it)) => deletions(None, Some(it), answer),
+            None => Vec::new(),
+        },
+        Op::Compact(it) => {
+            of("Compact", &it.revision, &if it.coordination { "coordination" } else { "keys" })
+        }
+        Op::BreakLock(it) => of("BreakLock", &it.name, &it.reason),
+        Op::SetStreamLimits(it) => {
+            let limits = it.limits.unwrap_or_default();
+            let age = limits.max_age.map(|age| format!("max age {age}"));
+            let count = limits.max_count.map(|count| format!("max count {count}"));
+            let bytes = limits.max_bytes.map(|bytes| format!("max bytes {bytes}"));
+            of("SetStreamLimits", &it.stream, &list([age, count, bytes].iter().flatten()))
+        }
+        Op::TrimStream(it) => match answer {
+            Answer::TrimStream(trim) if trim.trimmed_count > 0 => {
+                of("TrimStream", &it.stream, &format_args!("{} events", trim.trimmed_count))
+            }
+            _ => Vec::new(),
+        },
+        Op::DeleteStream(it) => of("DeleteStream", &it.stream, &""),
+        Op::DeleteGroup(it) => of("DeleteGroup", &it.group, &""),
+        Op::SettleParked(it) => match answer {
+            Answer::SettleParked(parked)
+                if parked.settled_count > 0 && it.action() != ParkedAction::Replay =>
+            {
+                of("DiscardParked", &it.group, &format_args!("{} events", parked.settled_count))
+            }
+            _ => Vec::new(),
+        },
+        Op::DeleteConfig(it) => of("DeleteDocument", &it.name, &""),
+        Op::DropDefinition(it) => match answer {
+            Answer::CatalogChanged(drop) if drop.changed => of("DropDefinition", &it.name, &""),
+            _ => Vec::new(),
+        },
+
+        Op::AddMember(it) => of("AddMember", &member(answer), &it.peer_address),
+        Op::RemoveMember(it) => of("RemoveMember", &it.node_id, &""),
+        Op::ReplaceMember(it) => {
+            of("ReplaceMember", &it.node_id, &format_args!("by node {}", member(answer)))
+        }
+        Op::PromoteMember(it) => of("PromoteMember", &it.node_id, &""),
+        Op::SetPriority(it) => of("SetPriority", &it.node_id, &it.priority),
+        Op::SetTimeOffset(it) => of("RepairTime", &"", &format_args!("offset {} ms", it.offset_ms)),
+        Op::RecordCall(it) => match &it.call {
+            Some(Call::TransferLeadership(it)) => of("TransferLeadership", &it.target_id, &""),
+            Some(Call::SaveSnapshot(_)) | None => of("SaveSnapshot", &"", &""),
+        },
+
+        // These two have no request id; a retry changes nothing.
+        Op::InitAuth(_) | Op::RecoverAdmin(_) if buffer.head.auth.version != buffer.entry_number() => {
+            Vec::new()
+        }
+        Op::InitAuth(it) => of("InitAuth", &"admin", &format_args!("mode {}", it.mode().word())),
+        Op::RecoverAdmin(_) => of("RecoverAdmin", &"admin", &""),
+        Op::SetAuthMode(it) => of("SetAuthMode", &it.mode().word(), &""),
+        Op::CreateUser(it) => {
+            of("CreateUser", &it.name, &changes(&[&it.roles, &it.identities], &[]))
+        }
+        Op::UpdateUser(it) => {
+            let added = [&it.add_roles, &it.add_identities];
+            of("UpdateUser", &it.name, &changes(&added, &[&it.remove_roles, &it.remove_identities]))
+        }
+        Op::DeleteUser(it) => of("DeleteUser", &it.name, &""),
+        Op::CreateToken(it) => of("CreateToken", &it.user, &token(answer)),
+        Op::RevokeToken(it) => of("RevokeToken", &it.user, &format_args!("token {}", it.token_id)),
+        Op::CreateRole(it) => of("CreateRole", &it.name, &changes::<Grant>(&[&it.grants], &[])),
+        Op::UpdateRole(it) => {
+            of("UpdateRole", &it.name, &changes(&[&it.add_grants], &[&it.remove_grants]))
+        }
+        Op::DeleteRole(it) => of("DeleteRole", &it.name, &""),
+        Op::CreateNamespace(it) => of("CreateNamespace", &it.name, &quotas(answer)),
+        Op::UpdateNamespace(it) => of("UpdateNamespace", &it.name, &quotas(answer)),
+        Op::DeleteNamespace(it) => of("DeleteNamespace", &it.name, &""),
+
+        Op::Put(_)
+        | Op::PutBatch(_)
+        | Op::OpenSession(_)
+        | Op::CloseSession(_)
+        | Op::Acquire(_)
+        | Op::Release(_)
+        | Op::Proclaim(_)
+        | Op::CancelAcquire(_)
+        | Op::Register(_)
+        | Op::Deregister(_)
+        | Op::SetInstanceState(_)
+        | Op::SetInstanceHealth(_)
+        | Op::ReportProbe(_)
+        | Op::Append(_)
+        | Op::CreateGroup(_)
+        | Op::Fetch(_)
+        | Op::Settle(_)
+        | Op::Extend(_)
+        | Op::PublishConfig(_)
+        | Op::RollbackConfig(_)
+        | Op::CreateDefinition(_)
+        | Op::PauseQuery(_)
+        | Op::ResumeQuery(_)
+        | Op::AssignQueries(_)
+        | Op::CommitQuery(_)
+        | Op::Join(_)
+        | Op::RetireMembers(_)
+        | Op::ExpireSessions(_)
+        | Op::CheckpointSessions(_)
+        | Op::AdvanceTime(_)
+        | Op::FoundCluster(_)
+        | Op::RaiseStateFormat(_)
+        | Op::TestCommand(_)
+        | Op::RegisterMember(_) => Vec::new(),
+    }
+}
+
+/// One record for each range in which keys were deleted. A single key is ordinary work.
+fn deletions(
+    deletion: Option<&DeleteRangeRequest>,
+    txn: Option<&TxnRequest>,
+    answer: &Answer,
+) -> Vec<Record> {
+    let record = |request: &DeleteRangeRequest, response: &DeleteRangeResponse| {
+        (response.deleted > 0 && !request.range_end.is_empty()).then(|| {
+            let end = request.range_end.escape_ascii();
+            let detail = format!("{} keys before \"{end}\"", response.deleted);
+            match core::str::from_utf8(&request.key) {
+                Ok(key) => Record::new("DeleteRange", key, detail),
+                Err(_) => Record::new("DeleteRange", request.key.escape_ascii(), detail),
+            }
+        })
+    };
+    match (deletion, txn, answer) {
+        (Some(request), _, Answer::DeleteRange(response)) => Vec::from_iter(record(request, response)),
+        _ if planted(Planted::DeletionNotAudited) => Vec::new(),
+        (_, Some(txn), Answer::Txn(TxnResponse { succeeded, responses, .. })) => {
+            let ops = if *succeeded { &txn.success } else { &txn.failure };
+            let pairs = ops.iter().zip(responses).map(|(op, done)| (&op.request, &done.response));
+            let records = pairs.filter_map(|pair| match pair {
+                (Some(Request::DeleteRange(op)), Some(Response::DeleteRange(done))) => record(op, done),
+                _ => None,
+            });
+            records.collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+fn list(items: impl Iterator<Item = impl Display>) -> String {
+    items.map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
+}
+
+fn changes<T: Display>(added: &[&Vec<T>], removed: &[&Vec<T>]) -> String {
+    let removed = removed.iter().copied().flatten().map(|item| format!("-{item}"));
+    list(removed.chain(added.iter().copied().flatten().map(|item| format!("+{item}"))))
+}
+
+fn member(answer: &Answer) -> u64 {
+    let member = match answer {
+        Answer::AddMember(it) => it.member.as_ref(),
+        Answer::ReplaceMember(it) => it.member.as_ref(),
+        _ => None,
+    };
+    member.map_or(0, |member| member.node_id)
+}
+
+fn token(answer: &Answer) -> String {
+    let Answer::CreateToken(created) = answer else { return String::new() };
+    let Token { token_id, expire_time, .. } = created.token.clone().unwrap_or_default();
+    format!("token {token_id} until {}", expire_time.unwrap_or_default())
+}
+
+fn quotas(answer: &Answer) -> String {
+    let namespace: Option<&Namespace> = match answer {
+        Answer::CreateNamespace(it) => it.namespace.as_ref(),
+        Answer::UpdateNamespace(it) => it.namespace.as_ref(),
+        _ => None,
+    };
+    let it = namespace.and_then(|namespace| namespace.quotas).unwrap_or_default();
+    let (bytes, keys, sessions) = (it.bytes(), it.keys(), it.sessions());
+    format!("{bytes} bytes, {keys} keys, {sessions} sessions, {} writes/s", it.writes_per_second())
+}
+
+/// Its only effect is its event.
+impl Command for RecordCall {
+    fn properties(&self) -> Properties<'_> {
+        Properties::INTERNAL
+    }
+
+    fn check(&self) -> Result<(), Refusal> {
+        self.call.map(drop).ok_or_else(|| invalid("`call` is missing"))
+    }
+
+    fn apply(&self, _: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        done(Done {})
+    }
+}

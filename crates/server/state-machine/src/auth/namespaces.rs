@@ -1,0 +1,140 @@
+//! The commands on namespaces. A namespace is a prefix of names, so no other table knows of it.
+
+use std::collections::BTreeSet;
+
+use crate::{
+    apply::{
+        command::{Command, client_request},
+        outcome::Decision,
+    },
+    auth::{
+        admin::{changed, check_count, check_namespace, exists, not_found, or_refuse},
+        roles,
+        rows::{NamespaceRow, namespace_key, role_key, user_name_key},
+        usage,
+    },
+    rows::{
+        tables::Fields,
+        write_buffer::{WriteBuffer, decode, text},
+    },
+};
+use quorate_proto::{
+    auth::v1::{
+        Access, CreateNamespaceRequest, CreateNamespaceResponse, DeleteNamespaceRequest,
+        DeleteNamespaceResponse, Grant, Kind, Quotas, UpdateNamespaceRequest,
+        UpdateNamespaceResponse,
+    },
+    command::v1::{Origin, Outcome, Reason, Refusal},
+    refusal,
+};
+
+/// The most namespaces of a cluster.
+const NAMESPACES_MAX: usize = 1_000;
+
+const DEFAULT_QUOTAS: Quotas = Quotas {
+    bytes: Some(1 << 30),
+    keys: Some(100_000),
+    sessions: Some(1_000),
+    writes_per_second: Some(2_000),
+};
+
+fn merge(old: Quotas, new: Option<Quotas>) -> Quotas {
+    let new = new.unwrap_or_default();
+    Quotas {
+        bytes: new.bytes.or(old.bytes),
+        keys: new.keys.or(old.keys),
+        sessions: new.sessions.or(old.sessions),
+        writes_per_second: new.writes_per_second.or(old.writes_per_second),
+    }
+}
+
+fn find(buffer: &WriteBuffer<'_>, name: &str) -> Decision<NamespaceRow> {
+    Ok(NamespaceRow::load(buffer, name.as_bytes())?.ok_or_else(|| not_found("namespace", name)))
+}
+
+impl Command for CreateNamespaceRequest {
+    client_request!(CreateNamespace, needs_space: true, subject: name);
+
+    fn check(&self) -> Result<(), Refusal> {
+        check_namespace(&self.name)
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        let name = &self.name;
+        if find(buffer, name)?.is_ok() {
+            return Ok(Err(exists("namespace", name)));
+        }
+        let numbers = buffer.scan_prefix(namespace_key(b""));
+        let numbers = numbers.map(|row| decode::<NamespaceRow>(row?.1).map(|row| row.number));
+        let numbers: BTreeSet<u32> = numbers.collect::<Result<_, _>>()?;
+        or_refuse!(check_count("the list of namespaces", numbers.len() + 1, NAMESPACES_MAX));
+        let mut row = NamespaceRow {
+            number: (1..).find(|number| !numbers.contains(number)).expect("they are few"),
+            quotas: merge(DEFAULT_QUOTAS, self.quotas),
+            ..NamespaceRow::default()
+        };
+        usage::start_counting(buffer, name, &mut row)?;
+        buffer.save(namespace_key(name.as_bytes()), &row);
+        buffer.counters.namespaces += 1;
+        let prefix = format!("{name}/");
+        for (role, accesses) in [
+            ("reader", &[Access::Read][..]),
+            ("writer", &[Access::Read, Access::Write]),
+            ("admin", &[Access::Admin]),
+        ] {
+            let on = |kind| accesses.iter().map(move |access| (*access, kind));
+            let grants: Vec<_> = (Kind::ALL.into_iter().flat_map(on))
+                .filter(|&(access, kind)| kind != Kind::Cluster || access == Access::Admin)
+                .map(|(access, kind)| Grant::on_prefix(access, kind, &prefix))
+                .collect();
+            or_refuse!(roles::create(buffer, &format!("{prefix}{role}"), &grants)?);
+        }
+        changed(buffer, CreateNamespaceResponse { namespace: Some(row.describe(name)) })
+    }
+}
+
+impl Command for UpdateNamespaceRequest {
+    client_request!(UpdateNamespace, needs_space: false, subject: name);
+
+    fn check(&self) -> Result<(), Refusal> {
+        check_namespace(&self.name)
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        let mut row = or_refuse!(find(buffer, &self.name)?);
+        row.quotas = merge(row.quotas, self.quotas);
+        buffer.save(namespace_key(self.name.as_bytes()), &row);
+        changed(buffer, UpdateNamespaceResponse { namespace: Some(row.describe(&self.name)) })
+    }
+}
+
+impl Command for DeleteNamespaceRequest {
+    client_request!(DeleteNamespace, needs_space: false, subject: name);
+
+    fn check(&self) -> Result<(), Refusal> {
+        check_namespace(&self.name)
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        let (name, prefix) = (&self.name, format!("{}/", self.name));
+        let row = or_refuse!(find(buffer, name)?);
+        let has_users = buffer.scan_prefix(user_name_key(&prefix)).next().transpose()?.is_some();
+        let left = [
+            (row.usage.bytes > 0 || row.counted_to.is_some(), "data: delete it first"),
+            (has_users, "users: delete them first"),
+            (row.usage.sessions > 0, "sessions: close them, or wait until they expire"),
+        ];
+        if let Some((_, what)) = left.into_iter().find(|(is_left, _)| *is_left) {
+            let message = format!("namespace {name:?} has {what}");
+            return Ok(Err(refusal(Reason::AuthObjectInUse, message).with("namespace", name)));
+        }
+        let names = buffer.scan_prefix(role_key(&prefix));
+        let names = names.map(|row| text(Fields::of_key(&row?.0).rest()));
+        for role in names.collect::<Result<Vec<_>, _>>()? {
+            or_refuse!(roles::delete(buffer, &role)?);
+        }
+        buffer.delete(namespace_key(name.as_bytes()));
+        buffer.counters.namespaces -= 1;
+        changed(buffer, DeleteNamespaceResponse {})
+    }
+}

@@ -1,0 +1,159 @@
+//! Reads of users, roles and namespaces. None of them returns a secret.
+
+use prost::Message;
+
+use crate::{
+    apply::outcome::{Decision, invalid},
+    auth::{
+        admin::not_found,
+        names::{NameSet, Names},
+        requirement::Wanted,
+        roles::check_wanted,
+        rows::{NamespaceRow, UserRow, load_role},
+    },
+    rows::{
+        page::{page_size, page_start},
+        tables::{Fields, Key, Table, miscounted},
+        view::View,
+        write_buffer::{decode, text},
+    },
+};
+use quorate_proto::auth::v1::{
+    Access, CanRequest, CanResponse, Grant, Kind, ListNamespacesRequest, ListNamespacesResponse,
+    ListRolesRequest, ListRolesResponse, ListUsersRequest, ListUsersResponse, Mode, Namespace,
+    StatusResponse,
+};
+use quorate_store::{Row, StoreError};
+
+/// A page ends after this many bytes.
+const PAGE_BYTES_MAX: usize = 1 << 20;
+
+impl View {
+    /// `auth.v1.AuthService/Status`.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn auth_status(&self) -> Result<StatusResponse, StoreError> {
+        let head = self.head()?;
+        let known = self.viewer().filter(|rights| rights.is_known());
+        let id = known.map_or(0, |rights| rights.actor().user_id);
+        let home = known.and_then(|rights| rights.home());
+        Ok(StatusResponse {
+            initialized: head.auth.version != 0,
+            mode: head.auth.mode.max(Mode::Off).into(),
+            user: UserRow::load(self.reader().as_ref(), id)?.map(|it| it.describe(head.time_offset)),
+            namespace: home.map(|home| home.name.clone()).unwrap_or_default(),
+        })
+    }
+
+    /// `auth.v1.AuthService/Can`.
+    ///
+    /// # Errors
+    /// If the store cannot be read. The inner error is the refusal of a malformed request or an
+    /// unknown user.
+    pub fn can(&self, request: &CanRequest) -> Decision<CanResponse> {
+        let Some(grant) = &request.wanted else { return Ok(Err(invalid("`wanted` is missing"))) };
+        if let Err(refusal) = check_wanted(grant) {
+            return Ok(Err(refusal));
+        }
+        let own = self.viewer().filter(|_| request.user.is_empty());
+        let name = own.map_or(&*request.user, |rights| rights.user());
+        let Some(user) = UserRow::named(self.reader().as_ref(), name)? else {
+            return Ok(Err(not_found("user", name)));
+        };
+        let wanted = Wanted::of(grant);
+        let allowed = self.rights_of_user(name)?.allows(&wanted);
+        let gives = |grant: &Grant| {
+            Wanted::of(grant) == Wanted::ADMINISTRATOR
+                || grant.kind() == wanted.kind
+                    && [wanted.access, Access::Admin].contains(&grant.access())
+                    && NameSet::of([grant].into_iter()).covers(&wanted.names)
+        };
+        for role in user.roles {
+            let grants = load_role(self.reader().as_ref(), &role)?.unwrap_or_default().grants;
+            if let Some(grant) = grants.into_iter().find(gives) {
+                return Ok(Ok(CanResponse { allowed, role, grant: Some(grant) }));
+            }
+        }
+        Ok(Ok(CanResponse { allowed, ..CanResponse::default() }))
+    }
+
+    /// `auth.v1.AuthService/ListUsers`.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn users(&self, request: &ListUsersRequest) -> Result<ListUsersResponse, StoreError> {
+        let offset = self.head()?.time_offset;
+        let rows = self.managed(Table::UserName, &request.prefix, &request.page_token);
+        let (users, next_page_token) = page(rows, request.page_size, |(_, id)| {
+            let user = UserRow::load(self.reader().as_ref(), Fields::of_value(&id).u64()?)?;
+            Ok(user.ok_or_else(|| miscounted("users"))?.describe(offset))
+        })?;
+        Ok(ListUsersResponse { users, next_page_token })
+    }
+
+    /// `auth.v1.AuthService/ListRoles`.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn roles(&self, request: &ListRolesRequest) -> Result<ListRolesResponse, StoreError> {
+        let rows = self.managed(Table::Role, &request.prefix, &request.page_token);
+        let (roles, next_page_token) = page(rows, request.page_size, |(_, role)| decode(role))?;
+        Ok(ListRolesResponse { roles, next_page_token })
+    }
+
+    /// `auth.v1.AuthService/ListNamespaces`.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn namespaces(
+        &self,
+        request: &ListNamespacesRequest,
+    ) -> Result<ListNamespacesResponse, StoreError> {
+        let key = |name: &str| Key::of(Table::Namespace).raw(name.as_bytes());
+        let range = key(&request.prefix).prefix();
+        let start = page_start(range.start, &key(&request.page_token));
+        let is_visible = |name: &[u8]| {
+            let prefix = [name, b"/"].concat();
+            let managed = Wanted::new(Access::Admin, Kind::Cluster, Names::prefix(&prefix));
+            self.viewer().is_none_or(|rights| {
+                rights.allows(&managed) || rights.home().is_some_and(|it| it.name.as_bytes() == name)
+            })
+        };
+        let rows = self.reader().scan(&start, range.end.as_deref());
+        let rows = rows.filter(|row| row.as_ref().map_or(true, |(key, _)| is_visible(&key[1..])));
+        let describe = |(key, row): Row| -> Result<Namespace, StoreError> {
+            Ok(decode::<NamespaceRow>(row)?.describe(&text(&key[1..])?))
+        };
+        let (namespaces, next_page_token) = page(rows, request.page_size, describe)?;
+        Ok(ListNamespacesResponse { namespaces, next_page_token })
+    }
+
+    /// The rows of the users or roles that the viewer manages, in any mode.
+    fn managed(&self, table: Table, prefix: &str, after: &str) -> quorate_store::Rows<'_> {
+        let range = Key::of(table).raw(prefix.as_bytes()).prefix();
+        let start = page_start(range.start, &Key::of(table).raw(after.as_bytes()));
+        let names = self.viewer().and_then(|rights| rights.set(Access::Admin, Kind::Cluster));
+        self.scan_names(names, Key::of(table), start, range.end)
+    }
+}
+
+/// The first rows as messages, and the name of the last one if there are more.
+fn page<T: Message>(
+    rows: impl Iterator<Item = Result<Row, StoreError>>,
+    size: u32,
+    read: impl Fn(Row) -> Result<T, StoreError>,
+) -> Result<(Vec<T>, String), StoreError> {
+    let (mut page, mut bytes, mut last) = (Vec::new(), 0, String::new());
+    for row in rows {
+        let row = row?;
+        if page.len() == page_size(size) || bytes >= PAGE_BYTES_MAX {
+            return Ok((page, last));
+        }
+        last = text(Fields::of_key(&row.0).rest())?;
+        let item = read(row)?;
+        bytes += item.encoded_len();
+        page.push(item);
+    }
+    Ok((page, String::new()))
+}

@@ -1,0 +1,1 @@
+//! Permissions, quotas and the audit log in the state machine.

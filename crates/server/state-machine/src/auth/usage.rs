@@ -1,0 +1,210 @@
+//! Counts what each namespace stores, and enforces its quotas.
+//!
+//! Code that changes a counted row reports the row's size before and after. The differences are
+//! added up, and written once for each unit of work. A namespace that is created over existing data
+//! counts it a part at a time; a change counts only if its row is behind that count.
+
+use bytes::Bytes;
+
+use crate::{
+    apply::effect::Keyspace,
+    auth::{
+        names::namespace_of,
+        rows::{NamespaceRow, namespace_key},
+    },
+    event::stream::{StreamRow, stream_key},
+    rows::{
+        keyspace::{Current, current_key},
+        tables::{Fields, Key, Table, miscounted},
+        write_buffer::{Growth, WriteBuffer, decode, text},
+    },
+};
+use quorate_proto::{
+    ELECTION_PREFIX,
+    auth::v1::{Kind, Usage},
+    command::v1::{Reason, Refusal},
+    refusal,
+};
+use quorate_store::{Reader, StoreError};
+use quorate_types::KeyRange;
+
+/// How many older rows an entry counts.
+const COUNTED_PER_ENTRY: usize = 64;
+/// How many are counted when a namespace is created, and by an entry for leftover work.
+const COUNTED_PER_TIMER: usize = 2_048;
+
+impl WriteBuffer<'_> {
+    /// Reports that a counted row has changed its size; `None` is a missing row.
+    pub(crate) fn account(
+        &mut self,
+        (kind, name): (Kind, &[u8]),
+        row: &[u8],
+        before: Option<u64>,
+        after: Option<u64>,
+    ) -> Result<(), StoreError> {
+        let Some(namespace) = namespace_of(kind, name) else { return Ok(()) };
+        if self.counters.namespaces == 0 || before == after {
+            return Ok(());
+        }
+        if self.counters.counting_namespaces > 0 {
+            let counted_to = NamespaceRow::load(self, namespace)?.and_then(|it| it.counted_to);
+            if counted_to.is_some_and(|key| *row >= *key) {
+                return Ok(());
+            }
+        }
+        let growth = self.growth.entry(namespace.to_vec()).or_default();
+        growth.bytes += after.unwrap_or(0).cast_signed() - before.unwrap_or(0).cast_signed();
+        if kind == Kind::Key {
+            growth.keys += i64::from(after.is_some()) - i64::from(before.is_some());
+        }
+        Ok(())
+    }
+
+    /// Reports that a session of a namespace was opened (1) or has ended (-1).
+    pub(crate) fn account_session(&mut self, namespace: &str, change: i64) {
+        if !namespace.is_empty() {
+            self.growth.entry(namespace.into()).or_default().sessions += change;
+        }
+    }
+}
+
+/// Writes the reported changes. Returns the refusal for the first that has grown beyond a quota.
+pub(crate) fn settle(buffer: &mut WriteBuffer<'_>) -> Result<Option<Refusal>, StoreError> {
+    let mut exceeded = None;
+    while let Some((name, Growth { bytes, keys, sessions })) = buffer.growth.pop_first() {
+        let Some(mut row) = NamespaceRow::load(buffer, &name)? else { continue };
+        let (usage, quotas) = (&mut row.usage, row.quotas);
+        for (what, used, growth, quota) in [
+            ("bytes", &mut usage.bytes, bytes, quotas.bytes()),
+            ("keys", &mut usage.keys, keys, quotas.keys()),
+            ("sessions", &mut usage.sessions, sessions, quotas.sessions()),
+        ] {
+            *used = used.checked_add_signed(growth).ok_or_else(|| miscounted(what))?;
+            if growth > 0 && quota > 0 && *used > quota && exceeded.is_none() {
+                let name = text(&name)?;
+                let message = format!(
+                    "namespace {name:?} would have {used} {what}, and its quota is {quota}: free \
+                     some, or raise the quota with `quorate namespace update`"
+                );
+                exceeded = Some(quota_exceeded(&name, what, quota, message));
+            }
+        }
+        buffer.save(namespace_key(&name), &row);
+    }
+    Ok(exceeded)
+}
+
+pub(crate) fn quota_exceeded(namespace: &str, quota: &str, limit: u64, message: String) -> Refusal {
+    let refusal = refusal(Reason::QuotaExceeded, message);
+    refusal.with("namespace", namespace).with("quota", quota).with("limit", limit)
+}
+
+/// Checks that a new object leaves others their part of a limit of the cluster: a namespace may use
+/// at most as much as then remains free. `sizes` has all objects with their names, the new one too.
+pub(crate) fn check_share<'a>(
+    reader: &dyn Reader,
+    name: &str,
+    (what, limit): (&str, usize),
+    sizes: impl Iterator<Item = (&'a str, usize)>,
+) -> Result<Result<(), Refusal>, StoreError> {
+    let of = |name: &'_ str| namespace_of(Kind::Cluster, name.as_bytes()).map(<[u8]>::to_vec);
+    let Some(namespace) = of(name) else { return Ok(Ok(())) };
+    let (mut own, mut all) = (0, 0);
+    for (other, size) in sizes {
+        all += size;
+        own += if of(other).as_ref() == Some(&namespace) { size } else { 0 };
+    }
+    if own + all <= limit || NamespaceRow::load(reader, &namespace)?.is_none() {
+        return Ok(Ok(()));
+    }
+    let namespace = text(&namespace)?;
+    let message = format!(
+        "namespace {namespace:?} has used its share of the cluster's {limit} {what}: delete some"
+    );
+    Ok(Err(quota_exceeded(&namespace, what, limit as u64, message)))
+}
+
+/// The row that lists a namespace while its older data is counted.
+pub(crate) fn counting_key(name: &str) -> Key {
+    Key::of(Table::NamespaceCount).raw(name.as_bytes())
+}
+
+/// Continues to count older data; runs after each entry.
+pub(crate) fn keep_counting(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
+    if buffer.counters.counting_namespaces == 0 {
+        return Ok(());
+    }
+    let first = buffer.scan_prefix(counting_key("")).next();
+    let (key, _) = first.ok_or_else(|| miscounted("namespaces"))??;
+    let name = text(Fields::of_key(&key).rest())?;
+    let row = NamespaceRow::load(buffer, name.as_bytes())?;
+    let mut row = row.ok_or_else(|| miscounted("namespaces"))?;
+    let rows_max = if buffer.timed { COUNTED_PER_TIMER } else { COUNTED_PER_ENTRY };
+    count(buffer, &name, &mut row, rows_max)?;
+    if row.counted_to.is_none() {
+        buffer.delete(key);
+        buffer.counters.counting_namespaces -= 1;
+    }
+    buffer.save(namespace_key(name.as_bytes()), &row);
+    Ok(())
+}
+
+/// Counts the first rows of a new namespace.
+pub(crate) fn start_counting(
+    buffer: &mut WriteBuffer<'_>,
+    name: &str,
+    row: &mut NamespaceRow,
+) -> Result<(), StoreError> {
+    count(buffer, name, row, COUNTED_PER_TIMER)?;
+    if row.counted_to.is_some() {
+        buffer.put(counting_key(name), Bytes::new());
+        buffer.counters.counting_namespaces += 1;
+    }
+    Ok(())
+}
+
+/// Adds the next rows to the usage, in the order of their keys.
+fn count(
+    reader: &dyn Reader,
+    name: &str,
+    row: &mut NamespaceRow,
+    mut rows_max: usize,
+) -> Result<(), StoreError> {
+    let prefix = format!("{name}/");
+    let mut prefixes = [
+        current_key(Keyspace::User, prefix.as_bytes()),
+        current_key(Keyspace::Locks, prefix.as_bytes()),
+        current_key(Keyspace::Locks, format!("{ELECTION_PREFIX}{prefix}").as_bytes()),
+        current_key(Keyspace::Instances, prefix.as_bytes()),
+        stream_key(&prefix).bytes(),
+        Key::of(Table::DocumentBytes).raw(prefix.as_bytes()).bytes(),
+    ];
+    prefixes.sort();
+    let from = row.counted_to.take().unwrap_or_default();
+    for range in prefixes.map(|prefix| KeyRange::prefix(&prefix)) {
+        let range = KeyRange { start: range.start.max(from.clone()), ..range };
+        if range.is_empty() {
+            continue;
+        }
+        for stored in reader.scan(&range.start, range.end.as_deref()) {
+            let (key, value) = stored?;
+            if rows_max == 0 {
+                row.counted_to = Some(key);
+                return Ok(());
+            }
+            rows_max -= 1;
+            add(&mut row.usage, &key, value)?;
+        }
+    }
+    Ok(())
+}
+
+fn add(usage: &mut Usage, key: &[u8], value: Bytes) -> Result<(), StoreError> {
+    usage.keys += u64::from(key.starts_with(&current_key(Keyspace::User, b"")));
+    usage.bytes += match key[0] {
+        table if table == Table::Current as u8 => u64::from(Current::decode(&value)?.bytes),
+        table if table == Table::Stream as u8 => decode::<StreamRow>(value)?.usage(&key[1..]),
+        _ => Fields::of_value(&value).u64()?,
+    };
+    Ok(())
+}

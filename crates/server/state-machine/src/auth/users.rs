@@ -1,0 +1,423 @@
+//! The commands on users and their credentials, and on the mode.
+//!
+//! A command loads a user, changes its copy, and passes both to `store`, which maintains the rows
+//! that lead to the user, and keeps the last administrator.
+
+use bytes::Bytes;
+
+use crate::{
+    apply::{
+        command::{CHECKED, Command, Properties, client_request, done},
+        outcome::{Decision, invalid},
+    },
+    auth::{
+        admin::{admit_to_namespace, changed, check_count, check_name, exists, not_found, or_refuse},
+        audit::NODE,
+        rights::ANONYMOUS,
+        roles,
+        rows::{ADMIN, CredentialRow, UserRow, load_role, members_key, user_key, user_name_key},
+    },
+    duration,
+    limits::{check_size, check_text},
+    rows::{tables::last_number, write_buffer::WriteBuffer},
+};
+use quorate_proto::{
+    auth::v1::{
+        Access, CreateTokenRequest, CreateTokenResponse, CreateUserRequest, CreateUserResponse,
+        DeleteUserRequest, DeleteUserResponse, Grant, InitRequest, InitResponse, Kind, Mode,
+        RevokeTokenRequest, RevokeTokenResponse, Secret, SetModeRequest, SetModeResponse, Token,
+        UpdateUserRequest, UpdateUserResponse,
+    },
+    command::v1::{Actor, Done, Origin, Outcome, Reason, RecoverAdmin, Refusal},
+    refusal,
+};
+use quorate_store::StoreError;
+use quorate_types::{Duration, Planted, planted};
+
+/// The most users of a cluster, of a namespace, and with the role `admin`.
+const USERS_MAX: usize = 1_000_000;
+const NAMESPACE_USERS_MAX: usize = 10_000;
+const ADMINISTRATORS_MAX: usize = 256;
+/// The most roles, identities and tokens of a user.
+const USER_ROLES_MAX: usize = 32;
+const IDENTITIES_MAX: usize = 8;
+const TOKENS_MAX: usize = 32;
+/// The longest identity and the longest label, in bytes.
+const IDENTITY_BYTES_MAX: usize = 512;
+const LABEL_BYTES_MAX: usize = 128;
+/// How long a token is valid: by default, at most, and if it comes from a node's disk.
+const TOKEN_TTL: Duration = Duration::from_secs(90 * 86_400);
+const TOKEN_TTL_MAX: Duration = Duration::from_secs(3_653 * 86_400);
+const RECOVERY_TTL: Duration = Duration::from_secs(86_400);
+
+fn check_secret(secret: Option<&Secret>) -> Result<(), Refusal> {
+    let Some(Secret { sha256, scram }) = secret.filter(|it| it.sha256.len() == 32) else {
+        return Err(invalid("`secret.sha256` must have the 32 bytes of the token's hash"));
+    };
+    let is_valid = scram.as_ref().is_none_or(|scram| {
+        (16..=64).contains(&scram.salt.len())
+            && (4_096..=16_384).contains(&scram.iterations)
+            && [&scram.stored_key, &scram.server_key].iter().all(|key| key.len() == sha256.len())
+    });
+    if is_valid {
+        return Ok(());
+    }
+    Err(invalid(
+        "`secret.scram` needs a salt of 16 to 64 bytes, 4,096 to 16,384 iterations, and keys of 32 \
+         bytes",
+    ))
+}
+
+fn read_ttl(ttl: Option<&prost_types::Duration>) -> Result<Duration, Refusal> {
+    let ttl = ttl.map_or(Ok(TOKEN_TTL), |ttl| duration::read(ttl, "ttl"))?;
+    if (duration::TTL_MIN..=TOKEN_TTL_MAX).contains(&ttl) {
+        return Ok(ttl);
+    }
+    Err(invalid(format!("`ttl` is {ttl:?}; it must be from 1 s to 10 years")))
+}
+
+fn check_parts(roles: &[String], identities: &[String]) -> Result<(), Refusal> {
+    check_count("the list of roles", roles.len(), USER_ROLES_MAX)?;
+    check_count("the list of identities", identities.len(), IDENTITIES_MAX)?;
+    roles.iter().try_for_each(|role| check_name("role", role))?;
+    identities.iter().try_for_each(|identity| {
+        check_text("identities", identity, 1, IDENTITY_BYTES_MAX)?;
+        let is_dns = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.' | b'_');
+        let is_uri = identity.contains(':') && identity.bytes().all(|it| it.is_ascii_graphic());
+        if is_uri || identity.bytes().all(is_dns) {
+            return Ok(());
+        }
+        Err(invalid(format!(
+            "identity {identity:?} must be a URI, or a DNS name in lower case without a wildcard"
+        )))
+    })
+}
+
+fn next_id(buffer: &mut WriteBuffer<'_>) -> u64 {
+    buffer.counters.auth_id += 1;
+    buffer.counters.auth_id
+}
+
+fn find(buffer: &WriteBuffer<'_>, name: &str) -> Decision<UserRow> {
+    Ok(UserRow::named(buffer, name)?.ok_or_else(|| not_found("user", name)))
+}
+
+fn new_user(buffer: &mut WriteBuffer<'_>, name: &str) -> UserRow {
+    UserRow { id: next_id(buffer), name: name.to_owned(), ..UserRow::default() }
+}
+
+fn add_parts(buffer: &mut WriteBuffer<'_>, user: &mut UserRow, roles: &[String], names: &[String]) {
+    user.roles.extend_from_slice(roles);
+    user.roles.sort();
+    user.roles.dedup();
+    for name in names {
+        if !user.credentials.iter().any(|it| it.secret.is_none() && it.text == *name) {
+            let id = next_id(buffer);
+            user.credentials.push(CredentialRow { id, text: name.clone(), ..Default::default() });
+        }
+    }
+}
+
+/// Adds a token, and removes those that have expired.
+fn add_token(
+    buffer: &mut WriteBuffer<'_>,
+    user: &mut UserRow,
+    secret: Option<&Secret>,
+    (ttl, label): (Duration, &str),
+) -> Option<Token> {
+    user.credentials.retain(|it| it.is_valid(buffer.now));
+    let token = CredentialRow {
+        id: next_id(buffer),
+        secret: Some(secret.expect(CHECKED).clone()),
+        text: label.to_owned(),
+        expires_ms: buffer.now.after(ttl).as_millis(),
+    };
+    let shown = token.token(buffer.head.time_offset);
+    user.credentials.push(token);
+    shown
+}
+
+/// Replaces a user; `None` is a missing one.
+fn store(buffer: &mut WriteBuffer<'_>, old: Option<&UserRow>, new: Option<&UserRow>) -> Decision<()> {
+    let can_administer = |user: &UserRow| is_administrator(buffer, user);
+    let loses_administrator = old.is_some_and(can_administer) && !new.is_some_and(can_administer);
+    if let Some(old) = old {
+        old.roles.iter().for_each(|role| buffer.delete(members_key(role).u64(old.id)));
+        old.credentials.iter().for_each(|credential| buffer.delete(credential.key()));
+        buffer.delete(user_name_key(&old.name));
+        buffer.delete(user_key(old.id));
+        buffer.counters.users -= 1;
+    }
+    if let Some(new) = new {
+        or_refuse!(insert(buffer, new)?);
+    }
+    if loses_administrator && !has_administrator(buffer)? && !planted(Planted::LastAdministratorRemoved) {
+        let message = "no user with the role \"admin\" and a valid credential would remain: give \
+                       one a token first";
+        return Ok(Err(refusal(Reason::LastAdministrator, message)));
+    }
+    Ok(Ok(()))
+}
+
+fn insert(buffer: &mut WriteBuffer<'_>, user: &UserRow) -> Decision<()> {
+    let tokens = user.credentials.iter().filter(|it| it.secret.is_some()).count();
+    or_refuse!(check_count("the user's list of roles", user.roles.len(), USER_ROLES_MAX));
+    or_refuse!(check_count("the user's list of tokens", tokens, TOKENS_MAX));
+    let identities = user.credentials.len() - tokens;
+    or_refuse!(check_count("the user's list of identities", identities, IDENTITIES_MAX));
+    for role in &user.roles {
+        if load_role(buffer, role)?.is_none() {
+            return Ok(Err(not_found("role", role)));
+        }
+        buffer.put(members_key(role).u64(user.id), Bytes::new());
+    }
+    for credential in &user.credentials {
+        if buffer.get(&credential.key())?.is_some() {
+            let message = match credential.secret {
+                Some(_) => "this token is in use: generate a new one".to_owned(),
+                None => format!("identity {:?} belongs to another user: remove it there", credential.text),
+            };
+            return Ok(Err(refusal(Reason::AuthObjectExists, message)));
+        }
+        buffer.save(credential.key(), &Actor { user_id: user.id, credential_id: credential.id });
+    }
+    buffer.put_copy(user_name_key(&user.name), &user.id.to_be_bytes());
+    buffer.save(user_key(user.id), user);
+    buffer.counters.users += 1;
+    Ok(Ok(()))
+}
+
+fn is_administrator(buffer: &WriteBuffer<'_>, user: &UserRow) -> bool {
+    user.roles.iter().any(|role| role == ADMIN)
+        && user.credentials.iter().any(|credential| credential.is_valid(buffer.now))
+}
+
+fn has_administrator(buffer: &WriteBuffer<'_>) -> Result<bool, StoreError> {
+    for row in buffer.scan_prefix(members_key(ADMIN)) {
+        let user = UserRow::load(buffer, last_number(&row?.0)?)?;
+        if user.is_some_and(|user| is_administrator(buffer, &user)) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Bounds the work of [`has_administrator`].
+fn admit_roles(buffer: &WriteBuffer<'_>, roles: &[String]) -> Result<(), Refusal> {
+    if !roles.iter().any(|role| role == ADMIN) {
+        return Ok(());
+    }
+    let count = buffer.scan_prefix(members_key(ADMIN)).count();
+    check_count("the list of users with the role \"admin\"", count, ADMINISTRATORS_MAX)
+}
+
+/// Gives the user `admin` a token, and creates what is missing for that.
+fn admit_administrator(
+    buffer: &mut WriteBuffer<'_>,
+    secret: Option<&Secret>,
+    terms: (Duration, &str),
+) -> Decision<Option<Token>> {
+    if load_role(buffer, ADMIN)?.is_none() {
+        let everything = Grant::on_prefix(Access::Admin, Kind::Cluster, "");
+        or_refuse!(roles::create(buffer, ADMIN, &[everything])?);
+        buffer.head.auth.mode = Mode::Off;
+    }
+    let old = UserRow::named(buffer, ADMIN)?;
+    let mut user = old.clone().unwrap_or_else(|| new_user(buffer, ADMIN));
+    // Its limits must not block the way back in.
+    user.roles = vec![ADMIN.to_owned()];
+    let tokens = user.credentials.iter().filter(|it| it.secret.is_some()).count();
+    let oldest = user.credentials.iter().position(|it| it.secret.is_some());
+    if let Some(oldest) = oldest.filter(|_| tokens == TOKENS_MAX) {
+        user.credentials.remove(oldest);
+    }
+    let token = add_token(buffer, &mut user, secret, terms);
+    Ok(store(buffer, old.as_ref(), Some(&user))?.map(|()| token))
+}
+
+/// The token of the user `admin` with this secret, which shows that a command is a retry.
+fn known_token(buffer: &WriteBuffer<'_>, secret: Option<&Secret>) -> Result<Option<Token>, StoreError> {
+    let hash = |secret: Option<&Secret>| secret.map(|it| it.sha256.clone());
+    let credentials = UserRow::named(buffer, ADMIN)?.unwrap_or_default().credentials;
+    let known = credentials.iter().find(|it| hash(it.secret.as_ref()) == hash(secret));
+    Ok(known.and_then(|it| it.token(buffer.head.time_offset)))
+}
+
+impl Command for InitRequest {
+    fn properties(&self) -> Properties<'_> {
+        Properties { needs_space: true, ..Properties::INTERNAL }
+    }
+
+    fn check(&self) -> Result<(), Refusal> {
+        check_secret(self.secret.as_ref())?;
+        read_ttl(self.ttl.as_ref()).map(drop)
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        if let Some(token) = known_token(buffer, self.secret.as_ref())? {
+            return done(InitResponse { token: Some(token) });
+        }
+        if buffer.head.auth.version != 0 {
+            let message = "this cluster has an administrator; if its token is lost, run `quorate \
+                           auth recover` on a node";
+            return Ok(Err(refusal(Reason::AuthObjectExists, message)));
+        }
+        let terms = (read_ttl(self.ttl.as_ref()).expect(CHECKED), "init");
+        let token = or_refuse!(admit_administrator(buffer, self.secret.as_ref(), terms)?);
+        buffer.head.auth.mode = self.mode().max(Mode::Off);
+        changed(buffer, InitResponse { token })
+    }
+}
+
+impl Command for RecoverAdmin {
+    fn properties(&self) -> Properties<'_> {
+        Properties::INTERNAL
+    }
+
+    fn check(&self) -> Result<(), Refusal> {
+        check_secret(self.secret.as_ref())
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        if known_token(buffer, self.secret.as_ref())?.is_some() {
+            return done(Done {});
+        }
+        or_refuse!(admit_administrator(buffer, self.secret.as_ref(), (RECOVERY_TTL, "recovery"))?);
+        changed(buffer, Done {})
+    }
+}
+
+impl Command for SetModeRequest {
+    client_request!(SetAuthMode, needs_space: false);
+
+    fn check(&self) -> Result<(), Refusal> {
+        match self.mode() {
+            Mode::Unspecified => Err(invalid("`mode` must be off, observe or enforce")),
+            Mode::Off | Mode::Observe | Mode::Enforce => Ok(()),
+        }
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        let previous = core::mem::replace(&mut buffer.head.auth.mode, self.mode());
+        changed(buffer, SetModeResponse { previous: previous.into() })
+    }
+}
+
+impl Command for CreateUserRequest {
+    client_request!(CreateUser, needs_space: true, subject: name);
+
+    fn check(&self) -> Result<(), Refusal> {
+        check_name("user", &self.name)?;
+        if [ANONYMOUS, NODE].contains(&&*self.name) {
+            return Err(invalid(format!("user {:?} is reserved: choose another name", self.name)));
+        }
+        check_parts(&self.roles, &self.identities)
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        if UserRow::named(buffer, &self.name)?.is_some() {
+            return Ok(Err(exists("user", &self.name)));
+        }
+        let limit = ("users", NAMESPACE_USERS_MAX);
+        or_refuse!(admit_to_namespace(buffer, &self.name, limit, user_name_key)?);
+        let mut user = new_user(buffer, &self.name);
+        add_parts(buffer, &mut user, &self.roles, &self.identities);
+        or_refuse!(store(buffer, None, Some(&user))?);
+        or_refuse!(check_count("the list of users", buffer.counters.users as usize, USERS_MAX));
+        or_refuse!(admit_roles(buffer, &self.roles));
+        let user = Some(user.describe(buffer.head.time_offset));
+        changed(buffer, CreateUserResponse { user })
+    }
+}
+
+impl Command for UpdateUserRequest {
+    client_request!(UpdateUser, needs_space: false, subject: name);
+
+    fn uses_reserve(&self) -> bool {
+        true
+    }
+
+    fn check(&self) -> Result<(), Refusal> {
+        check_name("user", &self.name)?;
+        check_parts(&self.add_roles, &self.add_identities)?;
+        check_parts(&self.remove_roles, &self.remove_identities)
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        let old = or_refuse!(find(buffer, &self.name)?);
+        let has = old.describe(Duration::ZERO);
+        let role = self.remove_roles.iter().find(|it| !has.roles.contains(it));
+        let identity = self.remove_identities.iter().find(|it| !has.identities.contains(it));
+        if let Some((what, name)) = role.map(|it| ("role", it)).or(identity.map(|it| ("identity", it))) {
+            let message = format!("user {:?} has no {what} {name:?}", self.name);
+            return Ok(Err(refusal(Reason::AuthObjectNotFound, message).with("user", &self.name)));
+        }
+        let mut user = old.clone();
+        user.roles.retain(|role| !self.remove_roles.contains(role));
+        user.credentials.retain(|it| it.secret.is_some() || !self.remove_identities.contains(&it.text));
+        add_parts(buffer, &mut user, &self.add_roles, &self.add_identities);
+        or_refuse!(store(buffer, Some(&old), Some(&user))?);
+        or_refuse!(admit_roles(buffer, &self.add_roles));
+        let user = Some(user.describe(buffer.head.time_offset));
+        changed(buffer, UpdateUserResponse { user })
+    }
+}
+
+impl Command for DeleteUserRequest {
+    client_request!(DeleteUser, needs_space: false, subject: name);
+
+    fn check(&self) -> Result<(), Refusal> {
+        check_name("user", &self.name)
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        let user = or_refuse!(find(buffer, &self.name)?);
+        or_refuse!(store(buffer, Some(&user), None)?);
+        changed(buffer, DeleteUserResponse {})
+    }
+}
+
+impl Command for CreateTokenRequest {
+    client_request!(CreateToken, needs_space: false, subject: user);
+
+    /// An administrator must be able to replace a token while it frees a disk.
+    fn uses_reserve(&self) -> bool {
+        true
+    }
+
+    fn check(&self) -> Result<(), Refusal> {
+        check_name("user", &self.user)?;
+        check_secret(self.secret.as_ref())?;
+        check_size("`label`", self.label.len(), LABEL_BYTES_MAX)?;
+        read_ttl(self.ttl.as_ref()).map(drop)
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        let old = or_refuse!(find(buffer, &self.user)?);
+        let (mut user, ttl) = (old.clone(), read_ttl(self.ttl.as_ref()).expect(CHECKED));
+        let token = add_token(buffer, &mut user, self.secret.as_ref(), (ttl, &self.label));
+        or_refuse!(store(buffer, Some(&old), Some(&user))?);
+        changed(buffer, CreateTokenResponse { token })
+    }
+}
+
+impl Command for RevokeTokenRequest {
+    client_request!(RevokeToken, needs_space: false, subject: user);
+
+    fn check(&self) -> Result<(), Refusal> {
+        check_name("user", &self.user)
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        let (name, id) = (&self.user, self.token_id);
+        let old = or_refuse!(find(buffer, name)?);
+        let mut user = old.clone();
+        user.credentials.retain(|it| it.secret.is_none() || it.id != id);
+        if user == old {
+            let message = format!("user {name:?} has no token {id}: `quorate token list` shows them");
+            return Ok(Err(refusal(Reason::AuthObjectNotFound, message).with("user", name)));
+        }
+        or_refuse!(store(buffer, Some(&old), Some(&user))?);
+        changed(buffer, RevokeTokenResponse {})
+    }
+}
