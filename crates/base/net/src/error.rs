@@ -1,8 +1,8 @@
-//! Errors of certificates: each message names the file and the problem.
+//! Errors of certificates and tokens: each message names the file and the problem.
 
 use std::path::PathBuf;
 
-/// Why certificates cannot be used.
+/// Why certificates or a token cannot be used.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -25,4 +25,7 @@ pub enum Error {
     /// The parts are valid but do not match.
     #[error("{0}")]
     Unfit(String),
+    /// A text is not a token. It may be most of one, so the error does not quote it.
+    #[error("not a token, which is `qt_` and 43 to 128 letters, digits, `-` or `_`")]
+    NotAToken,
 }

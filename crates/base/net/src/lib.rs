@@ -23,6 +23,7 @@ mod quota;
 #[cfg(test)]
 mod tests;
 mod tls;
+mod token;
 mod validity;
 mod x509;
 
@@ -37,4 +38,5 @@ pub use listener::ListenOptions;
 pub use meter::Meter;
 pub use quota::{Caller, Full, Permit, Quota, Resource, Share, stalled};
 pub use tls::Tls;
+pub use token::{Token, token_sha256};
 pub use validity::is_good_for;

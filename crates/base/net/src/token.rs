@@ -1,0 +1,163 @@
+//! Tokens: `qt_` and 256 random bits, which a client generates.
+//!
+//! The cluster stores only a hash and a SCRAM verifier. A token cannot be guessed, so the hash
+//! need not be slow. No `Debug` output and no error contains a token.
+
+use std::{fmt, fs::File, io::Read as _, num::NonZeroU32, path::Path, str::FromStr, sync::Arc};
+
+use ring::{
+    digest, hmac, pbkdf2,
+    rand::{self, SystemRandom},
+};
+
+use crate::Error;
+use quorate_proto::auth::v1::{ScramVerifier, Secret};
+
+/// Lets secret scanners recognize a token.
+const PREFIX: &str = "qt_";
+
+/// The characters after the prefix: 256 bits need 43 in base64, and 64 in hexadecimal.
+const LENGTHS: std::ops::RangeInclusive<usize> = 43..=128;
+
+/// The most bytes that are read from a file.
+const FILE_BYTES_MAX: u64 = 1_024;
+
+/// The minimum of RFC 7677 §4.
+const SCRAM_ITERATIONS: NonZeroU32 = NonZeroU32::new(4_096).expect("it is not 0");
+
+/// The secret that identifies a user. Cheap to clone.
+///
+/// ```
+/// use quorate_net::Token;
+///
+/// let token = Token::generate();
+/// assert!(token.expose().starts_with("qt_"));
+/// assert_eq!(format!("{token:?}"), "Token(..)");
+/// ```
+#[derive(Clone)]
+pub struct Token(Arc<str>);
+
+impl Token {
+    /// Generates a token with the operating system's random numbers.
+    #[must_use]
+    pub fn generate() -> Self {
+        let [high, low] = [random(), random()].map(u128::from_be_bytes);
+        Self(format!("{PREFIX}{high:032x}{low:032x}").into())
+    }
+
+    /// Reads a file that contains only a token, and perhaps white space around it.
+    ///
+    /// # Errors
+    /// If the file cannot be read or contains something else.
+    pub fn from_file(path: &Path) -> Result<Self, Error> {
+        let wrong =
+            |why: &dyn fmt::Display| Error::File { path: path.into(), why: why.to_string() };
+        let mut bytes = Vec::new();
+        File::open(path)
+            .and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes))
+            .map_err(|why| wrong(&why))?;
+        String::from_utf8_lossy(&bytes).parse().map_err(|why: Error| wrong(&why))
+    }
+
+    /// The token's text. Never log it.
+    #[must_use]
+    pub fn expose(&self) -> &str {
+        &self.0
+    }
+
+    /// What the cluster stores of the token. Each call draws a new salt.
+    #[must_use]
+    pub fn secret(&self) -> Secret {
+        Secret {
+            sha256: token_sha256(self.0.as_bytes()).to_vec().into(),
+            scram: Some(verifier(self.0.as_bytes(), &random())),
+        }
+    }
+}
+
+impl FromStr for Token {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self, Error> {
+        let text = text.trim();
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+        let rest = text.strip_prefix(PREFIX).unwrap_or_default();
+        if LENGTHS.contains(&rest.len()) && rest.bytes().all(is_allowed) {
+            Ok(Self(text.into()))
+        } else {
+            Err(Error::NotAToken)
+        }
+    }
+}
+
+impl fmt::Debug for Token {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Token(..)")
+    }
+}
+
+/// The hash of a token's text, by which the cluster finds its user.
+#[must_use]
+pub fn token_sha256(text: &[u8]) -> [u8; 32] {
+    digest::digest(&digest::SHA256, text).as_ref().try_into().expect("SHA-256 has 32 bytes")
+}
+
+fn random() -> [u8; 16] {
+    rand::generate(&SystemRandom::new()).expect("the system has random numbers").expose()
+}
+
+/// RFC 5802 §3. A token is ASCII, so SASLprep does not change it.
+fn verifier(password: &[u8], salt: &[u8]) -> ScramVerifier {
+    let mut salted = [0; 32];
+    pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, SCRAM_ITERATIONS, salt, password, &mut salted);
+    let key = hmac::Key::new(hmac::HMAC_SHA256, &salted);
+    ScramVerifier {
+        salt: salt.to_vec().into(),
+        iterations: SCRAM_ITERATIONS.get(),
+        stored_key: token_sha256(hmac::sign(&key, b"Client Key").as_ref()).to_vec().into(),
+        server_key: hmac::sign(&key, b"Server Key").as_ref().to_vec().into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use base64::{Engine as _, engine::general_purpose::STANDARD};
+
+    use super::*;
+
+    #[test]
+    fn the_verifier_accepts_the_exchange_of_rfc_7677() {
+        let decode = |text: &str| STANDARD.decode(text).expect("base64");
+        let salt = "W22ZaJ0SNY7soEsUEjb6gQ==";
+        let nonce = "rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0";
+        let said =
+            format!("n=user,r=rOprNGfwEbeRWgbNEkqO,r={nonce},s={salt},i=4096,c=biws,r={nonce}");
+        let sign = |key: &[u8]| {
+            hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), said.as_bytes()).as_ref().to_vec()
+        };
+        let stored = verifier(b"pencil", &decode(salt));
+        let signature = decode("6rriTRBi23WpRR/wtup+mMhUZUn/dB5nLTJRsjl95G4=");
+        assert_eq!(sign(&stored.server_key), signature);
+        let proof = decode("dHzbZapWIk4jUhN+Ute9ytag9zjfMHgsqmmiz7AndVQ=");
+        let client_key: Vec<u8> =
+            proof.iter().zip(sign(&stored.stored_key)).map(|(a, b)| a ^ b).collect();
+        assert_eq!(token_sha256(&client_key)[..], stored.stored_key[..]);
+    }
+
+    #[test]
+    fn a_token_is_read_back_and_no_error_quotes_a_damaged_one() {
+        let token = Token::generate();
+        assert_ne!(token.expose(), Token::generate().expose());
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        let read = |text: &str| {
+            std::fs::write(file.path(), text).expect("written");
+            Token::from_file(file.path())
+        };
+        let text = token.expose();
+        assert_eq!(read(&format!("{text}\n")).expect("a token").expose(), text);
+        for damaged in ["", &text[..40], &text[3..], &format!("{text}\n{text}")] {
+            let error = read(damaged).expect_err("it is no token");
+            assert!(!format!("{error} {error:?}").contains(&text[3..20]), "{error}");
+        }
+    }
+}
