@@ -3,13 +3,14 @@
 //! Building opens no connection; the first call does. So calls need a tokio runtime, but building
 //! does not.
 
-use std::sync::Arc;
+use std::{path::PathBuf, sync::Arc};
 
 use tonic::{metadata::MetadataMap, service::Interceptor};
 
 use crate::{
     Client, Error, Tls,
     call::{
+        credential::{Connector, Credential, Source},
         request_ids::RequestIds,
         retries::{self, Retries},
         router::Router,
@@ -22,6 +23,7 @@ use quorate_balance::{
     Balancer, BalancerBuilder, Endpoint, Http2Connector, Interceptors, KEEPALIVE_INTERVAL,
     LeastRequests, Policy,
 };
+use quorate_net::Token;
 use quorate_resilience::{
     backoff, circuit_breaker, concurrency_limit, outlier, retry, retry_budget,
 };
@@ -84,6 +86,7 @@ pub struct ClientBuilder {
     patience: Duration,
     connect_timeout: Option<Duration>,
     tls: Option<Tls>,
+    token: Option<Source>,
     balance: BalancerBuilder,
     discover: bool,
     retry_budget: Option<retry_budget::ValidConfig>,
@@ -98,6 +101,7 @@ impl Default for ClientBuilder {
             patience: PATIENCE_DEFAULT,
             connect_timeout: None,
             tls: None,
+            token: None,
             balance: Balancer::builder()
                 .policy(LeastRequests)
                 .outlier(outliers().validate().expect("its figures are in range"))
@@ -284,8 +288,8 @@ impl ClientBuilder {
     }
 
     /// Adds these entries to the metadata of all requests of the client, including those that it
-    /// sends in the background; in place of others with the same keys. Use it for credentials. For
-    /// single calls, see [`Client::with_metadata`].
+    /// sends in the background; in place of others with the same keys. For single
+    /// calls, see [`Client::with_metadata`].
     pub fn metadata(mut self, metadata: MetadataMap) -> Self {
         self.balance = self.balance.metadata(metadata);
         self
@@ -303,9 +307,9 @@ impl ClientBuilder {
     /// let client = Client::builder()
     ///     .endpoints(["127.0.0.1:7401"])
     ///     .interceptor(|mut request: Request<()>| {
-    ///         let token = std::env::var("TOKEN").unwrap_or_default();
-    ///         let token = token.parse().map_err(|_| Status::internal("TOKEN is not ASCII"))?;
-    ///         request.metadata_mut().insert("authorization", token);
+    ///         let zone = std::env::var("ZONE").unwrap_or_default();
+    ///         let zone = zone.parse().map_err(|_| Status::internal("ZONE is not ASCII"))?;
+    ///         request.metadata_mut().insert("zone", zone);
     ///         Ok(request)
     ///     })
     ///     .build()?;
@@ -325,20 +329,37 @@ impl ClientBuilder {
         self
     }
 
+    /// Sends this token with every request that has no `authorization` entry in its metadata.
+    /// Without [`ClientBuilder::tls`], the client connects only to nodes on loopback.
+    pub fn token(mut self, token: Token) -> Self {
+        self.token = Some(Source::Fixed(token));
+        self
+    }
+
+    /// Like [`ClientBuilder::token`], with the token in a file that may change. The client reads
+    /// it at most once a second, and after each UNAUTHENTICATED. If the token has changed, the
+    /// call is repeated or the stream resumed. So replace the file, then revoke the old token.
+    pub fn token_file(mut self, path: impl Into<PathBuf>) -> Self {
+        self.token = Some(Source::File(path.into()));
+        self
+    }
+
     /// Creates the client. Opens no connection yet.
     ///
     /// # Errors
     /// INVALID_ARGUMENT if there is no endpoint, if one is not `host:port` or has a scheme that
-    /// does not match the TLS configuration, or if the certificates are invalid.
+    /// does not match the TLS configuration, if the certificates or the token's file are invalid,
+    /// or if a token would leave this machine in plaintext.
     pub fn build(self) -> Result<Client, Error> {
         if self.endpoints.is_empty() {
             return Err(Error::invalid("a client needs at least one endpoint"));
         }
         let tls = self.tls.as_ref().map(Tls::config).transpose()?;
-        let endpoints = self
+        let has_tls = tls.is_some();
+        let endpoints: Vec<Endpoint> = self
             .endpoints
             .iter()
-            .map(|endpoint| parse(endpoint, tls.is_some()))
+            .map(|endpoint| parse(endpoint, has_tls))
             .collect::<Result<_, _>>()?;
         let (least, most) = CONNECT_TIMEOUT_BOUNDS;
         let connect_timeout = self.connect_timeout.unwrap_or(self.timeout.clamp(least, most));
@@ -347,7 +368,16 @@ impl ClientBuilder {
         if let Some(config) = tls {
             connect = connect.tls(config);
         }
-        let router = Arc::new(Router::new(endpoints, self.balance.clone().connect(connect)));
+        let credential = self.token.map(Credential::new).transpose()?.map(Arc::new);
+        let balance = match credential.clone() {
+            Some(credential) => {
+                let connect = Connector { inner: connect, credential, has_tls };
+                endpoints.iter().try_for_each(|endpoint| connect.check(endpoint))?;
+                self.balance.connect(connect)
+            }
+            None => self.balance.connect(connect),
+        };
+        let router = Arc::new(Router::new(endpoints, balance));
         let following = self.discover.then(|| Arc::new(Following::new(follow_registry)));
         let (timeout, patience) = (self.timeout, self.patience);
         let retries = Arc::new(Retries::new(self.retry_budget));
@@ -361,6 +391,7 @@ impl ClientBuilder {
             patience,
             parent,
             interceptors,
+            credential,
             retries,
             ids,
             stack,

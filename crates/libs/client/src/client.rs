@@ -7,12 +7,14 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
+use tokio::time::Instant;
 use tokio_util::sync::DropGuard;
-use tonic::{metadata::MetadataMap, service::Interceptor};
+use tonic::{Code, metadata::MetadataMap, service::Interceptor};
 
 use crate::{
     Error,
     call::{
+        credential::Credential,
         request_ids::RequestIds,
         retries::{Retries, RetryStats},
         router::Router,
@@ -36,6 +38,7 @@ pub struct Client {
     pub(super) parent: Option<TraceParent>,
     /// Those of this clone; the ones of all clones are in the balancer.
     pub(super) interceptors: Interceptors,
+    pub(super) credential: Option<Arc<Credential>>,
     pub(super) retries: Arc<Retries>,
     pub(super) ids: Arc<RequestIds>,
     pub(super) stack: Arc<Stack>,
@@ -93,7 +96,7 @@ impl Client {
     }
 
     /// A client for questions about the node at `address` (`host:port`), with the same TLS settings,
-    /// metadata and time limit. It has its own connection, and makes one attempt per call.
+    /// token, metadata and time limit. It has its own connection, and makes one attempt per call.
     ///
     /// # Errors
     /// INVALID_ARGUMENT if the address is malformed.
@@ -151,6 +154,12 @@ impl Client {
     #[must_use]
     pub fn concurrency_limit(&self) -> Option<ConcurrencyLimitHandle> {
         self.stack.concurrency_limit()
+    }
+
+    /// Whether a request that began at `start` was refused for a token that has been replaced.
+    pub(super) fn has_newer_token(&self, error: &Error, start: Instant) -> bool {
+        error.code() == Code::Unauthenticated
+            && self.credential.as_ref().is_some_and(|token| token.changed_since(start))
     }
 
     /// The trace to which new calls belong.

@@ -113,6 +113,13 @@ impl Error {
         matches!(self.standing, Standing::Unknown | Standing::Done)
     }
 
+    /// Whether the credential was refused (UNAUTHENTICATED) or lacks a grant (PERMISSION_DENIED).
+    /// Retrying does not help. The facts `user` and `grant` name what is missing.
+    #[must_use]
+    pub const fn is_denied(&self) -> bool {
+        matches!(self.code, Code::Unauthenticated | Code::PermissionDenied)
+    }
+
     /// Why the connection failed because of TLS, or because of plaintext if TLS is required. The
     /// request certainly had no effect.
     #[must_use]
@@ -159,7 +166,8 @@ impl Error {
                 let number = |fact| self.fact(fact).and_then(|text| text.parse::<u64>().ok());
                 number("expected").is_some_and(|expected| Some(expected) < number("actual_version"))
             }
-            _ => self.code != Code::ResourceExhausted,
+            // Permissions are checked before the request id is.
+            _ => self.code != Code::ResourceExhausted && !self.is_denied(),
         }
     }
 
@@ -207,6 +215,12 @@ impl Error {
         if self.outcome_unknown() {
             self.standing = Standing::NotProposed;
         }
+        self
+    }
+
+    /// The same refusal, after its cause was removed.
+    pub(crate) fn into_transient(mut self) -> Self {
+        self.standing = Standing::NotProposed;
         self
     }
 
@@ -334,7 +348,9 @@ fn standing(status: &Status, reason: Option<&str>) -> Standing {
     }
     match (status.code(), reason.and_then(reason_of)) {
         (Code::Unavailable, _) if reason.is_some() => Standing::NotProposed,
-        (Code::ResourceExhausted, Some(Reason::Overloaded)) => Standing::NotProposed,
+        (Code::ResourceExhausted, Some(Reason::Overloaded | Reason::RateLimited)) => {
+            Standing::NotProposed
+        }
         (Code::Unavailable | Code::DeadlineExceeded, _) => Standing::Unknown,
         (Code::Unknown, Some(Reason::OutcomeUnknown)) => Standing::Unknown,
         (_, Some(Reason::ResultNotKept)) => Standing::Done,

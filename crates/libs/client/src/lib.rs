@@ -36,6 +36,7 @@
 //!   effect twice, because it has a request id. To find out, send the request with your own
 //!   `request_id` both times: the second call returns the response of the first.
 
+mod auth;
 mod builder;
 mod call;
 mod client;
@@ -57,6 +58,7 @@ mod sql;
 mod tests;
 mod tls;
 
+pub use auth::Auth;
 pub use builder::ClientBuilder;
 pub use call::resume::Resuming;
 pub use call::retries::RetryStats;
@@ -84,6 +86,7 @@ pub use sql::{SqlResult, SqlRow};
 pub use tls::Tls;
 
 pub use quorate_balance as balance;
+pub use quorate_net::Token;
 pub use quorate_proto::command::v1::Reason;
 pub use quorate_types::{FencingToken, KeyRange, Revision, SessionId};
 

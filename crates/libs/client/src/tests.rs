@@ -5,6 +5,7 @@ mod ids;
 mod malformed;
 mod metadata;
 mod stack;
+mod tokens;
 
 use std::{
     collections::{HashMap, VecDeque},

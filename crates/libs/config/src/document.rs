@@ -33,11 +33,15 @@ impl Document {
         }
     }
 
-    /// Reports the newest version and each later one, also after an outage of any length.
+    /// Reports the newest version and each later one, also after an outage of any length. Ends
+    /// with a faulty layer if the watch is denied.
     pub(crate) async fn follow(self, report: impl Fn(Layer) + Sync) {
         loop {
             if let Err(error) = self.watch(&report).await {
                 tracing::warn!(document = self.name, %error, "cannot watch the configuration");
+                if error.is_denied() {
+                    return report(Layer::new(self.source(0), Err(Fault::new(error))));
+                }
             }
             sleep_until(Instant::now() + RETRY_INTERVAL).await;
         }

@@ -415,6 +415,9 @@ impl<'a> Attempts<'a> {
         started: Instant,
         mut error: Error,
     ) -> Result<(), Error> {
+        if self.client.has_newer_token(&error, started) {
+            error = error.into_transient();
+        }
         let verdict = decide(self.effect, self.in_doubt, Cause::Failed, &error);
         self.in_doubt |= error.outcome_unknown();
         match verdict {
@@ -482,6 +485,11 @@ impl<'a> Attempts<'a> {
 
     /// Marks the node as tried, and returns the pause before the next attempt.
     fn next_pause(&mut self, at: Option<&str>, error: &Error, redirected: bool) -> Duration {
+        // The node works. Each node has its own rate, so asking the next one would evade the quota.
+        if error.reason() == Some(Reason::RateLimited) {
+            let requested = error.retry_after();
+            return self.pauses.next_pause(requested).max(requested.unwrap_or_default());
+        }
         self.failed_at.extend(at.map(Arc::from));
         let all_tried = at.is_none() || self.failed_at.len() >= self.client.router.len();
         if all_tried {

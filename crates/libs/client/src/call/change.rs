@@ -6,7 +6,9 @@ use crate::{
     Client, Error,
     call::{Limit, Wait, router::Effect},
 };
-use quorate_proto::{Unary, cluster, config, discovery, election, event, group, kv, lock, session};
+use quorate_proto::{
+    Unary, auth, cluster, config, discovery, election, event, group, kv, lock, session,
+};
 use quorate_types::Duration;
 
 /// A request with an id.
@@ -66,6 +68,18 @@ macro_rules! identified {
 }
 
 identified!(
+    auth::v1::SetModeRequest,
+    auth::v1::CreateUserRequest,
+    auth::v1::UpdateUserRequest,
+    auth::v1::DeleteUserRequest,
+    auth::v1::CreateTokenRequest,
+    auth::v1::RevokeTokenRequest,
+    auth::v1::CreateRoleRequest,
+    auth::v1::UpdateRoleRequest,
+    auth::v1::DeleteRoleRequest,
+    auth::v1::CreateNamespaceRequest,
+    auth::v1::UpdateNamespaceRequest,
+    auth::v1::DeleteNamespaceRequest,
     cluster::v1::AddMemberRequest,
     cluster::v1::RemoveMemberRequest,
     cluster::v1::ReplaceMemberRequest,

@@ -2,6 +2,7 @@
 
 mod attempts;
 pub(crate) mod change;
+pub(crate) mod credential;
 mod outcome;
 pub(crate) mod raw;
 pub(crate) mod reconcile;

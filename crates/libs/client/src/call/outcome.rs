@@ -82,6 +82,10 @@ mod tests {
         let forgotten = refused(Reason::RequestForgotten);
         let full = refused(Reason::NoSpace);
         let done = refused(Reason::ResultNotKept);
+        let stranger = refused(Reason::Unauthenticated);
+        let denied = refused(Reason::PermissionDenied);
+        let over_quota = refused(Reason::QuotaExceeded);
+        let too_fast = refused(Reason::RateLimited);
         let calls = [
             (Effect::Read, false),
             (Effect::Read, true),
@@ -101,6 +105,11 @@ mod tests {
             (Failed, &done, [Fail, Fail, Fail, Fail, Fail]),
             (Failed, &forgotten, [Fail, Fail, Fail, Unknown, Fail]),
             (Failed, &full, [Fail, Fail, Fail, Unknown, Fail]),
+            (Failed, &stranger, [Fail, Fail, Fail, Unknown, Fail]),
+            (Failed, &denied, [Fail, Fail, Fail, Unknown, Fail]),
+            (Failed, &over_quota, [Fail, Fail, Fail, Unknown, Fail]),
+            (Failed, &too_fast, [Retry, Retry, Retry, Retry, Retry]),
+            (OutOfTime, &too_fast, [Fail, Fail, Fail, Expired, Fail]),
             (OutOfAttempts, &not_leader, [Fail, Fail, Fail, Unknown, Fail]),
             // This error itself says that the outcome is unknown.
             (OutOfAttempts, &cut, [Fail, Fail, Fail, Fail, Fail]),

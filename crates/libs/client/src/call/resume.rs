@@ -152,8 +152,9 @@ impl<Q: Resume> Resuming<Q> {
             self.state = State::Disconnected;
             return Ok(());
         }
+        let may_resume = error.is_transient() || self.client.has_newer_token(error, broken.1);
         // A stream that fails in the middle may fail at the same position repeatedly.
-        if !error.is_transient() || error.is_fault() {
+        if !may_resume || error.is_fault() {
             self.state = State::Ended;
             return Err(broken.2);
         }

@@ -131,6 +131,9 @@ fn endpoint_of(instance: &Instance) -> Option<Endpoint> {
     )
 }
 
+/// The pause after a denial, which nodes log. A new token or mode may end it.
+const AGAIN_IF_DENIED: Duration = Duration::from_secs(30);
+
 /// Updates the router with the registered nodes until the guard is dropped. `client` must not hold
 /// the guard itself.
 pub(crate) fn follow_registry(client: Client) -> DropGuard {
@@ -146,6 +149,9 @@ pub(crate) fn follow_registry(client: Client) -> DropGuard {
                 Err(error) => {
                     tracing::debug!(%error, "registry of nodes unavailable");
                     router.registry_lost();
+                    if error.is_denied() {
+                        sleep_until(Instant::now() + AGAIN_IF_DENIED).await;
+                    }
                 }
             }
         }

@@ -262,7 +262,7 @@ async fn renewals<R: Renewable>(thing: &R, claim: &Claim) {
                 let Ok(answer) = timeout_at(ends_at, thing.renew(within)).await else { continue };
                 claim.change(|lease, now| match answer {
                     Ok(ttl) => lease.confirmed(now, sent, ttl),
-                    Err(error) if R::is_gone(&error) => lease.refused(error),
+                    Err(error) if R::is_gone(&error) || error.is_denied() => lease.refused(error),
                     Err(error) => lease.failed(now, sent, error),
                 });
             }

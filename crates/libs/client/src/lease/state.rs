@@ -29,7 +29,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(5);
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LostReason {
-    /// A renewal was refused: the lease was released or expired, or its session has ended.
+    /// A renewal was refused: the lease was released or expired, its session has ended, or its
+    /// user may no longer renew it.
     #[error("{0}")]
     Refused(Error),
     /// No renewal was confirmed in time. The cluster may hold the lease for a moment longer.
