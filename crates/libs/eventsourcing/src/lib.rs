@@ -10,6 +10,7 @@ mod codec;
 pub mod conformance;
 mod error;
 mod memory;
+mod prefixed;
 mod process;
 mod projection;
 mod recorded;
@@ -23,6 +24,7 @@ mod tests;
 pub use aggregate::{Aggregate, Selection};
 pub use error::{BoxError, CommandError, DecodeError, Error, StoreError};
 pub use memory::MemoryStore;
+pub use prefixed::Prefixed;
 pub use process::{Process, ProcessManager, Steps, Timer};
 /// How events are applied, for the simulator. Not part of the API.
 #[doc(hidden)]

@@ -22,8 +22,8 @@ use uuid::Uuid;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::{
-    Aggregate, BoxError, CommandError, Committed, Recorded, Repository, Scope, Selection, clock,
-    repository::Once,
+    Aggregate, BoxError, CommandError, Committed, Prefixed, Recorded, Repository, Scope, Selection,
+    clock, repository::Once,
 };
 
 /// The keys of timers begin with this.
@@ -84,7 +84,8 @@ pub trait Process: Send + Sync + 'static {
 pub struct Steps {
     client: Client,
     repository: Repository,
-    process: &'static str,
+    /// The prefix of the keys of timers.
+    timers: String,
     /// Identifies the event or timer.
     cause: String,
     /// When that happened.
@@ -122,7 +123,7 @@ impl Steps {
         let at = self.time + after;
         let due = Due { at, due: at, id: self.next() };
         let data = serde_json::to_vec(about)?;
-        self.client.kv().put(Put::new(due.key(self.process), data)).await?;
+        self.client.kv().put(Put::new(due.key(&self.timers), data)).await?;
         Ok(())
     }
 
@@ -141,15 +142,15 @@ struct Due {
 
 impl Due {
     /// The key; in the order of time.
-    fn key(&self, process: &str) -> String {
+    fn key(&self, timers: &str) -> String {
         let [at, due] = [self.at, self.due].map(|time| {
             time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_millis()
         });
-        format!("{TIMERS}{process}/{at:016}/{due}/{}", self.id)
+        format!("{timers}{at:016}/{due}/{}", self.id)
     }
 
-    fn parse(process: &str, key: &[u8]) -> Option<Self> {
-        let rest = std::str::from_utf8(key).ok()?.strip_prefix(&format!("{TIMERS}{process}/"))?;
+    fn parse(timers: &str, key: &[u8]) -> Option<Self> {
+        let rest = std::str::from_utf8(key).ok()?.strip_prefix(timers)?;
         let mut parts = rest.splitn(3, '/');
         let mut time = || {
             let millis = Duration::from_millis(parts.next()?.parse().ok()?);
@@ -179,17 +180,22 @@ impl Timer {
 /// Runs a process manager.
 #[derive(Clone, Debug)]
 pub struct ProcessManager<P> {
-    client: Client,
+    cluster: Prefixed,
+    /// The prefix of the keys of timers.
+    timers: String,
     repository: Repository,
     process: P,
     from_end: bool,
 }
 
 impl<P: Process> ProcessManager<P> {
-    /// Its events are recorded with its name as the actor.
-    pub fn new(client: &Client, process: P) -> Self {
-        let repository = Repository::new(client.clone()).by(P::NAME).attempts(20);
-        Self { client: client.clone(), repository, process, from_end: false }
+    /// Its events are recorded with its name as the actor. `cluster` is a `&Client` or a
+    /// [`&Prefixed`](Prefixed).
+    pub fn new(cluster: impl Into<Prefixed>, process: P) -> Self {
+        let cluster: Prefixed = cluster.into();
+        let repository = Repository::new(cluster.clone()).by(P::NAME).attempts(20);
+        let timers = cluster.name(&format!("{TIMERS}{}/", P::NAME));
+        Self { cluster, timers, repository, process, from_end: false }
     }
 
     /// Reacts only to events that are recorded after its first start. By default, it starts with the
@@ -204,7 +210,8 @@ impl<P: Process> ProcessManager<P> {
     ///
     /// Cancel-safe: what was interrupted is done again, with the same commands.
     ///
-    /// Returns an error if the consumer group was deleted, or was created for other events.
+    /// Returns an error if the consumer group was deleted or was created for other events, or if a
+    /// call of the process manager itself is denied.
     pub async fn run(&self) -> quorate_client::Error {
         let events = async {
             loop {
@@ -223,33 +230,35 @@ impl<P: Process> ProcessManager<P> {
                 match self.run_due().await {
                     Ok(true) => {}
                     Ok(false) => clock::pause(TICK).await,
+                    Err(error) if error.is_denied() => return error,
                     Err(error) => pause(&error).await,
                 }
             }
         };
         tokio::select! {
             error = events => error,
-            () = timers => unreachable!("timers run until they are dropped"),
+            error = timers => error,
         }
     }
 
     async fn create_group(&self) -> Result<(), quorate_client::Error> {
         let group = Group {
-            name: P::NAME.to_owned(),
-            filters: self.process.events().streams(),
+            name: self.cluster.name(P::NAME),
+            filters: self.cluster.confine(self.process.events().streams()),
             strategy: Strategy::OrderedByStream.into(),
             max_attempts: ATTEMPTS,
             ..Group::default()
         };
         let mut request = quorate_proto::group::v1::CreateRequest::from(group);
         request.from_end = self.from_end;
-        self.client.groups().create(request).await?;
+        self.cluster.client.groups().create(request).await?;
         Ok(())
     }
 
     /// Handles events; returns the error that ends it.
     async fn events(&self) -> quorate_client::Error {
-        let consumer = self.client.groups().consumer(P::NAME, Uuid::new_v4().to_string());
+        let group = self.cluster.name(P::NAME);
+        let consumer = self.cluster.client.groups().consumer(group, Uuid::new_v4().to_string());
         let running = Running::default();
         let mut handling = FuturesUnordered::new();
         // A fetch must not be dropped, because its events would wait for their timeout.
@@ -273,7 +282,7 @@ impl<P: Process> ProcessManager<P> {
 
     /// Handles and settles an event. If it cannot be settled, it is delivered again.
     async fn handle(&self, delivery: Delivery, running: &Running) {
-        let event = delivery.event.unwrap_or_default();
+        let event = self.cluster.strip(delivery.event.unwrap_or_default());
         let position = event.position;
         // Unlike its position, an event's id stays the same when the event is imported elsewhere.
         let cause = format!("{} {}", event.stream, event.id);
@@ -291,11 +300,11 @@ impl<P: Process> ProcessManager<P> {
         let delivery_id = running.end(position);
         let settlement = Settlement { position, delivery_id, action: action.into(), delay };
         let request = SettleRequest {
-            group: P::NAME.to_owned(),
+            group: self.cluster.name(P::NAME),
             settlements: vec![settlement],
             request_id: String::new(),
         };
-        if let Err(error) = self.client.groups().settle(request).await {
+        if let Err(error) = self.cluster.client.groups().settle(request).await {
             let process = P::NAME;
             tracing::warn!(process, position, %error, "event not settled");
         }
@@ -303,9 +312,9 @@ impl<P: Process> ProcessManager<P> {
 
     fn steps(&self, cause: &str, time: SystemTime) -> Steps {
         Steps {
-            client: self.client.clone(),
+            client: self.cluster.client.clone(),
             repository: self.repository.clone(),
-            process: P::NAME,
+            timers: self.timers.clone(),
             // Of a fixed length, because a timer's id follows from it, and other timers may follow.
             cause: format!("{}/{:032x}", P::NAME, xxh3_128(cause.as_bytes())),
             time,
@@ -315,11 +324,11 @@ impl<P: Process> ProcessManager<P> {
 
     /// Runs the timers that are due; returns whether there may be more.
     async fn run_due(&self) -> Result<bool, quorate_client::Error> {
-        let range = Range::prefix(format!("{TIMERS}{}/", P::NAME)).limit(TIMERS_MAX);
-        let timers = self.client.kv().range(range).await?.kvs;
+        let range = Range::prefix(&self.timers).limit(TIMERS_MAX);
+        let timers = self.cluster.client.kv().range(range).await?.kvs;
         let now = clock::now();
         let due = timers.into_iter().filter_map(|timer| {
-            let due = Due::parse(P::NAME, &timer.key).filter(|due| due.at <= now)?;
+            let due = Due::parse(&self.timers, &timer.key).filter(|due| due.at <= now)?;
             Some(self.run_timer(due, timer.value))
         });
         let outcomes = join_all(due).await;
@@ -331,19 +340,19 @@ impl<P: Process> ProcessManager<P> {
     /// Runs a timer, unless another process does. It is postponed first, so that it runs again if it
     /// fails or this process ends.
     async fn run_timer(&self, due: Due, data: bytes::Bytes) -> Result<(), quorate_client::Error> {
-        let (key, kv) = (due.key(P::NAME), self.client.kv());
+        let (key, kv) = (due.key(&self.timers), self.cluster.client.kv());
         let later = Due { at: clock::now() + PAUSE_MAX, ..due };
         let postpone = Txn::new()
             .when(Condition::exists(key.clone()))
             .then(Delete::key(key))
-            .then(Put::new(later.key(P::NAME), data.clone()));
+            .then(Put::new(later.key(&self.timers), data.clone()));
         if !kv.txn(postpone).await?.succeeded {
             return Ok(());
         }
         let steps = self.steps(&later.id, later.due);
         match self.process.on_timer(&Timer { data }, &steps).await {
             Ok(()) => {
-                kv.delete_range(Delete::key(later.key(P::NAME))).await?;
+                kv.delete_range(Delete::key(later.key(&self.timers))).await?;
             }
             Err(error) => {
                 let process = P::NAME;
@@ -388,15 +397,16 @@ async fn fetch(consumer: &Consumer) -> Result<Vec<Delivery>, quorate_client::Err
 
 /// Whether waiting does not help.
 fn is_final(error: &quorate_client::Error) -> bool {
-    matches!(
-        error.reason(),
-        Some(
-            Reason::GroupNotFound
-                | Reason::GroupExists
-                | Reason::InvalidArgument
-                | Reason::TooLarge
+    error.is_denied()
+        || matches!(
+            error.reason(),
+            Some(
+                Reason::GroupNotFound
+                    | Reason::GroupExists
+                    | Reason::InvalidArgument
+                    | Reason::TooLarge
+            )
         )
-    )
 }
 
 async fn pause(error: &quorate_client::Error) {

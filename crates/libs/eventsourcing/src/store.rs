@@ -14,7 +14,7 @@ use quorate_proto::event::v1::{
 use crate::StoreError;
 
 /// The keys of snapshots begin with this.
-const SNAPSHOTS: &str = "eventsourcing/snapshots/";
+pub(crate) const SNAPSHOTS: &str = "eventsourcing/snapshots/";
 
 /// Batches of events, or an error at the end.
 pub type Batches<T> = BoxStream<'static, Result<T, StoreError>>;

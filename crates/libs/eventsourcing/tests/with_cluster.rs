@@ -12,12 +12,13 @@ use std::{
 
 use bank::{Account, AccountEvent, Command};
 use quorate::{
-    client::{Append, Client},
+    client::{Append, Client, Token},
+    pb::auth::v1::{CreateNamespaceRequest, CreateTokenRequest, CreateUserRequest},
     testing::Cluster,
 };
 use quorate_eventsourcing::{
-    BoxError, CommandError, Keys, KeysView, Process, ProcessManager, Projection, Projector,
-    Recorded, Repository, Selection, Steps, Timer, ViewError, Views as _, conformance,
+    BoxError, CommandError, Keys, KeysView, Prefixed, Process, ProcessManager, Projection,
+    Projector, Recorded, Repository, Selection, Steps, Timer, ViewError, Views as _, conformance,
 };
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -150,6 +151,50 @@ async fn a_process_repeats_an_event_with_the_same_outcomes() {
 
     let rejected = repository.execute::<Account>("a", Command::Withdraw(1)).await;
     assert!(matches!(rejected, Err(CommandError::Rejected(_))));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn with_a_prefix_every_part_works_with_the_role_of_a_writer_and_without_it_ends() {
+    let cluster = Cluster::builder(1).auth().start().await;
+    let (auth, token) = (cluster.client().auth(), Token::generate());
+    let request = CreateNamespaceRequest { name: "shop".into(), ..Default::default() };
+    auth.create_namespace(request).await.expect("it is new");
+    let roles = vec!["shop/writer".into()];
+    let request = CreateUserRequest { name: "web".into(), roles, ..Default::default() };
+    auth.create_user(request).await.expect("it is new");
+    let secret = Some(token.secret());
+    let request = CreateTokenRequest { user: "web".into(), secret, ..Default::default() };
+    auth.create_token(request).await.expect("it is new");
+    let client = cluster.client_as(Some(token));
+    let refund = || Refund { failures: AtomicU32::new(1) };
+
+    let denied = async {
+        let projector = Projector::new(client.clone(), Keys::new(&client), Balances::<1>);
+        (projector.run().await, ProcessManager::new(&client, refund()).run().await)
+    };
+    let (projector, process) = tokio::time::timeout(PATIENCE, denied).await.expect("both end");
+    assert!(projector.to_string().contains("lacks the grant") && process.is_denied());
+
+    let shop = Prefixed::new(&client, "shop/");
+    conformance::check(shop.clone()).await;
+    let repository = Repository::new(shop.clone()).snapshot_every(1);
+    repository.execute_once::<Account>("1", "a", Command::Deposit(7)).await.expect("it may");
+    repository.execute::<Account>("a", Command::Withdraw(7)).await.expect("there is enough");
+    let keys = Keys::new(&shop);
+    let projector = Projector::new(shop.clone(), keys.clone(), Balances::<1>);
+    let manager = ProcessManager::new(&shop, refund());
+    let reminded = async {
+        let mut looks = tokio::time::interval(Duration::from_millis(20));
+        while keys.get::<(u64, u64)>("balances", "reminded").await.expect("it may") != Some((7, 0))
+        {
+            looks.tick().await;
+        }
+    };
+    tokio::select! {
+        error = projector.run() => panic!("{error}"),
+        error = manager.run() => panic!("{error}"),
+        waited = tokio::time::timeout(PATIENCE, reminded) => waited.expect("the timer has run"),
+    }
 }
 
 /// Waits until an account has this balance.

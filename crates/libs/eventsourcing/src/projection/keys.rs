@@ -9,14 +9,12 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use quorate_client::{
-    Client, Condition, Delete, KeyRange, Kv, Put, Range, Reason, Revision, Txn, Watch,
-};
+use quorate_client::{Condition, Delete, KeyRange, Kv, Put, Range, Reason, Revision, Txn, Watch};
 use quorate_proto::kv::v1::KeyValue;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use uuid::Uuid;
 
-use crate::{BoxError, Progress, ViewError, Views};
+use crate::{BoxError, Prefixed, Progress, ViewError, Views};
 
 /// A transaction has at most 128 operations and 4 MiB. This leaves some for a last event.
 const CHANGES_MANY: usize = 64;
@@ -35,6 +33,8 @@ const DELETED_MANY: u64 = 5_000;
 #[derive(Clone)]
 pub struct Keys {
     kv: Kv,
+    /// The prefix of the keys of all views.
+    root: String,
     /// By the prefix of the version.
     remembered: Arc<Mutex<BTreeMap<String, Remembered>>>,
 }
@@ -92,10 +92,16 @@ impl Versions {
 }
 
 impl Keys {
-    /// Uses the keys of this cluster.
+    /// Uses the keys of this cluster: a `&Client` or a [`&Prefixed`](Prefixed).
     #[must_use]
-    pub fn new(client: &Client) -> Self {
-        Self { kv: client.kv(), remembered: Arc::default() }
+    pub fn new(cluster: impl Into<Prefixed>) -> Self {
+        let cluster: Prefixed = cluster.into();
+        Self { kv: cluster.client.kv(), root: cluster.name("views/"), remembered: Arc::default() }
+    }
+
+    /// The beginning of all keys of a view. The private functions take it in place of the name.
+    fn path(&self, view: &str) -> String {
+        format!("{}{view}", self.root)
     }
 
     /// A value of a view, in the version that is active.
@@ -109,6 +115,7 @@ impl Keys {
         view: &str,
         name: &str,
     ) -> Result<Option<T>, BoxError> {
+        let view = &self.path(view);
         let Some((prefix, _)) = self.versions(view).await?.active(view) else { return Ok(None) };
         let found = self.kv.get(format!("{prefix}{name}")).await?;
         Ok(found.map(|pair| serde_json::from_slice(&pair.value)).transpose()?)
@@ -125,6 +132,7 @@ impl Keys {
         view: &str,
         begin: &str,
     ) -> Result<BTreeMap<String, T>, BoxError> {
+        let view = &self.path(view);
         let Some((prefix, _)) = self.versions(view).await?.active(view) else {
             return Ok(BTreeMap::new());
         };
@@ -144,6 +152,7 @@ impl Keys {
     /// # Errors
     /// If the cluster cannot be reached.
     pub async fn wait_for(&self, view: &str, position: u64) -> Result<(), BoxError> {
+        let view = &self.path(view);
         let mut changes = self.kv.watch(Watch::prefix(progress_keys(view))).await?;
         while self.versions(view).await?.active(view).is_none_or(|(_, reached)| reached < position)
         {
@@ -161,6 +170,7 @@ impl Keys {
     /// # Errors
     /// If the cluster cannot be reached.
     pub async fn delete(&self, view: &str, version: u32) -> Result<(), BoxError> {
+        let view = &self.path(view);
         let versions = self.versions(view).await?;
         let Some((Position { position, place }, _)) = versions.positions.get(&version) else {
             return Ok(());
@@ -258,11 +268,11 @@ const HIGHEST: &str = "highest";
 
 /// The keys of values begin with this.
 fn prefix(view: &str, place: &str) -> String {
-    format!("views/{view}/{place}/")
+    format!("{view}/{place}/")
 }
 
 fn progress_keys(view: &str) -> String {
-    format!("views/{view}.progress/")
+    format!("{view}.progress/")
 }
 
 fn progress_key(view: &str, what: impl fmt::Display) -> String {
@@ -296,6 +306,7 @@ impl Views for Keys {
         name: &str,
         version: u32,
     ) -> Result<(KeysTransaction, Progress), BoxError> {
+        let name = &self.path(name);
         let versions = self.versions(name).await?;
         let reached = versions.positions.values().map(|(position, _)| position.position);
         let own = versions.positions.get(&version);
@@ -340,6 +351,7 @@ impl Views for Keys {
             Some(since) => Condition::unchanged_since(key.to_owned(), since),
             None => Condition::missing(key.to_owned()),
         };
+        let name = &self.path(name);
         let key = progress_key(name, version);
         let mut txn = Txn::new().when(unchanged(&key, remembered.saved));
         for (name, value) in &changes {

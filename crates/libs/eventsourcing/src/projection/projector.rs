@@ -37,11 +37,13 @@ impl<V: Views, P: Projection<Target<V>>> Projector<V, P> {
     ///
     /// Cancel-safe: the next run continues after the last event that was applied.
     ///
-    /// Returns [`ProjectionError::Event`]. Run it again after the cause is removed.
+    /// Returns [`ProjectionError::Event`], or a denial of the cluster. Run it again after the cause is
+    /// removed.
     pub async fn run(&self) -> ProjectionError {
         loop {
             match self.follow(false).await {
                 Err(error @ ProjectionError::Event { .. }) => return error,
+                Err(error) if is_denied(&error) => return error,
                 Err(error) => {
                     tracing::warn!(projection = P::NAME, %error, "projection interrupted");
                     clock::pause(PAUSE).await;
@@ -105,4 +107,12 @@ impl<V: Views, P: Projection<Target<V>>> Projector<V, P> {
             }
         }
     }
+}
+
+fn is_denied(error: &ProjectionError) -> bool {
+    let (ProjectionError::View(cause) | ProjectionError::Store(StoreError::Other(cause))) = error
+    else {
+        return false;
+    };
+    cause.downcast_ref::<quorate_client::Error>().is_some_and(quorate_client::Error::is_denied)
 }
