@@ -34,6 +34,10 @@ pub struct Balancing;
 pub struct Discovery;
 
 #[cfg(doctest)]
+#[doc = include_str!("../docs/guides/auth.md")]
+pub struct Auth;
+
+#[cfg(doctest)]
 #[doc = include_str!("../docs/guides/config.md")]
 pub struct Config;
 

@@ -4,6 +4,7 @@
 //! gRPC code. Commands use only [`quorate_client`] to talk to a cluster; `node` and `up` call the
 //! server and the lab. No command implements cluster logic.
 
+mod auth;
 mod bench;
 mod child;
 mod cluster;

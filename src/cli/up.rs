@@ -15,7 +15,7 @@ use crate::{
 /// Flags of `up`.
 #[derive(Debug, Default, Args)]
 #[command(
-    after_help = "Examples:\n  quorate up\n  quorate up --tls\n  quorate up --nodes 5 --ephemeral -- --log-level debug\n\nThe table [node] of a --config file applies to every node, for example log_level = \"debug\"."
+    after_help = "Examples:\n  quorate up\n  quorate up --tls --auth\n  quorate up --nodes 5 --ephemeral -- --log-level debug\n\nThe table [node] of a --config file applies to every node, for example log_level = \"debug\"."
 )]
 pub struct UpArgs {
     #[command(flatten)]
@@ -32,6 +32,9 @@ pub struct UpArgs {
     /// Generate certificates: peers need them to connect, clients need only the CA
     #[arg(long)]
     tls: bool,
+    /// Enforce permissions, and save an administrator's token as DIR/admin.token
+    #[arg(long)]
+    auth: bool,
     /// Answer DNS queries for the registered services, on PORT+31 and up
     #[arg(long)]
     dns: bool,
@@ -92,6 +95,7 @@ impl UpArgs {
             ephemeral: self.ephemeral,
             restore: absolute(backup.as_ref().map(|backup| backup.path.clone()))?,
             tls: self.tls,
+            auth: self.auth,
             dns: self.dns,
             lab,
             node_flags: self.node_flags,

@@ -21,7 +21,7 @@ use quorate_types::Duration;
 /// Variables with settings of a single node. They are removed from the child's environment,
 /// because flags set these values, and the user may have set the variables for a node of another
 /// cluster.
-const OF_ONE_NODE: [&str; 21] = [
+const OF_ONE_NODE: [&str; 23] = [
     "QUORATE_ID",
     "QUORATE_DATA_DIR",
     "QUORATE_LISTEN",
@@ -43,6 +43,8 @@ const OF_ONE_NODE: [&str; 21] = [
     "QUORATE_PEER_TLS_KEY",
     "QUORATE_PEER_TLS_CA",
     "QUORATE_PEER_TLS_NAME",
+    "QUORATE_ADMIN_TOKEN_FILE",
+    "QUORATE_TOKEN",
 ];
 
 /// The name of the log file in a node's directory.

@@ -15,6 +15,7 @@ pub struct ClusterBuilder {
     pub(super) settings: String,
     pub(super) restore: Option<PathBuf>,
     pub(super) tls: bool,
+    pub(super) auth: bool,
     pub(super) lab: bool,
 }
 
@@ -26,6 +27,7 @@ impl ClusterBuilder {
             settings: String::new(),
             restore: None,
             tls: false,
+            auth: false,
             lab: false,
         }
     }
@@ -58,6 +60,14 @@ impl ClusterBuilder {
     #[must_use]
     pub const fn tls(mut self) -> Self {
         self.tls = true;
+        self
+    }
+
+    /// Enforces permissions. [`Cluster::client`] is then the administrator, whose token is in
+    /// [`Cluster::token_file`]; [`Cluster::client_as`] is any other caller.
+    #[must_use]
+    pub const fn auth(mut self) -> Self {
+        self.auth = true;
         self
     }
 

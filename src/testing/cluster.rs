@@ -18,6 +18,7 @@ use tokio::{
 
 use crate::{
     local::{
+        admin_token,
         certificates::{Certificates, NodeFiles},
         probe,
         process::{NodeProcess, NodeSpec},
@@ -26,7 +27,7 @@ use crate::{
     testing::{ClusterBuilder, addresses, in_process::InProcess},
 };
 use quorate_client as client;
-use quorate_client::{Client, Error, Tls};
+use quorate_client::{Client, Error, Tls, Token};
 use quorate_proto::lab::v1::{LinkFault, ListLinkFaultsResponse};
 use quorate_types::Duration;
 
@@ -90,7 +91,7 @@ impl Cluster {
         ClusterBuilder::new(nodes)
     }
 
-    pub(super) async fn begin(builder: ClusterBuilder, settings: Settings) -> Self {
+    pub(super) async fn begin(builder: ClusterBuilder, mut settings: Settings) -> Self {
         let dir = fresh_dir();
         let mut flags = Vec::new();
         if builder.program.is_some() && !builder.settings.is_empty() {
@@ -101,6 +102,11 @@ impl Cluster {
         }
         if builder.program.is_some() && builder.lab {
             flags.push("--lab".to_owned());
+        }
+        if builder.auth {
+            admin_token::create(&dir).expect("the cluster's directory can be written");
+            flags.extend(admin_token::flag(&dir));
+            settings.admin_token_file = Some(admin_token::file(&dir));
         }
         let reserved = addresses::reserve(builder.nodes);
         let host = reserved[0].client.ip().to_string();
@@ -186,6 +192,12 @@ impl Cluster {
         self.tls.as_ref().expect("the cluster was built without TLS").ca()
     }
 
+    /// The file with the administrator's token; it exists with [`ClusterBuilder::auth`].
+    #[must_use]
+    pub fn token_file(&self) -> PathBuf {
+        admin_token::file(&self.dir)
+    }
+
     /// The log of a node; empty for nodes inside this process, which use its subscriber.
     #[must_use]
     pub fn log(&self, id: u64) -> String {
@@ -196,6 +208,16 @@ impl Cluster {
     #[must_use]
     pub fn client(&self) -> Client {
         self.dialling(self.endpoints()).build().expect("the addresses are well formed")
+    }
+
+    /// Like [`Cluster::client`], with this token, or without one.
+    #[must_use]
+    pub fn client_as(&self, token: Option<Token>) -> Client {
+        let mut builder = self.anonymous(self.endpoints());
+        if let Some(token) = token {
+            builder = builder.token(token);
+        }
+        builder.build().expect("the addresses are well formed")
     }
 
     /// A client with the address of one node, which learns other addresses only from refusals.
@@ -421,6 +443,11 @@ impl Cluster {
     }
 
     fn dialling(&self, endpoints: Vec<String>) -> client::ClientBuilder {
+        let (builder, file) = (self.anonymous(endpoints), self.token_file());
+        if file.exists() { builder.token_file(file) } else { builder }
+    }
+
+    fn anonymous(&self, endpoints: Vec<String>) -> client::ClientBuilder {
         let mut builder = Client::builder().endpoints(endpoints);
         if let Some(tls) = &self.tls {
             builder = builder.tls(Tls::trusting(fs::read(tls.ca()).expect("it was made")));

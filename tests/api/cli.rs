@@ -48,6 +48,8 @@ impl Cli {
             .env_remove("QUORATE_TLS_CA")
             .env_remove("QUORATE_TLS_CLIENT_CERT")
             .env_remove("QUORATE_TLS_CLIENT_KEY")
+            .env_remove("QUORATE_TOKEN")
+            .env_remove("QUORATE_TOKEN_FILE")
             .current_dir(std::env::temp_dir())
             .stdin(Stdio::null())
             .stdout(Stdio::piped())

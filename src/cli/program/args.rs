@@ -5,7 +5,7 @@ use clap::{Parser, Subcommand};
 #[cfg(feature = "lab")]
 use crate::cli::lab::{LabArgs, check, sim, web};
 use crate::cli::{
-    Globals, bench,
+    Globals, auth, bench,
     cluster::{self, status},
     config, discovery, election, event, kv, lock, node,
     program::completions,
@@ -65,6 +65,21 @@ pub enum Command {
     /// Add, remove and replace members; compare their states; take backups
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
+    /// Turn permissions on, and check what a user may do
+    #[command(subcommand)]
+    Auth(auth::AuthCommand),
+    /// Manage users
+    #[command(subcommand)]
+    User(auth::UserCommand),
+    /// Manage roles and their grants
+    #[command(subcommand)]
+    Role(auth::RoleCommand),
+    /// Create, list and revoke the tokens of users
+    #[command(subcommand)]
+    Token(auth::TokenCommand),
+    /// Manage namespaces: prefixes with roles and quotas
+    #[command(subcommand)]
+    Namespace(auth::NamespaceCommand),
     /// Measure a cluster's throughput and latency
     #[command(subcommand)]
     Bench(bench::BenchCommand),

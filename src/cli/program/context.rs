@@ -1,10 +1,10 @@
 //! The environment of a command: settings in order of precedence, the client, the output.
 //!
 //! Flags and `QUORATE_*` variables come first (clap merges those two), then the `--config` file,
-//! then the endpoints file of `up` with the CA beside it, then the defaults.
+//! then the endpoints file of `up` with the CA and the token beside it, then the defaults.
 
 use std::{
-    fs,
+    env, fs,
     path::{Path, PathBuf},
 };
 
@@ -15,10 +15,11 @@ use serde::{
 
 use crate::{
     cli::{Error, Globals, OutputFormat, output::show::Show, program::globals::parse_limit},
+    local::admin_token,
     server::parse_duration,
 };
 use quorate_client as client;
-use quorate_client::{Client, Tls};
+use quorate_client::{Client, Tls, Token};
 use quorate_net as net;
 use quorate_types::Duration;
 
@@ -44,9 +45,23 @@ pub(crate) struct Context {
     pub(crate) found_ca: Option<PathBuf>,
     /// The directory of `up`, if the endpoints come from there.
     pub(crate) up_dir: Option<PathBuf>,
-    tls: Option<Tls>,
+    credentials: Credentials,
     /// `None` if the user has not set it.
     reconnect_timeout: Option<Duration>,
+}
+
+/// How all clients of a command connect.
+#[derive(Debug)]
+struct Credentials {
+    tls: Option<Tls>,
+    token: Option<TokenSource>,
+}
+
+#[derive(Debug)]
+enum TokenSource {
+    Fixed(Token),
+    /// It may change while the command runs.
+    File(PathBuf),
 }
 
 /// The `--config` file as client commands read it; the same file also configures nodes.
@@ -71,6 +86,7 @@ struct File {
     tls_ca: Option<PathBuf>,
     tls_client_cert: Option<PathBuf>,
     tls_client_key: Option<PathBuf>,
+    token_file: Option<PathBuf>,
 }
 
 impl Context {
@@ -78,7 +94,23 @@ impl Context {
         Self::from_layers(globals, Path::new(ENDPOINTS_FILE))
     }
 
+    /// For the command that prints the first token, perhaps into the file that a setting names.
+    pub(crate) fn without_token(globals: &Globals) -> Result<Self, Error> {
+        let globals = Globals { token_file: None, ..globals.clone() };
+        Self::with_variable(&globals, Path::new(ENDPOINTS_FILE), Some(""))
+    }
+
     fn from_layers(globals: &Globals, written: &Path) -> Result<Self, Error> {
+        let variable = env::var_os("QUORATE_TOKEN").map(|text| text.to_string_lossy().into_owned());
+        Self::with_variable(globals, written, variable.as_deref())
+    }
+
+    /// `variable` is the value of `QUORATE_TOKEN`.
+    fn with_variable(
+        globals: &Globals,
+        written: &Path,
+        variable: Option<&str>,
+    ) -> Result<Self, Error> {
         let file = globals.config.as_deref().map(File::read).transpose()?.unwrap_or_default();
         let given = globals.endpoints.as_ref().or(file.endpoints.as_ref());
         let (endpoints, beside) = match given {
@@ -91,37 +123,40 @@ impl Context {
         let timeout = globals.timeout.or(file.timeout).unwrap_or(TIMEOUT_DEFAULT);
         let up_dir =
             written.parent().filter(|_| given.is_none() && written.exists()).map(Path::to_owned);
+        let found = up_dir.as_deref().map(admin_token::file).filter(|file| file.exists());
+        let token = token(globals, variable, file.token_file.or(found))?;
+        let credentials = Credentials { tls, token };
         // Endpoints that the user gives are the only ones: registered addresses may be unreachable
         // from this machine.
         let reconnect_timeout = globals.reconnect_timeout.or(file.reconnect_timeout);
-        let client = dial(&endpoints, timeout, reconnect_timeout, tls.as_ref(), up_dir.is_some());
+        let client = dial(&endpoints, timeout, reconnect_timeout, &credentials, up_dir.is_some());
         let client = client.map_err(|error| Error::Usage(error.to_string()))?;
         let show = Show::new(globals.output.or(file.output).unwrap_or_default());
-        Ok(Self { client, show, endpoints, found_ca, up_dir, tls, reconnect_timeout })
+        Ok(Self { client, show, endpoints, found_ca, up_dir, credentials, reconnect_timeout })
     }
 
     /// A client for `--wait forever`: it outlasts any outage, unless the user has set a limit.
     pub(crate) fn patient(&self) -> Result<Client, Error> {
         let limit = self.reconnect_timeout.or(Some(Duration::MAX));
         let discover = self.up_dir.is_some();
-        Ok(dial(&self.endpoints, self.client.timeout(), limit, self.tls.as_ref(), discover)?)
+        Ok(dial(&self.endpoints, self.client.timeout(), limit, &self.credentials, discover)?)
     }
 
-    /// A client with other endpoints, or another order of them, and the same certificates and
+    /// A client with other endpoints, or another order of them, and the same credentials and
     /// timeout.
     pub(crate) fn client_of(&self, endpoints: &[String]) -> Result<Client, Error> {
         Ok(dial(
             endpoints,
             self.client.timeout(),
             self.reconnect_timeout,
-            self.tls.as_ref(),
+            &self.credentials,
             false,
         )?)
     }
 
     /// The same for a client that also finds the other nodes, so that it outlives its endpoints.
     pub(crate) fn following(&self, endpoints: &[String]) -> Result<Client, Error> {
-        Ok(dial(endpoints, self.client.timeout(), self.reconnect_timeout, self.tls.as_ref(), true)?)
+        Ok(dial(endpoints, self.client.timeout(), self.reconnect_timeout, &self.credentials, true)?)
     }
 }
 
@@ -129,17 +164,47 @@ fn dial(
     endpoints: &[String],
     timeout: Duration,
     reconnect_timeout: Option<Duration>,
-    tls: Option<&Tls>,
+    credentials: &Credentials,
     discover: bool,
 ) -> Result<Client, client::Error> {
     let mut builder = Client::builder().endpoints(endpoints).timeout(timeout).discover(discover);
     if let Some(limit) = reconnect_timeout {
         builder = builder.patience(limit);
     }
-    match tls {
-        Some(tls) => builder.tls(tls.clone()).build(),
+    if let Some(tls) = &credentials.tls {
+        builder = builder.tls(tls.clone());
+    }
+    match &credentials.token {
+        Some(TokenSource::Fixed(token)) => builder.token(token.clone()).build(),
+        Some(TokenSource::File(path)) => builder.token_file(path).build(),
         None => builder.build(),
     }
+}
+
+/// The token from `--token-file`, else from `QUORATE_TOKEN`, else from `fallback`. An empty variable
+/// means no token: a script whose token is missing must not become the administrator.
+fn token(
+    globals: &Globals,
+    variable: Option<&str>,
+    fallback: Option<PathBuf>,
+) -> Result<Option<TokenSource>, Error> {
+    let path = match (globals.token_file.clone(), variable, fallback) {
+        (Some(path), _, _) | (None, None, Some(path)) => path,
+        (None, Some(""), _) | (None, None, None) => return Ok(None),
+        (None, Some(text), _) => {
+            let token =
+                text.parse().map_err(|why| Error::Usage(format!("QUORATE_TOKEN: {why}")))?;
+            return Ok(Some(TokenSource::Fixed(token)));
+        }
+    };
+    // The error would print a token that was mistaken for its file.
+    if path.to_string_lossy().parse::<Token>().is_ok() {
+        let what = "--token-file needs a file, not the token; or set QUORATE_TOKEN";
+        return Err(Error::Usage(what.to_owned()));
+    }
+    let token = Token::from_file(&path).map_err(|why| Error::failed(why.to_string()))?;
+    // A pipe can be read only once.
+    Ok(Some(if path.is_file() { TokenSource::File(path) } else { TokenSource::Fixed(token) }))
 }
 
 impl File {
@@ -255,6 +320,29 @@ mod tests {
 
         globals.endpoints = Some(vec!["d:4".to_owned()]);
         assert_eq!(endpoints(&globals, &written), ["d:4"]);
+    }
+
+    #[test]
+    fn the_token_of_up_is_sent_only_to_its_endpoints_and_only_if_no_other_is_set() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let written = write(directory.path(), "endpoints", "127.0.0.1:1\n");
+        let token = Token::generate();
+        let [admin, own] =
+            ["admin.token", "own"].map(|name| write(directory.path(), name, token.expose()));
+        let source = |globals: &Globals, variable: Option<&str>| {
+            Context::with_variable(globals, &written, variable).expect("valid").credentials.token
+        };
+        let none = Globals::default();
+        assert!(matches!(source(&none, None), Some(TokenSource::File(it)) if it == admin));
+        assert!(matches!(source(&none, Some(token.expose())), Some(TokenSource::Fixed(_))));
+        assert!(source(&none, Some("")).is_none());
+        let other = Globals { endpoints: Some(vec!["127.0.0.1:1".into()]), ..Default::default() };
+        assert!(source(&other, None).is_none());
+        let flag = Globals { token_file: Some(own.clone()), ..Default::default() };
+        assert!(matches!(source(&flag, Some("")), Some(TokenSource::File(it)) if it == own));
+        let mistaken = Globals { token_file: Some(token.expose().into()), ..Default::default() };
+        let error = Context::with_variable(&mistaken, &written, None).expect_err("it is no file");
+        assert!(!error.to_string().contains(token.expose()), "{error}");
     }
 
     #[test]

@@ -147,7 +147,7 @@ impl Error {
 }
 
 /// The exit code of a refused call.
-const fn refused(code: Code) -> u8 {
+pub(crate) const fn refused(code: Code) -> u8 {
     64 + code as u8
 }
 
@@ -175,11 +175,30 @@ fn tls_hint(fault: Fault) -> &'static str {
     }
 }
 
+/// What the user can do about a missing grant.
+fn grant_hint(grant: &str) -> String {
+    if grant.starts_with("read ") && grant.ends_with(r#" "" --prefix"#) {
+        return "this reads all names; give a name or a prefix that you may read, such as that of \
+                your namespace in `quorate auth status`"
+            .to_owned();
+    }
+    // A shell would expand `$audit` within double quotes.
+    let grant = if grant.contains('$') { grant.replace('"', "'") } else { grant.to_owned() };
+    format!("an administrator can run `quorate role grant ROLE {grant}`")
+}
+
 fn hint_of(error: &client::Error) -> Option<String> {
     if let Some(fault) = error.tls_fault() {
         return Some(tls_hint(fault).to_owned());
     }
     let hint = match (error.reason(), error.code()) {
+        (Some(Reason::PermissionDenied), _) => return error.fact("grant").map(grant_hint),
+        (Some(Reason::Unauthenticated), _) => {
+            "pass a valid token with --token-file FILE or in QUORATE_TOKEN; see `quorate auth status`"
+        }
+        (Some(Reason::QuotaExceeded | Reason::RateLimited), _) => {
+            "`quorate namespace list` shows the quotas, and `quorate namespace update` changes them"
+        }
         (None, Code::Unavailable) if error.is_slow_connection() => {
             "the node or the network is slow or drops packets; increase --timeout, or choose \
              other nodes with --endpoints"

@@ -27,6 +27,10 @@ pub struct Globals {
     #[arg(long, global = true, env = "QUORATE_TLS_CLIENT_KEY", hide_env_values = true)]
     #[arg(value_name = "FILE")]
     pub tls_client_key: Option<PathBuf>,
+    /// File with your token; or set QUORATE_TOKEN [default: ./quorate-data/admin.token, if it exists]
+    #[arg(long, global = true, env = "QUORATE_TOKEN_FILE", hide_env_values = true)]
+    #[arg(value_name = "FILE")]
+    pub token_file: Option<PathBuf>,
     /// Time limit of each call, including retries; does not limit --wait or streams [default: 5s]
     #[arg(long, global = true, env = "QUORATE_TIMEOUT", hide_env_values = true)]
     #[arg(value_name = "DURATION", value_parser = parse_duration)]

@@ -152,6 +152,11 @@ async fn carry_out(cli: Cli, found_ca: &OnceCell<PathBuf>) -> Result<u8, Error> 
         Command::Events(command) => command.run(&context()?).await?,
         Command::Sql(args) => return args.run(&context()?, &globals).await,
         Command::Cluster(command) => command.run(&context()?).await?,
+        Command::Auth(command) => return command.run(&globals, context).await,
+        Command::User(command) => command.run(&context()?).await?,
+        Command::Role(command) => command.run(&context()?).await?,
+        Command::Token(command) => command.run(&context()?).await?,
+        Command::Namespace(command) => command.run(&context()?).await?,
         Command::Bench(command) => command.run(&context()?).await?,
         #[cfg(feature = "lab")]
         Command::Lab(args) => match args.command {
@@ -172,7 +177,7 @@ async fn carry_out(cli: Cli, found_ca: &OnceCell<PathBuf>) -> Result<u8, Error> 
     Ok(0)
 }
 
-/// Rejects client TLS flags on `node`, where they would not require certificates as the user may
+/// Rejects client credentials on `node`, where they would not protect the node as the user may
 /// expect. Variables are accepted because they may be meant for other commands.
 fn refuse_client_tls(matches: &ArgMatches) -> Result<(), clap::Error> {
     let Some(("node", node)) = matches.subcommand() else { return Ok(()) };
@@ -180,6 +185,7 @@ fn refuse_client_tls(matches: &ArgMatches) -> Result<(), clap::Error> {
         ("tls_ca", "--tls-ca", "--tls-client-ca and --peer-tls-ca"),
         ("tls_client_cert", "--tls-client-cert", "--tls-cert and --peer-tls-cert"),
         ("tls_client_key", "--tls-client-key", "--tls-key and --peer-tls-key"),
+        ("token_file", "--token-file", "--admin-token-file"),
     ] {
         if node.value_source(id) == Some(ValueSource::CommandLine) {
             let what = format!("{flag} is for client commands; for a node use {instead}");

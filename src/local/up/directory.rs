@@ -13,6 +13,7 @@ use serde::Deserialize;
 
 use crate::{
     local::{
+        admin_token,
         certificates::{Certificates, LOOPBACK},
         process::NodeSpec,
         up::{Error, UpOptions},
@@ -134,6 +135,12 @@ impl Directory {
     pub(super) fn certificates(&self) -> Result<Certificates, Error> {
         let made = Certificates::in_dir(&self.dir, self.nodes, &LOOPBACK);
         made.map_err(|why| cannot(&self.dir.join("tls"), "be filled", &why))
+    }
+
+    /// Generates the administrator's token, unless it exists.
+    pub(super) fn create_token(&self) -> Result<(), Error> {
+        let made = admin_token::create(&self.dir);
+        made.map_err(|why| cannot(&admin_token::file(&self.dir), "be written", &why))
     }
 
     /// Writes the endpoints, and the CA if the nodes use TLS, for the command line.
@@ -349,6 +356,7 @@ mod tests {
             ephemeral: false,
             restore: None,
             tls: false,
+            auth: false,
             dns: false,
             lab: None,
             node_flags: Vec::new(),

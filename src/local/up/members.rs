@@ -11,6 +11,7 @@ use std::{
 
 use crate::{
     local::{
+        admin_token,
         certificates::Certificates,
         process::NodeSpec,
         up::{
@@ -22,7 +23,10 @@ use crate::{
     server::Addresses,
 };
 use quorate_client::{Client, Tls};
-use quorate_proto::cluster::v1::{ListMembersRequest, Member, MemberState};
+use quorate_proto::{
+    auth::v1::StatusRequest,
+    cluster::v1::{ListMembersRequest, Member, MemberState},
+};
 use quorate_storage::Identity;
 use quorate_types::Duration;
 
@@ -120,8 +124,23 @@ impl Members {
             builder = builder
                 .tls(Tls::trusting(fs::read(tls.ca()).map_err(|why| failed(why.to_string()))?));
         }
+        if admin_token::file(dir).exists() {
+            builder = builder.token_file(admin_token::file(dir));
+        }
         let client = builder.build().map_err(|why| failed(why.to_string()))?;
         Ok(Self { client, founders: founders.into(), list: Vec::new(), removed: removed(dir) })
+    }
+
+    /// Warns if the cluster does not accept the token: it had users before, or the token is old.
+    pub(super) async fn check_token(&self, file: &Path) {
+        let status = self.client.auth().status(StatusRequest::default()).await;
+        if status.is_ok_and(|status| status.initialized && status.user.is_none()) {
+            say(format_args!(
+                "the cluster does not accept {}; write an administrator's token into it, or run \
+                 `quorate auth recover`",
+                file.display()
+            ));
+        }
     }
 
     pub(super) fn is_removed(&self, id: u64) -> bool {

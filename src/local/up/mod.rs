@@ -15,7 +15,7 @@ mod supervise;
 use std::{net::SocketAddr, path::PathBuf};
 
 use crate::{
-    local::{certificates::Certificates, process::NodeSpec},
+    local::{admin_token, certificates::Certificates, process::NodeSpec},
     server::Addresses,
 };
 use quorate_storage::backup;
@@ -49,6 +49,8 @@ pub struct UpOptions {
     pub restore: Option<PathBuf>,
     /// Generates certificates: peers require them from each other, clients need only the CA.
     pub tls: bool,
+    /// Generates an administrator's token and enforces grants; implied if the directory has one.
+    pub auth: bool,
     /// Answers DNS queries on the base port + 31 and up.
     pub dns: bool,
     /// Allows faults, from the web page and from `quorate lab`.
@@ -122,6 +124,7 @@ impl UpOptions {
                 .node_flags
                 .iter()
                 .cloned()
+                .chain(self.auth.then(|| admin_token::flag(dir)).into_iter().flatten())
                 .chain(self.lab.map(|_| "--lab".into()))
                 .collect(),
         })
@@ -141,6 +144,7 @@ mod tests {
             ephemeral: false,
             restore: None,
             tls: false,
+            auth: false,
             dns: false,
             lab: None,
             node_flags: Vec::new(),

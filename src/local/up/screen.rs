@@ -56,6 +56,8 @@ pub(super) struct Hints<'a> {
     pub(super) endpoints: bool,
     /// The CA to trust, if the nodes use TLS.
     pub(super) ca: Option<&'a Path>,
+    /// The file with the administrator's token, if the nodes need one.
+    pub(super) token: Option<&'a Path>,
 }
 
 /// Prints the endpoints, the address of the page and some commands to try.
@@ -67,6 +69,8 @@ pub(super) fn welcome(
     url: Option<&str>,
 ) {
     let page = url.map(|url| format!("Web page: {url}\n")).unwrap_or_default();
+    let token = hints.token.map(|file| format!("Administrator's token: {}\n", file.display()));
+    let page = page + &token.unwrap_or_default();
     let text = format!("{}\n{page}\n{}", table(specs, leader), commands(specs, hints));
     let mut out = io::stdout();
     let _gone = out.write_all(text.as_bytes()).and_then(|()| out.flush());
@@ -93,15 +97,32 @@ fn table(specs: &[NodeSpec], leader: u64) -> String {
     text
 }
 
-/// Three commands, one for grpcurl, and one for dig if DNS is on.
+/// Three commands, one for grpcurl, one for dig if DNS is on, and those that create a user.
 fn commands(specs: &[NodeSpec], hints: Hints<'_>) -> String {
     let ca = hints.ca.map(|ca| shell_word(&ca.to_string_lossy()));
+    let token = hints.token.map(|file| shell_word(&file.to_string_lossy()));
     let mut program = hints.typed_as.to_owned();
     if hints.endpoints {
         program += &format!(" --endpoints {}", directory::endpoints(specs));
         program += &ca.as_ref().map(|ca| format!(" --tls-ca {ca}")).unwrap_or_default();
+        program += &token.as_ref().map(|file| format!(" --token-file {file}")).unwrap_or_default();
     }
     let grpcurl = ca.map_or_else(|| "-plaintext".to_owned(), |ca| format!("-cacert {ca}"));
+    let (grpcurl, users) = match token {
+        // A header on the command line would show in the list of processes.
+        Some(file) => (
+            format!(
+                "TOKEN=$(cat {file}) grpcurl {grpcurl} -expand-headers \
+                 -H 'authorization: Bearer ${{TOKEN}}'"
+            ),
+            format!(
+                "\n  {program} namespace create shop\n  \
+                 {program} user create shop/web --role shop/writer\n  \
+                 {program} token create shop/web > web.token\n"
+            ),
+        ),
+        None => (format!("grpcurl {grpcurl}"), String::new()),
+    };
     let client = specs.first().map(|spec| spec.addresses.client.to_string()).unwrap_or_default();
     let dig = specs.first().and_then(|spec| spec.addresses.dns).map_or_else(String::new, |dns| {
         format!("  dig @{} -p {} quorate.service.quorate SRV\n", dns.ip(), dns.port())
@@ -110,8 +131,8 @@ fn commands(specs: &[NodeSpec], hints: Hints<'_>) -> String {
         "  {program} status\n  \
            {program} kv put greeting hello\n  \
            {program} lock acquire demo --ttl 5s -- sleep 1\n  \
-           grpcurl {grpcurl} -d '{{\"name\":\"demo\",\"ttl\":\"5s\"}}' {client} \
-         quorate.lock.v1.LockService/Acquire\n{dig}"
+           {grpcurl} -d '{{\"name\":\"demo\",\"ttl\":\"5s\"}}' {client} \
+         quorate.lock.v1.LockService/Acquire\n{dig}{users}"
     )
 }
 
@@ -128,6 +149,7 @@ mod tests {
             ephemeral: false,
             restore: None,
             tls: false,
+            auth: false,
             dns: false,
             lab: None,
             node_flags: Vec::new(),
@@ -151,7 +173,7 @@ mod tests {
 
     #[test]
     fn the_commands_are_written_as_the_person_typed_the_program() {
-        let hints = |typed_as, endpoints, ca| Hints { typed_as, endpoints, ca };
+        let hints = |typed_as, endpoints, ca| Hints { typed_as, endpoints, ca, token: None };
         let plain = commands(&specs(), hints("target/release/quorate", false, None));
         assert!(plain.starts_with("  target/release/quorate status\n"), "{plain}");
         assert_eq!(plain.lines().count(), 4);
@@ -167,5 +189,9 @@ mod tests {
         assert!(secure.contains("grpcurl -cacert '/my data/ca.pem' -d"), "{secure}");
         let found = commands(&specs(), hints("q", false, ca));
         assert!(found.starts_with("  q status\n"), "the CA is found with the endpoints: {found}");
+        let token = Some(Path::new("/d/admin.token"));
+        let with_token = commands(&specs(), Hints { token, ..hints("q", true, None) });
+        let flags = format!("  q {endpoints} --token-file /d/admin.token status\n");
+        assert!(with_token.starts_with(&flags), "{with_token}");
     }
 }

@@ -17,6 +17,7 @@ use tokio::{
 };
 
 use crate::local::{
+    admin_token,
     certificates::Certificates,
     probe,
     process::{NodeProcess, NodeSpec},
@@ -56,7 +57,7 @@ const DEFAULT_BASE_PORT: u16 = 7400;
 ///
 /// # Errors
 /// The problem and what to do about it, in one line. No process is left running.
-pub async fn run(options: UpOptions) -> Result<(), Error> {
+pub async fn run(mut options: UpOptions) -> Result<(), Error> {
     options.check()?;
     let mut interrupts = Interrupts::take()?;
     if options.ephemeral || directory::founders(&options.data_dir).is_none() {
@@ -64,6 +65,7 @@ pub async fn run(options: UpOptions) -> Result<(), Error> {
         page::bind(&options).await?;
     }
     let mut directory = Directory::take(&options)?;
+    options.auth |= admin_token::file(directory.dir()).exists();
     let ended = run_in(&mut directory, &options, &mut interrupts).await;
     directory.leave();
     ended
@@ -75,6 +77,9 @@ async fn run_in(
     interrupts: &mut Interrupts,
 ) -> Result<(), Error> {
     let tls = options.tls.then(|| directory.certificates()).transpose()?;
+    if options.auth {
+        directory.create_token()?;
+    }
     let mut specs = options.specs(directory.dir(), !directory.is_founded(), tls.as_ref());
     if directory.is_founded() {
         specs = members::current(directory.dir(), &specs)?;
@@ -187,7 +192,12 @@ impl Supervisor {
         let specs = self.specs();
         let ca = options.tls.then(|| directory.ca_file());
         let endpoints = needs_endpoints(options);
-        let hints = Hints { typed_as: &options.typed_as, endpoints, ca: ca.as_deref() };
+        let token = options.auth.then(|| admin_token::file(directory.dir()));
+        if let Some(file) = &token {
+            members.check_token(file).await;
+        }
+        let (ca, token) = (ca.as_deref(), token.as_deref());
+        let hints = Hints { typed_as: &options.typed_as, endpoints, ca, token };
         screen::welcome(&specs, leader, hints, directory.dir(), page::url(&listener));
         let (server, orders) = page::serve(listener, members.client.clone(), options);
         self.page = Some(server);

@@ -45,6 +45,7 @@ const NOT_TYPED: &[(&str, &str)] = &[
         "docs/operations/cluster.md",
         "starts its own nodes; tests/cluster/operations/runbook.rs types it",
     ),
+    ("docs/guides/auth.md", "starts its own cluster; `permissions.rs` types it"),
     ("docs/guides/python.md", "installs packages"),
     ("docs/operations/security.md", "needs a cluster with TLS"),
 ];
@@ -129,6 +130,13 @@ fn the_settings_of_each_node_in_the_deployment_guide_can_be_pasted() {
     let tables = blocks.map(|block| toml::from_str::<toml::Table>(block).expect(block));
     let ids = tables.filter_map(|table| table.get("node")?.get("id")?.as_integer());
     assert_eq!(Vec::from_iter(ids), [1, 2, 3]);
+}
+
+/// Types a page that needs no other tool, on a cluster that runs in the folder of `shell`.
+pub(crate) async fn type_page(shell: Shell, base_port: u16, page: &str) -> Shell {
+    let mut reader = Reader { shell, base_port, missing_tools: Vec::new(), jobs: Vec::new() };
+    reader.page(page).await;
+    reader.shell
 }
 
 impl Reader {

@@ -5,6 +5,7 @@ pub(crate) mod elections;
 pub(crate) mod files;
 pub(crate) mod guides;
 pub(crate) mod locks;
+pub(crate) mod permissions;
 pub(crate) mod pipes;
 pub(crate) mod sql_shell;
 pub(crate) mod watching;

@@ -1,0 +1,144 @@
+//! `quorate auth`: the first administrator, the mode, and questions about permissions.
+
+use clap::Subcommand;
+use tonic::Code;
+
+use crate::cli::{
+    Error, Globals,
+    auth::{
+        common::{Names, joined, one_of},
+        token::{self, Expiry},
+    },
+    output::{
+        show::{Shown, say},
+        table::{Table, optional},
+    },
+    program::{context::Context, error::refused},
+};
+use quorate_client::Token;
+use quorate_proto::auth::v1::{
+    Access, CanRequest, InitRequest, Mode, SetModeRequest, StatusRequest, StatusResponse,
+};
+
+const MODES: [Mode; 3] = [Mode::Off, Mode::Observe, Mode::Enforce];
+
+/// `quorate auth`.
+#[derive(Debug, Subcommand)]
+pub enum AuthCommand {
+    /// Create the user `admin`, and print its first token; works once
+    #[command(after_help = "Example:\n  quorate auth init > admin.token")]
+    Init {
+        /// The mode from then on
+        #[arg(long, default_value = "off", value_parser = one_of(&MODES, Mode::word))]
+        mode: Mode,
+        /// The token's lifetime.
+        #[command(flatten)]
+        expiry: Expiry,
+    },
+    /// Set whether grants are enforced; `observe` only logs what would be denied
+    #[command(after_help = "Examples:\n  quorate auth mode observe\n  quorate auth mode enforce")]
+    Mode {
+        /// The new mode
+        #[arg(value_parser = one_of(&MODES, Mode::word))]
+        mode: Mode,
+    },
+    /// Show the mode, and the user of your credential
+    #[command(after_help = "Example:\n  quorate auth status --token-file web.token")]
+    Status {
+        /// Read the local state of the node that answers, which may be stale
+        #[arg(long)]
+        stale: bool,
+    },
+    /// Show whether a user's grants allow an access, and which one does; exits with 71 if none does
+    #[command(
+        after_help = "Examples:\n  quorate auth can billing write key shop/x\n  quorate auth can - read stream shop/ --prefix"
+    )]
+    Can {
+        /// The user; - for yourself
+        user: String,
+        /// The access
+        #[arg(value_parser = one_of(&Access::ALL, Access::word))]
+        access: Access,
+        /// The names.
+        #[command(flatten)]
+        names: Names,
+    },
+}
+
+impl AuthCommand {
+    /// Returns the exit code. Not every command needs the `context`.
+    pub(crate) async fn run(
+        self,
+        globals: &Globals,
+        context: impl FnOnce() -> Result<Context, Error>,
+    ) -> Result<u8, Error> {
+        match self {
+            Self::Init { mode, expiry } => {
+                init(&Context::without_token(globals)?, mode, &expiry).await?;
+            }
+            Self::Mode { mode } => {
+                let context = context()?;
+                let request = SetModeRequest { mode: mode.into(), ..Default::default() };
+                let answer = context.client.auth().set_mode(request).await?;
+                context.show.answer(&answer, |answer| {
+                    format!("the mode is {}; it was {}", mode.word(), answer.previous().word())
+                        .into()
+                })?;
+            }
+            Self::Status { stale } => {
+                let context = context()?;
+                let answer = context.client.auth().status(StatusRequest { stale }).await?;
+                context.show.answer(&answer, status)?;
+            }
+            Self::Can { user, access, names } => {
+                let user = if user == "-" { String::new() } else { user };
+                let request = CanRequest { user, wanted: Some(names.grant(access)), stale: false };
+                return can(&context()?, request).await;
+            }
+        }
+        Ok(0)
+    }
+}
+
+async fn init(context: &Context, mode: Mode, expiry: &Expiry) -> Result<(), Error> {
+    let token = Token::generate();
+    let request =
+        InitRequest { secret: Some(token.secret()), ttl: Some(expiry.ttl()?), mode: mode.into() };
+    match context.client.auth().init(request).await {
+        Ok(answer) => token::print(context, "admin", &token, &answer.token.unwrap_or_default())?,
+        // It may be the only token of the only administrator.
+        Err(error) if error.outcome_unknown() => {
+            context.show.line(token.expose())?;
+            let hint = "keep the printed token: `quorate auth status` shows whether it is valid";
+            return Err(Error::from(error).hinting(hint));
+        }
+        Err(error) => return Err(error.into()),
+    }
+    if mode != Mode::Enforce {
+        say("grants are not enforced yet: create users, then run `quorate auth mode enforce`");
+    }
+    Ok(())
+}
+
+async fn can(context: &Context, request: CanRequest) -> Result<u8, Error> {
+    let wanted = request.wanted.clone().unwrap_or_default();
+    let answer = context.client.auth().can(request).await?;
+    let shown = context.show.answer(&answer, |answer| match &answer.grant {
+        Some(grant) if answer.allowed => format!("yes: role {} has {grant}", answer.role).into(),
+        _ if answer.allowed => "yes: several grants together cover it".to_owned().into(),
+        _ => format!("no: no role has {wanted}").into(),
+    });
+    shown.or_else(Error::unless_closed)?;
+    Ok(if answer.allowed { 0 } else { refused(Code::PermissionDenied) })
+}
+
+fn status(answer: &StatusResponse) -> Shown {
+    let user = answer.user.clone().unwrap_or_default();
+    let mut table = Table::new(&["FIELD", "VALUE"]);
+    table.row(["initialized".into(), if answer.initialized { "yes" } else { "no" }.into()]);
+    table.row(["mode".into(), answer.mode().word().into()]);
+    table.row(["user".into(), optional(&user.name).into()]);
+    table.row(["roles".into(), joined(&user.roles).into()]);
+    table.row(["namespace".into(), optional(&answer.namespace).into()]);
+    table.into()
+}

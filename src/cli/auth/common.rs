@@ -1,0 +1,63 @@
+//! What the commands on permissions share: the words of a grant, and lists in pages.
+
+use clap::{
+    Args,
+    builder::{PossibleValuesParser, TypedValueParser},
+};
+
+use crate::cli::{Error, output::table::optional};
+use quorate_proto::auth::v1::{Access, Grant, Kind};
+
+/// The names that a grant covers.
+#[derive(Debug, Args)]
+pub struct Names {
+    /// What the name belongs to
+    #[arg(value_parser = one_of(&Kind::ALL, Kind::word))]
+    kind: Kind,
+    /// The name; with --prefix, "" stands for all names
+    #[arg(id = "object", value_name = "NAME")]
+    name: String,
+    /// All names that start with NAME
+    #[arg(long)]
+    prefix: bool,
+}
+
+impl Names {
+    pub(super) fn grant(&self, access: Access) -> Grant {
+        Grant { prefix: self.prefix, ..Grant::exact(access, self.kind, &self.name) }
+    }
+}
+
+/// Parses one of these values by its word.
+pub(super) fn one_of<T: Copy + Send + Sync + 'static>(
+    all: &'static [T],
+    word: fn(T) -> &'static str,
+) -> impl TypedValueParser<Value = T> {
+    PossibleValuesParser::new(all.iter().map(|value| word(*value))).map(move |text: String| {
+        *all.iter().find(|value| word(**value) == text).expect("clap has checked it")
+    })
+}
+
+/// The items of all pages. `page` gets a page's token, and returns its items and the next token.
+pub(super) async fn all_pages<T>(
+    page: impl AsyncFn(String) -> Result<(Vec<T>, String), quorate_client::Error>,
+) -> Result<Vec<T>, Error> {
+    let (mut all, mut token) = page(String::new()).await?;
+    while !token.is_empty() {
+        let (items, next) = page(token).await?;
+        all.extend(items);
+        token = next;
+    }
+    Ok(all)
+}
+
+/// The error for a user or a role that no list has shown.
+pub(super) fn not_found(what: &str, name: &str) -> Error {
+    let message = format!("{what} {name:?} does not exist, or you do not manage it");
+    Error::Call(tonic::Status::not_found(message).into())
+}
+
+/// Names in one cell of a table.
+pub(super) fn joined(names: &[String]) -> String {
+    optional(&names.join(","))
+}

@@ -1,0 +1,14 @@
+//! `quorate auth`, `user`, `role`, `token` and `namespace`: who may do what.
+
+mod command;
+mod common;
+mod namespace;
+mod role;
+mod token;
+mod user;
+
+pub(crate) use command::AuthCommand;
+pub(crate) use namespace::NamespaceCommand;
+pub(crate) use role::RoleCommand;
+pub(crate) use token::TokenCommand;
+pub(crate) use user::UserCommand;

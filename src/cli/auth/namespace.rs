@@ -1,0 +1,138 @@
+//! `quorate namespace`: prefixes of names, with ready roles and quotas.
+
+use clap::{Args, Subcommand};
+
+use crate::cli::{
+    Error,
+    auth::common::all_pages,
+    output::{
+        show::Shown,
+        table::{Table, optional},
+    },
+    program::context::Context,
+};
+use quorate_proto::auth::v1::{
+    CreateNamespaceRequest, DeleteNamespaceRequest, ListNamespacesRequest, ListNamespacesResponse,
+    Namespace, Quotas, UpdateNamespaceRequest,
+};
+use quorate_types::parse_bytes;
+
+/// `quorate namespace`.
+#[derive(Debug, Subcommand)]
+pub enum NamespaceCommand {
+    /// Create the prefix NAME/ with quotas and the roles NAME/reader, NAME/writer and NAME/admin
+    #[command(
+        after_help = "Examples:\n  quorate namespace create shop\n  quorate namespace create shop --bytes 1GiB --keys 100000 --sessions 1000 --writes-per-second 2000\n\nThe second example has the default quotas."
+    )]
+    Create(QuotaArgs),
+    /// Change the given quotas of a namespace
+    #[command(after_help = "Example:\n  quorate namespace update shop --bytes 10GiB")]
+    Update(QuotaArgs),
+    /// Delete an empty namespace with its roles
+    #[command(after_help = "Example:\n  quorate namespace delete shop")]
+    Delete {
+        /// The namespace
+        name: String,
+    },
+    /// List namespaces with their usage and quotas
+    #[command(after_help = "Example:\n  quorate namespace list")]
+    List,
+}
+
+/// Flags of `namespace create` and `namespace update`.
+#[derive(Debug, Args)]
+pub struct QuotaArgs {
+    /// The namespace, without the slash
+    name: String,
+    /// Most bytes of its keys, values, events, documents, locks and instances; 0 is unlimited
+    #[arg(long, value_name = "SIZE", value_parser = parse_bytes)]
+    bytes: Option<u64>,
+    /// Most keys; 0 is unlimited
+    #[arg(long, value_name = "N")]
+    keys: Option<u64>,
+    /// Most sessions of its users; 0 is unlimited
+    #[arg(long, value_name = "N")]
+    sessions: Option<u64>,
+    /// Most writes that each node accepts per second; 0 is unlimited
+    #[arg(long, value_name = "N")]
+    writes_per_second: Option<u64>,
+}
+
+impl QuotaArgs {
+    fn split(self) -> (String, Option<Quotas>) {
+        let Self { name, bytes, keys, sessions, writes_per_second } = self;
+        (name, Some(Quotas { bytes, keys, sessions, writes_per_second }))
+    }
+}
+
+impl NamespaceCommand {
+    pub(crate) async fn run(self, context: &Context) -> Result<(), Error> {
+        let (auth, show) = (context.client.auth(), context.show);
+        match self {
+            Self::Create(args) => {
+                let (name, quotas) = args.split();
+                let done = format!(
+                    "created namespace {name} with the roles {name}/reader, {name}/writer and \
+                     {name}/admin"
+                );
+                let request = CreateNamespaceRequest { name, quotas, ..Default::default() };
+                show.answer(&auth.create_namespace(request).await?, |_| done.into())
+            }
+            Self::Update(args) => {
+                let (name, quotas) = args.split();
+                let request = UpdateNamespaceRequest { name, quotas, ..Default::default() };
+                let answer = auth.update_namespace(request).await?;
+                show.answer(&answer, |answer| table(answer.namespace.as_slice()))
+            }
+            Self::Delete { name } => {
+                let done = format!("deleted namespace {name}");
+                let request = DeleteNamespaceRequest { name, ..Default::default() };
+                show.answer(&auth.delete_namespace(request).await?, |_| done.into())
+            }
+            Self::List => {
+                let namespaces = all_pages(async |page_token| {
+                    let request = ListNamespacesRequest { page_token, ..Default::default() };
+                    let page = auth.list_namespaces(request).await;
+                    page.map(|page| (page.namespaces, page.next_page_token))
+                })
+                .await?;
+                let answer = ListNamespacesResponse { namespaces, ..Default::default() };
+                show.answer(&answer, |answer| table(&answer.namespaces))
+            }
+        }
+    }
+}
+
+fn table(namespaces: &[Namespace]) -> Shown {
+    let mut table = Table::new(&["NAMESPACE", "BYTES", "KEYS", "SESSIONS", "WRITES/S"]);
+    let count: fn(u64) -> String = |count| count.to_string();
+    let limit = |most: u64, text: fn(u64) -> String| match most {
+        0 => "unlimited".to_owned(),
+        most => text(most),
+    };
+    for namespace in namespaces {
+        let usage = namespace.usage.unwrap_or_default();
+        let quotas = namespace.quotas.unwrap_or_default();
+        let at_least = if namespace.counting { "at least " } else { "" };
+        table.row([
+            optional(&namespace.name).into(),
+            format!("{at_least}{} of {}", size(usage.bytes), limit(quotas.bytes(), size)).into(),
+            format!("{at_least}{} of {}", usage.keys, limit(quotas.keys(), count)).into(),
+            format!("{} of {}", usage.sessions, limit(quotas.sessions(), count)).into(),
+            limit(quotas.writes_per_second(), count).into(),
+        ]);
+    }
+    table.into()
+}
+
+/// A size in the units of `--bytes`, rounded down to a tenth.
+fn size(bytes: u64) -> String {
+    let units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
+    let (shift, unit) =
+        units.into_iter().find(|(shift, _)| bytes >> *shift > 0).unwrap_or((0, "B"));
+    let tenths = (u128::from(bytes) * 10) >> shift;
+    match tenths % 10 {
+        0 => format!("{}{unit}", tenths / 10),
+        tenth => format!("{}.{tenth}{unit}", tenths / 10),
+    }
+}

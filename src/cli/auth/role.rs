@@ -1,0 +1,159 @@
+//! `quorate role`: named sets of grants.
+
+use clap::{Args, Subcommand};
+
+use crate::cli::{
+    Error,
+    auth::common::{Names, all_pages, not_found},
+    output::{
+        show::{Shown, say},
+        table::{Table, optional, text},
+    },
+    program::context::Context,
+};
+use quorate_client::{Auth, Reason};
+use quorate_proto::auth::v1::{
+    Access, CreateRoleRequest, DeleteRoleRequest, Grant, ListRolesRequest, ListRolesResponse, Role,
+    UpdateRoleRequest,
+};
+
+/// `quorate role`.
+#[derive(Debug, Subcommand)]
+pub enum RoleCommand {
+    /// Create a role without grants
+    #[command(after_help = "Example:\n  quorate role create billing")]
+    Create {
+        /// The role
+        name: String,
+    },
+    /// Add a grant to a role; creates the role if it does not exist
+    #[command(
+        after_help = "Examples:\n  quorate role grant billing read stream shop/order- --prefix\n  quorate role grant billing read,write key billing/ --prefix\n  quorate role grant monitor read cluster status"
+    )]
+    Grant(GrantArgs),
+    /// Remove a grant from a role; write it as it was granted
+    #[command(after_help = "Example:\n  quorate role revoke billing write key billing/ --prefix")]
+    Revoke(GrantArgs),
+    /// Delete a role that no user has
+    #[command(after_help = "Example:\n  quorate role delete billing")]
+    Delete {
+        /// The role
+        name: String,
+    },
+    /// List the roles that you manage
+    #[command(after_help = "Example:\n  quorate role list shop/")]
+    List {
+        /// Only names with this prefix
+        prefix: Option<String>,
+    },
+    /// Show the grants of a role
+    #[command(after_help = "Example:\n  quorate role describe shop/writer")]
+    Describe {
+        /// The role
+        name: String,
+    },
+}
+
+/// Flags of `role grant` and `role revoke`.
+#[derive(Debug, Args)]
+pub struct GrantArgs {
+    /// The role
+    role: String,
+    /// read, write, read,write or admin; write does not include read, admin includes both
+    #[arg(value_parser = parse_accesses)]
+    access: Accesses,
+    #[command(flatten)]
+    names: Names,
+}
+
+#[derive(Clone, Debug)]
+struct Accesses(Vec<Access>);
+
+fn parse_accesses(text: &str) -> Result<Accesses, &'static str> {
+    let access = |word: &str| Access::ALL.into_iter().find(|access| access.word() == word);
+    let all: Option<Vec<_>> = text.split(',').map(access).collect();
+    all.map(Accesses).ok_or("use read, write, read,write or admin")
+}
+
+impl GrantArgs {
+    fn grants(&self) -> Vec<Grant> {
+        self.access.0.iter().map(|access| self.names.grant(*access)).collect()
+    }
+}
+
+impl RoleCommand {
+    pub(crate) async fn run(self, context: &Context) -> Result<(), Error> {
+        let (auth, show) = (context.client.auth(), context.show);
+        match self {
+            Self::Create { name } => {
+                let done = format!("created role {name}");
+                let request = CreateRoleRequest { name, ..Default::default() };
+                show.answer(&auth.create_role(request).await?, |_| done.into())
+            }
+            Self::Grant(args) => show.answer(&grant(&auth, &args).await?, description),
+            Self::Revoke(args) => {
+                let (remove_grants, name) = (args.grants(), args.role);
+                let request = UpdateRoleRequest { name, remove_grants, ..Default::default() };
+                show.answer(&auth.update_role(request).await?.role.unwrap_or_default(), description)
+            }
+            Self::Delete { name } => {
+                let done = format!("deleted role {name}");
+                let request = DeleteRoleRequest { name, ..Default::default() };
+                show.answer(&auth.delete_role(request).await?, |_| done.into())
+            }
+            Self::List { prefix } => {
+                let roles = list(&auth, &prefix.unwrap_or_default()).await?;
+                show.answer(&ListRolesResponse { roles, ..Default::default() }, table)
+            }
+            Self::Describe { name } => {
+                let found = list(&auth, &name).await?.into_iter().find(|role| role.name == name);
+                show.answer(&found.ok_or_else(|| not_found("role", &name))?, description)
+            }
+        }
+    }
+}
+
+async fn grant(auth: &Auth, args: &GrantArgs) -> Result<Role, Error> {
+    let (name, grants) = (args.role.clone(), args.grants());
+    let request =
+        UpdateRoleRequest { name: name.clone(), add_grants: grants.clone(), ..Default::default() };
+    let role = match auth.update_role(request).await {
+        Err(error) if error.reason() == Some(Reason::AuthObjectNotFound) => {
+            let request = CreateRoleRequest { name, grants, ..Default::default() };
+            let created = auth.create_role(request).await?;
+            say(&format!("created role {}", args.role));
+            created.role
+        }
+        updated => updated?.role,
+    };
+    Ok(role.unwrap_or_default())
+}
+
+async fn list(auth: &Auth, prefix: &str) -> Result<Vec<Role>, Error> {
+    all_pages(async |page_token| {
+        let request = ListRolesRequest { prefix: prefix.into(), page_token, ..Default::default() };
+        auth.list_roles(request).await.map(|page| (page.roles, page.next_page_token))
+    })
+    .await
+}
+
+fn table(answer: &ListRolesResponse) -> Shown {
+    let mut table = Table::new(&["ROLE", "GRANTS"]);
+    for role in &answer.roles {
+        table.row([optional(&role.name).into(), role.grants.len().into()]);
+    }
+    table.into()
+}
+
+fn description(role: &Role) -> Shown {
+    let mut table = Table::new(&["ACCESS", "KIND", "NAME", "MATCH"]);
+    for grant in &role.grants {
+        table.row([
+            grant.access().word().into(),
+            grant.kind().word().into(),
+            if grant.name.is_empty() { "\"\"".to_owned() } else { text(&grant.name) }.into(),
+            if grant.prefix { "prefix" } else { "exact" }.into(),
+        ]);
+    }
+    table.into()
+}

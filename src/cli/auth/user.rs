@@ -1,0 +1,174 @@
+//! `quorate user`: users, their roles, and the names in certificates that identify them.
+
+use clap::{Args, Subcommand};
+
+use crate::cli::{
+    Error,
+    auth::common::{all_pages, joined, not_found},
+    output::{
+        show::Shown,
+        table::{Table, optional, time},
+    },
+    program::context::Context,
+};
+use quorate_client::Auth;
+use quorate_proto::auth::v1::{
+    CreateUserRequest, DeleteUserRequest, ListUsersRequest, ListUsersResponse, UpdateUserRequest,
+    User,
+};
+
+/// `quorate user`.
+#[derive(Debug, Subcommand)]
+pub enum UserCommand {
+    /// Create a user; then give it a token with `token create`, unless it has a certificate
+    #[command(
+        after_help = "Examples:\n  quorate user create shop/web --role shop/writer\n  quorate user create billing --role billing --uri spiffe://example.org/billing"
+    )]
+    Create {
+        /// The user; a name such as shop/web belongs to the namespace shop
+        name: String,
+        /// What it gets.
+        #[command(flatten)]
+        added: Added,
+    },
+    /// Add and remove roles and names in certificates
+    #[command(
+        after_help = "Example:\n  quorate user update shop/web --role shop/reader --remove-role shop/writer"
+    )]
+    Update {
+        /// The user
+        name: String,
+        /// What it gets.
+        #[command(flatten)]
+        added: Added,
+        /// Remove this role; repeatable
+        #[arg(long, value_name = "ROLE")]
+        remove_role: Vec<String>,
+        /// Remove this URI; repeatable
+        #[arg(long, value_name = "URI", value_parser = parse_uri)]
+        remove_uri: Vec<String>,
+        /// Remove this DNS name; repeatable
+        #[arg(long, value_name = "NAME", value_parser = parse_dns)]
+        remove_dns: Vec<String>,
+    },
+    /// Delete a user with its tokens
+    #[command(after_help = "Example:\n  quorate user delete shop/web")]
+    Delete {
+        /// The user
+        name: String,
+    },
+    /// List the users that you manage
+    #[command(after_help = "Example:\n  quorate user list shop/")]
+    List {
+        /// Only names with this prefix
+        prefix: Option<String>,
+    },
+    /// Show a user with its roles and credentials
+    #[command(after_help = "Example:\n  quorate user describe shop/web")]
+    Describe {
+        /// The user
+        name: String,
+    },
+}
+
+/// The roles and identities that a user gets.
+#[derive(Debug, Args)]
+pub struct Added {
+    /// Add this role; repeatable
+    #[arg(long)]
+    role: Vec<String>,
+    /// Accept client certificates with this URI, such as a SPIFFE id; repeatable
+    #[arg(long, value_parser = parse_uri)]
+    uri: Vec<String>,
+    /// Accept client certificates with this DNS name; repeatable
+    #[arg(long, value_name = "NAME", value_parser = parse_dns)]
+    dns: Vec<String>,
+}
+
+fn parse_uri(text: &str) -> Result<String, &'static str> {
+    let uri = text.contains(':').then(|| text.to_owned());
+    uri.ok_or("it is not a URI such as spiffe://example.org/billing; for a DNS name use --dns")
+}
+
+fn parse_dns(text: &str) -> Result<String, &'static str> {
+    let name = (!text.contains([':', '/'])).then(|| text.to_ascii_lowercase());
+    name.ok_or("it is not a DNS name such as billing.example.org; for a URI use --uri")
+}
+
+impl UserCommand {
+    pub(crate) async fn run(self, context: &Context) -> Result<(), Error> {
+        let (auth, show) = (context.client.auth(), context.show);
+        match self {
+            Self::Create { name, added: Added { role: roles, uri, dns } } => {
+                let (done, identities) = (format!("created user {name}"), [uri, dns].concat());
+                let request = CreateUserRequest { name, roles, identities, ..Default::default() };
+                show.answer(&auth.create_user(request).await?, |_| done.into())
+            }
+            Self::Update { name, added, remove_role, remove_uri, remove_dns } => {
+                let request = UpdateUserRequest {
+                    name,
+                    add_roles: added.role,
+                    remove_roles: remove_role,
+                    add_identities: [added.uri, added.dns].concat(),
+                    remove_identities: [remove_uri, remove_dns].concat(),
+                    request_id: String::new(),
+                };
+                let answer = auth.update_user(request).await?;
+                show.answer(&answer, |answer| table(answer.user.as_slice()))
+            }
+            Self::Delete { name } => {
+                let done = format!("deleted user {name}");
+                let request = DeleteUserRequest { name, ..Default::default() };
+                show.answer(&auth.delete_user(request).await?, |_| done.into())
+            }
+            Self::List { prefix } => {
+                let users = list(&auth, &prefix.unwrap_or_default()).await?;
+                let answer = ListUsersResponse { users, ..Default::default() };
+                show.answer(&answer, |answer| table(&answer.users))
+            }
+            Self::Describe { name } => show.answer(&find(&auth, &name).await?, description),
+        }
+    }
+}
+
+pub(super) async fn list(auth: &Auth, prefix: &str) -> Result<Vec<User>, Error> {
+    all_pages(async |page_token| {
+        let request = ListUsersRequest { prefix: prefix.into(), page_token, ..Default::default() };
+        auth.list_users(request).await.map(|page| (page.users, page.next_page_token))
+    })
+    .await
+}
+
+pub(super) async fn find(auth: &Auth, name: &str) -> Result<User, Error> {
+    let found = list(auth, name).await?.into_iter().find(|user| user.name == name);
+    found.ok_or_else(|| not_found("user", name))
+}
+
+fn table(users: &[User]) -> Shown {
+    let mut table = Table::new(&["USER", "ROLES", "TOKENS", "CERTIFICATES"]);
+    for user in users {
+        table.row([
+            optional(&user.name).into(),
+            joined(&user.roles).into(),
+            user.tokens.len().into(),
+            joined(&user.identities).into(),
+        ]);
+    }
+    table.into()
+}
+
+fn description(user: &User) -> Shown {
+    let mut table = Table::new(&["FIELD", "VALUE"]);
+    table.row(["user".into(), optional(&user.name).into()]);
+    for role in &user.roles {
+        table.row(["role".into(), optional(role).into()]);
+    }
+    for identity in &user.identities {
+        table.row(["certificate".into(), optional(identity).into()]);
+    }
+    for token in &user.tokens {
+        let text = format!("{}, until {}", token.token_id, time(token.expire_time.as_ref()));
+        table.row(["token".into(), text.into()]);
+    }
+    table.into()
+}
