@@ -14,7 +14,8 @@ use crate::{
 };
 
 /// The services that clients find on a node.
-const CLIENT_SERVICES: [&str; 10] = [
+const CLIENT_SERVICES: [&str; 11] = [
+    "quorate.auth.v1.AuthService",
     "quorate.cluster.v1.ClusterService",
     "quorate.config.v1.ConfigService",
     "quorate.discovery.v1.DiscoveryService",

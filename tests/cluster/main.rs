@@ -12,6 +12,7 @@ mod leader_hint;
 mod live;
 mod load;
 mod operations;
+mod permissions;
 mod ports;
 mod services;
 mod skip;

@@ -112,6 +112,7 @@ const TABLES: &[(&str, &str)] = &[
     ("benches/resilience/README.md", "Comparison with other libraries"),
     ("docs/reference/feature-comparison.md", "Features"),
     ("docs/internals/found-bugs.md", "Faults and their tests"),
+    ("docs/internals/permission-tests.md", "Known leaks"),
 ];
 
 #[test]

@@ -17,7 +17,7 @@ use tempfile::TempDir;
 use tokio::{net::TcpStream, time::timeout};
 use tonic::{Code, Status};
 
-use protos::{Protos, Rpc};
+use protos::{Protos, Rpc, TOKEN};
 use quorate_server::{Config, Scope, Server};
 
 #[global_allocator]
@@ -126,8 +126,10 @@ impl Node {
         read: usize,
     ) -> Result<(Status, usize), h2::Error> {
         let listener = if rpc.name.starts_with("raft/") { &self.peer } else { &self.client };
+        let token = if rpc.name.starts_with("auth/") { TOKEN } else { "" };
         let head = http::Request::post(format!("http://node{}", rpc.path))
             .header("content-type", "application/grpc")
+            .header("authorization", format!("Bearer {token}").trim_end())
             .body(())
             .expect("it is well formed");
         let (answer, mut body) = listener.clone().ready().await?.send_request(head, false)?;
@@ -213,6 +215,11 @@ async fn the_worst_requests_of_each_rpc_take_a_bounded_multiple_of_their_size() 
     }
     node.server.stop(Scope::Cluster).await;
     let mut node = Node { calls: node.calls, faults: node.faults, ..start().await };
+    // Without an administrator, the other calls of its service would be refused unread.
+    let init = protos.rpcs.iter().find(|rpc| rpc.name == "auth/Init").expect("it is an RPC");
+    let first = cases.iter().find(|case| case.rpc == init.name).expect("it has a case");
+    let status = node.measure(init, "", &node.encode(&protos, init, first, 1), 1).await;
+    assert_eq!(status.code(), Code::Ok, "{status}");
     for rpc in &protos.rpcs {
         let Some(case) = cases.iter().find(|case| case.rpc == rpc.name) else {
             node.faults.push(format!("{} needs a line in cases.txt", rpc.name));

@@ -22,6 +22,9 @@ const ELEMENTS: &[usize] = &[2_000, 16_000, 32_000, 65_000, 131_000, 2_000_000];
 /// Lengths of texts and bytes: just below the limits of keys and of values, and the largest.
 const LENGTHS: &[usize] = &[8_000, 1_048_000, LARGEST];
 
+/// The token of the administrator.
+pub(crate) const TOKEN: &str = "qt_of-the-administrator";
+
 /// A field number that no message has.
 const UNKNOWN: u32 = 2_000;
 
@@ -166,6 +169,9 @@ impl Protos {
             }
             Value::Object(_) => {
                 bytes.extend(delimited(number, &self.encode(field.type_name(), value)));
+            }
+            Value::String(text) if text == "$secret" => {
+                bytes.extend(delimited(number, &quorate_net::token_sha256(TOKEN.as_bytes())));
             }
             Value::String(text) => bytes.extend(delimited(number, expanded(text).as_bytes())),
             _ => {

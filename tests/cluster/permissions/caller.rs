@@ -1,0 +1,250 @@
+//! Calls any RPC by its name, such as `kv/Put`, with a request in protobuf's text format, and keeps
+//! everything that the node sends back.
+
+use std::{collections::BTreeMap, sync::LazyLock};
+
+use bytes::{Buf as _, Bytes};
+use prost::Message as _;
+use prost_reflect::{DescriptorPool, DynamicMessage, MethodDescriptor, SerializeOptions};
+use serde_json::Value;
+use tokio::{
+    sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel},
+    time::timeout,
+};
+use tokio_stream::wrappers::UnboundedReceiverStream;
+use tokio_util::task::AbortOnDropHandle;
+use tonic::{
+    Request, Status,
+    client::Grpc,
+    codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
+    transport::Channel,
+};
+use tonic_types::StatusExt as _;
+
+use crate::LIMIT;
+
+/// The RPCs of both listeners, by name.
+pub(super) static RPCS: LazyLock<BTreeMap<String, MethodDescriptor>> = LazyLock::new(|| {
+    let mut pool = DescriptorPool::decode(quorate_proto::DESCRIPTORS).expect("they are generated");
+    for set in [quorate_health::pb::DESCRIPTORS, tonic_reflection::pb::v1::FILE_DESCRIPTOR_SET] {
+        pool.decode_file_descriptor_set(set).expect("they are generated");
+    }
+    let methods = pool.services().flat_map(|service| service.methods().collect::<Vec<_>>());
+    methods.map(|it| (format!("{}/{}", area(it.full_name()), it.name()), it)).collect()
+});
+
+/// The `kv` of `quorate.kv.v1.PutRequest`.
+pub(super) fn area(full_name: &str) -> &str {
+    full_name.split('.').nth(1).expect("it is in a package")
+}
+
+pub(super) fn parse(rpc: &str, text: &str) -> DynamicMessage {
+    let request = DynamicMessage::parse_text_format(RPCS.get(rpc).expect(rpc).input(), text);
+    request.unwrap_or_else(|error| panic!("{rpc} {text}: {error}"))
+}
+
+/// What a node has sent in one call.
+#[derive(Debug, Default)]
+pub(super) struct Answer {
+    /// The responses as JSON.
+    pub(super) messages: Vec<Value>,
+    /// The headers, the encoded responses, the trailers and the status with its details.
+    pub(super) wire: String,
+    /// The message and the metadata of an error.
+    pub(super) error: String,
+    /// `OK`, the reason of an error, or its code; empty while the call is open.
+    pub(super) reason: String,
+}
+
+enum Part {
+    Metadata(String),
+    Message(Bytes),
+    End(Status),
+}
+
+/// A call in flight. Dropping it cancels the call.
+pub(super) struct Call {
+    pub(super) rpc: String,
+    pub(super) answer: Answer,
+    requests: Option<UnboundedSender<DynamicMessage>>,
+    parts: UnboundedReceiver<Part>,
+    _task: AbortOnDropHandle<()>,
+}
+
+impl Call {
+    /// Sends another request, if the RPC takes a stream of them.
+    pub(super) fn send(&self, text: &str) {
+        // The call may have ended.
+        let _sent = self.requests.as_ref().map(|requests| requests.send(parse(&self.rpc, text)));
+    }
+
+    /// Receives until `is_enough` holds or the call has ended.
+    pub(super) async fn until(&mut self, is_enough: impl Fn(&Answer) -> bool) -> &Answer {
+        let answer = &mut self.answer;
+        while answer.reason.is_empty() && !is_enough(answer) {
+            let Ok(part) = timeout(LIMIT, self.parts.recv()).await else {
+                panic!("{} is still open: {answer:?}", self.rpc);
+            };
+            match part.expect("the task sends the end") {
+                Part::Metadata(text) => answer.wire += &text,
+                Part::Message(bytes) => {
+                    answer.wire += &String::from_utf8_lossy(&bytes);
+                    let message = DynamicMessage::decode(RPCS[&self.rpc].output(), bytes);
+                    answer.messages.push(json(&message.expect("it fits the proto")));
+                }
+                Part::End(status) => {
+                    let details = String::from_utf8_lossy(status.details());
+                    answer.wire += &format!("{}{details}{:?}", status.message(), status.metadata());
+                    let info = status.get_details_error_info();
+                    let metadata: BTreeMap<_, _> =
+                        info.iter().flat_map(|it| &it.metadata).collect();
+                    answer.error = format!("{} {metadata:?}", status.message());
+                    let code = || format!("{:?}", status.code()).to_uppercase();
+                    answer.reason = info.map_or_else(code, |info| info.reason);
+                }
+            }
+        }
+        answer
+    }
+}
+
+fn json(message: &DynamicMessage) -> Value {
+    let options =
+        SerializeOptions::new().use_proto_field_name(true).stringify_64_bit_integers(false);
+    message.serialize_with_options(serde_json::value::Serializer, &options).expect("it is valid")
+}
+
+/// A connection to one node, and a credential.
+#[derive(Clone)]
+pub(super) struct Caller {
+    channel: Channel,
+    pub(super) token: Option<String>,
+}
+
+impl Caller {
+    /// A caller without a credential.
+    pub(super) fn new(endpoint: &str) -> Self {
+        let endpoint = Channel::from_shared(format!("http://{endpoint}")).expect("an address");
+        Self { channel: endpoint.connect_lazy(), token: None }
+    }
+
+    /// The same credential at another node.
+    pub(super) fn at(&self, endpoint: &str) -> Self {
+        Self { token: self.token.clone(), ..Self::new(endpoint) }
+    }
+
+    /// Another credential on the same connection, so that a node cannot keep one for a connection.
+    pub(super) fn with(&self, token: Option<&str>) -> Self {
+        Self { channel: self.channel.clone(), token: token.map(str::to_owned) }
+    }
+
+    /// Starts a call. A stream of requests stays open.
+    pub(super) fn open(&self, rpc: &str, request: DynamicMessage) -> Call {
+        let method = &RPCS[rpc];
+        let (requests, queue) = unbounded_channel();
+        requests.send(request).expect("the receiver is here");
+        let mut request = Request::new(UnboundedReceiverStream::new(queue));
+        if let Some(token) = &self.token {
+            let header = format!("Bearer {token}").trim_end().parse().expect("a token is ASCII");
+            request.metadata_mut().insert("authorization", header);
+        }
+        let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
+        let mut grpc = Grpc::new(self.channel.clone());
+        let (sender, parts) = unbounded_channel();
+        let task = tokio::spawn(async move {
+            let send = |part| drop(sender.send(part));
+            let called = async {
+                grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
+                let response = grpc.streaming(request, path.parse().expect("a path"), Raw).await?;
+                send(Part::Metadata(format!("{:?}", response.metadata())));
+                let mut responses = response.into_inner();
+                while let Some(bytes) = responses.message().await? {
+                    send(Part::Message(bytes));
+                }
+                send(Part::Metadata(format!("{:?}", responses.trailers().await?)));
+                Ok::<_, Status>(())
+            };
+            send(Part::End(called.await.err().unwrap_or_else(|| Status::ok(""))));
+        });
+        Call {
+            rpc: rpc.to_owned(),
+            answer: Answer::default(),
+            requests: method.is_client_streaming().then_some(requests),
+            parts,
+            _task: AbortOnDropHandle::new(task),
+        }
+    }
+
+    /// Makes a call. A stream without an end is `OK` once it has sent everything that exists.
+    pub(super) async fn send(&self, rpc: &str, request: DynamicMessage) -> Answer {
+        let is_endless = rpc != "sql/Execute" || request.to_text_format().contains("EMIT CHANGES");
+        let mut call = self.open(rpc, request);
+        call.requests = None;
+        let has_caught_up = |last: &Value| {
+            ["election/Observe", "health/Watch"].contains(&rpc)
+                || last["caught_up"] == true
+                || is_endless && last["progress"]["caught_up"] == true
+        };
+        if call.until(|it| it.messages.last().is_some_and(has_caught_up)).await.reason.is_empty() {
+            call.answer.reason = "OK".to_owned();
+        }
+        call.answer
+    }
+
+    pub(super) async fn call(&self, rpc: &str, text: &str) -> Answer {
+        self.send(rpc, parse(rpc, text)).await
+    }
+
+    /// Makes a call that must end with this reason.
+    pub(super) async fn gets(&self, reason: &str, rpc: &str, text: &str) -> Answer {
+        let answer = self.call(rpc, text).await;
+        assert_eq!(answer.reason, reason, "{rpc} {text}: {answer:?}");
+        answer
+    }
+
+    /// The first response of a call that must succeed.
+    pub(super) async fn ok(&self, rpc: &str, text: &str) -> Value {
+        self.gets("OK", rpc, text).await.messages.into_iter().next().unwrap_or_default()
+    }
+
+    pub(super) async fn is_denied(&self, rpc: &str, text: &str) {
+        let answer = self.gets("PERMISSION_DENIED", rpc, text).await;
+        assert!(answer.messages.is_empty(), "{rpc} {text}: {answer:?}");
+    }
+}
+
+/// Leaves responses encoded, so that a field that the proto lacks is searched too.
+struct Raw;
+
+impl Codec for Raw {
+    type Encode = DynamicMessage;
+    type Decode = Bytes;
+    type Encoder = Self;
+    type Decoder = Self;
+
+    fn encoder(&mut self) -> Self {
+        Self
+    }
+
+    fn decoder(&mut self) -> Self {
+        Self
+    }
+}
+
+impl Encoder for Raw {
+    type Item = DynamicMessage;
+    type Error = Status;
+
+    fn encode(&mut self, item: DynamicMessage, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        item.encode(buffer).map_err(|error| Status::internal(error.to_string()))
+    }
+}
+
+impl Decoder for Raw {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
+        Ok(Some(buffer.copy_to_bytes(buffer.remaining())))
+    }
+}
