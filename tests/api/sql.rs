@@ -1,5 +1,7 @@
 //! Tests of interactive SQL: the service, the client, and scripts of `quorate sql`.
 
+mod permissions;
+
 use quorate::{
     client::{Append, Client, Error, Reason, SqlResult},
     pb::{

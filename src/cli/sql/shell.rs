@@ -134,32 +134,42 @@ fn is_word(c: char) -> bool {
 impl Completer for Names {
     type Candidate = String;
 
-    /// Offers names, or else keywords. Columns are those of the sources in the statement, if it
-    /// has any yet.
     fn complete(
         &self,
         line: &str,
         end: usize,
         _: &rustyline::Context<'_>,
     ) -> rustyline::Result<(usize, Vec<String>)> {
-        let before = line[..end].trim_end_matches(is_word);
-        let typed = &line[before.len()..end];
+        Ok(self.candidates(line, end))
+    }
+}
+
+impl Names {
+    /// Offers names, or else keywords, with the place at which they start. Columns are those of the
+    /// sources in the statement, if it has any yet.
+    fn candidates(&self, line: &str, end: usize) -> (usize, Vec<String>) {
+        let is_quoted = line[..end].matches('`').count() % 2 == 1;
+        let (before, typed) = match line[..end].rsplit_once('`') {
+            Some(parts) if is_quoted => parts,
+            _ => line[..end].split_at(line[..end].trim_end_matches(is_word).len()),
+        };
         let previous = before.trim_end().rsplit(|c| !is_word(c)).next().unwrap_or_default();
         let wants_object = ["FROM", "JOIN", "TABLE", "DESCRIBE", "SOURCE", "VIEW", "QUERY"]
             .contains(&previous.to_uppercase().as_str());
-        let is_used = |of: &&Definition| line.split(|c| !is_word(c)).any(|word| word == of.name);
+        let words = || line.split(|c| !is_word(c)).chain(line.split('`'));
+        let is_used = |of: &&Definition| words().any(|word| word == of.name);
         let uses_none = !self.0.iter().any(|of| is_used(&of));
         let sources = self.0.iter().filter(|of| !wants_object && (uses_none || is_used(of)));
         let columns = sources.flat_map(|of| &of.columns).map(|column| &column.name);
         let names = self.0.iter().map(|of| &of.name).chain(columns);
         let mut found: BTreeSet<String> = names
             .filter(|name| name.starts_with(typed) && !name.contains(char::is_control))
-            .map(|name| match name.chars().all(is_word) || before.ends_with('`') {
+            .map(|name| match name.chars().all(is_word) && !is_quoted {
                 true => name.clone(),
                 false => format!("`{}`", name.replace('`', "``")),
             })
             .collect();
-        if found.is_empty() {
+        if found.is_empty() && !is_quoted {
             let upper = typed.to_uppercase();
             let cased =
                 |word: &str| if typed == upper { word.to_owned() } else { word.to_lowercase() };
@@ -167,7 +177,7 @@ impl Completer for Names {
                 Catalog::words().into_iter().filter(|word| word.starts_with(&upper)).map(cased),
             );
         }
-        Ok((before.len(), found.into_iter().collect()))
+        (before.len(), found.into_iter().collect())
     }
 }
 
@@ -187,3 +197,16 @@ impl Hinter for Names {
 impl Highlighter for Names {}
 
 impl Helper for Names {}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_in_a_namespace_is_completed_with_its_backticks() {
+        let names = Names(vec![Definition { name: "shop/orders".into(), ..Default::default() }]);
+        for line in ["DESCRIBE sh", "DESCRIBE `sh", "DESCRIBE `shop/or"] {
+            assert_eq!(names.candidates(line, line.len()), (9, vec!["`shop/orders`".to_owned()]));
+        }
+    }
+}

@@ -18,6 +18,8 @@ pub struct SqlError {
     pub column: u32,
     /// What was found and what was expected, with a suggestion if there is one.
     pub message: String,
+    /// The source or view that the catalog lacks, if that is the error.
+    pub missing: Option<Box<str>>,
 }
 
 impl SqlError {
@@ -26,12 +28,17 @@ impl SqlError {
             line: span.start.line as u32,
             column: span.start.column as u32,
             message: message.into(),
+            missing: None,
         }
     }
 
     /// Supplies the position if there is none: `sqlparser` has no span for some nodes.
     pub(crate) fn or_at(self, span: Span) -> Self {
-        if self.line == 0 { Self::at(span, self.message) } else { self }
+        if self.line == 0 {
+            Self { missing: self.missing, ..Self::at(span, self.message) }
+        } else {
+            self
+        }
     }
 }
 

@@ -18,6 +18,7 @@ pub struct Query {
     /// Set for a query without EMIT CHANGES.
     pub(crate) table: Option<Table>,
     pub(crate) definitions: Vec<String>,
+    pub(crate) uses: Vec<String>,
 }
 
 /// How the final result of a query is presented.
@@ -47,15 +48,12 @@ impl Query {
 
     /// The events that the query reads, without duplicates.
     pub fn selections(&self) -> Vec<Selection> {
-        let mut selections = Vec::new();
-        for plan in self.plan.operators() {
-            if let Step::Scan { source, .. } = &plan.step
-                && !selections.contains(&source.selection)
-            {
-                selections.push(source.selection.clone());
-            }
-        }
-        selections
+        self.plan.selections()
+    }
+
+    /// The names of the sources and views that the query uses, directly or not.
+    pub fn uses(&self) -> &[String] {
+        &self.uses
     }
 
     /// The CREATE statements of the sources and views that the query uses, in an order in which they can be defined.
@@ -72,6 +70,21 @@ pub(crate) struct Plan {
     pub(crate) columns: Vec<Column>,
     /// Whether rows can be retracted.
     pub(crate) updating: bool,
+}
+
+impl Plan {
+    /// The events that its scans read, without duplicates.
+    pub(crate) fn selections(&self) -> Vec<Selection> {
+        let mut selections = Vec::new();
+        for plan in self.operators() {
+            if let Step::Scan { source, .. } = &plan.step
+                && !selections.contains(&source.selection)
+            {
+                selections.push(source.selection.clone());
+            }
+        }
+        selections
+    }
 }
 
 #[derive(Clone, Debug, PartialEq)]

@@ -26,7 +26,7 @@ pub struct Definitions {
 }
 
 impl Definitions {
-    /// Reads all definitions, at most 4 MiB.
+    /// Reads the definitions that the view's viewer may read, at most 4 MiB.
     ///
     /// # Errors
     /// If the store cannot be read.
@@ -78,12 +78,21 @@ impl Definitions {
     /// # Errors
     /// If it is wrong, or longer than 64 KiB.
     pub fn statement(&self, sql: &str) -> Result<Statement, Refusal> {
+        Self::check_length(sql)?;
+        self.catalog.statement(sql).map_err(invalid_sql)
+    }
+
+    /// Checks the length of a statement.
+    ///
+    /// # Errors
+    /// If it is longer than 64 KiB.
+    pub fn check_length(sql: &str) -> Result<(), Refusal> {
         if sql.len() > SQL_BYTES_MAX {
             let message = format!("`sql` has {} bytes; the limit is {SQL_BYTES_MAX}", sql.len());
             let refusal = refusal(Reason::TooLarge, message);
             return Err(refusal.with("bytes", sql.len()).with("limit", SQL_BYTES_MAX));
         }
-        self.catalog.statement(sql).map_err(invalid_sql)
+        Ok(())
     }
 
     /// The command for the `statement` that `sql` contains; `None` if it changes nothing.
@@ -98,7 +107,7 @@ impl Definitions {
     ) -> Result<Option<Op>, Refusal> {
         let request_id = request_id.to_owned();
         let op = match statement {
-            Statement::Create { object, name, if_not_exists, columns, uses } => {
+            Statement::Create { object, name, if_not_exists, columns, uses, .. } => {
                 let create = self.create(sql, *object, name, columns, uses);
                 let if_not_exists = *if_not_exists;
                 Op::CreateDefinition(CreateDefinition { if_not_exists, request_id, ..create })

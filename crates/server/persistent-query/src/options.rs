@@ -59,7 +59,7 @@ pub(crate) fn parse(
 pub(crate) fn error_at(sql: &str, key: &str, message: String) -> SqlError {
     let before = &sql[..sql.find(&format!("'{key}'")).unwrap_or(0)];
     let column = before.chars().rev().take_while(|&c| c != '\n').count() as u32 + 1;
-    SqlError { line: before.split('\n').count() as u32, column, message }
+    SqlError { line: before.split('\n').count() as u32, column, message, missing: None }
 }
 
 /// The limits of a query. Unless it is set, that of the memory grows with that of the state.

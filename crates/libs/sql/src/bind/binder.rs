@@ -10,7 +10,7 @@ use sqlparser::tokenizer::Span;
 use super::relation::{Budget, Name, Relation, unknown};
 use super::select::{Ordered, limited, select};
 use super::{from, source};
-use crate::error::{Result, fail};
+use crate::error::{Result, SqlError, fail};
 use crate::expr::position;
 use crate::pace::Pace;
 use crate::parse::MAX_TOKENS;
@@ -91,7 +91,7 @@ impl<'a> Binder<'a> {
         }
         let definitions =
             self.used.iter().map(|(name, _)| self.definitions[name].clone()).collect();
-        Ok(plan::Query { plan, columns, table, definitions })
+        Ok(plan::Query { plan, columns, table, definitions, uses: self.uses() })
     }
 
     fn nested<T>(&mut self, span: Span, bind: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
@@ -127,7 +127,9 @@ impl<'a> Binder<'a> {
         }
         let Some(text) = self.definitions.get(&name.value) else {
             let names = self.with.iter().map(|(name, _)| name).chain(self.definitions.keys());
-            return unknown("source or view", name, names.map(String::as_str));
+            let missing = Some(name.value.as_str().into());
+            return unknown("source or view", name, names.map(String::as_str))
+                .map_err(|error| SqlError { missing, ..error });
         };
         let with = std::mem::take(&mut self.with);
         let rank = self.rank.take();
@@ -142,8 +144,10 @@ impl<'a> Binder<'a> {
             }
         });
         // Positions in the text of a definition mean nothing in this statement.
-        let relation = relation
-            .or_else(|error| fail(name.span, format!("in `{}`: {}", name.value, error.message)))?;
+        let relation = relation.map_err(|SqlError { message, missing, .. }| SqlError {
+            missing,
+            ..SqlError::at(name.span, format!("in `{}`: {message}", name.value))
+        })?;
         self.rank = self.rank.map(|_| name.span).or(rank);
         self.with = with;
         self.used.push((name.value.clone(), relation.clone()));

@@ -11,6 +11,7 @@ use crate::pace::Pace;
 use crate::parse::statement::{Definition, Object, Options, Syntax, parse};
 use crate::parse::{KEYWORDS, RESERVED};
 use crate::plan::Query;
+use crate::source::Selection;
 use crate::value::Column;
 
 /// A checked statement. Whether the name that it creates, drops or shows exists is not checked.
@@ -28,6 +29,8 @@ pub enum Statement {
         columns: Vec<Column>,
         /// The sources and views that it reads, directly or not.
         uses: Vec<String>,
+        /// The events behind it.
+        selections: Vec<Selection>,
     },
     /// `[CREATE QUERY [IF NOT EXISTS] name [WITH (..)] AS] INSERT INTO STREAM 's' SELECT ..`.
     Insert {
@@ -121,16 +124,20 @@ impl Catalog {
             |options: Options| options.into_iter().map(|(a, b)| (a.value, b.value)).collect();
         let (syntax, size) = parse(sql)?;
         Ok(match syntax {
-            Syntax::Create { alias, if_not_exists, definition } => Statement::Create {
-                object: match definition {
-                    Definition::Source(..) => Object::Source,
-                    Definition::View(_) => Object::View,
-                },
-                columns: binder.create(&alias, &definition, size)?.columns(),
-                name: alias.name.value,
-                if_not_exists,
-                uses: binder.uses(),
-            },
+            Syntax::Create { alias, if_not_exists, definition } => {
+                let relation = binder.create(&alias, &definition, size)?;
+                Statement::Create {
+                    object: match definition {
+                        Definition::Source(..) => Object::Source,
+                        Definition::View(_) => Object::View,
+                    },
+                    columns: relation.columns(),
+                    name: alias.name.value,
+                    if_not_exists,
+                    uses: binder.uses(),
+                    selections: relation.plan.selections(),
+                }
+            }
             Syntax::Insert { name, if_not_exists, stream, options, query } => {
                 let query = binder.outermost(&query, true)?;
                 let options = texts(options);

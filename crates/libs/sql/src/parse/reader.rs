@@ -117,7 +117,9 @@ impl<'a> Reader<'a> {
         let mut hint = near(&found);
         // A misspelt keyword is often a valid alias, so that the error shows one token later.
         let before = self.parser.get_current_token().to_string();
-        if hint.is_empty() && !near(&before).is_empty() {
+        if found == "/" && matches!(self.parser.get_current_token().token, Token::Word(_)) {
+            hint = "; write a name with a slash in backticks".into();
+        } else if hint.is_empty() && !near(&before).is_empty() {
             hint = format!(" after `{before}`{}", near(&before));
         }
         let found = if *self.peek(0) == Token::EOF { END.into() } else { format!("`{found}`") };

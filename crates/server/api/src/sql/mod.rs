@@ -3,6 +3,7 @@
 //! The node's persistent queries share the threads and read the same input.
 
 mod execute;
+mod grants;
 mod input;
 mod interactive;
 pub(crate) mod pool;

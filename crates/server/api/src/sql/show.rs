@@ -1,12 +1,12 @@
 //! The results of SHOW and DESCRIBE.
 
-use quorate_persistent_query::{Definitions, invalid_sql};
+use quorate_persistent_query::Definitions;
 use quorate_proto::{
     command::v1::Refusal,
     sql::v1::{self as pb, ObjectKind, execute_response::Part},
 };
 use quorate_replica::from_store_error;
-use quorate_sql::{Column, Row, Type, Value, write_row};
+use quorate_sql::{Column, Row, SqlError, Type, Value, write_row};
 use quorate_state_machine::{View, definition_not_found};
 
 /// The most rows in one response. A row has at most about the size of a statement.
@@ -48,14 +48,18 @@ pub(crate) fn create(definitions: &Definitions, name: &str) -> Result<Vec<Part>,
 }
 
 /// DESCRIBE.
-pub(crate) fn describe(definitions: &Definitions, name: &str) -> Result<Vec<Part>, Refusal> {
+pub(crate) fn describe(
+    definitions: &Definitions,
+    name: &str,
+    refuse: impl FnOnce(SqlError) -> Refusal,
+) -> Result<Vec<Part>, Refusal> {
     let header = ["name", "type", "remark"].map(|name| (name, Type::String));
     let row = |cells: [&str; 3]| cells.map(text).to_vec();
     let found = find(definitions, name)?;
     if found.kind() == ObjectKind::Query {
         return Ok(table(&header, found.columns.iter().map(|of| row([&of.name, &of.r#type, ""]))));
     }
-    let columns = definitions.catalog().describe(name).map_err(invalid_sql)?;
+    let columns = definitions.catalog().describe(name).map_err(refuse)?;
     let rows = columns.iter().map(|(of, remark)| row([&of.name, &of.ty.to_string(), remark]));
     Ok(table(&header, rows))
 }

@@ -15,6 +15,8 @@ SELECT CASE WHEN k THEN 1 FROM a;
 --| line 1, column 27: expected END, found `FROM`
 SELECT "k" FROM a;
 --| line 1, column 8: expected a 'string' or a `name`, found double quotes
+DESCRIBE shop/orders;
+--| line 1, column 14: expected the end of the statement, found `/`; write a name with a slash in backticks
 SELECT * FROM a JOIN b;
 --| line 1, column 23: expected ON or USING, found the end of the statement
 CREATE TABLE t (k INT);

@@ -1,0 +1,38 @@
+//! The grants that a statement needs beyond those of its command.
+//!
+//! A statement is planned against the definitions that its caller may read. So no error or hint can
+//! name another one, and a forbidden name is denied in the same way whether it exists or not.
+
+use std::borrow::Cow;
+
+use quorate_proto::auth::v1::{Access, Kind};
+use quorate_sql::{Selection, Statement};
+use quorate_state_machine::{Names, Wanted};
+
+/// What the caller must be allowed to read. For a SELECT, this holds as long as it runs.
+pub(super) fn of_statement(statement: &Statement) -> Vec<Wanted<'static>> {
+    match statement {
+        Statement::Select(query) | Statement::Explain(query) => {
+            let definitions = query.uses().iter().map(|name| of_definition(name));
+            definitions.chain(query.selections().iter().map(of_events)).collect()
+        }
+        Statement::Create { selections, .. } => selections.iter().map(of_events).collect(),
+        Statement::ShowCreate(name) | Statement::Describe(name) => vec![of_definition(name)],
+        // A list is filtered, and the command of a change declares the rest.
+        Statement::Show(_)
+        | Statement::Insert { .. }
+        | Statement::Drop { .. }
+        | Statement::Pause(_)
+        | Statement::Resume { .. } => Vec::new(),
+    }
+}
+
+pub(super) fn of_definition(name: &str) -> Wanted<'static> {
+    Wanted::new(Access::Read, Kind::Sql, Names::exact(name)).into_owned()
+}
+
+fn of_events(selection: &Selection) -> Wanted<'static> {
+    let name = Cow::Owned(selection.stream.clone().into_bytes());
+    let names = if selection.prefix { Names::Prefix(name) } else { Names::Exact(name) };
+    Wanted::new(Access::Read, Kind::Stream, names)
+}
