@@ -18,7 +18,7 @@ const LOGIN_BYTES_MAX: u64 = 64 << 10;
 /// Flags of `web`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  quorate web --endpoints 10.0.0.1:7401 --tls-ca ca.pem\n  quorate web --listen 0.0.0.0:7400 --name ops.example.com --cert page.pem --key page-key.pem --login-file login\n\nOff loopback the page requires --cert and --key, and --login-file or --client-ca. The --tls-* options are for the connections to the nodes."
+    after_help = "Examples:\n  quorate web --endpoints 10.0.0.1:7401 --tls-ca ca.pem\n  quorate web --listen 0.0.0.0:7400 --name ops.example.com --cert page.pem --key page-key.pem --login-file login\n\nOff loopback the page requires --cert and --key, and --login-file or --client-ca. The --tls-* options are for the connections to the nodes. Viewers enter their own tokens; the page lends them no rights."
 )]
 pub struct WebArgs {
     /// Address of the page

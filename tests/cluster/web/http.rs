@@ -76,6 +76,22 @@ impl Page {
 }
 
 impl Response {
+    /// Reads a stream up to the first line that contains `words`, and returns what it has read.
+    pub(super) async fn until(&mut self, words: &str) -> String {
+        let mut text = String::new();
+        let found = async {
+            loop {
+                let start = text.len();
+                assert!(self.body.read_line(&mut text).await.expect("text") > 0, "no {words}");
+                if text[start..].contains(words) {
+                    return;
+                }
+            }
+        };
+        timeout(LIMIT, found).await.expect(words);
+        text
+    }
+
     pub(super) async fn bytes(mut self) -> Vec<u8> {
         let mut bytes = Vec::new();
         timeout(LIMIT, self.body.read_to_end(&mut bytes)).await.expect("in time").expect("a body");

@@ -3,3 +3,4 @@
 mod access;
 mod http;
 mod lab;
+mod permissions;

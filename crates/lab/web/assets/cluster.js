@@ -1,16 +1,18 @@
 // `<q-cluster>`: the live cluster, or a recording from a file in its place.
 
 import { parseLines } from './api.js';
-import { download, fileButton, fill, h, set } from './dom.js';
+import { download, fileButton, fill, h, set, text } from './dom.js';
 import { Lab } from './lab.js';
 import './stage.js';
 
 const MAX_FILE_MIB = 64;
 
+const LOST = 'The server of this page does not answer. This is the last known state.';
+
 class Cluster extends HTMLElement {
   #live = h('q-stage');
   #lab = new Lab(this.#live);
-  #lost = h('p', { class: 'notice bad', hidden: true }, 'The server of this page does not answer. This is the last known state.');
+  #lost = h('p', { class: 'notice bad', hidden: true });
   #file = h('div', { class: 'stack', hidden: true });
   #open = fileButton('Open…', MAX_FILE_MIB, (content, name) => this.#showFile(content, name));
 
@@ -31,9 +33,9 @@ class Cluster extends HTMLElement {
     if (allowed) this.#lab.readLoad();
   }
 
-  /** Marks the picture as current or outdated. */
-  showConnection(live) {
-    set(this.#lost, { hidden: live });
+  /** Marks the picture as current or outdated. `denial` is the Error that keeps the viewer out, if any. */
+  showConnection(live, denial) {
+    set(text(this.#lost, denial ? `You may not see the cluster: ${denial.message}` : LOST), { hidden: live });
     set(this.#live, { 'data-stale': !live });
   }
 

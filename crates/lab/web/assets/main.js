@@ -34,10 +34,10 @@ async function configure() {
   route();
 }
 
-function showConnection(live) {
+function showConnection(live, denial) {
   set(find('#connection'), { 'data-state': live ? 'live' : 'lost', class: `badge ${live ? 'good' : 'bad'}` });
-  text(find('#connection'), live ? 'Connected' : 'Reconnecting');
-  cluster.showConnection(live);
+  text(find('#connection'), live ? 'Connected' : denial ? 'No access' : 'Reconnecting');
+  cluster.showConnection(live, denial);
 }
 
 let disconnect;
@@ -51,7 +51,7 @@ function connect() {
     showConnection(true);
     cluster.receive(events);
   };
-  disconnect = follow(receive, () => showConnection(false));
+  disconnect = follow(receive, (denial) => showConnection(false, denial));
 }
 
 /** Sets `auto`, `light` or `dark`; without an argument, the theme of the last visit. */

@@ -106,7 +106,7 @@ impl Access {
         let host = header("host").unwrap_or_default();
         if !self.is_own(host) {
             let why = format!("unknown host {host:?}; use localhost, or `quorate web --name`");
-            return Err(Failure(StatusCode::FORBIDDEN, why));
+            return Err(Failure::new(StatusCode::FORBIDDEN, why));
         }
         let origin = format!("{}://{host}", self.scheme());
         let is_link =
@@ -126,7 +126,7 @@ impl Access {
         let is_json = media_type.is_some_and(|it| it.trim().eq_ignore_ascii_case(JSON));
         if method == Method::POST && !is_json {
             let why = format!("a POST needs the header Content-Type: {JSON}");
-            return Err(Failure(StatusCode::UNSUPPORTED_MEDIA_TYPE, why));
+            return Err(Failure::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, why));
         }
         Ok(())
     }

@@ -27,11 +27,20 @@ pub(crate) type Answer = Result<Response, Failure>;
 
 /// An error response: its status, and one sentence.
 #[derive(Debug)]
-pub(crate) struct Failure(pub(crate) StatusCode, pub(crate) String);
+pub(crate) struct Failure {
+    status: StatusCode,
+    why: String,
+    needs_token: bool,
+}
 
 impl Failure {
     pub(crate) fn new(status: StatusCode, why: impl Display) -> Self {
-        Self(status, why.to_string())
+        Self { status, why: why.to_string(), needs_token: false }
+    }
+
+    /// The viewer has no valid token. The status is not 401, after which browsers forget the login.
+    pub(crate) fn needs_token(why: impl Display) -> Self {
+        Self { needs_token: true, ..Self::new(StatusCode::FORBIDDEN, why) }
     }
 
     pub(crate) fn invalid(why: impl Display) -> Self {
@@ -45,8 +54,11 @@ impl Failure {
 
 impl IntoResponse for Failure {
     fn into_response(self) -> Response {
-        let body = serde_json::json!({ "error": self.1 }).to_string();
-        (self.0, [(CONTENT_TYPE, JSON)], body).into_response()
+        let mut body = serde_json::json!({ "error": self.why });
+        if self.needs_token {
+            body["needs_token"] = true.into();
+        }
+        (self.status, [(CONTENT_TYPE, JSON)], body.to_string()).into_response()
     }
 }
 
@@ -64,10 +76,10 @@ impl<S: Sync, T: DeserializeOwned, const MAX: usize> FromRequest<S> for Json<T, 
     async fn from_request(request: Request, _: &S) -> Result<Self, Failure> {
         let Ok(read) = timeout(BODY_LIMIT, to_bytes(request.into_body(), MAX)).await else {
             let why = format!("the body did not arrive within {BODY_LIMIT:?}");
-            return Err(Failure(StatusCode::REQUEST_TIMEOUT, why));
+            return Err(Failure::new(StatusCode::REQUEST_TIMEOUT, why));
         };
         let bytes = read.map_err(|_| {
-            Failure(StatusCode::PAYLOAD_TOO_LARGE, format!("the body exceeds {MAX} bytes"))
+            Failure::new(StatusCode::PAYLOAD_TOO_LARGE, format!("the body exceeds {MAX} bytes"))
         })?;
         let parsed = serde_json::from_slice(&bytes);
         parsed.map(Self).map_err(|why| Failure::invalid(format!("invalid body: {why}")))

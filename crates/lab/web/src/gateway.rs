@@ -55,7 +55,7 @@ pub(crate) async fn call(client: &Client, method: &str, body: Value) -> Result<V
         "sql.v1.SqlService/Execute" => query(client, parse(body)?).await,
         "sql.v1.SqlService/ListDefinitions" => print(&client.sql_definitions(parse(body)?).await?),
         "sql.v1.SqlService/ListQueries" => print(&client.sql_queries(parse(body)?).await?),
-        _ => Err(Failure(StatusCode::NOT_FOUND, format!("the page cannot call {method:?}"))),
+        _ => Err(Failure::new(StatusCode::NOT_FOUND, format!("the page cannot call {method:?}"))),
     }
 }
 
@@ -90,7 +90,7 @@ async fn collect<M: Name>(
             }
             Err(_) if messages.is_empty() => {
                 let why = format!("no node answered within {limit:?}");
-                return Err(Failure(StatusCode::GATEWAY_TIMEOUT, why));
+                return Err(Failure::new(StatusCode::GATEWAY_TIMEOUT, why));
             }
             _ => break true,
         }
@@ -120,6 +120,8 @@ impl From<Error> for Failure {
             Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => {
                 StatusCode::BAD_REQUEST
             }
+            Code::Unauthenticated => return Self::needs_token(error.message()),
+            Code::PermissionDenied => StatusCode::FORBIDDEN,
             Code::NotFound => StatusCode::NOT_FOUND,
             Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
             Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,

@@ -72,5 +72,5 @@ impl Jobs {
 
 fn too_much(what: &str) -> Failure {
     let why = format!("the simulation {what}; shorten the plan, or run it with `quorate sim`");
-    Failure(StatusCode::UNPROCESSABLE_ENTITY, why)
+    Failure::new(StatusCode::UNPROCESSABLE_ENTITY, why)
 }

@@ -2,7 +2,8 @@
 //!
 //! The server is a client of the cluster and never runs in a node (decision 28). A request passes
 //! `server` (connections), `access` (who may ask) and `routes`. It ends in `assets`, in [`live`]
-//! (events and faults), in `gateway` (reads) or in `jobs` (the simulator).
+//! (events and faults), in `gateway` (reads) or in `jobs` (the simulator). `viewer` has the cluster
+//! judge the request's own token.
 
 mod access;
 mod answer;
@@ -13,6 +14,7 @@ mod jobs;
 pub mod live;
 mod routes;
 mod server;
+mod viewer;
 
 pub use access::{Access, Login};
 pub use routes::Site;

@@ -14,6 +14,7 @@ use futures_util::stream;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio_stream::StreamExt as _;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
     answer::{Answer, Failure, JSON, Json, Slots, holding, reply},
@@ -21,6 +22,7 @@ use crate::{
     job::{Job, PlanText},
     jobs::Jobs,
     live::{self, FaultRequest, Lab, Live},
+    viewer::{Checks, Use, Viewer},
 };
 use quorate_client::Client;
 use quorate_experiments::Variant;
@@ -39,7 +41,8 @@ const HEARTBEAT: Duration = Duration::from_secs(5);
 /// What a page offers.
 #[derive(Debug)]
 pub struct Site {
-    /// The cluster to show.
+    /// The cluster to show. Its credential gives viewers no rights; a laboratory needs that of an
+    /// administrator.
     pub client: Client,
     /// Allows faults and the workload. Without it the page cannot change the cluster.
     pub lab: Option<Lab>,
@@ -49,7 +52,10 @@ pub struct Site {
 
 struct Cluster {
     client: Client,
+    /// Samples with the server's credential in a laboratory, and otherwise without any.
     live: Live,
+    is_lab: bool,
+    checks: Checks,
     streams: Slots,
     reads: Slots,
     changes: Slots,
@@ -83,24 +89,33 @@ impl Site {
                 .route("/api/experiments/{name}", post(experiment));
             routes = routes.merge(jobs.with_state(Arc::new(Jobs::new(program))));
         }
-        let live = Live::start(client.clone(), lab);
+        let is_lab = lab.is_some();
+        let sampler = if is_lab { client.clone() } else { Viewer::default().client(&client) };
+        let live = Live::start(sampler, lab);
         let cluster = Arc::new(Cluster {
+            checks: Checks::new(client.clone()),
             client,
             live: live.clone(),
+            is_lab,
             streams: Slots::new(STREAMS_MAX, "streams of events"),
             reads: Slots::new(READS_MAX, "reads"),
             changes: Slots::new(CHANGES_MAX, "changes of faults"),
         });
+        if is_lab {
+            // An open laboratory must work even if its nodes are dead before the first request.
+            let cluster = Arc::clone(&cluster);
+            tokio::spawn(async move { cluster.checks.admit(&Viewer::default(), Use::Lab).await });
+        }
         (routes.method_not_allowed_fallback(wrong_method).fallback(asset).with_state(cluster), live)
     }
 }
 
 async fn wrong_method(method: Method, uri: Uri) -> Failure {
-    Failure(StatusCode::METHOD_NOT_ALLOWED, format!("{} does not accept {method}", uri.path()))
+    Failure::new(StatusCode::METHOD_NOT_ALLOWED, format!("{} does not accept {method}", uri.path()))
 }
 
 fn not_found(uri: &Uri) -> Failure {
-    Failure(StatusCode::NOT_FOUND, format!("{} does not exist", uri.path()))
+    Failure::new(StatusCode::NOT_FOUND, format!("{} does not exist", uri.path()))
 }
 
 /// The part of the path after `/api/AREA/`.
@@ -114,9 +129,13 @@ async fn asset(method: Method, uri: Uri) -> Answer {
     Ok(([(CONTENT_TYPE, media_type)], content).into_response())
 }
 
-async fn events(cluster: State<Arc<Cluster>>) -> Answer {
-    let reader = (cluster.streams.take()?, cluster.live.subscribe());
-    let batches = stream::unfold(reader, async |mut reader| Some((reader.1.next().await?, reader)));
+async fn events(State(cluster): State<Arc<Cluster>>, viewer: Viewer) -> Answer {
+    let slot = cluster.streams.take()?;
+    let (live, wanted) = cluster.picture(&viewer).await?;
+    let denied = tokio::spawn(async move { cluster.checks.until_denied(&viewer, wanted).await });
+    let reader = (live.subscribe(), live, slot);
+    let batches = stream::unfold(reader, async |mut reader| Some((reader.0.next().await?, reader)));
+    let batches = futures_util::StreamExt::take_until(batches, AbortOnDropHandle::new(denied));
     let beats = tokio::time::interval_at(tokio::time::Instant::now() + HEARTBEAT, HEARTBEAT);
     let messages = batches.timeout_repeating(beats).map(|batch| {
         Ok::<_, Infallible>(format!("data: {}\n\n", batch.as_deref().unwrap_or("[]")))
@@ -124,37 +143,66 @@ async fn events(cluster: State<Arc<Cluster>>) -> Answer {
     Ok(([(CONTENT_TYPE, "text/event-stream")], Body::from_stream(messages)).into_response())
 }
 
-async fn rpc(cluster: State<Arc<Cluster>>, uri: Uri, Json(body): Json<Value>) -> Answer {
+async fn rpc(
+    cluster: State<Arc<Cluster>>,
+    viewer: Viewer,
+    uri: Uri,
+    Json(body): Json<Value>,
+) -> Answer {
     let slot = cluster.reads.take()?;
-    Ok(holding(slot, JSON, gateway::call(&cluster.client, tail(&uri), body).await?))
+    let client = viewer.client(&cluster.client);
+    Ok(holding(slot, JSON, gateway::call(&client, tail(&uri), body).await?))
 }
 
 impl Cluster {
+    /// The events that a viewer may see, and the right that it needs for them.
+    async fn picture(&self, viewer: &Viewer) -> Result<(Live, Use), Failure> {
+        if self.is_lab {
+            match self.checks.admit(viewer, Use::Lab).await {
+                Err(_) if viewer.has_token() => {}
+                admitted => return admitted.map(|()| (self.live.clone(), Use::Lab)),
+            }
+        }
+        self.checks.admit(viewer, Use::Picture).await?;
+        // The nodes leave out of their samples what this viewer may not see.
+        let own = viewer.has_token().then(|| Live::start(viewer.client(&self.client), None));
+        Ok((own.unwrap_or_else(|| self.live.clone()), Use::Picture))
+    }
+
     /// Changes faults in a task, so that a closed connection cannot leave one half applied.
-    async fn change<T: Send + 'static, F>(&self, work: impl FnOnce(Live) -> F) -> Result<T, Failure>
+    async fn change<T: Send + 'static, F>(
+        &self,
+        viewer: &Viewer,
+        work: impl FnOnce(Live) -> F,
+    ) -> Result<T, Failure>
     where
         F: Future<Output = Result<T, live::Error>> + Send + 'static,
     {
         let slot = self.changes.take()?;
+        self.checks.admit(viewer, Use::Lab).await?;
         let work = work(self.live.clone());
         let task = tokio::spawn(async move { (work.await, slot) });
         Ok(task.await.map_err(Failure::internal)?.0?)
     }
 }
 
-async fn inject(cluster: State<Arc<Cluster>>, Json(fault): Json<FaultRequest>) -> Answer {
-    let id = cluster.change(|live| async move { live.inject(fault).await }).await?;
+async fn inject(
+    cluster: State<Arc<Cluster>>,
+    viewer: Viewer,
+    Json(fault): Json<FaultRequest>,
+) -> Answer {
+    let id = cluster.change(&viewer, |live| async move { live.inject(fault).await }).await?;
     reply(&json!({ "id": id }))
 }
 
-async fn end(cluster: State<Arc<Cluster>>, uri: Uri) -> Answer {
+async fn end(cluster: State<Arc<Cluster>>, viewer: Viewer, uri: Uri) -> Answer {
     let id = tail(&uri).parse().map_err(|_| not_found(&uri))?;
-    cluster.change(|live| async move { live.end(id).await }).await?;
+    cluster.change(&viewer, |live| async move { live.end(id).await }).await?;
     reply(&json!({}))
 }
 
-async fn end_all(cluster: State<Arc<Cluster>>) -> Answer {
-    cluster.change(|live| async move { live.end_all().await }).await?;
+async fn end_all(cluster: State<Arc<Cluster>>, viewer: Viewer) -> Answer {
+    cluster.change(&viewer, |live| async move { live.end_all().await }).await?;
     reply(&json!({}))
 }
 
@@ -168,8 +216,8 @@ async fn load(cluster: State<Arc<Cluster>>) -> Answer {
     reply(&Load { rate: cluster.live.rate() })
 }
 
-async fn set_load(cluster: State<Arc<Cluster>>, Json(load): Json<Load>) -> Answer {
-    cluster.live.set_rate(load.rate)?;
+async fn set_load(cluster: State<Arc<Cluster>>, viewer: Viewer, Json(load): Json<Load>) -> Answer {
+    cluster.change(&viewer, |live| std::future::ready(live.set_rate(load.rate))).await?;
     reply(&load)
 }
 
