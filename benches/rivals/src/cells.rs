@@ -11,7 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use tokio::{task::JoinSet, time::timeout};
-use tonic::Status;
+use tonic::{Status, metadata::AsciiMetadataValue};
 
 use crate::{
     Error,
@@ -51,6 +51,11 @@ impl Bench {
         }
         let value = vec![b'x'; options.value_size].into();
         Ok(Self { connections, value, keys: options.keys, sessions: Vec::new(), cells: 0 })
+    }
+
+    /// Has puts and reads use these values of `authorization` in turn.
+    pub fn set_callers(&mut self, callers: &Arc<[AsciiMetadataValue]>) {
+        self.connections.iter_mut().for_each(|it| it.set_callers(Arc::clone(callers)));
     }
 
     /// Writes this many values, over the keys in turn.

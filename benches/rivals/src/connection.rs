@@ -5,12 +5,16 @@
 
 use std::{
     net::SocketAddr,
-    sync::atomic::{AtomicU64, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, AtomicUsize, Ordering},
+    },
 };
 
 use bytes::Bytes;
 use tonic::{
-    Status,
+    Request, Status,
+    metadata::AsciiMetadataValue,
     transport::{Channel, Endpoint},
 };
 
@@ -42,6 +46,8 @@ pub struct Connection {
     system: System,
     channel: Channel,
     request_ids: bool,
+    /// The values of `authorization` that Quorate's puts and reads use in turn.
+    callers: Arc<[AsciiMetadataValue]>,
 }
 
 /// A lock that is held.
@@ -55,12 +61,21 @@ pub enum Held {
 
 impl Connection {
     pub async fn open(system: System, address: SocketAddr) -> Result<Self, Error> {
-        Ok(Self { system, channel: channel(address).await?, request_ids: false })
+        Ok(Self {
+            system,
+            channel: channel(address).await?,
+            request_ids: false,
+            callers: Arc::default(),
+        })
     }
 
     pub const fn with_request_ids(mut self, request_ids: bool) -> Self {
         self.request_ids = request_ids;
         self
+    }
+
+    pub fn set_callers(&mut self, callers: Arc<[AsciiMetadataValue]>) {
+        self.callers = callers;
     }
 
     /// The member's own id and that of the leader it knows, 0 where it knows none.
@@ -86,7 +101,7 @@ impl Connection {
             System::Quorate => {
                 let request_id = self.request_id();
                 let request = QPut { key, value, request_id, ..QPut::default() };
-                KvServiceClient::new(channel).put(request).await.map(drop)
+                KvServiceClient::new(channel).put(self.of_next_caller(request)).await.map(drop)
             }
             System::Etcd => KvClient::new(channel).put(EPut { key, value }).await.map(drop),
         }
@@ -98,7 +113,8 @@ impl Connection {
         match self.system {
             System::Quorate => {
                 let request = QRange { key, ..QRange::default() };
-                let answer = KvServiceClient::new(channel).range(request).await?;
+                let answer =
+                    KvServiceClient::new(channel).range(self.of_next_caller(request)).await?;
                 Ok(!answer.into_inner().kvs.is_empty())
             }
             System::Etcd => {
@@ -173,6 +189,16 @@ impl Connection {
                 LockClient::new(channel).unlock(UnlockRequest { key }).await.map(drop)
             }
         }
+    }
+
+    fn of_next_caller<T>(&self, message: T) -> Request<T> {
+        static NEXT: AtomicUsize = AtomicUsize::new(0);
+        let mut request = Request::new(message);
+        if !self.callers.is_empty() {
+            let at = NEXT.fetch_add(1, Ordering::Relaxed) % self.callers.len();
+            request.metadata_mut().insert("authorization", self.callers[at].clone());
+        }
+        request
     }
 
     /// A fresh UUID in text where changes carry one, else nothing.

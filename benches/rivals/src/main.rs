@@ -15,6 +15,7 @@ mod kills;
 mod load;
 mod machine;
 mod options;
+mod permissions;
 mod plan;
 #[path = "../../plot.rs"]
 #[allow(dead_code)]
@@ -30,7 +31,8 @@ mod watches;
 #[allow(dead_code)]
 mod pb {
     pub use quorate_proto::{
-        cluster::v1 as cluster, kv::v1 as kv, lock::v1 as lock, session::v1 as session,
+        auth::v1 as auth, cluster::v1 as cluster, kv::v1 as kv, lock::v1 as lock,
+        session::v1 as session,
     };
 
     pub mod etcdserverpb {
@@ -76,6 +78,9 @@ async fn run(options: &Options) -> Result<(), Error> {
         }
         Command::Kills { times } => kills::run(start().await?, &recipe.program, *times).await,
         Command::Versus { programs } => versus::run(&recipe, programs, options, &dir).await,
+        Command::Permissions { users, roles } => {
+            permissions::run(&recipe, *users, *roles, options, &dir).await
+        }
         Command::EchoServer { .. } => unreachable!("it is no measurement"),
     }
 }

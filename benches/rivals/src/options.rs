@@ -114,6 +114,15 @@ pub enum Command {
         #[arg(required = true)]
         programs: Vec<PathBuf>,
     },
+    /// Quorate alone: what enforced permissions cost puts and reads, in short turns
+    Permissions {
+        /// How many users the large cluster has; all of them call
+        #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..))]
+        users: u64,
+        /// How many roles it has
+        #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u64).range(1..))]
+        roles: u64,
+    },
     /// Answers with what it is asked; the run starts it by itself
     #[command(hide = true)]
     EchoServer { listen: SocketAddr },

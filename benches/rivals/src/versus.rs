@@ -43,15 +43,7 @@ pub async fn run(
     let closed = [Workload::Put, Workload::Get, Workload::Lock, Workload::Handover];
     for workload in closed.into_iter().filter(|it| options.workloads().contains(it)) {
         for clients in options.clients_of(workload) {
-            let mut rates = vec![Vec::new(); benches.len()];
-            for _ in 0..options.rounds * SLICES_PER_ROUND {
-                for rates in &mut rates {
-                    let (bench, measured) =
-                        benches.remove(0).cell(workload, clients, SLICE).await?;
-                    benches.push(bench);
-                    rates.push(measured.rate);
-                }
-            }
+            let rates = in_turns(&mut benches, workload, clients, options).await?;
             let ratio = |of: &Vec<f64>| {
                 median(&Vec::from_iter(of.iter().zip(&rates[0]).map(|(a, b)| a / b)))
             };
@@ -61,4 +53,22 @@ pub async fn run(
         }
     }
     Ok(())
+}
+
+/// The rates of each bench, turn by turn.
+pub async fn in_turns(
+    benches: &mut Vec<Bench>,
+    workload: Workload,
+    clients: usize,
+    options: &Options,
+) -> Result<Vec<Vec<f64>>, Error> {
+    let mut rates = vec![Vec::new(); benches.len()];
+    for _ in 0..options.rounds * SLICES_PER_ROUND {
+        for rates in &mut rates {
+            let (bench, measured) = benches.remove(0).cell(workload, clients, SLICE).await?;
+            benches.push(bench);
+            rates.push(measured.rate);
+        }
+    }
+    Ok(rates)
 }
