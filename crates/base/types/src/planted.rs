@@ -228,6 +228,8 @@ pub enum Planted {
     DeletionNotAudited,
     /// The last administrator can be removed.
     LastAdministratorRemoved,
+    /// An incremental snapshot keeps the old users and credentials.
+    DeltaKeepsCredentials,
 }
 
 /// The bugs that the program contains, by their names in experiments and plans.

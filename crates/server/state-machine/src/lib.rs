@@ -4,6 +4,7 @@
 //! comes only from the log.
 
 mod apply;
+mod auth;
 mod cluster;
 mod config;
 mod discovery;
@@ -33,6 +34,12 @@ pub use apply::outcome::{Decision, session_not_found};
 pub use apply::request_id::RequestId;
 pub use apply::settings::{Limits, MachineConfig};
 pub use apply::{ApplyError, Machine};
+pub use auth::cache::RightsCache;
+pub use auth::judge::Verdict;
+pub use auth::names::{Names, namespace_of};
+pub use auth::requirement::{Require, Requirement, Requires, Wanted, cluster as cluster_names};
+pub use auth::rights::{AuthHead, Home, Rights};
+pub use auth::trace::{Object, Use};
 pub use cluster::clock::repair;
 pub use cluster::roster::Roster;
 pub use config::documents::check_document_name;

@@ -17,6 +17,7 @@ pub(crate) mod queries;
 mod raft;
 mod revisions;
 mod state;
+mod tenants;
 
 pub(crate) use deletions::check_deletions;
 pub(crate) use documents::check_documents;
@@ -27,6 +28,7 @@ pub(crate) use log_time::Speeds;
 pub(crate) use probes::Probed;
 pub(crate) use raft::Grown;
 pub(crate) use revisions::check_revisions;
+pub(crate) use tenants::{Tenants, Token};
 
 use core::fmt;
 use std::collections::BTreeMap;
@@ -73,6 +75,8 @@ pub(crate) struct Checks {
     states: BTreeMap<LogIndex, u64>,
     locks: locks::Locks,
     pub(crate) groups: Groups,
+    /// Set in plans with tenants.
+    pub(crate) tenants: Option<Box<Tenants>>,
     /// The position of each tag that only one event may have.
     once: BTreeMap<String, u64>,
     times: log_time::LogTimes,

@@ -40,6 +40,9 @@ pub(crate) const HOVERING_FROM: u64 = 15_000;
 /// In each period of seeds, the first one in which a shortage of disk space also limits deletions of keys.
 pub(crate) const DELETION_LIMITS_FROM: u64 = 4_500;
 pub(crate) const DELETION_LIMITS_PERIOD: u64 = 5_000;
+/// From this seed on, every eleventh plan has tenants, except among the seeds that older tests use.
+pub(crate) const TENANTS_FROM: u64 = 1_100;
+const WITHOUT_TENANTS: core::ops::Range<u64> = 2_000..16_000;
 /// The start of the faults: the cluster exists by then.
 const FAULTS_FROM_MS: u64 = 1_500;
 /// The number of intents if each write takes a second.
@@ -52,6 +55,11 @@ pub fn draw(seed: u64) -> Plan {
     let mut settings = settings(seed, &mut root.stream("settings"));
     if seed >= MEMBERS_FROM && matches!(seed % 5, 0 | 3) {
         (settings.founders, settings.nodes) = (settings.nodes, super::file::NODES_MAX);
+    }
+    if settings.tenants {
+        (settings.probes, settings.queries, settings.upgrades) = (false, false, false);
+        // Both kinds of snapshot are frequent.
+        (settings.deltas, settings.retained_log_bytes) = (!seed.is_multiple_of(3), 1_000);
     }
     if settings.stored_log_bytes > Some(0) {
         settings.retained_log_bytes = settings.retained_log_bytes.min(1_000);
@@ -82,7 +90,7 @@ pub fn draw(seed: u64) -> Plan {
     // After a repair of log time, requests with ids from the wrong clocks may be applied again.
     let is_repaired = faults.iter().any(|timed| matches!(timed.fault, Fault::RepairTime { .. }));
     let forgets = &mut root.stream("forgets");
-    if forgets.below(4) == 0 && !is_repaired {
+    if forgets.below(4) == 0 && !is_repaired && !settings.tenants {
         settings.remembered_requests = [3, 5, 10][pick(forgets, 3)];
     }
     if seed >= HOVERING_FROM {
@@ -119,7 +127,8 @@ pub fn draw(seed: u64) -> Plan {
     if settings.queries {
         settings.owner_kills = seed % 3;
     }
-    settings.groups = seed >= GROUPS_FROM && seed % 8 == 6 && !settings.queries;
+    settings.groups =
+        seed >= GROUPS_FROM && seed % 8 == 6 && !settings.queries && !settings.tenants;
     if !settings.records_events() {
         settings.readers = 0;
         intents.retain(|Planned { intent, .. }| {
@@ -193,6 +202,9 @@ fn settings(seed: u64, rng: &mut Rng) -> Settings {
         probes: seed >= PROBES_FROM && seed.is_multiple_of(5),
         queries: seed >= QUERIES_FROM && seed % 7 == QUERIES_FROM % 7,
         groups: false,
+        tenants: seed >= TENANTS_FROM
+            && seed.is_multiple_of(11)
+            && !WITHOUT_TENANTS.contains(&seed),
         owner_kills: 0,
         near_leader: rng.below(2) == 0,
         remembered_requests: 0,

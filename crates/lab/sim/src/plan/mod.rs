@@ -21,7 +21,7 @@ pub(crate) use draw::{DELETION_LIMITS_FROM, DELETION_LIMITS_PERIOD};
 #[cfg(test)]
 pub(crate) use draw::{
     DELTAS_FROM, DOCUMENTS_FROM, GROUPS_FROM, HOVERING_FROM, MEMBERS_FROM, PROBES_FROM,
-    QUERIES_FROM, SMALL_LIMITS_FROM, STORED_LOG_FROM, UPGRADES_FROM,
+    QUERIES_FROM, SMALL_LIMITS_FROM, STORED_LOG_FROM, TENANTS_FROM, UPGRADES_FROM,
 };
 pub use fault::{Damage, DataFile, DiskFault, Fault, FaultFamily, LEADER};
 pub use file::PlanError;
@@ -111,6 +111,10 @@ pub struct Settings {
     /// a plan must have no readers, and no intents that append or read events.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub groups: bool,
+    /// Whether an administrator changes permissions while tenants send commands. Such a plan has the
+    /// limits of `groups`, no `probes`, `queries` or `upgrades`, and remembers all requests.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub tenants: bool,
     /// How often at most the owner of a query loses power, in addition to the faults.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub owner_kills: u64,
@@ -135,7 +139,7 @@ impl Settings {
 
     /// Whether the history has all events.
     pub(crate) const fn records_events(&self) -> bool {
-        !self.queries && !self.groups
+        !self.queries && !self.groups && !self.tenants
     }
 
     /// The configuration of the nodes' state machines.

@@ -4,3 +4,4 @@ mod damage;
 mod groups;
 mod planted;
 mod scenes;
+mod tenants;

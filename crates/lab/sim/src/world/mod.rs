@@ -24,7 +24,7 @@ use std::{cmp::Reverse, collections::BinaryHeap};
 use crate::{
     Counts,
     history::{Line, Recorder},
-    invariants::{Broken, Checks, Speeds},
+    invariants::{Broken, Checks, Speeds, Tenants},
     plan::Plan,
 };
 use quorate_types::{Duration, Instant, Rng};
@@ -33,7 +33,7 @@ pub(crate) use self::state::World;
 use self::{
     links::Net,
     node::Node,
-    state::{Phase, Scheduled, WorldEvent},
+    state::{Phase, Scheduled, TenantCalls, WorldEvent},
 };
 use users::{actors::Clients, owners::Analyst, promises::Promises, streams::Readers};
 
@@ -96,6 +96,13 @@ impl World {
         if world.plan.settings.groups {
             world.groups_due(rng.stream("groups"));
         }
+        if world.plan.settings.tenants {
+            world.checks.tenants = Some(Box::new(Tenants::new(world.plan.settings.machine())));
+            world.tenants_due(Box::new(TenantCalls {
+                rng: rng.stream("tenants"),
+                sent: Vec::new(),
+            }));
+        }
         if world.analyst.is_some() {
             world.after(Duration::ZERO, WorldEvent::QueriesDue);
         }
@@ -152,6 +159,7 @@ impl World {
             WorldEvent::Client { client, due } => self.client_due(client, due)?,
             WorldEvent::UpgradeDue(rng) => self.upgrade_due(rng),
             WorldEvent::GroupsDue(rng) => self.groups_due(rng),
+            WorldEvent::TenantsDue(calls) => self.tenants_due(calls),
             WorldEvent::InstanceDue(rng) => self.instance_due(rng),
             WorldEvent::OperatorDue(operator) => self.operator_due(operator)?,
             WorldEvent::QueriesDue => self.queries_due()?,

@@ -12,7 +12,7 @@ use crate::{
     plan::Plan,
     scene::Film,
 };
-use quorate_proto::command::v1::command::Op;
+use quorate_proto::command::v1::{Actor, command::Op};
 use quorate_types::{Instant, NodeId, Rng};
 
 use super::{
@@ -67,6 +67,8 @@ pub(super) enum WorldEvent {
     InstanceDue(Rng),
     /// A consumer, writer or operator of consumer groups acts; the generator decides how.
     GroupsDue(Rng),
+    /// A tenant or the administrator sends a command.
+    TenantsDue(Box<TenantCalls>),
     /// The persistent queries and their user take a turn.
     QueriesDue,
     /// The operator looks at the members, and may change them.
@@ -77,6 +79,13 @@ pub(super) enum WorldEvent {
     Reader { reader: usize },
     /// The next check whether the current phase is complete.
     Phase,
+}
+
+/// The commands of tenants so far, and the generator of the next.
+#[derive(Debug)]
+pub(super) struct TenantCalls {
+    pub(super) rng: Rng,
+    pub(super) sent: Vec<(Option<Actor>, Op)>,
 }
 
 /// Someone who changes the members.

@@ -19,5 +19,6 @@ mod roles;
 pub(crate) mod rows;
 #[cfg(test)]
 mod tests;
+pub(crate) mod trace;
 pub(crate) mod usage;
 mod users;

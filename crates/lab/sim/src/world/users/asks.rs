@@ -3,7 +3,7 @@
 
 use prost::Message as _;
 
-use quorate_proto::command::v1::{Command, Origin, command::Op};
+use quorate_proto::command::v1::{Actor, Command, Origin, command::Op};
 use quorate_replica::{
     calls::{Call, CallKind, stamps::SlotId},
     replica::Event,
@@ -20,9 +20,20 @@ impl World {
 
     /// Proposes a command at a node. Returns the call's number if the node runs.
     pub(in crate::world) fn propose(&mut self, node: usize, op: Op) -> Option<u64> {
+        self.propose_as(node, None, op)
+    }
+
+    /// The same for a user. It skips the node's own check, as if the node's state were old.
+    pub(in crate::world) fn propose_as(
+        &mut self,
+        node: usize,
+        actor: Option<Actor>,
+        op: Op,
+    ) -> Option<u64> {
         self.ask(node, |origin| {
-            let command = Command { version: 1, actor: None, origin: Some(origin), op: Some(op) };
-            CallKind::Propose { command: command.encode_to_vec().into(), cancellation: None }
+            let cancellation = quorate_state_machine::cancellation(&op, origin).map(Box::new);
+            let command = Command { version: 1, actor, origin: Some(origin), op: Some(op) };
+            CallKind::Propose { command: command.encode_to_vec().into(), cancellation }
         })
     }
 

@@ -34,11 +34,11 @@ impl World {
     }
 }
 
-fn one_of<T: Clone>(all: &[T], rng: &mut Rng) -> T {
+pub(super) fn one_of<T: Clone>(all: &[T], rng: &mut Rng) -> T {
     all[rng.below(all.len() as u64) as usize].clone()
 }
 
-fn span(millis: u64) -> Option<prost_types::Duration> {
+pub(super) fn span(millis: u64) -> Option<prost_types::Duration> {
     Duration::from_millis(millis).try_into().ok()
 }
 
@@ -99,7 +99,7 @@ fn settings(name: String, rng: &mut Rng) -> Group {
 }
 
 /// What a consumer or an operator does with an event that was delivered.
-fn answer(given: &[Given], rng: &mut Rng) -> Op {
+pub(super) fn answer(given: &[Given], rng: &mut Rng) -> Op {
     let Given { group, position, mut delivery_id } = one_of(given, rng);
     delivery_id -= u64::from(rng.below(16) == 0);
     let request_id = String::new();

@@ -1,4 +1,4 @@
-//! The simulated users of the cluster: clients, watchers, consumers, queries and an operator.
+//! The simulated users of the cluster: clients, watchers, consumers, queries, tenants and an operator.
 
 pub(in crate::world) mod actors;
 pub(in crate::world) mod answers;
@@ -14,3 +14,4 @@ pub(in crate::world) mod queries;
 pub(in crate::world) mod readers;
 pub(in crate::world) mod requests;
 pub(in crate::world) mod streams;
+pub(in crate::world) mod tenants;

@@ -15,6 +15,7 @@ use super::format::{BLOCK_END, Block, CONTINUED, MAGIC, RowChange, is_delta};
 use crate::{
     rows::{
         head::{self, Head},
+        tables::Table,
         view::update,
     },
     snapshot::SnapshotError,
@@ -161,6 +162,11 @@ impl Delta {
             }
             if planted(Planted::DeltaKeepsDeletedRows) {
                 rows.retain(|(_, value)| value.is_some());
+            }
+            if planted(Planted::DeltaKeepsCredentials) {
+                rows.retain(|(key, _)| {
+                    ![Table::User as u8, Table::Credential as u8].contains(&key[0])
+                });
             }
             store.commit(Batch { rows })?;
             if number == 0 || bytes >= PERSIST_BYTES {

@@ -1,0 +1,64 @@
+//! How many audit events a command must have.
+
+use quorate_proto::{
+    command::v1::{command::Op, outcome::Result as Done},
+    group::v1::ParkedAction,
+    kv::v1::{request_op::Request, response_op::Response},
+};
+
+/// The number of events of a command that took effect. `intervenes` is whether an administrator ends
+/// a session or a grant of another user.
+pub(super) fn events_of(op: &Op, done: &Done, intervenes: bool) -> usize {
+    usize::from(match (op, done) {
+        (Op::Txn(txn), Done::Txn(done)) => {
+            let branch = if done.succeeded { &txn.success } else { &txn.failure };
+            let parts = branch.iter().zip(&done.responses).map(|(a, b)| (&a.request, &b.response));
+            let deletions = parts.filter(|part| match part {
+                (Some(Request::DeleteRange(it)), Some(Response::DeleteRange(done))) => {
+                    !it.range_end.is_empty() && done.deleted > 0
+                }
+                _ => false,
+            });
+            return deletions.count();
+        }
+        (Op::DeleteRange(it), Done::DeleteRange(done)) => {
+            !it.range_end.is_empty() && done.deleted > 0
+        }
+        (_, Done::TrimStream(done)) => done.trimmed_count > 0,
+        (Op::SettleParked(it), Done::SettleParked(done)) => {
+            it.action() == ParkedAction::Drop && done.settled_count > 0
+        }
+        (Op::DropDefinition(_), Done::CatalogChanged(done)) => done.changed,
+        (Op::CloseSession(_) | Op::Release(_), _) => intervenes,
+        _ => matches!(
+            op,
+            Op::Compact(_)
+                | Op::BreakLock(_)
+                | Op::SetStreamLimits(_)
+                | Op::DeleteStream(_)
+                | Op::DeleteGroup(_)
+                | Op::DeleteConfig(_)
+                | Op::AddMember(_)
+                | Op::RemoveMember(_)
+                | Op::ReplaceMember(_)
+                | Op::PromoteMember(_)
+                | Op::SetPriority(_)
+                | Op::SetTimeOffset(_)
+                | Op::RecordCall(_)
+                | Op::InitAuth(_)
+                | Op::RecoverAdmin(_)
+                | Op::SetAuthMode(_)
+                | Op::CreateUser(_)
+                | Op::UpdateUser(_)
+                | Op::DeleteUser(_)
+                | Op::CreateToken(_)
+                | Op::RevokeToken(_)
+                | Op::CreateRole(_)
+                | Op::UpdateRole(_)
+                | Op::DeleteRole(_)
+                | Op::CreateNamespace(_)
+                | Op::UpdateNamespace(_)
+                | Op::DeleteNamespace(_)
+        ),
+    })
+}

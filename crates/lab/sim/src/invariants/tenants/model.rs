@@ -1,0 +1,214 @@
+//! A naive model of users, roles, tokens and sessions: lists, searched from the start each time.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use quorate_proto::{
+    auth::v1::{Access, Grant, Kind, Mode, Secret},
+    command::v1::{Actor, QueryStreams, command::Op},
+    group::v1::Group,
+};
+use quorate_state_machine::View;
+use quorate_types::{Duration, LogTime};
+
+pub(super) const READABLE: &str = "memory is readable";
+const DAY: Duration = Duration::from_secs(86_400);
+
+/// A token that was issued.
+#[derive(Clone, Debug)]
+pub(crate) struct Token {
+    pub(crate) actor: Actor,
+    pub(crate) user: String,
+    pub(crate) expires: LogTime,
+    pub(super) hash: Bytes,
+}
+
+/// The permissions after an entry.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Permissions {
+    /// `None` before there are users.
+    pub(crate) mode: Option<Mode>,
+    /// The roles of each user.
+    pub(crate) users: BTreeMap<String, BTreeSet<String>>,
+    pub(crate) roles: BTreeMap<String, Vec<Grant>>,
+    /// Those that were not removed; some have expired.
+    pub(crate) tokens: Vec<Token>,
+    pub(crate) namespaces: BTreeSet<String>,
+}
+
+/// The objects that decide what a command needs.
+#[derive(Debug, Default)]
+pub(crate) struct Objects {
+    pub(crate) sessions: BTreeMap<u64, Session>,
+    pub(super) groups: BTreeMap<String, Group>,
+    pub(super) queries: BTreeMap<String, QueryStreams>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Session {
+    pub(crate) user: u64,
+    pub(super) namespace: Option<String>,
+}
+
+pub(super) fn everything() -> Grant {
+    Grant::on_prefix(Access::Admin, Kind::Cluster, "")
+}
+
+impl Permissions {
+    pub(super) fn token(&self, actor: Actor) -> Option<&Token> {
+        self.tokens.iter().find(|token| token.actor == actor)
+    }
+
+    pub(super) fn token_of(&self, secret: Option<&Secret>) -> Option<&Token> {
+        self.tokens.iter().find(|token| secret.is_some_and(|it| it.sha256 == token.hash))
+    }
+
+    pub(super) fn is_valid(&self, actor: Actor, now: LogTime) -> bool {
+        self.token(actor).is_some_and(|token| now < token.expires)
+    }
+
+    pub(super) fn grants(&self, actor: Actor) -> impl Iterator<Item = &Grant> {
+        let roles = self.token(actor).into_iter().flat_map(|token| &self.users[&token.user]);
+        roles.flat_map(|role| &self.roles[role])
+    }
+
+    pub(super) fn is_administrator(&self, actor: Actor) -> bool {
+        self.grants(actor).any(|grant| *grant == everything())
+    }
+
+    pub(super) fn allows(&self, actor: Actor, wanted: &Grant) -> bool {
+        let election = wanted.name.strip_prefix(b"election/");
+        let name = election.filter(|_| wanted.kind() == Kind::Lock).unwrap_or(&wanted.name);
+        let covers = |grant: &Grant| match grant.prefix {
+            true => name.starts_with(&grant.name),
+            false => !wanted.prefix && *name == *grant.name,
+        };
+        self.is_administrator(actor)
+            || self.grants(actor).any(|grant| {
+                grant.kind == wanted.kind
+                    && [wanted.access(), Access::Admin].contains(&grant.access())
+                    && covers(grant)
+            })
+    }
+
+    /// The valid tokens of the users with the role `admin`.
+    pub(crate) fn administrators(&self, now: LogTime) -> Vec<Actor> {
+        let is_one = |it: &&Token| now < it.expires && self.users[&it.user].contains("admin");
+        self.tokens.iter().filter(is_one).map(|token| token.actor).collect()
+    }
+
+    /// The namespace that a caller's sessions count against.
+    pub(super) fn home(&self, actor: Actor) -> Option<String> {
+        let user = &self.token(actor).filter(|_| !self.is_administrator(actor))?.user;
+        let prefix = |namespace: &String| format!("{namespace}/");
+        let own = self.namespaces.iter().find(|it| user.starts_with(&prefix(it)));
+        let is_granted =
+            |it: &&String| self.grants(actor).any(|of| of.name.starts_with(prefix(it).as_bytes()));
+        own.or_else(|| self.namespaces.iter().find(is_granted)).cloned()
+    }
+
+    /// Follows a command that took effect. Returns whether it concerns permissions. Of `view`, it
+    /// takes only the ids of a new token.
+    pub(super) fn follow(&mut self, op: &Op, now: LogTime, view: &View) -> bool {
+        match op {
+            Op::InitAuth(it) => {
+                self.admit_administrator(it.secret.as_ref(), (now, DAY * 90), view);
+                self.mode = Some(it.mode().max(Mode::Off));
+            }
+            Op::RecoverAdmin(it) => self.admit_administrator(it.secret.as_ref(), (now, DAY), view),
+            Op::SetAuthMode(it) => self.mode = Some(it.mode()),
+            Op::CreateUser(it) => {
+                self.users.insert(it.name.clone(), it.roles.iter().cloned().collect());
+            }
+            Op::UpdateUser(it) => {
+                let roles = self.users.entry(it.name.clone()).or_default();
+                roles.retain(|role| !it.remove_roles.contains(role));
+                roles.extend(it.add_roles.iter().cloned());
+            }
+            Op::DeleteUser(it) => {
+                self.users.remove(&it.name);
+                self.tokens.retain(|token| token.user != it.name);
+            }
+            Op::CreateToken(it) => {
+                let ttl = it.ttl.and_then(|ttl| ttl.try_into().ok()).unwrap_or(DAY * 90);
+                self.issue(&it.user, it.secret.as_ref(), (now, ttl), view);
+            }
+            Op::RevokeToken(it) => {
+                self.tokens.retain(|token| token.actor.credential_id != it.token_id);
+            }
+            Op::CreateRole(it) => drop(self.roles.insert(it.name.clone(), it.grants.clone())),
+            Op::UpdateRole(it) => {
+                let grants = self.roles.entry(it.name.clone()).or_default();
+                grants.retain(|grant| !it.remove_grants.contains(grant));
+                grants.extend(it.add_grants.iter().cloned());
+            }
+            Op::DeleteRole(it) => drop(self.roles.remove(&it.name)),
+            Op::CreateNamespace(it) => self.create_namespace(&it.name),
+            Op::DeleteNamespace(it) => {
+                self.namespaces.remove(&it.name);
+                self.roles.retain(|role, _| !role.starts_with(&format!("{}/", it.name)));
+            }
+            _ => return false,
+        }
+        true
+    }
+
+    fn create_namespace(&mut self, name: &str) {
+        self.namespaces.insert(name.to_owned());
+        let prefix = format!("{name}/");
+        let on_all = |access| {
+            let kinds = Kind::ALL.into_iter();
+            let kinds = kinds.filter(|kind| *kind != Kind::Cluster || access == Access::Admin);
+            kinds.map(|kind| Grant::on_prefix(access, kind, &prefix)).collect::<Vec<_>>()
+        };
+        let [read, write, admin] = Access::ALL.map(on_all);
+        let writer = [read.clone(), write].concat();
+        for (role, grants) in [("reader", read), ("writer", writer), ("admin", admin)] {
+            self.roles.insert(format!("{prefix}{role}"), grants);
+        }
+    }
+
+    fn admit_administrator(
+        &mut self,
+        secret: Option<&Secret>,
+        terms: (LogTime, Duration),
+        view: &View,
+    ) {
+        self.mode.get_or_insert(Mode::Off);
+        self.roles.insert("admin".to_owned(), vec![everything()]);
+        self.users.insert("admin".to_owned(), ["admin".to_owned()].into());
+        self.issue("admin", secret, terms, view);
+    }
+
+    fn issue(
+        &mut self,
+        user: &str,
+        secret: Option<&Secret>,
+        (now, ttl): (LogTime, Duration),
+        view: &View,
+    ) {
+        self.tokens.retain(|token| token.user != user || now < token.expires);
+        let hash = secret.expect("the command was valid").sha256.clone();
+        let actor = view.rights_of_token(&hash).expect(READABLE).actor();
+        self.tokens.push(Token { actor, user: user.to_owned(), expires: now.after(ttl), hash });
+    }
+}
+
+impl Objects {
+    /// Follows a command that took effect.
+    pub(super) fn follow(&mut self, op: &Op) {
+        match op {
+            Op::CreateGroup(it) => {
+                self.groups.extend(it.group.clone().map(|group| (group.name.clone(), group)));
+            }
+            Op::DeleteGroup(it) => drop(self.groups.remove(&it.group)),
+            Op::CreateDefinition(it) => {
+                let name = it.definition.as_ref().map(|new| new.name.clone());
+                self.queries.extend(name.zip(it.streams.clone()));
+            }
+            Op::DropDefinition(it) => drop(self.queries.remove(&it.name)),
+            _ => {}
+        }
+    }
+}

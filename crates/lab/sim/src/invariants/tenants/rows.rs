@@ -1,0 +1,108 @@
+//! Compares rows with what is declared about them: those that a command uses with its requirements,
+//! and those of a namespace with its usage.
+
+use prost::Message as _;
+
+use super::model::{Objects, READABLE};
+use quorate_proto::{
+    auth::v1::{Access, Kind, Usage},
+    command::v1::command::Op,
+    config::v1::ListRequest,
+    event::v1::ListStreamsRequest,
+};
+use quorate_state_machine::{
+    ChangeFilter, Keyspace, Names, Object, Requirement, Requires as _, Use, View, Wanted,
+    cluster_names,
+};
+use quorate_types::{KeyRange, Revision, SessionId};
+
+/// What is bound to a session, or what it waits for; `None` if there is no such session.
+fn bound(view: &View, session: u64) -> Option<Vec<(Kind, Vec<u8>)>> {
+    let it = view.session_description(SessionId::new(session)).expect(READABLE).ok()?;
+    let locks = it.locks.into_iter().chain(it.waits).map(|name| (Kind::Lock, name.into()));
+    let services = it.instances.into_iter().map(|it| (Kind::Service, it.service.into()));
+    let keys = it.keys.into_iter().map(|key| (Kind::Key, key.into()));
+    Some(locks.chain(services).chain(keys).collect())
+}
+
+/// The first use that the requirements of a command do not cover, in the state before it.
+pub(super) fn uncovered(op: &Op, used: Vec<(Object, Use)>, view: &View) -> Option<(Object, Use)> {
+    let (mut wanted, mut sessions, mut is_managed) = (Vec::new(), Vec::new(), false);
+    op.requires(&mut |requirement| match requirement {
+        Requirement::Grant(it) => wanted.push(it),
+        Requirement::Session(session) => sessions.push(session),
+        Requirement::AnyMode | Requirement::Node => is_managed = true,
+        _ => {}
+    });
+    // A session takes with it what its user has bound to it.
+    if let Op::CloseSession(_) = op {
+        for (kind, name) in sessions.iter().filter_map(|&id| bound(view, id)).flatten() {
+            wanted.push(Wanted::new(Access::Admin, kind, Names::Exact(name.into())));
+        }
+    }
+    let compaction = Names::exact(cluster_names::COMPACTION);
+    let is_global = |it: &Wanted<'_>| {
+        *it == Wanted::ADMINISTRATOR || it.kind == Kind::Cluster && it.names == compaction
+    };
+    if wanted.iter().any(is_global) || matches!(op, Op::InitAuth(_) | Op::RecoverAdmin(_)) {
+        return None;
+    }
+    let covers = |kind, name: &[u8], how| {
+        wanted.iter().filter(|it| it.kind == kind && it.names.contains(name)).any(|it| match how {
+            Use::Get | Use::Scan => true,
+            Use::Value => it.access != Access::Write,
+            Use::Write => it.access != Access::Read,
+        })
+    };
+    // Filters and groups pass over other streams. The shadow checks the events that they deliver.
+    let filters =
+        |it: &Wanted<'_>| it.kind == Kind::Group || it.kind == Kind::Stream && !it.names.is_exact();
+    // A removal of events is counted in the groups that read them.
+    let removes = |it: &Wanted<'_>| it.kind == Kind::Stream && it.access != Access::Read;
+    let is_covered = |(object, how): &(Object, Use)| match object {
+        Object::Named(kind, name) if covers(*kind, name, *how) => true,
+        Object::Named(Kind::Stream, _) => *how != Use::Write && wanted.iter().any(filters),
+        Object::Named(Kind::Group, _) => wanted.iter().any(removes),
+        Object::Named(..) => false,
+        // A lock or an instance changes the sessions of its holders and waiters.
+        Object::Session(id) => {
+            let is_changed = |(kind, name): &(Kind, Vec<u8>)| {
+                *kind != Kind::Key && covers(*kind, name, Use::Write)
+            };
+            sessions.contains(id) || bound(view, *id).is_none_or(|all| all.iter().any(is_changed))
+        }
+        Object::Cluster => is_managed || *how != Use::Write,
+    };
+    used.into_iter().find(|used| !is_covered(used))
+}
+
+/// The usage of a namespace, from the values that readers get.
+pub(super) fn recount(view: &View, namespace: &str, objects: &Objects) -> Usage {
+    let prefix = format!("{namespace}/");
+    let sizes = |keyspace, prefix: &str| -> Vec<usize> {
+        let filter = ChangeFilter::new(keyspace, KeyRange::prefix(prefix.as_bytes()));
+        let list = view.rows(&filter, prefix.as_bytes(), Revision::new(u64::MAX), usize::MAX);
+        list.expect(READABLE).rows.iter().map(|row| row.kv.key.len() + row.kv.value.len()).collect()
+    };
+    let mut all = sizes(Keyspace::User, &prefix);
+    let keys = all.len() as u64;
+    all.extend(sizes(Keyspace::Locks, &prefix));
+    all.extend(sizes(Keyspace::Locks, &format!("election/{prefix}")));
+    all.extend(sizes(Keyspace::Instances, &prefix));
+    let request = ListStreamsRequest { prefix: prefix.clone(), ..Default::default() };
+    for stream in view.streams(&request).expect(READABLE).expect("it is valid").streams {
+        let events = view.events(&stream.name, 0, usize::MAX, usize::MAX).expect(READABLE);
+        all.push(stream.name.len());
+        all.extend(events.iter().map(|event| event.encoded_len()));
+    }
+    let request = ListRequest { prefix, ..ListRequest::default() };
+    for document in view.documents(&request).expect(READABLE).documents {
+        for kept in view.document_history(&document.name).expect(READABLE).unwrap_or_default() {
+            let version = view.document(&kept.name, kept.version).expect(READABLE);
+            all.push(version.expect("its history lists it").encoded_len());
+        }
+    }
+    let sessions =
+        objects.sessions.values().filter(|it| it.namespace.as_deref() == Some(namespace));
+    Usage { bytes: all.iter().sum::<usize>() as u64, keys, sessions: sessions.count() as u64 }
+}
