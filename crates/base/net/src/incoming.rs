@@ -31,6 +31,7 @@ use crate::{
     first_bytes::FirstBytes,
     gather::{Gather, Writer},
     listener::Shared,
+    x509::Fields,
 };
 use quorate_runtime::tcp::{TcpListener, TcpStream};
 use quorate_types::Duration;
@@ -117,7 +118,9 @@ async fn accept(
         match &shared.options.tls {
             None => {
                 let first = Some(FirstBytes::new(&shared, from, true));
-                if sender.send(Connection::new(Io::Plain(tcp), first, open)).await.is_err() {
+                let caller = Caller::in_plaintext(from.ip());
+                let connection = Connection::new(Io::Plain(tcp), caller, first, open);
+                if sender.send(connection).await.is_err() {
                     return;
                 }
             }
@@ -176,7 +179,11 @@ async fn shake_hands(
     match timeout_at(deadline, handshake).await {
         Ok(Ok(stream)) => {
             let first = Some(FirstBytes::new(shared, from, false));
-            Some(Connection::new(Io::Tls(Box::new(stream)), first, open))
+            // After the handshake, rustls has a certificate only if it has verified it.
+            let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+            let names = certificate.map(|der| Fields::parse(der).map(|fields| fields.identities));
+            let caller = Caller::with_tls(names.map(|names| names.unwrap_or_default().into()));
+            Some(Connection::new(Io::Tls(Box::new(stream)), caller, first, open))
         }
         Ok(Err((error, tcp))) => {
             shared.refuse(from, Fault::of_handshake(&error, true), &error.to_string());
@@ -306,8 +313,14 @@ impl AsyncRead for Connection {
 }
 
 impl Connection {
-    fn new(io: Io, first: Option<Box<FirstBytes>>, open: Open) -> Self {
-        Self { io, first, caller: Caller::default(), gather: None, authority: None, _open: open }
+    fn new(io: Io, caller: Caller, first: Option<Box<FirstBytes>>, open: Open) -> Self {
+        Self { io, first, caller, gather: None, authority: None, _open: open }
+    }
+
+    /// What is known about the other side.
+    #[must_use]
+    pub const fn caller(&self) -> &Caller {
+        &self.caller
     }
 
     /// Overwrites the `:authority` of requests, so that h2 accepts any, also a list of addresses.

@@ -7,6 +7,7 @@
 //! connection, such as those of the node itself and of its peers, are only counted.
 
 use std::{
+    net::IpAddr,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering::Relaxed},
@@ -61,11 +62,40 @@ pub struct Caller(Arc<Taken>);
 
 #[derive(Debug, Default)]
 struct Taken {
+    /// Whether it is in plaintext and comes from another machine.
+    is_exposed: bool,
+    identities: Option<Arc<[String]>>,
     amounts: [AtomicUsize; RESOURCES],
     /// How often a part was released.
     releases: [AtomicUsize; RESOURCES],
     /// Notified when a part is released.
     returned: [Notify; RESOURCES],
+}
+
+impl Caller {
+    /// A connection in plaintext from this address.
+    #[must_use]
+    pub fn in_plaintext(from: IpAddr) -> Self {
+        Self(Arc::new(Taken { is_exposed: !from.to_canonical().is_loopback(), ..Taken::default() }))
+    }
+
+    /// A connection with TLS, and the names of its verified client certificate.
+    pub(crate) fn with_tls(identities: Option<Arc<[String]>>) -> Self {
+        Self(Arc::new(Taken { identities, ..Taken::default() }))
+    }
+
+    /// Whether the connection may carry a token: it has TLS, or comes from loopback.
+    #[must_use]
+    pub fn is_confidential(&self) -> bool {
+        !self.0.is_exposed
+    }
+
+    /// The names of the verified client certificate: its URIs, then its DNS names in lower case, but
+    /// never its common name. `None` without a certificate.
+    #[must_use]
+    pub fn identities(&self) -> Option<&Arc<[String]>> {
+        self.0.identities.as_ref()
+    }
 }
 
 /// The quota of a node for one resource.

@@ -1,6 +1,7 @@
 //! Tests of both ends of a connection: which certificates are accepted for which name, and what
 //! each side learns about a refusal.
 
+mod callers;
 mod reload;
 
 use std::{fs, net::SocketAddr, path::Path, sync::Arc};

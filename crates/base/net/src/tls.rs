@@ -38,8 +38,9 @@ use quorate_types::Duration;
 /// The interval at which the files are checked.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The name of the listener that speaks HTTP/1.1; all others speak HTTP/2.
+/// The names of the listeners that speak HTTP/1.1; all others speak HTTP/2.
 const WEB: &str = "web";
+const ADMIN: &str = "admin";
 
 /// The certificates of one listener.
 #[derive(Debug)]
@@ -62,6 +63,8 @@ struct Purpose {
     /// A name that the other side's certificate must be valid for, whatever its address.
     name: Option<ServerName<'static>>,
     mutual: bool,
+    /// Whether callers without a certificate are accepted although there are CAs.
+    is_optional: bool,
 }
 
 /// What has been read and logged.
@@ -106,7 +109,15 @@ impl Tls {
     /// # Errors
     /// If a file cannot be read, has the wrong content, or does not match the others.
     pub fn for_clients(files: TlsFiles, hosts: Vec<String>) -> Result<Arc<Self>, Error> {
-        Self::new(Purpose { listener: "client", files, hosts, name: None, mutual: false })
+        Self::new(Purpose::of_server("client", files, hosts))
+    }
+
+    /// The same, but also accepts clients without a certificate. One that is sent must be valid.
+    ///
+    /// # Errors
+    /// As [`Tls::for_clients`].
+    pub fn for_any_clients(files: TlsFiles, hosts: Vec<String>) -> Result<Arc<Self>, Error> {
+        Self::new(Purpose { is_optional: true, ..Purpose::of_server("client", files, hosts) })
     }
 
     /// The same for a listener for HTTP/1.1.
@@ -114,7 +125,15 @@ impl Tls {
     /// # Errors
     /// As [`Tls::for_clients`].
     pub fn for_browsers(files: TlsFiles, hosts: Vec<String>) -> Result<Arc<Self>, Error> {
-        Self::new(Purpose { listener: WEB, files, hosts, name: None, mutual: false })
+        Self::new(Purpose::of_server(WEB, files, hosts))
+    }
+
+    /// The same for a node's admin port. Probes have no certificate, so none is required.
+    ///
+    /// # Errors
+    /// As [`Tls::for_clients`].
+    pub fn for_scrapers(files: TlsFiles) -> Result<Arc<Self>, Error> {
+        Self::new(Purpose { is_optional: true, ..Purpose::of_server(ADMIN, files, Vec::new()) })
     }
 
     /// Loads the certificate that peers use in both directions. With `name`, each side requires
@@ -132,7 +151,14 @@ impl Tls {
         name: Option<ServerName<'static>>,
     ) -> Result<Arc<Self>, Error> {
         assert!(files.ca.is_some(), "peers always demand certificates of each other");
-        Self::new(Purpose { listener: "peer", files, hosts, name, mutual: true })
+        Self::new(Purpose {
+            listener: "peer",
+            files,
+            hosts,
+            name,
+            mutual: true,
+            is_optional: false,
+        })
     }
 
     fn new(purpose: Purpose) -> Result<Arc<Self>, Error> {
@@ -350,6 +376,10 @@ fn stamps(files: &TlsFiles) -> Vec<Option<Stamp>> {
 }
 
 impl Purpose {
+    const fn of_server(listener: &'static str, files: TlsFiles, hosts: Vec<String>) -> Self {
+        Self { listener, files, hosts, name: None, mutual: false, is_optional: false }
+    }
+
     fn load(
         &self,
         own: Arc<Own>,
@@ -370,7 +400,8 @@ impl Purpose {
                 let roots = Arc::clone(&trusted.roots);
                 let inner = WebPkiClientVerifier::builder_with_provider(roots, provider()).build();
                 let inner = inner.map_err(|error| Origin::File(ca).wrong(error.to_string()))?;
-                let verifier = CallerVerifier { inner, name: self.name.clone() };
+                let (name, is_optional) = (self.name.clone(), self.is_optional);
+                let verifier = CallerVerifier { inner, name, is_optional };
                 if let Some(flaw) = self.flaw_for_peers(&own, trusted, &verifier, now) {
                     let why = format!("peers would reject this certificate: {flaw}");
                     return Err(Origin::File(&files.cert).wrong(why));
@@ -380,7 +411,7 @@ impl Purpose {
         };
         let identity = own.identity();
         let mut server = builder.with_single_cert(identity.chain, identity.key).map_err(unfit)?;
-        let protocol = if self.listener == WEB { b"http/1.1" } else { ALPN_H2 };
+        let protocol = if [WEB, ADMIN].contains(&self.listener) { b"http/1.1" } else { ALPN_H2 };
         server.alpn_protocols = vec![protocol.to_vec()];
         // A resumed session is not verified again, so an expired certificate would stay usable.
         server.session_storage = Arc::new(NoServerSessionStorage {});
@@ -433,9 +464,14 @@ impl Purpose {
 struct CallerVerifier {
     inner: Arc<dyn ClientCertVerifier>,
     name: Option<ServerName<'static>>,
+    is_optional: bool,
 }
 
 impl ClientCertVerifier for CallerVerifier {
+    fn client_auth_mandatory(&self) -> bool {
+        !self.is_optional
+    }
+
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         self.inner.root_hint_subjects()
     }

@@ -1,11 +1,16 @@
 //! The fields of a certificate that rustls does not expose (RFC 5280 §4.1).
 //!
-//! They are read only from this process's own files, and never decide whether a caller is trusted.
+//! They are read only from this process's own files and from certificates that rustls has verified,
+//! and never decide whether a certificate is trusted.
 
 use std::net::IpAddr;
 
 use time::OffsetDateTime;
-use yasna::{ASN1Result, BERReader, Tag, parse_ber, tags::TAG_UTCTIME};
+use yasna::{ASN1Result, BERReader, Tag, models::TaggedDerValue, parse_ber, tags::TAG_UTCTIME};
+
+/// The most names of a client certificate that are looked up, and the longest one in bytes.
+pub(crate) const IDENTITIES_MAX: usize = 32;
+const IDENTITY_BYTES_MAX: usize = 512;
 
 /// Parts of a certificate.
 #[derive(Clone, Debug)]
@@ -17,6 +22,8 @@ pub(crate) struct Fields {
     pub(crate) not_after: OffsetDateTime,
     /// The DNS names and IP addresses among the subject alternative names.
     pub(crate) names: Vec<String>,
+    /// The subject alternative names that can identify a user.
+    pub(crate) identities: Vec<String>,
     pub(crate) is_ca: bool,
     /// Whether the key usage, if there is one, permits signatures.
     pub(crate) may_sign: bool,
@@ -50,6 +57,7 @@ impl Fields {
                 not_before,
                 not_after,
                 names,
+                identities: Vec::new(),
                 is_ca: false,
                 may_sign: true,
             };
@@ -80,12 +88,13 @@ impl Fields {
                 let names =
                     parse_ber(&value, |all| all.collect_sequence_of(|it| it.read_tagged_der()))?;
                 self.names = names.iter().filter_map(|it| name(it.tag(), it.value())).collect();
+                self.identities = identities(&names);
             }
             // 2.5.29.19, basicConstraints.
             [85, 29, 19] => {
                 let parts =
                     parse_ber(&value, |all| all.collect_sequence_of(|it| it.read_tagged_der()))?;
-                let is_true = |part: &yasna::models::TaggedDerValue| {
+                let is_true = |part: &TaggedDerValue| {
                     part.tag() == yasna::tags::TAG_BOOLEAN && part.value() != [0]
                 };
                 self.is_ca = parts.first().is_some_and(is_true);
@@ -106,6 +115,18 @@ fn time(reader: BERReader<'_, '_>) -> ASN1Result<OffsetDateTime> {
     } else {
         *reader.read_generalized_time()?.datetime()
     })
+}
+
+/// The URIs, then the DNS names. Only URIs have a colon, so a DNS name cannot pose as one.
+fn identities(names: &[TaggedDerValue]) -> Vec<String> {
+    let of_kind = |number| {
+        let names = names.iter().filter(move |name| name.tag() == Tag::context(number));
+        let texts = names.filter_map(|name| str::from_utf8(name.value()).ok());
+        texts.filter(|text| (1..=IDENTITY_BYTES_MAX).contains(&text.len()))
+    };
+    let uris = of_kind(6).filter(|uri| uri.contains(':')).map(str::to_owned);
+    let hosts = of_kind(2).filter(|host| !host.contains([':', '*'])).map(str::to_ascii_lowercase);
+    uris.chain(hosts).take(IDENTITIES_MAX).collect()
 }
 
 fn name(tag: Tag, value: &[u8]) -> Option<String> {
