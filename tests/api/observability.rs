@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_metrics::Metrics;
+use quorate_metrics::{Metrics, Named};
 
 const TABLE: &str = include_str!("../../docs/reference/metrics.md");
 const DASHBOARD: &str = include_str!("../../docs/operations/grafana-dashboard.json");
@@ -10,11 +10,13 @@ const DASHBOARD: &str = include_str!("../../docs/operations/grafana-dashboard.js
 /// The exported metrics by their names in queries, with their types.
 fn exported() -> BTreeSet<(String, String)> {
     let metrics = Metrics::new();
-    metrics.set_groups([("a group".to_owned(), Default::default())]);
+    let named = Named::default();
+    named.add_group("a group", Default::default());
+    named.add_quota("shop", "keys", Some(0), 1);
     quorate_net::Meter::certificate_expires(&metrics, "client", "ca", 0);
     let health = quorate::health::Health::new();
     health.reporter("check", Default::default()).expect("it is new");
-    let text = health.metrics() + &metrics.encode();
+    let text = health.metrics() + &named.encode() + &metrics.encode();
     let kinds = text.lines().filter_map(|line| line.strip_prefix("# TYPE "));
     let families = kinds.map(|line| {
         let (name, kind) = line.split_once(' ').expect("a name and a kind");

@@ -7,6 +7,7 @@ use crate::cli::{
     Error, Globals,
     auth::{
         common::{Names, joined, one_of},
+        recover::recover,
         token::{self, Expiry},
     },
     output::{
@@ -63,6 +64,15 @@ pub enum AuthCommand {
         #[command(flatten)]
         names: Names,
     },
+    /// On a node's machine: print a new token of the user `admin`, valid for one day
+    #[command(
+        after_help = "Example:\n  quorate auth recover --data-dir /var/lib/quorate > admin.token"
+    )]
+    Recover {
+        /// The data directory of a node; the command waits until that node runs and has a quorum
+        #[arg(long, value_name = "DIR")]
+        data_dir: std::path::PathBuf,
+    },
 }
 
 impl AuthCommand {
@@ -95,6 +105,7 @@ impl AuthCommand {
                 let request = CanRequest { user, wanted: Some(names.grant(access)), stale: false };
                 return can(&context()?, request).await;
             }
+            Self::Recover { data_dir } => recover(&data_dir).await?,
         }
         Ok(0)
     }

@@ -3,6 +3,7 @@
 mod command;
 mod common;
 mod namespace;
+mod recover;
 mod role;
 mod token;
 mod user;

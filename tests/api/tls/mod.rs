@@ -2,6 +2,7 @@
 
 mod clients;
 mod distance;
+mod identities;
 mod limits;
 mod peers;
 mod pki;

@@ -4,6 +4,7 @@
 //! one process. Code that measures calls a function with units in its type, never a metric by
 //! name.
 
+mod auth;
 mod clocks;
 mod connections;
 mod discovery;
@@ -23,10 +24,10 @@ mod sql;
 mod stages;
 mod stored_log;
 
+pub use auth::{GroupCounts, Named};
 pub use methods::MethodMetrics;
 pub use metrics::{CONTENT_TYPE, Metrics, Queue};
 pub use overload::OverloadReading;
 pub use readers::{Reader, ReaderKind};
-pub use record::GroupCounts;
 pub use sql::QueryKind;
 pub use stages::{ReadStage, Stage, Subject, Trace, WalBatch, note, traced};

@@ -1,15 +1,11 @@
 //! The metrics of one node. `record.rs` has the functions that update them.
 //!
 //! Names have the form `quorate_<area>_<thing>_<unit>`; only counters end in `_total`. Labels have
-//! few values: Quorate's own methods, gRPC codes, roles. The only names of users are those of consumer
-//! groups, of which there are at most 1,000.
+//! few values: Quorate's own methods, gRPC codes, roles. Anyone may read them, so
+//! none has a name that a user chose; those are in `auth.rs`.
 //! docs/reference/metrics.md documents all metrics; a test compares it with the exported ones.
 
-use std::{
-    collections::BTreeSet,
-    fmt,
-    sync::{Arc, Mutex},
-};
+use std::{fmt, sync::Arc};
 
 use prometheus_client::{
     encoding::{
@@ -21,6 +17,7 @@ use prometheus_client::{
 };
 
 use crate::{
+    auth::Denials,
     clocks::Clocks,
     connections::Connections,
     discovery::Discovery,
@@ -79,11 +76,6 @@ pub(super) struct Inner {
     pub(super) readers: Readers,
     pub(super) reader_count: Family<KindLabel, Gauge>,
     pub(super) reader_lag: Family<KindLabel, Gauge>,
-    pub(super) group_lag: Family<GroupLabel, Gauge>,
-    pub(super) group_parked: Family<GroupLabel, Gauge>,
-    pub(super) group_missed: Family<GroupLabel, Counter>,
-    /// The groups with rows.
-    pub(super) groups: Mutex<BTreeSet<GroupLabel>>,
     pub(super) fell_behind: Counter,
     pub(super) forwards: Counter,
     pub(super) reads_forwarded: Counter,
@@ -101,6 +93,7 @@ pub(super) struct Inner {
     pub(super) settings: Settings,
     pub(super) overload: Overload,
     pub(super) sql: Sql,
+    pub(super) denials: Denials,
 }
 
 /// The queues inside a node.
@@ -140,11 +133,6 @@ pub(super) struct RoleLabel {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(super) struct ReasonLabel {
     reason: &'static str,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, EncodeLabelSet)]
-pub(super) struct GroupLabel {
-    pub(super) group: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -199,10 +187,6 @@ impl Metrics {
             readers: Readers::default(),
             reader_count: Family::default(),
             reader_lag: Family::default(),
-            group_lag: Family::default(),
-            group_parked: Family::default(),
-            group_missed: Family::default(),
-            groups: Mutex::default(),
             fell_behind: Counter::default(),
             forwards: Counter::default(),
             reads_forwarded: Counter::default(),
@@ -219,6 +203,7 @@ impl Metrics {
             settings: Settings::default(),
             overload: Overload::default(),
             sql: Sql::default(),
+            denials: Denials::default(),
         };
         for reason in REASONS.map(reason_label) {
             drop(inner.elections.get_or_create(&reason));
@@ -244,6 +229,7 @@ impl Metrics {
         inner.connections.register(&mut inner.registry);
         inner.overload.register(&mut inner.registry);
         inner.sql.register(&mut inner.registry);
+        inner.denials.register(&mut inner.registry);
         let metrics = Self { inner: Arc::new(inner) };
         metrics.set_role(RoleKind::Follower);
         metrics.measure_readers(Revision::ZERO, Revision::ZERO, Position::ZERO);
@@ -413,11 +399,6 @@ impl Inner {
             "Revisions or positions by which the slowest reader lags behind",
             &lag,
         );
-        let (lag, parked) = (self.group_lag.clone(), self.group_parked.clone());
-        self.register("group_lag", "Events that a consumer group has not settled", &lag);
-        self.register("group_parked", "Parked events of a consumer group", &parked);
-        let missed = self.group_missed.clone();
-        self.register("group_missed", "Events removed before their group settled them", &missed);
         let fell_behind = self.fell_behind.clone();
         self.register(
             "stream_fell_behind",

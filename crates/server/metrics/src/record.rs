@@ -1,13 +1,11 @@
 //! The functions that update the metrics of a node.
 
-use std::sync::{PoisonError, atomic::Ordering};
-
 use quorate_net::Meter;
 
 use crate::{
     MethodMetrics, Metrics, OverloadReading, QueryKind, Queue,
     connections::{FailureLabel, FileLabel, ListenerLabel, ReloadLabel},
-    metrics::{GroupLabel, KindLabel, RoleLabel, reason_label},
+    metrics::{KindLabel, RoleLabel, reason_label},
     overload::RefusalLabel,
     readers::{Reader, ReaderKind},
     stages::{ReadStage, Stage, WalBatch},
@@ -17,17 +15,6 @@ use quorate_types::{Duration, Instant, LogIndex, Position, Revision, Term};
 
 const ROLES: [RoleKind; 4] =
     [RoleKind::Follower, RoleKind::PreCandidate, RoleKind::Candidate, RoleKind::Leader];
-
-/// The counts of a consumer group, in events.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct GroupCounts {
-    /// Those that it still has to process.
-    pub lag: u64,
-    /// Those that are parked.
-    pub parked: u64,
-    /// Those that were removed before it settled them.
-    pub missed: u64,
-}
 
 impl Metrics {
     /// Sets whether the settings file is invalid, and how many of its changes need a restart.
@@ -176,26 +163,6 @@ impl Metrics {
             let label = KindLabel { kind: kind.name() };
             self.inner.reader_count.get_or_create(&label).set(clamp(count));
             self.inner.reader_lag.get_or_create(&label).set(clamp(lag));
-        }
-    }
-
-    /// Sets the counts of each consumer group; others are removed.
-    pub fn set_groups(&self, groups: impl IntoIterator<Item = (String, GroupCounts)>) {
-        // Two scrapes at the same time must not remove each other's rows.
-        let mut known = self.inner.groups.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut gone = core::mem::take(&mut *known);
-        for (group, GroupCounts { lag, parked, missed }) in groups {
-            let label = GroupLabel { group };
-            self.inner.group_lag.get_or_create(&label).set(clamp(lag));
-            self.inner.group_parked.get_or_create(&label).set(clamp(parked));
-            self.inner.group_missed.get_or_create(&label).inner().store(missed, Ordering::Relaxed);
-            gone.remove(&label);
-            known.insert(label);
-        }
-        for label in gone {
-            self.inner.group_lag.remove(&label);
-            self.inner.group_parked.remove(&label);
-            self.inner.group_missed.remove(&label);
         }
     }
 
@@ -358,6 +325,12 @@ impl Metrics {
         {
             counters.get_or_create(&kind.label()).inc_by(count);
         }
+    }
+
+    /// Counts a call that was denied or, unless `is_enforced`, only logged. `reason` is
+    /// `unauthenticated`, `permission`, `quota` or `rate`.
+    pub fn record_denial(&self, reason: &'static str, is_enforced: bool) {
+        self.inner.denials.add(reason, is_enforced, 1);
     }
 
     /// Counts a rejected call; `class` and `reason` are constants.

@@ -1,4 +1,4 @@
-//! The admin listener: health checks and metrics over plain HTTP.
+//! The admin listener: health checks and metrics over HTTP.
 //!
 //! `/livez` reports that the process responds, independent of a quorum, because restarting a node
 //! that has lost its quorum makes things worse. `/readyz`, or `/health`, reports whether clients
@@ -6,13 +6,14 @@
 //!
 //! Anyone may reach this port, so a connection gets one request and a time limit. A new connection
 //! replaces the oldest one: if idle ones could lock a supervisor out, it would restart the node.
+//! While permissions are enforced, no page has a name that its caller may not read.
 
-use std::{collections::VecDeque, convert::Infallible};
+use std::{collections::VecDeque, convert::Infallible, sync::Arc};
 
 use axum::{
-    Router,
+    Extension, Router,
     extract::State,
-    http::{Request, StatusCode, Version, header},
+    http::{HeaderMap, HeaderValue, Request, StatusCode, Version, header},
     response::{IntoResponse, Response},
     routing::get,
 };
@@ -29,14 +30,19 @@ use tonic::Status;
 use tower::ServiceExt as _;
 
 use crate::health::{CHECKS, NodeHealth};
+use quorate_api::{Api, Principal};
 use quorate_health::Report;
-use quorate_metrics::{CONTENT_TYPE, GroupCounts};
-use quorate_net::ListenOptions;
+use quorate_metrics::{CONTENT_TYPE, GroupCounts, Named};
+use quorate_net::{Caller, ListenOptions};
 use quorate_proto::{
+    auth::v1::ListNamespacesRequest,
     cluster::v1::{NodeStatus, Role},
+    command::v1::{Actor, Reason, Refusal},
     group::v1::ListRequest,
 };
 use quorate_runtime::tcp::TcpListener;
+use quorate_state_machine::{Rights, View, Wanted};
+use quorate_store::StoreError;
 use quorate_types::Duration;
 
 /// The most connections that are served.
@@ -105,7 +111,12 @@ impl Readiness {
 }
 
 /// Serves the pages until it is dropped.
-pub(crate) async fn serve(listener: TcpListener, options: ListenOptions, health: NodeHealth) {
+pub(crate) async fn serve(
+    listener: TcpListener,
+    options: ListenOptions,
+    health: NodeHealth,
+    api: Arc<Api>,
+) {
     let mut server = auto::Builder::new(TokioExecutor::new());
     server
         .http1()
@@ -119,15 +130,17 @@ pub(crate) async fn serve(listener: TcpListener, options: ListenOptions, health:
         health.handle.directory().client_address
     ));
     let pages = router(health);
-    let service = service_fn(move |request: Request<Incoming>| {
+    let respond = move |mut request: Request<Incoming>, caller: Caller| {
         let (pages, wrong_port) = (pages.clone(), wrong_port.clone());
+        request.extensions_mut().insert(caller);
+        request.extensions_mut().insert(Arc::clone(&api));
         async move {
             match request.version() {
                 Version::HTTP_2 => Ok::<Response, Infallible>(wrong_port.into_http()),
                 _ => pages.oneshot(request).await,
             }
         }
-    });
+    };
     let mut incoming = quorate_net::incoming(listener, options);
     let mut served = VecDeque::<AbortOnDropHandle<()>>::new();
     while let Some(Ok(connection)) = incoming.next().await {
@@ -135,7 +148,9 @@ pub(crate) async fn serve(listener: TcpListener, options: ListenOptions, health:
         if served.len() == SERVED_MAX {
             served.pop_front();
         }
-        let answered = server.serve_connection(TokioIo::new(connection), service.clone());
+        let (respond, caller) = (respond.clone(), connection.caller().clone());
+        let service = service_fn(move |request| respond(request, caller.clone()));
+        let answered = server.serve_connection(TokioIo::new(connection), service);
         let answered = timeout(CONNECTION_LIMIT, answered.into_owned());
         served.push_back(AbortOnDropHandle::new(tokio::spawn(async { drop(answered.await) })));
     }
@@ -168,20 +183,60 @@ async fn readyz(State(health): State<NodeHealth>) -> Response {
     (code, [(header::CONTENT_TYPE, "application/json")], body + "\n").into_response()
 }
 
-async fn metrics(State(health): State<NodeHealth>) -> Response {
+async fn metrics(
+    State(health): State<NodeHealth>,
+    Extension(api): Extension<Arc<Api>>,
+    Extension(caller): Extension<Caller>,
+    headers: HeaderMap,
+) -> Response {
     health.refresh();
     health.handle.measure();
+    let authorization = headers.get(header::AUTHORIZATION).map(HeaderValue::as_bytes);
+    let has_credential = authorization.is_some() || caller.identities().is_some();
+    let principal = has_credential.then(|| Principal::of(authorization, &caller));
+    // The view comes first, so that the rights are not older than the names.
     let view = health.handle.view();
+    let measure = move || {
+        let check = |principal| api.check(&principal, &Vec::<Wanted<'_>>::new(), "metrics");
+        Ok::<_, Refusal>(named(&view, principal.map(check).transpose()?))
+    };
     // It counts the newest events, which takes too long for the thread of the connections.
-    match quorate_runtime::blocking(move || view.groups(&ListRequest::default())).await {
-        Ok(Ok(page)) => health.handle.metrics().set_groups(page.groups.into_iter().map(|it| {
-            let name = it.group.map(|group| group.name).unwrap_or_default();
-            (name, GroupCounts { lag: it.lag, parked: it.parked_count, missed: it.missed_count })
-        })),
-        // The node stops for the same reason.
-        Ok(Err(error)) => tracing::warn!(%error, "consumer groups are not measured"),
-        Err(error) => tracing::warn!(%error, "consumer groups are not measured"),
-    }
-    let text = health.registry.metrics() + &health.handle.metrics().encode();
+    let named = match quorate_runtime::blocking(measure).await {
+        Ok(Ok(named)) => named.map_err(|error| error.to_string()),
+        Ok(Err(refusal)) if refusal.reason() == Reason::Unauthenticated => {
+            let challenge = [(header::WWW_AUTHENTICATE, "Bearer")];
+            return (StatusCode::UNAUTHORIZED, challenge, refusal.message + "\n").into_response();
+        }
+        Ok(Err(refusal)) => Err(refusal.message),
+        Err(error) => Err(error.to_string()),
+    };
+    let named = named.unwrap_or_else(|error| {
+        tracing::warn!(%error, "consumer groups and namespaces are not measured");
+        String::new()
+    });
+    let text = health.registry.metrics() + &named + &health.handle.metrics().encode();
     ([(header::CONTENT_TYPE, CONTENT_TYPE)], text).into_response()
+}
+
+/// The series with names that a caller may read; `None` is one without a credential.
+fn named(view: &View, rights: Option<Arc<Rights>>) -> Result<String, StoreError> {
+    let rights = match rights {
+        Some(rights) => rights,
+        None => Arc::new(view.rights_of(Actor::default())?),
+    };
+    let view = if rights.is_restricted() { view.clone().seen_by(rights) } else { view.clone() };
+    let named = Named::default();
+    // A cluster has no more groups or namespaces than fit into a page.
+    for it in view.groups(&ListRequest::default())?.groups {
+        let counts = GroupCounts { lag: it.lag, parked: it.parked_count, missed: it.missed_count };
+        named.add_group(&it.group.unwrap_or_default().name, counts);
+    }
+    for it in view.namespaces(&ListNamespacesRequest::default())?.namespaces {
+        let (usage, quotas) = (it.usage.unwrap_or_default(), it.quotas.unwrap_or_default());
+        named.add_quota(&it.name, "bytes", Some(usage.bytes), quotas.bytes());
+        named.add_quota(&it.name, "keys", Some(usage.keys), quotas.keys());
+        named.add_quota(&it.name, "sessions", Some(usage.sessions), quotas.sessions());
+        named.add_quota(&it.name, "writes_per_second", None, quotas.writes_per_second());
+    }
+    Ok(named.encode())
 }

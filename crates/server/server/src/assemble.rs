@@ -9,7 +9,7 @@ use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use crate::log_time::repair_log_time;
 use crate::{
-    Addresses, Boxed, Error, ValidConfig, admin,
+    Addresses, Boxed, Error, ValidConfig, admin, auth,
     discovery::{DnsSockets, ProbeTargets, probe_share},
     health::NodeHealth,
     join::{advertised, join},
@@ -26,7 +26,7 @@ use quorate_metrics::Metrics;
 use quorate_net::ConnectionLimits;
 use quorate_net::{ListenOptions, Tls};
 use quorate_peer::{LinkLab, PeerOptions, PeerTransport};
-use quorate_proto::discovery::v1::RegisterRequest;
+use quorate_proto::{auth::v1::Secret, discovery::v1::RegisterRequest};
 use quorate_replica::{Directory, Handle, NodeOptions, Peer, Running, Tuning};
 use quorate_resilience::layers::scope;
 use quorate_runtime::{Dedicated, tcp::TcpListener};
@@ -65,6 +65,7 @@ pub struct Server {
 struct Certificates {
     client: Option<Arc<Tls>>,
     peer: Option<Arc<Tls>>,
+    admin: Option<Arc<Tls>>,
 }
 
 /// The sockets, bound before anything else happens.
@@ -85,6 +86,8 @@ struct Opened {
     metrics: Metrics,
     certificates: Certificates,
     consensus: Dedicated,
+    /// Of the token in `--admin-token-file`.
+    first_secret: Option<Secret>,
 }
 
 /// The limits of the client listener.
@@ -108,6 +111,7 @@ impl Server {
 
     async fn assemble(mut config: ValidConfig) -> Result<Self, Error> {
         let certificates = Certificates::read(&config)?;
+        let first_secret = auth::read_first_token(&config.given.admin_token_file)?;
         // Lock the directory before binding ports: if a node is started twice, that error is more
         // specific.
         let bootstrap = match (config.given.bootstrap, config.join.is_empty()) {
@@ -167,8 +171,16 @@ impl Server {
             peer_tls = certificates.peer.is_some(), "serving"
         );
         let registration = registration(&handle, addresses, config.given.zone, config.given.weight);
-        let node =
-            Opened { running, transport, registration, spans, metrics, certificates, consensus };
+        let node = Opened {
+            running,
+            transport,
+            registration,
+            spans,
+            metrics,
+            certificates,
+            consensus,
+            first_secret,
+        };
         let limits = Limits {
             calls: config.limits,
             connections: config.connections,
@@ -178,14 +190,25 @@ impl Server {
         let server = Self::serve(bound, node, limits, config.given.slow_request);
         server.leaving.spawn(
             "scrub",
-            handle.scrub_regularly(Arc::clone(&server.transport), config.given.scrub_interval),
+            handle
+                .clone()
+                .scrub_regularly(Arc::clone(&server.transport), config.given.scrub_interval),
         );
+        server.leaving.spawn("recovery", auth::serve_recoveries(handle, config.given.data_dir));
         Ok(server)
     }
 
     fn serve(bound: Bound, node: Opened, limits: Limits, slow_request: Duration) -> Self {
-        let Opened { running, transport, registration, spans, metrics, certificates, consensus } =
-            node;
+        let Opened {
+            running,
+            transport,
+            registration,
+            spans,
+            metrics,
+            certificates,
+            consensus,
+            first_secret,
+        } = node;
         let handle = running.handle().clone();
         let tasks = scope::Scope::new();
         let closing = CancellationToken::new();
@@ -205,10 +228,12 @@ impl Server {
                 probes: Arc::new(limits.probe_targets.clone()),
                 pool: limits.pool.clone(),
                 activity: transport.activity(),
+                requires_auth: first_secret.is_some(),
             },
         );
         transport.serve_reads(&api);
-        let health = NodeHealth::new(handle.clone(), certificates.client.clone());
+        let health =
+            NodeHealth::new(handle.clone(), certificates.client.clone(), first_secret.is_some());
         let options = quorate_grpc::Options {
             health: health.registry.clone(),
             lab,
@@ -233,10 +258,18 @@ impl Server {
         leaving.spawn("probes", share);
         let queries = Persistent::new(handle.clone(), limits.pool);
         leaving.spawn("queries", once_caught_up(&handle, Arc::clone(&queries).run()));
+        let guard = auth::secure(
+            health.clone(),
+            first_secret,
+            bound.addresses,
+            certificates.peer.is_some(),
+        );
+        leaving.spawn("permissions", once_caught_up(&handle, guard));
         if let Some(dns) = bound.dns {
-            dns.serve(handle.clone(), &tasks);
+            dns.serve(handle.clone(), Arc::clone(&api), &tasks);
         }
-        tasks.spawn("admin pages", admin::serve(bound.admin, admin_options, health.clone()));
+        let pages = admin::serve(bound.admin, admin_options, health.clone(), Arc::clone(&api));
+        tasks.spawn("admin pages", pages);
         for tls in certificates.all() {
             tasks.spawn("certificates", tls.follow(Arc::new(metrics.clone())));
         }
@@ -299,18 +332,22 @@ impl Server {
 impl Certificates {
     fn read(config: &ValidConfig) -> Result<Self, Error> {
         let hosts = dialled_hosts(config.advertise.as_deref(), config.listen);
-        let client = config.tls.clone().map(|files| Tls::for_clients(files, hosts)).transpose()?;
+        let is_optional = config.given.tls_client_cert_optional;
+        let load = if is_optional { Tls::for_any_clients } else { Tls::for_clients };
+        let client = config.tls.clone().map(|files| load(files, hosts)).transpose()?;
+        let admin = config.tls.clone().filter(|_| config.given.admin_tls);
+        let admin = admin.map(Tls::for_scrapers).transpose()?;
         let hosts = dialled_hosts(config.peer_advertise.as_deref(), config.peer_listen);
         let peer = config.peer_tls.clone().map(|it| Tls::for_peers(it.files, hosts, it.name));
         let peer = peer.transpose()?;
         if let (Some(client), Some(peer)) = (&client, &peer) {
             Tls::keep_apart(peer, client)?;
         }
-        Ok(Self { client, peer })
+        Ok(Self { client, peer, admin })
     }
 
     fn all(&self) -> impl Iterator<Item = Arc<Tls>> {
-        [self.client.clone(), self.peer.clone()].into_iter().flatten()
+        [self.client.clone(), self.peer.clone(), self.admin.clone()].into_iter().flatten()
     }
 
     /// The options of the listeners for clients, peers and administration.
@@ -325,7 +362,7 @@ impl Certificates {
         [
             options("client", limits.connections_max, &self.client),
             options("peer", limits.peer_connections_max, &self.peer),
-            options("admin", admin::CONNECTIONS_MAX, &None),
+            options("admin", admin::CONNECTIONS_MAX, &self.admin),
         ]
     }
 }

@@ -2,7 +2,10 @@
 //! `grpc.health.v1`. Only readiness depends on them: restarting a node that has lost its quorum
 //! makes things worse.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{
+    Arc, Mutex, PoisonError,
+    atomic::{AtomicBool, Ordering},
+};
 
 use quorate_api::joining::is_catching_up;
 use quorate_grpc::service_names;
@@ -53,11 +56,13 @@ pub(crate) struct NodeHealth {
     pub(crate) handle: Handle,
     /// The certificate of the client listener.
     tls: Option<Arc<Tls>>,
+    /// Whether the node serves no client yet, because the cluster must get its first user.
+    awaits_users: Arc<AtomicBool>,
     reporters: Arc<Mutex<[Reporter; CHECKS.len()]>>,
 }
 
 impl NodeHealth {
-    pub(crate) fn new(handle: Handle, tls: Option<Arc<Tls>>) -> Self {
+    pub(crate) fn new(handle: Handle, tls: Option<Arc<Tls>>, awaits_users: bool) -> Self {
         let registry = Health::new();
         let thresholds = Thresholds { failures: 1, successes: 1 };
         let options = Options { thresholds, startup: false, ..Options::default() };
@@ -68,7 +73,14 @@ impl NodeHealth {
                 if service == OPERATOR_SERVICE { &[] } else { &["leader", "member"] };
             registry.service(service, needs).expect("the check exists");
         }
-        Self { registry, handle, tls, reporters: Arc::new(Mutex::new(reporters)) }
+        let awaits_users = Arc::new(AtomicBool::new(awaits_users));
+        Self { registry, handle, tls, awaits_users, reporters: Arc::new(Mutex::new(reporters)) }
+    }
+
+    /// Reports that the cluster has users.
+    pub(crate) fn set_has_users(&self) {
+        self.awaits_users.store(false, Ordering::Relaxed);
+        self.refresh();
     }
 
     /// Reports the current status, and returns it with the resulting readiness.
@@ -79,7 +91,11 @@ impl NodeHealth {
         let directory = self.handle.directory();
         let registered = directory.is_registered() && !is_catching_up(directory);
         let has_expired = self.tls.as_deref().is_some_and(Tls::has_expired);
-        let outcomes = outcomes(&status, registered, has_expired);
+        let mut outcomes = outcomes(&status, registered, has_expired);
+        let [_, member, ..] = &mut outcomes;
+        if *member == Outcome::passing() && self.awaits_users.load(Ordering::Relaxed) {
+            *member = Outcome::failing("the cluster has no administrator yet (--admin-token-file)");
+        }
         for (reporter, outcome) in reporters.iter_mut().zip(outcomes) {
             reporter.report(outcome);
         }

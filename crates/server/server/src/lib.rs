@@ -6,6 +6,7 @@
 mod addresses;
 mod admin;
 mod assemble;
+mod auth;
 mod descriptors;
 mod discovery;
 mod drain;
@@ -29,6 +30,7 @@ use std::{future::Future, pin::Pin};
 pub use addresses::Addresses;
 pub use admin::Readiness;
 pub use assemble::Server;
+pub use auth::request_recovery;
 pub use drain::Scope;
 pub use error::Error;
 pub use quorate_api::OverloadControl;

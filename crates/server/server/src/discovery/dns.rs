@@ -1,4 +1,6 @@
 //! Serves DNS over UDP and TCP from this node's own state, so it also answers without a quorum.
+//!
+//! A query has no credential, so the node acts as the user `dns`.
 
 use std::{io, net::SocketAddr, sync::Arc};
 
@@ -12,13 +14,17 @@ use tokio::{
 };
 
 use super::{
-    listing::Listings,
+    listing::{Listing, Listings},
     records::{self, Transport},
 };
+use quorate_api::Api;
+use quorate_proto::{command::v1::Reason, discovery::v1::ResolveRequest};
 use quorate_replica::Handle;
 use quorate_resilience::layers::scope::Scope;
 use quorate_types::{Duration, Rng};
 
+/// The user whose grants decide which services have names.
+const USER: &str = "dns";
 /// The most queries that are answered at once. Other datagrams wait in the socket's buffer.
 const ANSWERS_MAX: usize = 4;
 /// The most TCP connections; more are closed.
@@ -44,6 +50,7 @@ pub(crate) struct DnsSockets {
 struct Dns {
     sockets: DnsSockets,
     node: Handle,
+    api: Arc<Api>,
     answers: Arc<Semaphore>,
     listings: Arc<Listings>,
 }
@@ -62,10 +69,10 @@ impl DnsSockets {
     }
 
     /// Answers queries until `tasks` ends.
-    pub(crate) fn serve(self, node: Handle, tasks: &Scope) {
+    pub(crate) fn serve(self, node: Handle, api: Arc<Api>, tasks: &Scope) {
         tracing::info!(address = %self.address, domain = %self.domain, "answering DNS queries");
         let answers = Arc::new(Semaphore::new(ANSWERS_MAX));
-        let dns = Arc::new(Dns { sockets: self, node, answers, listings: Arc::default() });
+        let dns = Arc::new(Dns { sockets: self, node, api, answers, listings: Arc::default() });
         for _ in 0..ANSWERS_MAX {
             tasks.spawn("dns over udp", Arc::clone(&dns).serve_udp());
         }
@@ -123,10 +130,20 @@ impl Dns {
         self.node.metrics().record_dns_query();
         let view = self.node.view();
         let domain = self.sockets.domain.clone();
-        let listings = Arc::clone(&self.listings);
+        let (listings, api) = (Arc::clone(&self.listings), Arc::clone(&self.api));
         let respond = move || {
             let _permit = permit;
-            let services = |name: &str| listings.get(&view, name);
+            let services = |name: &str| {
+                let request = ResolveRequest { service: name.into(), ..ResolveRequest::default() };
+                match api.check_user(USER, &request, "dns").map_err(|refusal| refusal.reason()) {
+                    Ok(_) => listings.get(&view, name),
+                    // A forbidden service gets exactly the response of a missing one.
+                    Err(Reason::PermissionDenied | Reason::Unauthenticated) => {
+                        Some(Arc::new(Listing { instances: Vec::new(), is_complete: true }))
+                    }
+                    Err(_) => None,
+                }
+            };
             records::respond(
                 &services,
                 &domain,

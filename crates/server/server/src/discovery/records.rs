@@ -144,17 +144,23 @@ fn look_up(
     let name = question.name().to_lowercase();
     let labels = name.iter().take(name.iter().len() - domain.iter().len()).map(str::from_utf8);
     let labels: Vec<_> = labels.collect::<Result<_, _>>().map_err(|_| ResponseCode::NXDomain)?;
-    let (service, zone) = match labels[..] {
+    let (labels, prefix) = match labels.as_slice() {
         [] => return Ok(vec![soa(domain)]),
         // NXDOMAIN would deny all names below these (RFC 8020).
-        ["service" | "addr"] | ["_tcp", "service"] => return Ok(Vec::new()),
+        ["addr" | "ns"] => return Ok(Vec::new()),
         [_, "addr"] => return Ok(vec![ip_of(&name, domain).ok_or(ResponseCode::NXDomain)?.into()]),
+        [rest @ .., namespace, "ns"] => (rest, format!("{namespace}/")),
+        all => (all, String::new()),
+    };
+    let (service, zone) = match *labels {
+        // Likewise. They exist for any namespace, so they reveal none.
+        [] | ["service"] | ["_tcp", "service"] => return Ok(Vec::new()),
         [service, "_tcp", "service"] if service.starts_with('_') => (&service[1..], ""),
         [service, "service"] => (service, ""),
         [zone, service, "service"] => (service, zone),
         _ => return Err(ResponseCode::NXDomain),
     };
-    let listing = services(service).ok_or(ResponseCode::ServFail)?;
+    let listing = services(&(prefix + service)).ok_or(ResponseCode::ServFail)?;
     let mut instances = listing.instances.iter().filter(|it| zone.is_empty() || it.zone == zone);
     let usable =
         instances.clone().filter(|it| matches!(it.health(), Health::Passing | Health::Warning));

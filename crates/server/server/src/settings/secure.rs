@@ -22,6 +22,12 @@ pub(crate) struct PeerTls {
 impl Config {
     pub(crate) fn tls(&self) -> Result<Option<TlsFiles>, ConfigError> {
         let ca = &self.tls_client_ca;
+        if self.tls_client_cert_optional && !is_set(ca) {
+            return refuse("--tls-client-cert-optional", "also needs --tls-client-ca");
+        }
+        if self.admin_tls && !is_set(&self.tls_cert) {
+            return refuse("--admin-tls", "also needs --tls-cert and --tls-key");
+        }
         match (is_set(&self.tls_cert), is_set(&self.tls_key)) {
             (true, true) => Ok(Some(TlsFiles {
                 cert: self.tls_cert.clone(),
@@ -146,6 +152,9 @@ mod tests {
         assert!(refusal(|c| c.tls_cert = "a".into()).starts_with("--tls-key"));
         assert!(refusal(|c| c.tls_key = "a".into()).starts_with("--tls-cert"));
         assert!(refusal(|c| c.tls_client_ca = "a".into()).starts_with("--tls-client-ca"));
+        assert!(refusal(|c| c.admin_tls = true).starts_with("--admin-tls"));
+        let optional = refusal(|c| c.tls_client_cert_optional = true);
+        assert!(optional.starts_with("--tls-client-cert-optional"));
         assert!(refusal(|c| c.peer_tls_cert = "a".into()).starts_with("--peer-tls-key"));
         assert!(refusal(|c| c.peer_tls_ca = "a".into()).starts_with("--peer-tls-cert"));
         assert!(refusal(|c| c.peer_tls_name = "a".into()).starts_with("--peer-tls-name"));
@@ -171,10 +180,7 @@ mod tests {
             c.admin_listen = "0.0.0.0:7421".into();
         });
         assert!(admin.starts_with("--admin-listen"), "{admin}");
-        assert!(
-            admin.contains("does not support TLS") && admin.contains("--insecure-listen"),
-            "{admin}"
-        );
+        assert!(admin.contains("--admin-tls") && admin.contains("--insecure-listen"), "{admin}");
     }
 
     #[test]

@@ -88,12 +88,21 @@ settings! {
     restore: PathBuf, input("FILE");
     /// Allow plaintext on addresses other than loopback.
     insecure_listen: bool, switch();
+    /// If the cluster has no users yet: give the user admin the token in this file, and enforce
+    /// permissions.
+    ///
+    /// The node serves no client before the cluster has users. Later the token has no effect.
+    admin_token_file: PathBuf, value("FILE");
     /// Server certificate for clients (PEM, with intermediates).
     tls_cert: PathBuf, value("FILE").heading(TLS).if_empty("plaintext");
     /// Private key of --tls-cert (PEM).
     tls_key: PathBuf, value("FILE").heading(TLS);
     /// Require client certificates signed by one of these CAs (PEM).
     tls_client_ca: PathBuf, value("FILE").heading(TLS).if_empty("not required");
+    /// Also accept clients without a certificate, such as those with a token.
+    tls_client_cert_optional: bool, switch().heading(TLS);
+    /// Serve the admin port with --tls-cert, so that other machines can send a token to it.
+    admin_tls: bool, switch().heading(TLS);
     /// Certificate for connections between peers, in both directions (PEM).
     peer_tls_cert: PathBuf, value("FILE").heading(TLS).if_empty("plaintext");
     /// Private key of --peer-tls-cert (PEM).

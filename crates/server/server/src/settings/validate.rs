@@ -68,7 +68,8 @@ impl Config {
             "--peer-tls-cert",
             peer_tls.is_some(),
         )?;
-        let admin_listen = self.listener("--admin-listen", &self.admin_listen, "", false)?;
+        let admin_listen =
+            self.listener("--admin-listen", &self.admin_listen, "--admin-tls", self.admin_tls)?;
         let discovery = self.discovery()?;
         let advertise = advertised("--advertise", &self.advertise)?;
         let initial_cluster = parse_cluster(&self.initial_cluster)?;

@@ -1,0 +1,100 @@
+//! The metrics of permissions: denials, and the series that contain names.
+//!
+//! Names are secret, so no shared registry has any. Each scrape builds a [`Named`] from what its
+//! caller may read.
+
+use prometheus_client::{
+    encoding::text::encode_registry,
+    metrics::{counter::Counter, family::Family, gauge::Gauge},
+    registry::Registry,
+};
+
+/// Why calls are denied.
+const REASONS: [&str; 4] = ["unauthenticated", "permission", "quota", "rate"];
+
+#[derive(Debug, Default)]
+pub(super) struct Denials(Family<[(&'static str, &'static str); 2], Counter>);
+
+impl Denials {
+    /// Registers the metric, with all rows at zero.
+    pub(super) fn register(&self, registry: &mut Registry) {
+        for reason in REASONS {
+            self.add(reason, false, 0);
+            self.add(reason, true, 0);
+        }
+        let help = "Calls that were denied, or that the mode enforce would deny";
+        registry.register("auth_denials", help, self.0.clone());
+    }
+
+    pub(super) fn add(&self, reason: &'static str, is_enforced: bool, calls: u64) {
+        let enforced = if is_enforced { "true" } else { "false" };
+        self.0.get_or_create(&[("reason", reason), ("enforced", enforced)]).inc_by(calls);
+    }
+}
+
+/// The counts of a consumer group, in events.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct GroupCounts {
+    /// Those that it still has to process.
+    pub lag: u64,
+    /// Those that are parked.
+    pub parked: u64,
+    /// Those that were removed before it settled them.
+    pub missed: u64,
+}
+
+type Labels = Vec<(&'static str, String)>;
+
+/// The series of one scrape that contain names of consumer groups and namespaces.
+#[derive(Debug, Default)]
+pub struct Named {
+    lag: Family<Labels, Gauge>,
+    parked: Family<Labels, Gauge>,
+    missed: Family<Labels, Counter>,
+    usage: Family<Labels, Gauge>,
+    quota: Family<Labels, Gauge>,
+}
+
+impl Named {
+    /// Adds a consumer group.
+    pub fn add_group(&self, name: &str, counts: GroupCounts) {
+        let labels = vec![("group", name.to_owned())];
+        set(&self.lag, &labels, counts.lag);
+        set(&self.parked, &labels, counts.parked);
+        self.missed.get_or_create(&labels).inc_by(counts.missed);
+    }
+
+    /// Adds what a namespace uses of a resource, if that is stored, and its quota unless that is 0.
+    pub fn add_quota(&self, namespace: &str, resource: &str, used: Option<u64>, quota: u64) {
+        let labels = vec![("namespace", namespace.to_owned()), ("resource", resource.to_owned())];
+        if let Some(used) = used {
+            set(&self.usage, &labels, used);
+        }
+        if quota > 0 {
+            set(&self.quota, &labels, quota);
+        }
+    }
+
+    /// The series as OpenMetrics text without its end, to precede [`Metrics::encode`](crate::Metrics::encode).
+    #[must_use]
+    pub fn encode(self) -> String {
+        let mut registry = Registry::with_prefix("quorate");
+        for (name, help, gauges) in [
+            ("group_lag", "Events that a consumer group has not settled", self.lag),
+            ("group_parked", "Parked events of a consumer group", self.parked),
+            ("namespace_usage", "What a namespace uses of a resource", self.usage),
+            ("namespace_quota", "What a namespace may use of a resource", self.quota),
+        ] {
+            registry.register(name, help, gauges);
+        }
+        let help = "Events removed before their group settled them";
+        registry.register("group_missed", help, self.missed);
+        let mut text = String::new();
+        encode_registry(&mut text, &registry).expect("writing to a string does not fail");
+        text
+    }
+}
+
+fn set(gauges: &Family<Labels, Gauge>, labels: &Labels, value: u64) {
+    gauges.get_or_create(labels).set(i64::try_from(value).unwrap_or(i64::MAX));
+}

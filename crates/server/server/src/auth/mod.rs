@@ -1,0 +1,11 @@
+//! What a node does for permissions besides judging calls: the first token, warnings about an open
+//! cluster, and the way back in after a lost token.
+
+mod recovery;
+mod start;
+#[cfg(test)]
+mod tests;
+
+pub use recovery::request_recovery;
+pub(crate) use recovery::serve_recoveries;
+pub(crate) use start::{read_first_token, secure};

@@ -1,0 +1,99 @@
+//! Gives a new cluster its first administrator, and warns while other machines can bypass
+//! permissions.
+//!
+//! The first token takes effect only in a cluster without users, so a later start never brings back
+//! a revoked one.
+
+use std::{net::SocketAddr, path::Path};
+
+use tokio::time::{Instant, sleep_until};
+
+use crate::{Addresses, ConfigError, health::NodeHealth};
+use quorate_net::Token;
+use quorate_proto::{
+    auth::v1::{InitRequest, Mode, Secret},
+    command::v1::command::Op,
+};
+use quorate_replica::Handle;
+use quorate_types::Duration;
+
+/// The time limit of an attempt, and the pause after it.
+const ATTEMPT: Duration = Duration::from_secs(4);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
+/// How often the mode is checked for a warning.
+const LOOK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Reads `--admin-token-file`, if it is set.
+pub(crate) fn read_first_token(file: &Path) -> Result<Option<Secret>, ConfigError> {
+    if file.as_os_str().is_empty() {
+        return Ok(None);
+    }
+    match Token::from_file(file) {
+        Ok(token) => Ok(Some(token.secret())),
+        Err(why) => {
+            Err(ConfigError::Setting { setting: "--admin-token-file", why: why.to_string() })
+        }
+    }
+}
+
+/// Proposes the first token, if there is one, and then follows the mode.
+pub(crate) async fn secure(
+    health: NodeHealth,
+    first: Option<Secret>,
+    addresses: Addresses,
+    has_peer_tls: bool,
+) {
+    if let Some(secret) = first {
+        initialize(&health.handle, secret).await;
+        health.set_has_users();
+    }
+    let public =
+        |address: SocketAddr| (!address.ip().to_canonical().is_loopback()).then_some(address);
+    let (client, peer) =
+        (public(addresses.client), public(addresses.peer).filter(|_| !has_peer_tls));
+    if client.is_some() || peer.is_some() {
+        warn(&health.handle, client, peer).await;
+    }
+}
+
+/// Returns once the cluster has users, whichever node's token came first.
+async fn initialize(node: &Handle, secret: Secret) {
+    let request = InitRequest { secret: Some(secret), ttl: None, mode: Mode::Enforce.into() };
+    let has_users = || node.view().auth_head().is_ok_and(|head| head.version != 0);
+    while !has_users() {
+        let proposed = node.propose(Op::InitAuth(request.clone()), Some(Instant::now() + ATTEMPT));
+        if let Err(refused) = proposed.await {
+            tracing::debug!(error = refused.message, "first token not proposed yet");
+        }
+        if !has_users() {
+            sleep_until(Instant::now() + RETRY_INTERVAL).await;
+        }
+    }
+}
+
+/// Logs at each change of the mode what other machines can do. `client` is the address for clients
+/// if they can reach it, `peer` that for peers if they need no certificate either.
+async fn warn(node: &Handle, client: Option<SocketAddr>, peer: Option<SocketAddr>) {
+    // The state of a node that has just started may be old.
+    while node.read_barrier(Some(Instant::now() + ATTEMPT)).await.is_err() {
+        sleep_until(Instant::now() + RETRY_INTERVAL).await;
+    }
+    let mut before = None;
+    loop {
+        let is_enforced = node.view().auth_head().ok().map(|head| head.mode == Mode::Enforce);
+        match (is_enforced.filter(|_| is_enforced != before), client, peer) {
+            (Some(false), Some(address), _) => tracing::warn!(
+                %address,
+                "permissions are not enforced, so any client may do everything; see `quorate auth --help`"
+            ),
+            (Some(true), _, Some(address)) => tracing::warn!(
+                %address,
+                "the peer port has no TLS, so its callers bypass permissions; set --peer-tls-cert"
+            ),
+            _ => {}
+        }
+        before = is_enforced;
+        sleep_until(Instant::now() + LOOK_INTERVAL).await;
+    }
+}
