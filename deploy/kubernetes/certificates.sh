@@ -1,8 +1,8 @@
 #!/bin/sh
-# Creates the certificates for quorate.yaml in ./quorate-tls, with openssl 3.
+# Creates the certificates and the first token for quorate.yaml in ./quorate-tls, with openssl 3.
 # Usage: sh certificates.sh NAMESPACE
 #
-# They are valid for 90 days. A later run keeps the CAs and renews the rest.
+# They are valid for 90 days. A later run keeps the CAs and the token, and renews the rest.
 set -eu
 namespace=${1:?usage: sh certificates.sh NAMESPACE}
 umask 077
@@ -27,5 +27,6 @@ pods="DNS:*.quorate-nodes.$namespace.svc"
 sign server-ca node/server serverAuth "$pods,DNS:quorate,DNS:quorate.$namespace.svc"
 sign peer-ca node/peer serverAuth,clientAuth "$pods"
 sign client-ca client/client clientAuth DNS:client
+[ -e node/admin.token ] || echo "qt_$(openssl rand -hex 32)" > node/admin.token
 cp ca/client-ca.pem ca/peer-ca.pem node/
 cp ca/server-ca.pem client/

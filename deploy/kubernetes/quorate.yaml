@@ -1,4 +1,4 @@
-# Three Quorate nodes with mutual TLS, for Kubernetes 1.31 or later. docs/operations/deploy.md has the steps.
+# Three Quorate nodes with mutual TLS and permissions, for Kubernetes 1.31 or later. docs/operations/deploy.md has the steps.
 
 apiVersion: apps/v1
 kind: StatefulSet
@@ -82,6 +82,8 @@ spec:
             - --peer-tls-cert=/etc/quorate/tls/peer.pem
             - --peer-tls-key=/etc/quorate/tls/peer-key.pem
             - --peer-tls-ca=/etc/quorate/tls/peer-ca.pem
+            # Enforces permissions from the first start on. Later starts do not use the token.
+            - --admin-token-file=/etc/quorate/tls/admin.token
             # Well below the memory limit of the container.
             - --index-memory=768MiB
             - --log-format=json

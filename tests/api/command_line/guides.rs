@@ -48,6 +48,7 @@ const NOT_TYPED: &[(&str, &str)] = &[
     ("docs/guides/auth.md", "starts its own cluster; `permissions.rs` types it"),
     ("docs/guides/python.md", "installs packages"),
     ("docs/operations/security.md", "needs a cluster with TLS"),
+    ("docs/operations/permissions.md", "would lock the other pages out"),
 ];
 
 /// Commands that are skipped: they need cargo, start another cluster, or have made-up values.

@@ -118,6 +118,7 @@ async fn a_pod_of_the_manifest_passes_its_probes_and_serves_tls_under_its_names(
 
     let mut args = arguments(set, dir);
     assert!(args.contains(&format!("--advertise={}:7401", host(1))), "{args:?}");
+    assert!(args.iter().any(|arg| arg.starts_with("--admin-token-file=")), "{args:?}");
     // The names of the other pods do not resolve here, so this one is the only member.
     let all = format!("--initial-cluster={}", members.join(","));
     *args.iter_mut().find(|arg| **arg == all).unwrap() =
