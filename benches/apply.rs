@@ -43,7 +43,8 @@ fn run(from: LogIndex, request_ids: bool) -> Vec<Entry> {
             ..PutRequest::default()
         };
         let command = Command {
-            version: COMMAND_VERSION, actor: None,
+            version: COMMAND_VERSION,
+            actor: None,
             origin: Some(Origin { node_id: 1, boot: 1, sequence: index.value() }),
             op: Some(Op::Put(request)),
         };

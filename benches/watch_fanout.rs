@@ -117,8 +117,16 @@ async fn watch(source: Live, seen: Arc<Seen>, watchers: u64) {
     let cursor = Cursor::caught_up(source, head, ChangePlace::default()).measured(&metrics);
     let drain = CancellationToken::new();
     let (outages, needs) = (Outages::default(), Needs::Nothing);
-    let terms =
-        StreamScope { drain, outages, needs, deadline: None, permit: None, memory: None, metrics };
+    let terms = StreamScope {
+        drain,
+        outages,
+        needs,
+        deadline: None,
+        permit: None,
+        memory: None,
+        metrics,
+        guard: None,
+    };
     let mut updates = follow(terms, Vec::new(), cursor, respond);
     while let Some(Ok(response)) = updates.next().await {
         seen.bytes.fetch_add(response.encode_to_vec().len() as u64, Ordering::Relaxed);

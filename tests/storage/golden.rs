@@ -113,7 +113,7 @@ fn the_identity_writes_and_reads_version_5() {
         cluster_id: ClusterId::parse("6f1c2b9e-8f2d-4e0a-9a56-0c4d5e6f7a8b"),
         log_begun: true,
     };
-    let golden = golden("identity-v5.toml", identity.encode().as_bytes());
+    let golden = golden("identity-v6.toml", identity.encode().as_bytes());
     let text = String::from_utf8(golden).expect("the identity is text");
     assert_eq!(identity.encode(), text);
     assert_eq!(Identity::decode(&text, "identity").expect("version 5 is known"), identity);

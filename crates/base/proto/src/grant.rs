@@ -2,7 +2,7 @@
 
 use core::fmt;
 
-use bytes::Bytes;
+use prost::bytes::Bytes;
 
 use crate::auth::v1::{Access, Grant, Kind, Mode};
 

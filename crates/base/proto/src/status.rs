@@ -78,7 +78,9 @@ pub const fn code(reason: Reason) -> Code {
         | Reason::AuthObjectExists
         | Reason::ResultNotKept => Code::AlreadyExists,
         Reason::NotLeader | Reason::NoQuorum | Reason::Draining => Code::Unavailable,
-        Reason::Overloaded | Reason::NoSpace | Reason::QuotaExceeded | Reason::RateLimited => Code::ResourceExhausted,
+        Reason::Overloaded | Reason::NoSpace | Reason::QuotaExceeded | Reason::RateLimited => {
+            Code::ResourceExhausted
+        }
         Reason::Unauthenticated => Code::Unauthenticated,
         Reason::PermissionDenied => Code::PermissionDenied,
         Reason::DeadlineExceeded => Code::DeadlineExceeded,

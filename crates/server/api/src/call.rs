@@ -9,23 +9,13 @@ use crate::{
         overload::{Overload, is_rejection, leave},
         quotas::Quotas,
     },
+    auth::{guard::CallGuard, principal::Principal},
     operation::{Kind, Operation},
 };
 use quorate_net::{Caller, Permit, Share};
 use quorate_proto::command::v1::Refusal;
 use quorate_resilience::layers::concurrency_limit::Permit as Slot;
-use quorate_types::NodeId;
-
-/// Who makes a call. The front end determines it, before admission.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Principal {
-    /// A client. All clients may do everything.
-    Anonymous,
-    /// A member that forwards a read which it has admitted. Such a call is not shed, and is not
-    /// forwarded again.
-    Node(NodeId),
-}
+use quorate_state_machine::Rights;
 
 /// A call that [`Admission`](crate::Admission) has admitted.
 #[derive(Clone, Debug)]
@@ -43,6 +33,12 @@ pub struct Call {
     /// `None` without overload control.
     pub(crate) overload: Option<Arc<Overload>>,
     pub(crate) quotas: Arc<Quotas>,
+    /// The caller's rights when it was authenticated.
+    pub(crate) rights: Option<Arc<Rights>>,
+    /// For a call that stays open, its part of its namespace's share.
+    pub(crate) share: Option<Arc<Permit>>,
+    /// For a watch, what ends it.
+    pub(crate) guard: Option<Arc<CallGuard>>,
 }
 
 impl Call {

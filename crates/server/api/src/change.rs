@@ -3,7 +3,7 @@
 //! A command is internal. It contains a public request, and may have further fields: what this
 //! node has found out about it, or options that only another protocol offers (decision 2).
 
-use crate::{call::Call, node::Api, operation::Kind};
+use crate::{auth::guard::wanted_by, call::Call, node::Api, operation::Kind};
 use quorate_proto::{
     Unary,
     command::v1::{Reason, Refusal, command::Op, outcome},
@@ -93,18 +93,23 @@ impl Api {
         })
     }
 
-    /// Checks a command, proposes it, and waits until this node has applied it. If the future is
+    /// Checks and judges a command, proposes it, and waits until this node has applied it. If the future is
     /// dropped, a command that waits for a lock leaves the queue.
     ///
     /// # Errors
     /// The refusal of the node or of the state machine; its reason tells whether the outcome is
     /// unknown.
     pub async fn execute(&self, op: Op, call: Call) -> Result<outcome::Result, Refusal> {
+        self.check_instance(&op)?;
+        validate(&op)?;
         // The rare cases are boxed, so that the future of a put stays small.
+        if matches!(&op, Op::Txn(txn) if only_reads(txn)) {
+            return Box::pin(self.read_txn(op, &call)).await;
+        }
+        let rights = self.authorize(&call, &op).await?;
         match &op {
-            Op::Txn(txn) if only_reads(txn) => return Box::pin(self.read_txn(op, &call)).await,
             Op::PublishConfig(_) | Op::RollbackConfig(_) => {
-                return Box::pin(self.propose_document(op, &call)).await;
+                return Box::pin(self.propose_document(op, &rights, &call)).await;
             }
             Op::RemoveMember(remove) => {
                 Box::pin(self.check_majority_without(remove.node_id, None, &call)).await?;
@@ -113,12 +118,20 @@ impl Api {
                 let successor = Some(&*replace.peer_address);
                 Box::pin(self.check_majority_without(replace.node_id, successor, &call)).await?;
             }
-            _ => self.check_instance(&op)?,
+            Op::Register(register) => self.check_probe(register)?,
+            _ => {}
         }
         if call.operation.kind != Kind::Wait {
-            return self.propose(op, &call).await;
+            return self.propose_allowed(op, &rights, &call).await;
         }
-        validate(&op)?;
-        call.run_waiting(may_wait(&op), |call| async move { self.propose(op, &call).await }).await
+        let guard = may_wait(&op).then(|| self.guard(&call, Some(rights.clone()), wanted_by(&op)));
+        Box::pin(call.run_waiting(guard.is_some(), |call| async move {
+            let proposal = self.propose_allowed(op, &rights, &call);
+            match guard {
+                Some(guard) => guard.run(proposal).await,
+                None => proposal.await,
+            }
+        }))
+        .await
     }
 }

@@ -10,10 +10,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use tokio::time::{Instant, sleep_until};
 
-use crate::{
-    call::{Call, Principal},
-    peers::Pending,
-};
+use crate::{auth::principal::Principal, call::Call, peers::Pending};
 use quorate_proto::{
     Unary,
     command::v1::{Reason, Refusal},
@@ -47,6 +44,7 @@ pub trait PeerReads: fmt::Debug + Send + Sync + 'static {
         &self,
         method: &'static str,
         message: Bytes,
+        client: Principal,
         deadline: Option<Instant>,
     ) -> PeerAnswer<'_>;
 }
@@ -67,7 +65,7 @@ pub(crate) async fn find<R: Unary>(
     call: &Call,
     here: impl Future<Output = Result<(), Refusal>>,
 ) -> Result<ReadSource<R::Response>, Refusal> {
-    if matches!(call.principal, Principal::Node(_)) {
+    if matches!(call.principal, Principal::Forwarded(..)) {
         if peer_reads.is_needed() {
             let sentence = "the fallback node cannot reach the leader either";
             return Err(refusal(Reason::NotLeader, sentence));
@@ -77,7 +75,7 @@ pub(crate) async fn find<R: Unary>(
     tokio::select! {
         biased;
         current = here => current.map(|()| ReadSource::Here),
-        answer = there(peer_reads, request, call.deadline) => answer.map(ReadSource::Peer),
+        answer = there(peer_reads, request, call) => answer.map(ReadSource::Peer),
     }
 }
 
@@ -85,8 +83,9 @@ pub(crate) async fn find<R: Unary>(
 async fn there<R: Unary>(
     peer_reads: &dyn PeerReads,
     request: &R,
-    deadline: Option<Instant>,
+    call: &Call,
 ) -> Result<R::Response, Refusal> {
+    let deadline = call.deadline;
     if request.encoded_len() > FORWARDED_BYTES_MAX {
         return core::future::pending().await;
     }
@@ -97,7 +96,10 @@ async fn there<R: Unary>(
     }
     let (message, mut pause) = (Bytes::from(request.encode_to_vec()), PAUSE_MIN);
     loop {
-        match peer_reads.ask(R::METHOD.path, message.clone(), deadline).await {
+        match peer_reads
+            .ask(R::METHOD.path, message.clone(), call.principal.clone(), deadline)
+            .await
+        {
             Some(Ok(answer)) => match R::Response::decode(answer) {
                 Ok(answer) => return Ok(answer),
                 Err(error) => tracing::warn!(%error, "malformed response from another node"),

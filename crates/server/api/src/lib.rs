@@ -1,15 +1,17 @@
 //! The request layer: everything that a call needs between its protocol and the replica.
 //!
-//! A front end authenticates its caller, describes the call as an [`Arrival`], and passes it to
-//! [`Admission::admit`]. With the resulting [`Call`] it asks [`Api`] for a [change](Api::change), a
-//! [read](Api::read) or a [watch](Api::watch), inside [`Ticket::run`]. Quotas, overload control,
-//! deadlines, memory accounting, forwarding and the drain happen here, once for all protocols.
+//! A front end describes a call and its credential as an [`Arrival`], and passes it to
+//! [`Admission::admit`] and the resulting [`Call`] to [`Api::authenticate`]. It then asks for a
+//! [change](Api::change), a [read](Api::read) or a [watch](Api::watch), inside [`Ticket::run`].
+//! Permissions, quotas, overload control, deadlines, memory accounting, forwarding and the drain
+//! happen here, once for all protocols.
 //! Every failure is a [`Refusal`], which the front end translates. This crate knows no transport,
 //! and gives no front end access to the replica (decision 36).
 
 mod activity;
 mod admission;
 mod areas;
+mod auth;
 mod blocking_reads;
 mod call;
 mod change;
@@ -28,15 +30,18 @@ pub use admission::{
     Admission, Arrival, Drain, Limits, Memory, OverloadControl, Rejection, Ticket, Why,
     deadline_exceeded,
 };
-pub use call::{Call, Principal};
+pub use auth::principal::Principal;
+pub use call::Call;
 pub use change::Change;
 pub use forward::{FORWARDED_BYTES_MAX, PeerAnswer, PeerReads};
 pub use node::{Api, ApiOptions, ProbePolicy};
-pub use operation::{Class, Kind, Operation};
+pub use operation::{Class, Kind, Operation, Permission};
 pub use peers::{Peers, Pending};
 pub use read::Read;
 pub use watch::Watch;
 
 pub use quorate_proto::command::v1::Refusal;
 pub use quorate_replica::{Needs, streaming::Updates};
-pub use quorate_state_machine::COMMAND_BYTES_MAX;
+pub use quorate_state_machine::{
+    COMMAND_BYTES_MAX, Names, Requirement, Requires, Rights, Wanted, cluster_names,
+};

@@ -12,6 +12,7 @@ use crate::{
     activity::Activity,
     admission::{Admission, Drain, Limits},
     areas::fetch_turns::Turns,
+    auth::{authorizer::Authorizer, rates::Rates},
     blocking_reads::Reads,
     call::Call,
     forward::PeerReads,
@@ -27,7 +28,7 @@ use quorate_proto::{
     refusal,
 };
 use quorate_replica::{Directory, Handle, Needs, from_store_error, streaming::StreamScope};
-use quorate_state_machine::{self as machine, Decision, Keyspace, View};
+use quorate_state_machine::{self as machine, Decision, Keyspace, Requires, Rights, Verdict, View};
 use quorate_store::StoreError;
 use quorate_types::{Duration, NodeId, Revision, SessionId};
 
@@ -60,15 +61,21 @@ pub struct ApiOptions {
     pub pool: Pool,
     /// Where requests and messages are counted for an observer.
     pub activity: Arc<Activity>,
+    /// Whether all calls are refused until the cluster has users.
+    pub requires_auth: bool,
 }
 
 /// The request layer of a node. All its front ends share one.
 ///
-/// Each method takes a request and the [`Call`] that [`Api::admission`] has admitted for it.
+/// Each method takes a request and the [`Call`] that [`Api::admission`] has admitted for it, and
+/// judges the request by the permissions of its caller.
 #[derive(Debug)]
 pub struct Api {
     pub(crate) node: Handle,
     admission: Admission,
+    pub(crate) auth: Arc<Authorizer>,
+    pub(crate) rates: Rates,
+    pub(crate) requires_auth: bool,
     pub(crate) peers: Arc<dyn Peers>,
     pub(crate) peer_reads: Arc<dyn PeerReads>,
     pub(crate) probes: Arc<dyn ProbePolicy>,
@@ -85,9 +92,13 @@ impl Api {
     /// The request layer over a replica.
     #[must_use]
     pub fn new(node: Handle, options: ApiOptions) -> Arc<Self> {
-        let ApiOptions { limits, drain, peers, peer_reads, probes, pool, activity } = options;
+        let ApiOptions { limits, drain, peers, peer_reads, probes, pool, activity, requires_auth } =
+            options;
         Arc::new(Self {
             admission: Admission::new(&limits, drain, node.outages(), node.metrics()),
+            auth: Arc::new(Authorizer::new(node.clone())),
+            rates: Rates::default(),
+            requires_auth,
             node,
             peers,
             peer_reads,
@@ -124,19 +135,33 @@ impl Api {
         &self.admission.drain().streams
     }
 
-    /// Validates and proposes a command, and waits for its outcome.
+    /// Validates, judges and proposes a command, and waits for its outcome.
     pub(crate) async fn propose(
         &self,
         op: command::Op,
         call: &Call,
     ) -> Result<outcome::Result, Refusal> {
         machine::validate(&op)?;
+        let rights = self.authorize(call, &op).await?;
+        self.propose_allowed(op, &rights, call).await
+    }
+
+    /// The same for a command that was validated, and allowed with these rights.
+    pub(crate) async fn propose_allowed(
+        &self,
+        op: command::Op,
+        rights: &Rights,
+        call: &Call,
+    ) -> Result<outcome::Result, Refusal> {
+        let denied = |refusal| self.auth.refused(rights.user(), call.operation.name, refusal);
         joining::admit(&self.node).map_err(|refusal| self.refused(refusal))?;
+        if let Some(limited) = self.rates.admit(&self.node, rights, &op)? {
+            return Err(denied(limited.refusal));
+        }
         about(machine::properties(&op).subject);
-        let outcome =
-            self.node.propose(op, call.deadline).await.map_err(|refusal| self.refused(refusal))?;
-        match outcome.result {
-            Some(outcome::Result::Refusal(refusal)) => Err(refusal),
+        let outcome = self.node.propose_as(Some(rights.actor()), op, call.deadline).await;
+        match outcome.map_err(|refusal| self.refused(refusal))?.result {
+            Some(outcome::Result::Refusal(refusal)) => Err(denied(refusal)),
             Some(result) => Ok(result),
             None => Err(refusal(Reason::Internal, "the state machine returned no result")),
         }
@@ -157,10 +182,26 @@ impl Api {
     pub(crate) async fn renew(
         &self,
         call: &Call,
+        request: &(impl Requires + Sync),
         find: impl Fn(&View) -> Result<Option<SessionId>, StoreError>,
     ) -> Result<Renewed, Refusal> {
         let find = |view: &View| find(view).map_err(|error| from_store_error(&error));
-        let known = find(&self.node.view())?.filter(|session| !session.is_zero());
+        let is_own = |view: &View, session| {
+            view.may_use_session(session)
+                .map(|may| may != Some(false))
+                .map_err(|error| from_store_error(&error))
+        };
+        let known = {
+            let rights = self.rights(call)?;
+            let view = self.node.view().seen_by(Arc::clone(&rights));
+            let is_denied = matches!(self.auth.judge(&view, &rights, request)?, Verdict::Denied(_));
+            match find(&view)? {
+                Some(session) if !session.is_zero() && !is_denied && is_own(&view, session)? => {
+                    Some(session)
+                }
+                _ => None,
+            }
+        };
         let early = async {
             match known {
                 Some(session) => Some(self.node.renew(session, call.deadline).await),
@@ -168,10 +209,18 @@ impl Api {
             }
         };
         let (view, early) = join!(self.view(false, call), early);
-        let Some(session) = find(&view?)? else { return Ok(Renewed::Gone) };
+        let view = self.judged(view?, call, request)?;
+        let Some(session) = find(&view)? else { return Ok(Renewed::Gone) };
         if session.is_zero() {
             return Ok(Renewed::WithoutSession);
         }
+        if !is_own(&view, session)? {
+            let user = view.viewer().map_or("", Rights::user);
+            let message = format!("user {user:?} cannot renew what another user has registered");
+            let denial = refusal(Reason::PermissionDenied, message).with("user", user);
+            return Err(self.auth.refused(user, call.operation.name, denial));
+        }
+        drop(view);
         let renewed = match early.filter(|_| known == Some(session)) {
             Some(renewed) => renewed,
             None => self.node.renew(session, call.deadline).await,
@@ -218,6 +267,7 @@ impl Api {
             deadline: call.deadline,
             memory: Some(call.queued_bytes()),
             permit: call.permit,
+            guard: call.guard.map(|guard| guard as _),
             metrics: self.node.metrics().clone(),
         }
     }

@@ -1,6 +1,8 @@
 //! What the request layer must know of a call before its request is read.
 
+use quorate_proto::auth::v1::{self as auth, Access};
 use quorate_replica::Needs;
+use quorate_state_machine::{Names, Require, Requirement, Requires, Wanted};
 
 /// The kind of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,6 +65,34 @@ impl Class {
     }
 }
 
+/// What the caller of an operation needs if permissions are enforced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Permission {
+    /// Nothing. The operation shows no data.
+    Public,
+    /// A valid credential.
+    Credential,
+    /// That, and what the request [requires](Requires).
+    OfRequest,
+    /// An access to one of the [names of the cluster](crate::cluster_names).
+    Cluster(Access, &'static str),
+    /// `admin` on the whole cluster.
+    Administrator,
+}
+
+impl Requires for Permission {
+    fn requires<'a>(&'a self, require: Require<'_, 'a>) {
+        let wanted = match *self {
+            Self::Public | Self::Credential | Self::OfRequest => return,
+            Self::Cluster(access, name) => {
+                Wanted::new(access, auth::Kind::Cluster, Names::exact(name))
+            }
+            Self::Administrator => Wanted::ADMINISTRATOR,
+        };
+        require(Requirement::Grant(wanted));
+    }
+}
+
 /// A method of a protocol. Each front end has a table of them.
 #[derive(Debug)]
 pub struct Operation {
@@ -77,16 +107,18 @@ pub struct Operation {
     pub completes: bool,
     /// Decides during which outages of the node it is refused at once, and ended if it is open.
     pub needs: Needs,
+    /// Decides who may call it.
+    pub permission: Permission,
 }
 
 impl Operation {
     /// An operation that completes in a drain. If it waits or streams, it needs a current state.
     #[must_use]
-    pub const fn new(name: &'static str, kind: Kind, class: Class) -> Self {
+    pub const fn new(name: &'static str, kind: Kind, class: Class, permission: Permission) -> Self {
         let needs = match kind {
             Kind::Wait | Kind::Stream => Needs::CurrentState,
             Kind::Read | Kind::Change | Kind::Exempt | Kind::HealthWatch => Needs::Nothing,
         };
-        Self { name, kind, class, completes: true, needs }
+        Self { name, kind, class, completes: true, needs, permission }
     }
 }

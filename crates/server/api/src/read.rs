@@ -5,18 +5,19 @@ use prost::Message as _;
 
 use crate::{
     admission::{Arrival, overload::is_rejection},
-    call::{Call, Principal},
+    auth::principal::Principal,
+    call::Call,
     forward::{self, FORWARDED_BYTES_MAX, ReadSource},
     node::{Api, invalid},
-    operation::{Class, Kind, Operation},
+    operation::{Class, Kind, Operation, Permission},
 };
 use quorate_proto::{Unary, command::v1::Refusal};
 use quorate_replica::Needs;
-use quorate_state_machine::View;
+use quorate_state_machine::{Requires, View};
 use quorate_types::{Duration, NodeId};
 
 /// A request that is answered from one view of the state. Each has a row in the table below.
-pub trait Read: Unary<Response: 'static> + Listed + Default + 'static {
+pub trait Read: Unary<Response: 'static> + Listed + Requires + Default + 'static {
     /// Checks the request before the state is read.
     ///
     /// # Errors
@@ -66,6 +67,11 @@ macro_rules! reads {
 }
 
 reads! {
+    auth::CanRequest,
+    auth::ListNamespacesRequest,
+    auth::ListRolesRequest,
+    auth::ListUsersRequest,
+    auth::StatusRequest,
     cluster::ListMembersRequest,
     config::GetRequest,
     config::HistoryRequest,
@@ -87,7 +93,8 @@ reads! {
 }
 
 /// Any read that another node forwards.
-static FORWARDED: Operation = Operation::new("forwarded read", Kind::Read, Class::Keys);
+static FORWARDED: Operation =
+    Operation::new("forwarded read", Kind::Read, Class::Keys, Permission::OfRequest);
 
 impl Api {
     /// Answers a read. Unless it is stale, the response includes everything that was acknowledged
@@ -105,7 +112,7 @@ impl Api {
                 return Ok(response);
             }
         }
-        let view = self.node.view();
+        let view = self.judged(self.node.view(), &call, &request)?;
         let mut response = if request.is_short() {
             request.run(&view)?
         } else {
@@ -115,13 +122,13 @@ impl Api {
         Ok(response)
     }
 
-    /// Admits and answers a read that another node has forwarded through [`PeerReads`](crate::PeerReads).
+    /// Admits and answers a read that another node has forwarded for its client, through [`PeerReads`](crate::PeerReads).
     ///
     /// # Errors
     /// As [`Api::read`]; `NOT_LEADER` if this node would have to forward it too.
     pub async fn read_for(
         &self,
-        from: NodeId,
+        (from, client): (NodeId, Principal),
         name: &str,
         request: Bytes,
         timeout: Duration,
@@ -131,12 +138,13 @@ impl Api {
                 "a forwarded read has at most {FORWARDED_BYTES_MAX} bytes"
             )));
         }
-        let (call, ticket) = self.admission().admit(Arrival {
+        let (mut call, ticket) = self.admission().admit(Arrival {
             operation: &FORWARDED,
-            principal: Principal::Node(from),
+            principal: Principal::Forwarded(from, client.into()),
             connection: None,
             timeout: Some(timeout),
         })?;
+        self.authenticate(&mut call).await?;
         ticket.run(Box::pin(self.read_named(name, request, call)), is_rejection).await?
     }
 

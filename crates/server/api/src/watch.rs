@@ -2,12 +2,17 @@
 
 use std::sync::Arc;
 
-use crate::{call::Call, node::Api};
+use crate::{auth::guard::wanted_by, call::Call, node::Api};
 use quorate_proto::command::v1::Refusal;
-use quorate_replica::streaming::Updates;
+use quorate_replica::streaming::{Guard as _, Updates};
+use quorate_state_machine::Requires;
 
 /// A request with a stream of responses.
-pub trait Watch: Send + 'static {
+pub trait Watch: Requires + Send + Sync + 'static {
+    /// Whether its stream ends when the caller loses what the request requires. If not, `open` must
+    /// judge what it reads.
+    const IS_GUARDED: bool = true;
+
     /// One response.
     type Response: Send + 'static;
 
@@ -21,15 +26,23 @@ pub trait Watch: Send + 'static {
 
 impl Api {
     /// Opens a stream. It holds the call's permit, and ends when it is dropped, or with a refusal:
-    /// at the deadline, in a drain, or in an outage that its operation cannot bear.
+    /// at the deadline, in a drain, at a revocation, or in an outage that its operation cannot bear.
     ///
     /// # Errors
     /// If the request is invalid, or its start cannot be determined.
     pub async fn watch<W: Watch>(
         self: &Arc<Self>,
         request: W,
-        call: Call,
+        mut call: Call,
     ) -> Result<Updates<W::Response>, Refusal> {
-        request.open(self, call).await
+        if !W::IS_GUARDED {
+            return request.open(self, call).await;
+        }
+        let rights = self.authorize(&call, &request).await?;
+        let guard = Arc::new(self.guard(&call, Some(rights), wanted_by(&request)));
+        call.guard = Some(Arc::clone(&guard));
+        let opened = request.open(self, call).await;
+        // It may have read a newer state, of which even a refusal shows something.
+        guard.check().and(opened)
     }
 }

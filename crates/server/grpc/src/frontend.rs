@@ -25,6 +25,7 @@ use quorate_api::Api;
 use quorate_health::Health;
 use quorate_net::{Caller, Connection, ConnectionLimits, ListenOptions};
 use quorate_proto::{
+    auth::v1::auth_service_server::AuthServiceServer,
     cluster::v1::cluster_service_server::ClusterServiceServer,
     config::v1::config_service_server::ConfigServiceServer,
     discovery::v1::discovery_service_server::DiscoveryServiceServer,
@@ -85,7 +86,9 @@ impl Frontend {
             spans: options.spans,
             activity: Arc::clone(api.activity()),
         };
-        let requests = Arc::new(Requests::new(api.admission().clone(), services, reporters));
+        let requests =
+            Requests::new(api.admission().clone(), Some(Arc::clone(&api)), services, reporters);
+        let requests = Arc::new(requests);
         Self { api, requests }
     }
 
@@ -166,6 +169,7 @@ fn services(api: &Arc<Api>) -> Services {
         .with(server!(ConfigServiceServer))
         .with(server!(SqlServiceServer))
         .with(server!(ClusterServiceServer))
+        .with(server!(AuthServiceServer))
 }
 
 fn serve_connection(

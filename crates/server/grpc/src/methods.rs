@@ -4,140 +4,167 @@
 //! default: a call without a row is answered with UNIMPLEMENTED, and the tests compare the table
 //! with the protos.
 
-use quorate_api::{Class, Kind, Needs, Operation};
+use quorate_api::{
+    Class, Kind, Needs, Operation,
+    Permission::{self, Administrator, Credential, OfRequest, Public},
+    cluster_names,
+};
+use quorate_proto::auth::v1::Access;
+
+const STATUS: Permission = Permission::Cluster(Access::Read, cluster_names::STATUS);
+const LEADERSHIP: Permission = Permission::Cluster(Access::Write, cluster_names::LEADERSHIP);
 
 /// The names of an RPC's service and method, such as `quorate.kv.v1.KvService` and `Put`.
 pub(crate) fn names(method: &Operation) -> (&'static str, &'static str) {
     method.name[1..].split_once('/').expect("a path has two parts")
 }
 
-const fn read(path: &'static str, class: Class) -> Operation {
-    Operation::new(path, Kind::Read, class)
+const fn read(path: &'static str, class: Class, permission: Permission) -> Operation {
+    Operation::new(path, Kind::Read, class, permission)
 }
 
-const fn change(path: &'static str, class: Class) -> Operation {
-    Operation::new(path, Kind::Change, class)
+const fn change(path: &'static str, class: Class, permission: Permission) -> Operation {
+    Operation::new(path, Kind::Change, class, permission)
 }
 
-const fn wait(path: &'static str, class: Class) -> Operation {
-    Operation::new(path, Kind::Wait, class)
+const fn wait(path: &'static str, class: Class, permission: Permission) -> Operation {
+    Operation::new(path, Kind::Wait, class, permission)
 }
 
-const fn stream(path: &'static str, class: Class) -> Operation {
-    Operation { completes: false, ..Operation::new(path, Kind::Stream, class) }
+const fn stream(path: &'static str, class: Class, permission: Permission) -> Operation {
+    Operation { completes: false, ..Operation::new(path, Kind::Stream, class, permission) }
 }
 
 /// A stream of what the state has when it begins. It ends by itself, and needs no leader for that.
-const fn finite_stream(path: &'static str, class: Class) -> Operation {
-    Operation { needs: Needs::Nothing, ..stream(path, class) }
+const fn finite_stream(path: &'static str, class: Class, permission: Permission) -> Operation {
+    Operation { needs: Needs::Nothing, ..stream(path, class, permission) }
 }
 
 /// A stream of renewals, which the leader answers however far behind this node's state is.
-const fn renewal_stream(path: &'static str, class: Class) -> Operation {
-    Operation { needs: Needs::Leader, ..stream(path, class) }
+const fn renewal_stream(path: &'static str, class: Class, permission: Permission) -> Operation {
+    Operation { needs: Needs::Leader, ..stream(path, class, permission) }
 }
 
 /// A stream of changes, which acknowledges those that it received before it ends.
-const fn change_stream(path: &'static str, class: Class) -> Operation {
-    Operation::new(path, Kind::Stream, class)
+const fn change_stream(path: &'static str, class: Class, permission: Permission) -> Operation {
+    Operation::new(path, Kind::Stream, class, permission)
 }
 
-const fn exempt(path: &'static str) -> Operation {
-    Operation::new(path, Kind::Exempt, Class::Keys)
+const fn exempt(path: &'static str, permission: Permission) -> Operation {
+    Operation::new(path, Kind::Exempt, Class::Keys, permission)
 }
 
-const fn exempt_stream(path: &'static str, kind: Kind) -> Operation {
-    Operation { completes: false, ..Operation::new(path, kind, Class::Keys) }
+const fn exempt_stream(path: &'static str, kind: Kind, permission: Permission) -> Operation {
+    Operation { completes: false, ..Operation::new(path, kind, Class::Keys, permission) }
 }
 
 /// All RPCs, ordered by service.
+#[rustfmt::skip]
 pub(crate) static METHODS: &[Operation] = &[
-    read("/quorate.cluster.v1.ClusterService/Status", Class::Locks),
-    exempt("/quorate.cluster.v1.ClusterService/Observe"),
-    read("/quorate.cluster.v1.ClusterService/ListMembers", Class::Locks),
-    change("/quorate.cluster.v1.ClusterService/AddMember", Class::Sessions),
-    change("/quorate.cluster.v1.ClusterService/RemoveMember", Class::Sessions),
-    change("/quorate.cluster.v1.ClusterService/ReplaceMember", Class::Sessions),
-    change("/quorate.cluster.v1.ClusterService/PromoteMember", Class::Sessions),
-    change("/quorate.cluster.v1.ClusterService/SetPriority", Class::Sessions),
-    read("/quorate.cluster.v1.ClusterService/StateHash", Class::Lists),
+    change("/quorate.auth.v1.AuthService/Init", Class::Locks, OfRequest),
+    change("/quorate.auth.v1.AuthService/SetMode", Class::Locks, OfRequest),
+    read("/quorate.auth.v1.AuthService/Status", Class::Locks, OfRequest),
+    read("/quorate.auth.v1.AuthService/Can", Class::Keys, OfRequest),
+    change("/quorate.auth.v1.AuthService/CreateUser", Class::Keys, OfRequest),
+    change("/quorate.auth.v1.AuthService/UpdateUser", Class::Locks, OfRequest),
+    change("/quorate.auth.v1.AuthService/DeleteUser", Class::Locks, OfRequest),
+    read("/quorate.auth.v1.AuthService/ListUsers", Class::Lists, OfRequest),
+    change("/quorate.auth.v1.AuthService/CreateToken", Class::Keys, OfRequest),
+    change("/quorate.auth.v1.AuthService/RevokeToken", Class::Locks, OfRequest),
+    change("/quorate.auth.v1.AuthService/CreateRole", Class::Keys, OfRequest),
+    change("/quorate.auth.v1.AuthService/UpdateRole", Class::Locks, OfRequest),
+    change("/quorate.auth.v1.AuthService/DeleteRole", Class::Keys, OfRequest),
+    read("/quorate.auth.v1.AuthService/ListRoles", Class::Lists, OfRequest),
+    change("/quorate.auth.v1.AuthService/CreateNamespace", Class::Keys, OfRequest),
+    change("/quorate.auth.v1.AuthService/UpdateNamespace", Class::Locks, OfRequest),
+    change("/quorate.auth.v1.AuthService/DeleteNamespace", Class::Keys, OfRequest),
+    read("/quorate.auth.v1.AuthService/ListNamespaces", Class::Lists, OfRequest),
+    read("/quorate.cluster.v1.ClusterService/Status", Class::Locks, Credential),
+    exempt("/quorate.cluster.v1.ClusterService/Observe", STATUS),
+    read("/quorate.cluster.v1.ClusterService/ListMembers", Class::Locks, OfRequest),
+    change("/quorate.cluster.v1.ClusterService/AddMember", Class::Sessions, OfRequest),
+    change("/quorate.cluster.v1.ClusterService/RemoveMember", Class::Sessions, OfRequest),
+    change("/quorate.cluster.v1.ClusterService/ReplaceMember", Class::Sessions, OfRequest),
+    change("/quorate.cluster.v1.ClusterService/PromoteMember", Class::Sessions, OfRequest),
+    change("/quorate.cluster.v1.ClusterService/SetPriority", Class::Sessions, OfRequest),
+    read("/quorate.cluster.v1.ClusterService/StateHash", Class::Lists, STATUS),
     Operation {
         completes: false,
-        ..wait("/quorate.cluster.v1.ClusterService/Scrub", Class::Lists)
+        ..wait("/quorate.cluster.v1.ClusterService/Scrub", Class::Lists, Administrator)
     },
-    change("/quorate.cluster.v1.ClusterService/TransferLeadership", Class::Sessions),
-    change("/quorate.cluster.v1.ClusterService/RepairTime", Class::Sessions),
-    finite_stream("/quorate.cluster.v1.ClusterService/SaveSnapshot", Class::Lists),
-    change("/quorate.config.v1.ConfigService/Publish", Class::Keys),
-    change("/quorate.config.v1.ConfigService/Rollback", Class::Keys),
-    change("/quorate.config.v1.ConfigService/Delete", Class::Keys),
-    read("/quorate.config.v1.ConfigService/Get", Class::Keys),
-    read("/quorate.config.v1.ConfigService/History", Class::Lists),
-    read("/quorate.config.v1.ConfigService/List", Class::Lists),
-    stream("/quorate.config.v1.ConfigService/Watch", Class::Keys),
-    read("/quorate.config.v1.ConfigService/Effective", Class::Locks),
-    change("/quorate.discovery.v1.DiscoveryService/Register", Class::Locks),
-    change("/quorate.discovery.v1.DiscoveryService/Renew", Class::Sessions),
-    change("/quorate.discovery.v1.DiscoveryService/SetInstanceState", Class::Locks),
-    change("/quorate.discovery.v1.DiscoveryService/SetInstanceHealth", Class::Locks),
-    change("/quorate.discovery.v1.DiscoveryService/Deregister", Class::Locks),
-    read("/quorate.discovery.v1.DiscoveryService/Resolve", Class::Keys),
-    read("/quorate.discovery.v1.DiscoveryService/ListServices", Class::Lists),
-    stream("/quorate.discovery.v1.DiscoveryService/Watch", Class::Keys),
-    wait("/quorate.election.v1.ElectionService/Campaign", Class::Locks),
-    change("/quorate.election.v1.ElectionService/Renew", Class::Sessions),
-    change("/quorate.election.v1.ElectionService/Proclaim", Class::Locks),
-    change("/quorate.election.v1.ElectionService/Resign", Class::Locks),
-    read("/quorate.election.v1.ElectionService/Leader", Class::Keys),
-    stream("/quorate.election.v1.ElectionService/Observe", Class::Keys),
-    change("/quorate.event.v1.EventService/Append", Class::Keys),
-    finite_stream("/quorate.event.v1.EventService/Read", Class::Keys),
-    stream("/quorate.event.v1.EventService/Subscribe", Class::Keys),
-    read("/quorate.event.v1.EventService/ListStreams", Class::Lists),
-    read("/quorate.event.v1.EventService/DescribeStream", Class::Keys),
-    change("/quorate.event.v1.EventService/SetStreamLimits", Class::Keys),
-    change("/quorate.event.v1.EventService/TrimStream", Class::Keys),
-    change("/quorate.event.v1.EventService/DeleteStream", Class::Keys),
-    change("/quorate.group.v1.GroupService/Create", Class::Keys),
-    change("/quorate.group.v1.GroupService/Delete", Class::Keys),
-    read("/quorate.group.v1.GroupService/List", Class::Lists),
-    wait("/quorate.group.v1.GroupService/Fetch", Class::Keys),
-    change("/quorate.group.v1.GroupService/Settle", Class::Keys),
-    change("/quorate.group.v1.GroupService/Extend", Class::Keys),
-    read("/quorate.group.v1.GroupService/ListParked", Class::Lists),
-    change("/quorate.group.v1.GroupService/SettleParked", Class::Keys),
-    read("/quorate.kv.v1.KvService/Range", Class::Keys),
-    change("/quorate.kv.v1.KvService/Put", Class::Keys),
-    change_stream("/quorate.kv.v1.KvService/PutStream", Class::Keys),
-    change("/quorate.kv.v1.KvService/DeleteRange", Class::Keys),
-    change("/quorate.kv.v1.KvService/Txn", Class::Keys),
-    stream("/quorate.kv.v1.KvService/Watch", Class::Keys),
-    change("/quorate.kv.v1.KvService/Compact", Class::Keys),
-    wait("/quorate.lock.v1.LockService/Acquire", Class::Locks),
-    change("/quorate.lock.v1.LockService/Renew", Class::Sessions),
-    change("/quorate.lock.v1.LockService/Release", Class::Locks),
-    change("/quorate.lock.v1.LockService/Break", Class::Locks),
-    read("/quorate.lock.v1.LockService/Describe", Class::Keys),
-    read("/quorate.lock.v1.LockService/List", Class::Lists),
-    stream("/quorate.lock.v1.LockService/Watch", Class::Keys),
-    change("/quorate.session.v1.SessionService/OpenSession", Class::Locks),
-    renewal_stream("/quorate.session.v1.SessionService/KeepAlive", Class::Sessions),
-    change("/quorate.session.v1.SessionService/CloseSession", Class::Locks),
-    read("/quorate.session.v1.SessionService/List", Class::Lists),
-    read("/quorate.session.v1.SessionService/Describe", Class::Keys),
-    change_stream("/quorate.sql.v1.SqlService/Execute", Class::Lists),
-    read("/quorate.sql.v1.SqlService/ListDefinitions", Class::Lists),
-    read("/quorate.sql.v1.SqlService/ListQueries", Class::Lists),
-    exempt("/quorate.lab.v1.LabService/AddLinkFault"),
-    exempt("/quorate.lab.v1.LabService/ListLinkFaults"),
-    exempt("/quorate.lab.v1.LabService/ClearLinkFaults"),
-    exempt("/quorate.lab.v1.LabService/AddNodeFault"),
-    exempt("/quorate.lab.v1.LabService/ClearNodeFaults"),
-    exempt("/grpc.health.v1.Health/Check"),
-    exempt("/grpc.health.v1.Health/List"),
-    exempt_stream("/grpc.health.v1.Health/Watch", Kind::HealthWatch),
-    exempt_stream("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", Kind::Exempt),
-    exempt_stream("/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", Kind::Exempt),
+    change("/quorate.cluster.v1.ClusterService/TransferLeadership", Class::Sessions, LEADERSHIP),
+    change("/quorate.cluster.v1.ClusterService/RepairTime", Class::Sessions, Administrator),
+    finite_stream("/quorate.cluster.v1.ClusterService/SaveSnapshot", Class::Lists, OfRequest),
+    change("/quorate.config.v1.ConfigService/Publish", Class::Keys, OfRequest),
+    change("/quorate.config.v1.ConfigService/Rollback", Class::Keys, OfRequest),
+    change("/quorate.config.v1.ConfigService/Delete", Class::Keys, OfRequest),
+    read("/quorate.config.v1.ConfigService/Get", Class::Keys, OfRequest),
+    read("/quorate.config.v1.ConfigService/History", Class::Lists, OfRequest),
+    read("/quorate.config.v1.ConfigService/List", Class::Lists, OfRequest),
+    stream("/quorate.config.v1.ConfigService/Watch", Class::Keys, OfRequest),
+    read("/quorate.config.v1.ConfigService/Effective", Class::Locks, STATUS),
+    change("/quorate.discovery.v1.DiscoveryService/Register", Class::Locks, OfRequest),
+    change("/quorate.discovery.v1.DiscoveryService/Renew", Class::Sessions, OfRequest),
+    change("/quorate.discovery.v1.DiscoveryService/SetInstanceState", Class::Locks, OfRequest),
+    change("/quorate.discovery.v1.DiscoveryService/SetInstanceHealth", Class::Locks, OfRequest),
+    change("/quorate.discovery.v1.DiscoveryService/Deregister", Class::Locks, OfRequest),
+    read("/quorate.discovery.v1.DiscoveryService/Resolve", Class::Keys, OfRequest),
+    read("/quorate.discovery.v1.DiscoveryService/ListServices", Class::Lists, OfRequest),
+    stream("/quorate.discovery.v1.DiscoveryService/Watch", Class::Keys, OfRequest),
+    wait("/quorate.election.v1.ElectionService/Campaign", Class::Locks, OfRequest),
+    change("/quorate.election.v1.ElectionService/Renew", Class::Sessions, OfRequest),
+    change("/quorate.election.v1.ElectionService/Proclaim", Class::Locks, OfRequest),
+    change("/quorate.election.v1.ElectionService/Resign", Class::Locks, OfRequest),
+    read("/quorate.election.v1.ElectionService/Leader", Class::Keys, OfRequest),
+    stream("/quorate.election.v1.ElectionService/Observe", Class::Keys, OfRequest),
+    change("/quorate.event.v1.EventService/Append", Class::Keys, OfRequest),
+    finite_stream("/quorate.event.v1.EventService/Read", Class::Keys, OfRequest),
+    stream("/quorate.event.v1.EventService/Subscribe", Class::Keys, OfRequest),
+    read("/quorate.event.v1.EventService/ListStreams", Class::Lists, OfRequest),
+    read("/quorate.event.v1.EventService/DescribeStream", Class::Keys, OfRequest),
+    change("/quorate.event.v1.EventService/SetStreamLimits", Class::Keys, OfRequest),
+    change("/quorate.event.v1.EventService/TrimStream", Class::Keys, OfRequest),
+    change("/quorate.event.v1.EventService/DeleteStream", Class::Keys, OfRequest),
+    change("/quorate.group.v1.GroupService/Create", Class::Keys, OfRequest),
+    change("/quorate.group.v1.GroupService/Delete", Class::Keys, OfRequest),
+    read("/quorate.group.v1.GroupService/List", Class::Lists, OfRequest),
+    wait("/quorate.group.v1.GroupService/Fetch", Class::Keys, OfRequest),
+    change("/quorate.group.v1.GroupService/Settle", Class::Keys, OfRequest),
+    change("/quorate.group.v1.GroupService/Extend", Class::Keys, OfRequest),
+    read("/quorate.group.v1.GroupService/ListParked", Class::Lists, OfRequest),
+    change("/quorate.group.v1.GroupService/SettleParked", Class::Keys, OfRequest),
+    read("/quorate.kv.v1.KvService/Range", Class::Keys, OfRequest),
+    change("/quorate.kv.v1.KvService/Put", Class::Keys, OfRequest),
+    change_stream("/quorate.kv.v1.KvService/PutStream", Class::Keys, OfRequest),
+    change("/quorate.kv.v1.KvService/DeleteRange", Class::Keys, OfRequest),
+    change("/quorate.kv.v1.KvService/Txn", Class::Keys, OfRequest),
+    stream("/quorate.kv.v1.KvService/Watch", Class::Keys, OfRequest),
+    change("/quorate.kv.v1.KvService/Compact", Class::Keys, OfRequest),
+    wait("/quorate.lock.v1.LockService/Acquire", Class::Locks, OfRequest),
+    change("/quorate.lock.v1.LockService/Renew", Class::Sessions, OfRequest),
+    change("/quorate.lock.v1.LockService/Release", Class::Locks, OfRequest),
+    change("/quorate.lock.v1.LockService/Break", Class::Locks, OfRequest),
+    read("/quorate.lock.v1.LockService/Describe", Class::Keys, OfRequest),
+    read("/quorate.lock.v1.LockService/List", Class::Lists, OfRequest),
+    stream("/quorate.lock.v1.LockService/Watch", Class::Keys, OfRequest),
+    change("/quorate.session.v1.SessionService/OpenSession", Class::Locks, OfRequest),
+    renewal_stream("/quorate.session.v1.SessionService/KeepAlive", Class::Sessions, OfRequest),
+    change("/quorate.session.v1.SessionService/CloseSession", Class::Locks, OfRequest),
+    read("/quorate.session.v1.SessionService/List", Class::Lists, OfRequest),
+    read("/quorate.session.v1.SessionService/Describe", Class::Keys, OfRequest),
+    change_stream("/quorate.sql.v1.SqlService/Execute", Class::Lists, OfRequest),
+    read("/quorate.sql.v1.SqlService/ListDefinitions", Class::Lists, OfRequest),
+    read("/quorate.sql.v1.SqlService/ListQueries", Class::Lists, OfRequest),
+    exempt("/quorate.lab.v1.LabService/AddLinkFault", Administrator),
+    exempt("/quorate.lab.v1.LabService/ListLinkFaults", Administrator),
+    exempt("/quorate.lab.v1.LabService/ClearLinkFaults", Administrator),
+    exempt("/quorate.lab.v1.LabService/AddNodeFault", Administrator),
+    exempt("/quorate.lab.v1.LabService/ClearNodeFaults", Administrator),
+    exempt("/grpc.health.v1.Health/Check", Public),
+    exempt("/grpc.health.v1.Health/List", Public),
+    exempt_stream("/grpc.health.v1.Health/Watch", Kind::HealthWatch, Public),
+    exempt_stream("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", Kind::Exempt, Public),
+    exempt_stream("/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", Kind::Exempt, Public),
 ];
 
 /// The row of the call with this path.
@@ -220,7 +247,7 @@ mod tests {
     #[test]
     fn the_services_are_listed_once() {
         let services: Vec<&str> = services().collect();
-        assert_eq!(services.len(), 10, "{services:?}");
+        assert_eq!(services.len(), 11, "{services:?}");
         assert!(services.is_sorted());
     }
 }

@@ -1,4 +1,4 @@
-//! The way of every call: its caller is identified, the request layer admits it, and it is measured.
+//! The way of every call: the request layer admits it and authenticates its caller, and it is measured.
 //!
 //! Every response names the leader. A response that is still being sent when the node drains ends
 //! with a status that makes the client continue at another node.
@@ -13,7 +13,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use http::{HeaderMap, Request, Response};
+use http::{HeaderMap, HeaderValue, Request, Response, header::AUTHORIZATION};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use tokio::time::Instant;
 use tonic::{Code, Status, body::Body};
@@ -27,7 +27,7 @@ use crate::{
     spans::Spans,
 };
 use quorate_api::{
-    Activity, Admission, Arrival, Class, Kind, Operation, Principal, Refusal, Rejection, Why,
+    Activity, Admission, Api, Arrival, Class, Kind, Operation, Principal, Refusal, Rejection, Why,
 };
 use quorate_metrics::{MethodMetrics, Metrics, Stage, Trace, traced};
 use quorate_net::Caller;
@@ -43,6 +43,8 @@ const GRPC_STATUS: &str = "grpc-status";
 pub(crate) struct Requests {
     methods: BTreeMap<&'static str, Measured>,
     admission: Admission,
+    /// Authenticates calls; `None` in tests without a node.
+    api: Option<Arc<Api>>,
     services: Services,
     /// The prepared headers of each rejection by overload control, by class and by [`Why`].
     rejections: [[HeaderMap; 2]; 4],
@@ -68,11 +70,17 @@ struct Measured {
 }
 
 impl Requests {
-    pub(crate) fn new(admission: Admission, services: Services, reporters: Reporters) -> Self {
+    pub(crate) fn new(
+        admission: Admission,
+        api: Option<Arc<Api>>,
+        services: Services,
+        reporters: Reporters,
+    ) -> Self {
         let headers = |why: Why, class| refuse(why.refusal(class)).into_parts().0.headers;
         Self {
             methods: methods(&reporters.metrics),
             admission,
+            api,
             services,
             rejections: Class::ALL
                 .map(|class| [headers(Why::Limit, class), headers(Why::Shed, class)]),
@@ -87,11 +95,10 @@ impl Requests {
             return Box::pin(ready(Ok(Status::unimplemented("").into_http())));
         };
         let operation = measured.method;
+        let authorization = request.headers().get(AUTHORIZATION);
         let admitted = self.admission.admit(Arrival {
             operation,
-            // Credentials would be checked here. TLS has verified a client certificate, if one is
-            // required, but no name in it grants anything.
-            principal: Principal::Anonymous,
+            principal: Principal::of(authorization.map(HeaderValue::as_bytes), &connection),
             connection: Some(connection),
             timeout: timeout_in(request.headers()),
         });
@@ -113,6 +120,9 @@ impl Requests {
         let this = Arc::clone(self);
         Box::pin(async move {
             let serve = async {
+                if let Some(api) = &this.api {
+                    api.authenticate(&mut call).await?;
+                }
                 if matches!(operation.kind, Kind::Read | Kind::Change) {
                     ticket.receive(&mut call, request.body_mut().receive()).await??;
                 }

@@ -16,7 +16,7 @@ use tokio::{
 };
 use tonic::{Code, Status};
 
-use quorate_api::{PeerAnswer, PeerReads};
+use quorate_api::{PeerAnswer, PeerReads, Principal};
 use quorate_balance::{Avoid, Balancer, Endpoint, Error, Http2Connector, Picked, Resolver};
 use quorate_proto::{
     NODE_SERVICE,
@@ -99,8 +99,7 @@ impl Reads {
 
     async fn ask_others(
         &self,
-        method: &'static str,
-        message: Bytes,
+        request: ServeReadRequest,
         deadline: Option<Instant>,
     ) -> Option<Result<Bytes, Refusal>> {
         let _place = self.places.try_acquire().ok()?;
@@ -114,7 +113,7 @@ impl Reads {
             if asked.0.contains(&address) {
                 return None;
             }
-            let answer = timeout_at(until, self.ask_one(picked, method, &message, until)).await;
+            let answer = timeout_at(until, self.ask_one(picked, &request, until)).await;
             match answer.unwrap_or_else(|_| Err("no response in time".to_owned())) {
                 Ok(answer) => {
                     self.shared.options.metrics.record_read_forwarded();
@@ -136,8 +135,7 @@ impl Reads {
     async fn ask_one(
         &self,
         picked: Picked,
-        method: &'static str,
-        message: &Bytes,
+        request: &ServeReadRequest,
         until: Instant,
     ) -> Result<Result<Bytes, Refusal>, String> {
         let shared = &self.shared;
@@ -148,9 +146,8 @@ impl Reads {
         let left = until.saturating_duration_since(Instant::now()).as_millis();
         let request = ServeReadRequest {
             identity: Some(shared.directory.identity(peer)),
-            method: method.to_owned(),
-            message: message.clone(),
             timeout_ms: u32::try_from(left).unwrap_or(u32::MAX).max(1),
+            ..request.clone()
         };
         let mut client = RaftServiceClient::new(picked);
         client = client.max_decoding_message_size(MESSAGE_BYTES_MAX);
@@ -195,9 +192,17 @@ impl PeerReads for Reads {
         &self,
         method: &'static str,
         message: Bytes,
+        client: Principal,
         deadline: Option<Instant>,
     ) -> PeerAnswer<'_> {
-        Box::pin(self.ask_others(method, message, deadline))
+        let mut request =
+            ServeReadRequest { method: method.to_owned(), message, ..Default::default() };
+        match client {
+            Principal::Token(sha256) => request.token_sha256 = Bytes::copy_from_slice(&sha256),
+            Principal::Certificate(names) => request.identities = names.to_vec(),
+            _ => {}
+        }
+        Box::pin(self.ask_others(request, deadline))
     }
 }
 
@@ -211,6 +216,8 @@ const fn is_about_the_read(code: Code) -> bool {
             | Code::FailedPrecondition
             | Code::Aborted
             | Code::OutOfRange
+            | Code::PermissionDenied
+            | Code::Unauthenticated
     )
 }
 

@@ -6,6 +6,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 
 use crate::{channel::MESSAGE_BYTES_MAX, shared::Shared};
+use quorate_api::Principal;
 use quorate_proto::raft::v1::{
     ServeReadRequest,
     serve_read_response::{Answer, Refused},
@@ -23,9 +24,16 @@ pub(crate) async fn answer(
         return Err(Status::unavailable("the node does not serve clients"));
     };
     let limit = Duration::from_millis(request.timeout_ms.max(1).into());
+    let client = match <[u8; 32]>::try_from(&*request.token_sha256) {
+        Ok(sha256) => Principal::Token(sha256),
+        Err(_) if request.identities.is_empty() => Principal::Anonymous,
+        Err(_) => Principal::Certificate(request.identities.into()),
+    };
     // This is a client's work, which must not delay heartbeats.
     let read = clients.spawn(async move {
-        api.read_for(from, &request.method, request.message, limit).await.map_err(Status::from)
+        api.read_for((from, client), &request.method, request.message, limit)
+            .await
+            .map_err(Status::from)
     });
     let read = AbortOnDropHandle::new(read).await;
     Ok(match read.map_err(|_| Status::unavailable("the read was aborted"))? {

@@ -142,6 +142,7 @@ pub struct Feed {
     head: watch::Sender<FeedHead>,
     ring: RwLock<Ring>,
     sleepers: Sleepers,
+    permissions: watch::Sender<()>,
 }
 
 impl Feed {
@@ -149,7 +150,23 @@ impl Feed {
     #[must_use]
     pub fn new(head: FeedHead) -> Self {
         let sleepers = Sleepers::new(head.counters());
-        Self { head: watch::Sender::new(head), ring: RwLock::default(), sleepers }
+        Self {
+            head: watch::Sender::new(head),
+            ring: RwLock::default(),
+            sleepers,
+            permissions: watch::Sender::default(),
+        }
+    }
+
+    /// Notifies whenever the permissions may have changed, before the callers and readers of that
+    /// batch are woken.
+    #[must_use]
+    pub fn watch_permissions(&self) -> watch::Receiver<()> {
+        self.permissions.subscribe()
+    }
+
+    pub(crate) fn permissions_changed(&self) {
+        self.permissions.send_replace(());
     }
 
     /// Waits for a range of a topic after a revision or position; `None` if the head is past that.
@@ -244,6 +261,7 @@ impl Feed {
 
     /// A snapshot replaced the state: the ring starts again.
     pub fn installed(&self, head: FeedHead) {
+        self.permissions_changed();
         *self.ring.write().unwrap_or_else(PoisonError::into_inner) = Ring::default();
         self.head.send_modify(|old| *old = FeedHead { installs: old.installs + 1, ..head });
         self.sleepers.wake_all(head.counters());

@@ -22,11 +22,11 @@ use crate::{
 use quorate_metrics::{Metrics, ReadStage};
 use quorate_proto::{
     cluster::v1::NodeStatus,
-    command::v1::{Command, Origin, Outcome, Reason, Refusal, command},
+    command::v1::{Actor, Command, Origin, Outcome, Reason, Refusal, command},
     refusal,
 };
 use quorate_state_machine::{View, cancellation, may_wait, properties};
-use quorate_types::{Duration, Instant, LogIndex, NodeId, SessionId, Term};
+use quorate_types::{Duration, Instant, LogIndex, LogTime, NodeId, SessionId, Term};
 
 /// The time limit of one read.
 const CONFIRMATION_MAX: Duration = Duration::from_secs(5);
@@ -41,7 +41,19 @@ pub struct Handle {
 }
 
 impl Handle {
-    /// Proposes a command, here or at the leader, and waits until this node has applied it, and for
+    /// Proposes a command of this node, which needs no grant.
+    ///
+    /// # Errors
+    /// As [`Handle::propose_as`].
+    pub fn propose(
+        &self,
+        op: command::Op,
+        deadline: Option<Deadline>,
+    ) -> impl Future<Output = Result<Outcome, Refusal>> {
+        self.propose_as(None, op, deadline)
+    }
+
+    /// Proposes a caller's command, here or at the leader, and waits until this node has applied it, and for
     /// the later command that completes it if its caller has to wait. The outcome may contain a
     /// refusal by the state machine. Dropping the future ends such a wait, and takes back what was
     /// granted but not received. A grant that has ended is never returned (`grant.rs`).
@@ -49,8 +61,9 @@ impl Handle {
     /// # Errors
     /// A refusal by the node. Its reason tells whether the command was not proposed or its outcome
     /// is unknown.
-    pub async fn propose(
+    pub async fn propose_as(
         &self,
+        actor: Option<Actor>,
         op: command::Op,
         deadline: Option<Deadline>,
     ) -> Result<Outcome, Refusal> {
@@ -69,7 +82,7 @@ impl Handle {
             command::Op::Register(request) => request.service.clone(),
             _ => String::new(),
         };
-        let command = self.encode(sequence, op);
+        let command = self.encode(sequence, actor, op);
         let kind = CallKind::Propose { command, cancellation: cancellation.clone() };
         let began = Deadline::now();
         let outcome = match open.call(kind, deadline).await? {
@@ -91,7 +104,8 @@ impl Handle {
     ) -> Result<(bytes::Bytes, impl Future<Output = Result<(), Refusal>>), Refusal> {
         let open =
             Open::begin(&self.shared, &self.shared.open_calls, self.shared.tuning.calls_max)?;
-        let command = self.encode(open.sequence, command::Op::AdvanceTime(Default::default()));
+        let command =
+            self.encode(open.sequence, None, command::Op::AdvanceTime(Default::default()));
         let kind = CallKind::Propose { command: command.clone(), cancellation: None };
         Ok((command, async move {
             match open.call(kind, Some(Deadline::now() + patience)).await? {
@@ -226,6 +240,12 @@ impl Handle {
         Ok((leader, Term::new(term)))
     }
 
+    /// This node's wall clock.
+    #[must_use]
+    pub fn wall(&self) -> LogTime {
+        self.shared.faults.wall()
+    }
+
     /// The status of this node.
     #[must_use]
     pub fn status(&self) -> NodeStatus {
@@ -310,9 +330,14 @@ impl Handle {
         Origin { node_id, boot: self.shared.boot, sequence }
     }
 
-    pub(super) fn encode(&self, sequence: u64, op: command::Op) -> bytes::Bytes {
+    pub(super) fn encode(
+        &self,
+        sequence: u64,
+        actor: Option<Actor>,
+        op: command::Op,
+    ) -> bytes::Bytes {
         let origin = Some(self.origin(sequence));
-        Command { version: 1, actor: None, origin, op: Some(op) }.encode_to_vec().into()
+        Command { version: 1, actor, origin, op: Some(op) }.encode_to_vec().into()
     }
 
     /// Sets the feature level above which the cluster is not raised; 0 is no limit. The transport

@@ -135,6 +135,8 @@ pub struct Harness {
     pub now_ms: u64,
     /// The term of the next entry.
     pub term: u64,
+    /// The caller of the next commands; `None` is a node.
+    pub actor: Option<quorate_proto::command::v1::Actor>,
 }
 
 impl Harness {
@@ -149,7 +151,7 @@ impl Harness {
         let store = Arc::new(MapStore::default());
         let machine =
             Machine::open(Arc::clone(&store) as Arc<dyn Store>, config).expect("it opens");
-        Self { machine, store, now_ms: 1_000, term: 1 }
+        Self { machine, store, now_ms: 1_000, term: 1, actor: None }
     }
 
     /// The call that waits for the next entry: its sequence is the entry's index.
@@ -159,8 +161,12 @@ impl Harness {
 
     /// Applies one command with the origin of [`Harness::next_origin`].
     pub fn apply(&mut self, op: Op) -> Applied {
-        let command =
-            Command { version: COMMAND_VERSION, actor: None, origin: Some(self.next_origin()), op: Some(op) };
+        let command = Command {
+            version: COMMAND_VERSION,
+            actor: self.actor,
+            origin: Some(self.next_origin()),
+            op: Some(op),
+        };
         self.apply_payload(Payload::Command(command.encode_to_vec().into()))
     }
 
@@ -191,7 +197,8 @@ impl Harness {
     /// Applies one command that must be rejected. One with an unknown enum value never reaches a
     /// log, so it is only validated, as by the node that receives it.
     pub fn refused(&mut self, op: Op) -> Refusal {
-        let command = Command { version: COMMAND_VERSION, actor: None, origin: None, op: Some(op.clone()) };
+        let command =
+            Command { version: COMMAND_VERSION, actor: None, origin: None, op: Some(op.clone()) };
         if crate::need(&command.encode_to_vec()).is_err() {
             return crate::validate(&op).expect_err("an unknown value is invalid");
         }

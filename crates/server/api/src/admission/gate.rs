@@ -16,7 +16,8 @@ use super::{
     quotas::{Limits, Quotas},
 };
 use crate::{
-    call::{Call, Principal},
+    auth::principal::Principal,
+    call::Call,
     operation::{Class, Kind, Operation},
 };
 use quorate_metrics::Metrics;
@@ -91,7 +92,8 @@ impl Admission {
     pub fn admit(&self, arrival: Arrival) -> Result<(Call, Ticket), Rejection> {
         let Arrival { operation, principal, connection, timeout } = arrival;
         let Operation { kind, class, needs, .. } = *operation;
-        let overload = self.overload.as_ref().filter(|_| !matches!(principal, Principal::Node(_)));
+        let overload =
+            self.overload.as_ref().filter(|_| !matches!(principal, Principal::Forwarded(..)));
         let mut slot = None;
         if !kind.is_exempt() {
             if self.drain.streams.is_cancelled() {
@@ -128,6 +130,9 @@ impl Admission {
             connection,
             overload: overload.cloned(),
             quotas: Arc::clone(&self.quotas),
+            rights: None,
+            share: None,
+            guard: None,
         };
         Ok((call, ticket))
     }

@@ -4,7 +4,10 @@
 //! Calls that can stay open as long as the client wants are also limited per connection
 //! (`quota.rs` of `quorate-net`), as are the bytes of unsent responses and unanswered requests.
 
-use std::sync::Arc;
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, PoisonError},
+};
 
 use super::overload::OverloadControl;
 use crate::operation::{Class, Kind, Operation};
@@ -14,6 +17,7 @@ use quorate_proto::{
     command::v1::{Reason, Refusal},
     refusal,
 };
+use quorate_state_machine::Home;
 
 /// The maximum number of open health check and reflection calls. They have separate quotas, so
 /// that they work when everything else is refused; a client that watches a node's health has one
@@ -61,6 +65,10 @@ pub(crate) struct Quotas {
     exempt: Arc<Quota>,
     bytes: Arc<Quota>,
     queued_bytes: Arc<Quota>,
+    /// The waiting calls, streams and keep-alives of namespaces. A namespace counts here as one
+    /// connection, so that opening more connections gains it nothing.
+    shares: [Arc<Quota>; 3],
+    namespaces: Mutex<BTreeMap<u32, Caller>>,
     /// The size above which a request is refused.
     pub(crate) message_bytes_max: usize,
     metrics: Metrics,
@@ -84,6 +92,12 @@ impl Quotas {
             // Separate from the buffers, because a message also takes some of those when it leaves
             // the queue.
             queued_bytes: Quota::new(Resource::Queued, limits.buffer_bytes_max),
+            shares: [
+                Quota::new(Resource::Waits, limits.waits_max),
+                Quota::new(Resource::Streams, limits.streams_max),
+                Quota::new(Resource::KeepAlives, limits.streams_max),
+            ],
+            namespaces: Mutex::default(),
             message_bytes_max: limits.message_bytes_max,
             metrics,
         }
@@ -93,6 +107,7 @@ impl Quotas {
     pub(crate) fn set_streams_max(&self, max: usize) {
         self.streams.set_max(max);
         self.keep_alives.set_max(max);
+        self.shares[1..].iter().for_each(|quota| quota.set_max(max));
     }
 
     /// The permit for a new call.
@@ -114,6 +129,32 @@ impl Quotas {
                 self.take(&self.exempt, caller, "health checks and reflection calls", class)
             }
         }
+    }
+
+    /// The permit of a namespace for a call that stays open.
+    pub(crate) fn admit_namespace(
+        &self,
+        call: &Operation,
+        home: &Home,
+    ) -> Result<Arc<Permit>, Refusal> {
+        let (quota, what) = match (call.kind, call.class) {
+            (Kind::Wait, _) => (&self.shares[0], "calls that may wait"),
+            (_, Class::Sessions) => (&self.shares[2], "streams that keep sessions alive"),
+            _ => (&self.shares[1], "streams"),
+        };
+        let mut namespaces = self.namespaces.lock().unwrap_or_else(PoisonError::into_inner);
+        let share = quota.of(Some(namespaces.entry(home.number).or_default()));
+        drop(namespaces);
+        share.take(1).map(Arc::new).map_err(|full| {
+            let (name, (_, limit)) = (&home.name, scope(full));
+            self.metrics.record_overload_refused(call.class.name(), "limit");
+            let message = format!(
+                "namespace {name:?} has reached its limit of {limit} open {what} on this node; close \
+                 some, or use another node"
+            );
+            let refusal = refusal(Reason::Overloaded, message).with("class", call.class.name());
+            refusal.with("resource", what).with("scope", "namespace").with("limit", limit)
+        })
     }
 
     /// The permit for a call that waits for a lock.

@@ -22,7 +22,7 @@ use quorate_proto::{
         SaveSnapshotRequest, SaveSnapshotResponse, SnapshotChunk, SnapshotEnd, SnapshotHeader,
         save_snapshot_response::Part,
     },
-    command::v1::{Reason, Refusal},
+    command::v1::{Reason, Refusal, record_call},
     refusal,
 };
 use quorate_replica::{
@@ -31,6 +31,9 @@ use quorate_replica::{
 };
 use quorate_state_machine::{SnapshotWriter, View};
 use quorate_types::Duration;
+
+/// How long a stale backup waits for its audit event.
+const RECORD_PATIENCE: Duration = Duration::from_secs(1);
 
 /// How long a reader may take to read a chunk.
 const STALL_MAX: Duration = Duration::from_secs(60);
@@ -57,6 +60,16 @@ impl Watch for SaveSnapshotRequest {
         if !difference.is_empty() && !self.stale {
             let words = format!("use another node for the backup, because {difference}");
             return Err(refusal(Reason::NoQuorum, words));
+        }
+        let recorded = api.record(record_call::Call::SaveSnapshot(self), &call);
+        if !self.stale {
+            recorded.await?;
+        } else if !timeout_at(Instant::now() + RECORD_PATIENCE, recorded)
+            .await
+            .is_ok_and(|it| it.is_ok())
+        {
+            // A cluster without a quorum needs its backups most.
+            tracing::warn!(user = api.rights(&call)?.user(), "backup without an audit event");
         }
         let view = api.view(self.stale, &call).await?;
         let header = header(&view)?;

@@ -12,7 +12,7 @@ use quorate_proto::{
         StateHashRequest, StateHashResponse, StatusRequest, StatusResponse,
         TransferLeadershipRequest, TransferLeadershipResponse,
     },
-    command::v1::{AdvanceTime, Reason, Refusal, command::Op},
+    command::v1::{AdvanceTime, Reason, RecordCall, Refusal, command::Op, record_call},
     refusal,
 };
 use quorate_replica::{Needs, Peer, from_store_error};
@@ -38,7 +38,10 @@ impl Api {
     ) -> Result<StatusResponse, Refusal> {
         let local = self.node.status();
         let (node_id, leader_id, term) = (local.node_id, local.leader_id, local.term);
-        let nodes = if request.local { vec![local] } else { self.nodes(call.deadline).await };
+        let mut nodes = if request.local { vec![local] } else { self.nodes(call.deadline).await };
+        if self.rights(&call)?.is_restricted() {
+            nodes.iter_mut().for_each(hide_names);
+        }
         let cluster_id = self.node.directory().cluster_id();
         let cluster_id = cluster_id.map(|id| id.to_string()).unwrap_or_default();
         Ok(StatusResponse { cluster_id, node_id, leader_id, term, nodes })
@@ -51,11 +54,21 @@ impl Api {
     pub async fn observe(
         &self,
         _request: ObserveRequest,
-        _call: Call,
+        call: Call,
     ) -> Result<ObserveResponse, Refusal> {
         let mut seen = self.node.observe().await;
         self.activity.report(&mut seen);
         self.peers.report_faults(&mut seen);
+        if self.rights(&call)?.is_restricted() {
+            seen.status.iter_mut().for_each(hide_names);
+            seen.requests.clear();
+            for entry in &mut seen.log {
+                // The name of a command begins with a capital, and its subject follows.
+                if entry.text.starts_with(char::is_uppercase) {
+                    entry.text.truncate(entry.text.find(' ').unwrap_or(entry.text.len()));
+                }
+            }
+        }
         Ok(seen)
     }
 
@@ -83,8 +96,9 @@ impl Api {
     pub async fn scrub(
         &self,
         _request: ScrubRequest,
-        _call: Call,
+        call: Call,
     ) -> Result<ScrubResponse, Refusal> {
+        self.judged(self.view(false, &call).await?, &call, &call.operation.permission)?;
         let report = self.node.outages().guard(Needs::CurrentState, self.peers.scrub()).await;
         report.flatten().map_err(|refusal| self.refused(refusal))
     }
@@ -98,6 +112,7 @@ impl Api {
         request: TransferLeadershipRequest,
         call: Call,
     ) -> Result<TransferLeadershipResponse, Refusal> {
+        self.record(record_call::Call::TransferLeadership(request), &call).await?;
         let target = NodeId::new(request.target_id);
         let target = (!target.is_zero()).then_some(target);
         let transferred = self.node.transfer(target, call.deadline).await;
@@ -136,6 +151,18 @@ impl Api {
         }
         let lead = prost_types::Duration::try_from(lead).ok();
         Ok(RepairTimeResponse { lead })
+    }
+
+    /// Judges an administrative call through the log and audits it, if the cluster has users.
+    pub(crate) async fn record(
+        &self,
+        recorded: record_call::Call,
+        call: &Call,
+    ) -> Result<(), Refusal> {
+        if self.rights(call)?.head().version == 0 {
+            return Ok(());
+        }
+        self.propose(Op::RecordCall(RecordCall { call: Some(recorded) }), call).await.map(drop)
     }
 
     /// The status of every node, ordered by id.
@@ -231,6 +258,15 @@ impl Read for ListMembersRequest {
 
     fn complete(response: &mut ListMembersResponse, api: &Api) {
         response.leader_id = api.node.status().leader_id;
+    }
+}
+
+/// Removes what may quote a key from the status of a node.
+fn hide_names(status: &mut NodeStatus) {
+    if !status.state_difference.is_empty() {
+        const HIDDEN: &str = "the state differs or is damaged; an administrator sees where";
+        status.problem = status.problem.replace(&status.state_difference, HIDDEN);
+        HIDDEN.clone_into(&mut status.state_difference);
     }
 }
 

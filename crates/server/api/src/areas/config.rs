@@ -16,6 +16,7 @@ use crate::{
 };
 use quorate_config::{Fault, Format, Schema};
 use quorate_proto::{
+    auth::v1::Kind,
     command::v1::{
         ConfigCheck, PublishConfig, Reason, Refusal, RollbackConfig, command::Op, outcome,
     },
@@ -30,7 +31,7 @@ use quorate_replica::{
     from_store_error,
     streaming::{Changes, Update, Updates, follow_rows},
 };
-use quorate_state_machine::{self as machine, ChangeKind, Keyspace, View};
+use quorate_state_machine::{self as machine, ChangeKind, Keyspace, Rights, View};
 use quorate_types::KeyRange;
 
 /// How often a version is validated if the schema keeps changing meanwhile.
@@ -43,16 +44,18 @@ impl Api {
     pub(crate) async fn propose_document(
         &self,
         op: Op,
+        rights: &Arc<Rights>,
         call: &Call,
     ) -> Result<outcome::Result, Refusal> {
-        machine::validate(&op)?;
         let mut validations = 0;
         loop {
             validations += 1;
             let op = op.clone();
             let view = self.view(false, call).await?;
+            let view =
+                view.clone().seen_by(self.auth.rights(&view, &call.principal, Some(rights))?);
             let checked = self.reads.run_validation(view, |view| with_check(op, view)).await?;
-            match self.propose(checked, call).await {
+            match self.propose_allowed(checked, rights, call).await {
                 Err(why)
                     if why.reason() == Reason::SchemaChanged && validations < VALIDATIONS_MAX => {}
                 result => return result,
@@ -94,7 +97,10 @@ fn with_check(mut op: Op, view: &View) -> Result<Op, Refusal> {
                 validate(schema, format, content)?;
             } else {
                 let Document { schema, schema_revision, .. } = stored(&request.name, 0)?;
-                let refusal = validate(&schema, format, content).err();
+                let mut refusal = validate(&schema, format, content).err();
+                if view.viewer().is_some_and(|it| !it.may_read(Kind::Document, &request.name)) {
+                    refusal = refusal.map(|_| without_details());
+                }
                 *check = Some(ConfigCheck { schema_revision, content_revision: 0, refusal });
             }
         }
@@ -110,6 +116,12 @@ fn with_check(mut op: Op, view: &View) -> Result<Op, Refusal> {
         _ => {}
     }
     Ok(op)
+}
+
+/// The violation of a schema, for a caller that may not read the schema.
+fn without_details() -> Refusal {
+    let message = "`content` is rejected by the schema; the details need `read` on the document";
+    refusal(Reason::InvalidConfig, message).with("field", "content")
 }
 
 fn parse(format: pb::Format, content: &str) -> Result<(), Refusal> {

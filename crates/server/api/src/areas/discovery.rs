@@ -23,7 +23,7 @@ use quorate_replica::{
     streaming::{Changes, Update, Updates, follow_rows},
 };
 use quorate_state_machine::{
-    ChangeKind, Keyspace, View, check_registration, decode_instance, validate, validate_resolve,
+    ChangeKind, Keyspace, View, check_registration, decode_instance, validate_resolve,
 };
 use quorate_types::{KeyRange, SessionId};
 
@@ -39,13 +39,13 @@ impl Api {
             Op::SetInstanceState(request) => &request.service,
             Op::SetInstanceHealth(request) => &request.service,
             _ => return Ok(()),
-        })?;
-        if let Op::Register(RegisterRequest { address, probe: Some(probe), .. }) = op {
-            // The sizes come first, because a refusal quotes the fields.
-            validate(op)?;
-            self.probes.check(address, probe).map_err(invalid)?;
-        }
-        Ok(())
+        })
+    }
+
+    /// Checks that nodes may send the probe of a valid registration.
+    pub(crate) fn check_probe(&self, request: &RegisterRequest) -> Result<(), Refusal> {
+        let check = |probe| self.probes.check(&request.address, probe).map_err(invalid);
+        request.probe.as_ref().map_or(Ok(()), check)
     }
 
     /// Renews the session of an instance.
@@ -57,7 +57,7 @@ impl Api {
         request: RenewRequest,
         call: Call,
     ) -> Result<RenewResponse, Refusal> {
-        let RenewRequest { service, instance_id, registration_id } = request;
+        let RenewRequest { service, instance_id, registration_id } = request.clone();
         refuse_nodes(&service)?;
         let gone = || {
             let sentence = format!(
@@ -71,7 +71,7 @@ impl Api {
             let instance = instance.filter(|it| check_registration(it, registration_id).is_ok());
             Ok(instance.map(|instance| SessionId::new(instance.session_id)))
         };
-        let ttl = match self.renew(&call, session).await? {
+        let ttl = match self.renew(&call, &request, session).await? {
             Renewed::For(ttl) => prost_types::Duration::try_from(ttl).ok(),
             Renewed::WithoutSession => None,
             Renewed::Gone => {

@@ -29,11 +29,13 @@ impl Api {
     /// # Errors
     /// As [`Api::execute`]; `GROUP_NOT_FOUND`.
     pub async fn fetch(&self, request: FetchRequest, call: Call) -> Result<FetchResponse, Refusal> {
-        machine::validate(&Op::Fetch(request.clone()))?;
+        let op = Op::Fetch(request.clone());
+        machine::validate(&op)?;
+        let guard = self.guard(&call, Some(self.authorize(&call, &op).await?), op);
         let wait = request.wait.and_then(|wait| Duration::try_from(wait).ok()).unwrap_or_default();
         let now = Instant::now();
         let until = now.checked_add(wait).or(call.deadline).unwrap_or(now);
-        let deliver = |call| async move { self.deliver(request, until, &call).await };
+        let deliver = |call| async move { guard.run(self.deliver(request, until, &call)).await };
         Ok(FetchResponse { deliveries: call.run_waiting(!wait.is_zero(), deliver).await? })
     }
 

@@ -13,7 +13,7 @@ use quorate_proto::{
     kv::v1::{RangeRequest, RangeResponse, WatchRequest, WatchResponse},
 };
 use quorate_replica::streaming::{Changes, Updates, follow};
-use quorate_state_machine::{Keyspace, View, validate, validate_range};
+use quorate_state_machine::{Keyspace, View, validate_range};
 use quorate_types::{KeyRange, Revision};
 
 impl Read for RangeRequest {
@@ -53,10 +53,9 @@ impl Watch for WatchRequest {
 impl Api {
     /// Answers a transaction without changes. It needs no log entry, and does not delay writes.
     pub(crate) async fn read_txn(&self, op: Op, call: &Call) -> Result<outcome::Result, Refusal> {
-        validate(&op)?;
-        let Op::Txn(request) = op else { unreachable!("the caller has matched it") };
         call.admit_list()?;
-        let view = self.view(false, call).await?;
+        let view = self.judged(self.view(false, call).await?, call, &op)?;
+        let Op::Txn(request) = op else { unreachable!("the caller has matched it") };
         self.reads.run(view, move |view| answer(view.txn(&request))).await.map(outcome::Result::Txn)
     }
 }

@@ -33,7 +33,7 @@ impl Api {
         request: RenewRequest,
         call: Call,
     ) -> Result<RenewResponse, Refusal> {
-        let RenewRequest { name, fencing_token } = request;
+        let RenewRequest { name, fencing_token } = request.clone();
         let lost = || {
             let sentence = format!(
                 "lock {name:?} is not held with token {fencing_token}; stop the work that it protects"
@@ -42,7 +42,9 @@ impl Api {
             refusal.with("lock", &name).with("fencing_token", fencing_token)
         };
         let session = |view: &View| view.lock_session(&name, fencing_token);
-        let Renewed::For(ttl) = self.renew(&call, session).await? else { return Err(lost()) };
+        let Renewed::For(ttl) = self.renew(&call, &request, session).await? else {
+            return Err(lost());
+        };
         let ttl = prost_types::Duration::try_from(ttl).ok();
         Ok(RenewResponse { name, fencing_token, ttl })
     }

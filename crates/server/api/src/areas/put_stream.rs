@@ -26,16 +26,17 @@ use uuid::Uuid;
 use crate::{
     call::Call,
     node::{Api, invalid},
+    operation::Permission,
 };
 use quorate_proto::{
-    command::v1::{Outcome, PutBatch, PutBatchDone, Reason, Refusal, command::Op, outcome},
+    command::v1::{Actor, Outcome, PutBatch, PutBatchDone, Reason, Refusal, command::Op, outcome},
     kv::v1::{PutStreamRequest, PutStreamResponse, StreamedPut},
     refusal,
     status::is_outcome_unknown,
 };
 use quorate_replica::{
     Needs, Proposal,
-    streaming::{Queue, StreamScope, Updates, updates},
+    streaming::{Guard as _, Queue, StreamScope, Updates, updates},
 };
 use quorate_state_machine::{COMMAND_BYTES_MAX, validate_streamed_put};
 use quorate_types::Duration;
@@ -117,16 +118,24 @@ impl Api {
         let scope = StreamScope {
             drain: CancellationToken::new(),
             needs: Needs::Nothing,
-            ..self.scope(call)
+            ..self.scope(call.clone())
         };
         let api = Arc::clone(self);
-        updates(scope, move |queue| PutStream::new(api, requests, queue).run())
+        updates(scope, async move |queue| {
+            let actor = api.rights(&call)?.actor();
+            PutStream::new(api, (call, actor), requests, queue).run().await
+        })
     }
 }
 
 /// A stream of puts.
 struct PutStream<S> {
     api: Arc<Api>,
+    call: Call,
+    /// The stream's id belongs to this user.
+    actor: Actor,
+    /// A message that waits until then, because its namespace has used its writes per second.
+    throttled: Option<(Instant, PutStreamRequest)>,
     /// `None` once no more messages are read.
     requests: Option<S>,
     responses: Queue<PutStreamResponse>,
@@ -155,9 +164,17 @@ impl<S> PutStream<S>
 where
     S: Stream<Item = Result<PutStreamRequest, Refusal>> + Unpin,
 {
-    fn new(api: Arc<Api>, requests: S, responses: Queue<PutStreamResponse>) -> Self {
+    fn new(
+        api: Arc<Api>,
+        (call, actor): (Call, Actor),
+        requests: S,
+        responses: Queue<PutStreamResponse>,
+    ) -> Self {
         Self {
             api,
+            call,
+            actor,
+            throttled: None,
             requests: Some(requests),
             responses,
             id: None,
@@ -178,6 +195,8 @@ where
     async fn run(mut self) -> Result<(), Refusal> {
         let drain = self.api.drain().clone();
         let mut outage = pin!(self.api.node.outages().wait(Needs::CurrentState));
+        let guard = self.api.guard(&self.call, None, Permission::Credential);
+        let mut denied = guard.denied();
         loop {
             self.propose();
             if self.window.is_empty() && self.requests.is_none() && !self.crowded {
@@ -185,6 +204,7 @@ where
             }
             let has_space =
                 self.waiting.len() < ENTRY_PUTS_MAX && self.waiting_bytes < ENTRY_BYTES_MAX;
+            let throttled = self.throttled.as_ref().map(|(until, _)| *until);
             tokio::select! {
                 biased;
                 outcome = outcome(&mut self.window) => self.settle(outcome).await?,
@@ -195,7 +215,14 @@ where
                     self.finish(Err(refusal));
                 }
                 () = self.api.node.capacity(), if self.crowded => {}
-                request = next(&mut self.requests), if has_space => self.take(request),
+                denial = &mut denied, if self.requests.is_some() => self.finish(Err(denial)),
+                () = async { sleep_until(throttled.expect("it is set")).await }, if throttled.is_some() => {
+                    let (_, request) = self.throttled.take().expect("it has waited");
+                    self.offer(request).await;
+                }
+                request = next(&mut self.requests), if has_space && throttled.is_none() => {
+                    self.take(request).await;
+                }
             }
             self.take_ready().await;
         }
@@ -208,7 +235,7 @@ where
             if self.waiting.len() >= ENTRY_PUTS_MAX || self.waiting_bytes >= ENTRY_BYTES_MAX {
                 return;
             }
-            let Some(requests) = &mut self.requests else { return };
+            let (Some(requests), None) = (&mut self.requests, &self.throttled) else { return };
             let ready = poll_fn(|context| {
                 Poll::Ready(match Pin::new(&mut *requests).poll_next(context) {
                     Poll::Ready(request) => Some(request),
@@ -216,32 +243,44 @@ where
                 })
             });
             let Some(request) = ready.await else { return };
-            self.take(request);
+            self.take(request).await;
         }
         yield_now().await;
     }
 
     /// Stops reading: the received puts are processed, then the stream ends.
     fn finish(&mut self, end: Result<(), Refusal>) {
-        self.requests = None;
+        (self.requests, self.throttled) = (None, None);
         self.end = end;
     }
 
-    fn take(&mut self, request: Option<Result<PutStreamRequest, Refusal>>) {
-        match request {
+    async fn take(&mut self, request: Option<Result<PutStreamRequest, Refusal>>) {
+        match request.map(|request| request.and_then(|it| self.check(&it).map(|()| it))) {
             None => self.finish(Ok(())),
             Some(Err(refusal)) => self.finish(Err(refusal)),
-            Some(Ok(request)) => {
-                if let Err(refusal) = self.admit(request) {
-                    self.finish(Err(refusal));
-                }
-            }
+            Some(Ok(request)) => self.offer(request).await,
         }
     }
 
-    /// Validates a message and queues its puts.
-    fn admit(&mut self, mut request: PutStreamRequest) -> Result<(), Refusal> {
-        self.place(&request)?;
+    /// Queues the puts of a valid message, if its caller may write them now.
+    async fn offer(&mut self, request: PutStreamRequest) {
+        let (api, call) = (&self.api, &mut self.call);
+        let limited = async {
+            call.rights =
+                Some(api.auth.rights(&api.node.view(), &call.principal, call.rights.as_ref())?);
+            let rights = api.authorize(call, &request.puts).await?;
+            api.rates.take(&api.node, &rights, &request.puts, false)
+        };
+        match limited.await {
+            Err(refusal) => self.finish(Err(refusal)),
+            Ok(Some(limited)) => self.throttled = Some((limited.until, request)),
+            Ok(None) => self.queue(request),
+        }
+    }
+
+    /// Validates a message.
+    fn check(&mut self, request: &PutStreamRequest) -> Result<(), Refusal> {
+        self.place(request)?;
         let count = request.puts.len();
         if count > MESSAGE_PUTS_MAX {
             let sentence = format!("a message can contain at most {MESSAGE_PUTS_MAX} puts");
@@ -259,16 +298,19 @@ where
                 refusal.with("index", index).with("sequence", sequence)
             })?;
         }
+        Ok(())
+    }
+
+    fn queue(&mut self, mut request: PutStreamRequest) {
         self.next += request.puts.len() as u64;
         self.waiting_bytes += request.puts.iter().map(size).sum::<usize>();
         // Keys and values are slices of the message, whose unknown fields may have megabytes.
-        let mut copies = BytesMut::with_capacity(bytes);
+        let mut copies = BytesMut::with_capacity(request.encoded_len());
         for part in request.puts.iter_mut().flat_map(|put| [&mut put.key, &mut put.value]) {
             copies.extend_from_slice(part);
             *part = copies.split().freeze();
         }
         self.waiting.extend(request.puts);
-        Ok(())
     }
 
     /// Checks that a message belongs to the stream and continues its numbering.
@@ -331,7 +373,7 @@ where
                 return;
             }
             let batch = self.cut(count, bytes);
-            let proposal = self.api.node.begin(Op::PutBatch(batch.clone()), reserved);
+            let proposal = self.api.node.begin(self.actor, Op::PutBatch(batch.clone()), reserved);
             self.window_bytes += bytes;
             self.window.push_back(InFlight {
                 batch,
@@ -404,7 +446,8 @@ where
         entry.again = true;
         // It counts in the stream's own window and has priority.
         let reserved = self.api.node.reserve(entry.bytes);
-        entry.proposal = self.api.node.begin(Op::PutBatch(entry.batch.clone()), reserved);
+        entry.proposal =
+            self.api.node.begin(self.actor, Op::PutBatch(entry.batch.clone()), reserved);
         Ok(())
     }
 

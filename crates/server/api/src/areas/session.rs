@@ -38,7 +38,8 @@ impl Api {
         call: Call,
     ) -> Updates<KeepAliveResponse> {
         let api = Arc::clone(self);
-        updates(self.scope(call), move |queue| keep_alive(api, requests, queue))
+        let scope = self.guarded_scope(call.clone(), Vec::new());
+        updates(scope, move |queue| keep_alive(api, Arc::new(call), requests, queue))
     }
 }
 
@@ -60,6 +61,7 @@ type Answer = oneshot::Receiver<Result<KeepAliveResponse, Refusal>>;
 /// does not exist gets a normal response; an error that ends the stream concerns all its sessions.
 async fn keep_alive(
     api: Arc<Api>,
+    call: Arc<Call>,
     mut requests: impl Stream<Item = Result<KeepAliveRequest, Refusal>> + Unpin,
     queue: Queue<KeepAliveResponse>,
 ) -> Result<(), Refusal> {
@@ -68,8 +70,8 @@ async fn keep_alive(
         while let Some(request) = requests.next().await {
             let Ok(permit) = line.reserve().await else { break };
             let (answer, receiver) = oneshot::channel();
-            let (api, request) = (Arc::clone(&api), request?);
-            tokio::spawn(async move { answer.send(renew(&api, request).await) });
+            let (api, call, request) = (Arc::clone(&api), Arc::clone(&call), request?);
+            tokio::spawn(async move { answer.send(renew(&api, &call, request).await) });
             permit.send(receiver);
         }
         drop(line);
@@ -90,13 +92,27 @@ async fn keep_alive(
     tokio::try_join!(take, give).map(|_| ())
 }
 
-async fn renew(api: &Api, request: KeepAliveRequest) -> Result<KeepAliveResponse, Refusal> {
+async fn renew(
+    api: &Api,
+    call: &Call,
+    request: KeepAliveRequest,
+) -> Result<KeepAliveResponse, Refusal> {
     let deadline = tokio::time::Instant::now() + DEADLINE_DEFAULT;
     let KeepAliveRequest { session_id } = request;
     let session = SessionId::new(session_id);
     let gone = KeepAliveResponse { session_id, ttl: None, expired: true };
-    let is_node = api.node.view().is_node_session(session);
-    if is_node.map_err(|error| from_store_error(&error))? {
+    let may_use = || -> Result<_, Refusal> {
+        let view = api.judged(api.node.view(), call, &request)?;
+        let may = view.may_use_session(session).map_err(|error| from_store_error(&error))?;
+        // The leader knows sessions that this node does not yet, but not their users.
+        Ok(may.or(view.viewer().is_some_and(|it| !it.is_restricted()).then_some(true)))
+    };
+    let mut may = may_use()?;
+    if may.is_none() {
+        api.barrier(Some(deadline)).await?;
+        may = may_use()?;
+    }
+    if may != Some(true) {
         return Ok(gone);
     }
     match api.node.renew(session, Some(deadline)).await {

@@ -34,7 +34,13 @@ impl PeerReads for Others {
         self.needed
     }
 
-    fn ask(&self, method: &'static str, message: Bytes, _: Option<Instant>) -> PeerAnswer<'_> {
+    fn ask(
+        &self,
+        method: &'static str,
+        message: Bytes,
+        _: Principal,
+        _: Option<Instant>,
+    ) -> PeerAnswer<'_> {
         self.asked.lock().unwrap().push((method, message));
         let answer = self.answers.lock().unwrap().pop().flatten();
         Box::pin(async move { answer })
@@ -42,7 +48,8 @@ impl PeerReads for Others {
 }
 
 fn call() -> Call {
-    static READ: Operation = Operation::new(RANGE, Kind::Read, Class::Keys);
+    static READ: Operation =
+        Operation::new(RANGE, Kind::Read, Class::Keys, crate::Permission::OfRequest);
     let metrics = quorate_metrics::Metrics::new();
     let admission =
         Admission::new(&Limits::default(), Drain::default(), Default::default(), &metrics);
@@ -112,7 +119,10 @@ async fn a_read_that_waits_for_long_is_forwarded_although_nothing_seems_wrong() 
 
 #[tokio::test(start_paused = true)]
 async fn a_read_is_never_forwarded_twice() {
-    let call = Call { principal: Principal::Node(quorate_types::NodeId::new(2)), ..call() };
+    let call = Call {
+        principal: Principal::Forwarded(quorate_types::NodeId::new(2), Principal::Anonymous.into()),
+        ..call()
+    };
     let needed = Others::new(true, vec![given()]);
     let refused = find_without_here(&needed, &call).await.expect("at once").expect_err("refused");
     let reason = Some(refused.reason());

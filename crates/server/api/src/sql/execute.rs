@@ -93,7 +93,13 @@ impl Watch for ExecuteRequest {
 
 impl Read for ListDefinitionsRequest {
     fn run(&self, view: &View) -> Result<ListDefinitionsResponse, Refusal> {
-        answer(view.definitions(self))
+        let mut page = answer(view.definitions(self))?;
+        // A readable view may be built on others that are not.
+        let is_visible = |name: &String| {
+            view.viewer().is_none_or(|it| it.may_read(quorate_proto::auth::v1::Kind::Sql, name))
+        };
+        page.definitions.iter_mut().for_each(|definition| definition.uses.retain(is_visible));
+        Ok(page)
     }
 }
 

@@ -55,7 +55,11 @@ impl Node {
             spans: Spans::default(),
             activity: Arc::default(),
         };
-        Self { requests: Arc::new(Requests::new(admission, services, reporters)), drain, metrics }
+        Self {
+            requests: Arc::new(Requests::new(admission, None, services, reporters)),
+            drain,
+            metrics,
+        }
     }
 
     /// A call without a socket. It is admitted before this returns.

@@ -1,5 +1,6 @@
 //! One file for each service. A row names an RPC, its request, and the method of the request layer.
 
+mod auth;
 mod cluster;
 mod config;
 mod discovery;

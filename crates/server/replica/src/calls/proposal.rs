@@ -25,7 +25,7 @@ use crate::{
     replica::Event,
     threads::shared::Shared,
 };
-use quorate_proto::command::v1::{Outcome, Refusal, command};
+use quorate_proto::command::v1::{Actor, Outcome, Refusal, command};
 use quorate_types::Instant;
 
 /// A proposed command. Dropping it stops waiting, but the command may still take effect.
@@ -54,7 +54,12 @@ impl Handle {
     ///
     /// # Errors
     /// If this node has too many open calls, or no memory for new keys: the command was not proposed.
-    pub fn begin(&self, op: command::Op, reserved: Option<Reserved>) -> Result<Proposal, Refusal> {
+    pub fn begin(
+        &self,
+        actor: Actor,
+        op: command::Op,
+        reserved: Option<Reserved>,
+    ) -> Result<Proposal, Refusal> {
         let shared = &self.shared;
         shared.admit_keys(&op)?;
         let max = shared.tuning.calls_max;
@@ -67,7 +72,10 @@ impl Handle {
         let slot = shared.stamps.claim(sequence, shared.clock.now());
         let mut proposal =
             Proposal { shared: Arc::clone(shared), sequence, answer, slot, settled: false };
-        let kind = CallKind::Propose { command: self.encode(sequence, op), cancellation: None };
+        let kind = CallKind::Propose {
+            command: self.encode(sequence, Some(actor), op),
+            cancellation: None,
+        };
         if !shared.try_call(Call { sequence, deadline: Instant::FAR, slot, kind }) {
             proposal.settled = true;
             shared.pending.forget(sequence);

@@ -341,7 +341,8 @@ mod tests {
             Machine::open(store.clone(), MachineConfig::default()).expect("an empty state");
         let mut time = LogTime::from_millis(1);
         let mut apply = |machine: &mut Machine, op| {
-            let command = Command { version: COMMAND_VERSION, actor: None, origin: None, op: Some(op) };
+            let command =
+                Command { version: COMMAND_VERSION, actor: None, origin: None, op: Some(op) };
             time = machine.next_timer().unwrap_or(time);
             let entry = Entry {
                 index: machine.head().index.next(),

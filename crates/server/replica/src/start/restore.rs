@@ -64,5 +64,10 @@ fn restore(data: &DataDir, file: &Path) -> Result<Arc<dyn Store>, Error> {
         file = %file.display(), backup = digest, cluster = loaded.header.cluster_id,
         index = head.index.value(), revision = loaded.header.revision, "restored from a backup"
     );
+    if head.auth.version != 0 {
+        tracing::warn!(
+            "tokens and grants that were revoked after the backup are valid again; revoke them again"
+        );
+    }
     Ok(store)
 }

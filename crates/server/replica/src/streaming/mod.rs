@@ -20,4 +20,4 @@ pub use events::{EventPlace, Events};
 pub use opening::follow_rows;
 pub use queue::{Queue, Slot};
 pub use steps::{CursorCore, Local, Piece, Source, Step, Update};
-pub use updates::{StreamScope, Updates, follow, updates};
+pub use updates::{Guard, StreamScope, Updates, follow, updates};

@@ -2,7 +2,7 @@
 //! small queue, and an end that needs no slot.
 //!
 //! The task ends with the call, with the call's deadline, or when the node drains or cannot serve.
-//! Queued responses are delivered before the refusal that ends it.
+//! Queued responses are delivered before the refusal that ends it, unless that is a denial.
 
 use core::{
     pin::Pin,
@@ -40,6 +40,18 @@ const QUEUED_RESPONSES_MAX: usize = 2;
 /// then resume from there and not from a much older position.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
+/// Ends a stream when its caller may no longer read it.
+pub trait Guard: core::fmt::Debug + Send + Sync {
+    /// Judges the stream on the current state, which is at least as new as any of its responses.
+    ///
+    /// # Errors
+    /// The refusal that ends the stream.
+    fn check(&self) -> Result<(), Refusal>;
+
+    /// Waits until [`Guard::check`] fails.
+    fn denied(&self) -> Pin<Box<dyn Future<Output = Refusal> + Send + '_>>;
+}
+
 /// The conditions under which the server ends a stream, and the resources that the stream holds.
 #[derive(Debug)]
 pub struct StreamScope {
@@ -57,6 +69,8 @@ pub struct StreamScope {
     pub memory: Option<Share>,
     /// Counts readers that fall behind.
     pub metrics: Metrics,
+    /// Checks the permissions before each response.
+    pub guard: Option<Arc<dyn Guard>>,
 }
 
 /// The responses of a stream, and at most one refusal, which ends it.
@@ -64,6 +78,7 @@ pub struct StreamScope {
 pub struct Updates<R> {
     queue: mpsc::Receiver<Queued<R>>,
     end: Option<oneshot::Receiver<Result<(), Refusal>>>,
+    guard: Option<Arc<dyn Guard>>,
 }
 
 /// Streams the responses that a producer adds to its queue. The producer is dropped when the caller
@@ -78,13 +93,22 @@ where
 {
     let (sender, queue) = Queue::new(QUEUED_RESPONSES_MAX, scope.memory.clone());
     let (end_sender, end) = oneshot::channel();
+    let guard = scope.guard.clone();
     tokio::spawn(async move {
-        let StreamScope { drain, outages, needs, deadline, permit, metrics: _, memory: _ } = scope;
+        let StreamScope { drain, outages, needs, deadline, permit, guard, metrics: _, memory: _ } =
+            scope;
+        let denied = async {
+            match &guard {
+                Some(guard) => guard.denied().await,
+                None => core::future::pending().await,
+            }
+        };
         let end = tokio::select! {
             biased;
             () = sender.closed() => return,
             () = drain.cancelled() => Err(draining()),
             refusal = outages.wait(needs) => Err(refusal),
+            denial = denied => Err(denial),
             () = expired(deadline) => Err(deadline_exceeded()),
             end = quorate_runtime::may_step_aside(Box::pin(produce(sender.clone()))) => end,
         };
@@ -92,7 +116,7 @@ where
         let _ = end_sender.send(end);
         drop((sender, permit));
     });
-    Updates { queue, end: Some(end) }
+    Updates { queue, end: Some(end), guard }
 }
 
 /// Streams `opening`, then the updates of the cursor, each converted into a response.
@@ -169,7 +193,12 @@ impl<R> Stream for Updates<R> {
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         if let Some((response, _memory)) = ready!(self.queue.poll_recv(cx)) {
-            return Poll::Ready(Some(Ok(response)));
+            let Some(Err(denial)) = self.guard.as_ref().map(|guard| guard.check()) else {
+                return Poll::Ready(Some(Ok(response)));
+            };
+            // This response may be newer than the revocation, so it is dropped with all later ones.
+            (self.queue, self.end) = (mpsc::channel(1).1, None);
+            return Poll::Ready(Some(Err(denial)));
         }
         let Some(end) = &mut self.end else { return Poll::Ready(None) };
         let end = ready!(Pin::new(end).poll(cx));

@@ -39,6 +39,9 @@ pub fn complete(
     assert!(head.revision >= before.revision, "coordination revisions never go back");
     assert!(head.kv_revision() >= before.kv_revision(), "revisions of keys never go back");
     assert!(head.position >= before.position, "positions never go back");
+    if head.auth != before.auth {
+        feed.permissions_changed();
+    }
     if applied.leapt {
         feed.installed(feed_head(&head));
     } else {

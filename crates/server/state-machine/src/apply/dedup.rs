@@ -11,7 +11,10 @@
 //! no time, and run again once they are forgotten.
 //!
 //! The rows of UUIDs are in the order in which they will be forgotten. [`Requests`] keeps the
-//! position of each in memory, so that a new request needs no search in the store.
+//! position of each in memory, so that a new request needs no search in the store. Each user has ids
+//! of its own, and each namespace an order of its own (`windows.rs`).
+
+pub(crate) mod windows;
 
 use std::collections::BTreeMap;
 
@@ -20,10 +23,11 @@ use prost::Message as _;
 use uuid::{Uuid, Variant};
 use xxhash_rust::xxh3::xxh3_64;
 
+use self::windows::Window;
 use crate::{
     apply::{
         command::Command,
-        request_id::{RequestId, Requests, reused},
+        request_id::{RequestId, RequestKey, Requester, Requests, reused},
     },
     rows::{
         tables::{Fields, Key, Table},
@@ -57,6 +61,9 @@ const CLOCK_AHEAD_MAX: Duration = Duration::from_secs(5);
 /// How many positions an entry checks to forget the oldest requests.
 const FORGET_STEPS: usize = 4;
 
+/// After so many requests, the next window forgets what is due, because it may have no writers.
+const AGING_INTERVAL: u64 = 16;
+
 /// A hash of a command without its origin and request id.
 pub(crate) type Fingerprint = u64;
 
@@ -82,13 +89,16 @@ struct RequestRow {
     /// The 16 bytes of the UUID; absent for a sequence number.
     #[prost(bytes = "bytes", tag = "5")]
     uuid: Bytes,
+    /// The user of the UUID.
+    #[prost(uint64, tag = "6")]
+    user: u64,
 }
 
 impl RequestRow {
-    fn uuid(&self) -> Result<u128, StoreError> {
+    fn uuid(&self) -> Result<Uuid, StoreError> {
         let bytes = self.uuid.as_ref().try_into();
         let malformed = |_| StoreError::Corrupt("a remembered request has no UUID".to_owned());
-        Ok(u128::from_be_bytes(bytes.map_err(malformed)?))
+        Ok(Uuid::from_bytes(bytes.map_err(malformed)?))
     }
 
     /// Its share of `Counters::request_bytes`.
@@ -105,15 +115,19 @@ fn drawn_at(uuid: Uuid) -> Option<LogTime> {
 }
 
 /// Rejects a request that is not remembered but may have been executed and forgotten.
-pub(crate) fn refuse_forgotten(buffer: &WriteBuffer<'_>, request_id: &str) -> Option<Refusal> {
-    let Ok(RequestId::Uuid(uuid)) = RequestId::parse(request_id) else { return None };
-    let drawn = drawn_at(uuid)?;
+pub(crate) fn refuse_forgotten(
+    buffer: &WriteBuffer<'_>,
+    request_id: &str,
+) -> Result<Option<Refusal>, StoreError> {
+    let Ok(RequestId::Uuid(uuid)) = RequestId::parse(request_id) else { return Ok(None) };
+    let Some(drawn) = drawn_at(uuid) else { return Ok(None) };
     if planted(Planted::ForgottenRequestRunsAgain) {
-        return None;
+        return Ok(None);
     }
-    let is_known = buffer.requests.number(uuid).is_some();
-    if is_known || drawn.as_millis() > buffer.counters.forgotten_ms {
-        return None;
+    let Requester { user, window } = buffer.requester();
+    let forgotten_ms = Window::load(buffer, window)?.forgotten_ms.max(buffer.counters.forgotten_ms);
+    if drawn.as_millis() > forgotten_ms || buffer.requests.number(uuid, user).is_some() {
+        return Ok(None);
     }
     let behind = buffer.time_of_day().since(drawn);
     let message = format!(
@@ -123,10 +137,7 @@ pub(crate) fn refuse_forgotten(buffer: &WriteBuffer<'_>, request_id: &str) -> Op
          UUID"
     );
     let refused = refusal(Reason::RequestForgotten, message).with("request_id", request_id);
-    Some(refused.with(
-        "cluster_time_ms",
-        buffer.time_of_day().as_millis().max(buffer.counters.forgotten_ms),
-    ))
+    Ok(Some(refused.with("cluster_time_ms", buffer.time_of_day().as_millis().max(forgotten_ms))))
 }
 
 /// Reads the numbers of the remembered UUIDs from a store.
@@ -135,7 +146,8 @@ pub(crate) fn load(reader: &dyn Reader) -> Result<Requests, StoreError> {
     let mut numbers = BTreeMap::new();
     for row in reader.scan(&range.start, range.end.as_deref()) {
         let (key, row) = row?;
-        numbers.insert(decode::<RequestRow>(row)?.uuid()?, Fields::of_key(&key).u64()?);
+        let row: RequestRow = decode(row)?;
+        numbers.insert(RequestKey::new(row.uuid()?, row.user), Fields::of_key(&key).u64()?);
     }
     Ok(Requests::new(numbers))
 }
@@ -151,7 +163,7 @@ pub(crate) fn recall(
         Err(refusal) => return Ok(Err(refusal)),
     };
     if let RequestId::Sequence { session, sequence, .. } = id {
-        if !session::exists(buffer, session)? {
+        if session::load_own(buffer, session)?.is_none() {
             let message = format!(
                 "session {session} expired or never existed: read the state to see whether an \
                  earlier attempt took effect, then retry with another session"
@@ -180,25 +192,27 @@ pub(crate) fn recall(
 /// empty or malformed id is ignored.
 pub(crate) fn remember(
     buffer: &mut WriteBuffer<'_>,
-    request_id: &str,
+    (requester, request_id): (Requester, &str),
     fingerprint: Fingerprint,
     outcome: &Outcome,
 ) -> Result<(), StoreError> {
     let Ok(id) = RequestId::parse(request_id) else { return Ok(()) };
-    forget(buffer, request_id)?;
-    let outcome = Some(repeatable(buffer, id, outcome));
+    forget(buffer, requester.user, request_id)?;
+    let mut window = Window::load(buffer, requester.window)?;
+    let outcome = Some(repeatable(buffer, &window, id, outcome));
     let mut row = RequestRow { fingerprint, outcome, ..RequestRow::default() };
     match id {
         RequestId::Uuid(uuid) => {
             row.time_ms = buffer.now.as_millis();
             row.uuid = Bytes::copy_from_slice(uuid.as_bytes());
-            let number = buffer.counters.request_next;
-            buffer.counters.request_next += 1;
-            buffer.counters.request_count += 1;
-            buffer.counters.request_bytes += row.bytes();
+            row.user = requester.user;
+            let number = window.number(window.next);
+            window.next += 1;
+            window.count(buffer, 1, row.bytes());
             buffer.save(number_key(number), &row);
-            buffer.set_request(uuid.as_u128(), Some(number));
-            forget_oldest(buffer)
+            buffer.set_request(RequestKey::new(uuid, row.user), Some(number));
+            forget_oldest(buffer, window, FORGET_STEPS)?;
+            age_next_window(buffer)
         }
         RequestId::Sequence { session, sequence, low_water } => {
             // If the session has ended, or the number is below the mark, no retry will come.
@@ -212,10 +226,18 @@ pub(crate) fn remember(
 }
 
 /// The answer to a retry: the same outcome, or that it was too large to keep.
-fn repeatable(buffer: &WriteBuffer<'_>, id: RequestId, outcome: &Outcome) -> Outcome {
+fn repeatable(
+    buffer: &WriteBuffer<'_>,
+    window: &Window,
+    id: RequestId,
+    outcome: &Outcome,
+) -> Outcome {
     let bytes = outcome.encoded_len() as u64;
     let left = match id {
-        RequestId::Uuid(_) => REMEMBERED_BYTES_MAX.saturating_sub(buffer.counters.request_bytes),
+        // A namespace takes at most as much as it leaves free.
+        RequestId::Uuid(_) => {
+            REMEMBERED_BYTES_MAX.saturating_sub(buffer.counters.request_bytes + window.bytes)
+        }
         RequestId::Sequence { .. } => OUTCOME_BYTES_MAX,
     };
     if bytes <= OUTCOME_BYTES_SMALL || bytes <= OUTCOME_BYTES_MAX.min(left) {
@@ -230,7 +252,11 @@ fn repeatable(buffer: &WriteBuffer<'_>, id: RequestId, outcome: &Outcome) -> Out
 }
 
 /// Forgets a request whose effect was undone, such as a grant that no client received.
-pub(crate) fn forget(buffer: &mut WriteBuffer<'_>, request_id: &str) -> Result<(), StoreError> {
+pub(crate) fn forget(
+    buffer: &mut WriteBuffer<'_>,
+    user: u64,
+    request_id: &str,
+) -> Result<(), StoreError> {
     match RequestId::parse(request_id) {
         Err(_) => Ok(()),
         Ok(RequestId::Sequence { session, sequence, .. }) => {
@@ -238,8 +264,11 @@ pub(crate) fn forget(buffer: &mut WriteBuffer<'_>, request_id: &str) -> Result<(
             Ok(())
         }
         Ok(RequestId::Uuid(uuid)) => {
-            let number = buffer.requests.number(uuid);
-            number.map_or(Ok(()), |number| forget_number(buffer, number).map(|_| ()))
+            let Some(number) = buffer.requests.number(uuid, user) else { return Ok(()) };
+            let mut window = Window::of(buffer, number)?;
+            forget_number(buffer, &mut window, number)?;
+            window.save(buffer);
+            Ok(())
         }
     }
 }
@@ -262,54 +291,84 @@ pub(crate) fn forget_session(
     Ok(all)
 }
 
-/// Forgets the oldest UUIDs that are outside the window or exceed the number, a few at a time.
-fn forget_oldest(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
-    for _ in 0..FORGET_STEPS {
-        if buffer.counters.request_count == 0 {
-            return Ok(());
+/// Forgets the oldest UUIDs of a window that are too old or too many, and stores the window.
+fn forget_oldest(
+    buffer: &mut WriteBuffer<'_>,
+    mut window: Window,
+    steps: usize,
+) -> Result<(), StoreError> {
+    for _ in 0..steps {
+        if window.count == 0 {
+            break;
         }
-        let number = buffer.counters.request_first;
-        if let Some(time) = remembered_at(buffer, number)? {
-            let too_many = buffer.counters.request_count > buffer.config.remembered_requests;
-            if !too_many && buffer.now.since(time) <= REQUEST_WINDOW {
-                return Ok(());
+        let number = window.number(window.first);
+        if let Some(time) = remembered_at(buffer, window.id, number)? {
+            let is_old = buffer.now.since(time) > REQUEST_WINDOW;
+            if !is_old && !window.is_crowded(buffer) {
+                break;
             }
-            if let Some(uuid) = forget_number(buffer, number)?
+            if let Some(uuid) = forget_number(buffer, &mut window, number)?
                 && let Some(drawn) = drawn_at(uuid)
                 && drawn <= time.before(buffer.head.time_offset).after(CLOCK_AHEAD_MAX)
             {
-                buffer.counters.forgotten_ms = buffer.counters.forgotten_ms.max(drawn.as_millis());
+                let forgotten = if is_old {
+                    &mut buffer.counters.forgotten_ms
+                } else {
+                    &mut window.forgotten_ms
+                };
+                *forgotten = drawn.as_millis().max(*forgotten);
             }
         }
-        buffer.counters.request_first += 1;
+        window.first += 1;
     }
+    window.save(buffer);
     Ok(())
 }
 
+fn age_next_window(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
+    if buffer.counters.request_windows == 0 {
+        return Ok(());
+    }
+    buffer.counters.request_turn += 1;
+    if !buffer.counters.request_turn.is_multiple_of(AGING_INTERVAL) {
+        return Ok(());
+    }
+    let window = Window::after(buffer, buffer.counters.aged_window)?;
+    buffer.counters.aged_window = window.id.into();
+    forget_oldest(buffer, window, FORGET_STEPS * AGING_INTERVAL as usize)
+}
+
 /// When a request was remembered; `None` if it was forgotten since.
-fn remembered_at(buffer: &mut WriteBuffer<'_>, number: u64) -> Result<Option<LogTime>, StoreError> {
-    if let Some((known, time)) = buffer.requests.oldest
+fn remembered_at(
+    buffer: &mut WriteBuffer<'_>,
+    window: u32,
+    number: u64,
+) -> Result<Option<LogTime>, StoreError> {
+    if let Some(&(known, time)) = buffer.requests.oldest.get(&window)
         && known == number
     {
         return Ok(Some(time));
     }
     let row = buffer.load::<RequestRow>(&number_key(number))?;
     let time = row.map(|row| LogTime::from_millis(row.time_ms));
-    buffer.requests.oldest = time.map(|time| (number, time));
+    buffer.requests.oldest.extend(time.map(|time| (window, (number, time))));
     Ok(time)
 }
 
 /// Forgets the request with this number; returns its UUID.
-fn forget_number(buffer: &mut WriteBuffer<'_>, number: u64) -> Result<Option<Uuid>, StoreError> {
+fn forget_number(
+    buffer: &mut WriteBuffer<'_>,
+    window: &mut Window,
+    number: u64,
+) -> Result<Option<Uuid>, StoreError> {
     let key = number_key(number);
     let Some(row) = buffer.load::<RequestRow>(&key)? else { return Ok(None) };
     let uuid = row.uuid()?;
-    buffer.counters.request_bytes = buffer.counters.request_bytes.saturating_sub(row.bytes());
-    buffer.counters.request_count = buffer.counters.request_count.saturating_sub(1);
+    window.count(buffer, -1, row.bytes());
     buffer.delete(key);
-    buffer.set_request(uuid, None);
-    buffer.requests.oldest = None;
-    Ok(Some(Uuid::from_u128(uuid)))
+    buffer.set_request(RequestKey::new(uuid, row.user), None);
+    buffer.requests.oldest.remove(&window.id);
+    Ok(Some(uuid))
 }
 
 fn low_water(buffer: &WriteBuffer<'_>, session: SessionId) -> Result<u64, StoreError> {
@@ -343,7 +402,9 @@ fn raise_low_water(
 /// The row of a request; `None` for a UUID that is not remembered.
 fn row_key(buffer: &WriteBuffer<'_>, id: RequestId) -> Option<Key> {
     match id {
-        RequestId::Uuid(uuid) => buffer.requests.number(uuid).map(number_key),
+        RequestId::Uuid(uuid) => {
+            buffer.requests.number(uuid, buffer.requester().user).map(number_key)
+        }
         RequestId::Sequence { session, sequence, .. } => Some(sequence_key(session, sequence)),
     }
 }

@@ -11,6 +11,7 @@ use prost::Message as _;
 use crate::{
     apply::{
         applied::Applied,
+        caller::{self, Callers},
         command::{self, COMMAND_VERSION, Command, validate},
         dedup,
         level::{self, FIRST_LEVEL},
@@ -19,6 +20,7 @@ use crate::{
         settings::MachineConfig,
         timers,
     },
+    auth::{audit, usage},
     event::retention,
     group, lock,
     rows::{
@@ -68,6 +70,7 @@ pub struct Machine {
     head: Head,
     counters: Counters,
     requests: Requests,
+    callers: Callers,
     next_timer: Option<LogTime>,
 }
 
@@ -87,7 +90,15 @@ impl Machine {
         let next_timer =
             write_buffer::first_timer(store.as_ref(), LogTime::ZERO)?.map(|timer| timer.deadline);
         let requests = dedup::load(store.as_ref())?;
-        Ok(Self { store, config, head, counters, requests, next_timer })
+        Ok(Self {
+            store,
+            config,
+            head,
+            counters,
+            requests,
+            callers: Callers::default(),
+            next_timer,
+        })
     }
 
     /// The position of the state in the log.
@@ -143,7 +154,7 @@ impl Machine {
         buffer.reserve(entries.len());
         for entry in entries {
             assert_eq!(entry.index, buffer.head.index.next(), "entries are applied without a gap");
-            apply_entry(&mut buffer, entry)?;
+            apply_entry(&mut buffer, &mut self.callers, entry)?;
             if buffer.weight > RUN_BYTES_MAX {
                 break;
             }
@@ -168,7 +179,11 @@ impl Machine {
     }
 }
 
-fn apply_entry(buffer: &mut WriteBuffer<'_>, entry: &Entry) -> Result<(), ApplyError> {
+fn apply_entry(
+    buffer: &mut WriteBuffer<'_>,
+    callers: &mut Callers,
+    entry: &Entry,
+) -> Result<(), ApplyError> {
     buffer.enter(entry);
     if buffer.counters.restored {
         match &entry.payload {
@@ -179,16 +194,17 @@ fn apply_entry(buffer: &mut WriteBuffer<'_>, entry: &Entry) -> Result<(), ApplyE
                 return Ok(());
             }
             Payload::Noop => return Ok(()),
-            Payload::Command(_) => restore::leap(buffer),
+            Payload::Command(_) => restore::leap(buffer)?,
         }
     }
     buffer.begin();
     fire_timers(buffer)?;
+    usage::settle(buffer)?;
     buffer.begin();
     match &entry.payload {
         Payload::Noop => {}
         Payload::Membership(membership) => buffer.head.membership = membership.clone(),
-        Payload::Command(data) => apply_command(buffer, data)?,
+        Payload::Command(data) => apply_command(buffer, callers, data)?,
     }
     if buffer.counters.ended_sessions > 0 {
         // It gets a revision of its own, because it is not part of the command.
@@ -198,6 +214,8 @@ fn apply_entry(buffer: &mut WriteBuffer<'_>, entry: &Entry) -> Result<(), ApplyE
     compaction::step(buffer)?;
     group::sweep(buffer)?;
     group::keep_counting(buffer);
+    usage::settle(buffer)?;
+    usage::keep_counting(buffer)?;
     timers::keep_working(buffer);
     check_head(buffer);
     Ok(())
@@ -241,7 +259,11 @@ fn fire_timers(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
     Ok(())
 }
 
-fn apply_command(buffer: &mut WriteBuffer<'_>, data: &Bytes) -> Result<(), ApplyError> {
+fn apply_command(
+    buffer: &mut WriteBuffer<'_>,
+    callers: &mut Callers,
+    data: &Bytes,
+) -> Result<(), ApplyError> {
     let command = match v1::Command::decode(data.clone()) {
         Ok(command) => command,
         Err(error) => {
@@ -259,7 +281,12 @@ fn apply_command(buffer: &mut WriteBuffer<'_>, data: &Bytes) -> Result<(), Apply
             Err(invalid(format!("unknown command version {}", command.version)))
         }
         None => Err(invalid("unknown command")),
-        Some(op) => decide(buffer, &origin, &op)?,
+        Some(op) => {
+            buffer.rights = command.actor.map(|actor| callers.rights(buffer, actor)).transpose()?;
+            let decision = decide(buffer, callers, &origin, &op)?;
+            buffer.rights = None;
+            decision
+        }
     };
     buffer.detach_from_command(data.len());
     match decision {
@@ -285,14 +312,31 @@ fn usable(buffer: &WriteBuffer<'_>, data: &[u8], op: Option<Op>) -> Result<Optio
 
 /// Executes a command, or repeats the answer if it was executed before. There is no outcome yet if
 /// the caller has to wait.
-fn decide(buffer: &mut WriteBuffer<'_>, call: &Origin, op: &Op) -> Decision<Option<Outcome>> {
+fn decide(
+    buffer: &mut WriteBuffer<'_>,
+    callers: &mut Callers,
+    call: &Origin,
+    op: &Op,
+) -> Decision<Option<Outcome>> {
     if let Err(refusal) = validate(op) {
         return Ok(Err(refusal));
+    }
+    if let Op::CommitQuery(commit) = op {
+        // No client waits for a commit, so a query that may not continue is paused instead.
+        let decision = match caller::judge_query(buffer, callers, commit)? {
+            Ok(()) => execute(buffer, call, op)?,
+            Err(denial) => Err(denial),
+        };
+        return sql::pause_if_denied(buffer, commit, decision);
+    }
+    // Before the request id, so that a stored outcome goes only to a caller that is still allowed.
+    if let Err(denial) = caller::judge(buffer, op)? {
+        return Ok(Err(denial));
     }
     let command = command::of(op);
     let request_id = command.properties().request_id;
     if request_id.is_empty() {
-        return execute(buffer, call, command);
+        return execute(buffer, call, op);
     }
     let fingerprint = dedup::fingerprint(command);
     match dedup::recall(buffer, request_id, fingerprint)? {
@@ -301,24 +345,21 @@ fn decide(buffer: &mut WriteBuffer<'_>, call: &Origin, op: &Op) -> Decision<Opti
         Ok(Some(answer)) => return repeat(buffer, call, command, answer),
         Ok(None) if command.recognizes_itself() => {}
         Ok(None) => {
-            if let Some(refusal) = dedup::refuse_forgotten(buffer, request_id) {
+            if let Some(refusal) = dedup::refuse_forgotten(buffer, request_id)? {
                 return Ok(Err(refusal));
             }
         }
     }
-    let decision = execute(buffer, call, command)?;
+    let decision = execute(buffer, call, op)?;
     if let Ok(Some(outcome)) = &decision {
-        dedup::remember(buffer, request_id, fingerprint, outcome)?;
+        dedup::remember(buffer, (buffer.requester(), request_id), fingerprint, outcome)?;
     }
     Ok(decision)
 }
 
-/// Executes a command within its budget, and rejects one that exceeds it.
-fn execute(
-    buffer: &mut WriteBuffer<'_>,
-    call: &Origin,
-    command: &dyn Command,
-) -> Decision<Option<Outcome>> {
+/// Executes a command within its budget and the quotas, and audits it.
+fn execute(buffer: &mut WriteBuffer<'_>, call: &Origin, op: &Op) -> Decision<Option<Outcome>> {
+    let (command, intervention) = (command::of(op), audit::intervention(buffer, op)?);
     let decision = command.apply(buffer, call)?;
     let bytes = match &decision {
         Ok(Some(outcome)) => outcome.encoded_len(),
@@ -328,7 +369,22 @@ fn execute(
         }
         Err(_) => 0,
     };
-    Ok(buffer.budget.check(bytes).and(decision))
+    let outcome = match buffer.budget.check(bytes).and(decision) {
+        Ok(outcome) => outcome,
+        refused => return Ok(refused),
+    };
+    // A deletion may pass a lock to a waiter, but is never refused for that.
+    if let Some(exceeded) = usage::settle(buffer)?
+        && (command.properties().needs_space || matches!(op, Op::SetStreamLimits(_)))
+    {
+        return Ok(Err(exceeded));
+    }
+    if let Some(outcome) = outcome.as_ref().filter(|_| buffer.head.auth.version != 0) {
+        for record in audit::records(buffer, op, outcome).into_iter().chain(intervention) {
+            audit::append(buffer, record)?;
+        }
+    }
+    Ok(Ok(outcome))
 }
 
 /// Answers a retry like the first attempt, unless what that was granted has ended since. A session

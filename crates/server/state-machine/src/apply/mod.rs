@@ -2,6 +2,7 @@
 
 pub(crate) mod applied;
 pub(crate) mod budget;
+mod caller;
 pub(crate) mod command;
 pub(crate) mod dedup;
 pub(crate) mod effect;

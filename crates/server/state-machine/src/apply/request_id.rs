@@ -78,29 +78,50 @@ pub(crate) fn reused(request_id: &str) -> Refusal {
     refusal(Reason::RequestIdReused, message).with("request_id", request_id)
 }
 
+/// Whose a request id is.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub(crate) struct Requester {
+    /// The user; 0 without one. Users do not see each other's ids.
+    #[prost(uint64, tag = "1")]
+    pub(crate) user: u64,
+    /// The number of the user's namespace; 0 without one. Each has its own order of forgetting.
+    #[prost(uint32, tag = "2")]
+    pub(crate) window: u32,
+}
+
+/// A UUID, in two halves, and its user.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct RequestKey((u64, u64), u64);
+
+impl RequestKey {
+    pub(crate) const fn new(uuid: Uuid, user: u64) -> Self {
+        Self(uuid.as_u64_pair(), user)
+    }
+}
+
 /// The numbers under which UUIDs are remembered (`dedup.rs`), in memory.
 #[derive(Debug, Default)]
 pub(crate) struct Requests {
-    numbers: BTreeMap<u128, u64>,
-    /// The number last found to be the oldest, and when it was remembered.
-    pub(crate) oldest: Option<(u64, LogTime)>,
+    numbers: BTreeMap<RequestKey, u64>,
+    /// For each window, the number last found to be the oldest, and when it was remembered.
+    pub(crate) oldest: BTreeMap<u32, (u64, LogTime)>,
 }
 
 impl Requests {
-    pub(crate) const fn new(numbers: BTreeMap<u128, u64>) -> Self {
-        Self { numbers, oldest: None }
+    pub(crate) const fn new(numbers: BTreeMap<RequestKey, u64>) -> Self {
+        Self { numbers, oldest: BTreeMap::new() }
     }
 
-    /// The number of a UUID; `None` if it is not remembered.
-    pub(crate) fn number(&self, uuid: Uuid) -> Option<u64> {
-        self.numbers.get(&uuid.as_u128()).copied()
+    /// The number of a user's UUID; `None` if it is not remembered.
+    pub(crate) fn number(&self, uuid: Uuid, user: u64) -> Option<u64> {
+        self.numbers.get(&RequestKey::new(uuid, user)).copied()
     }
 
     /// Sets or removes the number of a UUID; returns the previous one.
-    pub(crate) fn set(&mut self, uuid: u128, number: Option<u64>) -> Option<u64> {
+    pub(crate) fn set(&mut self, key: RequestKey, number: Option<u64>) -> Option<u64> {
         match number {
-            Some(number) => self.numbers.insert(uuid, number),
-            None => self.numbers.remove(&uuid),
+            Some(number) => self.numbers.insert(key, number),
+            None => self.numbers.remove(&key),
         }
     }
 }

@@ -13,8 +13,8 @@ pub(crate) const WAIT: u8 = 1;
 pub(crate) const AGE: u8 = 2;
 /// The next sweep of removed events; there is no key.
 pub(crate) const SWEEP: u8 = 3;
-/// Leftover work: things bound to ended sessions, changes behind the compact revision, and
-/// rows of deleted groups. There is no key.
+/// Leftover work: things bound to ended sessions, changes behind the compact revision, rows
+/// of deleted groups, and the usage of new namespaces. There is no key.
 pub(crate) const WORK: u8 = 4;
 
 /// The end of a delivery or delay in a consumer group; the key is the group's name.
@@ -35,6 +35,7 @@ const WORK_INTERVAL: Duration = Duration::from_millis(10);
 /// comes.
 pub(crate) fn keep_working(buffer: &mut WriteBuffer<'_>) {
     let left = buffer.counters.ended_sessions > 0
+        || buffer.counters.counting_namespaces > 0
         || compaction::is_behind(buffer)
         || group::is_behind(buffer);
     if left && buffer.counters.work_due_ms == 0 {

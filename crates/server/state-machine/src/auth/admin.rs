@@ -36,8 +36,7 @@ pub(super) fn changed(
 
 pub(super) fn check_namespace(name: &str) -> Result<(), Refusal> {
     let is_allowed = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-');
-    if !(1..=NAMESPACE_BYTES_MAX).contains(&name.len()) || !name.bytes().all(is_allowed)
-    {
+    if !(1..=NAMESPACE_BYTES_MAX).contains(&name.len()) || !name.bytes().all(is_allowed) {
         let name = &name[..name.floor_char_boundary(NAME_BYTES_MAX)];
         return Err(invalid(format!(
             "namespace {name:?} must have 1 to 63 lower-case letters, digits and `-`"

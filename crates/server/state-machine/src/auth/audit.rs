@@ -76,7 +76,10 @@ pub(crate) fn append(buffer: &mut WriteBuffer<'_>, record: Record) -> Result<(),
 }
 
 /// The record of a command with which an administrator is about to end something of another user.
-pub(crate) fn intervention(buffer: &WriteBuffer<'_>, op: &Op) -> Result<Option<Record>, StoreError> {
+pub(crate) fn intervention(
+    buffer: &WriteBuffer<'_>,
+    op: &Op,
+) -> Result<Option<Record>, StoreError> {
     let Some(rights) = buffer.rights.as_ref().filter(|it| it.is_administrator()) else {
         return Ok(None);
     };
@@ -129,9 +132,9 @@ pub(crate) fn records(buffer: &WriteBuffer<'_>, op: &Op, outcome: &Outcome) -> V
         Op::DeleteGroup(it) => of("DeleteGroup", &it.group, &""),
         Op::SettleParked(it) => match answer {
             Answer::SettleParked(parked)
-                if parked.settled_count > 0 && it.action() != ParkedAction::Replay =>
+                if parked.settled_count > 0 && it.action() == ParkedAction::Drop =>
             {
-                of("DiscardParked", &it.group, &format_args!("{} events", parked.settled_count))
+                of("DropParked", &it.group, &format_args!("{} events", parked.settled_count))
             }
             _ => Vec::new(),
         },
@@ -155,7 +158,9 @@ pub(crate) fn records(buffer: &WriteBuffer<'_>, op: &Op, outcome: &Outcome) -> V
         },
 
         // These two have no request id; a retry changes nothing.
-        Op::InitAuth(_) | Op::RecoverAdmin(_) if buffer.head.auth.version != buffer.entry_number() => {
+        Op::InitAuth(_) | Op::RecoverAdmin(_)
+            if buffer.head.auth.version != buffer.entry_number() =>
+        {
             Vec::new()
         }
         Op::InitAuth(it) => of("InitAuth", &"admin", &format_args!("mode {}", it.mode().word())),
@@ -234,13 +239,17 @@ fn deletions(
         })
     };
     match (deletion, txn, answer) {
-        (Some(request), _, Answer::DeleteRange(response)) => Vec::from_iter(record(request, response)),
+        (Some(request), _, Answer::DeleteRange(response)) => {
+            Vec::from_iter(record(request, response))
+        }
         _ if planted(Planted::DeletionNotAudited) => Vec::new(),
         (_, Some(txn), Answer::Txn(TxnResponse { succeeded, responses, .. })) => {
             let ops = if *succeeded { &txn.success } else { &txn.failure };
             let pairs = ops.iter().zip(responses).map(|(op, done)| (&op.request, &done.response));
             let records = pairs.filter_map(|pair| match pair {
-                (Some(Request::DeleteRange(op)), Some(Response::DeleteRange(done))) => record(op, done),
+                (Some(Request::DeleteRange(op)), Some(Response::DeleteRange(done))) => {
+                    record(op, done)
+                }
                 _ => None,
             });
             records.collect()

@@ -99,8 +99,8 @@ impl Judge<'_> {
                 Some(settings) => self.check_all(&settings),
                 None => Ok(Ok(())),
             },
-            Requirement::QueryStreams(name) => match roster::streams_of(reader, name)? {
-                Some(streams) => self.check_all(&streams),
+            Requirement::QueryStreams(name) => match roster::find(reader, |it| it.name == *name)? {
+                Some(query) => self.check_all(&query.streams),
                 None => Ok(Ok(())),
             },
             Requirement::Role(name) => self.role(name),

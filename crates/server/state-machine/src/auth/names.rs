@@ -60,6 +60,12 @@ impl<'a> Names<'a> {
         }
     }
 
+    /// Whether it is one name.
+    #[must_use]
+    pub const fn is_exact(&self) -> bool {
+        matches!(self, Self::Exact(_))
+    }
+
     /// Whether a name is among them.
     #[must_use]
     pub fn contains(&self, name: &[u8]) -> bool {
@@ -184,9 +190,12 @@ mod tests {
         let shop = set(Kind::Key, true, b"shop/");
         assert!(covers(&shop, b"shop/a", b"") && covers(&shop, b"shop/", b"shop0"));
         assert!(covers(&shop, b"shop/b", b"a"), "a reversed range is empty");
-        for (key, end) in
-            [(&b"shop/"[..], &b"\0"[..]), (b"shop2", b""), (b"shop", b"shop0"), (b"shop/", b"shop0\0")]
-        {
+        for (key, end) in [
+            (&b"shop/"[..], &b"\0"[..]),
+            (b"shop2", b""),
+            (b"shop", b"shop0"),
+            (b"shop/", b"shop0\0"),
+        ] {
             assert!(!covers(&shop, key, end), "{key:?} to {end:?}");
         }
         let high = set(Kind::Key, true, b"a\xff");

@@ -35,13 +35,14 @@ impl View {
     /// If the store cannot be read.
     pub fn auth_status(&self) -> Result<StatusResponse, StoreError> {
         let head = self.head()?;
-        let known = self.viewer().filter(|rights| rights.is_known());
+        let known = self.viewer().filter(|rights| rights.authenticate(head.time).is_ok());
         let id = known.map_or(0, |rights| rights.actor().user_id);
         let home = known.and_then(|rights| rights.home());
         Ok(StatusResponse {
             initialized: head.auth.version != 0,
             mode: head.auth.mode.max(Mode::Off).into(),
-            user: UserRow::load(self.reader().as_ref(), id)?.map(|it| it.describe(head.time_offset)),
+            user: UserRow::load(self.reader().as_ref(), id)?
+                .map(|it| it.describe(head.time_offset)),
             namespace: home.map(|home| home.name.clone()).unwrap_or_default(),
         })
     }
@@ -117,7 +118,8 @@ impl View {
             let prefix = [name, b"/"].concat();
             let managed = Wanted::new(Access::Admin, Kind::Cluster, Names::prefix(&prefix));
             self.viewer().is_none_or(|rights| {
-                rights.allows(&managed) || rights.home().is_some_and(|it| it.name.as_bytes() == name)
+                rights.allows(&managed)
+                    || rights.home().is_some_and(|it| it.name.as_bytes() == name)
             })
         };
         let rows = self.reader().scan(&start, range.end.as_deref());

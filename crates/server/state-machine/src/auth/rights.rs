@@ -185,7 +185,8 @@ impl Rights {
                 "the call has no credential: send a token, or a client certificate".to_owned()
             }
             (Standing::Unknown, _) => {
-                "the credential is unknown or was revoked: ask an administrator for a token".to_owned()
+                "the credential is unknown or was revoked: ask an administrator for a token"
+                    .to_owned()
             }
             (Standing::Unbound, _) => "no URI or DNS name of the client certificate is bound to a \
                                        user: bind one, or send a token"

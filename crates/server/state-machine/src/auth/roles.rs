@@ -24,8 +24,8 @@ use crate::{
 use quorate_proto::{
     ELECTION_PREFIX,
     auth::v1::{
-        Access, CreateRoleRequest, CreateRoleResponse, DeleteRoleRequest, DeleteRoleResponse, Grant,
-        Kind, Role, UpdateRoleRequest, UpdateRoleResponse,
+        Access, CreateRoleRequest, CreateRoleResponse, DeleteRoleRequest, DeleteRoleResponse,
+        Grant, Kind, Role, UpdateRoleRequest, UpdateRoleResponse,
     },
     command::v1::{Origin, Outcome, Reason, Refusal},
     refusal,
@@ -163,7 +163,8 @@ impl Command for UpdateRoleRequest {
         let name = &self.name;
         let mut role = or_refuse!(load_role(buffer, name)?.ok_or_else(|| not_found("role", name)));
         if let Some(grant) = self.remove_grants.iter().find(|it| !role.grants.contains(it)) {
-            let message = format!("role {name:?} has no grant {grant}: a removal must match exactly");
+            let message =
+                format!("role {name:?} has no grant {grant}: a removal must match exactly");
             return Ok(Err(refusal(Reason::AuthObjectNotFound, message).with("role", name)));
         }
         role.grants.retain(|grant| !self.remove_grants.contains(grant));

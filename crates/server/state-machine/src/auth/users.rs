@@ -11,7 +11,9 @@ use crate::{
         outcome::{Decision, invalid},
     },
     auth::{
-        admin::{admit_to_namespace, changed, check_count, check_name, exists, not_found, or_refuse},
+        admin::{
+            admit_to_namespace, changed, check_count, check_name, exists, not_found, or_refuse,
+        },
         audit::NODE,
         rights::ANONYMOUS,
         roles,
@@ -138,7 +140,11 @@ fn add_token(
 }
 
 /// Replaces a user; `None` is a missing one.
-fn store(buffer: &mut WriteBuffer<'_>, old: Option<&UserRow>, new: Option<&UserRow>) -> Decision<()> {
+fn store(
+    buffer: &mut WriteBuffer<'_>,
+    old: Option<&UserRow>,
+    new: Option<&UserRow>,
+) -> Decision<()> {
     let can_administer = |user: &UserRow| is_administrator(buffer, user);
     let loses_administrator = old.is_some_and(can_administer) && !new.is_some_and(can_administer);
     if let Some(old) = old {
@@ -151,7 +157,10 @@ fn store(buffer: &mut WriteBuffer<'_>, old: Option<&UserRow>, new: Option<&UserR
     if let Some(new) = new {
         or_refuse!(insert(buffer, new)?);
     }
-    if loses_administrator && !has_administrator(buffer)? && !planted(Planted::LastAdministratorRemoved) {
+    if loses_administrator
+        && !has_administrator(buffer)?
+        && !planted(Planted::LastAdministratorRemoved)
+    {
         let message = "no user with the role \"admin\" and a valid credential would remain: give \
                        one a token first";
         return Ok(Err(refusal(Reason::LastAdministrator, message)));
@@ -175,7 +184,10 @@ fn insert(buffer: &mut WriteBuffer<'_>, user: &UserRow) -> Decision<()> {
         if buffer.get(&credential.key())?.is_some() {
             let message = match credential.secret {
                 Some(_) => "this token is in use: generate a new one".to_owned(),
-                None => format!("identity {:?} belongs to another user: remove it there", credential.text),
+                None => format!(
+                    "identity {:?} belongs to another user: remove it there",
+                    credential.text
+                ),
             };
             return Ok(Err(refusal(Reason::AuthObjectExists, message)));
         }
@@ -236,7 +248,10 @@ fn admit_administrator(
 }
 
 /// The token of the user `admin` with this secret, which shows that a command is a retry.
-fn known_token(buffer: &WriteBuffer<'_>, secret: Option<&Secret>) -> Result<Option<Token>, StoreError> {
+fn known_token(
+    buffer: &WriteBuffer<'_>,
+    secret: Option<&Secret>,
+) -> Result<Option<Token>, StoreError> {
     let hash = |secret: Option<&Secret>| secret.map(|it| it.sha256.clone());
     let credentials = UserRow::named(buffer, ADMIN)?.unwrap_or_default().credentials;
     let known = credentials.iter().find(|it| hash(it.secret.as_ref()) == hash(secret));
@@ -348,13 +363,16 @@ impl Command for UpdateUserRequest {
         let has = old.describe(Duration::ZERO);
         let role = self.remove_roles.iter().find(|it| !has.roles.contains(it));
         let identity = self.remove_identities.iter().find(|it| !has.identities.contains(it));
-        if let Some((what, name)) = role.map(|it| ("role", it)).or(identity.map(|it| ("identity", it))) {
+        if let Some((what, name)) =
+            role.map(|it| ("role", it)).or(identity.map(|it| ("identity", it)))
+        {
             let message = format!("user {:?} has no {what} {name:?}", self.name);
             return Ok(Err(refusal(Reason::AuthObjectNotFound, message).with("user", &self.name)));
         }
         let mut user = old.clone();
         user.roles.retain(|role| !self.remove_roles.contains(role));
-        user.credentials.retain(|it| it.secret.is_some() || !self.remove_identities.contains(&it.text));
+        user.credentials
+            .retain(|it| it.secret.is_some() || !self.remove_identities.contains(&it.text));
         add_parts(buffer, &mut user, &self.add_roles, &self.add_identities);
         or_refuse!(store(buffer, Some(&old), Some(&user))?);
         or_refuse!(admit_roles(buffer, &self.add_roles));
@@ -414,7 +432,8 @@ impl Command for RevokeTokenRequest {
         let mut user = old.clone();
         user.credentials.retain(|it| it.secret.is_none() || it.id != id);
         if user == old {
-            let message = format!("user {name:?} has no token {id}: `quorate token list` shows them");
+            let message =
+                format!("user {name:?} has no token {id}: `quorate token list` shows them");
             return Ok(Err(refusal(Reason::AuthObjectNotFound, message).with("user", name)));
         }
         or_refuse!(store(buffer, Some(&old), Some(&user))?);

@@ -6,6 +6,7 @@
 //! quorum. So timers, ages and windows stay as they are.
 
 use crate::{
+    apply::dedup::windows::lower_forgotten,
     apply::{
         command::{Command, Properties, done},
         outcome::Decision,
@@ -84,7 +85,11 @@ impl Command for SetTimeOffset {
             // Clients may have generated request ids with the wrong clocks. Ids generated from now
             // on cannot belong to forgotten requests.
             let now = buffer.time_of_day().as_millis();
-            buffer.counters.forgotten_ms = buffer.counters.forgotten_ms.min(now);
+            lower_forgotten(buffer, now)?;
+            // Rights include the offset.
+            if buffer.head.auth.version != 0 {
+                buffer.head.auth.version = buffer.entry_number();
+            }
         }
         done(Done {})
     }

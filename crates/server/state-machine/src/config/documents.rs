@@ -25,6 +25,7 @@ use crate::{
     },
 };
 use quorate_proto::{
+    auth::v1::Kind,
     command::v1::{
         ConfigCheck, Origin, Outcome, PublishConfig, Reason, Refusal, RollbackConfig, command::Op,
     },
@@ -156,7 +157,7 @@ impl Command for DeleteRequest {
         }
         if !planted(Planted::DeletionKeepsHistory) {
             for version in oldest(buffer, &self.name, newest)?..=newest {
-                forget(buffer, &self.name, version);
+                forget(buffer, &self.name, version)?;
             }
         }
         buffer.put(deleted_key(self.name.as_bytes()), newest.to_be_bytes().to_vec());
@@ -200,11 +201,15 @@ impl Draft {
         };
         let row = bytes::Bytes::from(next.encode_to_vec());
         buffer.write_row(Keyspace::Configs, next.name.as_bytes(), row.clone(), SessionId::ZERO)?;
+        let (size, bytes) =
+            (key(Table::DocumentBytes, next.name.as_bytes(), version), row.len() as u64);
+        buffer.account((Kind::Document, next.name.as_bytes()), &size, None, Some(bytes))?;
+        buffer.put_copy(size, &bytes.to_be_bytes());
         buffer.put(key(Table::Document, next.name.as_bytes(), version), row);
         let summary = Document { content: String::new(), schema: String::new(), ..next };
         buffer.save(key(Table::DocumentSummary, summary.name.as_bytes(), version), &summary);
         if version > VERSIONS_MAX {
-            forget(buffer, &summary.name, version - VERSIONS_MAX);
+            forget(buffer, &summary.name, version - VERSIONS_MAX)?;
         }
         Ok(Ok(PublishResponse { version, revision, unchanged: false }))
     }
@@ -255,9 +260,13 @@ fn key(table: Table, name: &[u8], version: u64) -> Key {
     Key::of(table).name(name).u64(version)
 }
 
-fn forget(buffer: &mut WriteBuffer<'_>, name: &str, version: u64) {
-    buffer.delete(key(Table::Document, name.as_bytes(), version));
-    buffer.delete(key(Table::DocumentSummary, name.as_bytes(), version));
+fn forget(buffer: &mut WriteBuffer<'_>, name: &str, version: u64) -> Result<(), StoreError> {
+    let size = key(Table::DocumentBytes, name.as_bytes(), version);
+    let bytes = buffer.get(&size)?.as_deref().map(read_number).transpose()?;
+    for table in [Table::Document, Table::DocumentSummary, Table::DocumentBytes] {
+        buffer.delete(key(table, name.as_bytes(), version));
+    }
+    buffer.account((Kind::Document, name.as_bytes()), &size, bytes, None)
 }
 
 fn deleted_key(name: &[u8]) -> Key {
@@ -331,7 +340,7 @@ impl View {
         if !range.contains(&range.start) {
             return Ok(page);
         }
-        for row in keyspace::currents(reader, Keyspace::Configs, &range) {
+        for row in self.visible_currents((Kind::Document, Keyspace::Configs), &range) {
             let (name, current) = row?;
             // The previous page may have ended with the prefix itself.
             if name == request.page_token {

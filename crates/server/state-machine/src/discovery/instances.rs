@@ -99,7 +99,7 @@ impl Command for RegisterRequest {
         } else if given.is_zero() {
             (given, None)
         } else {
-            match session::load_bindable(buffer, given)? {
+            match session::load_own(buffer, given)? {
                 Some(row) => (given, Some(row.ttl())),
                 None => return Ok(Err(session_not_found(given))),
             }

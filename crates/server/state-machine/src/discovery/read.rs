@@ -9,6 +9,7 @@ use crate::{
     rows::{keyspace, page::page_start, view::View, write_buffer},
 };
 use quorate_proto::{
+    auth::v1::Kind,
     command::v1::Refusal,
     discovery::v1::{
         Health, Instance, ListServicesResponse, ResolveRequest, ResolveResponse, Service,
@@ -110,7 +111,7 @@ impl View {
         let mut services: Vec<Service> = Vec::new();
         let all = KeyRange::prefix(b"");
         // The keys have the names, so no instance is read.
-        for row in keyspace::currents(self.reader().as_ref(), Keyspace::Instances, &all) {
+        for row in self.visible_currents((Kind::Service, Keyspace::Instances), &all) {
             let (key, _) = row?;
             let name = key.split(|byte| *byte == 0).next().unwrap_or_default();
             match services.last_mut() {

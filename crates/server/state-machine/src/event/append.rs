@@ -20,7 +20,7 @@ use crate::{
         conditions::{self, check_expectation},
         index, retention,
         stream::{
-            Labels, StreamRow, VersionRow, check_stream, event_key, id_key, load_event,
+            Labels, StreamRow, VersionRow, check_writable, event_key, id_key, load_event,
             load_version, read_number, stream_key, version_key,
         },
     },
@@ -76,13 +76,13 @@ impl Command for AppendRequest {
         }
         let named = self.events.iter().all(|event| !event.stream.is_empty());
         if !named || self.expected.is_some() || !self.stream.is_empty() {
-            check_stream(&self.stream)?;
+            check_writable(&self.stream)?;
         }
         let streams = streams(self);
         if streams.len() > STREAMS_MAX {
             return Err(too_many("`events`: the streams", streams.len(), STREAMS_MAX));
         }
-        streams.into_iter().try_for_each(check_stream)?;
+        streams.into_iter().try_for_each(check_writable)?;
         let bytes: usize = self.events.iter().map(prost::Message::encoded_len).sum();
         check_size("`events`", bytes, APPEND_BYTES_MAX)?;
         let tags = self.events.iter().map(|event| event.tags.len()).sum();
@@ -145,6 +145,19 @@ impl Command for AppendRequest {
         }
         done(response)
     }
+}
+
+/// Appends an event of the state machine itself, which no command has.
+pub(crate) fn append_own(
+    buffer: &mut WriteBuffer<'_>,
+    name: &str,
+    event: &Event,
+) -> Result<(), StoreError> {
+    let row = buffer.load::<StreamRow>(&stream_key(name))?.unwrap_or_default();
+    let mut target = Target { name, first: row.version + 1, row, count: 0 };
+    let id = choose_id(buffer, cluster::salt(buffer)?, target.first);
+    record(buffer, &mut target, id, event);
+    retention::appended(buffer, name, target.row, 1, STREAMS_MAX)
 }
 
 /// A stream that an append changes.

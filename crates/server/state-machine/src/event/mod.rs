@@ -9,4 +9,5 @@ pub(crate) mod page;
 pub(crate) mod retention;
 pub(crate) mod stream;
 
+pub(crate) use append::append_own;
 pub use append::{APPEND_BYTES_MAX, APPEND_TAGS_MAX, DATA_BYTES_MAX, EVENTS_MAX, STREAMS_MAX};

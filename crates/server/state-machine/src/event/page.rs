@@ -26,6 +26,7 @@ use crate::{
     },
 };
 use quorate_proto::{
+    auth::v1::Kind,
     command::v1::Refusal,
     event::v1::{EventFilter, ListStreamsRequest, ListStreamsResponse, RecordedEvent},
 };
@@ -111,7 +112,11 @@ impl View {
             last_position: self.head()?.position.value(),
             ..ListStreamsResponse::default()
         };
-        for row in self.reader().scan(&start, range.end.as_deref()) {
+        for row in self.scan_visible(
+            Kind::Stream,
+            stream_key(""),
+            quorate_types::KeyRange { start, end: range.end },
+        ) {
             let (key, value) = row?;
             let row: StreamRow = write_buffer::decode(value)?;
             if !row.exists() && !row.is_limited() {

@@ -16,8 +16,8 @@ use crate::{
         conditions::{check_expectation, check_expected},
         index,
         stream::{
-            StreamBounds, StreamRow, VersionRow, check_stream, event_key, first_owing, id_key,
-            load_version, owing_key, read_number, stream_key, version_key,
+            StreamBounds, StreamRow, VersionRow, check_stream, check_writable, event_key,
+            first_owing, id_key, load_version, owing_key, read_number, stream_key, version_key,
         },
     },
     group::{self, Readers},
@@ -28,6 +28,7 @@ use crate::{
     sql::inputs,
 };
 use quorate_proto::{
+    auth::v1::Kind,
     command::v1::{Origin, Outcome, Reason, Refusal},
     event::v1::{
         DeleteStreamRequest, DeleteStreamResponse, DescribeStreamRequest, DescribeStreamResponse,
@@ -81,6 +82,7 @@ impl Command for SetStreamLimitsRequest {
         arm_age_timer(buffer, name, &mut row)?;
         let stream = Some(row.describe(name)?);
         if row == StreamRow::default() {
+            account(buffer, name, &row)?;
             buffer.delete(stream_key(name)); // It never was, and nothing is asked of it any more.
         } else {
             sweep_and_save(buffer, name, row, owed, SWEPT_PER_COMMAND)?;
@@ -145,7 +147,7 @@ impl Command for DeleteStreamRequest {
     client_request!(DeleteStream, needs_space: false, subject: stream);
 
     fn check(&self) -> Result<(), Refusal> {
-        check_stream(&self.stream)?;
+        check_writable(&self.stream)?;
         check_expectation(expected(self))
     }
 
@@ -380,8 +382,19 @@ fn sweep_stream(
         (true, false) => buffer.delete(owing_key(name)),
         _ => {}
     }
+    account(buffer, name, &row)?;
     buffer.save(stream_key(name), &row);
     Ok(usize::try_from(row.swept - before).expect("at most `count`"))
+}
+
+/// Reports to the quotas that a stream's row is about to be replaced.
+fn account(buffer: &mut WriteBuffer<'_>, name: &str, row: &StreamRow) -> Result<(), StoreError> {
+    if buffer.counters.namespaces == 0 {
+        return Ok(());
+    }
+    let (key, name) = (stream_key(name), name.as_bytes());
+    let before = buffer.load::<StreamRow>(&key)?.map(|row| row.usage(name));
+    buffer.account((Kind::Stream, name), &key, before, Some(row.usage(name)))
 }
 
 impl View {

@@ -20,6 +20,7 @@ use crate::{
     },
 };
 use quorate_proto::{
+    AUDIT_STREAM,
     command::v1::{Reason, Refusal},
     event::v1::{RecordedEvent, Stream, StreamLimits},
     refusal,
@@ -78,6 +79,12 @@ impl StreamRow {
     /// Whether retention limits are set.
     pub(crate) const fn is_limited(&self) -> bool {
         self.max_age_ms > 0 || self.max_count > 0 || self.max_bytes > 0
+    }
+
+    /// What it counts towards a quota, in bytes.
+    pub(crate) const fn usage(&self, name: &[u8]) -> u64 {
+        let bytes = name.len() as u64 + self.bytes_end.saturating_sub(self.bytes_trimmed);
+        if self.exists() || self.is_limited() { bytes } else { 0 }
     }
 
     /// Whether rows of removed events are still stored.
@@ -230,10 +237,18 @@ impl VersionRow {
 /// The refusal for a name that is empty, too long or reserved.
 pub fn check_stream(name: &str) -> Result<(), Refusal> {
     check_text("stream", name, 1, STREAM_BYTES_MAX)?;
-    if name.starts_with('$') {
+    if name.starts_with('$') && name != AUDIT_STREAM {
         return Err(invalid("`stream` starts with `$`; such names are reserved"));
     }
     Ok(())
+}
+
+/// Checks that a client can append to a stream of this name, or delete it.
+pub(crate) fn check_writable(name: &str) -> Result<(), Refusal> {
+    if name == AUDIT_STREAM {
+        return Err(invalid("`stream` is reserved: only the cluster writes the audit log"));
+    }
+    check_stream(name)
 }
 
 pub(crate) fn event_key(position: Position) -> Key {

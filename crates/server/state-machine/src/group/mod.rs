@@ -20,6 +20,7 @@ pub(crate) use backlog::{count, keep_counting};
 pub(crate) use deliver::fall_due;
 pub use read::{Seen, Supply};
 pub(crate) use removed::{Readers, is_spent, note_removal};
+pub(crate) use rows::settings;
 pub(crate) use settings::{is_behind, sweep};
 
 #[cfg(test)]

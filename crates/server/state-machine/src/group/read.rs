@@ -11,6 +11,7 @@ use crate::{
     },
 };
 use quorate_proto::{
+    auth::v1::Kind,
     command::v1::Deliveries,
     group::v1::{
         Delivery, ListParkedRequest, ListParkedResponse, ListRequest, ListResponse, Progress,
@@ -69,7 +70,11 @@ impl View {
         let (reader, head) = (self.reader().as_ref(), self.head()?.position);
         let (is_sweeping, mut work) = (first_owing(reader)?.is_some(), 0);
         let mut response = ListResponse::default();
-        for row in reader.scan(&start, range.end.as_deref()) {
+        for row in self.scan_visible(
+            Kind::Group,
+            group_key(""),
+            quorate_types::KeyRange { start, end: range.end },
+        ) {
             let mut row: GroupRow = write_buffer::decode(row?.1)?;
             if response.groups.len() == size {
                 let last = response.groups.last().and_then(|last| last.group.as_ref());

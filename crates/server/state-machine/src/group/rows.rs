@@ -140,6 +140,14 @@ pub(super) struct Group {
     pub(super) row: GroupRow,
 }
 
+/// The settings of a group.
+pub(crate) fn settings(
+    reader: &dyn Reader,
+    name: &str,
+) -> Result<Option<quorate_proto::group::v1::Group>, StoreError> {
+    Ok(write_buffer::load::<GroupRow>(reader, &group_key(name))?.map(|row| row.settings))
+}
+
 pub(super) fn group_key(name: &str) -> Key {
     Key::of(Table::Group).raw(name.as_bytes())
 }

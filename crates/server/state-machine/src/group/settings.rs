@@ -11,6 +11,7 @@ use crate::{
         outcome::{Decision, invalid},
         timers::GROUP,
     },
+    auth::usage::check_share,
     duration,
     event::{
         filter::check_filters,
@@ -90,11 +91,18 @@ impl Command for CreateRequest {
         if buffer.counters.groups >= GROUPS_MAX as u64 {
             return Ok(Err(too_many("the list of groups", GROUPS_MAX, GROUPS_MAX)));
         }
-        let mut bytes = settings.encoded_len();
+        let mut sizes = vec![(settings.name.clone(), settings.encoded_len())];
         for row in buffer.scan_prefix(Key::of(Table::Group)) {
-            bytes += write_buffer::decode::<GroupRow>(row?.1)?.settings.encoded_len();
+            let other = write_buffer::decode::<GroupRow>(row?.1)?.settings;
+            sizes.push((other.name.clone(), other.encoded_len()));
         }
-        if let Err(refusal) = check_size("the list of groups", bytes, ALL_SETTINGS_BYTES_MAX) {
+        let (name, sizes) = (&settings.name, sizes.iter().map(|(name, size)| (&**name, *size)));
+        let bytes = sizes.clone().map(|(_, size)| size).sum();
+        let counts = sizes.clone().map(|(name, _)| (name, 1));
+        let fits = check_size("the list of groups", bytes, ALL_SETTINGS_BYTES_MAX)
+            .and(check_share(buffer, name, ("groups", GROUPS_MAX), counts)?)
+            .and(check_share(buffer, name, ("bytes of groups", ALL_SETTINGS_BYTES_MAX), sizes)?);
+        if let Err(refusal) = fits {
             return Ok(Err(refusal));
         }
         let through = match start(buffer, self, &settings)? {

@@ -13,6 +13,7 @@ use crate::{
         command::{Command, Properties, done},
         effect::Keyspace,
         outcome::{Decision, invalid, session_not_found},
+        request_id::Requester,
     },
     limits::{check_key, check_value},
     rows::{
@@ -31,6 +32,9 @@ use quorate_types::SessionId;
 
 /// How many streams with one batch are remembered, and how many longer ones.
 const STREAMS_MAX: u64 = 10_000;
+
+/// The same for the users of one namespace, which have orders of their own.
+const NAMESPACE_STREAMS_MAX: u64 = 1_000;
 
 /// How many positions in the order an entry checks to forget the oldest.
 const FORGET_STEPS: usize = 4;
@@ -56,6 +60,9 @@ struct StreamRow {
     /// Whether a second batch arrived, so that the position is in the order of longer streams.
     #[prost(bool, tag = "4")]
     long: bool,
+    /// The number of the namespace in whose order it is; 0 is that of all other callers.
+    #[prost(uint32, tag = "5")]
+    window: u32,
 }
 
 /// The order of forgetting.
@@ -102,7 +109,11 @@ impl Command for PutBatch {
 
     /// Executes the puts that were not applied before.
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
-        let mut row: StreamRow = buffer.load(&row_key(&self.stream_id))?.unwrap_or_default();
+        // Each user has ids of its own.
+        let Requester { user, window } = buffer.requester();
+        let id = Bytes::from([&user.to_be_bytes(), &self.stream_id[..]].concat());
+        let mut row =
+            buffer.load(&row_key(&id))?.unwrap_or(StreamRow { window, ..StreamRow::default() });
         let known = row.last_sequence > 0;
         let expected = row.last_sequence + 1;
         if self.first_sequence > expected {
@@ -118,7 +129,7 @@ impl Command for PutBatch {
         };
         for put in puts {
             let session = SessionId::new(put.session_id);
-            if !session.is_zero() && !session::exists(buffer, session)? {
+            if !session.is_zero() && session::load_own(buffer, session)?.is_none() {
                 let sequence = batch.last_sequence + 1;
                 return Ok(Err(session_not_found(session).with("sequence", sequence)));
             }
@@ -133,7 +144,7 @@ impl Command for PutBatch {
         }
         row.last_sequence = batch.last_sequence;
         row.last_revision = batch.last_revision;
-        remember(buffer, &self.stream_id, row, known)?;
+        remember(buffer, &id, row, known)?;
         done(batch)
     }
 }
@@ -157,26 +168,27 @@ fn remember(
     mut row: StreamRow,
     known: bool,
 ) -> Result<(), StoreError> {
+    let window = row.window;
     if known && !row.long {
-        let mut short: OrderRow = buffer.load(&meta_key(false))?.unwrap_or_default();
-        buffer.delete(order_key(false, row.number));
+        let mut short: OrderRow = buffer.load(&meta_key(window, false))?.unwrap_or_default();
+        buffer.delete(order_key(window, false, row.number));
         short.count -= 1;
-        buffer.save(meta_key(false), &short);
+        buffer.save(meta_key(window, false), &short);
     }
-    let mut order: OrderRow = buffer.load(&meta_key(known))?.unwrap_or_default();
+    let mut order: OrderRow = buffer.load(&meta_key(window, known))?.unwrap_or_default();
     // The most recently used stream keeps its position, so a busy stream moves nothing.
     let newest = row.long && row.number + 1 == order.next;
     if !newest {
         if row.long {
-            buffer.delete(order_key(true, row.number));
+            buffer.delete(order_key(window, true, row.number));
         } else {
             order.count += 1;
         }
         (row.number, row.long) = (order.next, known);
         order.next += 1;
-        buffer.put(order_key(row.long, row.number), id.clone());
-        forget_oldest(buffer, &mut order, row.long)?;
-        buffer.save(meta_key(row.long), &order);
+        buffer.put(order_key(window, row.long, row.number), id.clone());
+        forget_oldest(buffer, &mut order, (window, row.long))?;
+        buffer.save(meta_key(window, row.long), &order);
     }
     buffer.save(row_key(id), &row);
     Ok(())
@@ -185,16 +197,16 @@ fn remember(
 fn forget_oldest(
     buffer: &mut WriteBuffer<'_>,
     order: &mut OrderRow,
-    long: bool,
+    (window, long): (u32, bool),
 ) -> Result<(), StoreError> {
     for _ in 0..FORGET_STEPS {
         // The position is empty if its stream was used again.
-        if let Some(id) = buffer.get(&order_key(long, order.first))? {
-            if order.count <= STREAMS_MAX {
+        if let Some(id) = buffer.get(&order_key(window, long, order.first))? {
+            if order.count <= if window == 0 { STREAMS_MAX } else { NAMESPACE_STREAMS_MAX } {
                 return Ok(());
             }
             buffer.delete(row_key(&id));
-            buffer.delete(order_key(long, order.first));
+            buffer.delete(order_key(window, long, order.first));
             order.count -= 1;
         }
         order.first += 1;
@@ -206,16 +218,16 @@ fn id_text(id: &[u8]) -> String {
     uuid::Uuid::from_slice(id).map_or_else(|_| String::new(), |id| id.to_string())
 }
 
-fn meta_key(long: bool) -> Bytes {
-    Key::of(Table::PutStream).u8(if long { 3 } else { 0 }).bytes()
+fn meta_key(window: u32, long: bool) -> Bytes {
+    Key::of(Table::PutStream).u8(if long { 3 } else { 0 }).u64(window.into()).bytes()
 }
 
 fn row_key(id: &[u8]) -> Bytes {
     Key::of(Table::PutStream).u8(1).raw(id).bytes()
 }
 
-fn order_key(long: bool, number: u64) -> Bytes {
-    Key::of(Table::PutStream).u8(if long { 4 } else { 2 }).u64(number).bytes()
+fn order_key(window: u32, long: bool, number: u64) -> Bytes {
+    Key::of(Table::PutStream).u8(if long { 4 } else { 2 }).u64(window.into()).u64(number).bytes()
 }
 
 #[cfg(test)]

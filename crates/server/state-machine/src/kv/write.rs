@@ -41,7 +41,7 @@ pub(crate) fn put(buffer: &mut WriteBuffer<'_>, request: &PutRequest) -> Decisio
         return Ok(Err(refusal));
     }
     let session = SessionId::new(request.session_id);
-    if !session.is_zero() && !session::exists(buffer, session)? {
+    if !session.is_zero() && session::load_own(buffer, session)?.is_none() {
         return Ok(Err(session_not_found(session)));
     }
     let prev_kv = if request.prev_kv { buffer.row(Keyspace::User, &request.key)? } else { None };

@@ -152,12 +152,13 @@ fn acquire(
         attachment: Some(*call),
         request_id: request.request_id.clone(),
         fingerprint: dedup::fingerprint(request),
+        requester: buffer.requester(),
     };
-    if let Some(slot) = queue::find_by_request(buffer, &request.request_id)? {
+    if let Some(slot) = queue::find_by_request(buffer, &caller)? {
         return attach_again(buffer, &slot, caller, options.wait);
     }
     let given = SessionId::new(request.session_id);
-    if !given.is_zero() && session::load_bindable(buffer, given)?.is_none() {
+    if !given.is_zero() && session::load_own(buffer, given)?.is_none() {
         return Ok(Err(session_not_found(given)));
     }
     let name = &request.name;
@@ -170,10 +171,8 @@ fn acquire(
             joins = joins && queue::count(buffer, name)? == 0;
         }
         let earlier = match exclusive {
-            Some(hold) => {
-                queue::is_same_request(&hold.caller.request_id, &request.request_id).then_some(hold)
-            }
-            None => holds::find_by_request(buffer, name, &request.request_id)?,
+            Some(hold) => queue::is_same_request(&hold.caller, &caller).then_some(hold),
+            None => holds::find_by_request(buffer, name, &caller)?,
         };
         if let Some(hold) = holds::in_force(buffer, earlier)? {
             return grant_again(buffer, name, hold, &caller);

@@ -97,7 +97,12 @@ fn wake(buffer: &mut WriteBuffer<'_>, next: Next) -> Result<u64, StoreError> {
     let granted = grant(buffer, &slot.name, waiter, ttl)?;
     if !caller.request_id.is_empty() {
         let outcome = granted.clone().into();
-        dedup::remember(buffer, &caller.request_id, caller.fingerprint, &outcome)?;
+        dedup::remember(
+            buffer,
+            (caller.requester, &caller.request_id),
+            caller.fingerprint,
+            &outcome,
+        )?;
     }
     if planted(Planted::WaiterWokenTwice) {
         complete(buffer, &caller, granted.clone());

@@ -135,8 +135,8 @@ pub(super) fn key(row: &[u8]) -> Key {
     Key::of(Table::Lock).raw(row)
 }
 
-fn request_key(name: &str, request_id: &str) -> Option<Key> {
-    let request = queue::request_key(request_id)?;
+fn request_key(name: &str, caller: &queue::Caller) -> Option<Key> {
+    let request = queue::request_key(caller)?;
     Some(Key::of(Table::HoldRequest).name(name.as_bytes()).raw(&request))
 }
 
@@ -146,9 +146,7 @@ fn session_key(name: &str, session: SessionId) -> Key {
 
 /// The keys that lead to a grant that is not exclusive.
 fn index_keys(name: &str, hold: &Hold) -> impl Iterator<Item = Key> {
-    request_key(name, &hold.caller.request_id)
-        .into_iter()
-        .chain([session_key(name, hold.session())])
+    request_key(name, &hold.caller).into_iter().chain([session_key(name, hold.session())])
 }
 
 pub(super) fn load(reader: &dyn Reader, row: &[u8]) -> Result<Option<Hold>, StoreError> {
@@ -189,9 +187,9 @@ pub(super) fn find(
 pub(super) fn find_by_request(
     reader: &dyn Reader,
     name: &str,
-    request_id: &str,
+    caller: &queue::Caller,
 ) -> Result<Option<Hold>, StoreError> {
-    let Some(key) = request_key(name, request_id) else { return Ok(None) };
+    let Some(key) = request_key(name, caller) else { return Ok(None) };
     reader.get(&key)?.map_or(Ok(None), |row| load(reader, &row))
 }
 
@@ -224,6 +222,16 @@ pub(crate) fn is_held(
     fencing_token: u64,
 ) -> Result<bool, StoreError> {
     Ok(in_force(buffer, find(buffer, name, fencing_token)?)?.is_some())
+}
+
+/// The session that holds a lock with this token.
+pub(crate) fn holder(
+    reader: &dyn Reader,
+    name: &str,
+    fencing_token: u64,
+) -> Result<Option<SessionId>, StoreError> {
+    let hold = find(reader, name, fencing_token)?;
+    Ok(hold.filter(|hold| hold.delay_end().is_none()).map(|hold| hold.session()))
 }
 
 /// Stores a grant that has changed.

@@ -16,8 +16,8 @@ mod release;
 
 pub use acquire::take_back;
 pub(crate) use grant::admit;
-pub(crate) use holds::is_held;
 pub use holds::lock_rows;
+pub(crate) use holds::{holder, is_held};
 pub use read::lock_event;
 pub(crate) use release::{end_delay, leave_queues, release_ended, time_out};
 

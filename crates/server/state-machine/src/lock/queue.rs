@@ -7,7 +7,10 @@
 
 use super::mode::{Mode, Sharing};
 use crate::{
-    apply::{request_id::RequestId, timers::WAIT},
+    apply::{
+        request_id::{RequestId, Requester},
+        timers::WAIT,
+    },
     rows::{
         tables::{Fields, Key, Table},
         write_buffer::{self, WriteBuffer},
@@ -33,6 +36,9 @@ pub(crate) struct Caller {
     /// id.
     #[prost(uint64, tag = "3")]
     pub(crate) fingerprint: u64,
+    /// Whose id it is.
+    #[prost(message, required, tag = "4")]
+    pub(crate) requester: Requester,
 }
 
 /// A position in a queue.
@@ -148,10 +154,10 @@ pub(super) fn waiter_key(slot: &QueueSlot) -> Key {
 }
 
 /// The row of a request; `None` without an id. A retry may have raised the low-water mark.
-pub(super) fn request_key(id: &str) -> Option<Key> {
+pub(super) fn request_key(caller: &Caller) -> Option<Key> {
     let key = Key::of(Table::WaiterRequest);
-    match RequestId::parse(id).ok()? {
-        RequestId::Uuid(uuid) => Some(key.u8(0).raw(uuid.as_bytes())),
+    match RequestId::parse(&caller.request_id).ok()? {
+        RequestId::Uuid(uuid) => Some(key.u8(0).u64(caller.requester.user).raw(uuid.as_bytes())),
         RequestId::Sequence { session, sequence, .. } => {
             Some(key.u8(1).u64(session.value()).u64(sequence))
         }
@@ -159,7 +165,7 @@ pub(super) fn request_key(id: &str) -> Option<Key> {
 }
 
 /// Whether two ids belong to the same request; empty ids never do.
-pub(super) fn is_same_request(one: &str, other: &str) -> bool {
+pub(super) fn is_same_request(one: &Caller, other: &Caller) -> bool {
     request_key(one).is_some_and(|key| Some(key.bytes()) == request_key(other).map(Key::bytes))
 }
 
@@ -201,9 +207,9 @@ pub(super) fn find_by_call(
 /// The queue position of a request with an id.
 pub(super) fn find_by_request(
     buffer: &WriteBuffer<'_>,
-    id: &str,
+    caller: &Caller,
 ) -> Result<Option<QueueSlot>, StoreError> {
-    request_key(id).map_or(Ok(None), |key| buffer.load(&key))
+    request_key(caller).map_or(Ok(None), |key| buffer.load(&key))
 }
 
 /// Whether a session waits for a lock.
@@ -227,7 +233,7 @@ pub(super) fn push(
     queue.count += 1;
     buffer.save(queue_key(name), &queue);
     buffer.save(session_wait(waiter.session(), name), &slot);
-    if let Some(key) = request_key(&waiter.caller.request_id) {
+    if let Some(key) = request_key(&waiter.caller) {
         buffer.save(key, &slot);
     }
     save(buffer, &slot, waiter);
@@ -283,7 +289,7 @@ pub(super) fn remove(
     }
     buffer.delete(waiter_key(slot));
     buffer.delete(session_wait(waiter.session(), &slot.name));
-    if let Some(key) = request_key(&waiter.caller.request_id) {
+    if let Some(key) = request_key(&waiter.caller) {
         buffer.delete(key);
     }
     if let Some(call) = &waiter.caller.attachment {

@@ -11,6 +11,7 @@ use crate::{
     rows::{keyspace, page::page_size, tables::Fields, view::View, write_buffer},
 };
 use quorate_proto::{
+    auth::v1 as auth,
     command::v1::Refusal,
     lock::v1::{
         self, DelayedGrant, DescribeRequest, DescribeResponse, Holder, ListRequest, ListResponse,
@@ -102,11 +103,17 @@ impl View {
     ) -> Result<Result<ListResponse, Refusal>, StoreError> {
         let after = |name: &str| holds::key(name.as_bytes()).u8(1).bytes();
         let range = holds::key(request.prefix.as_bytes()).prefix();
-        let mut start = range.start.max(after(&request.page_token));
+        let mut start = range.start.clone().max(after(&request.page_token));
         let size = page_size(request.page_size);
         let mut response =
             ListResponse { revision: self.head()?.revision.value(), ..ListResponse::default() };
-        while let Some(row) = self.reader().scan(&start, range.end.as_deref()).next() {
+        let rest = |start: &bytes::Bytes| quorate_types::KeyRange {
+            start: start.clone(),
+            ..range.clone()
+        };
+        while let Some(row) =
+            self.scan_visible(auth::Kind::Lock, holds::key(b""), rest(&start)).next()
+        {
             if response.locks.len() == size {
                 let last = response.locks.last().map(|lock| lock.name.clone());
                 response.next_page_token = last.unwrap_or_default();
@@ -128,8 +135,7 @@ impl View {
         name: &str,
         fencing_token: u64,
     ) -> Result<Option<SessionId>, StoreError> {
-        let hold = holds::find(self.reader().as_ref(), name, fencing_token)?;
-        Ok(hold.filter(|hold| hold.delay_end().is_none()).map(|hold| hold.session()))
+        holds::holder(self.reader().as_ref(), name, fencing_token)
     }
 
     /// The holders of a lock, oldest first.

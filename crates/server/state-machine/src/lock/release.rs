@@ -79,7 +79,7 @@ impl Command for CancelAcquire {
                 Removed::Last => {
                     // No client received the grant. A retry that still arrives starts a new
                     // request.
-                    dedup::forget(buffer, &hold.caller.request_id)?;
+                    dedup::forget(buffer, hold.caller.requester.user, &hold.caller.request_id)?;
                     give_up(buffer, &self.name, &hold)?;
                 }
             }

@@ -11,9 +11,11 @@ use crate::{
         effect::Keyspace,
         level::{FEATURE_LEVEL, TEST_LEVEL, too_old},
     },
+    auth::rights::AuthHead,
     duration,
     rows::tables::{Key, Table},
 };
+use quorate_proto::auth::v1::Mode;
 use quorate_raft::Membership;
 use quorate_store::{Reader, StoreError};
 use quorate_types::{Duration, LogIndex, LogTime, NodeId, Position, Revision, Term};
@@ -40,6 +42,8 @@ pub struct Head {
     pub membership: Membership,
     /// How far log time is ahead of the time of day after a repair (`clock.rs`).
     pub time_offset: Duration,
+    /// The version and the mode of the permissions.
+    pub auth: AuthHead,
 }
 
 /// One part of the keyspace for each revision counter.
@@ -134,6 +138,24 @@ pub(crate) struct Counters {
     pub(crate) counted_position: u64,
     /// Whether the timer for such a round is set.
     pub(crate) counting: bool,
+    /// The last id of a user or credential.
+    pub(crate) auth_id: u64,
+    /// How many users there are.
+    pub(crate) users: u64,
+    /// How many roles there are.
+    pub(crate) roles: u64,
+    /// How many namespaces there are.
+    pub(crate) namespaces: u64,
+    /// How many of them still count their older data.
+    pub(crate) counting_namespaces: u64,
+    /// How many of the remembered requests are in the windows of namespaces.
+    pub(crate) namespace_requests: u64,
+    /// How many of these windows are not empty.
+    pub(crate) request_windows: u64,
+    /// How many requests were remembered while there were any, which selects the next to age.
+    pub(crate) request_turn: u64,
+    /// The window that was aged last.
+    pub(crate) aged_window: u64,
 }
 
 /// The encoded row.
@@ -201,6 +223,46 @@ struct HeadRow {
     kv_swept_revision: u64,
     #[prost(uint32, tag = "29")]
     kv_swept_changes: u32,
+    #[prost(uint64, tag = "50")]
+    auth_version: u64,
+    #[prost(enumeration = "Mode", tag = "51")]
+    auth_mode: i32,
+    #[prost(uint64, tag = "52")]
+    auth_id: u64,
+    #[prost(uint64, tag = "53")]
+    users: u64,
+    #[prost(uint64, tag = "54")]
+    roles: u64,
+    #[prost(uint64, tag = "55")]
+    namespaces: u64,
+    #[prost(uint64, tag = "56")]
+    counting_namespaces: u64,
+    #[prost(uint64, tag = "57")]
+    namespace_requests: u64,
+    #[prost(uint64, tag = "58")]
+    request_windows: u64,
+    #[prost(uint64, tag = "59")]
+    request_turn: u64,
+    #[prost(uint64, tag = "60")]
+    aged_window: u64,
+}
+
+/// The one field of the row that every call needs.
+#[derive(Clone, PartialEq, prost::Message)]
+struct AuthVersionRow {
+    #[prost(uint64, tag = "50")]
+    auth_version: u64,
+}
+
+/// Reads only [`AuthHead::version`].
+pub(crate) fn auth_version(reader: &dyn Reader) -> Result<u64, StoreError> {
+    match reader.get(&[Table::Head as u8])? {
+        None => Ok(0),
+        Some(row) => match AuthVersionRow::decode(&*row) {
+            Ok(short) if !row.is_empty() => Ok(short.auth_version),
+            _ => decode(&row).map(|(head, _)| head.auth.version),
+        },
+    }
 }
 
 /// The row's key.
@@ -228,6 +290,7 @@ pub(crate) fn decode(row: &[u8]) -> Result<(Head, Counters), StoreError> {
     }
     let nodes = |ids: Vec<u64>| ids.into_iter().map(NodeId::new).collect();
     let head = Head {
+        auth: AuthHead { version: row.auth_version, mode: row.auth_mode() },
         index: LogIndex::new(row.index),
         term: Term::new(row.term),
         time: LogTime::from_millis(row.time_ms),
@@ -263,6 +326,15 @@ pub(crate) fn decode(row: &[u8]) -> Result<(Head, Counters), StoreError> {
         groups: row.groups,
         counted_position: row.counted_position,
         counting: row.counting,
+        auth_id: row.auth_id,
+        users: row.users,
+        roles: row.roles,
+        namespaces: row.namespaces,
+        counting_namespaces: row.counting_namespaces,
+        namespace_requests: row.namespace_requests,
+        request_windows: row.request_windows,
+        request_turn: row.request_turn,
+        aged_window: row.aged_window,
     };
     Ok((head, counters))
 }
@@ -302,6 +374,17 @@ pub(crate) fn encode(head: &Head, counters: &Counters) -> Bytes {
         groups: counters.groups,
         counted_position: counters.counted_position,
         counting: counters.counting,
+        auth_version: head.auth.version,
+        auth_mode: head.auth.mode.into(),
+        auth_id: counters.auth_id,
+        users: counters.users,
+        roles: counters.roles,
+        namespaces: counters.namespaces,
+        counting_namespaces: counters.counting_namespaces,
+        namespace_requests: counters.namespace_requests,
+        request_windows: counters.request_windows,
+        request_turn: counters.request_turn,
+        aged_window: counters.aged_window,
         time_offset_ms: duration::millis(head.time_offset),
     };
     row.encode_to_vec().into()
@@ -327,6 +410,7 @@ mod tests {
                 learners: [NodeId::new(3)].into(),
             },
             time_offset: Duration::from_millis(11),
+            auth: AuthHead { version: 8, mode: Mode::Observe },
         };
         let counters = Counters {
             format: 1,
@@ -346,6 +430,15 @@ mod tests {
             groups: 2,
             counted_position: 3,
             counting: true,
+            auth_id: 20,
+            users: 21,
+            roles: 22,
+            namespaces: 23,
+            counting_namespaces: 24,
+            namespace_requests: 25,
+            request_windows: 26,
+            request_turn: 27,
+            aged_window: 28,
         };
         assert_eq!(decode(&encode(&head, &counters)).unwrap(), (head, counters));
         let error = decode(&HeadRow { format: 99, ..HeadRow::default() }.encode_to_vec());

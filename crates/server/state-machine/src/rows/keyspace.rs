@@ -16,7 +16,7 @@ use crate::{
         write_buffer::{WriteBuffer, decode},
     },
 };
-use quorate_proto::kv::v1::KeyValue;
+use quorate_proto::{auth::v1::Kind, kv::v1::KeyValue};
 use quorate_store::{Reader, StoreError};
 use quorate_types::{KeyRange, Planted, Revision, SessionId, planted};
 
@@ -109,15 +109,18 @@ pub(crate) struct Current {
     pub(crate) create_revision: u64,
     pub(crate) version: u64,
     pub(crate) session: SessionId,
+    /// The size of its key and value, for quotas.
+    pub(crate) bytes: u32,
 }
 
 impl Current {
-    pub(crate) fn encode(&self) -> [u8; 36] {
-        let mut row = [0; 36];
+    pub(crate) fn encode(&self) -> [u8; 40] {
+        let mut row = [0; 40];
         row[..12].copy_from_slice(&self.id.encode());
         row[12..20].copy_from_slice(&self.create_revision.to_be_bytes());
         row[20..28].copy_from_slice(&self.version.to_be_bytes());
-        row[28..].copy_from_slice(&self.session.value().to_be_bytes());
+        row[28..36].copy_from_slice(&self.session.value().to_be_bytes());
+        row[36..].copy_from_slice(&self.bytes.to_be_bytes());
         row
     }
 
@@ -140,6 +143,7 @@ impl Current {
             create_revision: fields.u64()?,
             version: fields.u64()?,
             session: SessionId::new(fields.u64()?),
+            bytes: fields.u32()?,
         })
     }
 }
@@ -303,7 +307,9 @@ impl WriteBuffer<'_> {
             create_revision: before.map_or(id.revision.value(), |row| row.create_revision),
             version: before.map_or(1, |row| row.version + 1),
             session,
+            bytes: u32::try_from(key.len() + value.len()).expect("a command has a few MiB"),
         };
+        self.resize(keyspace, &row_key, before, Some(current))?;
         self.rebind(keyspace, &key, before.map_or(SessionId::ZERO, |row| row.session), session);
         self.put_copy(row_key, &current.encode());
         let kv = KeyValue {
@@ -328,13 +334,36 @@ impl WriteBuffer<'_> {
         let key = Bytes::copy_from_slice(key);
         let id = self.take_change_id(keyspace, &key);
         self.rebind(keyspace, &key, before.session, SessionId::ZERO);
-        self.delete(current_key(keyspace, &key));
+        let row_key = current_key(keyspace, &key);
+        self.resize(keyspace, &row_key, Some(before), None)?;
+        self.delete(row_key);
         if keyspace == Keyspace::User {
             self.counters.deletion_bytes += deletion_bytes(&key);
         }
         let kv = KeyValue { key, mod_revision: id.revision.value(), ..KeyValue::default() };
         self.record(keyspace, ChangeKind::Delete, kv, id, Some(before))?;
         Ok(Some(before))
+    }
+
+    /// Reports the size of a row to the quotas. Documents count each of their versions instead.
+    fn resize(
+        &mut self,
+        keyspace: Keyspace,
+        row_key: &[u8],
+        mut before: Option<Current>,
+        after: Option<Current>,
+    ) -> Result<(), StoreError> {
+        let kind = match keyspace {
+            Keyspace::User => Kind::Key,
+            Keyspace::Locks => Kind::Lock,
+            Keyspace::Instances => Kind::Service,
+            Keyspace::Members | Keyspace::Configs => return Ok(()),
+        };
+        if planted(Planted::ReplacedValueCounted) && after.is_some() {
+            before = before.map(|row| Current { bytes: 0, ..row });
+        }
+        let [before, after] = [before, after].map(|row| row.map(|row| row.bytes.into()));
+        self.account((kind, &row_key[2..]), row_key, before, after)
     }
 
     fn take_change_id(&mut self, keyspace: Keyspace, key: &[u8]) -> ChangeId {

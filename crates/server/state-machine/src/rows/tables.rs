@@ -35,6 +35,8 @@ pub(crate) enum Table {
     SessionDetail = 0x21,
     /// `stage, session` of ended sessions that still have something bound to them (`session/ending.rs`).
     EndedSession = 0x22,
+    /// `user, session` of the sessions that a user has opened.
+    UserSession = 0x23,
     /// Locks (`lock/`).
     Lock = 0x30,
     /// Waiters in queues (`lock/`).
@@ -65,8 +67,10 @@ pub(crate) enum Table {
     EventLabel = 0x45,
     /// `deadline, kind, key` of timers.
     Timer = 0x50,
-    /// `number` -> a request with a UUID and its outcome, in the order of forgetting.
+    /// `number` -> a request with a UUID and its outcome, in each window's order of forgetting.
     Request = 0x60,
+    /// `window` -> the extent of a namespace's requests (`apply/dedup/windows.rs`).
+    RequestWindow = 0x61,
     /// `session, sequence` -> the outcome of the request.
     Sequence = 0x62,
     /// `session` -> the low-water mark.
@@ -90,6 +94,22 @@ pub(crate) enum Table {
     DocumentSummary = 0x81,
     /// `document` -> its version when it was last deleted.
     DocumentDeleted = 0x82,
+    /// `name(document), version` -> the size of that version, for quotas.
+    DocumentBytes = 0x83,
+    /// `id` -> a user with its credentials (`auth/rows.rs`).
+    User = 0x90,
+    /// `name` -> the id of a user.
+    UserName = 0x91,
+    /// `kind, hash or identity` -> the user and the id of a credential.
+    Credential = 0x92,
+    /// `name` -> a role.
+    Role = 0x93,
+    /// `name(role), user` of the users of a role.
+    RoleMember = 0x94,
+    /// `name` -> a namespace with its usage.
+    Namespace = 0x95,
+    /// `name` of the namespaces whose older data is being counted (`auth/usage.rs`).
+    NamespaceCount = 0x96,
     /// `name` -> a source, view or persistent query (`sql/catalog.rs`).
     Definition = 0xa0,
     /// One row: the persistent queries and their owners (`sql/roster.rs`).

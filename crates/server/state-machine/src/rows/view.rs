@@ -17,20 +17,26 @@ use crate::{
         outcome::Decision,
         settings::Limits,
     },
+    auth::{
+        names::NameSet,
+        rights::{AuthHead, Rights},
+    },
     rows::{
         head::{self, Head},
         history::{self, ChangeFilter, ChangeList, ChangePlace, RowList},
-        keyspace,
+        keyspace::{self, Current},
         read::{self, validate_range},
+        tables::{Key, Table},
     },
 };
 use quorate_proto::{
+    auth::v1::{Access, Kind},
     cluster::v1::StateHashResponse,
     command::v1::Refusal,
     kv::v1::{KeyValue, RangeRequest, RangeResponse},
 };
-use quorate_store::{Reader, StoreError};
-use quorate_types::{Duration, Revision, SessionId};
+use quorate_store::{Reader, Rows, StoreError};
+use quorate_types::{Duration, KeyRange, Revision, SessionId};
 
 /// What a new leader loads of each session.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,6 +55,7 @@ pub struct SessionInfo {
 #[derive(Clone)]
 pub struct View {
     reader: Arc<dyn Reader>,
+    viewer: Option<Arc<Rights>>,
 }
 
 impl core::fmt::Debug for View {
@@ -61,7 +68,74 @@ impl View {
     /// Reads through a store's snapshot.
     #[must_use]
     pub fn new(reader: Arc<dyn Reader>) -> Self {
-        Self { reader }
+        Self { reader, viewer: None }
+    }
+
+    /// The same view for a caller: its lists scan only the names that the caller may read. Other
+    /// reads must be [judged](View::judge).
+    #[must_use]
+    pub fn seen_by(self, viewer: Arc<Rights>) -> Self {
+        Self { viewer: Some(viewer), ..self }
+    }
+
+    /// The caller that this view is for; `None` for the node itself.
+    #[must_use]
+    pub fn viewer(&self) -> Option<&Rights> {
+        self.viewer.as_deref()
+    }
+
+    /// The version of the permissions. Cheaper than [`View::head`].
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn auth_version(&self) -> Result<u64, StoreError> {
+        head::auth_version(self.reader.as_ref())
+    }
+
+    /// The version and the mode of the permissions.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn auth_head(&self) -> Result<AuthHead, StoreError> {
+        Ok(self.head()?.auth)
+    }
+
+    /// The rows in a range whose names the viewer may read. Their keys are `table` and a name.
+    pub(crate) fn scan_visible(&self, kind: Kind, table: Key, range: KeyRange) -> Rows<'_> {
+        let restricted = self.viewer().filter(|rights| rights.is_restricted());
+        let names = restricted.and_then(|rights| rights.set(Access::Read, kind));
+        self.scan_names(names, table, range.start, range.end)
+    }
+
+    /// The rows in a range whose names are in a set; all without one. No other row is read.
+    pub(crate) fn scan_names<'a>(
+        &'a self,
+        names: Option<&'a NameSet>,
+        table: Key,
+        start: Bytes,
+        end: Option<Bytes>,
+    ) -> Rows<'a> {
+        let Some(names) = names else { return self.reader.scan(&start, end.as_deref()) };
+        let names = names.from(start.get(table.len()..).unwrap_or_default());
+        let rows = names.iter().map(move |names| {
+            let row = |name: &Bytes| table.clone().raw(name).bytes();
+            let own_end = names.end.as_ref().map(row).or_else(|| table.clone().prefix().end);
+            let end = own_end.into_iter().chain(end.clone()).min();
+            KeyRange { start: row(&names.start).max(start.clone()), end }
+        });
+        let rows = rows.take_while(|range| !range.is_empty());
+        Box::new(rows.flat_map(|range| self.reader.scan(&range.start, range.end.as_deref())))
+    }
+
+    /// The same for the newest versions in a part of the keyspace, as [`keyspace::currents`].
+    pub(crate) fn visible_currents(
+        &self,
+        (kind, keyspace): (Kind, Keyspace),
+        range: &KeyRange,
+    ) -> impl Iterator<Item = Result<(Bytes, Current), StoreError>> + use<'_> {
+        let table = Key::of(Table::Current).u8(keyspace.byte());
+        let rows = self.scan_visible(kind, table, keyspace::current_range(keyspace, range));
+        rows.map(|row| row.and_then(|(key, row)| Ok((key.slice(2..), Current::decode(&row)?))))
     }
 
     /// The underlying rows.

@@ -5,21 +5,23 @@
 //! writes to the store itself.
 
 mod overlay;
+mod touched;
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use prost::Message;
 
-use self::overlay::Overlay;
+use self::{overlay::Overlay, touched::Touched};
 use crate::{
     apply::{
         applied::Applied,
         budget::{Allowance, Budget},
         effect::Keyspace,
-        request_id::Requests,
+        request_id::{RequestKey, Requester, Requests},
         settings::MachineConfig,
     },
+    auth::rights::{AuthHead, Rights},
     rows::{
         head::{self, Counters, Head, KvHead},
         tables::{Fields, Key, Table},
@@ -65,6 +67,10 @@ pub(crate) struct WriteBuffer<'a> {
     pub(crate) timed: bool,
     /// The approximate size of the run's rows and outcomes, in bytes.
     pub(crate) weight: usize,
+    /// The caller of the command that is being applied; `None` for a node, and for timers.
+    pub(crate) rights: Option<Arc<Rights>>,
+    /// The changes of usage that are not written yet, by namespace (`auth/usage.rs`).
+    pub(crate) growth: BTreeMap<Vec<u8>, Growth>,
     /// How many changes there were before the entry.
     changes_before: usize,
     store: &'a dyn Reader,
@@ -92,7 +98,8 @@ pub(crate) struct Finished {
 #[derive(Debug, Default)]
 struct Unit {
     /// For each request that was remembered or forgotten, its previous position.
-    requests: Vec<(u128, Option<u64>)>,
+    requests: Vec<(RequestKey, Option<u64>)>,
+    auth: AuthHead,
     timers_from: Option<LogTime>,
     revision: Revision,
     compact_revision: Revision,
@@ -104,44 +111,12 @@ struct Unit {
     touched: [Touched; 2],
 }
 
-/// The rows that changed in one revision. Usually there is only one, which needs no tree.
-#[derive(Debug, Default)]
-struct Touched {
-    first: Option<Keyspace>,
-    first_key: Vec<u8>,
-    more: BTreeSet<(Keyspace, Bytes)>,
-}
-
-impl Touched {
-    const fn is_empty(&self) -> bool {
-        self.first.is_none()
-    }
-
-    fn count(&self) -> u32 {
-        u32::from(self.first.is_some()) + self.more.len() as u32
-    }
-
-    fn clear(&mut self) {
-        self.first = None;
-        self.first_key.clear();
-        if !self.more.is_empty() {
-            self.more.clear();
-        }
-    }
-
-    fn insert(&mut self, keyspace: Keyspace, key: &[u8]) {
-        if self.first.is_none() {
-            self.first = Some(keyspace);
-            self.first_key.extend_from_slice(key);
-        } else {
-            self.more.insert((keyspace, Bytes::copy_from_slice(key)));
-        }
-    }
-
-    fn contains(&self, keyspace: Keyspace, key: &[u8]) -> bool {
-        self.first == Some(keyspace) && self.first_key == key
-            || !self.more.is_empty() && self.more.contains(&(keyspace, Bytes::copy_from_slice(key)))
-    }
+/// How the usage of a namespace has changed.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Growth {
+    pub(crate) bytes: i64,
+    pub(crate) keys: i64,
+    pub(crate) sessions: i64,
 }
 
 impl core::fmt::Debug for WriteBuffer<'_> {
@@ -166,6 +141,8 @@ impl<'a> WriteBuffer<'a> {
             removal_work: 0,
             timed: false,
             weight: 0,
+            rights: None,
+            growth: BTreeMap::new(),
             changes_before: 0,
             now: head.time,
             index: head.index,
@@ -214,7 +191,7 @@ impl<'a> WriteBuffer<'a> {
         unit.touched.iter_mut().for_each(Touched::clear);
         (unit.timers_from, unit.counters) = (self.timers_from, self.counters);
         (unit.revision, unit.compact_revision) = (head.revision, head.compact_revision);
-        (unit.kv, unit.position) = (head.kv, head.position);
+        (unit.kv, unit.position, unit.auth) = (head.kv, head.position, head.auth);
     }
 
     /// Undoes everything since [`WriteBuffer::begin`]. The unit stays open.
@@ -222,12 +199,13 @@ impl<'a> WriteBuffer<'a> {
         let mut effects = self.unit.effects.into_iter().zip(self.effects());
         assert!(effects.all(|(before, now)| before <= now), "earlier effects are never removed");
         self.overlay.undo();
-        for (uuid, number) in core::mem::take(&mut self.unit.requests).into_iter().rev() {
-            self.requests.set(uuid, number);
+        for (key, number) in core::mem::take(&mut self.unit.requests).into_iter().rev() {
+            self.requests.set(key, number);
         }
         self.head.revision = self.unit.revision;
         self.head.compact_revision = self.unit.compact_revision;
-        self.head.kv = self.unit.kv;
+        (self.head.kv, self.head.auth) = (self.unit.kv, self.unit.auth);
+        self.growth.clear();
         self.head.position = self.unit.position;
         self.counters = self.unit.counters;
         let [outcomes, parked, changes, events, sessions] = self.unit.effects;
@@ -238,13 +216,21 @@ impl<'a> WriteBuffer<'a> {
         self.applied.sessions.truncate(sessions);
         self.unit.touched = Default::default();
         self.timers_from = self.unit.timers_from;
-        self.requests.oldest = None;
+        self.requests.oldest.clear();
     }
 
     /// A number that no other entry of this cluster has, nor any entry of the cluster that it was
     /// restored from. Ids are derived from it.
     pub(crate) fn entry_number(&self) -> u64 {
         self.counters.id_base + self.index.value()
+    }
+
+    /// The user of the command that is being applied, and its namespace.
+    pub(crate) fn requester(&self) -> Requester {
+        self.rights.as_ref().map_or_else(Requester::default, |rights| Requester {
+            user: rights.actor().user_id,
+            window: rights.home().map_or(0, |home| home.number),
+        })
     }
 
     /// How many changes of the keyspace the entry has made.
@@ -285,6 +271,7 @@ impl<'a> WriteBuffer<'a> {
 
     /// Ends the run.
     pub(crate) fn finish(mut self) -> Finished {
+        assert!(self.growth.is_empty(), "all changes of usage are written");
         let row = head::encode(&self.head, &self.counters);
         self.overlay.set(&head::key(), Value::Owned(row));
         self.applied.head = self.head;
@@ -369,9 +356,9 @@ impl WriteBuffer<'_> {
     }
 
     /// Records the number under which a UUID is remembered; `None` if it is forgotten.
-    pub(crate) fn set_request(&mut self, uuid: u128, number: Option<u64>) {
-        let before = self.requests.set(uuid, number);
-        self.unit.requests.push((uuid, before));
+    pub(crate) fn set_request(&mut self, key: RequestKey, number: Option<u64>) {
+        let before = self.requests.set(key, number);
+        self.unit.requests.push((key, before));
     }
 
     fn set(&mut self, key: &[u8], value: Value<'_>) {

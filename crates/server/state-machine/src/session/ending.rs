@@ -68,7 +68,9 @@ impl Command for CloseSessionRequest {
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
         let session = SessionId::new(self.session_id);
-        if session::load(buffer, session)?.is_none_or(|row| row.is_of_node()) {
+        if session::load(buffer, session)?
+            .is_none_or(|row| session::is_hidden(&row, buffer.rights.as_deref()))
+        {
             return Ok(Err(session_not_found(session)));
         }
         end(buffer, &[session], End::Closed)?;
@@ -119,8 +121,7 @@ pub(crate) fn end(
     let mut ended = Vec::with_capacity(sessions.len());
     for &session in sessions {
         // A session that ended earlier is already being released.
-        if session::load(buffer, session)?.is_some() {
-            buffer.delete(session::key(session));
+        if session::remove(buffer, session)? {
             ended.push(session);
         }
     }

@@ -14,11 +14,12 @@ use crate::{
         outcome::{Decision, grant_ended, invalid, session_not_found},
         request_id::check_is_uuid,
     },
+    auth::{rights::Rights, rows::UserRow},
     duration,
     limits::check_owner,
     rows::{
         page::{page_size, page_start},
-        tables::{Fields, Key, Table},
+        tables::{Fields, Key, Table, last_number, miscounted},
         view::{SessionInfo, View},
         write_buffer::{self, WriteBuffer},
     },
@@ -30,8 +31,8 @@ use quorate_proto::{
         OpenSessionResponse, Session, session::Purpose,
     },
 };
-use quorate_store::StoreError;
-use quorate_types::{Duration, SessionId};
+use quorate_store::{Reader, StoreError};
+use quorate_types::{Duration, Planted, SessionId, planted};
 
 /// The TTL of a session that was opened for a queue position. The node that parks the call renews
 /// it, so the position is removed if the node fails.
@@ -65,6 +66,12 @@ pub(crate) struct SessionRow {
     /// The purpose for which it was opened.
     #[prost(enumeration = "Kind", tag = "5")]
     pub(crate) kind: i32,
+    /// The user that opened it; 0 without one.
+    #[prost(uint64, tag = "6")]
+    pub(crate) user: u64,
+    /// The namespace whose quota it counts against; empty without one.
+    #[prost(string, tag = "7")]
+    pub(crate) namespace: String,
 }
 
 /// The purpose of a session.
@@ -161,15 +168,37 @@ pub(crate) fn start(
 ) -> SessionId {
     let session = SessionId::new(buffer.entry_number());
     let ttl_ms = duration::millis(ttl);
+    let home = buffer.rights.as_ref().and_then(|rights| rights.home());
     let row = SessionRow {
         ttl_ms,
         remaining_ms: ttl_ms,
         epoch: 0,
         owner: owner.to_owned(),
         kind: kind.into(),
+        user: buffer.requester().user,
+        namespace: home.map(|home| home.name.clone()).unwrap_or_default(),
     };
+    if row.user != 0 {
+        buffer.put(user_sessions(row.user).u64(session.value()), Bytes::new());
+    }
+    buffer.account_session(&row.namespace, 1);
     save_started(buffer, session, row);
     session
+}
+
+/// Deletes the row of a session; `false` if there is none.
+pub(crate) fn remove(buffer: &mut WriteBuffer<'_>, session: SessionId) -> Result<bool, StoreError> {
+    let Some(row) = load(buffer, session)? else { return Ok(false) };
+    buffer.delete(key(session));
+    if row.user != 0 {
+        buffer.delete(user_sessions(row.user).u64(session.value()));
+    }
+    buffer.account_session(&row.namespace, -1);
+    Ok(true)
+}
+
+fn user_sessions(user: u64) -> Key {
+    Key::of(Table::UserSession).u64(user)
 }
 
 /// Turns a waiter's session into a holder's: its TTL starts with this entry.
@@ -220,11 +249,30 @@ pub(crate) fn load(
 /// A session that locks, instances and keys may be bound to. Sessions of waiters are excluded,
 /// because the end of a wait must not release anything else. So are sessions of nodes: renewing a
 /// lock bound to one would keep a dead node registered.
-pub(crate) fn load_bindable(
+fn load_bindable(
     buffer: &WriteBuffer<'_>,
     session: SessionId,
 ) -> Result<Option<SessionRow>, StoreError> {
     Ok(load(buffer, session)?.filter(|row| row.kind() != Kind::Waiting && !row.is_of_node()))
+}
+
+/// The same for a session that a request names. Another user's is missing.
+pub(crate) fn load_own(
+    buffer: &WriteBuffer<'_>,
+    session: SessionId,
+) -> Result<Option<SessionRow>, StoreError> {
+    Ok(load_bindable(buffer, session)?.filter(|row| !is_hidden(row, buffer.rights.as_deref())))
+}
+
+/// Whether a session does not exist for a client, because it is a node's or another user's.
+pub(crate) fn is_hidden(row: &SessionRow, caller: Option<&Rights>) -> bool {
+    let is_foreign = caller.is_some_and(|rights| rights.is_restricted() && !rights.owns(row.user));
+    row.is_of_node() || is_foreign && !planted(Planted::ForeignSessionUsable)
+}
+
+/// The user of a session; `None` if there is no such session.
+pub(crate) fn user_of(reader: &dyn Reader, session: SessionId) -> Result<Option<u64>, StoreError> {
+    Ok(write_buffer::load::<SessionRow>(reader, &key(session))?.map(|row| row.user))
 }
 
 /// Whether a session exists that something may be bound to.
@@ -249,13 +297,14 @@ impl View {
             .collect()
     }
 
-    /// Whether a session is for the registration of one of the cluster's own nodes.
+    /// Whether the viewer may use a session: it is no node's and no other user's. `None` if there is
+    /// no such session.
     ///
     /// # Errors
     /// If the store cannot be read.
-    pub fn is_node_session(&self, session: SessionId) -> Result<bool, StoreError> {
+    pub fn may_use_session(&self, session: SessionId) -> Result<Option<bool>, StoreError> {
         let row: Option<SessionRow> = write_buffer::load(self.reader().as_ref(), &key(session))?;
-        Ok(row.is_some_and(|row| row.is_of_node()))
+        Ok(row.map(|row| !is_hidden(&row, self.viewer())))
     }
 
     /// One session; `None` if it does not exist.
@@ -284,12 +333,14 @@ impl View {
     /// # Errors
     /// If the store cannot be read. The inner error is the refusal of a malformed page token.
     pub fn session_list(&self, request: &ListRequest) -> Decision<ListResponse> {
-        let mut range = Key::of(Table::Session).prefix();
+        let user = self.viewer().filter(|it| it.is_restricted()).map(|it| it.actor().user_id);
+        let table = user.map_or_else(|| Key::of(Table::Session), user_sessions);
+        let mut range = table.clone().prefix();
         if !request.page_token.is_empty() {
             let Ok(last) = request.page_token.parse() else {
                 return Ok(Err(invalid("`page_token` is not from an earlier response")));
             };
-            range.start = page_start(range.start, &key(SessionId::new(last)));
+            range.start = page_start(range.start, &table.u64(last));
         }
         let size = page_size(request.page_size);
         let mut response = ListResponse {
@@ -298,8 +349,9 @@ impl View {
         };
         let mut counted = 0;
         for row in self.reader().scan(&range.start, range.end.as_deref()) {
-            let (key, value) = row?;
-            let row: SessionRow = write_buffer::decode(value)?;
+            let id = SessionId::new(last_number(&row?.0)?);
+            let row: Option<SessionRow> = write_buffer::load(self.reader().as_ref(), &key(id))?;
+            let row = row.ok_or_else(|| miscounted("sessions"))?;
             if row.is_of_node() {
                 continue;
             }
@@ -308,7 +360,7 @@ impl View {
                 response.next_page_token = last.expect("a page has at least one session");
                 break;
             }
-            let session = self.read_session(SessionId::new(Fields::of_key(&key).u64()?), &row)?;
+            let session = self.read_session(id, &row)?;
             let Session { lock_count, instance_count, key_count, wait_count, .. } = session;
             counted += lock_count + instance_count + key_count + wait_count;
             response.sessions.push(session);
@@ -322,7 +374,7 @@ impl View {
     /// If the store cannot be read. The inner error is the refusal if there is no such session.
     pub fn session_description(&self, session: SessionId) -> Decision<DescribeResponse> {
         let row: Option<SessionRow> = write_buffer::load(self.reader().as_ref(), &key(session))?;
-        let Some(row) = row.filter(|row| !row.is_of_node()) else {
+        let Some(row) = row.filter(|row| !is_hidden(row, self.viewer())) else {
             return Ok(Err(session_not_found(session)));
         };
         let text = |name: Bytes| write_buffer::text(&name);
@@ -357,6 +409,7 @@ impl View {
             ttl: Some(duration::to_wire(row.ttl())),
             owner: row.owner.clone(),
             purpose: purpose.into(),
+            user: UserRow::load(self.reader().as_ref(), row.user)?.unwrap_or_default().name,
             lock_count: self.count_below(bound(session, Keyspace::Locks))?,
             instance_count: self.count_below(bound(session, Keyspace::Instances))?,
             key_count: self.count_below(bound(session, Keyspace::User))?,

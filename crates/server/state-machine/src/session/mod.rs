@@ -4,6 +4,6 @@ pub(crate) mod ending;
 mod lifecycle;
 
 pub(crate) use lifecycle::{
-    Kind, SessionRow, WAITING_TTL, exists, key, load, load_bindable, restart, save_started, start,
-    start_holding,
+    Kind, SessionRow, WAITING_TTL, exists, is_hidden, key, load, load_own, remove, restart,
+    save_started, start, start_holding, user_of,
 };

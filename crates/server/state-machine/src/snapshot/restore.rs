@@ -8,6 +8,10 @@
 
 use crate::{
     apply::{budget::Allowance, dedup, settings::MachineConfig},
+    auth::{
+        audit::{self, Record},
+        usage,
+    },
     cluster, discovery, lock,
     rows::{
         head::{self, HISTORIES, Head},
@@ -58,6 +62,7 @@ pub fn restore(store: &dyn Store, restored_from: &str) -> Result<Head, StoreErro
         buffer.head.compact(keyspace, buffer.head.revision_of(keyspace));
     }
     buffer.counters.restored = true;
+    usage::settle(&mut buffer)?;
     let Finished { batch, applied, .. } = buffer.finish();
     store.commit_changes(batch)?;
     Ok(applied.head)
@@ -90,7 +95,7 @@ fn carry_over(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
 /// Leaps past all numbers that were ever assigned, to the microseconds since 1970. No cluster makes
 /// a million changes per second for long, so a later cluster always has higher numbers, even if one
 /// backup is restored twice.
-pub(crate) fn leap(buffer: &mut WriteBuffer<'_>) {
+pub(crate) fn leap(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
     let clock = buffer.now.as_millis().saturating_mul(1_000);
     let beyond = |last: u64| if clock > last { clock } else { last + LEAP_WITHOUT_CLOCK };
     for keyspace in HISTORIES {
@@ -101,6 +106,11 @@ pub(crate) fn leap(buffer: &mut WriteBuffer<'_>) {
     buffer.counters.id_base = beyond(buffer.entry_number()) - buffer.index.value();
     buffer.counters.restored = false;
     buffer.applied.leapt = true;
+    if buffer.head.auth.version != 0 {
+        buffer.counters.auth_id = beyond(buffer.counters.auth_id);
+    }
+    let detail = "users, grants and tokens are those of the backup";
+    audit::append(buffer, Record::new("Restore", "", detail))
 }
 
 #[cfg(test)]

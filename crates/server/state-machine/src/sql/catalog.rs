@@ -15,7 +15,8 @@ use crate::{
         command::{CHECKED, Command, Properties, client_request, done},
         outcome::{Decision, invalid},
     },
-    event::stream::check_stream,
+    auth::usage::check_share,
+    event::stream::check_writable,
     limits::{STREAM_BYTES_MAX, check_size, check_text},
     rows::{
         page::{page_size, page_start},
@@ -25,6 +26,7 @@ use crate::{
     },
 };
 use quorate_proto::{
+    auth::v1::Kind,
     command::v1::{
         CatalogChanged, CreateDefinition, DropDefinition, Origin, Outcome, Reason, Refusal,
         command::Op,
@@ -120,9 +122,9 @@ impl Command for CreateDefinition {
         match (new.kind(), &self.streams) {
             (ObjectKind::Source | ObjectKind::View, None) => Ok(()),
             (ObjectKind::Query, Some(streams)) => {
-                check_stream(&streams.output)?;
+                check_writable(&streams.output)?;
                 if !streams.late.is_empty() {
-                    check_stream(&streams.late)?;
+                    check_writable(&streams.late)?;
                 }
                 check_size("the list of streams", streams.encoded_len(), STREAMS_BYTES_MAX)
             }
@@ -140,14 +142,17 @@ impl Command for CreateDefinition {
         if self.if_not_exists && find(&all, &new.name).is_some_and(|old| old.kind == new.kind) {
             return done(CatalogChanged { changed: false });
         }
-        if let Err(refusal) = admit(&all, &new, &self.used_ids) {
+        if let Err(refusal) =
+            admit(&all, &new, &self.used_ids).and(check_shares(buffer, &all, &new)?)
+        {
             return Ok(Err(refusal));
         }
         if let Some(streams) = self.streams.clone() {
             let mut roster = Roster::load(buffer)?;
             let name = new.name.clone();
-            let query = Assignment { id: new.id, name, streams, ..Assignment::default() };
-            if let Err(refusal) = admit_query(&roster.queries, &query) {
+            let user = buffer.requester().user;
+            let query = Assignment { id: new.id, name, streams, user, ..Assignment::default() };
+            if let Err(refusal) = admit_query(buffer, &roster.queries, &query) {
                 return Ok(Err(refusal));
             }
             let at = roster.queries.partition_point(|other| other.name < query.name);
@@ -186,14 +191,41 @@ fn admit(all: &[Definition], new: &Definition, used_ids: &[u64]) -> Result<(), R
     Ok(())
 }
 
+fn check_shares(buffer: &WriteBuffer<'_>, all: &[Definition], new: &Definition) -> Decision<()> {
+    let sizes = |size: fn(&Definition) -> usize| {
+        all.iter().chain([new]).map(move |it| (&*it.name, size(it)))
+    };
+    let share = |limit, size| check_share(buffer, &new.name, limit, sizes(size));
+    let queries = match new.kind() {
+        ObjectKind::Query => share(("persistent queries", QUERIES_MAX), |it| {
+            (it.kind() == ObjectKind::Query).into()
+        })?,
+        _ => Ok(()),
+    };
+    Ok(queries
+        .and(share(("sources, views and queries", DEFINITIONS_MAX), |_| 1)?)
+        .and(share(("bytes of definitions", CATALOG_BYTES_MAX), Definition::encoded_len)?))
+}
+
+fn may_read(buffer: &WriteBuffer<'_>, name: &str) -> bool {
+    buffer.rights.as_ref().is_none_or(|rights| rights.may_read(Kind::Sql, name))
+}
+
 /// Refuses a query that would read its own output, since it could fill the disks.
-fn admit_query(queries: &[Assignment], new: &Assignment) -> Result<(), Refusal> {
+fn admit_query(
+    buffer: &WriteBuffer<'_>,
+    queries: &[Assignment],
+    new: &Assignment,
+) -> Result<(), Refusal> {
     if queries.len() >= QUERIES_MAX {
         return Err(full(QUERIES_MAX, "persistent queries"));
     }
     let (mut reached, mut others) = (vec![new], Vec::from_iter(queries));
     while let Some(writer) = reached.pop() {
         for stream in writer.outputs() {
+            if new.reads(stream) && writer.id != new.id && !may_read(buffer, &writer.name) {
+                return Err(invalid("the query would read its own output through other queries"));
+            }
             if new.reads(stream) {
                 let message = format!(
                     "query \"{}\" would read its own output, because query \"{}\" writes to stream \
@@ -230,6 +262,11 @@ impl Command for DropDefinition {
         if let Some(user) = all.iter().find(|other| other.uses.contains(name))
             && !planted(Planted::UsedDefinitionDropped)
         {
+            if !may_read(buffer, &user.name) {
+                let message =
+                    format!("a definition of another user reads \"{name}\": ask an administrator");
+                return Ok(Err(refusal(Reason::DefinitionInUse, message).with("name", name)));
+            }
             let (kind, user) = (kind_name(user.kind()), &user.name);
             let message = format!("{kind} \"{user}\" reads \"{name}\": drop that {kind} first");
             let refusal = refusal(Reason::DefinitionInUse, message);
@@ -273,7 +310,9 @@ impl View {
         let range = key("").prefix();
         let start = page_start(range.start, &key(&request.page_token));
         let (mut page, mut bytes) = (ListDefinitionsResponse::default(), 0);
-        for row in self.reader().scan(&start, range.end.as_deref()) {
+        for row in
+            self.scan_visible(Kind::Sql, key(""), quorate_types::KeyRange { start, end: range.end })
+        {
             let definition: Definition = write_buffer::decode(row?.1)?;
             if request.kind != 0 && request.kind != definition.kind {
                 continue;

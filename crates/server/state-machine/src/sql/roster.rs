@@ -52,6 +52,9 @@ pub struct Assignment {
     /// Whether it is paused, but still needs an owner to append its committed output.
     #[prost(bool, tag = "7")]
     pub(super) draining: bool,
+    /// The user as which it runs; 0 without one.
+    #[prost(uint64, tag = "8")]
+    pub(crate) user: u64,
 }
 
 impl Assignment {
@@ -81,6 +84,14 @@ pub(super) struct Roster {
     /// The session of each node that has offered itself.
     #[prost(btree_map = "uint64, uint64", tag = "2")]
     offers: BTreeMap<u64, u64>,
+}
+
+/// The first persistent query that fits.
+pub(crate) fn find(
+    reader: &dyn Reader,
+    fits: impl Fn(&Assignment) -> bool,
+) -> Result<Option<Assignment>, StoreError> {
+    Ok(Roster::load(reader)?.queries.into_iter().find(fits))
 }
 
 impl Roster {

@@ -4,22 +4,28 @@ use super::{
     catalog::{check_name, not_found},
     commit::{QueryRow, query_key},
     inputs::trimmed_key,
-    roster::Roster,
+    roster::{self, Assignment, Roster},
 };
 use crate::{
     apply::{
         command::{Command, client_request, done},
         outcome::Decision,
     },
+    auth::{names::Names, requirement::Wanted, rows::UserRow},
     limits::{STREAM_BYTES_MAX, check_size, check_text},
     rows::{page::page_size, view::View, write_buffer::WriteBuffer},
 };
 use quorate_proto::{
-    command::v1::{CatalogChanged, Origin, Outcome, PauseQuery, Refusal, ResumeQuery},
+    auth::v1::{Access, Kind},
+    command::v1::{
+        CatalogChanged, CommitQuery, Done, Origin, Outcome, PauseQuery, Reason, Refusal,
+        ResumeQuery,
+    },
     sql::v1::{
         ListQueriesRequest, ListQueriesResponse, ObjectKind, QueryOptions, QueryState, QueryStatus,
     },
 };
+use quorate_store::StoreError;
 use quorate_types::{Planted, planted};
 
 /// The longest reason for a pause, in bytes.
@@ -38,26 +44,60 @@ impl Command for PauseQuery {
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
-        let mut roster = Roster::load(buffer)?;
-        let Some(query) = roster.queries.iter_mut().find(|query| query.name == self.name) else {
+        let Some(query) = roster::find(buffer, |query| query.name == self.name)? else {
             return Ok(Err(not_found(ObjectKind::Query, &self.name)));
         };
         let changed = !query.paused && (self.epoch == 0 || self.epoch == query.epoch);
         if changed {
-            let mut row = QueryRow::load(buffer, query.id)?;
-            if !row.has_started {
-                // It starts with the oldest event that is retained now.
-                row.has_started = true;
-                buffer.delete(trimmed_key(query.id));
-            }
-            row.reason.clone_from(&self.reason);
-            buffer.save(query_key(query.id), &row);
-            (query.paused, query.draining) = (true, row.owes_output());
-            query.disown();
-            roster.save(buffer)?;
+            pause(buffer, query.id, &self.reason, true)?;
         }
         done(CatalogChanged { changed })
     }
+}
+
+/// Pauses a query. If it `drains`, it keeps an owner until its committed output is appended.
+fn pause(
+    buffer: &mut WriteBuffer<'_>,
+    id: u64,
+    reason: &str,
+    drains: bool,
+) -> Result<(), StoreError> {
+    let (mut roster, mut row) = (Roster::load(buffer)?, QueryRow::load(buffer, id)?);
+    if !row.has_started {
+        // It starts with the oldest event that is retained now.
+        row.has_started = true;
+        buffer.delete(trimmed_key(id));
+    }
+    reason.clone_into(&mut row.reason);
+    buffer.save(query_key(id), &row);
+    for query in roster.queries.iter_mut().filter(|query| query.id == id) {
+        (query.paused, query.draining) = (true, drains && row.owes_output());
+        query.disown();
+    }
+    roster.save(buffer)
+}
+
+/// Pauses the query of a node's commit that permissions or a quota have refused, instead of it.
+pub(crate) fn pause_if_denied(
+    buffer: &mut WriteBuffer<'_>,
+    commit: &CommitQuery,
+    decision: Result<Option<Outcome>, Refusal>,
+) -> Decision<Option<Outcome>> {
+    let is_denial =
+        |it: &&Refusal| matches!(it.reason(), Reason::PermissionDenied | Reason::QuotaExceeded);
+    let Some(denial) =
+        decision.as_ref().err().filter(is_denial).filter(|_| buffer.rights.is_none())
+    else {
+        return Ok(decision);
+    };
+    buffer.rollback();
+    let is_current =
+        |query: &Assignment| (query.id, query.epoch) == (commit.query_id, commit.epoch);
+    if let Some(query) = roster::find(buffer, is_current)? {
+        tracing::warn!(query = ?query.name, reason = denial.message, "query paused");
+        pause(buffer, commit.query_id, &denial.message, false)?;
+    }
+    done(Done {})
 }
 
 impl Command for ResumeQuery {
@@ -85,7 +125,13 @@ impl Command for ResumeQuery {
             skip_position: new.skip_position.or(old.skip_position),
             skip_invalid: new.skip_invalid.or(old.skip_invalid),
         };
-        let changed = query.paused || row.options != old;
+        // A query without a user runs as the one that resumes it.
+        let resumer = buffer.requester().user;
+        let adopts = resumer != 0 && UserRow::load(buffer, query.user)?.is_none();
+        if adopts {
+            query.user = resumer;
+        }
+        let changed = query.paused || adopts || row.options != old;
         if changed {
             if planted(Planted::ResumeSkipsBacklog) {
                 row.progress.position = buffer.head.position.value();
@@ -115,13 +161,31 @@ impl View {
         roster.remove_expired(reader)?;
         let last_position = self.head()?.position.value();
         let mut page = ListQueriesResponse { last_position, ..ListQueriesResponse::default() };
+        let viewer = self.viewer().filter(|rights| rights.is_restricted());
+        roster
+            .queries
+            .retain(|it| viewer.is_none_or(|rights| rights.may_read(Kind::Sql, &it.name)));
         for query in roster.queries.into_iter().filter(|query| query.name > request.page_token) {
             if page.queries.len() == page_size(request.page_size) {
                 let last = page.queries.last().map(|last| last.name.clone());
                 page.next_page_token = last.unwrap_or_default();
                 break;
             }
-            let row = QueryRow::load(reader, query.id)?;
+            let mut row = QueryRow::load(reader, query.id)?;
+            let exact = query.streams.inputs.iter().map(Names::exact);
+            let mut inputs = exact.chain(query.streams.input_prefixes.iter().map(Names::prefix));
+            let denial = inputs.find_map(|names| {
+                viewer?.require(&Wanted::new(Access::Read, Kind::Stream, names)).err()
+            });
+            // These two may quote events.
+            if let Some(denial) = denial {
+                for text in [&mut row.reason, &mut row.progress.last_skipped] {
+                    if !text.is_empty() {
+                        *text = format!("hidden, because {}", denial.message);
+                    }
+                }
+            }
+            drop(inputs);
             let state = match query.node {
                 _ if query.paused => QueryState::Paused,
                 0 => QueryState::Starting,

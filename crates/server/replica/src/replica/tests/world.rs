@@ -320,7 +320,8 @@ impl World {
     pub(super) fn propose(&mut self, on: NodeId, op: command::Op) -> u64 {
         let origin = self.origin(on, self.sequence + 1);
         let cancellation = quorate_state_machine::cancellation(&op, origin).map(Box::new);
-        let command = Command { version: 1, actor: None, origin: Some(origin), op: Some(op) }.encode_to_vec();
+        let command =
+            Command { version: 1, actor: None, origin: Some(origin), op: Some(op) }.encode_to_vec();
         self.call(on, CallKind::Propose { command: command.into(), cancellation })
     }
 

@@ -84,8 +84,12 @@ fn entries(last: u64) -> Vec<Entry> {
             value: Bytes::from(vec![u8::try_from(index).expect("small"); 20_000]),
             ..PutRequest::default()
         };
-        let command =
-            LogCommand { version: COMMAND_VERSION, actor: None, origin: None, op: Some(Op::Put(request)) };
+        let command = LogCommand {
+            version: COMMAND_VERSION,
+            actor: None,
+            origin: None,
+            op: Some(Op::Put(request)),
+        };
         Entry {
             index: LogIndex::new(index),
             term: TERM,

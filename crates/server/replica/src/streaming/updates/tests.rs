@@ -10,6 +10,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 
 fn scope() -> StreamScope {
     StreamScope {
+        guard: None,
         drain: CancellationToken::new(),
         outages: Outages::default(),
         needs: Needs::Nothing,

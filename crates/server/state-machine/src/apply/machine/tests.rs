@@ -206,7 +206,8 @@ fn a_missing_entry_is_never_passed_over() {
 fn a_call_with_sequence_zero_waits_for_nothing() {
     let mut harness = Harness::new();
     let origin = Some(Origin { node_id: 1, boot: 1, sequence: 0 });
-    let command = Command { version: COMMAND_VERSION, actor: None, origin, op: Some(put("a", "1")) };
+    let command =
+        Command { version: COMMAND_VERSION, actor: None, origin, op: Some(put("a", "1")) };
     let applied = harness.apply_payload(Payload::Command(command.encode_to_vec().into()));
     assert!(applied.outcomes.is_empty() && applied.changes.len() == 1);
 }
@@ -215,7 +216,8 @@ fn a_call_with_sequence_zero_waits_for_nothing() {
 #[test]
 fn the_command_format_is_the_golden_one() {
     let command = Command {
-        version: COMMAND_VERSION, actor: None,
+        version: COMMAND_VERSION,
+        actor: None,
         origin: Some(Origin { node_id: 1, boot: 2, sequence: 3 }),
         op: Some(Op::Put(PutRequest {
             key: "key".into(),
@@ -242,7 +244,8 @@ fn a_run_of_large_answers_ends_early_and_the_rest_follows() {
     let txn = Op::Txn(TxnRequest { success: vec![read], ..TxnRequest::default() });
     let entry = |index: u64| {
         let origin = Some(Origin { node_id: 1, boot: 7, sequence: index });
-        let command = Command { version: COMMAND_VERSION, actor: None, origin, op: Some(txn.clone()) };
+        let command =
+            Command { version: COMMAND_VERSION, actor: None, origin, op: Some(txn.clone()) };
         Entry {
             index: LogIndex::new(index),
             term: Term::new(1),

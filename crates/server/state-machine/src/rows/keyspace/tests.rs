@@ -203,7 +203,8 @@ fn what_cannot_be_read_changes_nothing() {
     let applied = harness.apply_payload(Payload::Command((&b"\xff\xff\xff"[..]).into()));
     assert!(applied.outcomes.is_empty() && applied.changes.is_empty());
     let unknown = quorate_proto::command::v1::Command {
-        version: 0, actor: None,
+        version: 0,
+        actor: None,
         origin: Some(harness.next_origin()),
         op: Some(put("a", "2")),
     };

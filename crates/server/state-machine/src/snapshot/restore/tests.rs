@@ -102,7 +102,7 @@ fn restored(from: &Harness) -> Harness {
     store.commit(quorate_store::Batch { rows }).unwrap();
     restore(store.as_ref(), "digest").unwrap();
     let machine = Machine::open(Arc::clone(&store) as Arc<dyn Store>, MachineConfig::default());
-    Harness { machine: machine.unwrap(), store, now_ms: TODAY_MS, term: from.term + 1 }
+    Harness { actor: None, machine: machine.unwrap(), store, now_ms: TODAY_MS, term: from.term + 1 }
 }
 
 /// The same after the entries that every new cluster begins with.

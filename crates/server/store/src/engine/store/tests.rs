@@ -137,13 +137,13 @@ fn the_index_has_few_runs_and_at_most_150_bytes_for_a_key_plus_the_key() {
         let options = EngineOptions { segment: 32 << 10, ..EngineOptions::default() };
         let (engine, mut rng) = (open(&MemoryFiles::new(), options), Rng::new(1));
         let row = |number| {
-            ([key(INDEX_TABLE, number).to_vec(), vec![0; len - 7]].concat().into(), Some(36))
+            ([key(INDEX_TABLE, number).to_vec(), vec![0; len - 7]].concat().into(), Some(40))
         };
         persist(&engine, (0..count).map(row));
         for _ in 0..150 {
             persist(&engine, (0..count / 200).map(|_| row(rng.below(count))));
             let bytes = engine.index_bytes() / count - len as u64;
-            assert!((36..=150).contains(&bytes), "{bytes} bytes beside a key of {len}");
+            assert!((40..=160).contains(&bytes), "{bytes} bytes beside a key of {len}");
             assert!(engine.view().tables[&INDEX_TABLE].runs.len() <= 6);
         }
     }

@@ -1,0 +1,114 @@
+//! Finds the rights of a principal on a view, and judges requests with them. It never waits.
+
+use std::sync::{Arc, PoisonError, RwLock};
+
+use crate::auth::{denials::Denials, principal::Principal};
+use quorate_proto::{
+    command::v1::{Actor, Reason, Refusal},
+    refusal,
+};
+use quorate_replica::{Handle, from_store_error};
+use quorate_state_machine::{Requires, Rights, RightsCache, Verdict, View};
+use quorate_types::LogTime;
+
+/// The permissions as one node sees them.
+#[derive(Debug)]
+pub(crate) struct Authorizer {
+    pub(super) node: Handle,
+    cache: RwLock<RightsCache<Principal>>,
+    denials: Denials,
+}
+
+impl Authorizer {
+    pub(crate) fn new(node: Handle) -> Self {
+        Self { node, cache: RwLock::default(), denials: Denials::default() }
+    }
+
+    /// The rights of a principal on a view. `known` are those that it had before.
+    pub(crate) fn rights(
+        &self,
+        view: &View,
+        principal: &Principal,
+        known: Option<&Arc<Rights>>,
+    ) -> Result<Arc<Rights>, Refusal> {
+        let version = view.auth_version().map_err(|error| from_store_error(&error))?;
+        if let Some(known) = known.filter(|known| known.head().version == version) {
+            return Ok(Arc::clone(known));
+        }
+        let principal = principal.client();
+        let cached =
+            self.cache.read().unwrap_or_else(PoisonError::into_inner).get(principal, version);
+        if let Some(rights) = cached {
+            return Ok(rights);
+        }
+        let rights = match principal {
+            Principal::Anonymous | Principal::Forwarded(..) => view.rights_of(Actor::default()),
+            Principal::Token(sha256) => view.rights_of_token(sha256),
+            Principal::Certificate(names) => view.rights_of_identities(names),
+            Principal::User(name) => view.rights_of_user(name),
+            Principal::ExposedToken => {
+                let message = "the token was sent without TLS from another machine, where others \
+                               can read it: revoke it, and use TLS";
+                return Err(refusal(Reason::Unauthenticated, message));
+            }
+        };
+        let rights = Arc::new(rights.map_err(|error| from_store_error(&error))?);
+        // Anyone can make up tokens, which would push out those of users.
+        if rights.is_known() || !matches!(principal, Principal::Token(_)) {
+            let mut cache = self.cache.write().unwrap_or_else(PoisonError::into_inner);
+            cache.insert(principal.clone(), &rights);
+        }
+        Ok(rights)
+    }
+
+    /// The log time by this node's clock. The log itself stands still while the cluster is idle.
+    pub(crate) fn now(&self, rights: &Rights) -> LogTime {
+        rights.expires().map_or(LogTime::ZERO, |_| rights.log_time(self.node.wall()))
+    }
+
+    pub(crate) fn judge(
+        &self,
+        view: &View,
+        rights: &Rights,
+        request: &dyn Requires,
+    ) -> Result<Verdict, Refusal> {
+        view.judge(rights, request, self.now(rights)).map_err(|error| from_store_error(&error))
+    }
+
+    /// Reports a verdict on the call `what`, and fails if it is a denial.
+    pub(crate) fn conclude(
+        &self,
+        rights: &Rights,
+        verdict: Verdict,
+        what: &'static str,
+    ) -> Result<(), Refusal> {
+        match verdict {
+            Verdict::Allowed => Ok(()),
+            Verdict::Observed(denial) => {
+                self.denials.report(self.node.metrics(), (rights.user(), what), &denial, false);
+                Ok(())
+            }
+            Verdict::Denied(denial) => Err(self.refused(rights.user(), what, denial)),
+        }
+    }
+
+    /// Reports a refusal if it is a denial, and returns it.
+    pub(crate) fn refused(&self, user: &str, what: &'static str, refusal: Refusal) -> Refusal {
+        self.denials.report(self.node.metrics(), (user, what), &refusal, true);
+        refusal
+    }
+
+    /// Judges a request on a view, and reports the verdict.
+    pub(crate) fn check(
+        &self,
+        view: &View,
+        (principal, known): (&Principal, Option<&Arc<Rights>>),
+        request: &dyn Requires,
+        what: &'static str,
+    ) -> Result<Arc<Rights>, Refusal> {
+        let rights =
+            self.rights(view, principal, known).map_err(|it| self.refused("", what, it))?;
+        self.conclude(&rights, self.judge(view, &rights, request)?, what)?;
+        Ok(rights)
+    }
+}

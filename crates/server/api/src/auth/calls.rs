@@ -1,0 +1,174 @@
+//! The steps of a call that concern permissions: its authentication, the judgement of a command
+//! before it is proposed, and that of a read on its view.
+//!
+//! This node's state may lag. What it allows is judged again, when the command is applied or on the
+//! view of the read. What it denies is judged again here, after catching up, so that a new token or
+//! grant works at once on every node.
+
+use std::sync::{Arc, Mutex};
+
+use tokio::time::Instant;
+
+use crate::{
+    auth::{guard::CallGuard, principal::Principal},
+    call::Call,
+    node::Api,
+    operation::Permission,
+};
+use quorate_proto::{
+    command::v1::{Reason, Refusal},
+    refusal,
+};
+use quorate_replica::streaming::StreamScope;
+use quorate_state_machine::{Requires, Rights, Verdict, View, Wanted};
+use quorate_types::Duration;
+
+/// How long a node tries to catch up before it denies a call.
+const CATCH_UP_MAX: Duration = Duration::from_secs(1);
+
+impl Api {
+    /// Checks the credential of an admitted call, and the permission of its operation. Call it before
+    /// the request is read.
+    ///
+    /// # Errors
+    /// `UNAUTHENTICATED` or `PERMISSION_DENIED`; `NO_QUORUM` if this node cannot confirm that;
+    /// `OVERLOADED` if the caller's namespace has used its share of open calls.
+    pub async fn authenticate(&self, call: &mut Call) -> Result<(), Refusal> {
+        let (permission, what) = (&call.operation.permission, call.operation.name);
+        if *permission == Permission::Public {
+            return Ok(());
+        }
+        let view = self.node.view();
+        let rights = self.auth.rights(&view, &call.principal, None);
+        let mut rights = rights.map_err(|refusal| self.auth.refused("", what, refusal))?;
+        let mut verdict = self.auth.judge(&view, &rights, permission)?;
+        drop(view);
+        let is_unknown =
+            !rights.is_known() && matches!(call.principal.client(), Principal::Token(_));
+        let is_early = |rights: &Rights| self.requires_auth && rights.head().version == 0;
+        if is_unknown || is_early(&rights) || matches!(verdict, Verdict::Denied(_)) {
+            (rights, verdict) = Box::pin(self.judge_current(call, permission)).await?;
+        }
+        if is_early(&rights) {
+            let message =
+                "this node serves no client until the cluster has its first administrator";
+            return Err(refusal(Reason::NoQuorum, message));
+        }
+        // The judgement of the request will report the same.
+        if *permission != Permission::OfRequest || !matches!(verdict, Verdict::Observed(_)) {
+            self.auth.conclude(&rights, verdict, what)?;
+        }
+        if let Some(home) = rights.home().filter(|_| call.operation.kind.is_open_ended()) {
+            call.share = Some(call.quotas.admit_namespace(call.operation, home)?);
+        }
+        call.rights = Some(rights);
+        Ok(())
+    }
+
+    /// Judges a request of a call that nothing else serves, such as for metrics, on this node's state.
+    /// `what` names the call in the log.
+    ///
+    /// # Errors
+    /// `UNAUTHENTICATED` or `PERMISSION_DENIED`.
+    pub fn check(
+        &self,
+        principal: &Principal,
+        request: &dyn Requires,
+        what: &'static str,
+    ) -> Result<Arc<Rights>, Refusal> {
+        self.auth.check(&self.node.view(), (principal, None), request, what)
+    }
+
+    /// The same for a part of this node that acts as a user.
+    ///
+    /// # Errors
+    /// As [`Api::check`].
+    pub fn check_user(
+        &self,
+        user: &str,
+        request: &dyn Requires,
+        what: &'static str,
+    ) -> Result<Arc<Rights>, Refusal> {
+        self.check(&Principal::User(user.into()), request, what)
+    }
+
+    /// Judges a read on its view, and returns the view as the caller may see it.
+    pub(crate) fn judged(
+        &self,
+        view: View,
+        call: &Call,
+        request: &dyn Requires,
+    ) -> Result<View, Refusal> {
+        let caller = (&call.principal, call.rights.as_ref());
+        let rights = self.auth.check(&view, caller, request, call.operation.name)?;
+        Ok(view.seen_by(rights))
+    }
+
+    /// The rights of a call when it was authenticated.
+    pub(crate) fn rights(&self, call: &Call) -> Result<Arc<Rights>, Refusal> {
+        let find = || self.auth.rights(&self.node.view(), &call.principal, None);
+        call.rights.clone().map_or_else(find, Ok)
+    }
+
+    /// Judges a request before anything is done for it.
+    pub(crate) async fn authorize(
+        &self,
+        call: &Call,
+        request: &(impl Requires + Sync),
+    ) -> Result<Arc<Rights>, Refusal> {
+        let mut rights = self.rights(call)?;
+        let mut verdict = self.auth.judge(&self.node.view(), &rights, request)?;
+        if matches!(verdict, Verdict::Denied(_)) {
+            (rights, verdict) = Box::pin(self.judge_current(call, request)).await?;
+        }
+        self.auth.conclude(&rights, verdict, call.operation.name)?;
+        Ok(rights)
+    }
+
+    /// Judges a request on a state that has all changes that were acknowledged before.
+    async fn judge_current(
+        &self,
+        call: &Call,
+        request: &(dyn Requires + Sync),
+    ) -> Result<(Arc<Rights>, Verdict), Refusal> {
+        let limit = Instant::now() + CATCH_UP_MAX;
+        let is_current = self.barrier(Some(call.deadline.map_or(limit, |it| it.min(limit)))).await;
+        let view = self.node.view();
+        let rights = self.auth.rights(&view, &call.principal, None)?;
+        match (self.auth.judge(&view, &rights, request)?, is_current) {
+            (Verdict::Denied(denial), Err(_)) if call.principal != Principal::Anonymous => {
+                let message = format!(
+                    "this node cannot reach the leader to confirm its permissions: use another \
+                     node; by its own state, {}",
+                    denial.message
+                );
+                Err(refusal(Reason::NoQuorum, message))
+            }
+            (verdict, _) => Ok((rights, verdict)),
+        }
+    }
+
+    /// Watches the permissions of a call that was allowed with `rights`.
+    pub(crate) fn guard(
+        &self,
+        call: &Call,
+        rights: Option<Arc<Rights>>,
+        request: impl Requires + Send + Sync + 'static,
+    ) -> CallGuard {
+        CallGuard {
+            authorizer: Arc::clone(&self.auth),
+            principal: call.principal.clone(),
+            what: call.operation.name,
+            request: Box::new(request),
+            allowed: Mutex::new(rights),
+            _share: call.share.clone(),
+        }
+    }
+
+    /// As [`Api::scope`], for a stream that ends when its caller loses its credential or one of these
+    /// accesses.
+    pub(crate) fn guarded_scope(&self, call: Call, wanted: Vec<Wanted<'static>>) -> StreamScope {
+        let guard = Arc::new(self.guard(&call, None, wanted));
+        StreamScope { guard: Some(guard), ..self.scope(call) }
+    }
+}

@@ -1,0 +1,110 @@
+//! Judges an open stream or a waiting call again when permissions change or its token expires.
+
+use core::fmt;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use tokio::time::{Instant, sleep_until};
+
+use crate::{
+    auth::{authorizer::Authorizer, principal::Principal},
+    peers::Pending,
+};
+use quorate_net::Permit;
+use quorate_proto::{auth::v1::Mode, command::v1::Refusal};
+use quorate_replica::streaming::Guard;
+use quorate_state_machine::{Requirement, Requires, Rights, Wanted};
+use quorate_types::Duration;
+
+/// The longest wait for an expiry without a look at the wall clock, which may be set meanwhile.
+const EXPIRY_WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// What an open call requires.
+pub(crate) struct CallGuard {
+    pub(crate) authorizer: Arc<Authorizer>,
+    pub(crate) principal: Principal,
+    pub(crate) what: &'static str,
+    pub(crate) request: Box<dyn Requires + Send + Sync>,
+    /// The rights with which it was last allowed.
+    pub(crate) allowed: Mutex<Option<Arc<Rights>>>,
+    /// The call's part of its namespace's share of open calls.
+    pub(crate) _share: Option<Arc<Permit>>,
+}
+
+impl CallGuard {
+    /// Judges the call, unless nothing has changed. Returns how long its token is still valid.
+    fn judge(&self) -> Result<Option<Duration>, Refusal> {
+        let Self { authorizer, principal, what, request, .. } = self;
+        let view = authorizer.node.view();
+        let left = |rights: &Rights| {
+            let expires = rights.expires().filter(|_| rights.head().mode == Mode::Enforce)?;
+            Some(expires.since(authorizer.now(rights)))
+        };
+        let mut allowed = self.allowed.lock().unwrap_or_else(PoisonError::into_inner);
+        let rights = authorizer.rights(&view, principal, allowed.as_ref())?;
+        let is_same = allowed.as_ref().is_some_and(|allowed| Arc::ptr_eq(allowed, &rights));
+        let valid_for = left(&rights);
+        if !is_same || valid_for.is_some_and(|span| span.is_zero()) {
+            authorizer.conclude(&rights, authorizer.judge(&view, &rights, &**request)?, what)?;
+            *allowed = Some(rights);
+        }
+        Ok(valid_for)
+    }
+
+    /// Runs a call that waits, unless it is denied first.
+    pub(crate) async fn run<T>(
+        &self,
+        call: impl Future<Output = Result<T, Refusal>>,
+    ) -> Result<T, Refusal> {
+        tokio::select! {
+            biased;
+            denial = self.denied() => Err(denial),
+            result = call => result,
+        }
+    }
+}
+
+impl Guard for CallGuard {
+    fn check(&self) -> Result<(), Refusal> {
+        self.judge().map(drop)
+    }
+
+    fn denied(&self) -> Pending<'_, Refusal> {
+        Box::pin(async {
+            let mut changes = self.authorizer.node.feed().watch_permissions();
+            loop {
+                let valid_for = match self.judge() {
+                    Ok(valid_for) => valid_for,
+                    Err(denial) => return denial,
+                };
+                let expiry = async {
+                    match valid_for {
+                        Some(span) => sleep_until(Instant::now() + span.min(EXPIRY_WAIT_MAX)).await,
+                        None => core::future::pending().await,
+                    }
+                };
+                // The authorizer keeps the feed, so the channel stays open.
+                tokio::select! {
+                    _ = changes.changed() => {}
+                    () = expiry => {}
+                }
+            }
+        })
+    }
+}
+
+/// The grants that a request requires, for a guard that outlives it.
+pub(crate) fn wanted_by(request: &dyn Requires) -> Vec<Wanted<'static>> {
+    let mut all = Vec::new();
+    request.requires(&mut |requirement| {
+        if let Requirement::Grant(wanted) = requirement {
+            all.push(wanted.into_owned());
+        }
+    });
+    all
+}
+
+impl fmt::Debug for CallGuard {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("CallGuard").field("what", &self.what).finish_non_exhaustive()
+    }
+}

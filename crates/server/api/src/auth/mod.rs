@@ -1,0 +1,8 @@
+//! Applies the permissions of the state machine to calls, before they cost anything (decision 37).
+
+pub(crate) mod authorizer;
+mod calls;
+mod denials;
+pub(crate) mod guard;
+pub(crate) mod principal;
+pub(crate) mod rates;
