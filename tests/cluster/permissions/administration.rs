@@ -17,13 +17,15 @@ use crate::{eventually, operations::up::Up};
 async fn administrators_stay_in_control() {
     let settings = "log_level = 'debug'\nslow_request = '1ns'";
     let mut tenants = Tenants::start(Cluster::builder(1).settings(settings)).await;
-    the_mode_observe_serves_and_logs_what_it_would_deny(&tenants).await;
-    a_namespaces_administrator_cannot_grant_beyond_it(&tenants).await;
-    the_last_administrator_stays(&tenants).await;
-    a_new_user_of_an_old_name_inherits_nothing(&tenants).await;
-    quotas_never_refuse_a_deletion_or_a_renewal(&tenants).await;
-    the_audit_log_names_the_user_and_only_an_administrator_can_shorten_it(&tenants).await;
-    no_token_is_in_a_log_or_a_data_directory(&mut tenants).await;
+    cases! {
+        the_mode_observe_serves_and_logs_what_it_would_deny(&tenants);
+        a_namespaces_administrator_cannot_grant_beyond_it(&tenants);
+        the_last_administrator_stays(&tenants);
+        a_new_user_of_an_old_name_inherits_nothing(&tenants);
+        quotas_never_refuse_a_deletion_or_a_renewal(&tenants);
+        the_audit_log_names_the_user_and_only_an_administrator_can_shorten_it(&tenants);
+        no_token_is_in_a_log_or_a_data_directory(&mut tenants);
+    }
 }
 
 async fn the_mode_observe_serves_and_logs_what_it_would_deny(tenants: &Tenants) {

@@ -37,6 +37,8 @@ struct Choice {
 /// The attacks on each field of a request, and of the messages that are present in it.
 pub(super) fn attacks(request: &DynamicMessage, victim: &Guesses) -> Vec<Attack> {
     let mut found = Vec::new();
+    // A compare of a held lock reads no key.
+    let ignores_names = request.has_field_by_name("held_lock");
     for field in request.descriptor().fields() {
         let (name, old) = (name_of(&field), request.get_field(&field));
         let class = *CLASSES.get(&name).unwrap_or_else(|| panic!("{name} needs a class"));
@@ -50,7 +52,7 @@ pub(super) fn attacks(request: &DynamicMessage, victim: &Guesses) -> Vec<Attack>
             let fit = |value| with(if field.is_list() { Value::List(vec![value]) } else { value });
             let all = choices(class, &field, &old, victim).into_iter().map(|choice| Attack {
                 field: name.clone(),
-                is_forbidden: is_on_name && choice.twin.is_some(),
+                is_forbidden: is_on_name && choice.twin.is_some() && !ignores_names,
                 is_on_name,
                 request: fit(choice.value),
                 twin: choice.twin.map(fit),

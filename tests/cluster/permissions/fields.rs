@@ -12,7 +12,7 @@ use super::caller::{RPCS, area};
 /// The class of each field, by names such as `kv.PutRequest.key`.
 pub(super) static CLASSES: LazyLock<BTreeMap<String, &str>> = LazyLock::new(|| {
     let mut classes = BTreeMap::new();
-    for line in lines(include_str!("fields.txt")) {
+    for line in lines("fields.txt") {
         let (message, fields) = line.split_once(' ').expect(line);
         for field in fields.split(' ') {
             let (field, class) = field.split_once('=').expect(line);
@@ -22,8 +22,10 @@ pub(super) static CLASSES: LazyLock<BTreeMap<String, &str>> = LazyLock::new(|| {
     classes
 });
 
-/// The lines of a list, without comments.
-pub(super) fn lines(text: &str) -> impl Iterator<Item = &str> {
+/// The lines of a file in this folder, without comments.
+pub(super) fn lines(file: &str) -> impl Iterator<Item = &'static str> {
+    let path = format!("{}/tests/cluster/permissions/{file}", env!("CARGO_MANIFEST_DIR"));
+    let text = std::fs::read_to_string(path).expect("it is in the repository").leak();
     text.lines().filter(|line| !line.is_empty() && !line.starts_with("//"))
 }
 

@@ -29,23 +29,25 @@ async fn the_leaks_of_other_systems_are_closed() {
     let writer = ["write key shop/*", "write stream shop/*", "write document shop/*"];
     let writer = tenants.user("writer", &writer).await;
 
-    a_watch_needs_read_also_for_history(&tenants, &writer).await;
-    a_range_lies_wholly_in_the_grants(&tenants).await;
-    compares_and_both_branches_are_judged(&tenants).await;
-    old_values_and_counts_need_read(&writer).await;
-    another_users_session_is_like_a_missing_one(&tenants, &colleague).await;
-    a_session_shows_its_keys_only_to_its_user(&tenants, &colleague).await;
-    a_fencing_token_works_only_for_its_user(&tenants, &colleague).await;
-    a_request_id_belongs_to_its_user(&tenants, &colleague).await;
-    a_request_id_cannot_use_another_users_session(&tenants, &colleague).await;
-    a_put_stream_belongs_to_its_user(&tenants, &colleague).await;
-    each_event_is_judged_by_its_own_stream(&tenants).await;
-    checks_and_conditions_need_read(&tenants, &writer).await;
-    reads_and_groups_over_all_streams_need_all_streams(&tenants).await;
-    sql_needs_read_on_the_streams_behind_a_name(&tenants).await;
-    pages_never_name_or_count_what_is_forbidden(&tenants).await;
-    errors_quote_no_document_to_a_writer(&tenants, &writer).await;
-    probes_need_their_own_grant_and_follow_no_redirect(&tenants).await;
+    cases! {
+        a_watch_needs_read_also_for_history(&tenants, &writer);
+        a_range_lies_wholly_in_the_grants(&tenants);
+        compares_and_both_branches_are_judged(&tenants);
+        old_values_and_counts_need_read(&writer);
+        another_users_session_is_like_a_missing_one(&tenants, &colleague);
+        a_session_shows_its_keys_only_to_its_user(&tenants, &colleague);
+        a_fencing_token_works_only_for_its_user(&tenants, &colleague);
+        a_request_id_belongs_to_its_user(&tenants, &colleague);
+        a_request_id_cannot_use_another_users_session(&tenants, &colleague);
+        a_put_stream_belongs_to_its_user(&tenants, &colleague);
+        each_event_is_judged_by_its_own_stream(&tenants);
+        checks_and_conditions_need_read(&tenants, &writer);
+        reads_and_groups_over_all_streams_need_all_streams(&tenants);
+        sql_needs_read_on_the_streams_behind_a_name(&tenants);
+        pages_never_name_or_count_what_is_forbidden(&tenants);
+        errors_quote_no_document_to_a_writer(&tenants, &writer);
+        probes_need_their_own_grant_and_follow_no_redirect(&tenants);
+    }
 }
 
 /// The number of keys in a range, as the administrator sees it.
@@ -219,7 +221,7 @@ async fn checks_and_conditions_need_read(tenants: &Tenants, writer: &Caller) {
     for (caller, stream) in [(&tenants.shop, "vault/stream"), (writer, "shop/b")] {
         for part in [
             format!("checks<stream:'{stream}' expected_version:7>"),
-            format!("condition<none_match<stream_prefix:'{stream}'>>"),
+            format!("condition<none_match<stream_prefix:'{stream}' types:'T'>>"),
             format!("condition<none_match<types:'{MARKER}'>>"),
         ] {
             caller.is_denied("event/Append", &format!("{append} {part}")).await;

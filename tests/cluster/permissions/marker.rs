@@ -53,7 +53,7 @@ fn script() -> Vec<Line> {
         let mut part = || parts.next().unwrap_or_default();
         Line { number, rpc: part(), reason: part(), request: part(), captures }
     };
-    (1..).zip(lines(include_str!("requests.txt"))).map(line).collect()
+    (1..).zip(lines("requests.txt")).map(line).collect()
 }
 
 /// One pass of a tenant through the script.
@@ -97,7 +97,8 @@ impl Pass {
     async fn send(&mut self, line: &Line) -> Answer {
         let answer = self.caller.send(line.rpc, self.identified(line)).await;
         assert_eq!(answer.reason, line.reason, "{} {}: {answer:?}", line.rpc, line.request);
-        for capture in line.captures.split_whitespace() {
+        let captures = line.captures.split_whitespace();
+        for capture in captures {
             let (name, pointer) = capture.split_once('=').expect(capture);
             let value = answer.messages[0].pointer(pointer).expect(capture);
             self.variables.insert(name.to_owned(), value.to_string());

@@ -36,9 +36,11 @@ const STREAMS: usize = 9;
 async fn a_revocation_holds_on_every_node_and_path() {
     let settings = format!("{CALM}retained_log_bytes = 1048576\n");
     let mut tenants = Tenants::start(Cluster::builder(3).settings(settings)).await;
-    a_forwarded_read_keeps_its_user(&mut tenants).await;
-    open_calls_end_at_a_revocation_or_an_expiry_under_a_new_leader(&mut tenants).await;
-    permissions_survive_a_snapshot_a_restart_and_a_restore(&mut tenants).await;
+    cases! {
+        a_forwarded_read_keeps_its_user(&mut tenants);
+        open_calls_end_at_a_revocation_or_an_expiry_under_a_new_leader(&mut tenants);
+        permissions_survive_a_snapshot_a_restart_and_a_restore(&mut tenants);
+    }
 }
 
 /// The leader, and the other two nodes.

@@ -83,9 +83,11 @@ pub(super) fn grant(text: &str) -> String {
     format!("access:ACCESS_{access} kind:KIND_{kind} name:'{name}' prefix:{prefix}")
 }
 
-/// The whole response to an HTTP request such as `GET /metrics`, with the caller's token.
+/// The whole response to an HTTP request such as `GET /metrics`, with the caller's token. The page has
+/// a header of its own for it.
 pub(super) async fn http(address: SocketAddr, caller: &Caller, route: &str, body: &str) -> String {
-    let token = caller.token.as_ref().map(|token| format!("Authorization: Bearer {token}\r\n"));
+    let header = if route.contains("/api/") { "Quorate-Token:" } else { "Authorization: Bearer" };
+    let token = caller.token.as_ref().map(|token| format!("{header} {token}\r\n"));
     let request = format!(
         "{route} HTTP/1.0\r\nHost: localhost\r\nContent-Type: application/json\r\n{}\
          Content-Length: {}\r\n\r\n{body}",
