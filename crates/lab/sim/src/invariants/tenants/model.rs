@@ -14,6 +14,8 @@ use quorate_types::{Duration, LogTime};
 
 pub(super) const READABLE: &str = "memory is readable";
 const DAY: Duration = Duration::from_secs(86_400);
+/// The most tokens of a user. A recovery then replaces the oldest.
+const TOKENS_MAX: usize = 32;
 
 /// A token that was issued.
 #[derive(Clone, Debug)]
@@ -178,6 +180,11 @@ impl Permissions {
         self.mode.get_or_insert(Mode::Off);
         self.roles.insert("admin".to_owned(), vec![everything()]);
         self.users.insert("admin".to_owned(), ["admin".to_owned()].into());
+        let own: Vec<_> = self.tokens.iter().filter(|it| it.user == "admin").collect();
+        if own.len() == TOKENS_MAX {
+            let oldest = own[0].actor;
+            self.tokens.retain(|token| token.actor != oldest);
+        }
         self.issue("admin", secret, terms, view);
     }
 

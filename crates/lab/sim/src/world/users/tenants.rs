@@ -177,11 +177,14 @@ impl Draw<'_> {
         if self.one_in(3) { self.session() } else { 0 }
     }
 
-    /// A recent grant, mostly of a lock in the caller's namespace.
+    /// A grant in force: mostly one in the caller's namespace, of any user.
     fn held(&mut self, before: &str) -> HeldLock {
-        let prefix = format!("{before}{}", self.prefix());
-        let newest = self.model.granted.iter().rfind(|(name, _)| name.starts_with(&prefix));
-        let (name, fencing_token) = newest.cloned().unwrap_or((prefix + "x", 1));
+        let (prefix, view) = (format!("{before}{}", self.prefix()), self.model.view());
+        let mut grants = self.model.granted.clone();
+        grants.retain(|(name, token)| {
+            name.starts_with(&prefix) && matches!(view.lock_session(name, *token), Ok(Some(_)))
+        });
+        let (name, fencing_token) = self.recent(&grants, 2).unwrap_or((prefix + "x", 1));
         HeldLock { name, fencing_token }
     }
 
@@ -411,8 +414,8 @@ impl Draw<'_> {
         let (name, session_id) = (self.name(), self.some_session());
         let ttl = span(3_000).filter(|_| session_id == 0);
         let (service, instance_id) = (self.prefix() + "x", "i".to_owned());
-        let before = self.pick(&["", "", "election/"]);
-        match self.rng.below(18) {
+        let before = self.pick(&["", "election/"]);
+        match self.rng.below(20) {
             0..3 => Op::OpenSession(with!(session::OpenSessionRequest { ttl: span(4_000) })),
             3 => {
                 // Not one of the clients' sessions, which their history would miss.
@@ -427,7 +430,7 @@ impl Draw<'_> {
                 let HeldLock { name, fencing_token } = self.held(before);
                 Op::Release(with!(lock::ReleaseRequest { name, fencing_token }))
             }
-            11 => {
+            11 | 18 | 19 => {
                 let HeldLock { name, fencing_token } = self.held("election/");
                 let (name, value) = (name.replace("election/", ""), fencing_token.to_string());
                 Op::Proclaim(with!(ProclaimRequest { name, fencing_token, value }))
