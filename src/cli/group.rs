@@ -165,7 +165,11 @@ async fn list(context: &Context) -> Result<(), Error> {
         ]);
         for progress in &all.groups {
             let group = progress.group.clone().unwrap_or_default();
-            let stream = if group.stream.is_empty() { "(all)" } else { &group.stream };
+            let stream = match (&*group.stream, &*group.filters) {
+                ("", []) => "(all)",
+                ("", _) => "(filtered)",
+                (stream, _) => stream,
+            };
             table.row([
                 printable(&group.name).into(),
                 printable(stream).into(),

@@ -106,7 +106,7 @@ fn the_log_writes_and_reads_version_2() {
 }
 
 #[test]
-fn the_identity_writes_and_reads_version_5() {
+fn the_identity_writes_and_reads_version_6() {
     let identity = Identity {
         node_id: NodeId::new(3),
         incarnation: Incarnation::parse("0191d7a4-3c5e-7cc2-b1f0-6b8a5f1d2e3c").expect("a UUID"),
@@ -116,7 +116,7 @@ fn the_identity_writes_and_reads_version_5() {
     let golden = golden("identity-v6.toml", identity.encode().as_bytes());
     let text = String::from_utf8(golden).expect("the identity is text");
     assert_eq!(identity.encode(), text);
-    assert_eq!(Identity::decode(&text, "identity").expect("version 5 is known"), identity);
+    assert_eq!(Identity::decode(&text, "identity").expect("version 6 is known"), identity);
 }
 
 #[test]

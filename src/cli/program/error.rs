@@ -182,6 +182,11 @@ fn grant_hint(grant: &str) -> String {
                 your namespace in `quorate auth status`"
             .to_owned();
     }
+    if grant == r#"admin cluster "" --prefix"# {
+        return "only an administrator may do this; a namespace's admin manages the users and roles \
+                named NAMESPACE/NAME, without certificates"
+            .to_owned();
+    }
     // A shell would expand `$audit` within double quotes.
     let grant = if grant.contains('$') { grant.replace('"', "'") } else { grant.to_owned() };
     format!("an administrator can run `quorate role grant ROLE {grant}`")

@@ -182,7 +182,8 @@ async fn shake_hands(
             // After the handshake, rustls has a certificate only if it has verified it.
             let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
             let names = certificate.map(|der| Fields::parse(der).map(|fields| fields.identities));
-            let caller = Caller::with_tls(names.map(|names| names.unwrap_or_default().into()));
+            let caller =
+                Caller::with_tls(from.ip(), names.map(|names| names.unwrap_or_default().into()));
             Some(Connection::new(Io::Tls(Box::new(stream)), caller, first, open))
         }
         Ok(Err((error, tcp))) => {

@@ -64,6 +64,7 @@ pub struct Caller(Arc<Taken>);
 struct Taken {
     /// Whether it is in plaintext and comes from another machine.
     is_exposed: bool,
+    from: Option<IpAddr>,
     identities: Option<Arc<[String]>>,
     amounts: [AtomicUsize; RESOURCES],
     /// How often a part was released.
@@ -76,12 +77,19 @@ impl Caller {
     /// A connection in plaintext from this address.
     #[must_use]
     pub fn in_plaintext(from: IpAddr) -> Self {
-        Self(Arc::new(Taken { is_exposed: !from.to_canonical().is_loopback(), ..Taken::default() }))
+        let is_exposed = !from.to_canonical().is_loopback();
+        Self(Arc::new(Taken { is_exposed, from: Some(from), ..Taken::default() }))
     }
 
     /// A connection with TLS, and the names of its verified client certificate.
-    pub(crate) fn with_tls(identities: Option<Arc<[String]>>) -> Self {
-        Self(Arc::new(Taken { identities, ..Taken::default() }))
+    pub(crate) fn with_tls(from: IpAddr, identities: Option<Arc<[String]>>) -> Self {
+        Self(Arc::new(Taken { from: Some(from), identities, ..Taken::default() }))
+    }
+
+    /// The address that it comes from.
+    #[must_use]
+    pub fn address(&self) -> Option<IpAddr> {
+        self.0.from
     }
 
     /// Whether the connection may carry a token: it has TLS, or comes from loopback.

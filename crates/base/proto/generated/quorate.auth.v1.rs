@@ -1589,7 +1589,7 @@ pub mod auth_service_client {
             self.inner.unary(req, path, codec).await
         }
         /// Deletes a namespace with its roles. FAILED_PRECONDITION (AUTH_OBJECT_IN_USE) while it has data,
-        /// sessions or users, or a user has one of its roles. Needs an administrator.
+        /// groups, SQL definitions, sessions or users, or a user has one of its roles. Needs an administrator.
         pub async fn delete_namespace(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteNamespaceRequest>,
@@ -1779,7 +1779,7 @@ pub mod auth_service_server {
             tonic::Status,
         >;
         /// Deletes a namespace with its roles. FAILED_PRECONDITION (AUTH_OBJECT_IN_USE) while it has data,
-        /// sessions or users, or a user has one of its roles. Needs an administrator.
+        /// groups, SQL definitions, sessions or users, or a user has one of its roles. Needs an administrator.
         async fn delete_namespace(
             &self,
             request: tonic::Request<super::DeleteNamespaceRequest>,

@@ -356,7 +356,8 @@ pub mod session_service_client {
     /// keys, in steps of at most 512 about every 10 ms. Until then, a lock still appears as held, and
     /// an instance or a key can still be read.
     ///
-    /// If permissions are enforced, a session exists only for its user and for administrators.
+    /// If permissions are enforced, a session exists only for its user and for administrators. It is not
+    /// renewed while it holds something that its user may no longer write.
     #[derive(Debug, Clone)]
     pub struct SessionServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -639,7 +640,8 @@ pub mod session_service_server {
     /// keys, in steps of at most 512 about every 10 ms. Until then, a lock still appears as held, and
     /// an instance or a key can still be read.
     ///
-    /// If permissions are enforced, a session exists only for its user and for administrators.
+    /// If permissions are enforced, a session exists only for its user and for administrators. It is not
+    /// renewed while it holds something that its user may no longer write.
     #[derive(Debug)]
     pub struct SessionServiceServer<T> {
         inner: Arc<T>,

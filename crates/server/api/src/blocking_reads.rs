@@ -88,9 +88,10 @@ async fn run<T: Send + 'static>(
     // Dropped together with this future.
     let caller = Arc::new(());
     let rows = Watched { rows: Arc::clone(view.reader()), caller: Arc::downgrade(&caller) };
-    drop(view);
+    let view = view.through(Arc::new(rows));
     let work = move || {
-        let answer = read(&View::new(Arc::new(rows)));
+        let answer = read(&view);
+        drop(view);
         drop(permit);
         answer
     };

@@ -9,7 +9,7 @@ use crate::{
         overload::{Overload, is_rejection, leave},
         quotas::Quotas,
     },
-    auth::{guard::CallGuard, principal::Principal},
+    auth::{denials::Label, guard::CallGuard, principal::Principal},
     operation::{Kind, Operation},
 };
 use quorate_net::{Caller, Permit, Share};
@@ -42,6 +42,13 @@ pub struct Call {
 }
 
 impl Call {
+    pub(crate) fn label(&self) -> Label {
+        Label {
+            call: self.operation.name,
+            from: self.connection.as_ref().and_then(Caller::address),
+        }
+    }
+
     /// Runs a call of a kind that may wait. One that does not wait must not use a permit for waiting
     /// calls, and counts for overload control like any change.
     pub(crate) async fn run_waiting<T, F: Future<Output = Result<T, Refusal>>>(

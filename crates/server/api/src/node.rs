@@ -153,8 +153,15 @@ impl Api {
         rights: &Rights,
         call: &Call,
     ) -> Result<outcome::Result, Refusal> {
-        let denied = |refusal| self.auth.refused(rights.user(), call.operation.name, refusal);
+        let denied = |refusal| self.auth.refused(rights.user(), call.label(), refusal);
         joining::admit(&self.node).map_err(|refusal| self.refused(refusal))?;
+        // The rest of the reserve is for the administrator, not for the audit events of others.
+        if rights.head().version != 0
+            && !rights.is_administrator()
+            && machine::is_audited_removal(&op)
+        {
+            self.node.admit_reserve()?;
+        }
         if let Some(limited) = self.rates.admit(&self.node, rights, &op)? {
             return Err(denied(limited.refusal));
         }
@@ -187,7 +194,7 @@ impl Api {
     ) -> Result<Renewed, Refusal> {
         let find = |view: &View| find(view).map_err(|error| from_store_error(&error));
         let is_own = |view: &View, session| {
-            view.may_use_session(session)
+            view.may_renew(session)
                 .map(|may| may != Some(false))
                 .map_err(|error| from_store_error(&error))
         };
@@ -216,9 +223,12 @@ impl Api {
         }
         if !is_own(&view, session)? {
             let user = view.viewer().map_or("", Rights::user);
-            let message = format!("user {user:?} cannot renew what another user has registered");
+            let message = format!(
+                "user {user:?} may not renew this session: it is another user's, or holds \
+                 something that this user may no longer write"
+            );
             let denial = refusal(Reason::PermissionDenied, message).with("user", user);
-            return Err(self.auth.refused(user, call.operation.name, denial));
+            return Err(self.auth.refused(user, call.label(), denial));
         }
         drop(view);
         let renewed = match early.filter(|_| known == Some(session)) {

@@ -240,6 +240,14 @@ impl Handle {
         Ok((leader, Term::new(term)))
     }
 
+    /// Checks that a command may use the reserve of the disks.
+    ///
+    /// # Errors
+    /// `NO_SPACE` once a quarter of it is used.
+    pub fn admit_reserve(&self) -> Result<(), Refusal> {
+        self.shared.space.admit_reserve()
+    }
+
     /// This node's wall clock.
     #[must_use]
     pub fn wall(&self) -> LogTime {

@@ -34,6 +34,7 @@ pub use apply::outcome::{Decision, session_not_found};
 pub use apply::request_id::RequestId;
 pub use apply::settings::{Limits, MachineConfig};
 pub use apply::{ApplyError, Machine};
+pub use auth::audit::is_audited_removal;
 pub use auth::cache::RightsCache;
 pub use auth::judge::Verdict;
 pub use auth::names::{Names, namespace_of};

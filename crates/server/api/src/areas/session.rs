@@ -103,7 +103,7 @@ async fn renew(
     let gone = KeepAliveResponse { session_id, ttl: None, expired: true };
     let may_use = || -> Result<_, Refusal> {
         let view = api.judged(api.node.view(), call, &request)?;
-        let may = view.may_use_session(session).map_err(|error| from_store_error(&error))?;
+        let may = view.may_renew(session).map_err(|error| from_store_error(&error))?;
         // The leader knows sessions that this node does not yet, but not their users.
         Ok(may.or(view.viewer().is_some_and(|it| !it.is_restricted()).then_some(true)))
     };

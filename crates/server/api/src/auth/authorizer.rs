@@ -2,7 +2,10 @@
 
 use std::sync::{Arc, PoisonError, RwLock};
 
-use crate::auth::{denials::Denials, principal::Principal};
+use crate::auth::{
+    denials::{Denials, Label},
+    principal::Principal,
+};
 use quorate_proto::{
     command::v1::{Actor, Reason, Refusal},
     refusal,
@@ -61,7 +64,7 @@ impl Authorizer {
         Ok(rights)
     }
 
-    /// The log time by this node's clock. The log itself stands still while the cluster is idle.
+    /// The log time by this node's clock. Log time does not advance while the cluster is idle.
     pub(crate) fn now(&self, rights: &Rights) -> LogTime {
         rights.expires().map_or(LogTime::ZERO, |_| rights.log_time(self.node.wall()))
     }
@@ -80,7 +83,7 @@ impl Authorizer {
         &self,
         rights: &Rights,
         verdict: Verdict,
-        what: &'static str,
+        what: Label,
     ) -> Result<(), Refusal> {
         match verdict {
             Verdict::Allowed => Ok(()),
@@ -93,7 +96,7 @@ impl Authorizer {
     }
 
     /// Reports a refusal if it is a denial, and returns it.
-    pub(crate) fn refused(&self, user: &str, what: &'static str, refusal: Refusal) -> Refusal {
+    pub(crate) fn refused(&self, user: &str, what: Label, refusal: Refusal) -> Refusal {
         self.denials.report(self.node.metrics(), (user, what), &refusal, true);
         refusal
     }
@@ -104,7 +107,7 @@ impl Authorizer {
         view: &View,
         (principal, known): (&Principal, Option<&Arc<Rights>>),
         request: &dyn Requires,
-        what: &'static str,
+        what: Label,
     ) -> Result<Arc<Rights>, Refusal> {
         let rights =
             self.rights(view, principal, known).map_err(|it| self.refused("", what, it))?;

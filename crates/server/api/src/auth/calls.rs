@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use tokio::time::Instant;
 
 use crate::{
-    auth::{guard::CallGuard, principal::Principal},
+    auth::{denials::Label, guard::CallGuard, principal::Principal},
     call::Call,
     node::Api,
     operation::Permission,
@@ -34,7 +34,7 @@ impl Api {
     /// `UNAUTHENTICATED` or `PERMISSION_DENIED`; `NO_QUORUM` if this node cannot confirm that;
     /// `OVERLOADED` if the caller's namespace has used its share of open calls.
     pub async fn authenticate(&self, call: &mut Call) -> Result<(), Refusal> {
-        let (permission, what) = (&call.operation.permission, call.operation.name);
+        let (permission, what) = (&call.operation.permission, call.label());
         if *permission == Permission::Public {
             return Ok(());
         }
@@ -76,7 +76,12 @@ impl Api {
         request: &dyn Requires,
         what: &'static str,
     ) -> Result<Arc<Rights>, Refusal> {
-        self.auth.check(&self.node.view(), (principal, None), request, what)
+        self.auth.check(
+            &self.node.view(),
+            (principal, None),
+            request,
+            Label { call: what, from: None },
+        )
     }
 
     /// The same for a part of this node that acts as a user.
@@ -100,7 +105,7 @@ impl Api {
         request: &dyn Requires,
     ) -> Result<View, Refusal> {
         let caller = (&call.principal, call.rights.as_ref());
-        let rights = self.auth.check(&view, caller, request, call.operation.name)?;
+        let rights = self.auth.check(&view, caller, request, call.label())?;
         Ok(view.seen_by(rights))
     }
 
@@ -121,7 +126,7 @@ impl Api {
         if matches!(verdict, Verdict::Denied(_)) {
             (rights, verdict) = Box::pin(self.judge_current(call, request)).await?;
         }
-        self.auth.conclude(&rights, verdict, call.operation.name)?;
+        self.auth.conclude(&rights, verdict, call.label())?;
         Ok(rights)
     }
 
@@ -158,7 +163,7 @@ impl Api {
         CallGuard {
             authorizer: Arc::clone(&self.auth),
             principal: call.principal.clone(),
-            what: call.operation.name,
+            what: call.label(),
             request: Box::new(request),
             allowed: Mutex::new(rights),
             _share: call.share.clone(),

@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeSet,
+    net::IpAddr,
     sync::{Mutex, PoisonError},
 };
 
@@ -17,6 +18,14 @@ const PERIOD: Duration = Duration::from_secs(10);
 const LINES_MAX: usize = 200;
 const USER_LINES_MAX: usize = 20;
 
+/// A call as the log names it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Label {
+    pub(crate) call: &'static str,
+    /// Finds a client that has no user yet.
+    pub(crate) from: Option<IpAddr>,
+}
+
 /// The denials of a node.
 #[derive(Debug, Default)]
 pub(crate) struct Denials(Mutex<Period>);
@@ -25,13 +34,13 @@ pub(crate) struct Denials(Mutex<Period>);
 struct Period {
     began: Option<Instant>,
     /// The user, the call and the message of each line.
-    logged: BTreeSet<(String, &'static str, String)>,
+    logged: BTreeSet<(String, Label, String)>,
     suppressed: u64,
 }
 
 impl Period {
     /// Whether a denial is logged; with it, how many were not since the last line.
-    fn admit(&mut self, now: Instant, line: (&str, &'static str, &str)) -> Option<u64> {
+    fn admit(&mut self, now: Instant, line: (&str, Label, &str)) -> Option<u64> {
         if self.began.is_none_or(|began| now - began >= PERIOD) {
             self.began = Some(now);
             self.logged.clear();
@@ -52,7 +61,7 @@ impl Denials {
     pub(crate) fn report(
         &self,
         metrics: &Metrics,
-        (user, call): (&str, &'static str),
+        (user, call): (&str, Label),
         denial: &Refusal,
         is_enforced: bool,
     ) {
@@ -68,10 +77,11 @@ impl Denials {
         let mut period = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(suppressed) = period.admit(Instant::now(), (user, call, reason)) else { return };
         drop(period);
+        let (call, from) = (call.call, call.from.map(tracing::field::display));
         if is_enforced {
-            tracing::warn!(user, call, reason, suppressed, "call denied");
+            tracing::warn!(user, from, call, reason, suppressed, "call denied");
         } else {
-            tracing::warn!(user, call, reason, suppressed, "call would be denied");
+            tracing::warn!(user, from, call, reason, suppressed, "call would be denied");
         }
     }
 }
@@ -83,10 +93,11 @@ mod tests {
     #[test]
     fn a_noisy_user_hides_no_other_and_what_is_left_out_is_counted() {
         let (mut period, now) = (Period::default(), Instant::now());
-        let noise = (0..100).filter_map(|n| period.admit(now, ("a", "Put", &n.to_string())));
+        let put = Label { call: "Put", from: None };
+        let noise = (0..100).filter_map(|n| period.admit(now, ("a", put, &n.to_string())));
         assert_eq!(noise.count(), USER_LINES_MAX);
-        assert_eq!(period.admit(now, ("b", "Put", "0")), Some(80));
-        assert_eq!(period.admit(now, ("b", "Put", "0")), None);
-        assert_eq!(period.admit(now + PERIOD, ("b", "Put", "0")), Some(1));
+        assert_eq!(period.admit(now, ("b", put, "0")), Some(80));
+        assert_eq!(period.admit(now, ("b", put, "0")), None);
+        assert_eq!(period.admit(now + PERIOD, ("b", put, "0")), Some(1));
     }
 }

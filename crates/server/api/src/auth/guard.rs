@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tokio::time::{Instant, sleep_until};
 
 use crate::{
-    auth::{authorizer::Authorizer, principal::Principal},
+    auth::{authorizer::Authorizer, denials::Label, principal::Principal},
     peers::Pending,
 };
 use quorate_net::Permit;
@@ -22,7 +22,7 @@ const EXPIRY_WAIT_MAX: Duration = Duration::from_secs(60);
 pub(crate) struct CallGuard {
     pub(crate) authorizer: Arc<Authorizer>,
     pub(crate) principal: Principal,
-    pub(crate) what: &'static str,
+    pub(crate) what: Label,
     pub(crate) request: Box<dyn Requires + Send + Sync>,
     /// The rights with which it was last allowed.
     pub(crate) allowed: Mutex<Option<Arc<Rights>>>,
@@ -44,7 +44,7 @@ impl CallGuard {
         let is_same = allowed.as_ref().is_some_and(|allowed| Arc::ptr_eq(allowed, &rights));
         let valid_for = left(&rights);
         if !is_same || valid_for.is_some_and(|span| span.is_zero()) {
-            authorizer.conclude(&rights, authorizer.judge(&view, &rights, &**request)?, what)?;
+            authorizer.conclude(&rights, authorizer.judge(&view, &rights, &**request)?, *what)?;
             *allowed = Some(rights);
         }
         Ok(valid_for)

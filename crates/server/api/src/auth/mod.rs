@@ -2,7 +2,7 @@
 
 pub(crate) mod authorizer;
 mod calls;
-mod denials;
+pub(crate) mod denials;
 pub(crate) mod guard;
 pub(crate) mod principal;
 pub(crate) mod rates;

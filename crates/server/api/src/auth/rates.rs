@@ -83,8 +83,8 @@ impl Buckets {
             if !wait.is_zero() {
                 let (name, limit) = (String::from_utf8_lossy(name), bucket.per_second);
                 let message = format!(
-                    "namespace {name:?} has used its {limit} writes per second: slow down, or raise \
-                     the quota with `quorate namespace update`"
+                    "namespace {name:?} has used its {limit} writes per second: wait {wait:.1?}, or \
+                     raise the quota with `quorate namespace update`"
                 );
                 let refusal = refusal(Reason::RateLimited, message).with("namespace", name);
                 let refusal = refusal.with("quota", "writes_per_second").with("limit", limit);
@@ -111,7 +111,7 @@ impl Rates {
         let is_counted = match op {
             _ if rights.head().version == 0 => false,
             Op::Fetch(_) => false,
-            Op::CreateToken(_) => true,
+            Op::CreateToken(_) | Op::SetStreamLimits(_) => true,
             Op::UpdateUser(it) => {
                 !it.add_roles.is_empty() || it.remove_roles.len() + it.remove_identities.len() == 0
             }
@@ -142,14 +142,18 @@ impl Rates {
         }
         let home = rights.home().map(|home| home.name.as_bytes());
         Ok(buckets.take(Instant::now(), |write| {
+            let mut is_change = false;
             request.requires(&mut |requirement| match requirement {
-                Requirement::Grant(it) if it.access == Access::Write => {
+                // What follows are the grants that the change concerns.
+                _ if is_change => {}
+                Requirement::Grant(it) if it.access != Access::Read && it.kind != Kind::Cluster => {
                     let namespace = namespace_of(it.kind, it.names.first());
                     let is_counted = (it.kind != Kind::Lock || counts_locks) && it.names.is_exact();
                     namespace.filter(|_| is_counted).into_iter().for_each(|name| write(name, 1.0));
                 }
                 Requirement::AnyWrite => home.into_iter().for_each(|name| write(name, 1.0)),
                 Requirement::AnyMode => {
+                    is_change = true;
                     home.into_iter().for_each(|name| write(name, PERMISSION_CHANGE_WRITES));
                 }
                 _ => {}

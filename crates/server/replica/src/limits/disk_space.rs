@@ -55,9 +55,12 @@ impl Shortage {
     /// Whether a command is rejected. Fetches and changes of health continue at first, so that
     /// consumers can drain the streams that are to be trimmed.
     fn rejects(&self, op: &command::Op) -> bool {
-        let floor = self.needed.min(RESERVE_BYTES_MAX) * 3 / 4;
-        properties(op).needs_space
-            || (uses_reserve(op) && self.free.saturating_add(self.reusable) < floor)
+        properties(op).needs_space || (uses_reserve(op) && self.is_severe())
+    }
+
+    /// Whether a quarter of the reserve is used.
+    fn is_severe(&self) -> bool {
+        self.free.saturating_add(self.reusable) < self.needed.min(RESERVE_BYTES_MAX) * 3 / 4
     }
 
     /// The refusal for commands that need space.
@@ -186,6 +189,11 @@ impl Seen {
             Some(shortage) if shortage.rejects(op) => Err(shortage.refusal()),
             _ => Ok(()),
         }
+    }
+
+    pub(crate) fn admit_reserve(&self) -> Result<(), Refusal> {
+        let shortage = self.shortage.load();
+        shortage.as_deref().filter(|it| it.is_severe()).map_or(Ok(()), |it| Err(it.refusal()))
     }
 
     /// Stores the result of a check; returns the previous shortage.

@@ -38,7 +38,9 @@ const ATTEMPT: Duration = Duration::from_secs(4);
 /// If the directory is not that of a node, or cannot be written.
 pub fn request_recovery(data_dir: &Path, secret: &Secret) -> io::Result<PathBuf> {
     if Identity::read(data_dir).map_err(io::Error::other)?.is_none() {
-        return Err(io::Error::other("it is not the data directory of a node"));
+        return Err(io::Error::other(
+            "it is not the data directory of a node; those of `quorate up` are named node-1, ...",
+        ));
     }
     let name = format!("{PREFIX}{:016x}", quorate_runtime::seed());
     let (path, fresh) = (data_dir.join(&name), data_dir.join(format!("new-{name}")));
@@ -73,7 +75,8 @@ pub(crate) async fn serve_recoveries(node: Handle, data_dir: PathBuf) {
 fn requests(data_dir: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(data_dir).into_iter().flatten().flatten();
     let requests = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(PREFIX));
-    requests.map(|entry| entry.path()).collect()
+    // Reading anything else, such as a FIFO, might never end.
+    requests.map(|entry| entry.path()).filter(|path| path.is_file()).collect()
 }
 
 /// Makes one attempt. Without a quorum the file stays for the next one.

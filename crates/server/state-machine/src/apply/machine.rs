@@ -20,7 +20,7 @@ use crate::{
         settings::MachineConfig,
         timers,
     },
-    auth::{audit, usage},
+    auth::{audit, history, usage},
     event::retention,
     group, lock,
     rows::{
@@ -245,6 +245,7 @@ fn fire_timers(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
             timers::GROUP => group::fall_due(buffer, &write_buffer::text(&key)?, deadline)?,
             timers::GROUP_COUNT => group::count(buffer, &write_buffer::text(&key)?, deadline)?,
             timers::QUERY_SWEEP => sql::sweep(buffer, &key, deadline)?,
+            timers::HISTORY => history::compact(buffer, &key, deadline)?,
             timers::WORK => {
                 buffer.clear_timer(deadline, timers::WORK, &[]);
                 (buffer.counters.work_due_ms, buffer.timed) = (0, true);

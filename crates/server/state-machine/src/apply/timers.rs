@@ -27,6 +27,8 @@ pub(crate) const ADMIT: u8 = 7;
 pub(crate) const QUERY_SWEEP: u8 = 8;
 /// Consumer groups have new events to count; the key is the name of the group to continue with.
 pub(crate) const GROUP_COUNT: u8 = 9;
+/// A compaction for a namespace's history; the key is a part of the keyspace, and the namespace.
+pub(crate) const HISTORY: u8 = 10;
 
 /// The interval between entries that do leftover work, in log time.
 const WORK_INTERVAL: Duration = Duration::from_millis(10);

@@ -35,6 +35,9 @@ use quorate_types::{Planted, SessionId, planted};
 /// The user of an event that a node has caused.
 pub(crate) const NODE: &str = "node";
 
+/// The most bytes of a key in an event.
+const KEY_SHOWN_BYTES_MAX: usize = 256;
+
 /// What an event reports.
 pub(crate) struct Record {
     /// The type of the event: the name of the call.
@@ -95,6 +98,22 @@ pub(crate) fn intervention(
     };
     let user = session::user_of(buffer, session.unwrap_or_default())?;
     Ok(user.filter(|user| *user != rights.actor().user_id).map(|_| record))
+}
+
+/// Whether a command removes data and may be audited, so that its event may take more than it frees.
+#[must_use]
+pub fn is_audited_removal(op: &Op) -> bool {
+    let is_range = |it: &DeleteRangeRequest| !it.range_end.is_empty();
+    match op {
+        Op::DeleteRange(it) => is_range(it),
+        Op::Txn(it) => it
+            .success
+            .iter()
+            .chain(&it.failure)
+            .any(|op| matches!(&op.request, Some(Request::DeleteRange(it)) if is_range(it))),
+        Op::TrimStream(_) | Op::DeleteStream(_) | Op::SettleParked(_) | Op::DeleteConfig(_) => true,
+        _ => false,
+    }
 }
 
 /// The records of a command that has succeeded. There is no default: each command is listed.
@@ -230,12 +249,9 @@ fn deletions(
 ) -> Vec<Record> {
     let record = |request: &DeleteRangeRequest, response: &DeleteRangeResponse| {
         (response.deleted > 0 && !request.range_end.is_empty()).then(|| {
-            let end = request.range_end.escape_ascii();
-            let detail = format!("{} keys before \"{end}\"", response.deleted);
-            match core::str::from_utf8(&request.key) {
-                Ok(key) => Record::new("DeleteRange", key, detail),
-                Err(_) => Record::new("DeleteRange", request.key.escape_ascii(), detail),
-            }
+            let detail =
+                format!("{} keys before \"{}\"", response.deleted, shown(&request.range_end));
+            Record::new("DeleteRange", shown(&request.key), detail)
         })
     };
     match (deletion, txn, answer) {
@@ -256,6 +272,16 @@ fn deletions(
         }
         _ => Vec::new(),
     }
+}
+
+/// A key as text. A long one ends with `...`, because audit events count against no quota.
+fn shown(key: &[u8]) -> String {
+    let mut text =
+        core::str::from_utf8(key).map_or_else(|_| key.escape_ascii().to_string(), str::to_owned);
+    if text.len() > KEY_SHOWN_BYTES_MAX {
+        text.replace_range(text.floor_char_boundary(KEY_SHOWN_BYTES_MAX).., "...");
+    }
+    text
 }
 
 fn list(items: impl Iterator<Item = impl Display>) -> String {

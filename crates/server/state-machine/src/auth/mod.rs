@@ -7,6 +7,7 @@
 mod admin;
 pub(crate) mod audit;
 pub(crate) mod cache;
+pub(crate) mod history;
 pub(crate) mod judge;
 pub(crate) mod names;
 pub(crate) mod namespaces;

@@ -10,11 +10,11 @@ use crate::{
     auth::{
         admin::{changed, check_count, check_namespace, exists, not_found, or_refuse},
         roles,
-        rows::{NamespaceRow, namespace_key, role_key, user_name_key},
+        rows::{NamespaceRow, namespace_key, role_key},
         usage,
     },
     rows::{
-        tables::Fields,
+        tables::{Fields, Key, Table},
         write_buffer::{WriteBuffer, decode, text},
     },
 };
@@ -118,10 +118,20 @@ impl Command for DeleteNamespaceRequest {
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
         let (name, prefix) = (&self.name, format!("{}/", self.name));
         let row = or_refuse!(find(buffer, name)?);
-        let has_users = buffer.scan_prefix(user_name_key(&prefix)).next().transpose()?.is_some();
+        let has = |table| {
+            let first = buffer.scan_prefix(Key::of(table).raw(prefix.as_bytes())).next();
+            first.transpose().map(|row| row.is_some())
+        };
         let left = [
-            (row.usage.bytes > 0 || row.counted_to.is_some(), "data: delete it first"),
-            (has_users, "users: delete them first"),
+            (row.usage.keys > 0, "keys: delete them first"),
+            (has(Table::DocumentBytes)?, "documents: delete them first"),
+            (
+                row.usage.bytes > 0 || row.counted_to.is_some(),
+                "streams, locks or instances: remove them first",
+            ),
+            (has(Table::Group)?, "consumer groups: delete them first"),
+            (has(Table::Definition)?, "sources, views or queries: drop them first"),
+            (has(Table::UserName)?, "users: delete them first"),
             (row.usage.sessions > 0, "sessions: close them, or wait until they expire"),
         ];
         if let Some((_, what)) = left.into_iter().find(|(is_left, _)| *is_left) {

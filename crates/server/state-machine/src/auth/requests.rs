@@ -84,7 +84,7 @@ fn resolved<'a>(service: &'a str, require: Require<'_, 'a>) {
     }
 }
 
-fn passed_on<'a>(grants: &'a [auth::Grant], require: Require<'_, 'a>) {
+fn delegated<'a>(grants: &'a [auth::Grant], require: Require<'_, 'a>) {
     grants.iter().for_each(|grant| require(Requirement::Grant(Wanted::of(grant))));
 }
 
@@ -209,11 +209,11 @@ impl Requires for Op {
             Self::RevokeToken(it) => managed(Requirement::User(&it.user), require),
             Self::CreateRole(it) => {
                 managed(Requirement::Role(&it.name), require);
-                passed_on(&it.grants, require);
+                delegated(&it.grants, require);
             }
             Self::UpdateRole(it) => {
                 managed(Requirement::Role(&it.name), require);
-                passed_on(&it.add_grants, require);
+                delegated(&it.add_grants, require);
             }
             Self::DeleteRole(it) => managed(Requirement::Role(&it.name), require),
 

@@ -86,7 +86,9 @@ impl View {
     /// If the store cannot be read.
     pub fn rights_of_identities(&self, identities: &[String]) -> Result<Rights, StoreError> {
         let find = |name: &String| load(self.reader().as_ref(), &identity_key(name)).transpose();
-        self.rights_or(identities.iter().find_map(find).transpose()?, Standing::Unbound)
+        let actor = identities.iter().find_map(find).transpose()?;
+        let name = identities.first().cloned().unwrap_or_default();
+        self.rights_or(actor, Standing::Unbound(name))
     }
 
     /// The rights of a user as which a node acts, without a credential.

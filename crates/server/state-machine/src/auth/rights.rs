@@ -29,15 +29,15 @@ pub struct AuthHead {
 }
 
 /// Whether a caller is known.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Standing {
     /// It has no credential.
     #[default]
     Anonymous,
     /// Its token is unknown or revoked, or its user was deleted.
     Unknown,
-    /// No name in its certificate is bound to a user.
-    Unbound,
+    /// No name in its certificate is bound to a user; this is the first.
+    Unbound(String),
     /// Its credential is known.
     Known,
 }
@@ -112,8 +112,8 @@ impl Rights {
         self.home.as_ref()
     }
 
-    /// Whether the user has `admin` on the whole cluster. That includes every grant, because whoever
-    /// can add a member or take a backup can get all data.
+    /// Whether the user has `admin` on the whole cluster. That includes every grant, because a caller
+    /// that can add a member or take a backup can get all data.
     #[must_use]
     pub const fn is_administrator(&self) -> bool {
         self.is_administrator
@@ -174,7 +174,7 @@ impl Rights {
     /// # Errors
     /// `UNAUTHENTICATED`.
     pub fn authenticate(&self, now: LogTime) -> Result<(), Refusal> {
-        let message = match (self.standing, self.expires) {
+        let message = match (&self.standing, self.expires) {
             (Standing::Known, Some(expires)) if expires <= now => format!(
                 "the token of user {:?} expired at {}: ask an administrator for a new one",
                 self.user,
@@ -188,9 +188,10 @@ impl Rights {
                 "the credential is unknown or was revoked: ask an administrator for a token"
                     .to_owned()
             }
-            (Standing::Unbound, _) => "no URI or DNS name of the client certificate is bound to a \
-                                       user: bind one, or send a token"
-                .to_owned(),
+            (Standing::Unbound(name), _) => format!(
+                "no URI or DNS name of the client certificate {name:?} is bound to a user: bind \
+                 one, or send a token"
+            ),
         };
         Err(refusal(Reason::Unauthenticated, message))
     }

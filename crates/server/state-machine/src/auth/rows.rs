@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use crate::apply::effect::Keyspace;
 use crate::rows::{
     tables::{Fields, Key, Table},
     write_buffer::load,
@@ -99,9 +100,37 @@ pub(crate) struct NamespaceRow {
     /// While older data is counted: `usage` has only the rows before this key.
     #[prost(bytes = "bytes", optional, tag = "4")]
     pub(crate) counted_to: Option<Bytes>,
+    #[prost(message, required, tag = "5")]
+    pub(crate) kv_history: History,
+    #[prost(message, required, tag = "6")]
+    pub(crate) coordination_history: History,
+}
+
+/// At most how many bytes of a namespace's replaced versions one history keeps (`history.rs`).
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub(crate) struct History {
+    /// Those that were replaced up to the revision `older_through`.
+    #[prost(uint64, tag = "1")]
+    pub(crate) older: u64,
+    #[prost(uint64, tag = "2")]
+    pub(crate) older_through: u64,
+    /// Those that were replaced later.
+    #[prost(uint64, tag = "3")]
+    pub(crate) newer: u64,
+    /// Whether a timer will compact the older ones.
+    #[prost(bool, tag = "4")]
+    pub(crate) is_due: bool,
 }
 
 impl NamespaceRow {
+    pub(crate) fn history(&mut self, keyspace: Keyspace) -> &mut History {
+        if keyspace == Keyspace::User {
+            &mut self.kv_history
+        } else {
+            &mut self.coordination_history
+        }
+    }
+
     pub(crate) fn load(reader: &dyn Reader, name: &[u8]) -> Result<Option<Self>, StoreError> {
         load(reader, &namespace_key(name))
     }
@@ -134,6 +163,11 @@ pub(crate) fn token_key(sha256: &[u8]) -> Key {
 
 pub(crate) fn identity_key(identity: &str) -> Key {
     Key::of(Table::Credential).u8(1).raw(identity.as_bytes())
+}
+
+/// The row that keeps the secret of a recovery from being used again.
+pub(crate) fn recovered_key(sha256: &[u8]) -> Key {
+    Key::of(Table::Credential).u8(2).raw(sha256)
 }
 
 pub(crate) fn role_key(name: &str) -> Key {

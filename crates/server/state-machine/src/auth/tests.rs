@@ -114,6 +114,22 @@ fn a_quota_refuses_only_growth_and_the_refusal_changes_nothing() {
 }
 
 #[test]
+fn overwriting_keeps_a_bounded_history_and_continues_after_a_minute() {
+    let mut h = Harness::new();
+    h.enforce();
+    h.tenant("shop", "writer", Quotas { bytes: Some(2 << 20), ..Quotas::default() });
+    let value = "x".repeat(1_000_000);
+    let overwrite =
+        |h: &mut Harness| (0..99).take_while(|_| h.reason(put("shop/a", &value)).is_none()).count();
+    assert_eq!(overwrite(h.log_in("shop")), 68);
+    assert_eq!(h.machine.head().kv.compact_revision.value(), 0, "watches get a minute");
+    h.now_ms += 60_000;
+    assert_eq!(overwrite(&mut h), 34);
+    assert_eq!(h.machine.head().kv.compact_revision.value(), 35);
+    h.ok(delete("shop/a", ""));
+}
+
+#[test]
 fn a_flood_of_request_ids_pushes_out_only_those_of_its_namespace() {
     let mut h = Harness::with(MachineConfig { remembered_requests: 40, ..Default::default() });
     h.enforce();
@@ -136,7 +152,7 @@ fn a_flood_of_request_ids_pushes_out_only_those_of_its_namespace() {
 }
 
 #[test]
-fn the_manager_of_a_namespace_passes_on_only_what_it_has() {
+fn the_manager_of_a_namespace_delegates_only_what_it_has() {
     let mut h = Harness::new();
     h.enforce();
     h.tenant("shop", "admin", Quotas::default());
@@ -165,6 +181,31 @@ fn the_manager_of_a_namespace_passes_on_only_what_it_has() {
 }
 
 #[test]
+fn a_session_is_not_renewed_while_it_holds_what_its_user_may_no_longer_write() {
+    let mut h = Harness::new();
+    h.enforce();
+    h.tenant("shop", "writer", Quotas::default());
+    h.log_in("shop").ok(Op::OpenSession(OpenSessionRequest::default()));
+    let session_id = h.index().value();
+    h.ok(Op::Put(PutRequest { key: "shop/a".into(), session_id, ..PutRequest::default() }));
+    let may_renew = |h: &Harness| {
+        let rights = h.view().rights_of_user("shop/app").unwrap();
+        h.view()
+            .seen_by(rights.into())
+            .may_renew(quorate_types::SessionId::new(session_id))
+            .unwrap()
+    };
+    assert_eq!(may_renew(&h), Some(true));
+    h.log_in("admin").ok(Op::UpdateRole(UpdateRoleRequest {
+        name: "shop/writer".into(),
+        remove_grants: vec![Grant::on_prefix(Access::Write, Kind::Key, "shop/")],
+        add_grants: vec![Grant::on_prefix(Access::Write, Kind::Key, "shop/b")],
+        ..Default::default()
+    }));
+    assert_eq!(may_renew(&h), Some(false));
+}
+
+#[test]
 fn an_expired_administrator_comes_back_only_through_a_node() {
     let mut h = Harness::new();
     h.enforce();
@@ -178,9 +219,20 @@ fn an_expired_administrator_comes_back_only_through_a_node() {
     assert_eq!(h.reason(recover.clone()), Some(Reason::PermissionDenied));
     h.actor = None;
     h.ok(recover.clone());
-    h.ok(recover);
+    h.ok(recover.clone());
     h.log_in("new").ok(put("a", ""));
     assert_eq!(h.view().stream_bounds(AUDIT_STREAM).unwrap().last, 2, "a retry has no event");
     let erase = DeleteStreamRequest { stream: AUDIT_STREAM.into(), ..Default::default() };
     assert_eq!(h.reason(Op::DeleteStream(erase)), Some(Reason::InvalidArgument));
+
+    let token_id = h.actor.unwrap().credential_id;
+    h.ok(create_token("admin", "lasting"));
+    h.ok(Op::RevokeToken(RevokeTokenRequest {
+        user: "admin".into(),
+        token_id,
+        ..Default::default()
+    }));
+    h.actor = None;
+    h.ok(recover);
+    assert_eq!(h.log_in("new").reason(put("a", "")), Some(Reason::Unauthenticated));
 }

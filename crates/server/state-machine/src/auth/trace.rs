@@ -87,7 +87,7 @@ impl Reader for Recording<'_> {
 }
 
 impl View {
-    /// The objects that a valid command would use as the next entry, whoever calls it.
+    /// The objects that a valid command would use as the next entry, for any caller.
     ///
     /// # Errors
     /// If the store cannot be read.

@@ -9,11 +9,13 @@ use bytes::Bytes;
 use crate::{
     apply::effect::Keyspace,
     auth::{
+        history,
         names::namespace_of,
         rows::{NamespaceRow, namespace_key},
     },
     event::stream::{StreamRow, stream_key},
     rows::{
+        head::HISTORIES,
         keyspace::{Current, current_key},
         tables::{Fields, Key, Table, miscounted},
         write_buffer::{Growth, WriteBuffer, decode, text},
@@ -60,6 +62,14 @@ impl WriteBuffer<'_> {
         Ok(())
     }
 
+    /// Reports that a version of a row has been replaced, and stays in the history.
+    pub(crate) fn account_history(&mut self, kind: Kind, name: &[u8], bytes: u32) {
+        if let Some(namespace) = namespace_of(kind, name).filter(|_| self.counters.namespaces > 0) {
+            let growth = self.growth.entry(namespace.to_vec()).or_default();
+            growth.replaced[usize::from(kind == Kind::Key)] += u64::from(bytes);
+        }
+    }
+
     /// Reports that a session of a namespace was opened (1) or has ended (-1).
     pub(crate) fn account_session(&mut self, namespace: &str, change: i64) {
         if !namespace.is_empty() {
@@ -71,7 +81,7 @@ impl WriteBuffer<'_> {
 /// Writes the reported changes. Returns the refusal for the first that has grown beyond a quota.
 pub(crate) fn settle(buffer: &mut WriteBuffer<'_>) -> Result<Option<Refusal>, StoreError> {
     let mut exceeded = None;
-    while let Some((name, Growth { bytes, keys, sessions })) = buffer.growth.pop_first() {
+    while let Some((name, Growth { bytes, keys, sessions, replaced })) = buffer.growth.pop_first() {
         let Some(mut row) = NamespaceRow::load(buffer, &name)? else { continue };
         let (usage, quotas) = (&mut row.usage, row.quotas);
         for (what, used, growth, quota) in [
@@ -87,6 +97,16 @@ pub(crate) fn settle(buffer: &mut WriteBuffer<'_>) -> Result<Option<Refusal>, St
                      some, or raise the quota with `quorate namespace update`"
                 );
                 exceeded = Some(quota_exceeded(&name, what, quota, message));
+            }
+        }
+        for (keyspace, bytes) in HISTORIES.into_iter().zip(replaced).filter(|(_, it)| *it > 0) {
+            if let Some(limit) = history::add(buffer, (&name, &mut row), keyspace, bytes) {
+                let name = text(&name)?;
+                let message = format!(
+                    "namespace {name:?} has replaced {limit} bytes that the history still keeps: wait \
+                     a minute, or raise its quota of bytes"
+                );
+                exceeded.get_or_insert(quota_exceeded(&name, "history", limit, message));
             }
         }
         buffer.save(namespace_key(&name), &row);

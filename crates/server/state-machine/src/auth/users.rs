@@ -17,7 +17,10 @@ use crate::{
         audit::NODE,
         rights::ANONYMOUS,
         roles,
-        rows::{ADMIN, CredentialRow, UserRow, load_role, members_key, user_key, user_name_key},
+        rows::{
+            ADMIN, CredentialRow, UserRow, load_role, members_key, recovered_key, user_key,
+            user_name_key,
+        },
     },
     duration,
     limits::{check_size, check_text},
@@ -294,9 +297,12 @@ impl Command for RecoverAdmin {
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
-        if known_token(buffer, self.secret.as_ref())?.is_some() {
+        // A node that crashes before it deletes its file proposes it again, maybe after a revocation.
+        let used = recovered_key(&self.secret.as_ref().expect(CHECKED).sha256);
+        if buffer.get(&used)?.is_some() {
             return done(Done {});
         }
+        buffer.put(used, Bytes::new());
         or_refuse!(admit_administrator(buffer, self.secret.as_ref(), (RECOVERY_TTL, "recovery"))?);
         changed(buffer, Done {})
     }

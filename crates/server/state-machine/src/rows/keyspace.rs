@@ -357,8 +357,15 @@ impl WriteBuffer<'_> {
             Keyspace::User => Kind::Key,
             Keyspace::Locks => Kind::Lock,
             Keyspace::Instances => Kind::Service,
-            Keyspace::Members | Keyspace::Configs => return Ok(()),
+            Keyspace::Configs => Kind::Document,
+            Keyspace::Members => return Ok(()),
         };
+        if let Some(replaced) = before {
+            self.account_history(kind, &row_key[2..], replaced.bytes);
+        }
+        if kind == Kind::Document {
+            return Ok(());
+        }
         if planted(Planted::ReplacedValueCounted) && after.is_some() {
             before = before.map(|row| Current { bytes: 0, ..row });
         }

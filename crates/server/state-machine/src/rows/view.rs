@@ -78,6 +78,12 @@ impl View {
         Self { viewer: Some(viewer), ..self }
     }
 
+    /// The view of the same caller, through a reader that wraps this one's.
+    #[must_use]
+    pub fn through(self, reader: Arc<dyn Reader>) -> Self {
+        Self { reader, ..self }
+    }
+
     /// The caller that this view is for; `None` for the node itself.
     #[must_use]
     pub fn viewer(&self) -> Option<&Rights> {
@@ -127,7 +133,22 @@ impl View {
         Box::new(rows.flat_map(|range| self.reader.scan(&range.start, range.end.as_deref())))
     }
 
-    /// The same for the newest versions in a part of the keyspace, as [`keyspace::currents`].
+    /// Whether the names of all rows below a key are in a set. It reads one row for each of the set's
+    /// ranges that has any.
+    pub(crate) fn has_only(&self, table: Key, names: &NameSet) -> Result<bool, StoreError> {
+        let KeyRange { mut start, end } = table.clone().prefix();
+        while let Some(row) = self.reader.scan(&start, end.as_deref()).next() {
+            let name = row?.0.slice(table.len()..);
+            match names.from(&name).first().filter(|range| range.contains(&name)) {
+                None => return Ok(false),
+                Some(KeyRange { end: None, .. }) => break,
+                Some(KeyRange { end: Some(next), .. }) => start = table.clone().raw(next).bytes(),
+            }
+        }
+        Ok(true)
+    }
+
+    /// As [`View::scan_visible`], for the newest versions in a part of the keyspace.
     pub(crate) fn visible_currents(
         &self,
         (kind, keyspace): (Kind, Keyspace),

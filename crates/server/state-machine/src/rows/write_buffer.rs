@@ -117,6 +117,8 @@ pub(crate) struct Growth {
     pub(crate) bytes: i64,
     pub(crate) keys: i64,
     pub(crate) sessions: i64,
+    /// The bytes of replaced versions: of locks, instances and documents, and of keys.
+    pub(crate) replaced: [u64; 2],
 }
 
 impl core::fmt::Debug for WriteBuffer<'_> {

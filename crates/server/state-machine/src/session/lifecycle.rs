@@ -25,6 +25,7 @@ use crate::{
     },
 };
 use quorate_proto::{
+    auth::v1 as auth,
     command::v1::{CheckpointSessions, Done, Origin, Outcome, Refusal, outcome::Result as Answer},
     session::v1::{
         BoundInstance, DescribeResponse, ListRequest, ListResponse, OpenSessionRequest,
@@ -297,14 +298,26 @@ impl View {
             .collect()
     }
 
-    /// Whether the viewer may use a session: it is no node's and no other user's. `None` if there is
-    /// no such session.
+    /// Whether the viewer may renew a session: it is no node's and no other user's, and keeps nothing
+    /// alive that the viewer may no longer write. `None` if there is no such session.
     ///
     /// # Errors
     /// If the store cannot be read.
-    pub fn may_use_session(&self, session: SessionId) -> Result<Option<bool>, StoreError> {
+    pub fn may_renew(&self, session: SessionId) -> Result<Option<bool>, StoreError> {
         let row: Option<SessionRow> = write_buffer::load(self.reader().as_ref(), &key(session))?;
-        Ok(row.map(|row| !is_hidden(&row, self.viewer())))
+        let Some(row) = row else { return Ok(None) };
+        let mut may = !is_hidden(&row, self.viewer());
+        if let Some(rights) = self.viewer().filter(|rights| rights.is_restricted()) {
+            for (keyspace, kind) in [
+                (Keyspace::Locks, auth::Kind::Lock),
+                (Keyspace::Instances, auth::Kind::Service),
+                (Keyspace::User, auth::Kind::Key),
+            ] {
+                let names = rights.set(auth::Access::Write, kind).expect("these are valid");
+                may = may && self.has_only(bound(session, keyspace), names)?;
+            }
+        }
+        Ok(Some(may))
     }
 
     /// One session; `None` if it does not exist.
