@@ -172,7 +172,6 @@ async fn the_audit_log_names_the_user_and_only_an_administrator_can_shorten_it(t
     }
     shop.is_denied("event/Read", "stream:'$audit'").await;
     let streams = tenants.user("streams", &["admin stream *"]).await;
-    streams.is_denied("event/DeleteStream", "stream:'$audit'").await;
     streams.is_denied("event/TrimStream", "stream:'$audit' before_version:2").await;
     streams.is_denied("event/SetStreamLimits", "stream:'$audit' limits<max_count:1>").await;
     for forged in

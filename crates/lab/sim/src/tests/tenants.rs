@@ -36,7 +36,7 @@ planted! {
     a_replaced_value_that_is_still_counted: ReplacedValueCounted by "usage-equals-recount";
     a_deletion_without_an_audit_event: DeletionNotAudited by "audit-once";
     a_last_administrator_that_is_removed: LastAdministratorRemoved by "administrator-remains";
-    a_snapshot_that_keeps_old_credentials: DeltaKeepsCredentials by "rights-on-every-node";
+    a_snapshot_that_keeps_old_credentials: DeltaKeepsCredentials by "rights-on-every-node" | "state-machine-safety";
 }
 
 /// Each must succeed and be denied.

@@ -135,7 +135,7 @@ impl World {
         self.checks.groups.check(&before, entries, &applied, &view)?;
         self.promises.applied(self.now, entries, &applied)?;
         let mut reported = Reported::default();
-        reported.waiting.extend(process.pending.keys());
+        reported.waiting.extend(process.pending.keys().chain(&process.of_tenants));
         let own = (NodeId::new(node as u64 + 1), process.name);
         let report = complete(applied, &before, &process.feed, own, &mut reported);
         let (report, learned) = {

@@ -216,6 +216,7 @@ impl World {
             applying: false,
             pending: BTreeMap::new(),
             asking: BTreeMap::new(),
+            of_tenants: Default::default(),
             sequence: first_sequence(name),
             answered: BTreeSet::new(),
             reads: Vec::new(),

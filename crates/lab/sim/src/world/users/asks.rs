@@ -30,11 +30,14 @@ impl World {
         actor: Option<Actor>,
         op: Op,
     ) -> Option<u64> {
-        self.ask(node, |origin| {
+        let sequence = self.ask(node, |origin| {
             let cancellation = quorate_state_machine::cancellation(&op, origin).map(Box::new);
             let command = Command { version: 1, actor, origin: Some(origin), op: Some(op) };
             CallKind::Propose { command: command.encode_to_vec().into(), cancellation }
-        })
+        })?;
+        let process = self.nodes[node].process.as_deref_mut()?;
+        process.of_tenants.extend(actor.map(|_| sequence));
+        Some(sequence)
     }
 
     /// Proposes a delayed command, unless the faults have stopped.
@@ -71,6 +74,7 @@ impl World {
     pub(in crate::world) fn gives_up(&mut self, boot: Boot, sequence: u64) {
         let Some(process) = self.nodes[boot.node].running(boot.count) else { return };
         let reader = process.asking.remove(&sequence);
+        process.of_tenants.remove(&sequence);
         self.give(boot.node, Event::Abandoned { sequence, cancellation: None });
         if let Some(reader) = reader {
             self.live_end_found(reader, sequence, None);
