@@ -155,12 +155,16 @@ fn prepare_dir(dir: &Path) {
 }
 
 fn start(dir: &Path) -> Running {
+    start_on(dir, tokio::runtime::Handle::current())
+}
+
+fn start_on(dir: &Path, consensus: tokio::runtime::Handle) -> Running {
     let data = DataDir::open(&dir.join("node"), ME, Bootstrap::No).expect("it opens");
     let disk = data.identity().incarnation;
     let (client, peer) = ("127.0.0.1:1".to_owned(), "127.0.0.1:2".to_owned());
     let directory = Directory::new(ME, disk, client, peer, None, Default::default());
     node::start(NodeOptions {
-        consensus: tokio::runtime::Handle::current(),
+        consensus,
         joined: false,
         directory: Arc::new(directory),
         data,
@@ -244,10 +248,19 @@ async fn after_changes_with_a_wrong_result_the_node_requests_a_full_snapshot() {
 async fn a_stopped_node_has_released_its_directory() {
     let dir = tempfile::tempdir().expect("a directory");
     prepare_dir(dir.path());
-    for _ in 0..50 {
-        start(dir.path()).stop().await;
-        assert!(!DataDir::is_in_use(&dir.path().join("node")));
-    }
+    // The runtime of the clients is busy, so the node's task there ends last.
+    let clients = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build();
+    let clients = clients.expect("a runtime");
+    let (_busy, idle) = std::sync::mpsc::channel::<()>();
+    clients.spawn(async move { idle.recv_timeout(Duration::from_secs(1)) });
+    let consensus = tokio::runtime::Handle::current();
+    let entered = clients.enter();
+    let node = start_on(dir.path(), consensus);
+    drop(entered);
+    node.stop().await;
+    let is_in_use = DataDir::is_in_use(&dir.path().join("node"));
+    clients.shutdown_background();
+    assert!(!is_in_use);
 }
 
 #[test]
