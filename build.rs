@@ -26,7 +26,7 @@ fn main() {
 }
 
 fn compile_protos() -> Result<(), Box<dyn Error>> {
-    for path in ["proto", "crates/base/proto/generated", GREETER] {
+    for path in ["proto", GREETER].into_iter().chain(generate::COMMITTED) {
         println!("cargo::rerun-if-changed={path}");
     }
     let fresh = Path::new(&env::var("OUT_DIR")?).join("generated");

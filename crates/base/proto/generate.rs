@@ -25,14 +25,32 @@ const AREAS: [&str; 14] = [
     "sql",
 ];
 
+/// These import the rest of `proto/etcd`.
+const ETCD: [&str; 2] = ["etcd/v3electionpb.proto", "etcd/v3lockpb.proto"];
+
+/// The folders of the committed code: of our protocol, and of etcd's.
+pub(crate) const COMMITTED: [&str; 2] =
+    ["crates/base/proto/generated", "crates/base/etcd-proto/generated"];
+
 /// The command that renews the committed code.
 const UPDATE: &str = "UPDATE_EXPECT=1 cargo test -p quorate-proto --test generated";
 
 /// Compiles the protos of a repository into the empty folder `fresh`, and compares the result with
 /// the committed code. With `renew`, it replaces that code.
 pub(crate) fn check(root: &Path, fresh: &Path, renew: bool) -> Result<(), Box<dyn Error>> {
-    generate(&root.join("proto"), fresh)?;
-    let committed = root.join("crates/base/proto/generated");
+    let (protos, native, etcd) = (root.join("proto"), fresh.join("native"), fresh.join("etcd"));
+    let files = AREAS.map(|area| format!("quorate/{area}/v1/{area}.proto"));
+    let descriptors = protox::compile(files, [&protos])?;
+    let unary = unary(&descriptors)?;
+    generate(descriptors, &native)?;
+    fs::write(native.join("unary.rs"), unary)?;
+    compare(&native, &root.join(COMMITTED[0]), renew)?;
+
+    generate(protox::compile(ETCD, [&protos])?, &etcd)?;
+    compare(&etcd, &root.join(COMMITTED[1]), renew)
+}
+
+fn compare(fresh: &Path, committed: &Path, renew: bool) -> Result<(), Box<dyn Error>> {
     for entry in fs::read_dir(fresh)? {
         let name = entry?.file_name();
         let (new, path) = (fs::read(fresh.join(&name))?, committed.join(name));
@@ -47,17 +65,15 @@ pub(crate) fn check(root: &Path, fresh: &Path, renew: bool) -> Result<(), Box<dy
     Ok(())
 }
 
-/// Writes the messages and stubs of each area, the implementations of `Unary`, and the descriptors.
-fn generate(protos: &Path, folder: &Path) -> Result<(), Box<dyn Error>> {
-    let files = AREAS.map(|area| format!("quorate/{area}/v1/{area}.proto"));
-    let descriptors = protox::compile(files, [protos])?;
+/// Writes the messages and stubs of each package, and the descriptors.
+fn generate(descriptors: FileDescriptorSet, folder: &Path) -> Result<(), Box<dyn Error>> {
+    fs::create_dir_all(folder)?;
     fs::write(folder.join("descriptors.bin"), descriptors.encode_to_vec())?;
-    fs::write(folder.join("unary.rs"), unary(&descriptors)?)?;
     let mut config = tonic_prost_build::Config::new();
     config.enable_type_names();
     tonic_prost_build::configure()
-        .bytes(".quorate")
-        .btree_map(".quorate")
+        .bytes(".")
+        .btree_map(".")
         .codec_path("crate::Codec")
         .out_dir(folder)
         .compile_fds_with_config(descriptors, config)?;
