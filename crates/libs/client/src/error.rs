@@ -159,8 +159,12 @@ impl Error {
                 | Reason::SequenceForgotten
                 | Reason::RequestForgotten
                 | Reason::StreamNotFound
+                | Reason::KeyNotFound
+                | Reason::LeaseExists
                 | Reason::FutureRevision,
             ) => false,
+            // Unlike the id of a session, that of a lease may be used again.
+            Some(Reason::SessionNotFound) => self.fact("lease_id").is_none(),
             // An old version never becomes current again, but a stream may be created or deleted.
             Some(Reason::WrongExpectedVersion) => {
                 let number = |fact| self.fact(fact).and_then(|text| text.parse::<u64>().ok());
@@ -463,6 +467,11 @@ mod tests {
         assert!(!settles(Code::FailedPrecondition, "SESSION_EXPIRED"));
         assert!(!settles(Code::NotFound, "STREAM_NOT_FOUND"));
         assert!(!settles(Code::ResourceExhausted, "NO_SPACE"));
+        assert!(!settles(Code::NotFound, "KEY_NOT_FOUND"));
+        assert!(!settles(Code::AlreadyExists, "LEASE_EXISTS"));
+        let mut no_lease = with_reason(Code::NotFound, "SESSION_NOT_FOUND");
+        no_lease.metadata.insert("lease_id".to_owned(), "7".to_owned());
+        assert!(!no_lease.settles_earlier_attempts());
         for (expected, is_settled) in [("7", true), ("9", false), ("no stream", false)] {
             let facts = [("expected", expected), ("actual_version", "8")];
             let facts = facts.map(|(fact, said)| (fact.to_owned(), said.to_owned()));

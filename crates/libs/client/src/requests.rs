@@ -10,7 +10,7 @@ use quorate_proto::{
     },
     kv::v1::{
         Compare, DeleteRangeRequest, HeldLock, PutRequest, RangeRequest, RequestOp, TxnRequest,
-        WatchRequest,
+        WatchRequest, WholeRange,
         compare::{Operator, Target},
         request_op::Request,
     },
@@ -95,6 +95,13 @@ impl Range {
         self.0.keys_only = true;
         self
     }
+
+    /// Counts, filters and sorts the whole range before the limit applies. The range may have
+    /// 20,000 keys and 4 MiB.
+    pub const fn whole(mut self, selection: WholeRange) -> Self {
+        self.0.whole = Some(selection);
+        self
+    }
 }
 
 impl Delete {
@@ -106,7 +113,8 @@ impl Delete {
 }
 
 impl Watch {
-    /// Delivers the changes from this revision on, instead of only new ones.
+    /// Delivers the changes from this revision on, instead of only new ones. It may be the compact
+    /// revision, but no earlier one.
     pub const fn from(mut self, revision: Revision) -> Self {
         self.0.start_revision = revision.value();
         self
@@ -119,14 +127,31 @@ impl Watch {
 pub struct Put(PutRequest);
 
 impl Put {
-    /// Writes this value; at most 1 MiB. The key has 1 to 8,192 bytes.
+    /// Writes this value; at most 1.5 MiB. The key has 1 to 8,192 bytes.
     pub fn new(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Self {
         Self(PutRequest { key: key.into(), value: value.into(), ..Default::default() })
+    }
+
+    /// Keeps the value of the key, which must exist, and changes only its session or lease.
+    pub fn keep_value(key: impl Into<Bytes>) -> Self {
+        Self(PutRequest { key: key.into(), keep_value: true, ..Default::default() })
     }
 
     /// Deletes the key when this session ends.
     pub const fn session(mut self, session: SessionId) -> Self {
         self.0.session_id = session.value();
+        self
+    }
+
+    /// Deletes the key when this lease ends: see [`Sessions::open`](crate::Sessions::open).
+    pub const fn lease(mut self, lease_id: i64) -> Self {
+        self.0.lease_id = lease_id;
+        self
+    }
+
+    /// Keeps the session or lease of the key, which must exist.
+    pub const fn keep_session(mut self) -> Self {
+        self.0.keep_session = true;
         self
     }
 
@@ -153,7 +178,7 @@ macro_rules! operation {
     };
 }
 
-operation!(Range => Range, Put => Put, Delete => DeleteRange);
+operation!(Range => Range, Put => Put, Delete => DeleteRange, Txn => Txn);
 
 /// A condition of a transaction. For others, use the protobuf message [`Compare`].
 #[derive(Clone, Debug, PartialEq)]
@@ -237,8 +262,8 @@ impl Txn {
         self
     }
 
-    /// Adds an operation for the case that all conditions are true: a [`Range`], [`Put`] or
-    /// [`Delete`].
+    /// Adds an operation for the case that all conditions are true: a [`Range`], [`Put`],
+    /// [`Delete`] or [`Txn`]. The conditions of a nested transaction see the state before this one.
     pub fn then(mut self, operation: impl Into<RequestOp>) -> Self {
         self.0.success.push(operation.into());
         self

@@ -92,6 +92,8 @@ identified!(
     kv::v1::DeleteRangeRequest,
     kv::v1::TxnRequest,
     kv::v1::CompactRequest,
+    kv::v1::SetRetentionRequest,
+    kv::v1::SkipRevisionsRequest,
     lock::v1::AcquireRequest,
     lock::v1::ReleaseRequest,
     lock::v1::BreakRequest,

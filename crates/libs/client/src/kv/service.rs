@@ -12,9 +12,10 @@ use crate::{
     },
 };
 use quorate_proto::kv::v1::{
-    CompactRequest, CompactResponse, DeleteRangeRequest, DeleteRangeResponse, KeyValue, PutRequest,
-    PutResponse, RangeRequest, RangeResponse, TxnRequest, TxnResponse, WatchRequest, WatchResponse,
-    kv_service_client::KvServiceClient,
+    CompactRequest, CompactResponse, DeleteRangeRequest, DeleteRangeResponse, GetRetentionRequest,
+    GetRetentionResponse, KeyValue, PutRequest, PutResponse, RangeRequest, RangeResponse,
+    Retention, SetRetentionRequest, SkipRevisionsRequest, TxnRequest, TxnResponse, WatchRequest,
+    WatchResponse, kv_service_client::KvServiceClient,
 };
 use quorate_types::Revision;
 
@@ -132,8 +133,9 @@ impl Kv {
     /// Not cancel-safe: if dropped, the change may or may not take effect, but never twice.
     ///
     /// # Errors
-    /// FAILED_PRECONDITION if `require_lock` is not held; NOT_FOUND if the session does not exist;
-    /// DEADLINE_EXCEEDED with an unknown outcome; UNAVAILABLE if nothing was proposed.
+    /// FAILED_PRECONDITION if `require_lock` is not held; NOT_FOUND if the session, the lease or a
+    /// key to keep does not exist; DEADLINE_EXCEEDED with an unknown outcome; UNAVAILABLE if
+    /// nothing was proposed.
     pub async fn put(&self, request: impl Into<PutRequest>) -> Result<PutResponse, Error> {
         self.client.change::<PutRequest>(request.into()).await
     }
@@ -181,6 +183,40 @@ impl Kv {
     /// OUT_OF_RANGE for a revision that is already compacted or does not exist yet.
     pub async fn compact(&self, request: CompactRequest) -> Result<CompactResponse, Error> {
         self.client.change(request).await
+    }
+
+    /// Returns how much history of keys the cluster keeps, and how much it has.
+    ///
+    /// Cancel-safe.
+    ///
+    /// # Errors
+    /// UNAVAILABLE or DEADLINE_EXCEEDED if no node could answer.
+    pub async fn retention(&self) -> Result<GetRetentionResponse, Error> {
+        self.client.read(GetRetentionRequest::default()).await
+    }
+
+    /// Sets how much history of keys the cluster keeps. Without a limit, it is kept until
+    /// [`Kv::compact`] discards it.
+    ///
+    /// Not cancel-safe: if dropped, the change may or may not take effect, but never twice.
+    ///
+    /// # Errors
+    /// INVALID_ARGUMENT for 0 revisions, or an age outside of 1 s to 10 years.
+    pub async fn set_retention(&self, retention: Retention) -> Result<(), Error> {
+        let request = SetRetentionRequest { retention: Some(retention), ..Default::default() };
+        self.client.change(request).await.map(drop)
+    }
+
+    /// Raises the revision to this one and discards the history of all keys, unless the store has
+    /// reached it already. Returns the store's revision.
+    ///
+    /// Not cancel-safe: if dropped, the change may or may not take effect, but never twice.
+    ///
+    /// # Errors
+    /// INVALID_ARGUMENT for a revision above 2^62.
+    pub async fn skip_revisions(&self, to: Revision) -> Result<Revision, Error> {
+        let request = SkipRevisionsRequest { revision: to.value(), ..Default::default() };
+        Ok(Revision::new(self.client.change(request).await?.revision))
     }
 
     /// Streams the changes of keys. Without a start revision, it delivers every change that is made

@@ -69,13 +69,15 @@ impl Sessions {
         SessionGuard::open(self.client.clone(), request).await
     }
 
-    /// Opens a session.
+    /// Opens a session, or with `lease_id` a lease. Keys are bound to a lease by that id; it is
+    /// renewed by the `session_id` of the response.
     ///
     /// Not cancel-safe: if dropped, the session may still be opened, and then expires after its
     /// TTL.
     ///
     /// # Errors
-    /// DEADLINE_EXCEEDED with an unknown outcome; UNAVAILABLE if nothing was proposed.
+    /// ALREADY_EXISTS if a lease has the id; DEADLINE_EXCEEDED with an unknown outcome;
+    /// UNAVAILABLE if nothing was proposed.
     pub async fn open(&self, request: OpenSessionRequest) -> Result<OpenSessionResponse, Error> {
         self.client.change(request).await
     }

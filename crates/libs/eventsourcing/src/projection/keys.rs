@@ -29,7 +29,7 @@ const DELETED_MANY: u64 = 5_000;
 /// Views in the keys of a cluster: values by their names, as JSON.
 ///
 /// They are replicated and survive restarts, so small views need no database. Each value has up to
-/// 1 MiB. Their keys begin with `views/NAME/`.
+/// 1.5 MiB. Their keys begin with `views/NAME/`.
 #[derive(Clone)]
 pub struct Keys {
     kv: Kv,
