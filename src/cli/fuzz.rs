@@ -74,6 +74,7 @@ fn fuzz_answers_shown() {
     target.made(make, |input, rng| {
         shown!(input, rng,
             kv::RangeResponse kv::PutResponse kv::DeleteRangeResponse kv::TxnResponse
+            kv::GetRetentionResponse
             kv::CompactResponse kv::WatchResponse lock::AcquireResponse lock::RenewResponse
             lock::ReleaseResponse lock::DescribeResponse lock::ListResponse lock::WatchResponse
             discovery::RegisterResponse discovery::DeregisterResponse

@@ -2,7 +2,7 @@
 //!
 //! Data goes to standard output, messages to standard error; a refused call exits with 64 plus its
 //! gRPC code. Commands use only [`quorate_client`] to talk to a cluster; `node` and `up` call the
-//! server and the lab. No command implements cluster logic.
+//! server and the lab, and `kv import` reads from etcd. No command implements cluster logic.
 
 mod auth;
 mod bench;

@@ -6,7 +6,7 @@ use crate::cli::{
     Error,
     output::{
         show::Shown,
-        table::{Table, duration, optional, printable, text},
+        table::{Table, duration, lease_id, optional, printable, text},
     },
     program::context::Context,
 };
@@ -17,7 +17,7 @@ use quorate_proto::session::v1::{
 /// `quorate session`.
 #[derive(Debug, Subcommand)]
 pub enum SessionCommand {
-    /// List the open sessions with the number of locks, instances and keys that they hold
+    /// List the open sessions and leases with the number of locks, instances and keys that they hold
     #[command(after_help = "Example:\n  quorate session list")]
     List(ListArgs),
     /// Show one session and what is bound to it
@@ -94,15 +94,17 @@ fn sessions_table(sessions: &[Session]) -> Table {
     table
 }
 
-/// What the session was opened for, in one word.
-fn purpose(session: &Session) -> &'static str {
-    match session.purpose() {
+/// What the session was opened for, in one word; a lease also with its id.
+fn purpose(session: &Session) -> String {
+    let word = match session.purpose() {
         Purpose::Unspecified => "-",
         Purpose::Client => "client",
         Purpose::Wait => "wait",
         Purpose::Lock => "lock",
         Purpose::Instance => "instance",
-    }
+        Purpose::Lease => return format!("lease {}", lease_id(session.lease_id)),
+    };
+    word.to_owned()
 }
 
 async fn describe(context: &Context, args: DescribeArgs) -> Result<(), Error> {

@@ -45,6 +45,8 @@ fn the_commands_of_the_contract_are_taken_as_written() {
         "quorate kv watch a --prefix --from 7",
         "quorate kv txn",
         "quorate kv compact 7",
+        "quorate kv retention --age 1h",
+        "quorate kv import --from-etcd a:1,b:2",
         "quorate lock acquire demo --ttl 5s -- sleep 1",
         "quorate -o json lock acquire demo2 --ttl 5s --wait forever",
         "quorate lock acquire demo --wait 0s",

@@ -32,7 +32,7 @@ pub struct PutArgs {
     #[command(flatten)]
     pub(super) load: Load,
     /// Size of a value in bytes
-    #[arg(long, default_value_t = 128, value_parser = clap::value_parser!(u64).range(0..=1 << 20))]
+    #[arg(long, default_value_t = 128, value_parser = clap::value_parser!(u64).range(0..=3 << 19))]
     pub(super) value_size: u64,
     /// Number of keys to write to, in turn
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
@@ -48,7 +48,7 @@ pub struct PutStreamArgs {
     #[command(flatten)]
     pub(super) load: Load,
     /// Size of a value in bytes
-    #[arg(long, default_value_t = 128, value_parser = clap::value_parser!(u64).range(0..=1 << 20))]
+    #[arg(long, default_value_t = 128, value_parser = clap::value_parser!(u64).range(0..=3 << 19))]
     pub(super) value_size: u64,
     /// Number of keys to write to, in turn
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
@@ -67,7 +67,7 @@ pub struct GetArgs {
     #[command(flatten)]
     pub(super) load: Load,
     /// Size of a value in bytes
-    #[arg(long, default_value_t = 128, value_parser = clap::value_parser!(u64).range(0..=1 << 20))]
+    #[arg(long, default_value_t = 128, value_parser = clap::value_parser!(u64).range(0..=3 << 19))]
     pub(super) value_size: u64,
     /// Number of keys to write first and then read, in turn
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]

@@ -128,6 +128,15 @@ impl Progress {
             say_over(&text());
         }
     }
+
+    /// Shows the same as a bar.
+    pub(crate) fn bar(&mut self, stage: &str, done: u64, total: u64) {
+        const WIDTH: usize = 30;
+        self.show(done, || {
+            let filled = "#".repeat((done.min(total) * WIDTH as u64 / total.max(1)) as usize);
+            format!("{stage:<9} [{filled:.<WIDTH$}] {done} of {total}")
+        });
+    }
 }
 
 impl Drop for Progress {

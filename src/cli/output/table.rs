@@ -142,6 +142,11 @@ pub(crate) fn id(id: u64) -> String {
     if id == 0 { "-".to_owned() } else { id.to_string() }
 }
 
+/// The id of a lease as etcdctl prints it.
+pub(crate) fn lease_id(id: i64) -> String {
+    if id < 0 { format!("-{:015x}", id.unsigned_abs()) } else { format!("{id:016x}") }
+}
+
 /// Text; `-` if it is empty.
 pub(crate) fn optional(text: &str) -> String {
     if text.is_empty() { "-".to_owned() } else { printable(text) }

@@ -59,7 +59,7 @@ const keys = {
         if (!answer) return { rows, note: 'Older versions were compacted' };
         const [kv] = answer.kvs ?? [];
         if (!kv) return { rows };
-        const content = [value(kv.value, `revision-${kv.modRevision}`), aside(kv.sessionId > 0 && `session ${kv.sessionId}`)];
+        const content = [value(kv.value, `revision-${kv.modRevision}`), aside(kv.sessionId > 0 && `session ${kv.sessionId}`, kv.leaseId && `lease ${BigInt(kv.leaseId).toString(16)}`)];
         rows.push({ id: kv.modRevision, cells: [kv.version, kv.modRevision, content] });
         if (kv.modRevision === kv.createRevision) return { rows, note: `Created at revision ${kv.createRevision}` };
         revision = String(BigInt(kv.modRevision) - 1n);

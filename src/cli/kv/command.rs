@@ -7,6 +7,11 @@ use clap::{Args, Subcommand};
 
 use crate::cli::{
     Error, OutputFormat,
+    kv::{
+        batches::delete_in_batches,
+        import::{ImportArgs, import},
+        retention::{RetentionArgs, retention},
+    },
     output::{
         json,
         show::{Markers, Shown},
@@ -22,7 +27,7 @@ use quorate_proto::kv::v1::{
 };
 use quorate_types::KeyRange;
 
-/// How many keys `list` requests per page, and `delete --in-batches` deletes per batch.
+/// How many keys `list` requests per page.
 const PAGE_KEYS: u64 = 5_000;
 
 /// The most bytes that are read of a value or transaction; more than any request has, even as JSON.
@@ -58,6 +63,16 @@ pub enum KvCommand {
     /// Discard the history of keys up to a revision
     #[command(after_help = "Example:\n  quorate kv compact 1000")]
     Compact(CompactArgs),
+    /// Show or set how much history of keys the cluster keeps
+    #[command(
+        after_help = "Examples:\n  quorate kv retention\n  quorate kv retention --age 1h\n  quorate kv retention --manual"
+    )]
+    Retention(RetentionArgs),
+    /// Copy the keys and leases of a running etcd, and verify the copy
+    #[command(
+        after_help = "Examples:\n  quorate kv import --from-etcd 127.0.0.1:2379\n  quorate kv import --from-etcd https://a:2379,https://b:2379 --etcd-cacert ca.pem --prefix /registry/\n\nStop the programs that write to etcd first. The import discards the history of all keys in this\ncluster, and ends their watches. See docs/guides/etcd.md."
+    )]
+    Import(Box<ImportArgs>),
 }
 
 /// Flags of `kv get`.
@@ -78,7 +93,7 @@ pub struct GetArgs {
 pub struct PutArgs {
     /// The key
     key: String,
-    /// The value; - reads standard input
+    /// The value, at most 1.5 MiB; - reads standard input
     #[arg(allow_hyphen_values = true)]
     value: String,
     /// Delete the key when this session ends
@@ -179,6 +194,8 @@ impl KvCommand {
             Self::Watch(args) => watch(context, args).await,
             Self::Txn(args) => txn(context, args).await,
             Self::Compact(args) => compact(context, args).await,
+            Self::Retention(args) => retention(context, args).await,
+            Self::Import(args) => import(context, *args).await,
         }
     }
 }
@@ -215,7 +232,7 @@ async fn put(context: &Context, args: PutArgs) -> Result<(), Error> {
         session_id: args.session_id,
         prev_kv: args.prev,
         require_lock: args.require_lock,
-        request_id: String::new(),
+        ..Default::default()
     };
     let answer = context.client.kv().put(request).await?;
     context.show.answer(&answer, |answer| {
@@ -247,7 +264,14 @@ async fn delete(context: &Context, args: DeleteArgs) -> Result<(), Error> {
         request_id: String::new(),
     };
     if args.in_batches {
-        return delete_in_batches(context, request).await;
+        if request.prev_kv {
+            let print = |batch: &DeleteRangeResponse| {
+                context.show.message(batch, deleted).or_else(Error::unless_closed)
+            };
+            return delete_in_batches(&context.client.kv(), request, print).await.map(drop);
+        }
+        let total = delete_in_batches(&context.client.kv(), request, |_| Ok(())).await?;
+        return context.show.answer(&total, deleted);
     }
     match context.client.kv().delete_range(request).await {
         Ok(answer) => context.show.answer(&answer, deleted),
@@ -257,49 +281,6 @@ async fn delete(context: &Context, args: DeleteArgs) -> Result<(), Error> {
         }
         Err(error) => Err(error.into()),
     }
-}
-
-/// Deletes a range from its start to its end. Keys that are written behind it meanwhile stay.
-async fn delete_in_batches(context: &Context, mut rest: DeleteRangeRequest) -> Result<(), Error> {
-    let (mut total, mut limit) = (DeleteRangeResponse::default(), PAGE_KEYS);
-    loop {
-        let (answer, next_key) = match delete_batch(context, &rest, limit).await {
-            Ok(done) => done,
-            // The values of --prev are too large, or keys were added since the page was read.
-            Err(error) if error.reason() == Some(Reason::TooLarge) && limit > 1 => {
-                limit /= 2;
-                continue;
-            }
-            Err(error) => {
-                let hint = format!("{} keys were deleted; repeat the command", total.deleted);
-                return Err(Error::Call(error).hinting(hint));
-            }
-        };
-        (total.deleted, total.revision) = (total.deleted + answer.deleted, answer.revision);
-        if rest.prev_kv {
-            context.show.message(&answer, deleted).or_else(Error::unless_closed)?;
-        }
-        match next_key {
-            Some(key) => rest.key = key,
-            None if rest.prev_kv => return Ok(()),
-            None => return context.show.answer(&total, deleted),
-        }
-    }
-}
-
-/// Deletes the first `limit` keys of a range. Also returns the next key, if there is one.
-async fn delete_batch(
-    context: &Context,
-    range: &DeleteRangeRequest,
-    limit: u64,
-) -> Result<(DeleteRangeResponse, Option<Bytes>), quorate_client::Error> {
-    let (key, range_end) = (range.key.clone(), range.range_end.clone());
-    let request = RangeRequest { key, range_end, limit, keys_only: true, ..Default::default() };
-    let page = context.client.kv().range(request).await?;
-    let next_key = page.more.then_some(page.next_key);
-    let range_end = next_key.clone().unwrap_or_else(|| range.range_end.clone());
-    let batch = DeleteRangeRequest { range_end, ..range.clone() };
-    Ok((context.client.kv().delete_range(batch).await?, next_key))
 }
 
 fn deleted(answer: &DeleteRangeResponse) -> Shown {
@@ -421,6 +402,11 @@ fn operation(answer: &ResponseOp) -> Vec<String> {
         }
         Some(Response::Put(put)) => vec![format!("put, revision {}", put.revision)],
         Some(Response::DeleteRange(delete)) => vec![format!("deleted {}", delete.deleted)],
+        Some(Response::Txn(nested)) => {
+            let branch = if nested.succeeded { "success" } else { "failure" };
+            let rest = nested.responses.iter().flat_map(operation).map(|line| format!("  {line}"));
+            std::iter::once(format!("ran {branch}")).chain(rest).collect()
+        }
         None => Vec::new(),
     }
 }
@@ -442,7 +428,7 @@ fn bounds(key: String, prefix: bool) -> (Bytes, Bytes) {
     if prefix { KeyRange::prefix(key.as_bytes()).into_wire() } else { (key.into(), Bytes::new()) }
 }
 
-pub(super) fn held_lock(text: &str) -> Result<HeldLock, String> {
+pub(crate) fn held_lock(text: &str) -> Result<HeldLock, String> {
     let parsed = text.rsplit_once(':').and_then(|(name, token)| Some((name, token.parse().ok()?)));
     let (name, fencing_token) = parsed.ok_or_else(|| format!("`{text}` is not NAME:TOKEN"))?;
     Ok(HeldLock { name: name.to_owned(), fencing_token })

@@ -1,0 +1,158 @@
+//! The steps of an import in their order, and its report.
+
+use clap::Args;
+use serde_json::json;
+use tonic::Code;
+
+use crate::cli::{
+    Error, OutputFormat,
+    kv::{
+        batches::delete_in_batches,
+        import::{
+            copy,
+            leases::Leases,
+            plan::{Plan, key_name},
+            source::{Source, SourceArgs},
+        },
+    },
+    output::{show::say, table::lease_id},
+    program::{context::Context, error::refused},
+};
+use quorate_client::{Delete, KeyRange, Kv, Range, Revision};
+
+/// How far the revision is raised above etcd's. An etcd that is still in use must not catch up,
+/// or a client that moves later would miss changes without an error.
+const REVISION_GAP: u64 = 100_000_000;
+
+/// Flags of `kv import`.
+#[derive(Debug, Args)]
+pub struct ImportArgs {
+    #[command(flatten)]
+    source: SourceArgs,
+    /// Copy only the keys with this prefix, and their leases
+    #[arg(long)]
+    prefix: Option<String>,
+    /// First delete this cluster's keys with the prefix, or all its keys without one; needed to
+    /// repeat an import
+    #[arg(long)]
+    replace: bool,
+}
+
+/// The state after an import.
+#[derive(Debug)]
+struct Outcome {
+    revision: Revision,
+    etcd_revision: u64,
+    /// The leases that were copied, and have ended in etcd since.
+    ended_later: Vec<i64>,
+}
+
+pub(crate) async fn import(context: &Context, args: ImportArgs) -> Result<(), Error> {
+    let kv = context.client.kv();
+    let range = KeyRange::prefix(args.prefix.unwrap_or_default().as_bytes());
+    let source = Source::new(&args.source, range.clone(), &context.client)?;
+    let head = source.head().await?;
+    let existing = kv.range(Range::keys(range).limit(1).keys_only()).await?;
+    if let Some(first) = existing.kvs.first().filter(|_| !args.replace) {
+        let what = format!("this cluster already has {}", key_name(&first.key));
+        let hint = "--replace first deletes all its keys, or those with --prefix";
+        return Err(
+            Error::with_hint(what, hint).exiting_with(Some(refused(Code::FailedPrecondition)))
+        );
+    }
+    let plan = Plan::read(&source, head).await?;
+    let leases = Leases::find(context.client.sessions(), &plan).await?;
+
+    let raised = raise_revision(&kv, &source, plan.revision).await?;
+    if source.head().await?.revision >= raised.value() {
+        let what = "--from-etcd names this cluster; no key was changed";
+        return Err(Error::Usage(what.to_owned()));
+    }
+    let outcome = transfer(&kv, &source, &plan, leases, args.replace).await;
+    let hint = "the import is incomplete: repeat it with --replace";
+    report(context, &plan, &outcome.map_err(|error| error.hinting(hint))?)
+}
+
+async fn transfer(
+    kv: &Kv,
+    source: &Source,
+    plan: &Plan,
+    mut leases: Leases,
+    replace: bool,
+) -> Result<Outcome, Error> {
+    if replace {
+        delete_in_batches(kv, Delete::keys(source.range.clone()).into(), |_| Ok(())).await?;
+    }
+    copy::create_in_order(kv, plan).await?;
+    leases.grant(plan).await?;
+    copy::write(kv, source, plan).await?;
+    copy::verify(kv, source, plan).await?;
+
+    let ttls = source.ttls(plan.leases.keys().copied()).await?;
+    let ended_later = ttls.into_iter().filter(|(_, ttl)| ttl.is_none()).map(|(id, _)| id).collect();
+    let etcd_revision = source.head().await?.revision;
+    // This also discards the history of the copy, which no watcher should see.
+    let revision = raise_revision(kv, source, etcd_revision).await?;
+    leases.finish().await?;
+    Ok(Outcome { revision, etcd_revision, ended_later })
+}
+
+/// Skips to a revision far above etcd's and this cluster's. A watch at either gets `compacted`.
+async fn raise_revision(kv: &Kv, source: &Source, etcd_revision: u64) -> Result<Revision, Error> {
+    let own = kv.range(Range::keys(source.range.clone()).limit(1).keys_only()).await?.revision;
+    Ok(kv.skip_revisions(Revision::new(own.max(etcd_revision) + REVISION_GAP)).await?)
+}
+
+fn report(context: &Context, plan: &Plan, outcome: &Outcome) -> Result<(), Error> {
+    let Outcome { revision, etcd_revision, ended_later } = outcome;
+    if *etcd_revision > plan.revision {
+        say(&format!(
+            "warning: etcd was written to during the import; its revisions {} to {etcd_revision} \
+             were not copied",
+            plan.revision + 1
+        ));
+    }
+    if let Some(first) = plan.ended.first() {
+        say(&format!(
+            "warning: {} ended in etcd before the copy; left out: {}",
+            leases_named(*first, plan.ended.len()),
+            counted(plan.skipped_keys, "key")
+        ));
+    }
+    if let Some(first) = ended_later.first() {
+        say(&format!(
+            "warning: {} ended in etcd during the copy; the copied keys stay for one TTL",
+            leases_named(*first, ended_later.len())
+        ));
+    }
+    let ended = Vec::from_iter(plan.ended.iter().chain(ended_later).map(i64::to_string));
+    let json = json!({
+        "keys": plan.keys,
+        "leases": plan.leases.len(),
+        "skippedKeys": plan.skipped_keys,
+        "endedLeaseIds": ended,
+        "etcdRevision": plan.revision.to_string(),
+        "etcdChanged": *etcd_revision > plan.revision,
+        "revision": revision.value().to_string(),
+    });
+    context.show.line(&match context.show.format {
+        OutputFormat::Json => format!("{json:#}"),
+        OutputFormat::Jsonl => json.to_string(),
+        OutputFormat::Table => format!(
+            "imported and verified {} and {} of etcd's revision {}; the revision is now {}",
+            counted(plan.keys, "key"),
+            counted(plan.leases.len() as u64, "lease"),
+            plan.revision,
+            revision.value()
+        ),
+    })
+}
+
+fn leases_named(first: i64, count: usize) -> String {
+    let others = if count > 1 { format!(" and {} more", count - 1) } else { String::new() };
+    format!("lease {}{others}", lease_id(first))
+}
+
+fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}

@@ -1,0 +1,55 @@
+//! `quorate kv retention`: how much history of keys is kept. The server validates the limits.
+
+use clap::Args;
+
+use crate::{
+    cli::{
+        Error,
+        output::{
+            show::Shown,
+            table::{Table, duration, id},
+        },
+        program::context::Context,
+    },
+    server::parse_duration,
+};
+use quorate_proto::kv::v1::{GetRetentionResponse, Retention, retention::Limit};
+
+/// Flags of `kv retention`.
+#[derive(Debug, Args)]
+#[group(multiple = false)]
+pub struct RetentionArgs {
+    /// Keep this many revisions; a new cluster keeps 100000
+    #[arg(long, value_name = "N")]
+    revisions: Option<u64>,
+    /// Keep the revisions of this long: 90s, 12h, 30d
+    #[arg(long, value_name = "DURATION", value_parser = parse_age)]
+    age: Option<prost_types::Duration>,
+    /// Keep all history until a client compacts it, as etcd does by default
+    #[arg(long)]
+    manual: bool,
+}
+
+pub(super) async fn retention(context: &Context, args: RetentionArgs) -> Result<(), Error> {
+    let kv = context.client.kv();
+    let limit = args.revisions.map(Limit::Revisions).or(args.age.map(Limit::Age));
+    if limit.is_some() || args.manual {
+        kv.set_retention(Retention { limit }).await?;
+    }
+    context.show.answer(&kv.retention().await?, description)
+}
+
+fn description(answer: &GetRetentionResponse) -> Shown {
+    let kept = match answer.retention.unwrap_or_default().limit {
+        Some(Limit::Revisions(count)) => format!("{count} revisions"),
+        Some(Limit::Age(age)) => duration(Some(&age)),
+        None => "manual".to_owned(),
+    };
+    let mut table = Table::new(&["RETENTION", "REVISION", "COMPACTED"]);
+    table.row([kept.into(), answer.revision.into(), id(answer.compact_revision).into()]);
+    table.into()
+}
+
+fn parse_age(text: &str) -> Result<prost_types::Duration, String> {
+    parse_duration(text)?.try_into().map_err(|_| format!("`{text}` is too long"))
+}
