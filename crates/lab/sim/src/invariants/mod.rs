@@ -8,10 +8,12 @@ mod documents;
 mod durable;
 mod events;
 mod groups;
+mod leases;
 mod locks;
 mod log_time;
 mod matching;
 mod members;
+mod outcomes;
 mod probes;
 pub(crate) mod queries;
 mod raft;
@@ -24,6 +26,7 @@ pub(crate) use documents::check_documents;
 pub(crate) use durable::{DurableChange, DurableLog};
 pub(crate) use events::{ONCE, SECOND, second_event};
 pub(crate) use groups::{ACK_TIMEOUT_MS, Given, Groups};
+pub(crate) use leases::{Leases, OWNER, PREFIX};
 pub(crate) use log_time::Speeds;
 pub(crate) use probes::Probed;
 pub(crate) use raft::Grown;
@@ -77,6 +80,8 @@ pub(crate) struct Checks {
     pub(crate) groups: Groups,
     /// Set in plans with tenants.
     pub(crate) tenants: Option<Box<Tenants>>,
+    /// Set in plans with leases.
+    pub(crate) leases: Option<Box<Leases>>,
     /// The position of each tag that only one event may have.
     once: BTreeMap<String, u64>,
     times: log_time::LogTimes,

@@ -20,7 +20,12 @@ pub(crate) fn check_revisions(
             .filter(|change| (change.keyspace == Keyspace::User) == (part == Keyspace::User));
         let mut used: Vec<_> = own.map(|change| change.kv.mod_revision).collect();
         used.dedup();
-        let (old, new) = (before.revision_of(part).value(), head.revision_of(part).value());
+        let (mut old, new) = (before.revision_of(part).value(), head.revision_of(part).value());
+        // A skip leaves a gap, and compacts up to its end.
+        if part == Keyspace::User && applied.leapt {
+            old = old.max(head.kv.compact_revision.value());
+            used.retain(|&revision| revision > old);
+        }
         // The founding takes revision 1 of keys without a change.
         let is_founded = part == Keyspace::User && old == 0 && used.first() != Some(&1);
         if new < old || !used.iter().copied().eq(old + 1 + u64::from(is_founded)..=new) {

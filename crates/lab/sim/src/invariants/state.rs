@@ -2,8 +2,11 @@
 
 use crate::invariants::{Broken, Checks};
 use quorate_raft::Entry;
-use quorate_state_machine::{Applied, Head, Limits};
+use quorate_state_machine::{Applied, Head, Limits, View};
 use quorate_types::LogIndex;
+
+/// After a change of permissions, one in this many tokens is tried on the node.
+const TOKENS_PER_CHECK: usize = 8;
 
 impl Checks {
     /// Checks a node's state after an entry.
@@ -21,6 +24,32 @@ impl Checks {
             return Err(Broken::new("state-machine-safety", message));
         }
         Ok(())
+    }
+
+    /// Checks a node's run of entries against the shadow machine of the plan, if it has one.
+    pub(crate) fn like_shadows(
+        &self,
+        node: usize,
+        before: &Head,
+        applied: &Applied,
+        view: &View,
+    ) -> Result<(), Broken> {
+        if let Some(tenants) = &self.tenants {
+            tenants.outcomes.check("rights-on-every-node", node, applied)?;
+            if applied.head.auth != before.auth {
+                tenants.check_view(node, view, TOKENS_PER_CHECK)?;
+            }
+        }
+        let Some(leases) = &self.leases else { return Ok(()) };
+        leases.outcomes.check("keys-of-the-model", node, applied)
+    }
+
+    /// Checks a node's state after a start or a snapshot against the model of the plan.
+    pub(crate) fn like_models(&self, node: usize, view: &View) -> Result<(), Broken> {
+        if let Some(tenants) = &self.tenants {
+            tenants.check_view(node, view, 1)?;
+        }
+        self.leases.as_ref().map_or(Ok(()), |leases| leases.check_history(view))
     }
 
     /// Checks that an entry does not exceed the limits for changes and for releases of ended

@@ -42,7 +42,9 @@ pub(crate) const DELETION_LIMITS_FROM: u64 = 4_500;
 pub(crate) const DELETION_LIMITS_PERIOD: u64 = 5_000;
 /// From this seed on, every eleventh plan has tenants, except among the seeds that older tests use.
 pub(crate) const TENANTS_FROM: u64 = 1_100;
-const WITHOUT_TENANTS: core::ops::Range<u64> = 2_000..16_000;
+/// The same for every thirteenth plan and leases, unless it has tenants or limits deletions.
+pub(crate) const LEASES_FROM: u64 = 1_200;
+const OF_OLDER_TESTS: core::ops::Range<u64> = 2_000..16_000;
 /// The start of the faults: the cluster exists by then.
 const FAULTS_FROM_MS: u64 = 1_500;
 /// The number of intents if each write takes a second.
@@ -56,7 +58,7 @@ pub fn draw(seed: u64) -> Plan {
     if seed >= MEMBERS_FROM && matches!(seed % 5, 0 | 3) {
         (settings.founders, settings.nodes) = (settings.nodes, super::file::NODES_MAX);
     }
-    if settings.tenants {
+    if settings.tenants || settings.leases {
         (settings.probes, settings.queries, settings.upgrades) = (false, false, false);
         // Both kinds of snapshot are frequent.
         (settings.deltas, settings.retained_log_bytes) = (!seed.is_multiple_of(3), 1_000);
@@ -90,7 +92,7 @@ pub fn draw(seed: u64) -> Plan {
     // After a repair of log time, requests with ids from the wrong clocks may be applied again.
     let is_repaired = faults.iter().any(|timed| matches!(timed.fault, Fault::RepairTime { .. }));
     let forgets = &mut root.stream("forgets");
-    if forgets.below(4) == 0 && !is_repaired && !settings.tenants {
+    if forgets.below(4) == 0 && !is_repaired && !settings.tenants && !settings.leases {
         settings.remembered_requests = [3, 5, 10][pick(forgets, 3)];
     }
     if seed >= HOVERING_FROM {
@@ -114,6 +116,10 @@ pub fn draw(seed: u64) -> Plan {
     at_the_edge(&mut intents, &mut root.stream("edge"));
     intents.extend(keeper(&intents, &settings, &mut root.stream("keeper")));
     intents.extend(hoarder(&intents, &mut settings, &mut root.stream("hoarder")));
+    if settings.leases {
+        // The model counts no work. Its large leases exceed what an entry releases of a session.
+        (settings.command_keys, settings.released) = (Limits::default().keys, 8);
+    }
     if seed >= SMALL_LIMITS_FROM && seed % 4 == 1 {
         append_once(&mut intents);
     }
@@ -202,9 +208,12 @@ fn settings(seed: u64, rng: &mut Rng) -> Settings {
         probes: seed >= PROBES_FROM && seed.is_multiple_of(5),
         queries: seed >= QUERIES_FROM && seed % 7 == QUERIES_FROM % 7,
         groups: false,
-        tenants: seed >= TENANTS_FROM
-            && seed.is_multiple_of(11)
-            && !WITHOUT_TENANTS.contains(&seed),
+        tenants: seed >= TENANTS_FROM && seed.is_multiple_of(11) && !OF_OLDER_TESTS.contains(&seed),
+        leases: seed >= LEASES_FROM
+            && seed.is_multiple_of(13)
+            && !seed.is_multiple_of(11)
+            && seed % DELETION_LIMITS_PERIOD < DELETION_LIMITS_FROM
+            && !OF_OLDER_TESTS.contains(&seed),
         owner_kills: 0,
         near_leader: rng.below(2) == 0,
         remembered_requests: 0,

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 #[cfg(test)]
 pub(crate) use contenders::CONTENDERS_FROM;
 pub use draw::draw;
-pub(crate) use draw::{DELETION_LIMITS_FROM, DELETION_LIMITS_PERIOD};
+pub(crate) use draw::{DELETION_LIMITS_FROM, DELETION_LIMITS_PERIOD, LEASES_FROM};
 #[cfg(test)]
 pub(crate) use draw::{
     DELTAS_FROM, DOCUMENTS_FROM, GROUPS_FROM, HOVERING_FROM, MEMBERS_FROM, PROBES_FROM,
@@ -115,6 +115,10 @@ pub struct Settings {
     /// limits of `groups`, no `probes`, `queries` or `upgrades`, and remembers all requests.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub tenants: bool,
+    /// Whether leases, nested transactions and changes of the retention occur. Such a plan has no
+    /// `tenants` or `upgrades`, the default `command_keys`, and remembers all requests.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub leases: bool,
     /// How often at most the owner of a query loses power, in addition to the faults.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub owner_kills: u64,
@@ -140,6 +144,11 @@ impl Settings {
     /// Whether the history has all events.
     pub(crate) const fn records_events(&self) -> bool {
         !self.queries && !self.groups && !self.tenants
+    }
+
+    /// Whether tenants also use leases, nest transactions and skip revisions.
+    pub(crate) const fn tenants_have_leases(&self) -> bool {
+        self.tenants && self.seed >= LEASES_FROM
     }
 
     /// The configuration of the nodes' state machines.

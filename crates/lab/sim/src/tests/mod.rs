@@ -2,6 +2,7 @@
 
 mod damage;
 mod groups;
+mod leases;
 mod planted;
 mod scenes;
 mod tenants;

@@ -1,11 +1,11 @@
 //! The sweep finds each planted bug in permissions, quotas and the audit log. Without a bug, the same
 //! seeds hold, and reach every command and every kind of denial.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, ops::Range};
 
 use super::planted::finds_among;
 use crate::{
-    plan::{TENANTS_FROM, draw},
+    plan::{LEASES_FROM, TENANTS_FROM, draw},
     run,
 };
 use quorate_types::Planted;
@@ -59,10 +59,10 @@ const OTHERS: [&str; 9] = [
     " LastAdministrator",
 ];
 
-#[test]
-fn tenants_hold_if_nothing_is_planted_and_reach_every_command_and_denial() {
+/// Checks that these seeds hold, and that their commands have each of the results.
+fn hold_and_reach(seeds: Range<u64>, commands: &str, others: &[&str]) {
     let (mut seen, mut broken, mut snapshots) = (BTreeSet::new(), Vec::new(), 0);
-    for seed in (TENANTS_FROM..TENANTS_FROM + SWEEP).filter(|&seed| has_tenants(seed)) {
+    for seed in seeds.filter(|&seed| has_tenants(seed)) {
         let report = run(&draw(seed), true);
         broken.extend(report.broken.map(|broken| (seed, broken)));
         snapshots += report.counts.events.get("snapshots installed").unwrap_or(&0);
@@ -71,9 +71,21 @@ fn tenants_hold_if_nothing_is_planted_and_reach_every_command_and_denial() {
     }
     assert_eq!(broken, []);
     let results = |name| [format!(" {name} ok"), format!(" {name} PermissionDenied")];
-    let wanted = COMMANDS.split(' ').flat_map(results).chain(OTHERS.map(str::to_owned));
+    let wanted =
+        commands.split(' ').flat_map(results).chain(others.iter().map(ToString::to_string));
     let missing: Vec<_> = wanted.filter(|it| !seen.iter().any(|line| line.ends_with(it))).collect();
     assert!(missing.is_empty() && snapshots > 0, "{missing:?}, {snapshots} snapshots");
+}
+
+#[test]
+fn tenants_hold_if_nothing_is_planted_and_reach_every_command_and_denial() {
+    hold_and_reach(TENANTS_FROM..TENANTS_FROM + SWEEP, COMMANDS, &OTHERS);
+}
+
+#[test]
+fn tenants_with_leases_hold_and_reach_their_commands_and_denials() {
+    let others = [" LeaseExists", "CloseSession SessionNotFound", "Put KeyNotFound"];
+    hold_and_reach(LEASES_FROM + 22..LEASES_FROM + SWEEP, "SetRetention SkipRevisions", &others);
 }
 
 #[test]

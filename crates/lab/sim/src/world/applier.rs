@@ -28,8 +28,6 @@ use super::{
 
 /// The maximum number of entries per batch of the store.
 const ENTRIES_PER_BATCH: usize = 1_024;
-/// After a change of permissions, one in this many tokens is tried on the node.
-const TOKENS_PER_CHECK: usize = 8;
 
 /// The outcomes of a run of entries for the calls of a process.
 #[derive(Debug, Default)]
@@ -100,6 +98,8 @@ impl World {
         for line in lines.transpose()?.into_iter().flatten() {
             self.trace_line(|| line);
         }
+        let seen = self.checks.leases.as_mut().map(|leases| leases.follow(entries));
+        seen.transpose()?.into_iter().flatten().for_each(|what| self.counts.count(what));
         let process = self.nodes[node].process.as_deref_mut().expect("it runs");
         let before = process.machine.head().clone();
         let probed =
@@ -116,12 +116,7 @@ impl World {
         Checks::within_limits(entries, &applied, self.plan.settings.machine().limits)?;
         let (head, hash) = (applied.head.clone(), process.store.hash());
         let view = View::new(process.store.snapshot());
-        if let Some(tenants) = &self.checks.tenants {
-            tenants.check_outcomes(node, &applied)?;
-            if head.auth != before.auth {
-                tenants.check_view(node, &view, TOKENS_PER_CHECK)?;
-            }
-        }
+        self.checks.like_shadows(node, &before, &applied, &view)?;
         self.checks.applied(node, &head, hash)?;
         self.checks.changed(entries, &applied, &view)?;
         crate::invariants::check_deletions(entries, &applied, &view)?;
@@ -281,9 +276,7 @@ impl World {
         let cluster = process.directory.cluster_id();
         self.nodes[node].cluster = cluster;
         self.nodes[node].store = Arc::clone(&store);
-        if let Some(tenants) = &self.checks.tenants {
-            tenants.check_view(node, &view, 1)?;
-        }
+        self.checks.like_models(node, &view)?;
         self.checks.applied(node, &head, store.hash())?;
         self.counts.count("snapshots installed");
         self.note(Some(node), &format!("installs a snapshot at {:?}", head.index));

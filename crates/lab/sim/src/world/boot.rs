@@ -73,9 +73,7 @@ impl World {
                 kept.or_else(|broken| {
                     self.checks.restarted(node, raft, &whole).map_err(|_| broken)
                 })?;
-                if let Some(tenants) = &self.checks.tenants {
-                    tenants.check_view(node, &View::new(process.store.snapshot()), 1)?;
-                }
+                self.checks.like_models(node, &View::new(process.store.snapshot()))?;
                 self.checks.applied(node, process.machine.head(), process.store.hash())?;
                 self.nodes[node].process = Some(Box::new(process));
                 self.note(Some(node), "starts");

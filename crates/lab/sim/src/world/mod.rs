@@ -24,7 +24,7 @@ use std::{cmp::Reverse, collections::BinaryHeap};
 use crate::{
     Counts,
     history::{Line, Recorder},
-    invariants::{Broken, Checks, Speeds, Tenants},
+    invariants::{Broken, Checks, Leases, Speeds, Tenants},
     plan::Plan,
 };
 use quorate_types::{Duration, Instant, Rng};
@@ -33,7 +33,7 @@ pub(crate) use self::state::World;
 use self::{
     links::Net,
     node::Node,
-    state::{Phase, Scheduled, TenantCalls, WorldEvent},
+    state::{LeaseCalls, Phase, Scheduled, TenantCalls, WorldEvent},
 };
 use users::{actors::Clients, owners::Analyst, promises::Promises, streams::Readers};
 
@@ -103,6 +103,10 @@ impl World {
                 sent: Vec::new(),
             }));
         }
+        if world.plan.settings.leases {
+            world.checks.leases = Some(Box::new(Leases::new(world.plan.settings.machine())));
+            world.leases_due(Box::new(LeaseCalls { rng: rng.stream("leases"), sent: Vec::new() }));
+        }
         if world.analyst.is_some() {
             world.after(Duration::ZERO, WorldEvent::QueriesDue);
         }
@@ -160,6 +164,7 @@ impl World {
             WorldEvent::UpgradeDue(rng) => self.upgrade_due(rng),
             WorldEvent::GroupsDue(rng) => self.groups_due(rng),
             WorldEvent::TenantsDue(calls) => self.tenants_due(calls),
+            WorldEvent::LeasesDue(calls) => self.leases_due(calls),
             WorldEvent::InstanceDue(rng) => self.instance_due(rng),
             WorldEvent::OperatorDue(operator) => self.operator_due(operator)?,
             WorldEvent::QueriesDue => self.queries_due()?,

@@ -69,6 +69,8 @@ pub(super) enum WorldEvent {
     GroupsDue(Rng),
     /// A tenant or the administrator sends a command.
     TenantsDue(Box<TenantCalls>),
+    /// A user of leases sends a command.
+    LeasesDue(Box<LeaseCalls>),
     /// The persistent queries and their user take a turn.
     QueriesDue,
     /// The operator looks at the members, and may change them.
@@ -86,6 +88,13 @@ pub(super) enum WorldEvent {
 pub(super) struct TenantCalls {
     pub(super) rng: Rng,
     pub(super) sent: Vec<(Option<Actor>, Op)>,
+}
+
+/// The commands on leases and their keys so far, and the generator of the next.
+#[derive(Debug)]
+pub(super) struct LeaseCalls {
+    pub(super) rng: Rng,
+    pub(super) sent: Vec<Op>,
 }
 
 /// Someone who changes the members.

@@ -3,24 +3,14 @@
 use quorate_proto::{
     command::v1::{command::Op, outcome::Result as Done},
     group::v1::ParkedAction,
-    kv::v1::{request_op::Request, response_op::Response},
+    kv::v1::{TxnRequest, TxnResponse, request_op::Request, response_op::Response},
 };
 
 /// The number of events of a command that took effect. `intervenes` is whether an administrator ends
 /// a session or a grant of another user.
 pub(super) fn events_of(op: &Op, done: &Done, intervenes: bool) -> usize {
     usize::from(match (op, done) {
-        (Op::Txn(txn), Done::Txn(done)) => {
-            let branch = if done.succeeded { &txn.success } else { &txn.failure };
-            let parts = branch.iter().zip(&done.responses).map(|(a, b)| (&a.request, &b.response));
-            let deletions = parts.filter(|part| match part {
-                (Some(Request::DeleteRange(it)), Some(Response::DeleteRange(done))) => {
-                    !it.range_end.is_empty() && done.deleted > 0
-                }
-                _ => false,
-            });
-            return deletions.count();
-        }
+        (Op::Txn(txn), Done::Txn(done)) => return deletions(txn, done),
         (Op::DeleteRange(it), Done::DeleteRange(done)) => {
             !it.range_end.is_empty() && done.deleted > 0
         }
@@ -33,6 +23,8 @@ pub(super) fn events_of(op: &Op, done: &Done, intervenes: bool) -> usize {
         _ => matches!(
             op,
             Op::Compact(_)
+                | Op::SetRetention(_)
+                | Op::SkipRevisions(_)
                 | Op::BreakLock(_)
                 | Op::SetStreamLimits(_)
                 | Op::DeleteStream(_)
@@ -61,4 +53,18 @@ pub(super) fn events_of(op: &Op, done: &Done, intervenes: bool) -> usize {
                 | Op::DeleteNamespace(_)
         ),
     })
+}
+
+/// The deletions of ranges that have found a key, at any depth.
+fn deletions(txn: &TxnRequest, done: &TxnResponse) -> usize {
+    let branch = if done.succeeded { &txn.success } else { &txn.failure };
+    let parts = branch.iter().zip(&done.responses).map(|(a, b)| (&a.request, &b.response));
+    let counts = parts.map(|part| match part {
+        (Some(Request::DeleteRange(it)), Some(Response::DeleteRange(done))) => {
+            usize::from(!it.range_end.is_empty() && done.deleted > 0)
+        }
+        (Some(Request::Txn(it)), Some(Response::Txn(done))) => deletions(it, done),
+        _ => 0,
+    });
+    counts.sum()
 }

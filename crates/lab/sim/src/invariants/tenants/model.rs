@@ -51,6 +51,8 @@ pub(crate) struct Objects {
 pub(crate) struct Session {
     pub(crate) user: u64,
     pub(super) namespace: Option<String>,
+    /// 0 unless it is a lease.
+    pub(super) lease_id: i64,
 }
 
 pub(super) fn everything() -> Grant {
@@ -203,6 +205,13 @@ impl Permissions {
 }
 
 impl Objects {
+    /// The session of a user's lease. Unless the user is restricted, it may be another user's.
+    pub(super) fn lease(&self, lease_id: i64, user: u64, is_restricted: bool) -> Option<u64> {
+        let all = self.sessions.iter().filter(|(_, it)| lease_id != 0 && it.lease_id == lease_id);
+        let visible = all.filter(|(_, it)| it.user == user || !is_restricted);
+        visible.min_by_key(|(_, it)| (it.user != user, it.user)).map(|(session, _)| *session)
+    }
+
     /// Follows a command that took effect.
     pub(super) fn follow(&mut self, op: &Op) {
         match op {

@@ -14,7 +14,9 @@ use quorate_proto::{
     },
     command::v1::{Actor, QueryStreams, Reason, command::Op, limited_deletion, record_call::Call},
     event::v1::{AppendRequest, EventFilter},
-    kv::v1::{DeleteRangeRequest, HeldLock, PutRequest, compare::Target, request_op::Request},
+    kv::v1::{
+        DeleteRangeRequest, HeldLock, PutRequest, TxnRequest, compare::Target, request_op::Request,
+    },
 };
 use quorate_state_machine::{RequestId, View, properties};
 use quorate_types::LogTime;
@@ -54,6 +56,16 @@ pub(super) fn sessions(op: &Op, is_retry: bool) -> Vec<u64> {
     }
     named.retain(|&session| session != 0);
     named
+}
+
+/// The lease id that a command opens, or without whose lease it cannot succeed; 0 is none.
+pub(super) fn lease_id(op: &Op) -> i64 {
+    match op {
+        Op::OpenSession(it) => it.lease_id,
+        Op::CloseSession(it) => it.lease_id,
+        Op::Put(it) => it.lease_id,
+        _ => 0,
+    }
 }
 
 /// The user that holds a lock with a token.
@@ -112,7 +124,7 @@ impl Needs {
 
     fn put(&mut self, put: &PutRequest) {
         self.on(Write, Key, &put.key);
-        if put.prev_kv {
+        if put.prev_kv || put.keep_value || put.keep_session {
             self.on(Read, Key, &put.key);
         }
         self.fenced(put.require_lock.as_ref());
@@ -122,6 +134,23 @@ impl Needs {
         self.keys(Read, &delete.key, &delete.range_end);
         self.keys(Write, &delete.key, &delete.range_end);
         self.fenced(delete.require_lock.as_ref());
+    }
+
+    fn txn(&mut self, txn: &TxnRequest) {
+        for compare in &txn.compare {
+            match &compare.target {
+                Some(Target::HeldLock(lock)) => self.fenced(Some(lock)),
+                _ => self.keys(Read, &compare.key, &compare.range_end),
+            }
+        }
+        for part in txn.success.iter().chain(&txn.failure).flat_map(|op| &op.request) {
+            match part {
+                Request::Range(it) => self.keys(Read, &it.key, &it.range_end),
+                Request::Put(it) => self.put(it),
+                Request::DeleteRange(it) => self.delete(it),
+                Request::Txn(it) => self.txn(it),
+            }
+        }
     }
 
     fn events(&mut self, stream: &str, filters: &[EventFilter]) {
@@ -157,26 +186,12 @@ impl Needs {
             Op::Put(it) => self.put(it),
             Op::PutBatch(it) => it.puts.iter().for_each(|put| self.on(Write, Key, &put.key)),
             Op::DeleteRange(it) => self.delete(it),
-            Op::Txn(it) => {
-                for compare in &it.compare {
-                    match &compare.target {
-                        Some(Target::HeldLock(lock)) => self.fenced(Some(lock)),
-                        _ => self.keys(Read, &compare.key, &compare.range_end),
-                    }
-                }
-                for part in it.success.iter().chain(&it.failure).flat_map(|op| &op.request) {
-                    match part {
-                        Request::Range(it) => self.keys(Read, &it.key, &it.range_end),
-                        Request::Put(it) => self.put(it),
-                        Request::DeleteRange(it) => self.delete(it),
-                    }
-                }
-            }
-            Op::Compact(_) => self.on(Write, Cluster, "compaction"),
+            Op::Txn(it) => self.txn(it),
+            Op::Compact(_) | Op::SetRetention(_) => self.on(Write, Cluster, "compaction"),
             Op::RecordCall(it) if matches!(it.call, Some(Call::TransferLeadership(_))) => {
                 self.on(Write, Cluster, "leadership");
             }
-            Op::RecordCall(_) => self.grants.push(everything()),
+            Op::RecordCall(_) | Op::SkipRevisions(_) => self.grants.push(everything()),
             Op::Acquire(it) => self.on(Write, Lock, &it.name),
             Op::Release(it) => self.held(&it.name, it.fencing_token),
             Op::Proclaim(it) => self.held(&format!("election/{}", it.name), it.fencing_token),

@@ -35,7 +35,9 @@ pub(super) fn uncovered(op: &Op, used: Vec<(Object, Use)>, view: &View) -> Optio
         _ => {}
     });
     // A session takes with it what its user has bound to it.
-    if let Op::CloseSession(_) = op {
+    if let Op::CloseSession(it) = op {
+        // The trace has no caller, so its lease may be any user's.
+        sessions.extend(view.lease(it.lease_id).expect(READABLE).map(|it| it.session.value()));
         for (kind, name) in sessions.iter().filter_map(|&id| bound(view, id)).flatten() {
             wanted.push(Wanted::new(Access::Admin, kind, Names::Exact(name.into())));
         }

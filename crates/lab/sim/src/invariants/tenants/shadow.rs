@@ -17,11 +17,11 @@ use super::{
     model::{Objects, Permissions, READABLE, Session, Token},
     policy, rows,
 };
-use crate::invariants::Broken;
+use crate::invariants::{Broken, outcomes::Outcomes};
 use quorate_proto::{
     AUDIT_STREAM,
     auth::v1::{Access, Grant, Kind, Mode, Namespace, Usage},
-    command::v1::{Actor, Command, Origin, Outcome, Reason, command::Op, outcome::Result as Done},
+    command::v1::{Actor, Command, Origin, Reason, command::Op, outcome::Result as Done},
     kv::v1::{RangeRequest, request_op::Request},
 };
 use quorate_raft::{Entry, Payload};
@@ -90,7 +90,7 @@ pub(crate) struct Tenants {
     /// The stream of each position.
     streams: BTreeMap<u64, String>,
     usage: BTreeMap<String, Usage>,
-    outcomes: BTreeMap<(u64, u64, u64), Outcome>,
+    pub(crate) outcomes: Outcomes,
 }
 
 /// A command, and what the model expects of it.
@@ -135,10 +135,6 @@ impl Case {
     }
 }
 
-fn call(origin: &Origin) -> (u64, u64, u64) {
-    (origin.node_id, origin.boot, origin.sequence)
-}
-
 fn reason(done: Option<&Done>) -> Option<Reason> {
     match done {
         Some(Done::Refusal(refusal)) => Some(refusal.reason()),
@@ -162,8 +158,7 @@ fn only_deletes(op: &Op) -> bool {
                 | Op::DropDefinition(_)
         );
     };
-    let mut parts = txn.success.iter().chain(&txn.failure);
-    !parts.any(|part| matches!(part.request, Some(Request::Put(_))))
+    !txn.leaves().any(|leaf| matches!(leaf, Request::Put(_)))
 }
 
 impl Tenants {
@@ -182,7 +177,7 @@ impl Tenants {
             requests: BTreeSet::new(),
             streams: BTreeMap::new(),
             usage: BTreeMap::new(),
-            outcomes: BTreeMap::new(),
+            outcomes: Outcomes::default(),
         }
     }
 
@@ -201,8 +196,7 @@ impl Tenants {
             let case = self.expect(entry)?;
             let before = self.head().clone();
             let applied = self.machine.apply(core::slice::from_ref(entry)).expect(READABLE);
-            let outcomes = applied.outcomes.iter();
-            self.outcomes.extend(outcomes.map(|(origin, it)| (call(origin), it.clone())));
+            self.outcomes.record(&applied);
             let own = |case: &Case| applied.outcomes.iter().find(|it| it.0 == case.origin);
             let done = case.as_ref().and_then(own).and_then(|(_, outcome)| outcome.result.as_ref());
             if let Some(case) = &case {
@@ -254,7 +248,10 @@ impl Tenants {
         let model = (&self.permissions, &self.objects);
         case.denial = policy::denial(model, &view, (actor, &case.op), now);
         let owner = match &case.op {
-            Op::CloseSession(it) => self.objects.sessions.get(&it.session_id).map(|it| it.user),
+            Op::CloseSession(it) => {
+                let session = self.lease(&case).unwrap_or(it.session_id);
+                self.objects.sessions.get(&session).map(|it| it.user)
+            }
             Op::Release(it) => policy::holder(&self.objects, &view, &it.name, it.fencing_token),
             _ => None,
         };
@@ -306,9 +303,24 @@ impl Tenants {
         case.actor.filter(|&actor| is_enforced && !self.permissions.is_administrator(actor))
     }
 
-    /// Checks that a tenant can use its own sessions, and no others.
+    /// The session of the lease that a command names.
+    fn lease(&self, case: &Case) -> Option<u64> {
+        self.objects.lease(policy::lease_id(&case.op), case.user(), self.restricted(case).is_some())
+    }
+
+    /// Checks that a tenant can use its own sessions and leases, and can detect no others.
     fn check_sessions(&self, case: &Case, done: Option<&Done>) -> Result<(), Broken> {
-        let named = policy::sessions(&case.op, case.is_retry);
+        let mut named = policy::sessions(&case.op, case.is_retry);
+        if matches!(case.op, Op::OpenSession(_)) {
+            let holds = match self.lease(case) {
+                Some(_) => case.is_retry || reason(done).is_some(),
+                None => reason(done) != Some(Reason::LeaseExists),
+            };
+            return case.require(holds, "session-of-its-user", || format!("led to {done:?}"));
+        }
+        if policy::lease_id(&case.op) != 0 && !case.is_retry {
+            named.push(self.lease(case).unwrap_or(u64::MAX));
+        }
         if case.actor.is_none() || named.is_empty() {
             return Ok(());
         }
@@ -329,6 +341,7 @@ impl Tenants {
                     self.objects.sessions.entry(session.value()).or_insert_with(|| Session {
                         user: actor.unwrap_or_default().user_id,
                         namespace: actor.and_then(|actor| self.permissions.home(actor)),
+                        lease_id: 0,
                     });
                 }
                 SessionEffect::Closed { session } => {
@@ -362,7 +375,13 @@ impl Tenants {
         case.require(is_written, "request-of-its-user", || "has written nothing".to_owned())?;
         match done {
             _ if case.actor.is_none() => {}
-            Done::OpenSession(it) => self.opened.push(it.session_id),
+            Done::OpenSession(it) => match policy::lease_id(&case.op) {
+                0 => self.opened.push(it.session_id),
+                lease_id => {
+                    let session = self.objects.sessions.get_mut(&it.session_id);
+                    session.expect("it has just started").lease_id = lease_id;
+                }
+            },
             Done::Acquire(it) => self.granted.push((it.name.clone(), it.fencing_token)),
             _ => {}
         }
@@ -412,14 +431,6 @@ impl Tenants {
             self.usage.insert(name, usage);
         }
         Ok(())
-    }
-
-    /// Checks that a node has decided a run of entries like the shadow, whatever it had cached.
-    pub(crate) fn check_outcomes(&self, node: usize, applied: &Applied) -> Result<(), Broken> {
-        let differs = |it: &&(Origin, Outcome)| self.outcomes.get(&call(&it.0)) != Some(&it.1);
-        let Some((origin, outcome)) = applied.outcomes.iter().find(differs) else { return Ok(()) };
-        let message = format!("n{} alone completes {origin:?} with {outcome:?}", node + 1);
-        Err(Broken::new("rights-on-every-node", message))
     }
 
     /// Checks that a node's view judges reads like the model at its index, with one in `step` of all

@@ -83,7 +83,7 @@ pub(in crate::world) fn op(call: &Call, request_id: &str) -> Option<Op> {
             Op::OpenSession(OpenSessionRequest { ttl, request_id, ..OpenSessionRequest::default() })
         }
         Call::CloseSession { session } => {
-            Op::CloseSession(CloseSessionRequest { session_id: session, request_id })
+            Op::CloseSession(CloseSessionRequest { session_id: session, request_id, lease_id: 0 })
         }
         Call::Acquire { lock, owner, ttl_ms, wait_ms, session } => Op::Acquire(AcquireRequest {
             name: lock,

@@ -1,10 +1,11 @@
-//! The simulated users of the cluster: clients, watchers, consumers, queries, tenants and an operator.
+//! The simulated users of the cluster: clients, watchers, consumers, queries, leases, tenants and an operator.
 
 pub(in crate::world) mod actors;
 pub(in crate::world) mod answers;
 pub(in crate::world) mod asks;
 pub(in crate::world) mod clients;
 pub(crate) mod groups;
+pub(in crate::world) mod leases;
 pub(in crate::world) mod operator;
 pub(in crate::world) mod owners;
 pub(in crate::world) mod probes;

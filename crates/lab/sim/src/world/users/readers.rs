@@ -232,7 +232,9 @@ impl World {
         self.counts.count("watch met a compaction");
         let (time, watch) = (self.now.as_nanos(), at as u64 + 1);
         self.recorder.line(Line::WatchCompacted { time, watch, through });
-        self.readers.readers[at].what = Watch::after(through);
+        // As etcd's clients do, some continue with the compact revision itself.
+        let after = through - u64::from(self.plan.settings.leases);
+        self.readers.readers[at].what = Watch::after(after);
         Ok(())
     }
 

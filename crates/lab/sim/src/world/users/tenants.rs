@@ -20,12 +20,12 @@ use quorate_proto::{
     election::v1::ProclaimRequest,
     event::v1::{self as event, Event, EventFilter, ExpectedState},
     group::v1 as group,
-    kv::v1::{self as kv, HeldLock, compare::Target, request_op::Request},
+    kv::v1::{self as kv, HeldLock},
     lock::v1 as lock,
     session::v1 as session,
     sql::v1::{Definition, ObjectKind},
 };
-use quorate_types::{Duration, KeyRange, Rng};
+use quorate_types::{Duration, Rng};
 
 /// The tenants with their roles. The administrator restores them when they are missing.
 const TENANTS: [(&str, &str); 5] = [
@@ -48,6 +48,9 @@ macro_rules! with {
     }};
 }
 
+// It comes after the macro, which it uses.
+mod keys;
+
 impl World {
     pub(in crate::world) fn tenants_due(&mut self, mut calls: Box<TenantCalls>) {
         let Some(model) = self.checks.tenants.as_ref().filter(|_| self.phase == Phase::Faults)
@@ -56,7 +59,8 @@ impl World {
         };
         let TenantCalls { rng, sent } = &mut *calls;
         let number = sent.len() as u64 + 1;
-        let mut draw = Draw { model, rng, number, actor: Actor::default(), home: "a" };
+        let has_leases = self.plan.settings.tenants_have_leases();
+        let mut draw = Draw { model, rng, number, actor: Actor::default(), home: "a", has_leases };
         let (actor, op) = draw.command(sent, &self.checks.groups.deliveries());
         sent.push((actor, op.clone()));
         self.propose_as(rng.below(self.plan.settings.nodes) as usize, actor, op);
@@ -73,6 +77,8 @@ struct Draw<'a> {
     actor: Actor,
     /// The namespace of most of its names.
     home: &'static str,
+    /// Whether leases, nested transactions and changes of the history are drawn.
+    has_leases: bool,
 }
 
 impl Draw<'_> {
@@ -330,82 +336,6 @@ impl Draw<'_> {
             _ => {
                 let revision = self.model.head().kv_revision().value().saturating_sub(8).max(1);
                 Op::Compact(with!(kv::CompactRequest { revision }))
-            }
-        }
-    }
-
-    /// A key or a prefix.
-    fn range(&mut self) -> (Bytes, Bytes) {
-        if self.one_in(2) {
-            return (self.name().into(), Bytes::new());
-        }
-        KeyRange::prefix(self.prefix().as_bytes()).into_wire()
-    }
-
-    fn put(&mut self) -> kv::PutRequest {
-        kv::PutRequest {
-            key: self.name().into(),
-            value: self.value(),
-            session_id: self.some_session(),
-            prev_kv: self.one_in(3),
-            require_lock: self.fence(),
-            request_id: String::new(),
-        }
-    }
-
-    fn delete(&mut self) -> kv::DeleteRangeRequest {
-        let ((key, range_end), prev_kv) = (self.range(), self.one_in(2));
-        with!(kv::DeleteRangeRequest { key, range_end, prev_kv })
-    }
-
-    fn branch(&mut self) -> Vec<kv::RequestOp> {
-        let (key, range_end) = self.range();
-        let request = match self.rng.below(3) {
-            0 => Request::Range(with!(kv::RangeRequest { key, range_end })),
-            1 => Request::Put(kv::PutRequest { require_lock: None, ..self.put() }),
-            _ => Request::DeleteRange(self.delete()),
-        };
-        vec![kv::RequestOp { request: Some(request) }]
-    }
-
-    fn keys(&mut self) -> Op {
-        match self.rng.below(10) {
-            0..4 => {
-                let (session, number) = (self.session(), self.number);
-                let request_id = match session > 0 && self.one_in(4) {
-                    true => format!("{session}:{number}:{number}"),
-                    false => self.request_id(),
-                };
-                Op::Put(kv::PutRequest { request_id, ..self.put() })
-            }
-            4 => {
-                let put = |_| kv::StreamedPut {
-                    key: self.name().into(),
-                    value: self.value(),
-                    session_id: self.some_session(),
-                };
-                let puts = (0..2).map(put).collect();
-                // Callers meet on an id.
-                let stream_id = format!("{:016}", self.number / 100).into();
-                Op::PutBatch(command::PutBatch { stream_id, first_sequence: 1, puts })
-            }
-            5 => Op::DeleteRange(kv::DeleteRangeRequest {
-                require_lock: self.fence(),
-                ..self.delete()
-            }),
-            _ => {
-                let ((key, range_end), target) = match self.fence() {
-                    Some(lock) => (Default::default(), Target::HeldLock(lock)),
-                    None if self.one_in(2) => (self.range(), Target::Version(0)),
-                    None => (self.range(), Target::Value(Bytes::new())),
-                };
-                let operator = kv::compare::Operator::Equal.into();
-                Op::Txn(kv::TxnRequest {
-                    compare: vec![kv::Compare { key, range_end, operator, target: Some(target) }],
-                    success: self.branch(),
-                    failure: self.branch(),
-                    request_id: self.request_id(),
-                })
             }
         }
     }
