@@ -1,0 +1,171 @@
+package cluster
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"os"
+	"runtime"
+	"sync"
+	"syscall"
+	"time"
+)
+
+// Node is one member of a cluster. Its addresses stay the same across restarts.
+type Node struct {
+	// ID is the node's position in Cluster.Nodes, plus one.
+	ID int
+	// The listeners, as HOST:PORT.
+	Client, Peer, Admin, Etcd string
+	DataDir, LogFile          string
+
+	tls   bool
+	flags []string
+
+	mutex   sync.Mutex
+	process *os.Process   // nil unless the node runs
+	ended   chan struct{} // closed when that process has ended
+	ending  bool          // whether it was asked to end
+	paused  bool
+	crashed error
+}
+
+// probes does not use a proxy from the environment.
+var probes = http.Client{Timeout: 5 * time.Second, Transport: &http.Transport{DisableKeepAlives: true}}
+
+// URL returns the address for etcd's clients.
+func (n *Node) URL() string {
+	if n.tls {
+		return "https://" + n.Etcd
+	}
+	return "http://" + n.Etcd
+}
+
+// Start starts the process. It does not wait until the node is ready: Cluster.WaitLeader does.
+func (n *Node) Start() error {
+	n.mutex.Lock()
+	defer n.mutex.Unlock()
+	if n.process != nil {
+		return fmt.Errorf("node %d is already running", n.ID)
+	}
+	log, err := os.OpenFile(n.LogFile, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o644)
+	if err != nil {
+		return err
+	}
+	defer log.Close()
+	command := program(append([]string{
+		"node", "--id", fmt.Sprint(n.ID), "--data-dir", n.DataDir, "--listen", n.Client,
+		"--peer-listen", n.Peer, "--admin-listen", n.Admin, "--etcd-listen", n.Etcd,
+	}, n.flags...)...)
+	command.Stdout, command.Stderr = log, log
+	command.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+
+	started, ended := make(chan error), make(chan struct{})
+	go func() {
+		// Linux sends Pdeathsig when the parent's thread ends, so this goroutine keeps its thread.
+		runtime.LockOSThread()
+		defer runtime.UnlockOSThread()
+		err := command.Start()
+		started <- err
+		if err != nil {
+			return
+		}
+		_ = command.Wait()
+		n.mutex.Lock()
+		defer n.mutex.Unlock()
+		if !n.ending {
+			n.crashed = fmt.Errorf("node %d ended by itself (%v); see %s", n.ID, command.ProcessState, n.LogFile)
+		}
+		n.process = nil
+		close(ended)
+	}()
+	if err := <-started; err != nil {
+		return err
+	}
+	n.process, n.ended, n.ending, n.paused = command.Process, ended, false, false
+	return nil
+}
+
+// Stop lets the node drain, and waits for its end. It kills a node that does not end.
+func (n *Node) Stop() {
+	n.Resume()
+	defer time.AfterFunc(patience, n.Kill).Stop()
+	n.end(syscall.SIGTERM)
+}
+
+// Kill ends the node at once, as a crash does.
+func (n *Node) Kill() { n.end(syscall.SIGKILL) }
+
+func (n *Node) end(signal syscall.Signal) {
+	n.mutex.Lock()
+	process, ended := n.process, n.ended
+	n.ending = true
+	n.mutex.Unlock()
+	if process != nil {
+		_ = process.Signal(signal) // It fails only if the process has ended.
+		<-ended
+	}
+}
+
+// Pause freezes the process. Its connections stay open.
+func (n *Node) Pause() { n.setPaused(true, syscall.SIGSTOP) }
+
+// Resume ends a pause.
+func (n *Node) Resume() { n.setPaused(false, syscall.SIGCONT) }
+
+func (n *Node) setPaused(paused bool, signal syscall.Signal) {
+	n.mutex.Lock()
+	defer n.mutex.Unlock()
+	if n.process != nil {
+		n.paused = paused
+		_ = n.process.Signal(signal) // It fails only if the process has ended.
+	}
+}
+
+// Pid returns the id of the process, or 0 if there is none.
+func (n *Node) Pid() int {
+	n.mutex.Lock()
+	defer n.mutex.Unlock()
+	if n.process == nil {
+		return 0
+	}
+	return n.process.Pid
+}
+
+// Running reports whether the node has a process, which may be paused.
+func (n *Node) Running() bool { return n.Pid() != 0 }
+
+func (n *Node) active() bool {
+	n.mutex.Lock()
+	defer n.mutex.Unlock()
+	return n.process != nil && !n.paused && !n.ending
+}
+
+// crash returns an error if the node has ever ended by itself.
+func (n *Node) crash() error {
+	n.mutex.Lock()
+	defer n.mutex.Unlock()
+	return n.crashed
+}
+
+// leaderID returns the leader that the node follows, or an error if the node is not ready.
+func (n *Node) leaderID() (int, error) {
+	response, err := probes.Get("http://" + n.Admin + "/readyz")
+	if err != nil {
+		return 0, err
+	}
+	defer response.Body.Close()
+	var readiness struct {
+		Ready    bool   `json:"ready"`
+		Reason   string `json:"reason"`
+		LeaderID int    `json:"leader_id"`
+	}
+	if err := json.NewDecoder(response.Body).Decode(&readiness); err != nil {
+		return 0, err
+	}
+	if !readiness.Ready {
+		return 0, errors.New(readiness.Reason)
+	}
+	return readiness.LeaderID, nil
+}

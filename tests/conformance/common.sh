@@ -1,0 +1,67 @@
+# The start of each part's script: source "$(dirname "$0")/../common.sh"
+#
+# Changes to the part's folder. A part reports each test with `go_test`, `check` or `record`; a failed test does not end
+# the script. .ci/conformance reads the reports.
+set -euo pipefail
+: "${QUORATE_PROGRAM:?run this part through .ci/conformance}" "${CONFORMANCE_DIR:?run this part through .ci/conformance}"
+
+ETCD_VERSION=v3.7.3
+
+cd "$(dirname "$0")"
+HERE=$PWD
+ROOT=$(realpath ../../..)
+source ../tools.sh
+
+# WORK is empty at the start of each run; TOOLS is kept.
+export WORK=$CONFORMANCE_DIR/${HERE##*/} TOOLS=$CONFORMANCE_DIR/tools
+export PATH="$TOOLS/bin:$PATH"
+rm -rf "$WORK"
+mkdir -p "$WORK" "$TOOLS/bin"
+
+# Usage: record pass|fail|skip|omit NAME
+record() { echo "$1 $2" >>"$WORK.results"; }
+
+# Runs a command as one test. Usage: check NAME COMMAND...
+check() {
+    if "${@:2}"; then record pass "$1"; else record fail "$1"; fi
+}
+
+# Prints the names in the part's list of omitted tests. README.md describes the list.
+omitted() {
+    [[ ! -f $HERE/omitted.txt ]] || awk '/^[^#[:space:]]/ { print $1 }' "$HERE/omitted.txt"
+}
+
+omitted | sed '/^?/d; s/^/omit /' >>"$WORK.results"
+
+# Runs `go test` without the omitted tests, and records each test and subtest. Usage: go_test ARGUMENT...
+go_test() {
+    local skip may_skip log=$WORK/go-test.log
+    skip=$(omitted | sed '/^?/d; s|/|$/^|g; s/.*/^&$/' | paste -sd '|')
+    may_skip=$(omitted | sed -n 's/^?//p' | paste -sd '|')
+    go test -v -vet=off -count=1 -timeout 30m -skip "$skip" "$@" 2>&1 | tee "$log" || record fail "go test ${*: -1}"
+    grep -q -e '--- [A-Z]*: ' "$log" || record fail "go test ${*: -1} ran no test"
+    sed -nE 's/.*--- (PASS|FAIL|SKIP): ([^ ]+) \(.*/\L\1\E \2/p' "$log" |
+        sed -E "s#^skip ($may_skip)\$#omit \\1#" >>"$WORK.results"
+}
+
+# Runs only the tests in some files of a package. Usage: go_test_files FOLDER FILE...
+go_test_files() {
+    local names
+    names=$(cd "$1" && sed -nE 's/^func (Test\w+)\(\w+ \*testing\.T\).*/\1/p' "${@:2}" | paste -sd '|')
+    go_test -run "^($names)\$" "./$1"
+}
+
+# Changes a file with `sed -E`, and fails if nothing changes. Usage: edit FILE SCRIPT
+edit() {
+    sed -E -i.before "$2" "$1"
+    ! cmp -s "$1" "$1.before" || { echo "$2 changes nothing in $1; adapt it to the suite's new version" >&2 && return 1; }
+}
+
+# Changes to a writable copy of a Go module, which also has our package `cluster`. Usage: copy_module MODULE@VERSION
+copy_module() {
+    local module
+    module=$(module_folder "$1")
+    cp -r --no-preserve=mode "$module" "$WORK/source"
+    cp -r "$HERE/../cluster" "$WORK/source/cluster"
+    cd "$WORK/source"
+}

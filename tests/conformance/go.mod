@@ -1,0 +1,3 @@
+module quorate/conformance
+
+go 1.26.0
