@@ -821,6 +821,9 @@ pub mod forward_request {
         /// The session.
         #[prost(uint64, tag = "2")]
         pub session_id: u64,
+        /// Only asks for the session's remaining time, and does not renew it.
+        #[prost(bool, tag = "3")]
+        pub only_asks: bool,
     }
     impl ::prost::Name for Renew {
         const NAME: &'static str = "Renew";
@@ -904,7 +907,7 @@ pub mod forward_response {
             /// The index that must be applied before the read.
             #[prost(uint64, tag = "3")]
             ReadIndex(u64),
-            /// The renewed session's TTL in milliseconds.
+            /// The renewed session's TTL in milliseconds; with `only_asks`, its remaining time.
             #[prost(uint64, tag = "4")]
             RenewedTtlMs(u64),
             /// The request was refused and has no effect.

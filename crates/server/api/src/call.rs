@@ -42,6 +42,12 @@ pub struct Call {
 }
 
 impl Call {
+    /// Whether others cannot read the call: it uses TLS, or comes from this machine.
+    #[must_use]
+    pub fn is_confidential(&self) -> bool {
+        self.connection.as_ref().is_some_and(Caller::is_confidential)
+    }
+
     pub(crate) fn label(&self) -> Label {
         Label {
             call: self.operation.name,
@@ -63,6 +69,16 @@ impl Call {
             leave(slot, is_rejection(&result), allowed);
         }
         result
+    }
+
+    /// For a call that waits by means of several reads and watches. It takes the permit for a call
+    /// that waits, and its steps are not shed.
+    ///
+    /// # Errors
+    /// `OVERLOADED` if too many calls wait.
+    pub fn into_waiting(mut self) -> Result<Self, Refusal> {
+        self.classify(true)?;
+        Ok(Self { overload: None, ..self })
     }
 
     /// For a call of a kind that may wait, once its request has been read: takes the permit for a

@@ -40,6 +40,8 @@ changes! {
     kv::DeleteRangeRequest => DeleteRange,
     kv::TxnRequest => Txn,
     kv::CompactRequest => Compact,
+    kv::SetRetentionRequest => SetRetention,
+    kv::SkipRevisionsRequest => SkipRevisions,
     lock::AcquireRequest => Acquire,
     lock::ReleaseRequest => Release,
     lock::BreakRequest => BreakLock,
@@ -82,15 +84,20 @@ changes! {
     auth::DeleteNamespaceRequest => DeleteNamespace,
 }
 
+/// The response to a request whose command has returned this.
+pub(crate) fn response_to<C: Change>(result: outcome::Result) -> Result<C::Response, Refusal> {
+    C::response(result).ok_or_else(|| {
+        refusal(Reason::Internal, "the state machine returned a result of another kind")
+    })
+}
+
 impl Api {
     /// Carries out a public request.
     ///
     /// # Errors
     /// As [`Api::execute`].
     pub async fn change<C: Change>(&self, request: C, call: Call) -> Result<C::Response, Refusal> {
-        C::response(self.execute(request.into_command(), call).await?).ok_or_else(|| {
-            refusal(Reason::Internal, "the state machine returned a result of another kind")
-        })
+        response_to::<C>(self.execute(request.into_command(), call).await?)
     }
 
     /// Checks and judges a command, proposes it, and waits until this node has applied it. If the future is

@@ -22,6 +22,7 @@ mod node;
 mod operation;
 mod peers;
 mod read;
+mod retry;
 pub mod sql;
 mod watch;
 
@@ -29,6 +30,11 @@ pub use activity::Activity;
 pub use admission::{
     Admission, Arrival, Drain, Limits, Memory, OverloadControl, Rejection, Ticket, Why,
     deadline_exceeded,
+};
+pub use areas::{
+    cluster::{KeysHash, Responder},
+    lease::{LeaseRenewal, LeaseTime},
+    range_stream::RangeStream,
 };
 pub use auth::principal::Principal;
 pub use call::Call;

@@ -203,9 +203,29 @@ impl Handle {
         session: SessionId,
         deadline: Option<Deadline>,
     ) -> Result<Duration, Refusal> {
+        self.ask_lessor(CallKind::Renew { session }, deadline).await
+    }
+
+    /// The time until a session expires, by the leader's timer. It does not renew the session.
+    ///
+    /// # Errors
+    /// As [`Handle::renew`].
+    pub async fn time_left(
+        &self,
+        session: SessionId,
+        deadline: Option<Deadline>,
+    ) -> Result<Duration, Refusal> {
+        self.ask_lessor(CallKind::TimeLeft { session }, deadline).await
+    }
+
+    async fn ask_lessor(
+        &self,
+        kind: CallKind,
+        deadline: Option<Deadline>,
+    ) -> Result<Duration, Refusal> {
         let open =
             Open::begin(&self.shared, &self.shared.open_calls, self.shared.tuning.calls_max)?;
-        match open.call(CallKind::Renew { session }, deadline).await? {
+        match open.call(kind, deadline).await? {
             Settled::Reply(Reply::Renewed(ttl)) => Ok(ttl),
             Settled::Reply(reply) => Err(refused(reply)),
             Settled::Outcome(_) => Err(refusal(Reason::NoQuorum, "not an answer to a renewal")),
@@ -264,6 +284,12 @@ impl Handle {
     /// than [`Handle::status`].
     pub fn standing(&self) -> (Option<NodeId>, u64) {
         self.shared.standing()
+    }
+
+    /// This node's term. Cheaper than [`Handle::status`].
+    #[must_use]
+    pub fn term(&self) -> Term {
+        Term::new(self.shared.status_changes.borrow().term)
     }
 
     /// Whether this follower lacks more than 1,000 entries and two seconds of the log. It then

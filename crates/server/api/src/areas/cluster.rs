@@ -4,7 +4,12 @@ use std::sync::Arc;
 
 use tokio::{task::JoinSet, time::Instant};
 
-use crate::{call::Call, node::Api, peers::Peers, read::Read};
+use crate::{
+    call::Call,
+    node::{Api, answer},
+    peers::Peers,
+    read::Read,
+};
 use quorate_proto::{
     cluster::v1::{
         ListMembersRequest, ListMembersResponse, MemberState, NodeStatus, ObserveRequest,
@@ -26,7 +31,59 @@ const PATIENCE: Duration = Duration::from_secs(1);
 /// shows how far log time is ahead.
 const REPAIRS_MAX: u32 = 3;
 
+/// The node that answers a call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Responder {
+    /// The cluster's id; 0 before it is founded.
+    pub cluster_id: u128,
+    /// The node's id.
+    pub node_id: u64,
+    /// Its term.
+    pub term: u64,
+}
+
+/// A hash of the keys and their history. Nodes with the same two revisions have the same hash.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct KeysHash {
+    /// The hash.
+    pub hash: u128,
+    /// The newest revision that it covers.
+    pub revision: u64,
+    /// The oldest one; 0 before the first compaction.
+    pub compact_revision: u64,
+}
+
 impl Api {
+    /// Identifies this node. Cheap enough for each response.
+    #[must_use]
+    pub fn responder(&self) -> Responder {
+        let directory = self.node.directory();
+        Responder {
+            cluster_id: directory.cluster_id().map_or(0, |id| id.uuid().as_u128()),
+            node_id: directory.node_id.value(),
+            term: self.node.term().value(),
+        }
+    }
+
+    /// The newest revision of keys that this node has applied.
+    #[must_use]
+    pub fn applied_revision(&self) -> u64 {
+        self.node.feed().head().kv_revision.value()
+    }
+
+    /// The hash of this node's keys at a revision; 0 is the newest.
+    ///
+    /// # Errors
+    /// `COMPACTED` or `FUTURE_REVISION`.
+    pub async fn hash_keys(&self, revision: u64, call: &Call) -> Result<KeysHash, Refusal> {
+        // Current nodes can be compared, but one without a leader must answer too.
+        let patience = Instant::now() + PATIENCE;
+        let _ = self.barrier(Some(call.deadline.map_or(patience, |at| at.min(patience)))).await;
+        let hash = move |view: &View| answer(view.hash_of_keys(Revision::new(revision)));
+        let (hash, newest, oldest) = self.reads.run_hash(self.node.view(), hash).await?;
+        Ok(KeysHash { hash, revision: newest.value(), compact_revision: oldest.value() })
+    }
+
     /// The status of this node, or of all. One that does not respond is listed with the reason.
     ///
     /// # Errors

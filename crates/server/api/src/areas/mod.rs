@@ -3,14 +3,17 @@
 
 mod auth;
 mod backup;
-mod cluster;
+pub(crate) mod cluster;
 mod config;
 mod discovery;
 mod election;
 mod event;
 pub(crate) mod fetch_turns;
 mod group;
+mod key_watches;
 mod kv;
+pub(crate) mod lease;
 mod lock;
 mod put_stream;
+pub(crate) mod range_stream;
 mod session;

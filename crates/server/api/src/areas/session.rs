@@ -24,7 +24,7 @@ use quorate_replica::{
     streaming::{Queue, Updates, updates},
 };
 use quorate_state_machine::View;
-use quorate_types::SessionId;
+use quorate_types::{Duration, SessionId};
 
 /// The maximum number of concurrent renewals per stream.
 const RENEWALS_MAX: usize = 64;
@@ -37,9 +37,37 @@ impl Api {
         requests: impl Stream<Item = Result<KeepAliveRequest, Refusal>> + Send + Unpin + 'static,
         call: Call,
     ) -> Updates<KeepAliveResponse> {
-        let api = Arc::clone(self);
+        self.renew_each(requests, call, renew)
+    }
+
+    /// The same for any kind of request, each of which `renew` answers.
+    pub(crate) fn renew_each<Q, R, F>(
+        self: &Arc<Self>,
+        requests: impl Stream<Item = Result<Q, Refusal>> + Send + Unpin + 'static,
+        call: Call,
+        renew: fn(Arc<Self>, Arc<Call>, Q) -> F,
+    ) -> Updates<R>
+    where
+        Q: Send + 'static,
+        R: Send + 'static,
+        F: Future<Output = Result<R, Refusal>> + Send + 'static,
+    {
         let scope = self.guarded_scope(call.clone(), Vec::new());
-        updates(scope, move |queue| keep_alive(api, Arc::new(call), requests, queue))
+        let (api, call) = (Arc::clone(self), Arc::new(call));
+        let renew = move |request| renew(Arc::clone(&api), Arc::clone(&call), request);
+        updates(scope, move |queue| keep_alive(requests, renew, queue))
+    }
+
+    /// The time in the leader's answer about a session; `None` if the session has ended.
+    pub(crate) fn unless_ended(
+        &self,
+        answer: Result<Duration, Refusal>,
+    ) -> Result<Option<Duration>, Refusal> {
+        match answer {
+            Ok(time) => Ok(Some(time)),
+            Err(refusal) if refusal.reason() == Reason::SessionNotFound => Ok(None),
+            Err(refusal) => Err(self.refused(refusal)),
+        }
     }
 }
 
@@ -55,23 +83,26 @@ impl Read for DescribeRequest {
     }
 }
 
-type Answer = oneshot::Receiver<Result<KeepAliveResponse, Refusal>>;
+type Answer<R> = oneshot::Receiver<Result<R, Refusal>>;
 
 /// Responds in the order of the requests, while several renewals are in flight. A session that
 /// does not exist gets a normal response; an error that ends the stream concerns all its sessions.
-async fn keep_alive(
-    api: Arc<Api>,
-    call: Arc<Call>,
-    mut requests: impl Stream<Item = Result<KeepAliveRequest, Refusal>> + Unpin,
-    queue: Queue<KeepAliveResponse>,
-) -> Result<(), Refusal> {
-    let (line, mut answers) = mpsc::channel::<Answer>(RENEWALS_MAX);
+async fn keep_alive<Q, R, F>(
+    mut requests: impl Stream<Item = Result<Q, Refusal>> + Unpin,
+    renew: impl Fn(Q) -> F,
+    queue: Queue<R>,
+) -> Result<(), Refusal>
+where
+    R: Send + 'static,
+    F: Future<Output = Result<R, Refusal>> + Send + 'static,
+{
+    let (line, mut answers) = mpsc::channel::<Answer<R>>(RENEWALS_MAX);
     let take = async move {
         while let Some(request) = requests.next().await {
             let Ok(permit) = line.reserve().await else { break };
             let (answer, receiver) = oneshot::channel();
-            let (api, call, request) = (Arc::clone(&api), Arc::clone(&call), request?);
-            tokio::spawn(async move { answer.send(renew(&api, &call, request).await) });
+            let renewal = renew(request?);
+            tokio::spawn(async move { answer.send(renewal.await) });
             permit.send(receiver);
         }
         drop(line);
@@ -93,8 +124,8 @@ async fn keep_alive(
 }
 
 async fn renew(
-    api: &Api,
-    call: &Call,
+    api: Arc<Api>,
+    call: Arc<Call>,
     request: KeepAliveRequest,
 ) -> Result<KeepAliveResponse, Refusal> {
     let deadline = tokio::time::Instant::now() + DEADLINE_DEFAULT;
@@ -102,7 +133,7 @@ async fn renew(
     let session = SessionId::new(session_id);
     let gone = KeepAliveResponse { session_id, ttl: None, expired: true };
     let may_use = || -> Result<_, Refusal> {
-        let view = api.judged(api.node.view(), call, &request)?;
+        let view = api.judged(api.node.view(), &call, &request)?;
         let may = view.may_renew(session).map_err(|error| from_store_error(&error))?;
         // The leader knows sessions that this node does not yet, but not their users.
         Ok(may.or(view.viewer().is_some_and(|it| !it.is_restricted()).then_some(true)))
@@ -115,12 +146,7 @@ async fn renew(
     if may != Some(true) {
         return Ok(gone);
     }
-    match api.node.renew(session, Some(deadline)).await {
-        Ok(ttl) => {
-            let ttl = prost_types::Duration::try_from(ttl).ok();
-            Ok(KeepAliveResponse { session_id, ttl, expired: false })
-        }
-        Err(refusal) if refusal.reason() == Reason::SessionNotFound => Ok(gone),
-        Err(refusal) => Err(api.refused(refusal)),
-    }
+    let ttl = api.unless_ended(api.node.renew(session, Some(deadline)).await)?;
+    let Some(ttl) = ttl else { return Ok(gone) };
+    Ok(KeepAliveResponse { session_id, ttl: ttl.try_into().ok(), expired: false })
 }

@@ -15,12 +15,13 @@ use crate::{
     node::Api,
     operation::Permission,
 };
+use quorate_net::token_sha256;
 use quorate_proto::{
     command::v1::{Reason, Refusal},
     refusal,
 };
 use quorate_replica::streaming::StreamScope;
-use quorate_state_machine::{Requires, Rights, Verdict, View, Wanted};
+use quorate_state_machine::{Requirement, Requires, Rights, Verdict, View, Wanted};
 use quorate_types::Duration;
 
 /// How long a node tries to catch up before it denies a call.
@@ -63,6 +64,45 @@ impl Api {
         }
         call.rights = Some(rights);
         Ok(())
+    }
+
+    /// Checks that `token` is a valid token of `user`, whatever the mode is. It serves protocols in
+    /// which a client sends a name and a password.
+    ///
+    /// # Errors
+    /// `AUTH_NOT_INITIALIZED` while the cluster has no users; `UNAUTHENTICATED`; `NO_QUORUM` if
+    /// this node cannot confirm either.
+    pub async fn log_in(&self, user: &str, token: &str, mut call: Call) -> Result<(), Refusal> {
+        call.principal = if call.is_confidential() {
+            Principal::Token(token_sha256(token.as_bytes()))
+        } else if self.rights_of_anyone()?.head().version == 0 {
+            Principal::Anonymous
+        } else {
+            Principal::ExposedToken
+        };
+        let rights = self.auth.rights(&self.node.view(), &call.principal, None);
+        call.rights = Some(rights.map_err(|refusal| self.auth.refused("", call.label(), refusal))?);
+        let rights = self.authorize(&call, &Requirement::AnyMode).await?;
+        if rights.user() == user {
+            return Ok(());
+        }
+        let message = "the password is a token of another user";
+        let denial = refusal(Reason::Unauthenticated, message);
+        Err(self.auth.refused(rights.user(), call.label(), denial))
+    }
+
+    /// Whether calls need a credential, and the version of the permissions. Any caller may know.
+    ///
+    /// # Errors
+    /// `NO_QUORUM`.
+    pub async fn enforcement(&self, call: &Call) -> Result<(bool, u64), Refusal> {
+        self.barrier(call.deadline).await?;
+        let rights = self.rights_of_anyone()?;
+        Ok((rights.is_restricted(), rights.head().version))
+    }
+
+    fn rights_of_anyone(&self) -> Result<Arc<Rights>, Refusal> {
+        self.auth.rights(&self.node.view(), &Principal::Anonymous, None)
     }
 
     /// Judges a request of a call that nothing else serves, such as for metrics, on this node's state.

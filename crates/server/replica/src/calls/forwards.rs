@@ -52,7 +52,7 @@ mod tests {
             identity: Some(Identity::default()),
             proposals: vec![Propose { sequence, ..Propose::default() }],
             reads: vec![ReadIndex { sequence, term: 1 }],
-            renewals: vec![Renew { sequence, session_id: 7 }],
+            renewals: vec![Renew { sequence, session_id: 7, only_asks: true }],
             transfer_target: 2,
             transfer_sequence,
             space: Some(Space { needed_bytes: sequence, ..Space::default() }),

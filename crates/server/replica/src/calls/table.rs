@@ -68,6 +68,11 @@ pub enum CallKind {
         /// The session.
         session: SessionId,
     },
+    /// Asks for the remaining time of a session. It takes the way of a renewal, without its effect.
+    TimeLeft {
+        /// The session.
+        session: SessionId,
+    },
     /// Transfers leadership.
     Transfer {
         /// The new leader; `None` lets the leader choose.
@@ -85,7 +90,7 @@ impl CallKind {
         match self {
             Self::Propose { .. } => SentKind::Write,
             Self::Read => SentKind::Read,
-            Self::Renew { .. } | Self::Transfer { .. } => SentKind::Other,
+            Self::Renew { .. } | Self::TimeLeft { .. } | Self::Transfer { .. } => SentKind::Other,
         }
     }
 }
@@ -97,7 +102,7 @@ pub enum Reply {
     Refused(Refusal),
     /// The index for a read.
     ReadIndex(LogIndex),
-    /// The TTL of a renewed session.
+    /// The TTL of a renewed session, or the remaining time that was asked for.
     Renewed(Duration),
     /// The new leader.
     Transferred(NodeId),
@@ -444,8 +449,10 @@ impl Calls {
     /// again.
     pub(crate) fn leader_lost(&mut self, now: Instant, gone: impl Fn(NodeId, Term) -> bool) {
         let again = self.calls.iter().filter(|(_, tracked)| {
-            matches!(tracked.call.kind, CallKind::Read | CallKind::Renew { .. })
-                && matches!(tracked.state, State::Sent { leader, term, .. } if gone(leader, term))
+            matches!(
+                tracked.call.kind,
+                CallKind::Read | CallKind::Renew { .. } | CallKind::TimeLeft { .. }
+            ) && matches!(tracked.state, State::Sent { leader, term, .. } if gone(leader, term))
         });
         for sequence in again.map(|(&sequence, _)| sequence).collect::<Vec<_>>() {
             self.requeue(now, sequence);

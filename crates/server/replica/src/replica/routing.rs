@@ -74,6 +74,10 @@ impl Replica {
                 }
                 CallKind::Read => inputs.push(Input::Read { ticket: self.ticket(route) }),
                 CallKind::Renew { session } => renewals.push((session, route)),
+                CallKind::TimeLeft { session } => {
+                    let ticket = self.ticket(Route::TimeLeft { session, whose: Box::new(route) });
+                    inputs.push(Input::Read { ticket });
+                }
                 CallKind::Transfer { target } => {
                     inputs.push(Input::Transfer { ticket: self.ticket(route), target });
                 }
@@ -117,8 +121,9 @@ impl Replica {
                     expected_term: term.value(),
                 }),
                 CallKind::Read => batch.reads.push(ReadIndex { sequence, term: term.value() }),
-                CallKind::Renew { session } => {
-                    batch.renewals.push(Renew { sequence, session_id: session.value() });
+                CallKind::Renew { session } | CallKind::TimeLeft { session } => {
+                    let only_asks = matches!(call.kind, CallKind::TimeLeft { .. });
+                    batch.renewals.push(Renew { sequence, session_id: session.value(), only_asks });
                 }
                 CallKind::Transfer { target } => {
                     if batch.transfer_sequence != 0 {
@@ -170,9 +175,15 @@ impl Replica {
             let ticket = self.ticket(Route::Remote { from, sequence, term });
             self.step(now, Input::ForwardedRead { ticket, from, term: Term::new(theirs) }, jobs);
         }
-        for Renew { sequence, session_id } in request.renewals {
+        for Renew { sequence, session_id, only_asks } in request.renewals {
+            let session = SessionId::new(session_id);
             let whose = Route::Remote { from, sequence, term };
-            self.renew_here(now, SessionId::new(session_id), whose, jobs);
+            if only_asks {
+                let ticket = self.ticket(Route::TimeLeft { session, whose: Box::new(whose) });
+                self.step(now, Input::Read { ticket }, jobs);
+            } else {
+                self.renew_here(now, session, whose, jobs);
+            }
         }
         if request.transfer_sequence != 0 {
             let sequence = request.transfer_sequence;
@@ -287,6 +298,14 @@ impl Replica {
                 self.confirmed_renewals.push_back((index, *whose, session));
                 self.renew_confirmed(now, jobs);
             }
+            (ReadOutcome::Ready { index }, route @ Route::TimeLeft { session, .. }) => {
+                if self.confirmed_renewals.len() >= CONFIRMED_RENEWALS_MAX {
+                    let message = "the leader's state is too far behind to answer: try again";
+                    return self.refuse(route, refusal(Reason::Overloaded, message), jobs);
+                }
+                self.confirmed_renewals.push_back((index, route, session));
+                self.renew_confirmed(now, jobs);
+            }
             (ReadOutcome::Ready { .. }, Route::Own) => {}
         }
     }
@@ -301,9 +320,15 @@ impl Replica {
             && self.confirmed_renewals.front().is_some_and(ready)
             && let Some((_, whose, session)) = self.confirmed_renewals.pop_front()
         {
-            let renewed = self.lessor.renew(now, session);
-            self.lessor.answered(session);
-            match (renewed, whose) {
+            let answer = match whose {
+                Route::TimeLeft { whose, .. } => (self.lessor.time_left(now, session), *whose),
+                whose => {
+                    let renewed = self.lessor.renew(now, session);
+                    self.lessor.answered(session);
+                    (renewed, whose)
+                }
+            };
+            match answer {
                 (Some(ttl), Route::Local { sequence }) => {
                     self.reply(sequence, Reply::Renewed(ttl), jobs);
                 }
@@ -335,7 +360,7 @@ impl Replica {
                 Route::Remote { .. } => {
                     answer_to(jobs, &route, answer::Result::TransferredTo(leader.value()));
                 }
-                Route::Renewal { .. } | Route::Own => {}
+                Route::Renewal { .. } | Route::TimeLeft { .. } | Route::Own => {}
             },
             TransferOutcome::NotLeader { .. } => self.reroute_after_leader_loss(now, route, jobs),
             TransferOutcome::NotAVoter => {
@@ -370,6 +395,7 @@ impl Replica {
                 self.lessor.answered(session);
                 self.reroute_after_leader_loss(now, *whose, jobs);
             }
+            Route::TimeLeft { whose, .. } => self.reroute_after_leader_loss(now, *whose, jobs),
             route => self.refuse(route, not_leader(self.status.leader), jobs),
         }
     }
@@ -381,7 +407,9 @@ impl Replica {
                 let refusal = refusal.encode_to_vec().into();
                 answer_to(jobs, &route, answer::Result::Refusal(refusal));
             }
-            Route::Renewal { whose, .. } => self.refuse(*whose, refusal, jobs),
+            Route::Renewal { whose, .. } | Route::TimeLeft { whose, .. } => {
+                self.refuse(*whose, refusal, jobs);
+            }
             Route::Own => {}
         }
     }

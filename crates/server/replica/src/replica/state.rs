@@ -70,6 +70,8 @@ pub(super) enum Route {
     Remote { from: NodeId, sequence: u64, term: Term },
     /// A renewal, with its origin.
     Renewal { session: SessionId, whose: Box<Self> },
+    /// A question for the remaining time of a session, with its origin.
+    TimeLeft { session: SessionId, whose: Box<Self> },
     /// One of the leader's own commands; no caller waits for it.
     Own,
 }
@@ -78,7 +80,7 @@ impl Route {
     /// Whether it is a renewal that this node sends itself every few seconds.
     pub(super) fn is_internal(&self) -> bool {
         match self {
-            Self::Renewal { whose, .. } => whose.is_internal(),
+            Self::Renewal { whose, .. } | Self::TimeLeft { whose, .. } => whose.is_internal(),
             Self::Local { sequence } | Self::Remote { sequence, .. } => is_internal(*sequence),
             Self::Own => false,
         }

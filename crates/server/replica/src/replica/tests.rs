@@ -220,6 +220,27 @@ fn a_renewed_session_lives_and_one_that_is_not_renewed_ends() {
 }
 
 #[test]
+fn every_node_reports_the_remaining_time_of_a_session_without_renewing_it() {
+    let mut world = World::new();
+    let leader = world.wait_for_leader();
+    let [follower, _] = world.others(leader);
+    let session = world.session(follower);
+    let mut ask_after = |millis, on| {
+        world.pass_for(Duration::from_millis(millis));
+        let call = world.call(on, CallKind::TimeLeft { session });
+        world.until("it is answered", |world| world.nodes[&on].replies.contains_key(&call));
+        match &world.nodes[&on].replies[&call] {
+            Reply::Renewed(left) => Ok(left.as_millis()),
+            Reply::Refused(refusal) => Err(refusal.reason()),
+            other => panic!("{other:?}"),
+        }
+    };
+    assert!(matches!(ask_after(500, leader), Ok(1_001..=1_500)));
+    assert!(matches!(ask_after(500, follower), Ok(501..=1_000)));
+    assert_eq!(ask_after(1_400, follower), Err(Reason::SessionNotFound));
+}
+
+#[test]
 fn a_parked_waiter_survives_its_leader_and_is_granted_by_the_next() {
     let mut world = World::new();
     let leader = world.wait_for_leader();

@@ -170,6 +170,13 @@ impl Lessor {
         Some(recorded)
     }
 
+    /// The time until a session expires; `None` once its end is applied.
+    pub(crate) fn time_left(&self, now: Instant, session: SessionId) -> Option<Duration> {
+        let lease = self.leases.get(&session)?;
+        let left = if lease.expiring { Duration::ZERO } else { lease.deadline.since(now) };
+        Some(left.min(lease.full_ttl))
+    }
+
     /// The expired sessions with their epochs, at most `max`. Each is returned again only if its
     /// expiry was not applied within a second. Until [`Lessor::expiry_proposed`], a renewal still
     /// keeps them alive.
@@ -317,6 +324,7 @@ mod tests {
         assert_eq!(lessor.expire(at(1_900), 9), [(S, 0)]);
         lessor.expiry_proposed(S);
         assert_eq!(lessor.renew(at(1_900), S), None, "an expiry in flight is not overtaken");
+        assert_eq!(lessor.time_left(at(1_900), S), Some(Duration::ZERO), "its keys still exist");
         assert_eq!(lessor.expire(at(1_901), 9), [], "named once");
         assert_eq!(lessor.expire(at(2_900), 9), [(S, 0)], "and again if it was not applied");
         lessor.apply(at(2_901), &SessionEffect::Closed { session: S });

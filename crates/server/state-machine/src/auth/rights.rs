@@ -193,7 +193,9 @@ impl Rights {
                  one, or send a token"
             ),
         };
-        Err(refusal(Reason::Unauthenticated, message))
+        let refused = refusal(Reason::Unauthenticated, message);
+        let has_no_token = matches!(self.standing, Standing::Anonymous | Standing::Unbound(_));
+        Err(if has_no_token { refused.with("token", "absent") } else { refused })
     }
 
     /// Checks that the grants cover an access, whatever the mode is.

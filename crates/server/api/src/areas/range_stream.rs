@@ -1,0 +1,143 @@
+//! A range of any size as a stream: the pages of a range at one revision.
+//!
+//! Each page is read from a new view when the reader has taken an earlier one. So a slow reader
+//! holds no old state, and a compaction of its revision ends its stream.
+
+use std::sync::Arc;
+
+use prost::Message as _;
+
+use crate::{
+    call::Call,
+    node::{Api, answer, revision},
+    read::Read as _,
+    watch::Watch,
+};
+use quorate_proto::{
+    command::v1::Refusal,
+    kv::v1::{RangeRequest, RangeResponse},
+};
+use quorate_replica::streaming::{Queue, Updates, updates};
+use quorate_state_machine::{Keyspace, Require, Requires};
+
+/// Requests a range in parts; `limit` applies to all together, and `whole` is ignored. Only the last
+/// part has `revision`, `more` and `count`, which is that of the whole range.
+#[derive(Clone, Debug)]
+pub struct RangeStream(pub RangeRequest);
+
+impl Requires for RangeStream {
+    fn requires<'a>(&'a self, require: Require<'_, 'a>) {
+        self.0.requires(require);
+    }
+}
+
+impl Watch for RangeStream {
+    type Response = RangeResponse;
+
+    async fn open(self, api: &Arc<Api>, call: Call) -> Result<Updates<RangeResponse>, Refusal> {
+        let request = RangeRequest { whole: None, ..self.0 };
+        request.check(&call)?;
+        let newest = revision(&api.view(request.stale, &call).await?, Keyspace::User)?;
+        let (pages, reader) = (Pages::new(request, newest.value()), Arc::clone(api));
+        Ok(updates(api.scope(call), move |queue| send(reader, pages, queue)))
+    }
+}
+
+async fn send(api: Arc<Api>, mut pages: Pages, queue: Queue<RangeResponse>) -> Result<(), Refusal> {
+    while let Ok(slot) = queue.reserve_read().await {
+        let request = pages.next.clone();
+        let page = api.reads.run(api.node.view(), move |view| answer(view.range(&request))).await?;
+        let is_last = !page.more;
+        if let Some(part) = pages.add(page) {
+            queue.resize(slot, part.encoded_len()).send(part);
+        }
+        if is_last {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// The progress of a stream. After the limit, it only counts.
+#[derive(Debug)]
+struct Pages {
+    next: RangeRequest,
+    /// The keys that the caller wants; `None` is all.
+    limit: Option<u64>,
+    count: u64,
+    /// The store's revision when the stream began.
+    revision: u64,
+}
+
+impl Pages {
+    fn new(mut next: RangeRequest, revision: u64) -> Self {
+        if next.revision == 0 {
+            next.revision = revision;
+        }
+        let limit = (next.limit != 0 && !next.count_only).then_some(next.limit);
+        Self { next, limit, count: 0, revision }
+    }
+
+    /// Takes the response to `next`, and returns the part to send, if there is one.
+    fn add(&mut self, page: RangeResponse) -> Option<RangeResponse> {
+        self.count += page.count;
+        self.next.key = page.next_key;
+        if let Some(limit) = self.limit {
+            self.next.limit = limit.saturating_sub(self.count);
+            self.next.count_only = self.count >= limit;
+        }
+        let part = RangeResponse { kvs: page.kvs, ..RangeResponse::default() };
+        if page.more {
+            return (!part.kvs.is_empty()).then_some(part);
+        }
+        let more = self.limit.is_some_and(|limit| self.count > limit);
+        Some(RangeResponse { count: self.count, more, revision: self.revision, ..part })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_proto::kv::v1::KeyValue;
+
+    /// A page of at most three of the keys 1 to 10.
+    fn page(request: &RangeRequest) -> RangeResponse {
+        assert_eq!(request.revision, 7, "all pages have one revision");
+        let is_limited = request.limit != 0 && !request.count_only;
+        let wanted = if is_limited { request.limit.min(3) as u8 } else { 3 };
+        let keys = request.key[0]..(request.key[0] + wanted).min(11);
+        let kv = |key| KeyValue { key: vec![key].into(), ..KeyValue::default() };
+        RangeResponse {
+            kvs: keys.clone().filter(|_| !request.count_only).map(kv).collect(),
+            count: keys.len() as u64,
+            more: keys.end < 11,
+            revision: 99,
+            next_key: vec![keys.end].into(),
+        }
+    }
+
+    #[test]
+    fn the_parts_have_the_first_keys_and_the_last_part_counts_all() {
+        for (limit, count_only, keys, more) in [
+            (0, false, 10, false),
+            (4, false, 4, true),
+            (9, false, 9, true),
+            (10, false, 10, false),
+            (11, false, 10, false),
+            (4, true, 0, false),
+        ] {
+            let key = vec![1].into();
+            let request = RangeRequest { key, limit, count_only, ..RangeRequest::default() };
+            let (mut pages, mut sent) = (Pages::new(request, 7), Vec::new());
+            let last = loop {
+                let Some(part) = pages.add(page(&pages.next)) else { continue };
+                sent.extend(part.kvs.iter().map(|kv| kv.key[0]));
+                if part.revision != 0 {
+                    break part;
+                }
+            };
+            assert_eq!(sent, (1..=keys).collect::<Vec<u8>>(), "{limit}");
+            assert_eq!((last.count, last.more, last.revision), (10, more, 7), "{limit}");
+        }
+    }
+}

@@ -1,0 +1,183 @@
+//! Repeats a change under a request id, for protocols whose clients have no such ids.
+//!
+//! A change is *in doubt* once an attempt has ended with an unknown outcome. From then on it
+//! succeeds or its outcome stays unknown: that attempt may still be applied after any refusal.
+
+use std::sync::{
+    LazyLock,
+    atomic::{AtomicU64, Ordering},
+};
+
+use tokio::time::{Instant, sleep_until};
+use uuid::Uuid;
+
+use crate::{
+    call::Call,
+    change::{Change, response_to},
+    node::Api,
+};
+use quorate_proto::{
+    command::v1::{Reason, Refusal, command::Op, outcome},
+    refusal,
+    status::is_outcome_unknown,
+};
+use quorate_state_machine::only_reads;
+use quorate_types::Duration;
+
+/// The time for all attempts. It is that of etcd, whose clients rely on an answer by then.
+const PATIENCE: Duration = Duration::from_secs(7);
+
+/// The pause before a retry; doubled each time.
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+const PAUSE_MAX: Duration = Duration::from_millis(160);
+
+/// What follows a refused attempt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Next {
+    /// Another attempt with the same id.
+    Retry,
+    /// Another attempt with a later id: this node's clock is behind.
+    RetryWithNewId,
+    /// The change fails with this refusal.
+    Fail,
+    /// The change fails with `OUTCOME_UNKNOWN`.
+    Unknown,
+}
+
+/// `in_doubt` concerns the earlier attempts; `has_time` is whether another one fits.
+const fn decide(reason: Reason, in_doubt: bool, has_time: bool) -> Next {
+    match reason {
+        Reason::NotLeader | Reason::NoQuorum | Reason::OutcomeUnknown if has_time => Next::Retry,
+        // Only a doubt justifies more load.
+        Reason::Overloaded | Reason::RateLimited if in_doubt && has_time => Next::Retry,
+        Reason::RequestForgotten if !in_doubt && has_time => Next::RetryWithNewId,
+        _ if in_doubt && !is_outcome_unknown(reason) => Next::Unknown,
+        _ => Next::Fail,
+    }
+}
+
+impl Api {
+    /// Carries out a request for keys or sessions at most once, and retries it through a failover.
+    /// It replaces the request's id. Other requests get one attempt.
+    ///
+    /// # Errors
+    /// As [`Api::execute`]. A refusal is definite only if no attempt can take effect.
+    pub async fn change_retried<C: Change>(
+        &self,
+        request: C,
+        call: Call,
+    ) -> Result<C::Response, Refusal> {
+        response_to::<C>(self.execute_retried(request.into_command(), call).await?)
+    }
+
+    async fn execute_retried(
+        &self,
+        mut op: Op,
+        mut call: Call,
+    ) -> Result<outcome::Result, Refusal> {
+        if request_id(&mut op).is_none() {
+            return self.execute(op, call).await;
+        }
+        let limit = Instant::now() + PATIENCE;
+        let deadline = call.deadline.map_or(limit, |deadline| deadline.min(limit));
+        call.deadline = Some(deadline);
+        let mut id = draw_id(self.node.wall().as_millis());
+        let (mut in_doubt, mut pause) = (false, PAUSE_MIN);
+        loop {
+            // The clone shares keys and values.
+            let mut attempt = op.clone();
+            *request_id(&mut attempt).expect("it was checked above") = id.to_string();
+            let refused = match self.execute(attempt, call.clone()).await {
+                Ok(result) => return Ok(result),
+                Err(refused) => refused,
+            };
+            let resume = Instant::now() + pause;
+            match decide(refused.reason(), in_doubt, resume + PAUSE_MAX < deadline) {
+                Next::Retry => in_doubt |= is_outcome_unknown(refused.reason()),
+                Next::RetryWithNewId => id = draw_id(cluster_time_ms(&refused).saturating_add(1)),
+                Next::Fail => return Err(refused),
+                Next::Unknown => return Err(unknown(&refused)),
+            }
+            sleep_until(resume).await;
+            pause = (pause * 2).min(PAUSE_MAX);
+        }
+    }
+}
+
+/// The request id of a command that is retried.
+fn request_id(op: &mut Op) -> Option<&mut String> {
+    Some(match op {
+        Op::Put(request) => &mut request.request_id,
+        Op::DeleteRange(request) => &mut request.request_id,
+        Op::Txn(request) if !only_reads(request) => &mut request.request_id,
+        Op::Compact(request) => &mut request.request_id,
+        Op::OpenSession(request) => &mut request.request_id,
+        Op::CloseSession(request) => &mut request.request_id,
+        _ => return None,
+    })
+}
+
+/// A UUIDv7 (RFC 9562) of this time. A counter with a random start spares each write a system call.
+fn draw_id(time_ms: u64) -> Uuid {
+    static NEXT: LazyLock<AtomicU64> =
+        LazyLock::new(|| AtomicU64::new(Uuid::new_v4().as_u64_pair().1));
+    let number = NEXT.fetch_add(1, Ordering::Relaxed) & (u64::MAX >> 2);
+    Uuid::from_u64_pair((time_ms << 16) | 0x7000, (0b10 << 62) | number)
+}
+
+/// The time up to which the cluster may have forgotten requests, from `REQUEST_FORGOTTEN`.
+fn cluster_time_ms(refused: &Refusal) -> u64 {
+    refused.metadata.get("cluster_time_ms").and_then(|time| time.parse().ok()).unwrap_or(0)
+}
+
+fn unknown(last: &Refusal) -> Refusal {
+    let message = format!(
+        "an earlier attempt may have taken effect: read the state; the last one was refused: {}",
+        last.message
+    );
+    refusal(Reason::OutcomeUnknown, message)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        Next::{Fail, Retry, RetryWithNewId, Unknown},
+        *,
+    };
+
+    #[test]
+    fn a_failover_is_retried_while_there_is_time() {
+        // The columns: in time, in time and in doubt, late, late and in doubt.
+        let cases = [(false, true), (true, true), (false, false), (true, false)];
+        for (reason, expected) in [
+            (Reason::NoQuorum, [Retry, Retry, Fail, Unknown]),
+            (Reason::NotLeader, [Retry, Retry, Fail, Unknown]),
+            (Reason::OutcomeUnknown, [Retry, Retry, Fail, Fail]),
+            (Reason::DeadlineExceeded, [Fail, Fail, Fail, Fail]),
+            (Reason::Overloaded, [Fail, Retry, Fail, Unknown]),
+            (Reason::RequestForgotten, [RetryWithNewId, Unknown, Fail, Unknown]),
+            (Reason::SessionNotFound, [Fail, Unknown, Fail, Unknown]),
+        ] {
+            let decided = cases.map(|(in_doubt, has_time)| decide(reason, in_doubt, has_time));
+            assert_eq!(decided, expected, "{reason:?}");
+        }
+    }
+
+    #[test]
+    fn a_change_in_doubt_keeps_its_id_and_gets_no_definite_refusal() {
+        for reason in (0..200).filter_map(|number| Reason::try_from(number).ok()) {
+            for next in [true, false].map(|has_time| decide(reason, true, has_time)) {
+                assert_ne!(next, RetryWithNewId, "{reason:?}");
+                assert!(next != Fail || is_outcome_unknown(reason), "{reason:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn ids_differ_and_show_their_time() {
+        let [first, second] = [1_700_000_000_123; 2].map(draw_id);
+        assert_ne!(first, second);
+        assert_eq!(first.get_variant(), uuid::Variant::RFC4122);
+        assert_eq!(first.get_timestamp().unwrap().to_unix(), (1_700_000_000, 123_000_000));
+    }
+}

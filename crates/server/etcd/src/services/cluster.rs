@@ -1,0 +1,53 @@
+//! `etcdserverpb.Cluster`: the list of members. Only the `quorate` command changes them.
+
+use tonic::{Request, Response, Status};
+
+use crate::{
+    status::status,
+    translator::{Translator, parts},
+};
+use quorate_etcd_proto::etcdserverpb::{self as pb, cluster_server::Cluster};
+use quorate_proto::{
+    NODE_SERVICE,
+    cluster::v1::{ListMembersRequest, Member, MemberState},
+    discovery::v1::{Instance, ResolveRequest},
+};
+
+#[tonic::async_trait]
+impl Cluster for Translator {
+    async fn member_list(
+        &self,
+        request: Request<pb::MemberListRequest>,
+    ) -> Result<Response<pb::MemberListResponse>, Status> {
+        let (call, request) = parts(request);
+        let stale = !request.linearizable;
+        let list = ListMembersRequest { stale };
+        let list = self.api.read(list, call.clone()).await.map_err(status)?;
+        let nodes = ResolveRequest { service: NODE_SERVICE.into(), stale, ..Default::default() };
+        let nodes = self.api.read(nodes, call).await.map_err(status)?;
+        let members = list.members.iter().filter(|it| it.state() != MemberState::Removed);
+        let members = members.map(|it| member(it, &nodes.instances)).collect();
+        Ok(Response::new(pb::MemberListResponse { header: self.header(0), members }))
+    }
+}
+
+/// Whether a member has no vote.
+pub(super) fn is_learner(member: &Member) -> bool {
+    !matches!(member.state(), MemberState::Voter | MemberState::Leaving)
+}
+
+/// `nodes` are the instances of the nodes that run.
+fn member(member: &Member, nodes: &[Instance]) -> pb::Member {
+    let name = format!("node-{}", member.node_id);
+    let node = nodes.iter().find(|node| node.instance_id == name);
+    let url = node.and_then(|node| node.metadata.get("etcd_url"));
+    let peer = Some(&member.peer_address).filter(|address| !address.is_empty());
+    pb::Member {
+        id: member.node_id,
+        // In etcd, a member without a name has never started.
+        name: if member.incarnation.is_empty() { String::new() } else { name },
+        peer_ur_ls: peer.map(|address| format!("http://{address}")).into_iter().collect(),
+        client_ur_ls: url.cloned().into_iter().collect(),
+        is_learner: is_learner(member),
+    }
+}

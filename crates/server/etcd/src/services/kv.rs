@@ -1,0 +1,133 @@
+//! `etcdserverpb.KV`: ranges, writes, transactions and compaction.
+
+use futures_util::{StreamExt as _, stream::BoxStream};
+use prost::Message;
+use tonic::{Request, Response, Status};
+
+use crate::{
+    convert::{self, unsigned},
+    status::{TOO_LARGE, status},
+    translator::{Translator, parts},
+};
+use quorate_api::{RangeStream, Refusal};
+use quorate_etcd_proto::etcdserverpb::{self as pb, kv_server::Kv, request_op};
+use quorate_proto::{
+    command::v1::Reason,
+    kv::v1::{CompactRequest, WholeRange},
+};
+
+/// etcd limits the log entry of a write to 1.5 MiB. 17 bytes of that surround the request.
+const WRITE_BYTES_MAX: usize = (3 << 19) - 17;
+
+#[tonic::async_trait]
+impl Kv for Translator {
+    async fn range(
+        &self,
+        request: Request<pb::RangeRequest>,
+    ) -> Result<Response<pb::RangeResponse>, Status> {
+        let (call, request) = parts(request);
+        let request = convert::range(request)?;
+        let read = if request.whole.is_some() {
+            // Boxed, so that the future of a read of one key stays small.
+            Box::pin(self.api.range_whole(request, call)).await
+        } else {
+            self.api.read(request, call).await
+        };
+        Ok(Response::new(convert::range_response(read.map_err(refused)?, |at| self.header(at))))
+    }
+
+    type RangeStreamStream = BoxStream<'static, Result<pb::RangeStreamResponse, Status>>;
+
+    async fn range_stream(
+        &self,
+        request: Request<pb::RangeRequest>,
+    ) -> Result<Response<Self::RangeStreamStream>, Status> {
+        let (call, request) = parts(request);
+        let mut request = convert::range(request)?;
+        let whole = request.whole.take().unwrap_or_default();
+        if whole.descending || whole.sort_by != 0 {
+            return Err(Status::unimplemented("RangeStream does not support custom sort orders"));
+        }
+        if whole != WholeRange::default() {
+            return Err(Status::unimplemented("RangeStream does not support revision filters"));
+        }
+        let pages = self.api.watch(RangeStream(request), call).await.map_err(refused)?;
+        let translator = self.clone();
+        let responses = pages.map(move |page| {
+            // Only the last part has a revision.
+            let header = |revision: u64| translator.header(revision).filter(|_| revision != 0);
+            let range_response = Some(convert::range_response(page.map_err(status)?, header));
+            Ok::<_, Status>(pb::RangeStreamResponse { range_response })
+        });
+        Ok(Response::new(responses.boxed()))
+    }
+
+    async fn put(
+        &self,
+        request: Request<pb::PutRequest>,
+    ) -> Result<Response<pb::PutResponse>, Status> {
+        let (call, request) = parts(request);
+        let size = check_size(&request);
+        let request = convert::put(request)?;
+        size?;
+        let done = self.api.change_retried(request, call).await.map_err(refused)?;
+        Ok(Response::new(convert::put_response(done, |at| self.header(at))))
+    }
+
+    async fn delete_range(
+        &self,
+        request: Request<pb::DeleteRangeRequest>,
+    ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
+        let (call, request) = parts(request);
+        let request = convert::deletion(request)?;
+        let done = self.api.change_retried(request, call).await.map_err(refused)?;
+        Ok(Response::new(convert::deletion_response(done, |at| self.header(at))))
+    }
+
+    async fn txn(
+        &self,
+        request: Request<pb::TxnRequest>,
+    ) -> Result<Response<pb::TxnResponse>, Status> {
+        let (call, request) = parts(request);
+        let size = if only_reads(&request) { Ok(()) } else { check_size(&request) };
+        let request = convert::txn(request)?;
+        size?;
+        let done = self.api.change_retried(request, call).await.map_err(refused)?;
+        Ok(Response::new(convert::txn_response(done, |at| self.header(at))))
+    }
+
+    async fn compact(
+        &self,
+        request: Request<pb::CompactionRequest>,
+    ) -> Result<Response<pb::CompactionResponse>, Status> {
+        let (call, request) = parts(request);
+        let request = CompactRequest { revision: unsigned(request.revision), ..Default::default() };
+        let done = self.api.change_retried(request, call).await.map_err(status)?;
+        Ok(Response::new(pb::CompactionResponse { header: self.header(done.revision) }))
+    }
+}
+
+/// etcd checks the size of a write after its fields.
+fn check_size(request: &impl Message) -> Result<(), Status> {
+    let bytes = request.encoded_len();
+    if bytes <= WRITE_BYTES_MAX {
+        return Ok(());
+    }
+    Err(TOO_LARGE
+        .because(&format!("the request has {bytes} bytes; the limit is {WRITE_BYTES_MAX}")))
+}
+
+/// Whether etcd answers a transaction without a log entry.
+fn only_reads(request: &pb::TxnRequest) -> bool {
+    let mut operations = request.success.iter().chain(&request.failure);
+    operations.all(|op| matches!(op.request, Some(request_op::Request::RequestRange(_))))
+}
+
+/// If a converted request is invalid and breaks no rule of etcd, it exceeds a limit of ours, such as
+/// that of keys.
+fn refused(refusal: Refusal) -> Status {
+    if refusal.reason() == Reason::InvalidArgument && !refusal.metadata.contains_key("rule") {
+        return TOO_LARGE.because(&refusal.message);
+    }
+    status(refusal)
+}

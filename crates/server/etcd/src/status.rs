@@ -1,0 +1,178 @@
+//! Converts refusals to etcd's errors. Its clients compare the texts, so they must stay exactly so.
+//!
+//! etcd's Go client repeats even a write after DEADLINE_EXCEEDED, after CANCELLED, and after the
+//! errors about tokens. So no refusal gets those two codes, and an unknown outcome is "request timed
+//! out", as in etcd. After UNAVAILABLE it repeats reads and calls for leases, and reopens streams.
+
+use tonic::{Code, Status, metadata::AsciiMetadataValue};
+
+use quorate_api::Refusal;
+use quorate_proto::{command::v1::Reason, status::code};
+
+/// The trailer with our own sentence about an error.
+const MESSAGE_KEY: &str = "quorate-message";
+
+/// The most characters of such a sentence; it is sent in a header.
+const MESSAGE_CHARS_MAX: usize = 1024;
+
+/// One of etcd's errors.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Known(Code, &'static str);
+
+macro_rules! known {
+    ($($name:ident $code:ident $text:literal,)*) => {
+        $(pub(crate) const $name: Known = Known(Code::$code, concat!("etcdserver: ", $text));)*
+    };
+}
+
+known! {
+    AUTH_FAILED InvalidArgument "authentication failed, invalid user ID or password",
+    AUTH_NOT_ENABLED FailedPrecondition "authentication is not enabled",
+    BAD_TRANSFEREE FailedPrecondition "bad leader transferee",
+    COMPACTED OutOfRange "mvcc: required revision has been compacted",
+    DUPLICATE_KEY InvalidArgument "duplicate key given in txn request",
+    EMPTY_KEY InvalidArgument "key is not provided",
+    FUTURE_REVISION OutOfRange "mvcc: required revision is a future revision",
+    INVALID_SORT InvalidArgument "invalid sort option",
+    INVALID_TOKEN Unauthenticated "invalid auth token",
+    KEY_NOT_FOUND InvalidArgument "key not found",
+    LEASE_EXISTS FailedPrecondition "lease already exists",
+    LEASE_NOT_FOUND NotFound "requested lease not found",
+    LEASE_PROVIDED InvalidArgument "lease is provided",
+    NOT_CAPABLE FailedPrecondition "not capable",
+    NO_LEADER Unavailable "no leader",
+    NO_SPACE ResourceExhausted "mvcc: database space exceeded",
+    NO_USER InvalidArgument "user name is empty",
+    PERMISSION_DENIED PermissionDenied "permission denied",
+    TIMEOUT Unavailable "request timed out",
+    TOO_LARGE InvalidArgument "request is too large",
+    TOO_MANY_OPERATIONS InvalidArgument "too many operations in txn request",
+    TOO_MANY_REQUESTS ResourceExhausted "too many requests",
+    TRANSFER_TIMEOUT Unknown "request timed out, leader transfer took too long",
+    TTL_TOO_LARGE OutOfRange "too large lease TTL",
+    VALUE_PROVIDED InvalidArgument "value is provided",
+}
+
+/// The Go client takes this for a call that was never sent, and repeats it at its next endpoint,
+/// even if it is a write. So a node can restart without failing writes.
+const NOT_SENT: Known = Known(Code::Unavailable, "there is no connection available");
+
+impl Known {
+    /// The text that clients compare.
+    pub(crate) const fn text(self) -> &'static str {
+        self.1
+    }
+
+    /// The error with a sentence of ours in its trailer.
+    pub(crate) fn because(self, sentence: &str) -> Status {
+        let printable = |letter| if matches!(letter, ' '..='~') { letter } else { '?' };
+        let sentence: String = sentence.chars().take(MESSAGE_CHARS_MAX).map(printable).collect();
+        let value = AsciiMetadataValue::try_from(sentence.trim()).expect("it is printable ASCII");
+        let mut status = Status::from(self);
+        status.metadata_mut().insert(MESSAGE_KEY, value);
+        status
+    }
+}
+
+impl From<Known> for Status {
+    fn from(Known(code, text): Known) -> Self {
+        Self::new(code, text)
+    }
+}
+
+/// Converts a refusal. If etcd has no such error, it keeps its code and its sentence.
+pub(crate) fn status(refusal: Refusal) -> Status {
+    let fact = |name: &str| refusal.metadata.get(name).map(String::as_str);
+    let known = match refusal.reason() {
+        Reason::InvalidArgument if fact("rule") == Some("duplicate_key") => DUPLICATE_KEY,
+        Reason::InvalidArgument if fact("rule") == Some("too_many_operations") => {
+            TOO_MANY_OPERATIONS
+        }
+        Reason::TooLarge => TOO_LARGE,
+        Reason::Compacted => COMPACTED,
+        Reason::FutureRevision => FUTURE_REVISION,
+        Reason::KeyNotFound => KEY_NOT_FOUND,
+        Reason::SessionNotFound => LEASE_NOT_FOUND,
+        Reason::LeaseExists => LEASE_EXISTS,
+        Reason::NotLeader | Reason::NoQuorum => NO_LEADER,
+        Reason::Draining => NOT_SENT,
+        Reason::Overloaded | Reason::RateLimited => TOO_MANY_REQUESTS,
+        Reason::NoSpace | Reason::QuotaExceeded => NO_SPACE,
+        Reason::Unauthenticated if fact("token") == Some("absent") => NO_USER,
+        Reason::Unauthenticated => INVALID_TOKEN,
+        Reason::PermissionDenied => PERMISSION_DENIED,
+        Reason::AuthNotInitialized => AUTH_NOT_ENABLED,
+        Reason::NotAVoter => BAD_TRANSFEREE,
+        Reason::TransferAborted => TRANSFER_TIMEOUT,
+        Reason::FeatureLevelTooLow => NOT_CAPABLE,
+        // After each of these, the request may have had an effect.
+        Reason::OutcomeUnknown
+        | Reason::DeadlineExceeded
+        | Reason::Unspecified
+        | Reason::ResultNotKept
+        | Reason::GrantEnded
+        | Reason::WaitCancelled => TIMEOUT,
+        reason => {
+            let sentence: String = refusal.message.chars().take(MESSAGE_CHARS_MAX).collect();
+            return Status::new(code(reason), sentence);
+        }
+    };
+    known.because(&refusal.message)
+}
+
+/// The error for the path of one of etcd's RPCs that `proto/etcd` does not declare. It names the
+/// command to use. No client retries UNIMPLEMENTED.
+pub(crate) fn unsupported(path: &str) -> Option<Status> {
+    let method = path.strip_prefix("/etcdserverpb.")?;
+    let advice = match method.split_once('/')? {
+        ("Auth", "AuthEnable") => "run `quorate auth init`, then `quorate auth mode enforce`",
+        ("Auth", "AuthDisable") => "run `quorate auth mode off`",
+        ("Auth", "UserChangePassword") => "passwords are tokens, so run `quorate token create`",
+        ("Auth", name) if name.starts_with("User") => "manage users with `quorate user`",
+        ("Auth", name) if name.starts_with("Role") => "manage roles with `quorate role`",
+        ("Cluster", "MemberAdd") => "run `quorate cluster add`",
+        ("Cluster", "MemberRemove") => "run `quorate cluster remove`",
+        ("Cluster", "MemberPromote") => "run `quorate cluster promote`",
+        ("Cluster", "MemberUpdate") => "run `quorate cluster replace`",
+        ("Maintenance", "Snapshot") => "take backups with `quorate cluster snapshot`",
+        ("Maintenance", "Downgrade") => "start nodes with `--feature-level-max` before an upgrade",
+        _ => return None,
+    };
+    Some(Status::unimplemented(format!("this is Quorate, which has no such call: {advice}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_proto::{refusal, status::is_outcome_unknown};
+
+    #[test]
+    fn the_go_client_repeats_no_write_that_may_have_taken_effect() {
+        for reason in (0..200).filter_map(|number| Reason::try_from(number).ok()) {
+            let status = status(refusal(reason, "a sentence"));
+            let is_of_context = matches!(status.code(), Code::DeadlineExceeded | Code::Cancelled);
+            assert!(!is_of_context, "{reason:?}");
+            if is_outcome_unknown(reason) || reason == Reason::ResultNotKept {
+                let is_failure = status.code() == Code::Internal;
+                assert!(is_failure || status.message() == TIMEOUT.text(), "{reason:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn our_sentence_is_in_the_trailer_and_not_in_the_text() {
+        let status = status(refusal(Reason::TooLarge, format!("key \"ä\n\"{}", "x".repeat(5_000))));
+        assert_eq!(status.message(), "etcdserver: request is too large");
+        let sentence = status.metadata().get(MESSAGE_KEY).unwrap().to_str().unwrap();
+        assert!(sentence.starts_with("key \"??\"x") && sentence.len() == MESSAGE_CHARS_MAX);
+        assert!(status.details().is_empty(), "Go compares the details too");
+    }
+
+    #[test]
+    fn a_refused_call_names_the_command_to_use() {
+        let refused = unsupported("/etcdserverpb.Auth/RoleGrantPermission").unwrap();
+        assert_eq!(refused.code(), Code::Unimplemented);
+        assert!(refused.message().contains("`quorate role`"));
+        assert!(unsupported("/etcdserverpb.Auth/Authenticate").is_none());
+    }
+}
