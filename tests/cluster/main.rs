@@ -8,6 +8,7 @@ mod browser;
 mod commands;
 mod disk;
 mod failures;
+mod import;
 mod leader_hint;
 mod live;
 mod load;

@@ -182,7 +182,7 @@ async fn of_size() {
     let (_cluster, mut node) = any_node().await;
     let before = node.footprint().await;
     let value = |bytes: usize| PutRequest { value: vec![7; bytes].into(), ..put("large", "") };
-    too_large("a value over 1 MiB", node.kv.put(value((1 << 20) + 1)).await);
+    too_large("a value over 1.5 MiB", node.kv.put(value((3 << 19) + 1)).await);
     too_large("a request over 4 MiB", node.kv.put(value(5 << 20)).await);
     too_large("a request that is not even decoded", node.kv.put(value(9 << 20)).await);
     let data = vec![7; 1 << 20];
@@ -193,7 +193,7 @@ async fn of_size() {
     let request = AppendRequest { stream: "s".to_owned(), events, ..Default::default() };
     too_large("more than 1,000 events", node.event.append(request).await);
     assert_eq!(node.footprint().await, before, "refusals changed something");
-    node.kv.put(value(1 << 20)).await.expect("the largest value fits");
+    node.kv.put(value(3 << 19)).await.expect("the largest value fits");
     let found = node.kv.range(RangeRequest { key: "large".into(), ..Default::default() }).await;
-    assert_eq!(found.expect("read").into_inner().kvs[0].value.len(), 1 << 20);
+    assert_eq!(found.expect("read").into_inner().kvs[0].value.len(), 3 << 19);
 }
