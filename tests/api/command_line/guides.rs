@@ -46,6 +46,7 @@ const NOT_TYPED: &[(&str, &str)] = &[
         "starts its own nodes; tests/cluster/operations/runbook.rs types it",
     ),
     ("docs/guides/auth.md", "starts its own cluster; `permissions.rs` types it"),
+    ("docs/guides/etcd.md", "needs etcd, Kubernetes and Patroni"),
     ("docs/guides/python.md", "installs packages"),
     ("docs/operations/security.md", "needs a cluster with TLS"),
     ("docs/operations/permissions.md", "would lock the other pages out"),
