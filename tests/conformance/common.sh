@@ -57,6 +57,12 @@ edit() {
     ! cmp -s "$1" "$1.before" || { echo "$2 changes nothing in $1; adapt it to the suite's new version" >&2 && return 1; }
 }
 
+# Builds the etcd of go.mod, unless it is up to date. It is not on PATH, where `etcd` is Debian's.
+install_etcd() {
+    export ETCD_PROGRAM=$TOOLS/etcd-$ETCD_VERSION
+    go build -o "$ETCD_PROGRAM" go.etcd.io/etcd/server/v3
+}
+
 # Changes to a writable copy of a Go module, which also has our package `cluster`. Usage: copy_module MODULE@VERSION
 copy_module() {
     local module
