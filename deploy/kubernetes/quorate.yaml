@@ -74,6 +74,8 @@ spec:
             - --listen=0.0.0.0:7401
             - --peer-listen=0.0.0.0:7411
             - --admin-listen=0.0.0.0:7421
+            # For etcd's clients (docs/guides/etcd.md); also enable the port of the service quorate.
+            # - --etcd-listen=0.0.0.0:7431
             # For the admin port, which has no TLS. The other two have certificates.
             - --insecure-listen
             - --tls-cert=/etc/quorate/tls/server.pem
@@ -155,6 +157,7 @@ spec:
     app.kubernetes.io/name: quorate
   ports:
     - { name: client, port: 7401 }
+    # - { name: etcd, port: 7431 }
 ---
 # Evictions leave a quorum.
 apiVersion: policy/v1

@@ -35,7 +35,7 @@ pub struct UpArgs {
     /// Enforce permissions, and save an administrator's token as DIR/admin.token
     #[arg(long)]
     auth: bool,
-    /// Answer DNS queries for the registered services, on PORT+31 and up
+    /// Answer DNS queries for the registered services, on PORT+51 and up
     #[arg(long)]
     dns: bool,
     /// Allow faults, from the web page and from `quorate lab`
@@ -51,9 +51,9 @@ pub(crate) struct Shape {
     /// Number of nodes of a new cluster [default: 3]
     #[arg(long, env = "QUORATE_NODES", value_parser = clap::value_parser!(u8).range(1..=9))]
     nodes: Option<u8>,
-    /// Port of the web page; clients use PORT+1 and up, peers PORT+11 and up, admin HTTP PORT+21 and up
+    /// Port of the web page; clients use PORT+1 and up, peers PORT+11, admin HTTP PORT+21, etcd's API PORT+31
     #[arg(long, env = "QUORATE_BASE_PORT", default_value_t = 7400, value_name = "PORT")]
-    #[arg(value_parser = clap::value_parser!(u16).range(1..=65_506))]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..=65_496))]
     base_port: u16,
 }
 

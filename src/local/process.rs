@@ -21,12 +21,14 @@ use quorate_types::Duration;
 /// Variables with settings of a single node. They are removed from the child's environment,
 /// because flags set these values, and the user may have set the variables for a node of another
 /// cluster.
-const OF_ONE_NODE: [&str; 23] = [
+const OF_ONE_NODE: [&str; 25] = [
     "QUORATE_ID",
     "QUORATE_DATA_DIR",
     "QUORATE_LISTEN",
     "QUORATE_PEER_LISTEN",
     "QUORATE_ADMIN_LISTEN",
+    "QUORATE_ETCD_LISTEN",
+    "QUORATE_ETCD_ADVERTISE",
     "QUORATE_DNS_LISTEN",
     "QUORATE_ADVERTISE",
     "QUORATE_PEER_ADVERTISE",
@@ -94,8 +96,11 @@ impl NodeSpec {
                 args.extend([flag.into(), list.join(",").into()]);
             }
         }
-        if let Some(dns) = self.addresses.dns {
-            args.extend(["--dns-listen".into(), dns.to_string().into()]);
+        let Addresses { etcd, dns, .. } = self.addresses;
+        for (flag, address) in [("--etcd-listen", etcd), ("--dns-listen", dns)] {
+            if let Some(address) = address {
+                args.extend([flag.into(), address.to_string().into()]);
+            }
         }
         if self.bootstrap {
             args.push("--bootstrap".into());
@@ -239,6 +244,7 @@ mod tests {
                 client: local(7402),
                 peer: local(7412),
                 admin: local(7422),
+                etcd: None,
                 dns: None,
             },
             members: vec![(1, local(7411)), (2, local(7412))],

@@ -19,7 +19,7 @@ static CLUSTERS: AtomicU32 = AtomicU32::new(0);
 const STRIDE: u32 = 251;
 
 /// The port offset of a moved node: beyond the ports of all nodes' listeners.
-const MOVE: u16 = 30;
+const MOVE: u16 = 40;
 
 /// The maximum number of addresses to try.
 const ATTEMPTS: u32 = 64;
@@ -41,9 +41,8 @@ pub(crate) fn reserve(nodes: u8) -> Vec<Addresses> {
 /// Another free address of the same host, for clients of a node that moves. Skips the addresses
 /// that [`reserve`] returned for the cluster's other nodes, in use or not.
 pub(crate) fn elsewhere(client: SocketAddr, taken: &[Addresses]) -> SocketAddr {
-    let known = |address: SocketAddr| {
-        taken.iter().any(|node| [node.client, node.peer, node.admin].contains(&address))
-    };
+    let known =
+        |address: SocketAddr| taken.iter().flat_map(listeners).any(|taken| taken == address);
     let steps = (1..=ATTEMPTS).map(|step| u16::try_from(step).expect("few") * MOVE);
     steps
         .map(|step| SocketAddr::new(client.ip(), client.port().wrapping_add(step).max(1_024)))
@@ -60,11 +59,15 @@ fn own_address(process: u32, cluster: u32) -> Ipv4Addr {
 
 fn at(ip: IpAddr, id: u16) -> Addresses {
     let at = |base| SocketAddr::new(ip, base + id);
-    Addresses { client: at(7400), peer: at(7410), admin: at(7420), dns: None }
+    Addresses { client: at(7400), peer: at(7410), admin: at(7420), etcd: Some(at(7430)), dns: None }
+}
+
+fn listeners(node: &Addresses) -> impl Iterator<Item = SocketAddr> + use<> {
+    [node.client, node.peer, node.admin].into_iter().chain(node.etcd)
 }
 
 fn are_free(addresses: &Addresses) -> io::Result<()> {
-    for address in [addresses.client, addresses.peer, addresses.admin] {
+    for address in listeners(addresses) {
         TcpListener::bind(address)?;
     }
     Ok(())
@@ -80,7 +83,13 @@ fn drawn(nodes: u8) -> Vec<Addresses> {
         address
     };
     (1..=nodes)
-        .map(|_| Addresses { client: draw(), peer: draw(), admin: draw(), dns: None })
+        .map(|_| Addresses {
+            client: draw(),
+            peer: draw(),
+            admin: draw(),
+            etcd: Some(draw()),
+            dns: None,
+        })
         .collect()
 }
 
@@ -104,10 +113,10 @@ mod tests {
     fn drawn_addresses_all_differ() {
         let addresses = drawn(3);
         let mut ports: Vec<u16> =
-            addresses.iter().flat_map(|a| [a.client, a.peer, a.admin].map(|a| a.port())).collect();
+            addresses.iter().flat_map(listeners).map(|it| it.port()).collect();
         ports.sort_unstable();
         ports.dedup();
-        assert_eq!(ports.len(), 9);
+        assert_eq!(ports.len(), 12);
     }
 
     #[test]

@@ -17,6 +17,7 @@ pub struct ClusterBuilder {
     pub(super) tls: bool,
     pub(super) auth: bool,
     pub(super) lab: bool,
+    pub(super) etcd: bool,
 }
 
 impl ClusterBuilder {
@@ -29,6 +30,7 @@ impl ClusterBuilder {
             tls: false,
             auth: false,
             lab: false,
+            etcd: false,
         }
     }
 
@@ -75,6 +77,13 @@ impl ClusterBuilder {
     #[must_use]
     pub const fn lab(mut self) -> Self {
         self.lab = true;
+        self
+    }
+
+    /// Serves etcd's API at [`Cluster::etcd_address`].
+    #[must_use]
+    pub const fn etcd(mut self) -> Self {
+        self.etcd = true;
         self
     }
 

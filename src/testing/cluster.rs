@@ -113,7 +113,8 @@ impl Cluster {
         let tls = builder.tls.then(|| Certificates::in_dir(&dir, builder.nodes, &[&host]));
         let tls = tls.transpose().expect("the cluster's directory can be written");
         let members: Vec<_> = (1..).zip(&reserved).map(|(id, a)| (id, a.peer)).collect();
-        let nodes = (1..).zip(reserved).map(|(id, addresses)| {
+        let nodes = (1..).zip(reserved).map(|(id, mut addresses)| {
+            addresses.etcd = addresses.etcd.filter(|_| builder.etcd);
             let dir = dir.join(format!("node-{id}"));
             let (members, flags) = (members.clone(), flags.clone());
             let restore = builder.restore.clone();
@@ -175,6 +176,15 @@ impl Cluster {
     #[must_use]
     pub fn admin_address(&self, id: u64) -> SocketAddr {
         self.member(id).spec.addresses.admin
+    }
+
+    /// The address of a node's etcd API.
+    ///
+    /// # Panics
+    /// If the cluster was not built with [`ClusterBuilder::etcd`].
+    #[must_use]
+    pub fn etcd_address(&self, id: u64) -> SocketAddr {
+        self.member(id).spec.addresses.etcd.expect("the cluster was built without etcd's API")
     }
 
     /// A node's data directory.
@@ -514,7 +524,8 @@ fn in_process_config(spec: &NodeSpec, settings: &Settings) -> Config {
         spec.members.iter().map(|(id, address)| format!("{id}={address}")).collect();
     let own = |file: fn(&NodeFiles) -> &PathBuf| spec.tls.as_ref().map(file).cloned();
     let (cert, key) = (own(|files| &files.cert), own(|files| &files.key));
-    let tls = Settings {
+    let given = Settings {
+        etcd_listen: spec.addresses.etcd.map(|address| address.to_string()),
         tls_cert: cert.clone(),
         tls_key: key.clone(),
         peer_tls_cert: cert,
@@ -532,7 +543,7 @@ fn in_process_config(spec: &NodeSpec, settings: &Settings) -> Config {
         restore: spec.restore.clone().filter(|_| spec.bootstrap).unwrap_or_default(),
         initial_cluster: members.join(","),
         join: spec.join.join(","),
-        ..tls.over(settings.clone()).over_defaults()
+        ..given.over(settings.clone()).over_defaults()
     }
 }
 

@@ -10,6 +10,7 @@ mod config;
 mod discovery;
 mod dns;
 mod errors;
+mod etcd_gateway;
 mod filters;
 mod groups;
 mod grpcurl;

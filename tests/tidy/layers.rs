@@ -8,8 +8,10 @@ use super::{Source, code_of, words};
 const BANNED: &[(&str, &[&str])] = &[
     ("crates/server/api/", TRANSPORTS),
     ("crates/server/replica/", TRANSPORTS),
-    ("crates/server/grpc/", &["quorate_replica", "quorate_raft", "quorate_storage"]),
+    ("crates/server/grpc/", BELOW_THE_API),
+    ("crates/server/etcd/", BELOW_THE_API),
 ];
+const BELOW_THE_API: &[&str] = &["quorate_replica", "quorate_raft", "quorate_storage"];
 const TRANSPORTS: &[&str] = &["tonic", "http", "http_body", "hyper", "h2", "axum"];
 
 /// The request layer, which must not pass on the replica's handle.

@@ -27,19 +27,20 @@ pub use supervise::run;
 /// The maximum number of nodes: with more, the port ranges would overlap.
 const NODES_MAX: u8 = 9;
 
-/// The offsets of the ports for clients, peers, admin HTTP and DNS from the base port; the node's
-/// id is added.
+/// The offsets of the ports for clients, peers, admin HTTP, etcd's API and DNS from the base port;
+/// the node's id is added.
 const CLIENT_OFFSET: u16 = 0;
 const PEER_OFFSET: u16 = 10;
 const ADMIN_OFFSET: u16 = 20;
-const DNS_OFFSET: u16 = 30;
+const ETCD_OFFSET: u16 = 30;
+const DNS_OFFSET: u16 = 50;
 
 /// The options of `up`.
 #[derive(Clone, Debug)]
 pub struct UpOptions {
     /// The number of founding nodes; 1 to 9.
     pub nodes: u8,
-    /// The page's port. Clients use this + 1 and up, peers + 11 and up, admin HTTP + 21 and up.
+    /// The page's port. Clients use this + 1 and up, peers + 11, admin HTTP + 21, etcd's API + 31.
     pub base_port: u16,
     /// The directory for all data; ignored if `ephemeral`.
     pub data_dir: PathBuf,
@@ -51,7 +52,7 @@ pub struct UpOptions {
     pub tls: bool,
     /// Generates an administrator's token and enforces grants; implied if the directory has one.
     pub auth: bool,
-    /// Answers DNS queries on the base port + 31 and up.
+    /// Answers DNS queries on the base port + 51 and up.
     pub dns: bool,
     /// Allows faults, from the web page and from `quorate lab`.
     pub lab: Option<LabOptions>,
@@ -79,7 +80,7 @@ impl UpOptions {
             let what = format!("--nodes {} is not between 1 and {NODES_MAX}", self.nodes);
             return Err(Error::new(what, "3 nodes tolerate the loss of 1, 5 nodes the loss of 2"));
         }
-        let offset = if self.dns { DNS_OFFSET } else { ADMIN_OFFSET };
+        let offset = if self.dns { DNS_OFFSET } else { ETCD_OFFSET };
         let most = u16::MAX - offset - u16::from(NODES_MAX);
         if self.base_port == 0 || self.base_port > most {
             let what = format!("--base-port {} is not between 1 and {most}", self.base_port);
@@ -113,6 +114,7 @@ impl UpOptions {
                 client: local(CLIENT_OFFSET, id),
                 peer: local(PEER_OFFSET, id),
                 admin: local(ADMIN_OFFSET, id),
+                etcd: Some(local(ETCD_OFFSET, id)),
                 dns: self.dns.then(|| local(DNS_OFFSET, id)),
             },
             members: members.clone(),
@@ -158,10 +160,10 @@ mod tests {
         let specs = options().specs("d".as_ref(), true, None);
         let ports = |spec: &NodeSpec| {
             let a = spec.addresses;
-            (a.client.port(), a.peer.port(), a.admin.port())
+            (a.client.port(), a.peer.port(), a.admin.port(), a.etcd.unwrap().port())
         };
-        assert_eq!(ports(&specs[0]), (7401, 7411, 7421));
-        assert_eq!(ports(&specs[2]), (7403, 7413, 7423));
+        assert_eq!(ports(&specs[0]), (7401, 7411, 7421, 7431));
+        assert_eq!(ports(&specs[2]), (7403, 7413, 7423, 7433));
         assert_eq!(specs[1].dir, PathBuf::from("d/node-2"));
     }
 

@@ -78,12 +78,13 @@ pub(super) fn welcome(
 }
 
 fn table(specs: &[NodeSpec], leader: u64) -> String {
-    let row = |cells: [&str; 5]| {
-        let [node, clients, peers, admin, role] = cells;
-        let line = format!("{node:<5} {clients:<16} {peers:<16} {admin:<23} {role}");
+    let row = |cells: [&str; 6]| {
+        let [node, clients, peers, admin, etcd, role] = cells;
+        let line = format!("{node:<5} {clients:<16} {peers:<16} {admin:<23} {etcd:<16} {role}");
         line.trim_end().to_owned() + "\n"
     };
-    let mut text = row(["NODE", "CLIENTS (gRPC)", "PEERS (gRPC)", "ADMIN (HTTP)", "ROLE"]);
+    let mut text =
+        row(["NODE", "CLIENTS (gRPC)", "PEERS (gRPC)", "ADMIN (HTTP)", "ETCD API", "ROLE"]);
     for spec in specs {
         let a = spec.addresses;
         text += &row([
@@ -91,13 +92,15 @@ fn table(specs: &[NodeSpec], leader: u64) -> String {
             &a.client.to_string(),
             &a.peer.to_string(),
             &format!("http://{}", a.admin),
+            &a.etcd.map_or_else(|| "-".to_owned(), |etcd| etcd.to_string()),
             if spec.id == leader { "leader" } else { "follower" },
         ]);
     }
     text
 }
 
-/// Three commands, one for grpcurl, one for dig if DNS is on, and those that create a user.
+/// Three commands, one for grpcurl and etcdctl each, one for dig if DNS is on, and those that
+/// create a user.
 fn commands(specs: &[NodeSpec], hints: Hints<'_>) -> String {
     let ca = hints.ca.map(|ca| shell_word(&ca.to_string_lossy()));
     let token = hints.token.map(|file| shell_word(&file.to_string_lossy()));
@@ -107,6 +110,7 @@ fn commands(specs: &[NodeSpec], hints: Hints<'_>) -> String {
         program += &ca.as_ref().map(|ca| format!(" --tls-ca {ca}")).unwrap_or_default();
         program += &token.as_ref().map(|file| format!(" --token-file {file}")).unwrap_or_default();
     }
+    let etcdctl = etcdctl(specs, ca.as_deref(), token.as_deref());
     let grpcurl = ca.map_or_else(|| "-plaintext".to_owned(), |ca| format!("-cacert {ca}"));
     let (grpcurl, users) = match token {
         // A header on the command line would show in the list of processes.
@@ -132,8 +136,21 @@ fn commands(specs: &[NodeSpec], hints: Hints<'_>) -> String {
            {program} kv put greeting hello\n  \
            {program} lock acquire demo --ttl 5s -- sleep 1\n  \
            {grpcurl} -d '{{\"name\":\"demo\",\"ttl\":\"5s\"}}' {client} \
-         quorate.lock.v1.LockService/Acquire\n{dig}{users}"
+         quorate.lock.v1.LockService/Acquire\n{etcdctl}{dig}{users}"
     )
+}
+
+/// A command for etcdctl, with the quoted paths of the CA and the token; empty if no node serves it.
+fn etcdctl(specs: &[NodeSpec], ca: Option<&str>, token: Option<&str>) -> String {
+    let scheme = if ca.is_some() { "https://" } else { "" };
+    let addresses = specs.iter().filter_map(|spec| spec.addresses.etcd);
+    let endpoints = Vec::from_iter(addresses.map(|address| format!("{scheme}{address}"))).join(",");
+    if endpoints.is_empty() {
+        return String::new();
+    }
+    let ca = ca.map(|ca| format!(" --cacert {ca}")).unwrap_or_default();
+    let user = token.map(|file| format!("ETCDCTL_USER=admin:$(cat {file}) ")).unwrap_or_default();
+    format!("  {user}etcdctl --endpoints {endpoints}{ca} get greeting\n")
 }
 
 #[cfg(test)]
@@ -166,7 +183,7 @@ mod tests {
         assert_eq!(lines.len(), 4);
         assert_eq!(
             lines[2],
-            "2     127.0.0.1:7402   127.0.0.1:7412   http://127.0.0.1:7422   leader"
+            "2     127.0.0.1:7402   127.0.0.1:7412   http://127.0.0.1:7422   127.0.0.1:7432   leader"
         );
         assert!(lines[1].ends_with("follower"));
     }
@@ -176,7 +193,9 @@ mod tests {
         let hints = |typed_as, endpoints, ca| Hints { typed_as, endpoints, ca, token: None };
         let plain = commands(&specs(), hints("target/release/quorate", false, None));
         assert!(plain.starts_with("  target/release/quorate status\n"), "{plain}");
-        assert_eq!(plain.lines().count(), 4);
+        assert_eq!(plain.lines().count(), 5);
+        let etcdctl = "  etcdctl --endpoints 127.0.0.1:7431,127.0.0.1:7432,127.0.0.1:7433 get";
+        assert!(plain.contains(etcdctl), "{plain}");
         let printed = commands(&specs(), hints("q", true, None));
         let endpoints = "--endpoints 127.0.0.1:7401,127.0.0.1:7402,127.0.0.1:7403";
         assert!(printed.starts_with(&format!("  q {endpoints} status\n")), "{printed}");
@@ -187,6 +206,7 @@ mod tests {
         let flags = format!("  q {endpoints} --tls-ca '/my data/ca.pem' status\n");
         assert!(secure.starts_with(&flags), "{secure}");
         assert!(secure.contains("grpcurl -cacert '/my data/ca.pem' -d"), "{secure}");
+        assert!(secure.contains("https://127.0.0.1:7433 --cacert '/my data/ca.pem'"), "{secure}");
         let found = commands(&specs(), hints("q", false, ca));
         assert!(found.starts_with("  q status\n"), "the CA is found with the endpoints: {found}");
         let token = Some(Path::new("/d/admin.token"));

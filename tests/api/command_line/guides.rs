@@ -182,7 +182,7 @@ impl Reader {
         {
             return println!("skipped: {command}");
         }
-        for offset in (1..=3).chain([21, 31]) {
+        for offset in (1..=3).chain([21, 31, 32, 33, 51]) {
             command = command
                 .replace(&(7400 + offset).to_string(), &(self.base_port + offset).to_string());
         }

@@ -50,7 +50,7 @@ async fn program_after(command: &str) -> (TempDir, PathBuf) {
 
 /// The client, peer, admin and, if it is on, DNS listeners of a node.
 fn listeners(cluster: &Cluster, id: u64) -> Vec<SocketAddr> {
-    let Addresses { client, peer, admin, dns } =
+    let Addresses { client, peer, admin, dns, .. } =
         Addresses::read(cluster.data_dir(id)).expect("it runs");
     [client, peer, admin].into_iter().chain(dns).collect()
 }

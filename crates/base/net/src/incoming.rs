@@ -26,14 +26,14 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::transport::server::Connected;
 
 use crate::{
-    Caller, Fault, ListenOptions,
+    Caller, ConnectionLimits, Fault, ListenOptions,
     authority::AuthorityMask,
     first_bytes::FirstBytes,
     gather::{Gather, Writer},
     listener::Shared,
     x509::Fields,
 };
-use quorate_runtime::tcp::{TcpListener, TcpStream};
+use quorate_runtime::tcp::{TcpListener, TcpStream, keep_alive};
 use quorate_types::Duration;
 
 /// The maximum number of accepted connections in the queue.
@@ -55,6 +55,9 @@ const TLS_HANDSHAKE: u8 = 0x16;
 /// The first byte of HTTP/2 in plaintext.
 const H2_PREFACE: u8 = b'P';
 
+/// The start of the preface of HTTP/2, with which no request of HTTP/1.1 begins.
+const H2_METHOD: [u8; 3] = *b"PRI";
+
 /// The response to HTTP/2 in plaintext: empty SETTINGS, then GOAWAY with INADEQUATE_SECURITY and
 /// the reason as text, which gRPC clients show.
 const TLS_DEMANDED: &[u8] =
@@ -64,18 +67,31 @@ const TLS_DEMANDED: &[u8] =
 /// listener, but not the accepted connections.
 #[must_use]
 pub fn incoming(listener: TcpListener, options: ListenOptions) -> Incoming {
-    let (sender, ready) = mpsc::channel(READY_MAX);
     let permits = Arc::new(Semaphore::new(options.connections_max.min(Semaphore::MAX_PERMITS)));
-    let shared = Arc::new(Shared::new(options));
-    let task = tokio::spawn(accept(listener, shared, permits, sender));
-    Incoming { ready, _task: AbortOnDropHandle::new(task) }
+    Incoming::start(listener, options, permits)
 }
 
 /// The accepted connections of a listener.
 #[derive(Debug)]
 pub struct Incoming {
     ready: mpsc::Receiver<Connection>,
+    permits: Arc<Semaphore>,
     _task: AbortOnDropHandle<()>,
+}
+
+impl Incoming {
+    fn start(listener: TcpListener, options: ListenOptions, permits: Arc<Semaphore>) -> Self {
+        let (sender, ready) = mpsc::channel(READY_MAX);
+        let shared = Arc::new(Shared::new(options));
+        let task = tokio::spawn(accept(listener, shared, Arc::clone(&permits), sender));
+        Self { ready, permits, _task: AbortOnDropHandle::new(task) }
+    }
+
+    /// Accepts the connections of another listener, which count against the limit of this one.
+    #[must_use]
+    pub fn sibling(&self, listener: TcpListener, options: ListenOptions) -> Self {
+        Self::start(listener, options, Arc::clone(&self.permits))
+    }
 }
 
 impl Stream for Incoming {
@@ -125,7 +141,7 @@ async fn accept(
                 }
             }
             Some(tls) => {
-                let acceptor = TlsAcceptor::from(tls.server());
+                let acceptor = TlsAcceptor::from(tls.server_at(shared.options.listener));
                 let (shared, sender) = (Arc::clone(&shared), sender.clone());
                 tokio::spawn(async move {
                     if let Some(connection) = shake_hands(&shared, acceptor, tcp, from, open).await
@@ -256,6 +272,8 @@ impl Drop for Open {
 pub struct Connection {
     io: Io,
     first: Option<Box<FirstBytes>>,
+    /// What [`Connection::starts_http2`] has read. The next read returns it.
+    sniffed: Vec<u8>,
     caller: Caller,
     gather: Option<Gather>,
     authority: Option<AuthorityMask>,
@@ -285,6 +303,14 @@ impl AsyncRead for Connection {
     ) -> Poll<io::Result<()>> {
         let this = &mut *self;
         let before = buffer.filled().len();
+        if !this.sniffed.is_empty() {
+            let count = this.sniffed.len().min(buffer.remaining());
+            buffer.put_slice(this.sniffed.drain(..count).as_slice());
+            if let Some(authority) = &mut this.authority {
+                authority.apply(&mut buffer.filled_mut()[before..]);
+            }
+            return Poll::Ready(Ok(()));
+        }
         let polled = match &mut this.io {
             Io::Plain(tcp) => Pin::new(tcp).poll_read(context, buffer),
             Io::Tls(tls) => Pin::new(tls.as_mut()).poll_read(context, buffer),
@@ -315,13 +341,35 @@ impl AsyncRead for Connection {
 
 impl Connection {
     fn new(io: Io, caller: Caller, first: Option<Box<FirstBytes>>, open: Open) -> Self {
-        Self { io, first, caller, gather: None, authority: None, _open: open }
+        Self { io, first, sniffed: Vec::new(), caller, gather: None, authority: None, _open: open }
     }
 
     /// What is known about the other side.
     #[must_use]
     pub const fn caller(&self) -> &Caller {
         &self.caller
+    }
+
+    /// Waits for the first bytes, and returns whether they begin HTTP/2. Only before the first read.
+    ///
+    /// # Errors
+    /// If the connection ends, or stays silent beyond the time limit of a handshake.
+    pub async fn starts_http2(&mut self) -> io::Result<bool> {
+        let mut start = [0; H2_METHOD.len()];
+        self.read_exact(&mut start).await?;
+        self.sniffed = start.to_vec();
+        Ok(start == H2_METHOD)
+    }
+
+    /// Makes the system probe the connection while it is idle, and close it if the other side has
+    /// vanished.
+    pub fn keep_alive(&self, limits: &ConnectionLimits) {
+        let tcp = match &self.io {
+            Io::Plain(tcp) => tcp,
+            Io::Tls(tls) => tls.get_ref().0,
+        };
+        // This fails only on a closed socket.
+        let _gone = keep_alive(tcp, limits.keepalive_interval, limits.keepalive_timeout);
     }
 
     /// Overwrites the `:authority` of requests, so that h2 accepts any, also a list of addresses.

@@ -23,7 +23,7 @@ const HANDSHAKE_STEPS_MAX: usize = 2;
 /// The options of a listener.
 #[derive(Clone, Debug)]
 pub struct ListenOptions {
-    /// The listener's name in logs and metrics: `client`, `peer`, `admin` or `web`.
+    /// The listener's name in logs and metrics: `client`, `etcd`, `peer`, `admin` or `web`.
     pub listener: &'static str,
     /// The maximum number of connections; more are accepted and closed immediately.
     pub connections_max: usize,

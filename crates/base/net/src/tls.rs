@@ -38,9 +38,13 @@ use quorate_types::Duration;
 /// The interval at which the files are checked.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The names of the listeners that speak HTTP/1.1; all others speak HTTP/2.
+/// The names of the listeners that speak HTTP/1.1, and of the one that also speaks HTTP/2. All others
+/// speak only HTTP/2.
 const WEB: &str = "web";
 const ADMIN: &str = "admin";
+const ETCD: &str = "etcd";
+
+const ALPN_HTTP1: &[u8] = b"http/1.1";
 
 /// The certificates of one listener.
 #[derive(Debug)]
@@ -222,6 +226,15 @@ impl Tls {
     /// The configuration for a new incoming connection.
     pub(crate) fn server(&self) -> Arc<ServerConfig> {
         Arc::clone(&self.current.load().server)
+    }
+
+    /// The same for a connection to this listener, which may use the certificates of another.
+    pub(crate) fn server_at(&self, listener: &str) -> Arc<ServerConfig> {
+        let mut server = self.server();
+        if listener == ETCD {
+            Arc::make_mut(&mut server).alpn_protocols.push(ALPN_HTTP1.to_vec());
+        }
+        server
     }
 
     /// The configuration for a new outgoing connection.
@@ -411,7 +424,7 @@ impl Purpose {
         };
         let identity = own.identity();
         let mut server = builder.with_single_cert(identity.chain, identity.key).map_err(unfit)?;
-        let protocol = if [WEB, ADMIN].contains(&self.listener) { b"http/1.1" } else { ALPN_H2 };
+        let protocol = if [WEB, ADMIN].contains(&self.listener) { ALPN_HTTP1 } else { ALPN_H2 };
         server.alpn_protocols = vec![protocol.to_vec()];
         // A resumed session is not verified again, so an expired certificate would stay usable.
         server.session_storage = Arc::new(NoServerSessionStorage {});

@@ -7,12 +7,27 @@ use std::io;
 
 use http::uri::Authority;
 use hyper_util::rt::TokioIo;
+use socket2::{SockRef, TcpKeepalive};
 use tonic::transport::{Channel, Endpoint, Error};
+
+use quorate_types::Duration;
 
 #[cfg(feature = "simulated")]
 pub use crate::simulated::{TcpListener, TcpStream};
 #[cfg(not(feature = "simulated"))]
 pub use tokio::net::{TcpListener, TcpStream};
+
+/// Makes the system probe a connection that was `idle` so long, and repeat an unanswered probe after
+/// `interval`. The system closes it after several of those.
+///
+/// # Errors
+/// If the socket is closed.
+pub fn keep_alive(tcp: &TcpStream, idle: Duration, interval: Duration) -> io::Result<()> {
+    #[cfg(feature = "simulated")]
+    let TcpStream::Real(tcp) = tcp else { return Ok(()) };
+    let probes = TcpKeepalive::new().with_time(idle).with_interval(interval);
+    SockRef::from(tcp).set_tcp_keepalive(&probes)
+}
 
 /// Connects without TLS.
 ///

@@ -10,6 +10,12 @@ use quorate_replica::Directory;
 use quorate_types::NodeId;
 
 impl Api {
+    /// Whether this node knows a leader now.
+    #[must_use]
+    pub fn knows_leader(&self) -> bool {
+        self.node.watch_status().borrow().leader_id != 0
+    }
+
     /// Reports the leader's client address, or `None` if it is unknown: at once, and whenever it may
     /// have changed. Ends with the node.
     pub fn follow_leader<F: Fn(Option<String>)>(

@@ -20,8 +20,8 @@ use http_body::{Body as HttpBody, Frame, SizeHint};
 use tokio::time::{Sleep, sleep_until};
 use tonic::{Status, body::Body};
 
-use crate::{services::too_large, shape::Scanner};
-use quorate_api::{Call, Kind, Memory, Ticket, deadline_exceeded};
+use crate::{protocol::Protocol, services::too_large, shape::Scanner};
+use quorate_api::{Call, Kind, Memory, Refusal, Ticket, deadline_exceeded};
 use quorate_net::Permit;
 use quorate_resilience::layers::{BoxFuture, Due, deadline};
 
@@ -34,14 +34,16 @@ const PIECE_BYTES: usize = 16 << 10;
 /// The quotas that apply to a call.
 #[derive(Clone, Debug)]
 pub(crate) struct Buffers {
+    protocol: &'static Protocol,
     memory: Memory,
     kind: Kind,
     due: Option<Due>,
 }
 
 impl Buffers {
-    pub(crate) fn of(call: &Call, ticket: &Ticket) -> Self {
+    pub(crate) fn of(protocol: &'static Protocol, call: &Call, ticket: &Ticket) -> Self {
         Self {
+            protocol,
             memory: Memory::of(call),
             kind: call.operation.kind,
             due: ticket.deadline().map(Due::at),
@@ -51,8 +53,10 @@ impl Buffers {
     /// Wraps a request so that its messages are checked and counted. Keep the second result as
     /// long as the handler may keep the request.
     pub(crate) fn count_request(&self, request: Request<Body>) -> (Request<Incoming>, Held) {
-        let (scanner, held) = (Scanner::new(request.uri().clone()), Held::default());
+        let scanner = Scanner::new(self.protocol.protos, request.uri().clone());
+        let held = Held::default();
         let request = request.map(|body| Incoming {
+            protocol: self.protocol,
             body: Some(body),
             memory: self.memory.clone(),
             scanner,
@@ -92,6 +96,7 @@ pub(crate) struct Held(Arc<Mutex<Option<Permit>>>);
 /// The body of a request. It passes on only whole messages, because tonic allocates what a prefix
 /// announces: five bytes could take megabytes of the quota.
 pub(crate) struct Incoming {
+    protocol: &'static Protocol,
     /// `None` after its end.
     body: Option<Body>,
     memory: Memory,
@@ -127,7 +132,7 @@ impl Incoming {
             };
             // Trailers of a request mean nothing.
             let Ok(data) = frame.into_data() else { continue };
-            if let Some(messages) = self.add(data)? {
+            if let Some(messages) = self.add(data).map_err(|it| self.protocol.body_error(it))? {
                 return Poll::Ready(Ok(Some(messages)));
             }
         }
@@ -138,7 +143,7 @@ impl Incoming {
     }
 
     /// Returns the messages that end in `data`.
-    fn add(&mut self, data: Bytes) -> Result<Option<Bytes>, Status> {
+    fn add(&mut self, data: Bytes) -> Result<Option<Bytes>, Refusal> {
         let bytes_max = self.memory.message_bytes_max();
         let finished = self.scanner.read(&data, bytes_max)?;
         let incomplete = self.scanner.incomplete(bytes_max).ok_or_else(|| too_large(bytes_max))?;
@@ -188,6 +193,7 @@ impl HttpBody for Incoming {
 
 /// The body of a response.
 pub(crate) struct Outgoing {
+    protocol: &'static Protocol,
     body: deadline::Held,
     /// `None` once the body counts itself.
     buffers: Option<Buffers>,
@@ -204,6 +210,7 @@ impl Outgoing {
         let due = buffers.due.filter(|_| buffers.kind.is_exempt());
         let body = deadline::Held::Here(body);
         let mut outgoing = Self {
+            protocol: buffers.protocol,
             body,
             buffers: Some(buffers),
             wait: Wait::default(),
@@ -232,7 +239,7 @@ impl Outgoing {
             Poll::Pending => {
                 let Some((timer, kind)) = &mut self.end else { return Poll::Pending };
                 ready!(timer.as_mut().poll(context));
-                return Poll::Ready(Some(trailers(&deadline_exceeded(*kind).into())));
+                return Poll::Ready(Some(trailers(self.protocol, deadline_exceeded(*kind))));
             }
         };
         let is_large = |frame: &Frame<Bytes>| {
@@ -312,7 +319,7 @@ impl HttpBody for Pieces {
             }
             let held = match this.buffers.memory.hold_response(size) {
                 Ok(held) => held,
-                Err(refusal) => return Poll::Ready(Some(trailers(&refusal.into()))),
+                Err(refusal) => return Poll::Ready(Some(trailers(this.buffers.protocol, refusal))),
             };
             if size <= PIECE_BYTES {
                 return Poll::Ready(Some(Ok(Frame::data(counted(data, held)))));
@@ -332,7 +339,8 @@ impl HttpBody for Pieces {
 }
 
 /// The same bytes, with a permit that is released when the last reference is dropped.
-fn counted(bytes: Bytes, held: Permit) -> Bytes {
+#[must_use]
+pub fn counted(bytes: Bytes, held: Permit) -> Bytes {
     struct Counted(Bytes, #[expect(dead_code, reason = "it is held")] Permit);
 
     impl AsRef<[u8]> for Counted {
@@ -344,9 +352,9 @@ fn counted(bytes: Bytes, held: Permit) -> Bytes {
 }
 
 /// Trailers with a status, in place of the rest of the body.
-fn trailers(status: &Status) -> Result<Frame<Bytes>, Status> {
+fn trailers(protocol: &Protocol, refusal: Refusal) -> Result<Frame<Bytes>, Status> {
     let mut trailers = HeaderMap::new();
-    status.add_header(&mut trailers)?;
+    (protocol.status)(refusal).add_header(&mut trailers)?;
     Ok(Frame::trailers(trailers))
 }
 

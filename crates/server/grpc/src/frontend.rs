@@ -1,20 +1,16 @@
-//! Assembles the services, and serves them on a listener.
-//!
-//! The flow-control windows are large and fixed, not adaptive: h2 closes a connection with many
-//! small unread frames, and its limit for them is a share of the connection's window.
+//! Assembles the native services, and lends the way of their calls to other protocols.
 
-use std::{convert::Infallible, pin::pin, sync::Arc};
+use std::sync::Arc;
 
-use hyper::{body::Incoming, server::conn::http2};
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use http::Request;
 use tokio::task::JoinHandle;
-use tokio_stream::StreamExt as _;
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use tonic::{body::Body, service::Routes, transport::server::Connected as _};
+use tonic::{body::Body, service::Routes};
 use tower::ServiceExt as _;
 
 use crate::{
+    listener::{Handler, Listener},
     methods,
+    protocol::{NATIVE, Protocol},
     requests::{Reporters, Requests},
     router::{Answer, Services},
     services::{Translator, reflection},
@@ -23,7 +19,7 @@ use crate::{
 };
 use quorate_api::Api;
 use quorate_health::Health;
-use quorate_net::{Caller, Connection, ConnectionLimits, ListenOptions};
+use quorate_net::Caller;
 use quorate_proto::{
     auth::v1::auth_service_server::AuthServiceServer,
     cluster::v1::cluster_service_server::ClusterServiceServer,
@@ -38,11 +34,7 @@ use quorate_proto::{
     session::v1::session_service_server::SessionServiceServer,
     sql::v1::sql_service_server::SqlServiceServer,
 };
-use quorate_runtime::tcp::TcpListener;
 use quorate_types::Duration;
-
-const STREAM_WINDOW_BYTES: u32 = 2 << 20;
-const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 
 /// What the front end serves beside the request layer, and how it reports requests.
 #[derive(Debug)]
@@ -86,10 +78,15 @@ impl Frontend {
             spans: options.spans,
             activity: Arc::clone(api.activity()),
         };
-        let requests =
-            Requests::new(api.admission().clone(), Some(Arc::clone(&api)), services, reporters);
-        let requests = Arc::new(requests);
+        let requests = requests(&api, &NATIVE, services, Arc::new(reporters));
         Self { api, requests }
+    }
+
+    /// The way of another protocol's calls. They share the limits, the metrics, the log of slow
+    /// requests and the spans with the native ones.
+    #[must_use]
+    pub fn requests_of(&self, protocol: &'static Protocol, services: Services) -> Arc<Requests> {
+        requests(&self.api, protocol, services, Arc::clone(&self.requests.reporters))
     }
 
     /// Keeps the leader's address in the responses current. Ends with the node.
@@ -104,50 +101,29 @@ impl Frontend {
     }
 
     /// Serves clients until `stop`, then until the last connection has closed.
-    ///
-    /// It uses hyper without tonic's server, whose layers repeat what ours do, at a cost for each call.
-    pub fn serve(
-        &self,
-        listener: TcpListener,
-        limits: ConnectionLimits,
-        options: ListenOptions,
-        stop: CancellationToken,
-    ) -> JoinHandle<()> {
-        let mut server = http2::Builder::new(TokioExecutor::new());
-        server
-            .timer(TokioTimer::new())
-            .auto_date_header(false)
-            .initial_stream_window_size(STREAM_WINDOW_BYTES)
-            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-            .max_concurrent_streams(limits.streams_per_connection_max)
-            .max_header_list_size(limits.header_bytes_max)
-            .keep_alive_interval(limits.keepalive_interval)
-            .keep_alive_timeout(limits.keepalive_timeout);
-        let (mut incoming, connections) =
-            (quorate_net::incoming(listener, options), TaskTracker::new());
-        let requests = Arc::clone(&self.requests);
-        let admission = self.api.admission().clone();
-        tokio::spawn(async move {
-            while let Some(Some(Ok(connection))) = stop.run_until_cancelled(incoming.next()).await {
-                let requests = Arc::clone(&requests);
-                let stalled = admission.stalled(&connection.connect_info());
-                let served = serve_connection(&server, connection, requests, stop.clone());
-                connections.spawn(async move {
-                    tokio::select! {
-                        biased;
-                        () = served => {}
-                        () = stalled => {
-                            tracing::warn!("closing a connection that keeps memory and reads nothing");
-                        }
-                    }
-                });
-            }
-            // This closes the socket, so that new clients try another node.
-            drop(incoming);
-            connections.close();
-            connections.wait().await;
-        })
+    pub fn serve(&self, listener: Listener) -> JoinHandle<()> {
+        listener.serve(Arc::new(self.clone()), self.api.admission().clone())
     }
+}
+
+impl Handler for Frontend {
+    fn has_http1(&self) -> bool {
+        false
+    }
+
+    fn call(&self, connection: Caller, request: Request<Body>) -> Answer {
+        self.requests.call(connection, request)
+    }
+}
+
+fn requests(
+    api: &Arc<Api>,
+    protocol: &'static Protocol,
+    services: Services,
+    reporters: Arc<Reporters>,
+) -> Arc<Requests> {
+    let admission = api.admission().clone();
+    Arc::new(Requests::new(protocol, admission, Some(Arc::clone(api)), services, reporters))
 }
 
 fn services(api: &Arc<Api>) -> Services {
@@ -170,39 +146,4 @@ fn services(api: &Arc<Api>) -> Services {
         .with(server!(SqlServiceServer))
         .with(server!(ClusterServiceServer))
         .with(server!(AuthServiceServer))
-}
-
-fn serve_connection(
-    server: &http2::Builder<TokioExecutor>,
-    connection: Connection,
-    requests: Arc<Requests>,
-    stop: CancellationToken,
-) -> impl Future<Output = ()> + Send + use<> {
-    let service = OfCaller(connection.connect_info(), requests);
-    let served =
-        server.serve_connection(TokioIo::new(connection.gathering().ignoring_authority()), service);
-    async move {
-        let mut served = pin!(served);
-        let mut ended = stop.run_until_cancelled(served.as_mut()).await;
-        if ended.is_none() {
-            served.as_mut().graceful_shutdown();
-            ended = Some(served.await);
-        }
-        if let Some(Err(error)) = ended {
-            tracing::debug!(%error, "a client's connection broke");
-        }
-    }
-}
-
-/// The service of one connection.
-struct OfCaller(Caller, Arc<Requests>);
-
-impl hyper::service::Service<http::Request<Incoming>> for OfCaller {
-    type Response = http::Response<Body>;
-    type Error = Infallible;
-    type Future = Answer;
-
-    fn call(&self, request: http::Request<Incoming>) -> Self::Future {
-        self.1.call(self.0.clone(), request.map(Body::new))
-    }
 }

@@ -4,8 +4,11 @@
 //! default: a call without a row is answered with UNIMPLEMENTED, and the tests compare the table
 //! with the protos.
 
+use crate::rows::{
+    change, change_stream, exempt, exempt_stream, finite_stream, read, renewal_stream, stream, wait,
+};
 use quorate_api::{
-    Class, Kind, Needs, Operation,
+    Class, Kind, Operation,
     Permission::{self, Administrator, Credential, OfRequest, Public},
     cluster_names,
 };
@@ -17,45 +20,6 @@ const LEADERSHIP: Permission = Permission::Cluster(Access::Write, cluster_names:
 /// The names of an RPC's service and method, such as `quorate.kv.v1.KvService` and `Put`.
 pub(crate) fn names(method: &Operation) -> (&'static str, &'static str) {
     method.name[1..].split_once('/').expect("a path has two parts")
-}
-
-const fn read(path: &'static str, class: Class, permission: Permission) -> Operation {
-    Operation::new(path, Kind::Read, class, permission)
-}
-
-const fn change(path: &'static str, class: Class, permission: Permission) -> Operation {
-    Operation::new(path, Kind::Change, class, permission)
-}
-
-const fn wait(path: &'static str, class: Class, permission: Permission) -> Operation {
-    Operation::new(path, Kind::Wait, class, permission)
-}
-
-const fn stream(path: &'static str, class: Class, permission: Permission) -> Operation {
-    Operation { completes: false, ..Operation::new(path, Kind::Stream, class, permission) }
-}
-
-/// A stream of what the state has when it begins. It ends by itself, and needs no leader for that.
-const fn finite_stream(path: &'static str, class: Class, permission: Permission) -> Operation {
-    Operation { needs: Needs::Nothing, ..stream(path, class, permission) }
-}
-
-/// A stream of renewals, which the leader answers however far behind this node's state is.
-const fn renewal_stream(path: &'static str, class: Class, permission: Permission) -> Operation {
-    Operation { needs: Needs::Leader, ..stream(path, class, permission) }
-}
-
-/// A stream of changes, which acknowledges those that it received before it ends.
-const fn change_stream(path: &'static str, class: Class, permission: Permission) -> Operation {
-    Operation::new(path, Kind::Stream, class, permission)
-}
-
-const fn exempt(path: &'static str, permission: Permission) -> Operation {
-    Operation::new(path, Kind::Exempt, Class::Keys, permission)
-}
-
-const fn exempt_stream(path: &'static str, kind: Kind, permission: Permission) -> Operation {
-    Operation { completes: false, ..Operation::new(path, kind, Class::Keys, permission) }
 }
 
 /// All RPCs, ordered by service.
@@ -140,6 +104,9 @@ pub(crate) static METHODS: &[Operation] = &[
     change("/quorate.kv.v1.KvService/Txn", Class::Keys, OfRequest),
     stream("/quorate.kv.v1.KvService/Watch", Class::Keys, OfRequest),
     change("/quorate.kv.v1.KvService/Compact", Class::Keys, OfRequest),
+    change("/quorate.kv.v1.KvService/SetRetention", Class::Keys, OfRequest),
+    read("/quorate.kv.v1.KvService/GetRetention", Class::Keys, OfRequest),
+    change("/quorate.kv.v1.KvService/SkipRevisions", Class::Keys, OfRequest),
     wait("/quorate.lock.v1.LockService/Acquire", Class::Locks, OfRequest),
     change("/quorate.lock.v1.LockService/Renew", Class::Sessions, OfRequest),
     change("/quorate.lock.v1.LockService/Release", Class::Locks, OfRequest),

@@ -1,7 +1,7 @@
 //! The way of every call: the request layer admits it and authenticates its caller, and it is measured.
 //!
-//! Every response names the leader. A response that is still being sent when the node drains ends
-//! with a status that makes the client continue at another node.
+//! Every native response names the leader. A response that is still being sent when the node drains
+//! ends with a status that makes the client continue at another node.
 
 use std::{
     collections::BTreeMap,
@@ -13,7 +13,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Request, Response, header::AUTHORIZATION};
+use http::{HeaderMap, HeaderValue, Request, Response};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use tokio::time::Instant;
 use tonic::{Code, Status, body::Body};
@@ -21,7 +21,8 @@ use tonic::{Code, Status, body::Body};
 use crate::{
     buffers::{Buffers, Held, Outgoing},
     leader::LeaderHint,
-    methods::{METHODS, names},
+    methods::names,
+    protocol::Protocol,
     router::{Answer, Services},
     slow::{Ended, SlowLog},
     spans::Spans,
@@ -40,7 +41,8 @@ const GRPC_STATUS: &str = "grpc-status";
 
 /// The services, and what happens to each call before and after them.
 #[derive(Debug)]
-pub(crate) struct Requests {
+pub struct Requests {
+    protocol: &'static Protocol,
     methods: BTreeMap<&'static str, Measured>,
     admission: Admission,
     /// Authenticates calls; `None` in tests without a node.
@@ -65,37 +67,40 @@ pub(crate) struct Reporters {
 #[derive(Clone, Debug)]
 struct Measured {
     method: &'static Operation,
-    /// `None` for services that are not Quorate's own.
+    /// `None` for health checks and reflection.
     metrics: Option<MethodMetrics>,
 }
 
 impl Requests {
     pub(crate) fn new(
+        protocol: &'static Protocol,
         admission: Admission,
         api: Option<Arc<Api>>,
         services: Services,
-        reporters: Reporters,
+        reporters: Arc<Reporters>,
     ) -> Self {
-        let headers = |why: Why, class| refuse(why.refusal(class)).into_parts().0.headers;
+        let headers = |why: Why, class| refuse(protocol, why.refusal(class)).into_parts().0.headers;
         Self {
-            methods: methods(&reporters.metrics),
+            protocol,
+            methods: methods(protocol, &reporters.metrics),
             admission,
             api,
             services,
             rejections: Class::ALL
                 .map(|class| [headers(Why::Limit, class), headers(Why::Shed, class)]),
             leader: LeaderHint::default(),
-            reporters: Arc::new(reporters),
+            reporters,
         }
     }
 
     /// Answers a call. Call it where hyper calls the service: the deadline counts from here.
-    pub(crate) fn call(self: &Arc<Self>, connection: Caller, request: Request<Body>) -> Answer {
+    pub fn call(self: &Arc<Self>, connection: Caller, request: Request<Body>) -> Answer {
+        let protocol = self.protocol;
         let Some(measured) = self.methods.get(request.uri().path()).cloned() else {
-            return Box::pin(ready(Ok(Status::unimplemented("").into_http())));
+            return Box::pin(ready(Ok((protocol.unknown)(request.uri().path()).into_http())));
         };
         let operation = measured.method;
-        let authorization = request.headers().get(AUTHORIZATION);
+        let authorization = (protocol.credential)(request.headers());
         let admitted = self.admission.admit(Arrival {
             operation,
             principal: Principal::of(authorization.map(HeaderValue::as_bytes), &connection),
@@ -113,7 +118,7 @@ impl Requests {
         let parent =
             request.headers().get(TRACEPARENT).and_then(|text| text.to_str().ok()?.parse().ok());
         let mut open = Open::new(&self.reporters, measured, &request, parent);
-        let buffers = Buffers::of(&call, &ticket);
+        let buffers = Buffers::of(protocol, &call, &ticket);
         let (mut request, held) = buffers.count_request(request);
         // No task of the request layer holds the permit of such a stream, so the response does.
         let permit = ticket.permit().filter(|_| operation.kind.is_exempt());
@@ -121,15 +126,16 @@ impl Requests {
         Box::pin(async move {
             let serve = async {
                 if let Some(api) = &this.api {
-                    api.authenticate(&mut call).await?;
+                    api.authenticate(&mut call).await.map_err(protocol.status)?;
                 }
                 if matches!(operation.kind, Kind::Read | Kind::Change) {
-                    ticket.receive(&mut call, request.body_mut().receive()).await??;
+                    let received = ticket.receive(&mut call, request.body_mut().receive());
+                    received.await.map_err(protocol.status)??;
                 }
                 request.extensions_mut().insert(call);
                 let answer = this.services.call(request.map(Body::new));
                 let run = ticket.run(answer, |response| response.as_ref().is_ok_and(is_rejection));
-                let Ok(response) = run.await?;
+                let Ok(response) = run.await.map_err(protocol.status)?;
                 Ok(response)
             };
             let mut response =
@@ -143,9 +149,24 @@ impl Requests {
             let end = Box::pin(this.admission.drain().ends(operation));
             Ok(response.map(|body| {
                 let body = Outgoing::of(buffers, body, permit);
-                Body::new(Scoped { body, end, over: false, open, _held })
+                Body::new(Scoped { protocol, body, end, over: false, open, _held })
             }))
         })
+    }
+
+    /// The row of the RPC with this path.
+    #[must_use]
+    pub fn operation(&self, path: &str) -> Option<&'static Operation> {
+        self.methods.get(path).map(|measured| measured.method)
+    }
+
+    /// Answers a call that its protocol refuses before admission, and counts it.
+    pub fn refuse(&self, request: &Request<Body>, refusal: Refusal) -> Answer {
+        let response = self.reject(Rejection::Refused(refusal));
+        if let Some(measured) = self.methods.get(request.uri().path()).cloned() {
+            Open::new(&self.reporters, measured, request, None).note(response.headers());
+        }
+        Box::pin(ready(Ok(response)))
     }
 
     fn reject(&self, rejection: Rejection) -> Response<Body> {
@@ -155,15 +176,15 @@ impl Requests {
                 *response.headers_mut() = self.rejections[class as usize][why as usize].clone();
                 response
             }
-            Rejection::Refused(refusal) => refuse(refusal),
+            Rejection::Refused(refusal) => refuse(self.protocol, refusal),
         };
         self.leader.annotate(response.headers_mut());
         response
     }
 }
 
-fn refuse(refusal: Refusal) -> Response<Body> {
-    Status::from(refusal).into_http()
+fn refuse(protocol: &Protocol, refusal: Refusal) -> Response<Body> {
+    (protocol.status)(refusal).into_http()
 }
 
 fn is_rejection(response: &Response<Body>) -> bool {
@@ -171,14 +192,13 @@ fn is_rejection(response: &Response<Body>) -> bool {
 }
 
 /// All RPCs by path.
-fn methods(metrics: &Metrics) -> BTreeMap<&'static str, Measured> {
+fn methods(protocol: &Protocol, metrics: &Metrics) -> BTreeMap<&'static str, Measured> {
     let measure = |method: &'static Operation| {
         let (service, name) = names(method);
-        let is_ours = service.starts_with("quorate.");
-        let metrics = is_ours.then(|| metrics.method(service, name));
+        let metrics = (!service.starts_with("grpc.")).then(|| metrics.method(service, name));
         (method.name, Measured { method, metrics })
     };
-    METHODS.iter().map(measure).collect()
+    protocol.operations.iter().map(measure).collect()
 }
 
 /// A request in flight; recorded when dropped. Without a status it was cancelled.
@@ -281,6 +301,7 @@ impl Drop for Open {
 
 /// A response body that ends with a status when the node drains.
 struct Scoped {
+    protocol: &'static Protocol,
     body: Outgoing,
     end: BoxFuture<Refusal>,
     over: bool,
@@ -309,7 +330,7 @@ impl HttpBody for Scoped {
         let refusal = task::ready!(self.end.as_mut().poll(context));
         self.over = true;
         let mut trailers = HeaderMap::new();
-        let written = Status::from(refusal).add_header(&mut trailers);
+        let written = (self.protocol.status)(refusal).add_header(&mut trailers);
         self.open.note(&trailers);
         Poll::Ready(Some(written.map(|()| Frame::trailers(trailers))))
     }

@@ -10,17 +10,18 @@ use tonic::{Status, body::Body, codegen::BoxFuture, server::NamedService};
 use tower::Service;
 
 /// The future of a response, as generated servers return it.
-pub(crate) type Answer = BoxFuture<Response<Body>, Infallible>;
+pub type Answer = BoxFuture<Response<Body>, Infallible>;
 
 type Handler = Box<dyn Fn(Request<Body>) -> Answer + Send + Sync>;
 
-/// The services of the client listener, by their names.
+/// The services of a listener, by their names.
 #[derive(Default)]
-pub(crate) struct Services(Vec<(&'static str, Handler)>);
+pub struct Services(Vec<(&'static str, Handler)>);
 
 impl Services {
     /// Adds a generated server, which is always ready.
-    pub(crate) fn with<S>(self, server: S) -> Self
+    #[must_use]
+    pub fn with<S>(self, server: S) -> Self
     where
         S: NamedService + Service<Request<Body>, Future = Answer> + Clone + Send + Sync + 'static,
     {

@@ -15,19 +15,30 @@ use http::{Request, Uri};
 use http_body::{Body as HttpBody, Frame};
 use tonic::{Status, body::Body};
 
-use quorate_proto::{command::v1::Reason, refusal, status::from_refusal};
+use quorate_api::Refusal;
+use quorate_proto::{command::v1::Reason, refusal};
 
 mod schema;
 #[cfg(test)]
 mod tests;
 
-use schema::{Content, Field, Shape};
+pub(crate) use schema::NATIVE_PROTOS;
+pub use schema::Protos;
+use schema::{Content, Field, Schema, Shape};
 
 /// The prefix of a gRPC message: a compression flag and the length.
-pub(crate) const PREFIX_BYTES: usize = 5;
+pub const PREFIX_BYTES: usize = 5;
 
 /// A message up to this size is not scanned: it cannot have many elements.
 const UNSCANNED_BYTES_MAX: usize = 4 << 10;
+
+/// The most messages that enclose a field. prost decodes 100, and that bounds every recursion over a
+/// request, also its drop.
+const DEPTH_MAX: usize = 96;
+
+/// Ends the path of each RPC whose request is recursive. Two bytes make a level, so even a small
+/// one is scanned.
+const RECURSIVE: &str = "/Txn";
 
 /// The most fields in a request, at all depths, also unknown and repeated ones.
 const FIELDS_MAX: usize = 1 << 20;
@@ -38,6 +49,7 @@ const TEXT_BYTES_MAX: usize = 1 << 20;
 /// Follows the messages in the body of one call.
 #[derive(Debug)]
 pub(crate) struct Scanner {
+    protos: &'static Protos,
     /// Names the RPC.
     uri: Uri,
     prefix: [u8; PREFIX_BYTES],
@@ -48,8 +60,8 @@ pub(crate) struct Scanner {
 }
 
 impl Scanner {
-    pub(crate) const fn new(uri: Uri) -> Self {
-        Self { uri, prefix: [0; PREFIX_BYTES], read: 0, walk: None }
+    pub(crate) const fn new(protos: &'static Protos, uri: Uri) -> Self {
+        Self { protos, uri, prefix: [0; PREFIX_BYTES], read: 0, walk: None }
     }
 
     /// How many bytes of the incomplete message were read. `None` if it announces more than `bytes_max`.
@@ -64,7 +76,7 @@ impl Scanner {
     ///
     /// # Errors
     /// The refusal of a message that must not be decoded.
-    pub(crate) fn read(&mut self, mut data: &[u8], bytes_max: usize) -> Result<usize, Status> {
+    pub(crate) fn read(&mut self, mut data: &[u8], bytes_max: usize) -> Result<usize, Refusal> {
         let mut largest = 0;
         while !data.is_empty() {
             let begins = self.read < PREFIX_BYTES;
@@ -83,8 +95,8 @@ impl Scanner {
                 break;
             }
             // tonic refuses a compressed message without decoding it.
-            if begins && length > UNSCANNED_BYTES_MAX && self.prefix[0] == 0 {
-                self.walk = Some(Walk::new(self.uri.path(), length).into());
+            if begins && self.needs_walk(length) && self.prefix[0] == 0 {
+                self.walk = Some(Walk::new(self.protos.schema(), self.uri.path(), length).into());
             }
             let size = PREFIX_BYTES + length;
             let (content, rest) = data.split_at(data.len().min(size - self.read));
@@ -100,11 +112,16 @@ impl Scanner {
         }
         Ok(largest)
     }
+
+    fn needs_walk(&self, length: usize) -> bool {
+        length > UNSCANNED_BYTES_MAX
+            || (length >= 2 * DEPTH_MAX && self.uri.path().ends_with(RECURSIVE))
+    }
 }
 
 /// Wraps a request, so that its body fails at a message that must not be decoded.
 pub fn scanned(request: Request<Body>) -> Request<Body> {
-    let scanner = Scanner::new(request.uri().clone());
+    let scanner = Scanner::new(&NATIVE_PROTOS, request.uri().clone());
     request.map(|body| Body::new(Scanned { body, scanner }))
 }
 
@@ -136,7 +153,8 @@ impl HttpBody for Scanned {
 /// The position in one encoded message.
 #[derive(Debug)]
 struct Walk {
-    /// The open messages from the outermost, and the offsets of their ends. No proto is recursive.
+    schema: &'static Schema,
+    /// The open messages from the outermost, and the offsets of their ends.
     open: Vec<(&'static Shape, usize)>,
     offset: usize,
     next: Next,
@@ -159,12 +177,12 @@ enum Next {
 }
 
 impl Walk {
-    fn new(path: &str, length: usize) -> Self {
-        let open = vec![(schema::request_of(path), length)];
-        Self { open, offset: 0, next: Next::Key, varint: (0, 0), fields: 0, elements: Vec::new() }
+    fn new(schema: &'static Schema, path: &str, length: usize) -> Self {
+        let (open, elements) = (vec![(schema.request_of(path), length)], Vec::new());
+        Self { schema, open, offset: 0, next: Next::Key, varint: (0, 0), fields: 0, elements }
     }
 
-    fn read(&mut self, mut data: &[u8]) -> Result<(), Status> {
+    fn read(&mut self, mut data: &[u8]) -> Result<(), Refusal> {
         while let Some((&byte, rest)) = data.split_first() {
             if let Next::Until(end, list) = self.next {
                 let (content, rest) = data.split_at(data.len().min(end - self.offset));
@@ -203,7 +221,7 @@ impl Walk {
         Ok(())
     }
 
-    fn after_key(&mut self, shape: &'static Shape, key: u64, end: usize) -> Result<Next, Status> {
+    fn after_key(&mut self, shape: &'static Shape, key: u64, end: usize) -> Result<Next, Refusal> {
         self.fields += 1;
         if self.fields > FIELDS_MAX {
             return Err(too_large(
@@ -233,12 +251,16 @@ impl Walk {
         field: Option<&'static Field>,
         length: u64,
         end: usize,
-    ) -> Result<Next, Status> {
+    ) -> Result<Next, Refusal> {
         let until = self.ahead(length, end)?;
         let Some(field) = field else { return Ok(Next::Until(until, None)) };
         Ok(match field.content {
+            Content::Message(_) if self.open.len() == DEPTH_MAX => {
+                let sentence = format!("the request nests more than {DEPTH_MAX} messages");
+                return Err(too_large(sentence, DEPTH_MAX));
+            }
             Content::Message(index) => {
-                self.open.push((schema::shape(index), until));
+                self.open.push((&self.schema.shapes[index], until));
                 Next::Key
             }
             Content::Text if until - self.offset > TEXT_BYTES_MAX => {
@@ -254,12 +276,12 @@ impl Walk {
     }
 
     /// The offset after so many bytes, which must lie within the open message.
-    fn ahead(&self, bytes: u64, end: usize) -> Result<usize, Status> {
+    fn ahead(&self, bytes: u64, end: usize) -> Result<usize, Refusal> {
         let bytes = usize::try_from(bytes).ok().filter(|bytes| *bytes <= end - self.offset);
         bytes.map(|bytes| self.offset + bytes).ok_or_else(malformed)
     }
 
-    fn count(&mut self, field: &'static Field, elements: usize) -> Result<(), Status> {
+    fn count(&mut self, field: &'static Field, elements: usize) -> Result<(), Refusal> {
         let Some(max) = field.elements_max else { return Ok(()) };
         let known = self.elements.iter().position(|(known, _)| std::ptr::eq(*known, field));
         let index = known.unwrap_or_else(|| {
@@ -278,10 +300,10 @@ impl Walk {
     }
 }
 
-fn too_large(sentence: String, limit: usize) -> Status {
-    from_refusal(refusal(Reason::TooLarge, sentence).with("limit", limit))
+fn too_large(sentence: String, limit: usize) -> Refusal {
+    refusal(Reason::TooLarge, sentence).with("limit", limit)
 }
 
-fn malformed() -> Status {
-    from_refusal(refusal(Reason::InvalidArgument, "the request is not a valid proto3 message"))
+fn malformed() -> Refusal {
+    refusal(Reason::InvalidArgument, "the request is not a valid proto3 message")
 }

@@ -24,6 +24,9 @@ pub struct Addresses {
     pub peer: SocketAddr,
     /// HTTP for probes and scrapers.
     pub admin: SocketAddr,
+    /// etcd's API, if it is on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub etcd: Option<SocketAddr>,
     /// DNS over UDP and TCP, if it is on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dns: Option<SocketAddr>,
@@ -66,7 +69,8 @@ mod tests {
     fn what_is_written_is_read() {
         let dir = tempfile::tempdir().expect("a directory");
         let local = |port| SocketAddr::from(([127, 0, 0, 1], port));
-        let addresses = Addresses { client: local(1), peer: local(2), admin: local(3), dns: None };
+        let (etcd, dns) = (Some(local(4)), None);
+        let addresses = Addresses { client: local(1), peer: local(2), admin: local(3), etcd, dns };
         assert!(Addresses::read(dir.path()).is_err(), "nothing was written yet");
         addresses.write(dir.path()).expect("written");
         assert_eq!(Addresses::read(dir.path()).expect("read"), addresses);

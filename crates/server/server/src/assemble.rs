@@ -20,8 +20,7 @@ use crate::{
 };
 use quorate_api::{Api, ApiOptions, Drain};
 use quorate_api::{joining::once_caught_up, sql::Pool};
-use quorate_grpc::Frontend;
-use quorate_grpc::Spans;
+use quorate_grpc::{Frontend, Listener, Spans};
 use quorate_metrics::Metrics;
 use quorate_net::ConnectionLimits;
 use quorate_net::{ListenOptions, Tls};
@@ -47,12 +46,13 @@ pub struct Server {
     pub(super) grpc: Frontend,
     /// Closed first: the node then no longer reports itself as healthy or renews its registration.
     pub(super) leaving: scope::Scope,
-    /// Cancelled next: the client listener then accepts no more connections.
+    /// Cancelled next: the listeners for clients then accept no more connections.
     pub(super) closing: CancellationToken,
     /// Closed last, parent of `leaving`: the admin pages and the node's background tasks. The peer
     /// listener ends with it. Cancelled if one of its tasks fails.
     pub(super) tasks: scope::Scope,
-    pub(super) clients: AbortOnDropHandle<()>,
+    /// The listeners for clients. Each ends when its last connection has closed.
+    pub(super) clients: Vec<AbortOnDropHandle<()>>,
     pub(super) peers: AbortOnDropHandle<()>,
     metrics: Metrics,
     certificates: Certificates,
@@ -73,6 +73,7 @@ struct Bound {
     client: TcpListener,
     peer: TcpListener,
     admin: TcpListener,
+    etcd: Option<TcpListener>,
     dns: Option<DnsSockets>,
     addresses: Addresses,
 }
@@ -90,12 +91,13 @@ struct Opened {
     first_secret: Option<Secret>,
 }
 
-/// The limits of the client listener.
+/// The limits of the listeners for clients.
 struct Limits {
     calls: quorate_api::Limits,
     connections: ConnectionLimits,
     probe_targets: ProbeTargets,
     pool: Pool,
+    etcd_progress_interval: Duration,
 }
 
 impl Server {
@@ -168,9 +170,10 @@ impl Server {
         tracing::info!(
             node = %config.id, client = %addresses.client, peer = %addresses.peer,
             admin = %addresses.admin, tls = certificates.client.is_some(),
-            peer_tls = certificates.peer.is_some(), "serving"
+            peer_tls = certificates.peer.is_some(),
+            etcd = addresses.etcd.map(tracing::field::display), "serving"
         );
-        let registration = registration(&handle, addresses, config.given.zone, config.given.weight);
+        let registration = registration(&handle, addresses, &config);
         let node = Opened {
             running,
             transport,
@@ -186,6 +189,7 @@ impl Server {
             connections: config.connections,
             probe_targets: config.discovery.probe_targets,
             pool,
+            etcd_progress_interval: config.given.etcd_progress_interval,
         };
         let server = Self::serve(bound, node, limits, config.given.slow_request);
         server.leaving.spawn(
@@ -243,7 +247,19 @@ impl Server {
         let grpc = Frontend::new(Arc::clone(&api), options);
         let [client_options, peer_options, admin_options] =
             certificates.options(limits.connections, &metrics);
-        let clients = grpc.serve(bound.client, limits.connections, client_options, closing.clone());
+        let listener =
+            |incoming| Listener { incoming, limits: limits.connections, stop: closing.clone() };
+        let native = quorate_net::incoming(bound.client, client_options.clone());
+        let etcd = bound.etcd.map(|socket| {
+            let incoming =
+                native.sibling(socket, ListenOptions { listener: "etcd", ..client_options });
+            let options = quorate_etcd::Options {
+                health: health.registry.clone(),
+                progress_interval: limits.etcd_progress_interval,
+            };
+            quorate_etcd::Frontend::new(Arc::clone(&api), &grpc, options).serve(listener(incoming))
+        });
+        let clients = etcd.into_iter().chain([grpc.serve(listener(native))]);
         let peer_routes = listeners::peer_routes(&transport);
         let peers = consensus.within(|| {
             let stop = tasks.handle().token();
@@ -286,7 +302,7 @@ impl Server {
             leaving,
             closing,
             tasks,
-            clients: AbortOnDropHandle::new(clients),
+            clients: clients.map(AbortOnDropHandle::new).collect(),
             peers: AbortOnDropHandle::new(peers),
             metrics,
             certificates,
@@ -331,7 +347,11 @@ impl Server {
 
 impl Certificates {
     fn read(config: &ValidConfig) -> Result<Self, Error> {
-        let hosts = dialled_hosts(config.advertise.as_deref(), config.listen);
+        let mut hosts = dialled_hosts(config.advertise.as_deref(), config.listen);
+        if let Some(etcd) = &config.etcd {
+            hosts.extend(dialled_hosts(Some(&etcd.address(0)), etcd.listen));
+            hosts.dedup();
+        }
         let is_optional = config.given.tls_client_cert_optional;
         let load = if is_optional { Tls::for_any_clients } else { Tls::for_clients };
         let client = config.tls.clone().map(|files| load(files, hosts)).transpose()?;
@@ -372,6 +392,10 @@ async fn bind(config: &ValidConfig, consensus: &Dedicated) -> Result<Bound, Erro
     let peer = consensus.handle().spawn(listeners::bind(config.peer_listen)).await;
     let (peer, peer_address) = peer.map_err(|error| Error::Start(error.to_string()))??;
     let (admin, admin_address) = listeners::bind(config.admin_listen).await?;
+    let (etcd, etcd_address) = match &config.etcd {
+        Some(etcd) => Some(listeners::bind(etcd.listen).await?).unzip(),
+        None => (None, None),
+    };
     let dns = match config.discovery.dns_listen {
         Some(address) => {
             let bound = DnsSockets::bind(address, &config.discovery.dns_domain).await;
@@ -383,9 +407,10 @@ async fn bind(config: &ValidConfig, consensus: &Dedicated) -> Result<Bound, Erro
         client: client_address,
         peer: peer_address,
         admin: admin_address,
+        etcd: etcd_address,
         dns: dns.as_ref().map(|dns| dns.address),
     };
-    Ok(Bound { client, peer, admin, dns, addresses })
+    Ok(Bound { client, peer, admin, etcd, dns, addresses })
 }
 
 /// Starts the node with its data directory. Blocks.
@@ -455,14 +480,18 @@ fn directory(config: &ValidConfig, data: &DataDir, addresses: Addresses) -> Dire
     directory
 }
 
-fn registration(handle: &Handle, addresses: Addresses, zone: String, weight: u32) -> Registration {
+fn registration(handle: &Handle, addresses: Addresses, config: &ValidConfig) -> Registration {
     let directory = handle.directory();
     let metadata = [
         ("peer_address", directory.peer_address.clone()),
         ("admin_address", addresses.admin.to_string()),
         ("version", env!("CARGO_PKG_VERSION").to_owned()),
     ];
-    let metadata = metadata.map(|(key, value)| (key.to_owned(), value)).into();
+    let etcd = config.etcd.as_ref().zip(addresses.etcd);
+    let etcd = etcd.map(|(etcd, bound)| ("etcd_url", etcd.url(bound.port())));
+    let metadata = metadata.into_iter().chain(etcd);
+    let metadata = metadata.map(|(key, value)| (key.to_owned(), value)).collect();
+    let (zone, weight) = (config.given.zone.clone(), config.given.weight);
     let address = directory.client_address.clone();
     let instance =
         RegisterRequest { address, zone, weight, metadata, ..RegisterRequest::default() };

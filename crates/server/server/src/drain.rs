@@ -77,10 +77,10 @@ impl Server {
         self.handle().send_waiters_away();
         self.api.admission().drain().streams.cancel();
         self.closing.cancel();
-        if timeout(REQUESTS_LIMIT, &mut self.clients).await.is_err() {
+        if timeout(REQUESTS_LIMIT, self.clients_closed()).await.is_err() {
             tracing::warn!("aborting unfinished requests, their outcome is unknown to clients");
             self.api.admission().drain().requests.cancel();
-            let _given_up = timeout(CLOSE_LIMIT, &mut self.clients).await;
+            let _given_up = timeout(CLOSE_LIMIT, self.clients_closed()).await;
         }
 
         if scope == Scope::Node {
@@ -92,6 +92,14 @@ impl Server {
         self.running.stop().await;
         self.spans.close().await;
         tracing::info!("stopped");
+    }
+
+    /// Waits until all listeners for clients have ended. Cancel safe.
+    async fn clients_closed(&mut self) {
+        while let Some(listener) = self.clients.last_mut() {
+            let _ended = listener.await;
+            self.clients.pop();
+        }
     }
 
     async fn hand_over(&self) {

@@ -143,6 +143,12 @@ impl Admission {
         self.quotas.stalled(connection)
     }
 
+    /// The memory quotas of a call, for a front end that converts its messages before and after the gate.
+    #[must_use]
+    pub fn memory(&self, operation: &'static Operation, connection: &Caller) -> Memory {
+        Memory::new(Arc::clone(&self.quotas), Some(connection.clone()), operation)
+    }
+
     /// The signals that end calls.
     #[must_use]
     pub fn drain(&self) -> &Drain {

@@ -11,7 +11,13 @@ use crate::{
     operation::{Class, Kind, Operation},
 };
 use quorate_net::{Caller, Permit, Share};
-use quorate_proto::command::v1::Refusal;
+use quorate_proto::{
+    command::v1::{Reason, Refusal},
+    refusal,
+};
+
+/// By how much the permit of a growing response is raised at once.
+const READ_STEP_BYTES: usize = 64 << 10;
 
 /// The memory quotas that apply to a call.
 #[derive(Clone, Debug)]
@@ -28,8 +34,15 @@ impl Memory {
     /// The quotas of a call. They hold none of its permits.
     #[must_use]
     pub fn of(call: &Call) -> Self {
-        let quotas = Arc::clone(&call.quotas);
-        Self { quotas, connection: call.connection.clone(), operation: call.operation }
+        Self::new(Arc::clone(&call.quotas), call.connection.clone(), call.operation)
+    }
+
+    pub(super) const fn new(
+        quotas: Arc<Quotas>,
+        connection: Option<Caller>,
+        operation: &'static Operation,
+    ) -> Self {
+        Self { quotas, connection, operation }
     }
 
     /// The size of the largest message that may be decoded, in bytes.
@@ -51,6 +64,39 @@ impl Memory {
             }
             Some(_) => {}
         }
+        Ok(())
+    }
+
+    /// Makes `held` cover a response that is being read and has grown to this many bytes.
+    ///
+    /// # Errors
+    /// `TOO_LARGE` if it alone exceeds the share of a connection, otherwise as [`Memory::hold_request`].
+    pub fn hold_read(&self, held: &mut Option<Permit>, bytes: usize) -> Result<(), Refusal> {
+        // In steps, because all calls share the quota's lock.
+        let bytes = match bytes {
+            0..=Self::UNCOUNTED_MAX => return Ok(()),
+            _ => bytes.next_multiple_of(READ_STEP_BYTES),
+        };
+        if bytes > self.quotas.response_bytes_max {
+            return Err(too_large(self.quotas.response_bytes_max));
+        }
+        self.hold_request(held, bytes)
+    }
+
+    /// The same for a stream that keeps the bytes between two responses. It must not fill a quota,
+    /// because [`Memory::back_pressure`] would then keep it from releasing them.
+    ///
+    /// # Errors
+    /// As [`Memory::hold_read`]; nothing is held then.
+    pub fn hold_gathered(&self, held: &mut Option<Permit>, bytes: usize) -> Result<(), Refusal> {
+        if bytes <= held.as_ref().map_or(Self::UNCOUNTED_MAX, Permit::amount) {
+            return Ok(());
+        }
+        let mut grown = held.take();
+        self.hold_read(&mut grown, bytes)?;
+        self.hold_read(&mut grown, bytes + READ_STEP_BYTES)?;
+        drop(grown.as_mut().map(|grown| grown.split(READ_STEP_BYTES)));
+        *held = grown;
         Ok(())
     }
 
@@ -80,4 +126,12 @@ impl Memory {
     fn share(&self) -> Share {
         self.quotas.bytes(self.connection.as_ref())
     }
+}
+
+fn too_large(limit: usize) -> Refusal {
+    let message = format!(
+        "the response needs more than the {limit} bytes that this connection may use: read it in \
+         pages, or raise --max-buffer-bytes"
+    );
+    refusal(Reason::TooLarge, message).with("limit", limit)
 }

@@ -7,7 +7,7 @@ use tokio::time::{advance, timeout};
 use tonic::Code;
 
 use super::*;
-use crate::{methods::find, shape::PREFIX_BYTES};
+use crate::{methods::find, protocol::NATIVE, shape::PREFIX_BYTES};
 use quorate_api::{Admission, Arrival, Drain, Limits, Principal};
 use quorate_metrics::Metrics;
 use quorate_net::Caller;
@@ -48,7 +48,7 @@ impl Node {
 
     fn buffers(&self, path: &str) -> Buffers {
         let (call, ticket) = self.admit(path);
-        Buffers::of(&call, &ticket)
+        Buffers::of(&NATIVE, &call, &ticket)
     }
 
     fn answer(&self, path: &str, bytes: usize) -> Outgoing {

@@ -11,6 +11,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tonic::{Code, codegen::BoxFuture};
 
 use super::*;
+use crate::protocol::NATIVE;
 use quorate_api::{Call, Drain, Limits, OverloadControl};
 use quorate_proto::{command::v1::Reason, status::reason};
 
@@ -56,7 +57,7 @@ impl Node {
             activity: Arc::default(),
         };
         Self {
-            requests: Arc::new(Requests::new(admission, None, services, reporters)),
+            requests: Arc::new(Requests::new(&NATIVE, admission, None, services, reporters.into())),
             drain,
             metrics,
         }

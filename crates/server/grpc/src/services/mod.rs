@@ -14,4 +14,5 @@ mod session;
 mod sql;
 mod translate;
 
-pub(crate) use translate::{Translator, too_large};
+pub(crate) use translate::Translator;
+pub use translate::{parts, too_large};

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use futures_util::{TryStreamExt as _, stream::MapErr};
 use tonic::{Request, Response, Status};
 
+pub(super) use crate::protocol::broken;
 use quorate_api::{Api, COMMAND_BYTES_MAX, Call, Refusal, Updates};
-use quorate_proto::{command::v1::Reason, refusal, status::to_refusal};
+use quorate_proto::{command::v1::Reason, refusal};
 
 /// Implements all services.
 #[derive(Clone, Debug)]
@@ -20,18 +21,15 @@ pub(super) fn responses<R>(updates: Updates<R>) -> Response<Responses<R>> {
 }
 
 /// The admitted call and the message of a request.
-pub(super) fn parts<T>(mut request: Request<T>) -> (Call, T) {
+#[must_use]
+pub fn parts<T>(mut request: Request<T>) -> (Call, T) {
     let call = request.extensions_mut().remove().expect("only admitted calls reach a service");
     (call, request.into_inner())
 }
 
-/// Why a stream of requests has ended early.
-pub(super) fn broken(status: Status) -> Refusal {
-    to_refusal(&status).unwrap_or_else(|| refusal(Reason::Internal, status.message()))
-}
-
 /// The refusal of a message that is not decoded because of its size.
-pub(crate) fn too_large(message_bytes_max: usize) -> Refusal {
+#[must_use]
+pub fn too_large(message_bytes_max: usize) -> Refusal {
     let limit = COMMAND_BYTES_MAX.min(message_bytes_max);
     let message = format!("the request is larger than the limit of {limit} bytes");
     refusal(Reason::TooLarge, message).with("limit", limit)

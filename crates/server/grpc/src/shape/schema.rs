@@ -1,6 +1,6 @@
 //! What the scanner knows of the protos: the fields of each message, and the limits of lists.
 
-use std::{collections::BTreeMap, sync::LazyLock};
+use std::{collections::BTreeMap, sync::OnceLock};
 
 use prost::Message as _;
 use prost_types::{
@@ -38,7 +38,7 @@ pub(super) struct Field {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Content {
-    /// The index for [`shape`].
+    /// The index in [`Schema::shapes`].
     Message(usize),
     Text,
     Bytes,
@@ -51,24 +51,33 @@ impl Shape {
     }
 }
 
-/// The request of an RPC. Those of health checks and reflection have no lists, and get no fields.
-pub(super) fn request_of(path: &str) -> &'static Shape {
-    static OPAQUE: Shape = Shape(Vec::new());
-    SCHEMA.requests.get(path).map_or(&OPAQUE, |index| shape(*index))
+/// The protos of a protocol. They are read when the first request is scanned.
+#[derive(Debug)]
+pub struct Protos {
+    descriptors: &'static [u8],
+    schema: OnceLock<Schema>,
 }
 
-pub(super) fn shape(index: usize) -> &'static Shape {
-    &SCHEMA.shapes[index]
-}
+pub(crate) static NATIVE_PROTOS: Protos = Protos::new(quorate_proto::DESCRIPTORS);
 
-pub(super) static SCHEMA: LazyLock<Schema> = LazyLock::new(Schema::read);
+impl Protos {
+    /// The protos in an encoded `FileDescriptorSet`.
+    #[must_use]
+    pub const fn new(descriptors: &'static [u8]) -> Self {
+        Self { descriptors, schema: OnceLock::new() }
+    }
+
+    pub(super) fn schema(&self) -> &Schema {
+        self.schema.get_or_init(|| Schema::read(self.descriptors))
+    }
+}
 
 /// The messages that occur in requests.
 #[derive(Debug, Default)]
 pub(super) struct Schema {
     pub(super) shapes: Vec<Shape>,
     /// The index of each RPC's request, by its path.
-    requests: BTreeMap<String, usize>,
+    pub(super) requests: BTreeMap<String, usize>,
 }
 
 /// A `FileDescriptorSet` without the comments, which take megabytes once they are decoded.
@@ -91,8 +100,14 @@ struct File {
 type Messages<'a> = BTreeMap<String, &'a DescriptorProto>;
 
 impl Schema {
-    fn read() -> Self {
-        let Files { files } = Files::decode(quorate_proto::DESCRIPTORS).expect("a build made them");
+    /// The request of an RPC. Those of health checks and reflection have no lists, and get no fields.
+    pub(super) fn request_of(&self, path: &str) -> &Shape {
+        static OPAQUE: Shape = Shape(Vec::new());
+        self.requests.get(path).map_or(&OPAQUE, |index| &self.shapes[*index])
+    }
+
+    fn read(descriptors: &[u8]) -> Self {
+        let Files { files } = Files::decode(descriptors).expect("a build made them");
         let (mut schema, mut messages) = (Self::default(), Messages::new());
         for file in &files {
             collect(&format!(".{}", file.package), &file.messages, &mut messages);
@@ -101,7 +116,7 @@ impl Schema {
             for service in &file.services {
                 for method in &service.method {
                     let path = format!("/{}.{}/{}", file.package, service.name(), method.name());
-                    let request = schema.add(method.input_type(), &messages);
+                    let request = schema.add(method.input_type(), &messages, &[]);
                     schema.requests.insert(path, request);
                 }
             }
@@ -109,8 +124,15 @@ impl Schema {
         schema
     }
 
-    /// Adds a message and those in it. A recursive one would overflow the stack in every test.
-    fn add(&mut self, name: &str, messages: &Messages<'_>) -> usize {
+    /// Adds a message and those in it. `outer` has the names and indexes of the messages around it. One
+    /// that recurs shares their shape, so its lists are counted over all levels.
+    fn add(&mut self, name: &str, messages: &Messages<'_>, outer: &[(&str, usize)]) -> usize {
+        if let Some((_, index)) = outer.iter().find(|(known, _)| *known == name) {
+            return *index;
+        }
+        let index = self.shapes.len();
+        self.shapes.push(Shape::default());
+        let outer = Vec::from_iter(outer.iter().copied().chain([(name, index)]));
         let field = |field: &FieldDescriptorProto| {
             let name = format!("{}.{}", &name[1..], field.name());
             let long = LONG_LISTS.iter().find(|(start, _)| name.starts_with(start));
@@ -119,7 +141,9 @@ impl Schema {
                 number: field.number().unsigned_abs().into(),
                 name,
                 content: match field.r#type() {
-                    Type::Message => Content::Message(self.add(field.type_name(), messages)),
+                    Type::Message => {
+                        Content::Message(self.add(field.type_name(), messages, &outer))
+                    }
                     Type::String => Content::Text,
                     Type::Bytes => Content::Bytes,
                     _ => Content::Number,
@@ -128,8 +152,8 @@ impl Schema {
             }
         };
         let shape = Shape(messages[name].field.iter().map(field).collect());
-        self.shapes.push(shape);
-        self.shapes.len() - 1
+        self.shapes[index] = shape;
+        index
     }
 }
 

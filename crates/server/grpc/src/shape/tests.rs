@@ -6,8 +6,7 @@ use super::*;
 use quorate_proto::{
     event::v1::{AppendCondition, AppendRequest, Event, EventFilter, Header},
     group::v1::SettleParkedRequest,
-    kv::v1::{PutStreamRequest, StreamedPut},
-    status::reason,
+    kv::v1::{PutStreamRequest, RequestOp, StreamedPut, TxnRequest, request_op},
 };
 
 const TXN: &str = "/quorate.kv.v1.KvService/Txn";
@@ -17,13 +16,17 @@ fn framed(message: &[u8]) -> Vec<u8> {
     [&[0], &u32::try_from(message.len()).unwrap().to_be_bytes()[..], message].concat()
 }
 
+fn scanner(path: &str) -> Scanner {
+    Scanner::new(&NATIVE_PROTOS, path.parse().unwrap())
+}
+
 /// The reason of the refusal, which must not depend on how the bytes arrive.
 fn refusal_of(path: &str, message: &[u8]) -> Option<Reason> {
     let body = [framed(&[]), framed(message)].concat();
     let [whole, in_pieces] = [usize::MAX, 3].map(|bytes| {
-        let mut scanner = Scanner::new(path.parse().unwrap());
+        let mut scanner = scanner(path);
         let refused = body.chunks(bytes).find_map(|data| scanner.read(data, 8 << 20).err());
-        refused.map(|status| reason(&status).unwrap())
+        refused.map(|refusal| refusal.reason())
     });
     assert_eq!(whole, in_pieces);
     whole
@@ -31,7 +34,7 @@ fn refusal_of(path: &str, message: &[u8]) -> Option<Reason> {
 
 #[test]
 fn the_ends_of_messages_are_found_however_the_data_is_split() {
-    let mut scanner = Scanner::new(Uri::from_static(TXN));
+    let mut scanner = scanner(APPEND);
     let mut read = |data: &[u8]| {
         let finished = scanner.read(data, 200).unwrap();
         (scanner.incomplete(200), finished)
@@ -50,9 +53,9 @@ fn the_ends_of_messages_are_found_however_the_data_is_split() {
 #[test]
 fn a_compressed_message_is_not_taken_for_a_malformed_one() {
     let mut body = framed(&[0xff; 2 * UNSCANNED_BYTES_MAX]);
-    assert!(Scanner::new(Uri::from_static(TXN)).read(&body, 1 << 20).is_err());
+    assert!(scanner(TXN).read(&body, 1 << 20).is_err());
     body[0] = 1;
-    assert!(Scanner::new(Uri::from_static(TXN)).read(&body, 1 << 20).is_ok());
+    assert!(scanner(TXN).read(&body, 1 << 20).is_ok());
 }
 
 #[test]
@@ -101,9 +104,46 @@ fn what_a_decoder_could_read_in_another_way_is_refused() {
     }
 }
 
+/// A transaction of so many levels, each with so many comparisons.
+fn nested(levels: usize, comparisons: usize) -> Vec<u8> {
+    let level = TxnRequest { compare: vec![Default::default(); comparisons], ..Default::default() };
+    let around = |inner, _| {
+        let success = vec![RequestOp { request: Some(request_op::Request::Txn(inner)) }];
+        TxnRequest { success, ..level.clone() }
+    };
+    (1..levels).fold(level.clone(), around).encode_to_vec()
+}
+
+#[test]
+fn nested_transactions_are_bounded_in_depth_and_counted_over_all_levels() {
+    let deepest = nested(DEPTH_MAX / 2, 0);
+    assert_eq!(refusal_of(TXN, &deepest), None);
+    assert!(TxnRequest::decode(&deepest[..]).is_ok());
+    let deeper = nested(DEPTH_MAX / 2 + 1, 0);
+    assert!(deeper.len() < UNSCANNED_BYTES_MAX);
+    assert_eq!(refusal_of(TXN, &deeper), Some(Reason::TooLarge));
+    assert_eq!(refusal_of(TXN, &nested(16, 128)), None);
+    assert_eq!(refusal_of(TXN, &nested(16, 129)), Some(Reason::TooLarge));
+}
+
+#[test]
+fn only_transactions_are_recursive() {
+    /// Shapes are numbered from the outside, so only a recursion leads back.
+    fn recurs(schema: &Schema, index: usize) -> bool {
+        schema.shapes[index].0.iter().any(|field| match field.content {
+            Content::Message(inner) => inner <= index || recurs(schema, inner),
+            _ => false,
+        })
+    }
+    let schema = NATIVE_PROTOS.schema();
+    for (path, request) in &schema.requests {
+        assert_eq!(recurs(schema, *request), path.ends_with(RECURSIVE), "{path}");
+    }
+}
+
 #[test]
 fn each_longer_limit_is_of_a_list() {
-    let fields = || schema::SCHEMA.shapes.iter().flat_map(|shape| &shape.0);
+    let fields = || NATIVE_PROTOS.schema().shapes.iter().flat_map(|shape| &shape.0);
     for (start, max) in schema::LONG_LISTS {
         let is_it =
             |field: &Field| field.name.starts_with(start) && field.elements_max == Some(max);

@@ -61,6 +61,17 @@ settings! {
     ///
     /// If `initial_cluster` does not list this node, the default is the `peer_listen` address.
     peer_advertise: String, value("HOST:PORT").if_empty("from --initial-cluster");
+    /// Address to serve etcd's v3 API on, over gRPC and as JSON over HTTP.
+    ///
+    /// It has the certificates and the limits of the listener for clients.
+    etcd_listen: String, value("IP:PORT").if_empty("off");
+    /// Address that etcd's clients should connect to.
+    etcd_advertise: String, value("HOST:PORT").if_empty("from --etcd-listen and --advertise");
+    /// How often an idle watch of etcd's API reports its revision, if it asks for that.
+    ///
+    /// 10 ms to 24 h.
+    #[serde(deserialize_with = "duration_text")]
+    etcd_progress_interval: Duration = "10m", duration();
     /// Zone of this node, reported to clients.
     zone: String, value("ZONE");
     /// Weight of this node for clients that balance by weight; 1 to 65535.

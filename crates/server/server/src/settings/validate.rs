@@ -23,6 +23,7 @@ pub struct ValidConfig {
     pub(crate) admin_listen: SocketAddr,
     pub(crate) advertise: Option<String>,
     pub(crate) peer_advertise: Option<String>,
+    pub(crate) etcd: Option<EtcdSettings>,
     pub(crate) discovery: DiscoverySettings,
     pub(crate) initial_cluster: BTreeMap<NodeId, String>,
     pub(crate) join: Vec<String>,
@@ -32,6 +33,28 @@ pub struct ValidConfig {
     pub(crate) tls: Option<TlsFiles>,
     pub(crate) peer_tls: Option<PeerTls>,
     pub(crate) connections: ConnectionLimits,
+}
+
+/// The addresses of the listener for etcd's API.
+#[derive(Clone, Debug)]
+pub(crate) struct EtcdSettings {
+    pub(crate) listen: SocketAddr,
+    /// The host that clients connect to, and the port if it is not the bound one.
+    host: String,
+    port: Option<u16>,
+    has_tls: bool,
+}
+
+impl EtcdSettings {
+    /// The address at which clients reach the listener, which is bound to `port`.
+    pub(crate) fn address(&self, port: u16) -> String {
+        format!("{}:{}", self.host, self.port.unwrap_or(port))
+    }
+
+    /// The same as a URL, which is how etcd lists its members.
+    pub(crate) fn url(&self, port: u16) -> String {
+        format!("{}://{}", if self.has_tls { "https" } else { "http" }, self.address(port))
+    }
 }
 
 impl ValidConfig {
@@ -72,6 +95,7 @@ impl Config {
             self.listener("--admin-listen", &self.admin_listen, "--admin-tls", self.admin_tls)?;
         let discovery = self.discovery()?;
         let advertise = advertised("--advertise", &self.advertise)?;
+        let etcd = self.etcd(tls.is_some())?;
         let initial_cluster = parse_cluster(&self.initial_cluster)?;
         if self.bootstrap && initial_cluster.is_empty() {
             return refuse("--bootstrap", "also needs --initial-cluster 1=HOST:PORT,...");
@@ -103,6 +127,7 @@ impl Config {
             admin_listen,
             advertise,
             peer_advertise,
+            etcd,
             discovery,
             initial_cluster,
             join,
@@ -158,6 +183,33 @@ impl Config {
             return refuse("--weight", "must be between 1 and 65535");
         }
         Ok(())
+    }
+
+    fn etcd(&self, has_tls: bool) -> Result<Option<EtcdSettings>, ConfigError> {
+        let (shortest, longest) = (Duration::from_millis(10), Duration::from_secs(24 * 3_600));
+        if !(shortest..=longest).contains(&self.etcd_progress_interval) {
+            return refuse("--etcd-progress-interval", "must be between 10ms and 24h");
+        }
+        let advertise = advertised("--etcd-advertise", &self.etcd_advertise)?;
+        if self.etcd_listen.is_empty() {
+            return match advertise {
+                Some(_) => refuse("--etcd-advertise", "also needs --etcd-listen"),
+                None => Ok(None),
+            };
+        }
+        let listen = self.listener("--etcd-listen", &self.etcd_listen, "--tls-cert", has_tls)?;
+        // Clients replace their endpoints with the listed ones, so a wrong one would cut them off.
+        let reached = match &advertise {
+            Some(address) => address.clone(),
+            None if listen.ip().is_unspecified() => self.advertise.clone(),
+            None => listen.to_string(),
+        };
+        let Some((host, port)) = reached.rsplit_once(':') else {
+            let why = format!("is required, or --advertise: clients cannot connect to {listen}");
+            return refuse("--etcd-advertise", why);
+        };
+        let port = advertise.and_then(|_| port.parse().ok());
+        Ok(Some(EtcdSettings { listen, host: host.to_owned(), port, has_tls }))
     }
 
     fn discovery(&self) -> Result<DiscoverySettings, ConfigError> {

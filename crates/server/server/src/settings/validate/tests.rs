@@ -52,6 +52,33 @@ fn another_address_than_loopback_has_to_be_meant() {
 }
 
 #[test]
+fn etcd_clients_are_given_an_address_that_they_can_reach() {
+    let url = |listen: &str, advertise: &str, etcd_advertise: &str| {
+        let config = Config {
+            etcd_listen: listen.to_owned(),
+            advertise: advertise.to_owned(),
+            etcd_advertise: etcd_advertise.to_owned(),
+            insecure_listen: true,
+            ..good()
+        };
+        config.validate().ok().and_then(|valid| Some(valid.etcd?.url(9)))
+    };
+    assert_eq!(url("[::1]:0", "db:1", "").as_deref(), Some("http://[::1]:9"));
+    assert_eq!(url("0.0.0.0:0", "db:1", "").as_deref(), Some("http://db:9"));
+    assert_eq!(url("0.0.0.0:0", "db:1", "front:2").as_deref(), Some("http://front:2"));
+    let open = |c: &mut Config| c.etcd_listen = "0.0.0.0:0".to_owned();
+    assert!(refusal(open).contains("--tls-cert"));
+    let unreachable = refusal(|c| {
+        open(c);
+        c.insecure_listen = true;
+    });
+    assert!(unreachable.starts_with("--etcd-advertise"), "{unreachable}");
+    assert!(refusal(|c| c.etcd_advertise = "db:2".to_owned()).contains("needs --etcd-listen"));
+    let never = refusal(|c| c.etcd_progress_interval = Duration::ZERO);
+    assert!(never.starts_with("--etcd-progress-interval"), "{never}");
+}
+
+#[test]
 fn faults_on_purpose_stay_on_this_machine() {
     let open = "0.0.0.0:7401".to_owned();
     let at: [fn(&mut Config, String); 3] = [

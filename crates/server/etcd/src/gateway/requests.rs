@@ -1,0 +1,182 @@
+//! Converts the JSON objects of a request's body into gRPC messages.
+//!
+//! A parsed object takes hundreds of times the memory of `{},`. So each object is bounded in bytes,
+//! elements and depth, and counted against the memory quota, before it is parsed.
+
+use std::mem;
+
+use bytes::{Buf as _, Bytes};
+use futures_util::stream::try_unfold;
+use http_body::Frame;
+use http_body_util::{BodyExt as _, StreamBody};
+use prost::Message as _;
+use prost_reflect::{DeserializeOptions, DynamicMessage, MessageDescriptor, MethodDescriptor};
+use tonic::{Status, body::Body};
+
+use super::work::convert;
+use crate::protocol::ETCD;
+use quorate_api::{Memory, Refusal};
+use quorate_grpc::{PREFIX_BYTES, too_large};
+use quorate_net::Permit;
+use quorate_proto::{command::v1::Reason, refusal};
+
+/// The most objects, lists and commas in an object. The largest transaction with all fields has 15,400.
+pub(super) const ELEMENTS_MAX: usize = 20_000;
+
+/// The most that a parsed element takes, in bytes.
+const ELEMENT_BYTES: usize = 1 << 10;
+
+/// The most nested objects and lists. Each level of a transaction has three.
+pub(super) const DEPTH_MAX: usize = 64;
+
+/// The body of the gRPC call for this body with JSON. It reads nothing before it is polled.
+pub(super) fn messages(body: Body, rpc: &MethodDescriptor, memory: Memory) -> Body {
+    let reader = Reader {
+        body,
+        rest: Bytes::new(),
+        request: rpc.input(),
+        streams: rpc.is_client_streaming(),
+        has_sent: false,
+        memory,
+    };
+    Body::new(StreamBody::new(try_unfold(reader, Reader::next)))
+}
+
+struct Reader {
+    body: Body,
+    /// What has arrived after the last object.
+    rest: Bytes,
+    request: MessageDescriptor,
+    /// Whether the RPC takes several requests. The others take the first, or an empty one.
+    streams: bool,
+    has_sent: bool,
+    memory: Memory,
+}
+
+impl Reader {
+    async fn next(mut self) -> Result<Option<(Frame<Bytes>, Self)>, Status> {
+        let mut object = self.object().await?;
+        while !self.streams && self.has_sent && object.is_some() {
+            object = self.object().await?;
+        }
+        let message = match object {
+            Some(object) => {
+                let (request, memory) = (self.request.clone(), self.memory.clone());
+                let parsed = convert(object.text.len(), move || object.parse(request, &memory));
+                parsed.await.map_err(body_error)?
+            }
+            None if self.streams || self.has_sent => return Ok(None),
+            None => Bytes::from_static(&[0; PREFIX_BYTES]),
+        };
+        self.has_sent = true;
+        Ok(Some((Frame::data(message), self)))
+    }
+
+    /// The next whole object; `None` at the end of the body.
+    async fn object(&mut self) -> Result<Option<Object>, Status> {
+        let mut object = Object::default();
+        while !object.read(&mut self.rest, &self.memory).map_err(body_error)? {
+            let Some(frame) = self.body.frame().await.transpose()? else {
+                self.body = Body::empty();
+                return match object.depth {
+                    0 => Ok(None),
+                    _ => Err(body_error(invalid("the body ends within a JSON object"))),
+                };
+            };
+            // Trailers of a request mean nothing.
+            self.rest = frame.into_data().unwrap_or_default();
+        }
+        Ok(Some(object))
+    }
+}
+
+/// A JSON object as far as it has arrived.
+#[derive(Default)]
+struct Object {
+    text: Vec<u8>,
+    held: Option<Permit>,
+    elements: usize,
+    depth: usize,
+    is_too_deep: bool,
+    in_string: bool,
+    is_escaped: bool,
+}
+
+impl Object {
+    /// Takes its part of `data`, and returns whether it is complete.
+    fn read(&mut self, data: &mut Bytes, memory: &Memory) -> Result<bool, Refusal> {
+        if self.depth == 0 {
+            let blank = data.len() - data.trim_ascii_start().len();
+            data.advance(blank);
+            if data.first().is_some_and(|first| *first != b'{') {
+                return Err(invalid("the body must consist of JSON objects"));
+            }
+        }
+        let last = data.iter().position(|byte| self.ends_with(*byte));
+        let part = data.split_to(last.map_or(data.len(), |last| last + 1));
+        if self.elements > ELEMENTS_MAX || self.is_too_deep {
+            let message = format!(
+                "the JSON has more than {ELEMENTS_MAX} elements or {DEPTH_MAX} levels; split it \
+                 into smaller requests"
+            );
+            return Err(refusal(Reason::TooLarge, message));
+        }
+        let bytes = self.text.len() + part.len();
+        if bytes > memory.message_bytes_max() {
+            return Err(too_large(memory.message_bytes_max()));
+        }
+        if bytes > Memory::UNCOUNTED_MAX {
+            memory.hold_request(&mut self.held, bytes)?;
+        }
+        self.text.extend_from_slice(&part);
+        Ok(last.is_some())
+    }
+
+    /// Follows the structure by one byte. The parser finds what is malformed.
+    fn ends_with(&mut self, byte: u8) -> bool {
+        if mem::take(&mut self.is_escaped) {
+            return false;
+        }
+        match byte {
+            b'"' => self.in_string = !self.in_string,
+            _ if self.in_string => self.is_escaped = byte == b'\\',
+            b'{' | b'[' => {
+                self.elements += 1;
+                self.depth += 1;
+                self.is_too_deep |= self.depth > DEPTH_MAX;
+            }
+            b'}' | b']' => self.depth -= 1,
+            b',' => self.elements += 1,
+            _ => {}
+        }
+        self.depth == 0
+    }
+
+    /// The gRPC message, with its prefix.
+    fn parse(mut self, request: MessageDescriptor, memory: &Memory) -> Result<Bytes, Refusal> {
+        if self.held.is_some() {
+            // The text, its decoded values, and their encoding.
+            let bytes = 3 * self.text.len() + self.elements * ELEMENT_BYTES;
+            memory.hold_request(&mut self.held, bytes)?;
+        }
+        let options = DeserializeOptions::new().deny_unknown_fields(false);
+        let mut json = serde_json::Deserializer::from_slice(&self.text);
+        let message = DynamicMessage::deserialize_with_options(request, &mut json, &options)
+            // An error may quote a whole value.
+            .map_err(|error| invalid(format!("invalid JSON: {:.200}", error.to_string())))?;
+        let length = message.encoded_len();
+        let mut framed = Vec::with_capacity(PREFIX_BYTES + length);
+        framed.push(0);
+        framed.extend((length as u32).to_be_bytes());
+        message.encode_raw(&mut framed);
+        Ok(framed.into())
+    }
+}
+
+fn invalid(sentence: impl Into<String>) -> Refusal {
+    refusal(Reason::InvalidArgument, sentence)
+}
+
+fn body_error(refusal: Refusal) -> Status {
+    ETCD.body_error(refusal)
+}

@@ -1,0 +1,98 @@
+//! Assembles the services, and serves gRPC and the JSON gateway on one listener.
+
+use std::{future::ready, sync::Arc};
+
+use http::{Request, Version, header::CONTENT_TYPE};
+use tokio::task::JoinHandle;
+use tonic::body::Body;
+
+use crate::{
+    gateway,
+    protocol::{Calls, ETCD},
+    translator::Translator,
+};
+use quorate_api::Api;
+use quorate_etcd_proto::{
+    etcdserverpb::{
+        auth_server::AuthServer, cluster_server::ClusterServer, kv_server::KvServer,
+        lease_server::LeaseServer, maintenance_server::MaintenanceServer,
+        watch_server::WatchServer,
+    },
+    v3electionpb::election_server::ElectionServer,
+    v3lockpb::lock_server::LockServer,
+};
+use quorate_grpc::{Answer, Handler, Listener, Services};
+use quorate_health::Health;
+use quorate_net::Caller;
+use quorate_types::Duration;
+
+/// What the front end needs beside the request layer.
+#[derive(Debug)]
+pub struct Options {
+    /// Answers `grpc.health.v1` and the health pages.
+    pub health: Health,
+    /// How often an idle watch with `progress_notify` reports its revision.
+    pub progress_interval: Duration,
+}
+
+/// etcd's services on a node.
+#[derive(Debug)]
+pub struct Frontend {
+    calls: Calls,
+    health: Health,
+}
+
+impl Frontend {
+    /// All services over a request layer. Their calls take the same way as those of `native`.
+    #[must_use]
+    pub fn new(api: Arc<Api>, native: &quorate_grpc::Frontend, options: Options) -> Self {
+        let Options { health, progress_interval } = options;
+        let translator = Translator { api: Arc::clone(&api), progress_interval };
+        let requests = native.requests_of(&ETCD, services(&translator).with(health.grpc()));
+        Self { calls: Calls { api, requests }, health }
+    }
+
+    /// Serves clients until the listener stops, then until the last connection has closed.
+    pub fn serve(self, listener: Listener) -> JoinHandle<()> {
+        let admission = self.calls.api.admission().clone();
+        listener.serve(Arc::new(self), admission)
+    }
+}
+
+impl Handler for Frontend {
+    fn has_http1(&self) -> bool {
+        true
+    }
+
+    fn call(&self, connection: Caller, request: Request<Body>) -> Answer {
+        let content_type = request.headers().get(CONTENT_TYPE);
+        if request.version() == Version::HTTP_2
+            && content_type.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc"))
+        {
+            return self.calls.call(connection, request);
+        }
+        match gateway::page(&request, &self.health, || self.calls.api.knows_leader()) {
+            Some(page) => Box::pin(ready(Ok(page))),
+            None => gateway::call(&self.calls, connection, request),
+        }
+    }
+}
+
+fn services(translator: &Translator) -> Services {
+    macro_rules! server {
+        ($server:ident) => {
+            $server::new(translator.clone())
+                .max_decoding_message_size(translator.api.admission().message_bytes_max())
+                .max_encoding_message_size(usize::MAX)
+        };
+    }
+    Services::default()
+        .with(server!(KvServer))
+        .with(server!(WatchServer))
+        .with(server!(LeaseServer))
+        .with(server!(LockServer))
+        .with(server!(ElectionServer))
+        .with(server!(ClusterServer))
+        .with(server!(MaintenanceServer))
+        .with(server!(AuthServer))
+}
