@@ -43,6 +43,8 @@ pub struct Cursor<S: Source> {
     confirming: Option<Confirming>,
     /// When to report the position although nothing was delivered.
     report_at: Option<Instant>,
+    /// The position that the reader wants reported as soon as it is reached.
+    demand: Option<watch::Receiver<u64>>,
     /// The memory limit for data read from the state; `None` for no limit.
     pub(super) memory: Option<Share>,
     /// The memory of the update that is being read or was last delivered.
@@ -71,8 +73,8 @@ impl<S: Source + Send + Sync + 'static> Cursor<S> {
     #[must_use]
     pub const fn new(core: CursorCore<S>, head: watch::Receiver<FeedHead>) -> Self {
         let (reader, node, confirming) = (None, None, None);
-        let report_at = None;
-        Self { core, head, reader, node, confirming, report_at, memory: None, held: None }
+        let (report_at, demand) = (None, None);
+        Self { core, head, reader, node, confirming, report_at, demand, memory: None, held: None }
     }
 
     /// Runs `core` on a node. A quorum confirms the live end, and the reader's position is included
@@ -88,6 +90,13 @@ impl<S: Source + Send + Sync + 'static> Cursor<S> {
     pub fn confirmed(mut self, head: FeedHead) -> Self {
         self.core.confirm(head);
         self
+    }
+
+    /// For a reader that merges several cursors. This one reports its position once that has reached
+    /// the number in `demand`, even without items.
+    #[must_use]
+    pub fn on_demand(self, demand: watch::Receiver<u64>) -> Self {
+        Self { demand: Some(demand), ..self }
     }
 
     /// Includes the reader's position in the node's metrics.
@@ -127,14 +136,17 @@ impl<S: Source + Send + Sync + 'static> Cursor<S> {
             let step = self.core.step(&head);
             let found = self.find_live_end(head).await;
             self.report_position();
+            let owed = self.demand.as_mut().map(|demand| *demand.borrow_and_update());
+            let owed = owed.filter(|number| self.core.owes(*number));
+            let has_reached = owed.is_some_and(|number| number <= S::number(self.core.place()));
             match step {
                 Step::Deliver(update) => return Ok(update),
                 Step::Wait if found => {}
-                Step::Wait if self.is_report_due() => return Ok(self.core.report()),
+                Step::Wait if has_reached || self.is_report_due() => return Ok(self.core.report()),
                 Step::Wait => {
                     // Nothing was read, and the wait may be long.
                     self.held = None;
-                    self.wait().await?;
+                    self.wait(owed.is_some()).await?;
                 }
                 Step::ReadHistory(after) => {
                     self.take_memory().await;
@@ -159,7 +171,12 @@ impl<S: Source + Send + Sync + 'static> Cursor<S> {
     /// Waits for the memory for one update that is read from the state.
     async fn take_memory(&mut self) {
         if let (None, Some(memory)) = (&self.held, &self.memory) {
-            self.held = Some(memory.wait(READ_BYTES).await);
+            // A reader that merges cursors takes nothing from the others until this revision is
+            // complete, so they would never release their memory.
+            let is_awaited = self.demand.is_some() && S::splits_step(self.core.place());
+            let held =
+                if is_awaited { memory.count(READ_BYTES) } else { memory.wait(READ_BYTES).await };
+            self.held = Some(held);
         }
     }
 
@@ -183,8 +200,9 @@ impl<S: Source + Send + Sync + 'static> Cursor<S> {
         is_due
     }
 
-    /// Waits until the feed has changed, the live end is known, or a report is due.
-    async fn wait(&mut self) -> Result<(), Refusal> {
+    /// Waits until the feed or the demand has changed, the live end is known, or a report is due. A
+    /// cursor that `owes` a report does not sleep, because any batch may take it there.
+    async fn wait(&mut self, owes: bool) -> Result<(), Refusal> {
         let report_at = self.report_at;
         let report = async {
             match report_at {
@@ -198,8 +216,16 @@ impl<S: Source + Send + Sync + 'static> Cursor<S> {
                 None => core::future::pending().await,
             }
         };
+        let demanded = async {
+            match &mut self.demand {
+                Some(demand) => demand.changed().await.ok(),
+                None => None,
+            }
+        };
         let changed = async {
-            let Some(sleeper) = self.core.sleeper() else { return self.head.changed().await };
+            let Some(sleeper) = self.core.sleeper().filter(|_| !owes) else {
+                return self.head.changed().await;
+            };
             // A reader that sleeps does not lag.
             self.reader.iter().for_each(|reader| reader.at(u64::MAX));
             sleeper.woken().await;
@@ -213,6 +239,7 @@ impl<S: Source + Send + Sync + 'static> Cursor<S> {
                 Ok(())
             }
             () = report => Ok(()),
+            Some(()) = demanded => Ok(()),
         }
     }
 

@@ -291,6 +291,11 @@ impl<S: Source> CursorCore<S> {
         self.live && self.source.reports_progress() && S::number(self.place) > self.reported
     }
 
+    /// Whether no update has reported a position at or after this number.
+    pub(super) const fn owes(&self, number: u64) -> bool {
+        self.reported < number
+    }
+
     /// An update without items that reports the position.
     pub fn report(&mut self) -> Update<S> {
         self.update(Vec::new())

@@ -256,3 +256,49 @@ fn poll_and_drop(cursor: &mut Cursor<Numbers>) -> Option<Update<Numbers>> {
         std::task::Poll::Pending => None,
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn only_a_merged_cursor_continues_a_split_step_without_waiting_for_memory() {
+    /// Numbers of which each position but 0 is within a step.
+    #[derive(Clone)]
+    struct Split(Numbers);
+
+    impl Source for Split {
+        type Item = u64;
+        type Place = u64;
+        const KIND: quorate_metrics::ReaderKind = Numbers::KIND;
+
+        fn number(place: u64) -> u64 {
+            place
+        }
+
+        fn splits_step(place: u64) -> bool {
+            place > 0
+        }
+
+        fn history(&self, after: u64) -> Decision<Piece<Self>> {
+            let piece = self.0.history(after)?;
+            Ok(piece.map(|Piece { items, place, more }| Piece { items, place, more }))
+        }
+
+        fn live(&self, _: u64) -> Option<Piece<Self>> {
+            None
+        }
+
+        fn is_behind(&self, place: u64, head: &FeedHead) -> bool {
+            self.0.is_behind(place, head)
+        }
+    }
+
+    let numbers = Numbers::new(100, 4);
+    let memory = quorate_net::Quota::new(quorate_net::Resource::Queued, READ_BYTES).of(None);
+    let _others = memory.count(2 * READ_BYTES);
+    for (is_merged, after, continues) in [(true, 5, true), (true, 0, false), (false, 5, false)] {
+        let mut cursor =
+            Cursor::catching_up(Split(numbers.clone()), numbers.head.subscribe(), after);
+        cursor.demand = is_merged.then(|| watch::channel(0).1);
+        cursor.memory = Some(memory.clone());
+        let taken = tokio::time::timeout(Duration::from_secs(10), cursor.take_memory()).await;
+        assert_eq!(taken.is_ok(), continues, "{is_merged} {after}");
+    }
+}

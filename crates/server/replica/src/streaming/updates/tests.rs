@@ -161,6 +161,28 @@ mod unconcerned {
         }
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn a_demanded_position_is_reported_once_and_not_before_it_is_reached() {
+        let ((sender, head), demand) = (watch::channel(FeedHead::default()), watch::Sender::new(0));
+        let advance = |to| sender.send_modify(|head| head.revision = Revision::new(to));
+        let cursor =
+            Cursor::caught_up(Nothing(head.clone()), head, 0).on_demand(demand.subscribe());
+        let mut updates = follow(scope(), Vec::new(), cursor, |update| update.place);
+        let mut reported = async || {
+            let next = tokio::time::timeout(PROGRESS_INTERVAL / 10, updates.next()).await;
+            next.ok().map(|next| next.unwrap().unwrap())
+        };
+        advance(3);
+        assert_eq!(reported().await, None);
+        demand.send_replace(3);
+        assert_eq!((reported().await, reported().await), (Some(3), None));
+        demand.send_replace(5);
+        advance(4);
+        assert_eq!(reported().await, None);
+        advance(6);
+        assert_eq!(reported().await, Some(6));
+    }
+
     #[tokio::test]
     async fn a_reader_that_nothing_concerns_receives_its_position() {
         let (sender, head) = watch::channel(FeedHead::default());
