@@ -131,7 +131,7 @@ impl Memory {
 fn too_large(limit: usize) -> Refusal {
     let message = format!(
         "the response needs more than the {limit} bytes that this connection may use: read it in \
-         pages, or raise --max-buffer-bytes"
+         pages, or raise --buffer-memory"
     );
     refusal(Reason::TooLarge, message).with("limit", limit)
 }
