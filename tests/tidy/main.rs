@@ -38,6 +38,7 @@ const DETERMINISTIC: &[&str] = &[
     "crates/server/replica/src/streaming/steps.rs",
     "crates/server/replica/src/streaming/changes.rs",
     "crates/server/replica/src/streaming/events.rs",
+    "crates/server/etcd/src/services/watch/multiplexer.rs",
 ];
 
 /// A folder with I/O within a deterministic one.

@@ -1,0 +1,187 @@
+//! The queue of a lock or an election, as etcd's `concurrency` package keeps it, so that both can share
+//! one. Each lease has the key `NAME/LEASE`, and the key that was created first has its turn.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::StreamExt as _;
+use tokio::sync::oneshot;
+
+use quorate_api::{Api, Call, Refusal};
+use quorate_proto::{
+    command::v1::Reason,
+    kv::v1::{
+        Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchRequest,
+        WholeRange,
+        compare::{Operator, Target},
+        kv_event::Kind,
+        request_op::Request,
+        whole_range::SortBy,
+    },
+    refusal,
+    session::v1::OpenSessionRequest,
+};
+use quorate_types::{Duration, KeyRange};
+
+/// The TTL of the lease that etcd grants to a caller without one. Nothing renews it.
+const DEFAULT_TTL: Duration = Duration::from_secs(60);
+
+/// The queue of a name.
+#[derive(Clone, Debug)]
+pub(super) struct Queue {
+    api: Arc<Api>,
+    prefix: Vec<u8>,
+}
+
+/// A key in a queue.
+#[derive(Clone, Debug)]
+pub(super) struct Entry {
+    pub(super) key: Bytes,
+    pub(super) lease: i64,
+    pub(super) created: u64,
+    /// The revision at which this call wrote it.
+    pub(super) written: u64,
+}
+
+/// An entry and a revision at which it is the first; `None` if its key was deleted before that.
+type Turn = Result<Option<(Entry, u64)>, Refusal>;
+
+impl Queue {
+    pub(super) fn new(api: &Arc<Api>, name: &[u8]) -> Self {
+        Self { api: Arc::clone(api), prefix: [name, b"/"].concat() }
+    }
+
+    /// A read of the first entry.
+    pub(super) fn first(&self) -> RangeRequest {
+        let (key, range_end) = KeyRange::prefix(&self.prefix).into_wire();
+        let whole = WholeRange { sort_by: SortBy::CreateRevision.into(), ..WholeRange::default() };
+        RangeRequest { key, range_end, limit: 1, whole: Some(whole), ..RangeRequest::default() }
+    }
+
+    /// Joins the queue and waits for the turn. A call that fails or is dropped leaves the queue.
+    pub(super) async fn take_turn(self, lease: i64, value: Bytes, mut call: Call) -> Turn {
+        let mut waiting = call.clone().into_waiting()?;
+        let (mut caller, turn) = oneshot::channel();
+        // The task outlives the call, because only the outcome of the put shows what to remove.
+        call.deadline = None;
+        tokio::spawn(async move {
+            let entry = match self.join(lease, value, call).await {
+                Ok(entry) => entry,
+                Err(refusal) => return drop(caller.send(Err(refusal))),
+            };
+            let mut has_waited = false;
+            let turn = self.wait(&entry, &waiting, &mut caller, &mut has_waited).await;
+            let has_failed = turn.is_err();
+            let is_abandoned = caller.send(turn).is_err();
+            // An earlier call may have got the turn with this key, and then keeps it.
+            let is_own = has_waited || entry.created == entry.written;
+            if is_own && (has_failed || is_abandoned) {
+                waiting.deadline = None;
+                let leave = delete_if(entry.key, Target::ModRevision(entry.written));
+                if let Err(refusal) = self.api.change_retried(leave, waiting).await {
+                    tracing::debug!(reason = %refusal.message, "cannot remove a waiter");
+                }
+            }
+        });
+        turn.await.unwrap_or_else(|_| Err(refusal(Reason::Internal, "the waiter's task has ended")))
+    }
+
+    /// Writes the key of a lease. Unlike etcd it does so even if the key exists, which keeps its
+    /// position: otherwise the late removal by a cancelled call could take the lock from its retry.
+    async fn join(&self, lease: i64, value: Bytes, call: Call) -> Result<Entry, Refusal> {
+        let lease = lease_or_new(&self.api, lease, &call).await?;
+        let sign = if lease < 0 { "-" } else { "" };
+        let suffix = format!("{sign}{:x}", lease.unsigned_abs());
+        let key = Bytes::from([&self.prefix[..], suffix.as_bytes()].concat());
+        let put = PutRequest {
+            key: key.clone(),
+            value,
+            lease_id: lease,
+            prev_kv: true,
+            ..PutRequest::default()
+        };
+        let put = self.api.change_retried(put, call).await?;
+        let created = put.prev_kv.map_or(put.revision, |before| before.create_revision);
+        Ok(Entry { key, lease, created, written: put.revision })
+    }
+
+    /// Waits for the entries before this one, the last one first, so that a deletion wakes one waiter.
+    async fn wait(
+        &self,
+        entry: &Entry,
+        call: &Call,
+        caller: &mut oneshot::Sender<Turn>,
+        has_waited: &mut bool,
+    ) -> Turn {
+        let whole = WholeRange {
+            sort_by: SortBy::CreateRevision.into(),
+            descending: true,
+            max_create_revision: Some(entry.created - 1),
+            ..WholeRange::default()
+        };
+        // This node has applied the put, so its state has all earlier entries that still exist.
+        let before =
+            RangeRequest { whole: Some(whole), keys_only: true, stale: true, ..self.first() };
+        loop {
+            let mut before = self.api.range_whole(before.clone(), call.clone()).await?;
+            // This node may have seen the last deletion late, when the lease had already ended.
+            let stale = !(*has_waited && before.kvs.is_empty());
+            let key = entry.key.clone();
+            let own = RangeRequest { key, keys_only: true, stale, ..RangeRequest::default() };
+            let own = self.api.read(own, call.clone()).await?;
+            if own.kvs.first().is_none_or(|kv| kv.create_revision != entry.created) {
+                return Ok(None);
+            }
+            let Some(last) = before.kvs.pop() else {
+                return Ok(Some((entry.clone(), own.revision)));
+            };
+            *has_waited = true;
+            tokio::select! {
+                deleted = self.deletion(last.key, before.revision, call) => deleted?,
+                deleted = self.deletion(entry.key.clone(), own.revision, call) => deleted?,
+                () = caller.closed() => return Ok(None),
+            }
+        }
+    }
+
+    /// Waits until a key may have been deleted after a revision.
+    async fn deletion(&self, key: Bytes, after: u64, call: &Call) -> Result<(), Refusal> {
+        let request = WatchRequest { key, start_revision: after + 1, ..WatchRequest::default() };
+        let mut updates = self.api.watch_locally(request, call.clone()).await?;
+        while let Some(update) = updates.next().await {
+            match update {
+                Ok(update) if update.events.iter().all(|event| event.kind() != Kind::Delete) => {}
+                Err(refusal) if refusal.reason() != Reason::Compacted => return Err(refusal),
+                _ => break,
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The lease of a request, or a new one if that is 0.
+pub(super) async fn lease_or_new(api: &Api, lease: i64, call: &Call) -> Result<i64, Refusal> {
+    if lease != 0 {
+        return Ok(lease);
+    }
+    let lease_id = (quorate_runtime::seed() >> 1).max(1).cast_signed();
+    let ttl = DEFAULT_TTL.try_into().ok();
+    let open = OpenSessionRequest { ttl, lease_id, ..OpenSessionRequest::default() };
+    api.change_retried(open, call.clone()).await.map(|_| lease_id)
+}
+
+/// A transaction that runs one operation if a field of a key has this value.
+pub(super) fn only_if(key: Bytes, target: Target, request: Request) -> TxnRequest {
+    let (operator, target) = (Operator::Equal.into(), Some(target));
+    TxnRequest {
+        compare: vec![Compare { key, operator, target, ..Compare::default() }],
+        success: vec![RequestOp { request: Some(request) }],
+        ..TxnRequest::default()
+    }
+}
+
+/// The same for the deletion of that key.
+pub(super) fn delete_if(key: Bytes, target: Target) -> TxnRequest {
+    let delete = DeleteRangeRequest { key: key.clone(), ..DeleteRangeRequest::default() };
+    only_if(key, target, Request::DeleteRange(delete))
+}

@@ -1,0 +1,309 @@
+//! The Watch service: any number of watches on one stream.
+//!
+//! Each watch is a stream of the request layer, with its own task, permit and guard. This file reads
+//! them in turn, as fast as the client reads; `multiplexer.rs` decides what is sent. An idle watch
+//! costs nothing here.
+
+mod multiplexer;
+
+use core::{
+    convert::Infallible,
+    pin::Pin,
+    task::{Context, Poll},
+};
+
+use bytes::Bytes;
+use futures_util::{
+    Stream, StreamExt as _,
+    stream::{self, AbortHandle, Abortable, BoxStream, FuturesUnordered, StreamFuture},
+};
+use tokio::{
+    sync::watch,
+    task::coop,
+    time::{Instant, Interval, MissedTickBehavior, Sleep, interval_at, sleep_until},
+};
+use tonic::{Request, Response, Status, Streaming};
+
+use self::multiplexer::{Multiplexer, header_revision, start_after};
+use crate::{
+    convert::key_value,
+    status::status,
+    translator::{Translator, parts},
+};
+use quorate_api::{Call, Memory, Refusal, Updates};
+use quorate_etcd_proto::{
+    etcdserverpb::{
+        WatchCreateRequest, WatchRequest, WatchResponse, watch_request::RequestUnion,
+        watch_server::Watch,
+    },
+    mvccpb::{Event, event::EventType},
+};
+use quorate_net::Permit;
+use quorate_proto::{
+    command::v1::Reason,
+    kv::v1::{self as native, kv_event::Kind},
+};
+use quorate_types::Duration;
+
+/// How long changes wait for a progress notice.
+const HOLD_MAX: Duration = Duration::from_millis(100);
+
+#[tonic::async_trait]
+impl Watch for Translator {
+    type WatchStream = BoxStream<'static, Result<WatchResponse, Status>>;
+
+    async fn watch(
+        &self,
+        request: Request<Streaming<WatchRequest>>,
+    ) -> Result<Response<Self::WatchStream>, Status> {
+        let (call, requests) = parts(request);
+        let watches = Box::new(Watches::new(self.clone(), call, requests));
+        let responses = stream::try_unfold(watches, |mut watches| async move {
+            watches.respond().await.map(|response| Some((response, watches)))
+        });
+        Ok(Response::new(responses.boxed()))
+    }
+}
+
+/// The watches of one call.
+struct Watches {
+    translator: Translator,
+    call: Call,
+    requests: Streaming<WatchRequest>,
+    /// The watches continue after the last request.
+    has_requests: bool,
+    end: Updates<Infallible>,
+    multiplexer: Multiplexer<AbortOnDrop>,
+    /// A source joins the back of this queue after each update, so that none starves the others.
+    sources: FuturesUnordered<StreamFuture<Source>>,
+    /// The source that is in the middle of a revision; no other is read meanwhile.
+    split: Option<Source>,
+    demand: watch::Sender<u64>,
+    ticks: Interval,
+    /// Runs while the multiplexer holds changes back.
+    hold: Option<Pin<Box<Sleep>>>,
+    memory: Memory,
+    /// Covers what the multiplexer has gathered.
+    gathered: Option<Permit>,
+}
+
+/// The updates of one watch.
+struct Source {
+    id: i64,
+    updates: Abortable<Updates<native::WatchResponse>>,
+}
+
+impl Stream for Source {
+    type Item = Result<native::WatchResponse, Refusal>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.updates.poll_next_unpin(context)
+    }
+}
+
+/// Ends a source with its watch.
+struct AbortOnDrop(AbortHandle);
+
+impl Drop for AbortOnDrop {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+impl Watches {
+    fn new(translator: Translator, call: Call, requests: Streaming<WatchRequest>) -> Self {
+        let interval = translator.progress_interval;
+        let mut ticks = interval_at(Instant::now() + interval, interval);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        Self {
+            end: translator.api.stream_end(call.clone()),
+            memory: Memory::of(&call),
+            translator,
+            call,
+            requests,
+            has_requests: true,
+            multiplexer: Multiplexer::new(),
+            sources: FuturesUnordered::new(),
+            split: None,
+            demand: watch::Sender::new(0),
+            ticks,
+            hold: None,
+            gathered: None,
+        }
+    }
+
+    /// Waits for the next response.
+    async fn respond(&mut self) -> Result<WatchResponse, Status> {
+        loop {
+            if self.multiplexer.gathered_bytes() == 0 {
+                self.gathered = None;
+            }
+            if let Some(mut response) = self.multiplexer.next_response() {
+                response.header =
+                    self.translator.header(header_revision(&response).cast_unsigned());
+                return Ok(response);
+            }
+            let bytes = self.multiplexer.gathered_bytes();
+            if let Err(refusal) = self.memory.hold_gathered(&mut self.gathered, bytes) {
+                self.shed(refusal)?;
+            } else if self.multiplexer.is_round_due() {
+                let revision = self.revision()?;
+                self.multiplexer.begin_round(revision);
+            } else {
+                self.take_input().await?;
+            }
+        }
+    }
+
+    /// Waits for the next request, update or timer, and passes it to the multiplexer.
+    async fn take_input(&mut self) -> Result<(), Status> {
+        let demand = self.multiplexer.demand().cast_unsigned();
+        if *self.demand.borrow() != demand {
+            self.demand.send_replace(demand);
+        }
+        if let Some(mut source) = self.split.take() {
+            let update = source.next().await;
+            return self.update(update, source);
+        }
+        let timer = || Box::pin(sleep_until(Instant::now() + HOLD_MAX));
+        self.hold = self.multiplexer.is_holding().then(|| self.hold.take().unwrap_or_else(timer));
+        // The sources are exempt from the task's budget. With that used up, each ready one would be
+        // polled in vain and lose its place in the queue.
+        coop::consume_budget().await;
+        let hold = &mut self.hold;
+        tokio::select! {
+            Some((update, source)) = coop::unconstrained(self.sources.next()) => {
+                self.update(update, source)?;
+            }
+            request = self.requests.message(), if self.has_requests => match request? {
+                Some(request) => self.request(request).await?,
+                None => self.has_requests = false,
+            },
+            Some(Err(refusal)) = self.end.next() => return Err(status(refusal)),
+            Some(()) = async { hold.as_mut()?.await; Some(()) } => self.multiplexer.release(),
+            _ = self.ticks.tick() => {
+                let revision = self.revision()?;
+                self.multiplexer.tick(revision);
+            }
+        }
+        Ok(())
+    }
+
+    async fn request(&mut self, request: WatchRequest) -> Result<(), Status> {
+        let revision = self.revision()?;
+        match request.request_union {
+            Some(RequestUnion::CreateRequest(create)) => self.create(create, revision).await?,
+            Some(RequestUnion::CancelRequest(cancel)) => {
+                self.multiplexer.cancel(cancel.watch_id, String::new(), revision);
+            }
+            Some(RequestUnion::ProgressRequest(_)) => self.multiplexer.ask_for_progress(),
+            None => {}
+        }
+        Ok(())
+    }
+
+    async fn create(
+        &mut self,
+        mut create: WatchCreateRequest,
+        revision: i64,
+    ) -> Result<(), Status> {
+        if create.key.is_empty() {
+            create.key = Bytes::from_static(&[0]);
+        }
+        if let Some(reason) = self.multiplexer.objection(&create) {
+            self.multiplexer.refuse(reason.to_owned(), revision);
+            return Ok(());
+        }
+        let request = native::WatchRequest {
+            // Copied, so that the watch does not keep the whole message.
+            key: Bytes::copy_from_slice(&create.key),
+            range_end: Bytes::copy_from_slice(&create.range_end),
+            start_revision: start_after(&create, revision).cast_unsigned() + 1,
+            prev_kv: create.prev_kv,
+        };
+        let (demand, call) = (self.demand.subscribe(), self.call.clone());
+        match self.translator.api.watch_beside(request, demand, call).await {
+            Ok(updates) => {
+                let (updates, handle) = stream::abortable(updates);
+                let id = self.multiplexer.create(&create, revision, AbortOnDrop(handle));
+                self.sources.push(Source { id, updates }.into_future());
+            }
+            Err(refusal) => self.multiplexer.refuse(cancel_reason(refusal)?, revision),
+        }
+        Ok(())
+    }
+
+    fn update(
+        &mut self,
+        update: Option<Result<native::WatchResponse, Refusal>>,
+        source: Source,
+    ) -> Result<(), Status> {
+        match update {
+            Some(Ok(update)) => {
+                let events = update.events.into_iter().map(event).collect();
+                self.multiplexer.update(source.id, events, update.revision.cast_signed());
+                match self.multiplexer.split_watch() {
+                    Some(_) => self.split = Some(source),
+                    None => self.sources.push(source.into_future()),
+                }
+                Ok(())
+            }
+            Some(Err(refusal)) => self.cancel(source.id, refusal),
+            // Its watch was cancelled.
+            None => Ok(()),
+        }
+    }
+
+    /// Frees memory, because the multiplexer has gathered more than the connection may hold.
+    fn shed(&mut self, refusal: Refusal) -> Result<(), Status> {
+        match self.multiplexer.split_watch() {
+            Some(id) if !self.multiplexer.is_holding() => {
+                if refusal.reason() == Reason::Overloaded {
+                    // Other calls have the memory. Clients resume after this status.
+                    return Err(Status::unavailable(refusal.message));
+                }
+                self.split = None;
+                self.cancel(id, refusal)
+            }
+            _ => {
+                self.multiplexer.release();
+                Ok(())
+            }
+        }
+    }
+
+    fn cancel(&mut self, id: i64, refusal: Refusal) -> Result<(), Status> {
+        let compact = refusal.metadata.get("compact_revision").and_then(|text| text.parse().ok());
+        if let Some(compact_revision) = compact {
+            self.multiplexer.compacted(id, compact_revision);
+        } else {
+            let revision = self.revision()?;
+            self.multiplexer.cancel(id, cancel_reason(refusal)?, revision);
+        }
+        Ok(())
+    }
+
+    fn revision(&self) -> Result<i64, Status> {
+        self.translator.api.local_revision().map(u64::cast_signed).map_err(status)
+    }
+}
+
+/// The text of a refusal that concerns one watch, as Go prints a status. Any other refusal ends the
+/// stream, because clients resume after that but not after a cancellation.
+fn cancel_reason(refusal: Refusal) -> Result<String, Status> {
+    use Reason::{InvalidArgument, Overloaded, PermissionDenied, TooLarge};
+    if !matches!(refusal.reason(), InvalidArgument | Overloaded | PermissionDenied | TooLarge) {
+        return Err(status(refusal));
+    }
+    let status = status(refusal);
+    Ok(format!("rpc error: code = {:?} desc = {}", status.code(), status.message()))
+}
+
+fn event(event: native::KvEvent) -> Event {
+    let kind = if event.kind() == Kind::Delete { EventType::Delete } else { EventType::Put };
+    Event {
+        r#type: kind.into(),
+        kv: event.kv.map(key_value),
+        prev_kv: event.prev_kv.map(key_value),
+    }
+}

@@ -1,0 +1,386 @@
+//! Decides what a stream with many watches sends, and in which order. It does no I/O and has no clock.
+//!
+//! A client resumes after the last event or progress notice that it received. So a notice at revision
+//! R follows all events up to R of its watches, precedes all later ones, and never lies before the
+//! start of a watch. The fragments of a revision are never mixed with other responses: clientv3 would
+//! drop those.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    mem,
+};
+
+use prost::Message as _;
+
+use quorate_etcd_proto::{
+    etcdserverpb::{
+        ResponseHeader, WatchCreateRequest, WatchResponse, watch_create_request::FilterType,
+    },
+    mvccpb::{Event, event::EventType},
+};
+
+/// The id in a notice for all watches, and in the response to a refused creation.
+const NO_WATCH: i64 = -1;
+
+/// The most bytes of responses that wait for a progress notice.
+const HELD_BYTES_MAX: usize = 4 << 20;
+
+/// The watches of one stream. Each keeps an `S` until it ends.
+///
+/// While a revision is [split](Multiplexer::split_watch), the only inputs are the updates and the end
+/// of that watch.
+#[derive(Debug)]
+pub(super) struct Multiplexer<S> {
+    watches: BTreeMap<i64, Watch<S>>,
+    next_id: i64,
+    /// Their headers have only a revision.
+    responses: VecDeque<WatchResponse>,
+    split: Option<Split>,
+    /// Whether a request for progress waits for its round.
+    is_asked: bool,
+    round: Option<Round>,
+    /// The highest revision of the events and notices that were sent.
+    sent: i64,
+    demand: i64,
+}
+
+#[derive(Debug)]
+struct Watch<S> {
+    _source: S,
+    /// The revision before its first one.
+    after: i64,
+    /// All its changes up to this revision have arrived.
+    passed: i64,
+    omits_puts: bool,
+    omits_deletions: bool,
+    takes_fragments: bool,
+    notices: Notices,
+}
+
+/// The state of a watch's periodic progress notices.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Notices {
+    Off,
+    /// It had events in this interval, and needs none.
+    Busy,
+    Idle,
+    /// It gets one when it has passed this revision.
+    Due(i64),
+}
+
+/// A revision of which only a part has arrived.
+#[derive(Debug)]
+struct Split {
+    id: i64,
+    revision: i64,
+    /// Empty if the parts are sent as fragments.
+    joined: Vec<Event>,
+    bytes: usize,
+}
+
+/// An attempt to send a notice for all watches. It has failed once a later revision was sent.
+#[derive(Debug, Default)]
+struct Round {
+    revision: i64,
+    /// How many watches have not passed the revision.
+    behind: usize,
+    /// Responses with later revisions.
+    held: Vec<WatchResponse>,
+    held_bytes: usize,
+}
+
+impl<S> Multiplexer<S> {
+    pub(super) const fn new() -> Self {
+        Self {
+            watches: BTreeMap::new(),
+            next_id: 0,
+            responses: VecDeque::new(),
+            split: None,
+            is_asked: false,
+            round: None,
+            sent: 0,
+            demand: 0,
+        }
+    }
+
+    /// Takes the next response. Take all of them before the next input.
+    pub(super) fn next_response(&mut self) -> Option<WatchResponse> {
+        self.responses.pop_front()
+    }
+
+    /// The revision that each watch must report when it has passed it.
+    pub(super) const fn demand(&self) -> i64 {
+        self.demand
+    }
+
+    /// The watch that is in the middle of a revision.
+    pub(super) fn split_watch(&self) -> Option<i64> {
+        self.split.as_ref().map(|split| split.id)
+    }
+
+    /// Whether responses wait for a progress notice.
+    pub(super) fn is_holding(&self) -> bool {
+        self.round.as_ref().is_some_and(|round| !round.held.is_empty())
+    }
+
+    /// The memory of the events that cannot be sent yet, in bytes.
+    pub(super) fn gathered_bytes(&self) -> usize {
+        self.split.as_ref().map_or(0, |split| split.bytes)
+            + self.round.as_ref().map_or(0, |round| round.held_bytes)
+    }
+
+    /// etcd's reason for refusing this watch, if it has one.
+    pub(super) fn objection(&self, request: &WatchCreateRequest) -> Option<&'static str> {
+        let has_end = !matches!(&request.range_end[..], [] | [0]);
+        if request.start_revision < 0 {
+            Some("etcdserver: mvcc: required revision has been compacted")
+        } else if has_end && request.key >= request.range_end {
+            Some("mvcc: watcher range is empty")
+        } else if request.watch_id != 0 && self.watches.contains_key(&request.watch_id) {
+            Some("mvcc: duplicate watch ID provided on the WatchStream")
+        } else {
+            None
+        }
+    }
+
+    /// Answers a creation that has failed.
+    pub(super) fn refuse(&mut self, cancel_reason: String, revision: i64) {
+        let refused = WatchResponse { created: true, canceled: true, ..empty(NO_WATCH, revision) };
+        self.responses.push_back(WatchResponse { cancel_reason, ..refused });
+    }
+
+    /// Adds a watch without an objection while the node is at `revision`, and returns its id.
+    pub(super) fn create(&mut self, request: &WatchCreateRequest, revision: i64, source: S) -> i64 {
+        let mut id = request.watch_id;
+        if id == 0 {
+            while self.watches.contains_key(&self.next_id) {
+                self.next_id += 1;
+            }
+            id = self.next_id;
+            self.next_id += 1;
+        }
+        let after = start_after(request, revision);
+        if let Some(round) = self.round.as_mut().filter(|round| after < round.revision) {
+            round.behind += 1;
+        }
+        let omits = |filter: FilterType| request.filters.contains(&(filter as i32));
+        let watch = Watch {
+            _source: source,
+            after,
+            passed: after,
+            omits_puts: omits(FilterType::Noput),
+            omits_deletions: omits(FilterType::Nodelete),
+            takes_fragments: request.fragment,
+            notices: if request.progress_notify { Notices::Idle } else { Notices::Off },
+        };
+        self.watches.insert(id, watch);
+        self.responses.push_back(WatchResponse { created: true, ..empty(id, revision) });
+        id
+    }
+
+    /// Ends a watch; the reason is empty if the client has asked for it. Ignores an unknown id.
+    pub(super) fn cancel(&mut self, id: i64, cancel_reason: String, revision: i64) {
+        self.end(WatchResponse { cancel_reason, ..empty(id, revision) });
+    }
+
+    /// Ends a watch whose next revision is compacted. As in etcd, the header has no revision: a client
+    /// must not resume after it.
+    pub(super) fn compacted(&mut self, id: i64, compact_revision: i64) {
+        self.end(WatchResponse { compact_revision, ..empty(id, 0) });
+    }
+
+    fn end(&mut self, response: WatchResponse) {
+        let id = response.watch_id;
+        let Some(watch) = self.watches.remove(&id) else { return };
+        self.split = None;
+        if let Some(round) = &mut self.round {
+            round.behind -= usize::from(watch.passed < round.revision);
+            round.held.retain(|held| held.watch_id != id);
+        }
+        self.responses.push_back(WatchResponse { canceled: true, ..response });
+        self.finish_round();
+    }
+
+    /// Takes the next changes of a watch, which has now had all of them up to `passed`. Changes above
+    /// that are a part of one revision.
+    pub(super) fn update(&mut self, id: i64, mut events: Vec<Event>, passed: i64) {
+        let Some(watch) = self.watches.get_mut(&id) else { return };
+        if let Some(round) = &mut self.round {
+            round.behind -= usize::from(watch.passed < round.revision && round.revision <= passed);
+        }
+        watch.passed = watch.passed.max(passed);
+        events.retain(|event| match event.r#type() {
+            EventType::Put => !watch.omits_puts,
+            EventType::Delete => !watch.omits_deletions,
+        });
+        if !events.is_empty() && watch.notices != Notices::Off {
+            watch.notices = Notices::Busy;
+        }
+        let (takes_fragments, notice) = (watch.takes_fragments, watch.due_notice(id));
+        let newest = events.last().map(revision_of).or(self.split.as_ref().map(|it| it.revision));
+        match newest {
+            Some(revision) if revision > passed => {
+                let new = || Split { id, revision, joined: Vec::new(), bytes: 0 };
+                let split = self.split.get_or_insert_with(new);
+                if !takes_fragments {
+                    split.bytes += bytes_of(&events);
+                    split.joined.append(&mut events);
+                } else if !events.is_empty() {
+                    self.send_fragment(WatchResponse { events, ..empty(id, revision) });
+                }
+                return;
+            }
+            Some(_) => self.complete(id, events, passed),
+            None => notice.into_iter().for_each(|notice| self.send_or_hold(notice)),
+        }
+        self.finish_round();
+    }
+
+    fn send_fragment(&mut self, response: WatchResponse) {
+        if self.ceiling().is_some_and(|ceiling| header_revision(&response) > ceiling) {
+            self.release();
+        }
+        self.send(WatchResponse { fragment: true, ..response });
+    }
+
+    /// Sends changes that end with a whole revision.
+    fn complete(&mut self, id: i64, mut events: Vec<Event>, passed: i64) {
+        let split = self.split.take();
+        // The client waits for the last fragment, even if a filter has left it empty.
+        let ends_fragments = split.as_ref().is_some_and(|split| split.joined.is_empty());
+        if let Some(Split { mut joined, .. }) = split {
+            joined.append(&mut events);
+            events = joined;
+        }
+        let ceiling = self.ceiling().map_or(passed, |ceiling| ceiling.min(passed));
+        let later = events.split_off(events.partition_point(|it| revision_of(it) <= ceiling));
+        if !events.is_empty() || ends_fragments {
+            self.send(WatchResponse { events, ..empty(id, ceiling) });
+        }
+        if !later.is_empty() {
+            self.send_or_hold(WatchResponse { events: later, ..empty(id, passed) });
+        }
+    }
+
+    /// Ends an interval of periodic notices while the node is at `revision`.
+    pub(super) fn tick(&mut self, revision: i64) {
+        let mut notices = Vec::new();
+        for (&id, watch) in &mut self.watches {
+            match watch.notices {
+                Notices::Busy => watch.notices = Notices::Idle,
+                Notices::Idle if watch.after <= revision => {
+                    watch.notices = Notices::Due(revision);
+                    self.demand = self.demand.max(revision);
+                    notices.extend(watch.due_notice(id));
+                }
+                Notices::Off | Notices::Idle | Notices::Due(_) => {}
+            }
+        }
+        notices.into_iter().for_each(|notice| self.send_or_hold(notice));
+    }
+
+    /// Takes a request for progress. Requests that wait for the same round get one notice.
+    pub(super) const fn ask_for_progress(&mut self) {
+        self.is_asked = true;
+    }
+
+    /// Whether to call [`Multiplexer::begin_round`].
+    pub(super) const fn is_round_due(&self) -> bool {
+        self.is_asked && self.round.is_none() && self.split.is_none()
+    }
+
+    /// Begins to answer a request for progress while the node is at `revision`. As in etcd, it gets no
+    /// answer without a watch, or while a watch starts in the future.
+    pub(super) fn begin_round(&mut self, revision: i64) {
+        self.is_asked = false;
+        let revision = revision.max(self.sent);
+        if self.watches.is_empty() || self.starts_after(revision) {
+            return;
+        }
+        let behind = self.watches.values().filter(|watch| watch.passed < revision).count();
+        self.demand = self.demand.max(revision);
+        self.round = Some(Round { revision, behind, ..Round::default() });
+        self.finish_round();
+    }
+
+    /// Sends the responses that wait for a notice, so that a slow watch does not delay the others. The
+    /// round has then failed. The next one begins when the slow watch has caught up with this one.
+    pub(super) fn release(&mut self) {
+        let Some(round) = &mut self.round else { return };
+        round.held_bytes = 0;
+        mem::take(&mut round.held).into_iter().for_each(|held| self.send(held));
+    }
+
+    fn finish_round(&mut self) {
+        let Some(Round { revision, behind: 0, .. }) = self.round else { return };
+        if self.sent <= revision && !self.starts_after(revision) {
+            self.send(empty(NO_WATCH, revision));
+        } else {
+            self.is_asked = true;
+        }
+        self.release();
+        self.round = None;
+    }
+
+    /// Whether a notice at this revision would make a watch resume before its start.
+    fn starts_after(&self, revision: i64) -> bool {
+        self.watches.values().any(|watch| watch.after > revision)
+    }
+
+    /// The highest revision that may be sent now.
+    fn ceiling(&self) -> Option<i64> {
+        self.round.as_ref().map(|round| round.revision).filter(|revision| self.sent <= *revision)
+    }
+
+    fn send_or_hold(&mut self, response: WatchResponse) {
+        let must_wait = self.ceiling().is_some_and(|ceiling| header_revision(&response) > ceiling);
+        let Some(round) = self.round.as_mut().filter(|_| must_wait) else {
+            return self.send(response);
+        };
+        round.held_bytes += size_of::<WatchResponse>() + bytes_of(&response.events);
+        round.held.push(response);
+        if round.held_bytes > HELD_BYTES_MAX {
+            self.release();
+        }
+    }
+
+    fn send(&mut self, response: WatchResponse) {
+        self.sent = self.sent.max(header_revision(&response));
+        self.responses.push_back(response);
+    }
+}
+
+impl<S> Watch<S> {
+    fn due_notice(&mut self, id: i64) -> Option<WatchResponse> {
+        matches!(self.notices, Notices::Due(revision) if revision <= self.passed).then(|| {
+            self.notices = Notices::Idle;
+            empty(id, self.passed)
+        })
+    }
+}
+
+/// The revision after which a watch starts, if the node is at `revision`.
+pub(super) const fn start_after(request: &WatchCreateRequest, revision: i64) -> i64 {
+    if request.start_revision == 0 { revision } else { request.start_revision - 1 }
+}
+
+/// The revision in the header of a response.
+pub(super) fn header_revision(response: &WatchResponse) -> i64 {
+    response.header.map_or(0, |header| header.revision)
+}
+
+fn empty(watch_id: i64, revision: i64) -> WatchResponse {
+    let header = Some(ResponseHeader { revision, ..ResponseHeader::default() });
+    WatchResponse { header, watch_id, ..WatchResponse::default() }
+}
+
+fn revision_of(event: &Event) -> i64 {
+    event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
+}
+
+fn bytes_of(events: &[Event]) -> usize {
+    events.iter().map(|event| size_of::<Event>() + event.encoded_len()).sum()
+}
+
+#[cfg(test)]
+mod tests;
