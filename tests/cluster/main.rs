@@ -3,10 +3,21 @@
 //! All tests wait for conditions, with a time limit of ten times the expected duration, so that
 //! they also pass on a slow machine.
 
+/// Runs cases in turn. A failure does not hide those of the later ones.
+macro_rules! cases {
+    ($($case:ident($($argument:expr),*);)*) => {
+        let mut failed = Vec::new();
+        $(let case = std::panic::AssertUnwindSafe(Box::pin($case($($argument),*)));
+        failed.extend(futures_util::FutureExt::catch_unwind(case).await.err().map(|_| stringify!($case)));)*
+        assert!(failed.is_empty(), "{failed:#?}");
+    };
+}
+
 mod basics;
 mod browser;
 mod commands;
 mod disk;
+mod etcd;
 mod failures;
 mod import;
 mod leader_hint;

@@ -4,20 +4,12 @@
 //! The tests send plain gRPC, so nothing is retried or reworded. Most cases are functions that share
 //! the cluster of one test.
 
-/// Runs cases in turn. A failure does not hide those of the later ones.
-macro_rules! cases {
-    ($($case:ident($($argument:expr),*);)*) => {
-        let mut failed = Vec::new();
-        $(let case = std::panic::AssertUnwindSafe(Box::pin($case($($argument),*)));
-        failed.extend(futures_util::FutureExt::catch_unwind(case).await.err().map(|_| stringify!($case)));)*
-        assert!(failed.is_empty(), "{failed:#?}");
-    };
-}
-
 mod administration;
 mod attacks;
 mod caller;
+mod etcd;
 mod fields;
+mod gateway;
 mod leaks;
 mod marker;
 mod revocation;

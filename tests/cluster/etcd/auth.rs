@@ -1,0 +1,131 @@
+//! Cases on a node with TLS that enforces permissions.
+
+use std::fs;
+
+use quorate::{
+    pb::auth::v1::{
+        Access, CreateRoleRequest, CreateTokenRequest, CreateUserRequest, DeleteUserRequest, Grant,
+        Kind, UpdateRoleRequest,
+    },
+    testing::Cluster,
+};
+use quorate_etcd_proto::etcdserverpb::{AuthenticateRequest, auth_client::AuthClient};
+use quorate_net::{Dial, Token, client_config};
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, SanType};
+use tempfile::TempDir;
+use tonic::Code;
+
+use super::client::{Etcd, assert_error, endpoint, key, next, put, watch};
+use crate::{LIMIT, PROGRAM, proto};
+
+const DENIED: &str = "etcdserver: permission denied";
+
+pub(super) struct Secured {
+    cluster: Cluster,
+    /// Signs the certificates of clients.
+    authority: CertifiedIssuer<'static, KeyPair>,
+    _dir: TempDir,
+}
+
+fn reading(prefix: String) -> Grant {
+    Grant { kind: Kind::Key.into(), access: Access::Read.into(), name: prefix.into(), prefix: true }
+}
+
+impl Secured {
+    pub(super) async fn start() -> Self {
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(DnType::CommonName, "clients");
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        let key = KeyPair::generate().expect("a key");
+        let authority = CertifiedIssuer::self_signed(params, key).expect("it is signed");
+        let dir = tempfile::tempdir().expect("a directory");
+        let ca = dir.path().join("ca.pem");
+        fs::write(&ca, authority.pem()).expect("it is written");
+        let settings = format!(
+            "tls_client_ca = '{}'\ntls_client_cert_optional = true\nstreams_max = 64",
+            ca.display()
+        );
+        let builder = Cluster::builder(1).program(PROGRAM).etcd().tls().auth();
+        Self { cluster: builder.settings(settings).start().await, authority, _dir: dir }
+    }
+
+    /// A new connection, with a certificate and its key or without.
+    async fn connect(&self, own: Option<(&[u8], &[u8])>) -> Etcd {
+        let ca = fs::read(self.cluster.ca_file()).expect("it exists");
+        let dial = Dial::fixed(client_config(&ca, own).expect("they are valid"));
+        let connected = endpoint(&self.cluster, 1).connect_with_connector(dial).await;
+        Etcd::over(connected.expect("it has TLS"))
+    }
+
+    pub(super) async fn admin(&self) -> Etcd {
+        let token = Token::from_file(&self.cluster.token_file()).expect("it exists");
+        self.connect(None).await.with("token", token.expose())
+    }
+
+    /// Creates a user and a role that may read the prefixes `NAME-a` and `NAME-b`. Returns its token.
+    /// Its certificates have the URI `test://NAME`.
+    async fn user(&self, name: &str) -> Token {
+        let (auth, token) = (self.cluster.client().auth(), Token::generate());
+        let grants = ["a", "b"].map(|part| reading(format!("{name}-{part}"))).into();
+        let role = CreateRoleRequest { name: name.into(), grants, ..Default::default() };
+        auth.create_role(role).await.expect("it is created");
+        let (roles, identities) = (vec![name.into()], vec![format!("test://{name}")]);
+        let user = CreateUserRequest { name: name.into(), roles, identities, ..Default::default() };
+        auth.create_user(user).await.expect("it is created");
+        let (secret, ttl) = (Some(token.secret()), Some(proto(100 * LIMIT)));
+        let request = CreateTokenRequest { user: name.into(), secret, ttl, ..Default::default() };
+        auth.create_token(request).await.expect("it is created");
+        token
+    }
+}
+
+pub(super) async fn a_token_is_the_password_of_its_user(secured: &Secured) {
+    let (token, anonymous) = (secured.user("ada").await, secured.connect(None).await);
+    let log_in = async |name: &str, password: &str| {
+        let request = AuthenticateRequest { name: name.into(), password: password.into() };
+        AuthClient::new(anonymous.service()).authenticate(request).await
+    };
+    let failed = "etcdserver: authentication failed, invalid user ID or password";
+    assert_error(log_in("ada", "guessed").await, Code::InvalidArgument, failed);
+    assert_error(log_in("bob", token.expose()).await, Code::InvalidArgument, failed);
+    let refused = anonymous.kv().range(key("ada-a")).await;
+    assert_error(refused, Code::InvalidArgument, "etcdserver: user name is empty");
+    let login = log_in("ada", token.expose()).await.expect("it is her token").into_inner();
+    let ada = anonymous.with("token", &login.token);
+    assert_eq!(ada.get("ada-a").await, None);
+    assert_error(ada.kv().put(put("ada-a", "")).await, Code::PermissionDenied, DENIED);
+}
+
+pub(super) async fn a_client_certificate_identifies_its_user(secured: &Secured) {
+    secured.user("web").await;
+    let mut params = CertificateParams::default();
+    params.subject_alt_names = vec![SanType::URI("test://web".try_into().expect("it is ASCII"))];
+    let own = KeyPair::generate().expect("a key");
+    let certificate = params.signed_by(&own, &secured.authority).expect("it is signed").pem();
+    let web = secured.connect(Some((certificate.as_bytes(), own.serialize_pem().as_bytes()))).await;
+    assert_eq!(web.get("web-a").await, None);
+    assert_error(web.kv().range(key("other")).await, Code::PermissionDenied, DENIED);
+}
+
+pub(super) async fn a_revocation_ends_only_the_watches_that_it_concerns(secured: &Secured) {
+    let (token, admin) = (secured.user("eve").await, secured.admin().await);
+    let mut watches = admin.with("token", token.expose()).watches().await;
+    let denied = format!("rpc error: code = PermissionDenied desc = {DENIED}");
+    assert_eq!(watches.create(watch("eve-a")).await, Ok(0));
+    assert_eq!(watches.create(watch("eve-")).await, Err(denied.clone()));
+    assert_eq!(watches.create(watch("eve-b")).await, Ok(1));
+
+    let (auth, remove_grants) = (secured.cluster.client().auth(), vec![reading("eve-a".into())]);
+    let update = UpdateRoleRequest { name: "eve".into(), remove_grants, ..Default::default() };
+    auth.update_role(update).await.expect("it is changed");
+    admin.put(put("eve-a", "secret")).await;
+    let ended = watches.next().await;
+    assert_eq!((ended.watch_id, ended.canceled, ended.cancel_reason), (0, true, denied));
+    admin.put(put("eve-b", "")).await;
+    assert_eq!(Vec::from_iter(watches.until_progress().await.0.iter().map(|(id, _)| *id)), [1]);
+
+    let delete = DeleteUserRequest { name: "eve".into(), ..Default::default() };
+    auth.delete_user(delete).await.expect("it is deleted");
+    let ended = next(&mut watches.responses).await;
+    assert_error(ended, Code::Unauthenticated, "etcdserver: invalid auth token");
+}

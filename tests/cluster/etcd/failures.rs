@@ -1,0 +1,54 @@
+//! Cases in which nodes die.
+
+use futures_util::future::join_all;
+use quorate::testing::Cluster;
+use tokio_util::sync::CancellationToken;
+use tonic::Code;
+
+use super::client::{Etcd, assert_error, key, kv_of, next, put, watch};
+
+pub(super) async fn writes_across_the_death_of_the_leader_are_applied_once(cluster: &mut Cluster) {
+    let leader = cluster.wait_for_leader().await;
+    let (etcd, stop) = (Etcd::at(cluster, leader % 3 + 1), CancellationToken::new());
+    let mut watches = etcd.watches().await;
+    watches.create(watch("once")).await.expect("it is created");
+    let write = async || {
+        let mut acknowledged = Vec::new();
+        while !stop.is_cancelled() {
+            acknowledged.push(etcd.put(put("once", "")).await);
+        }
+        acknowledged
+    };
+    let mut seen = Vec::new();
+    let kill = async {
+        while seen.len() < 50 {
+            seen.extend(watches.next().await.events);
+        }
+        cluster.kill(leader).await;
+        etcd.put(put("after the failover", "")).await;
+        stop.cancel();
+    };
+    let (acknowledged, ()) = tokio::join!(join_all((0..16).map(|_| write())), kill);
+    let mut acknowledged = acknowledged.concat();
+    acknowledged.sort_unstable();
+    seen.extend(watches.until_progress().await.0.into_iter().map(|(_, event)| event));
+    assert_eq!(Vec::from_iter(seen.iter().map(|event| kv_of(event).mod_revision)), acknowledged);
+}
+
+pub(super) async fn streams_end_without_a_leader_and_only_hasleader_gets_that_text(
+    cluster: &mut Cluster,
+) {
+    let survivor = cluster.wait_for_leader().await;
+    let patient = Etcd::at(cluster, survivor);
+    let demanding = patient.with("hasleader", "true");
+    // A stream without a watch ends too.
+    let (mut empty, mut watching) = (patient.watches().await, demanding.watches().await);
+    watching.create(watch("leaderless")).await.expect("it is created");
+    for id in cluster.ids().into_iter().filter(|id| *id != survivor) {
+        cluster.kill(id).await;
+    }
+    assert_error(next(&mut watching.responses).await, Code::Unavailable, "etcdserver: no leader");
+    let ended = next(&mut empty.responses).await.expect_err("it ends");
+    assert!(ended.code() == Code::Unavailable && !ended.message().contains("no leader"), "{ended}");
+    assert_error(demanding.kv().range(key("a")).await, Code::Unavailable, "etcdserver: no leader");
+}
