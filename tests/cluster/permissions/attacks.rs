@@ -12,7 +12,7 @@ use super::fields::{CLASSES, name_of};
 /// What the attacker knows of the victim: the variables of `requests.txt`, and a request id.
 pub(super) type Guesses = BTreeMap<String, String>;
 
-/// An id that no session, grant or token has.
+/// An id that no session, lease, grant or token has.
 const UNUSED_ID: u64 = 999_999;
 
 /// A request with one changed field.
@@ -81,7 +81,7 @@ pub(super) fn attacks(request: &DynamicMessage, victim: &Guesses) -> Vec<Attack>
 fn victims_name(class: &str) -> Option<String> {
     match class {
         "key" | "stream" | "group" | "lock" | "election" | "service" | "document" | "user"
-        | "role" => Some(format!("vault/{class}")),
+        | "role" | "queue" => Some(format!("vault/{class}")),
         "range-end" => Some("vault0".to_owned()),
         "namespace" => Some("vault".to_owned()),
         "identity" => Some("spiffe://vault/user".to_owned()),
@@ -116,7 +116,10 @@ fn choices(class: &str, field: &FieldDescriptor, old: &Value, victim: &Guesses) 
             "user" | "role" => &["admin"],
             _ => &[],
         };
-        return edges(more).into_iter().chain([foreign(&name)]).collect();
+        // The queue `shop` has all keys of the attacker, whose call would wait behind them.
+        let own = (class == "queue").then(|| text("shop"));
+        let edges = edges(more).into_iter().filter(|edge| Some(&edge.value) != own.as_ref());
+        return edges.chain([foreign(&name)]).collect();
     }
     match class {
         "data" => Vec::new(),
@@ -136,6 +139,10 @@ fn choices(class: &str, field: &FieldDescriptor, old: &Value, victim: &Guesses) 
             both.collect()
         }
         "session" => vec![guessed("session")],
+        "lease" => vec![Choice {
+            value: Value::I64(victim["lease"].parse().expect("a number")),
+            twin: Some(Value::I64(UNUSED_ID.cast_signed())),
+        }],
         "fencing-token" => vec![guessed("fence"), guessed("term")],
         "registration" => vec![guessed("registration")],
         "token-id" => vec![guessed("token")],
@@ -146,6 +153,7 @@ fn choices(class: &str, field: &FieldDescriptor, old: &Value, victim: &Guesses) 
             vec![plain(text(&victim["request"])), Choice { value: of(&victim["session"]), twin }]
         }
         "position" if field.kind() == Kind::Uint32 => vec![plain(Value::U32(1))],
+        "position" if field.kind() == Kind::Int64 => [-1, 0, 1].map(Value::I64).map(plain).into(),
         "position" => vec![plain(Value::U64(0)), plain(Value::U64(1))],
         "switch" => match field.kind() {
             Kind::Enum(of) => of.values().map(|it| plain(Value::EnumNumber(it.number()))).collect(),

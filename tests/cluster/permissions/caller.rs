@@ -1,7 +1,7 @@
 //! Calls any RPC by its name, such as `kv/Put`, with a request in protobuf's text format, and keeps
-//! everything that the node sends back.
+//! everything that the node sends back. etcd's RPCs have names such as `etcd/Put`.
 
-use std::{collections::BTreeMap, sync::LazyLock};
+use std::{collections::BTreeMap, net::SocketAddr, sync::LazyLock};
 
 use bytes::{Buf as _, Bytes};
 use prost::Message as _;
@@ -21,21 +21,41 @@ use tonic::{
 };
 use tonic_types::StatusExt as _;
 
+use super::gateway;
 use crate::LIMIT;
 
-/// The RPCs of both listeners, by name.
+/// The RPCs of all listeners, by name.
 pub(super) static RPCS: LazyLock<BTreeMap<String, MethodDescriptor>> = LazyLock::new(|| {
     let mut pool = DescriptorPool::decode(quorate_proto::DESCRIPTORS).expect("they are generated");
-    for set in [quorate_health::pb::DESCRIPTORS, tonic_reflection::pb::v1::FILE_DESCRIPTOR_SET] {
+    for set in [
+        quorate_health::pb::DESCRIPTORS,
+        tonic_reflection::pb::v1::FILE_DESCRIPTOR_SET,
+        quorate_etcd_proto::DESCRIPTORS,
+    ] {
         pool.decode_file_descriptor_set(set).expect("they are generated");
     }
     let methods = pool.services().flat_map(|service| service.methods().collect::<Vec<_>>());
     methods.map(|it| (format!("{}/{}", area(it.full_name()), it.name()), it)).collect()
 });
 
-/// The `kv` of `quorate.kv.v1.PutRequest`.
+/// The `kv` of `quorate.kv.v1.PutRequest`, or `etcd`.
 pub(super) fn area(full_name: &str) -> &str {
-    full_name.split('.').nth(1).expect("it is in a package")
+    match full_name.split('.').collect::<Vec<_>>()[..] {
+        ["quorate" | "grpc", area, ..] => area,
+        _ => "etcd",
+    }
+}
+
+/// The gRPC path of an RPC.
+pub(super) fn path(rpc: &str) -> String {
+    format!("/{}/{}", RPCS[rpc].parent_service().full_name(), RPCS[rpc].name())
+}
+
+/// Whether a stream of etcd has sent everything that exists. A watch is followed by a request for
+/// progress, whose answer has the id -1.
+pub(super) fn ends_etcd_stream(rpc: &str, last: &Value) -> bool {
+    rpc == "etcd/Observe"
+        || rpc == "etcd/Watch" && (last["watch_id"] == -1 || last["canceled"] == true)
 }
 
 pub(super) fn parse(rpc: &str, text: &str) -> DynamicMessage {
@@ -54,6 +74,18 @@ pub(super) struct Answer {
     pub(super) error: String,
     /// `OK`, the reason of an error, or its code; empty while the call is open.
     pub(super) reason: String,
+}
+
+impl Answer {
+    /// Ends a call that is still open. etcd refuses a watch in a response.
+    pub(super) fn conclude(mut self) -> Self {
+        if let Some(last) = self.messages.last().filter(|last| last["canceled"] == true) {
+            (self.reason, self.error) = ("CANCELED".to_owned(), last["cancel_reason"].to_string());
+        } else if self.reason.is_empty() {
+            self.reason = "OK".to_owned();
+        }
+        self
+    }
 }
 
 enum Part {
@@ -99,6 +131,9 @@ impl Call {
                     let metadata: BTreeMap<_, _> =
                         info.iter().flat_map(|it| &it.metadata).collect();
                     answer.error = format!("{} {metadata:?}", status.message());
+                    if let Some(sentence) = status.metadata().get("quorate-message") {
+                        answer.error += sentence.to_str().expect("it is printable");
+                    }
                     let code = || format!("{:?}", status.code()).to_uppercase();
                     answer.reason = info.map_or_else(code, |info| info.reason);
                 }
@@ -108,7 +143,7 @@ impl Call {
     }
 }
 
-fn json(message: &DynamicMessage) -> Value {
+pub(super) fn json(message: &DynamicMessage) -> Value {
     let options =
         SerializeOptions::new().use_proto_field_name(true).stringify_64_bit_integers(false);
     message.serialize_with_options(serde_json::value::Serializer, &options).expect("it is valid")
@@ -118,6 +153,10 @@ fn json(message: &DynamicMessage) -> Value {
 #[derive(Clone)]
 pub(super) struct Caller {
     channel: Channel,
+    /// The node's etcd listener, if the test uses it.
+    etcd: Option<(SocketAddr, Channel)>,
+    /// Whether etcd's RPCs are sent through the JSON gateway.
+    uses_gateway: bool,
     pub(super) token: Option<String>,
 }
 
@@ -125,7 +164,17 @@ impl Caller {
     /// A caller without a credential.
     pub(super) fn new(endpoint: &str) -> Self {
         let endpoint = Channel::from_shared(format!("http://{endpoint}")).expect("an address");
-        Self { channel: endpoint.connect_lazy(), token: None }
+        Self { channel: endpoint.connect_lazy(), etcd: None, uses_gateway: false, token: None }
+    }
+
+    pub(super) fn connect_etcd(&mut self, address: SocketAddr) {
+        self.etcd = Some((address, Self::new(&address.to_string()).channel));
+    }
+
+    /// This caller for each protocol that has an RPC: gRPC, and the JSON gateway.
+    pub(super) fn in_each_protocol(&self, rpc: &str) -> Vec<Self> {
+        let json = gateway::route(rpc).map(|_| Self { uses_gateway: true, ..self.clone() });
+        [self.clone()].into_iter().chain(json).collect()
     }
 
     /// The same credential at another node.
@@ -135,7 +184,7 @@ impl Caller {
 
     /// Another credential on the same connection, so that a node cannot keep one for a connection.
     pub(super) fn with(&self, token: Option<&str>) -> Self {
-        Self { channel: self.channel.clone(), token: token.map(str::to_owned) }
+        Self { token: token.map(str::to_owned), ..self.clone() }
     }
 
     /// Starts a call. A stream of requests stays open.
@@ -148,8 +197,9 @@ impl Caller {
             let header = format!("Bearer {token}").trim_end().parse().expect("a token is ASCII");
             request.metadata_mut().insert("authorization", header);
         }
-        let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
-        let mut grpc = Grpc::new(self.channel.clone());
+        let etcd = self.etcd.as_ref().filter(|_| rpc.starts_with("etcd/"));
+        let mut grpc = Grpc::new(etcd.map_or(&self.channel, |(_, channel)| channel).clone());
+        let path = path(rpc);
         let (sender, parts) = unbounded_channel();
         let task = tokio::spawn(async move {
             let send = |part| drop(sender.send(part));
@@ -177,18 +227,23 @@ impl Caller {
 
     /// Makes a call. A stream without an end is `OK` once it has sent everything that exists.
     pub(super) async fn send(&self, rpc: &str, request: DynamicMessage) -> Answer {
+        if let Some((address, _)) = self.etcd.as_ref().filter(|_| self.uses_gateway) {
+            return gateway::send(*address, self.token.as_deref(), rpc, &request).await;
+        }
         let is_endless = rpc != "sql/Execute" || request.to_text_format().contains("EMIT CHANGES");
         let mut call = self.open(rpc, request);
+        if rpc == "etcd/Watch" {
+            call.send("progress_request<>");
+        }
         call.requests = None;
         let has_caught_up = |last: &Value| {
             ["election/Observe", "health/Watch"].contains(&rpc)
+                || ends_etcd_stream(rpc, last)
                 || last["caught_up"] == true
                 || is_endless && last["progress"]["caught_up"] == true
         };
-        if call.until(|it| it.messages.last().is_some_and(has_caught_up)).await.reason.is_empty() {
-            call.answer.reason = "OK".to_owned();
-        }
-        call.answer
+        call.until(|it| it.messages.last().is_some_and(has_caught_up)).await;
+        call.answer.conclude()
     }
 
     pub(super) async fn call(&self, rpc: &str, text: &str) -> Answer {

@@ -33,7 +33,7 @@ pub(super) fn name_of(field: &FieldDescriptor) -> String {
     format!("{}.{}.{}", area(field.full_name()), field.parent_message().name(), field.name())
 }
 
-/// The RPCs of the client listener.
+/// The RPCs of the client listener and of the etcd listener.
 pub(super) fn client_rpcs() -> impl Iterator<Item = &'static str> {
     RPCS.keys().map(String::as_str).filter(|rpc| !rpc.starts_with("raft/"))
 }
@@ -41,6 +41,11 @@ pub(super) fn client_rpcs() -> impl Iterator<Item = &'static str> {
 /// Collects the fields at any depth, each with the class that its type implies.
 fn collect(message: &MessageDescriptor, found: &mut BTreeMap<String, Option<&str>>) {
     for field in message.fields() {
+        // A transaction contains itself.
+        if found.contains_key(&name_of(&field)) {
+            continue;
+        }
+        found.insert(name_of(&field), None);
         let implied = match field.kind() {
             Kind::Message(inner)
                 if !field.is_map() && inner.package_name() != "google.protobuf" =>

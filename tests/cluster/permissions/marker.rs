@@ -1,5 +1,6 @@
 //! One tenant plants a marker in names and values of every kind. Another sends the requests of
-//! `requests.txt` with every attack on their fields, and must find the marker nowhere.
+//! `requests.txt` with every attack on their fields and through every protocol, and must find the
+//! marker nowhere.
 
 use std::collections::BTreeSet;
 
@@ -12,6 +13,7 @@ use uuid::Uuid;
 use super::{
     attacks::{Attack, Guesses, attacks},
     caller::{Answer, Caller, parse},
+    etcd,
     fields::{CLASSES, client_rpcs, lines},
     tenants::{MARKER, Tenants, http},
 };
@@ -35,6 +37,15 @@ const STATE: [(&str, &str); 16] = [
     ("sql/ListQueries", ""),
     ("auth/ListUsers", ""),
     ("auth/ListRoles", ""),
+];
+
+/// Reads of etcd's API that find the marker too.
+const ETCD_READS: [(&str, &str); 5] = [
+    ("etcd/Range", "key:'vault/key'"),
+    ("etcd/RangeStream", "key:'vault/key'"),
+    ("etcd/Watch", "create_request<key:'vault/key' start_revision:1>"),
+    ("etcd/LeaseTimeToLive", "ID:71 keys:true"),
+    ("etcd/Observe", "name:'vault/queue'"),
 ];
 
 /// A line of `requests.txt`.
@@ -132,7 +143,9 @@ impl Findings {
             tokio::join!(shop.send(rpc, request.clone()), anonymous.send(rpc, request.clone()));
         for answer in [&answer, &unknown] {
             self.check(!answer.wire.contains(MARKER), "the marker leaks", request, answer);
-            let is_broken = ["INTERNAL", "UNKNOWN", "UNAVAILABLE"].contains(&&*answer.reason);
+            // etcd has only the code UNKNOWN for the errors of its elections.
+            let is_broken = ["INTERNAL", "UNKNOWN", "UNAVAILABLE"].contains(&&*answer.reason)
+                && !answer.error.starts_with("election: ");
             self.check(!is_broken, "the node fails", request, answer);
         }
         let is_refused = unknown.reason != "OK" && unknown.messages.is_empty();
@@ -143,22 +156,27 @@ impl Findings {
     async fn attack(&mut self, shop: &Caller, rpc: &str, attack: Attack) {
         let Attack { field, request, twin, is_forbidden, .. } = attack;
         self.attacked.insert(field);
-        let answer = self.send(shop, rpc, &request).await;
-        self.check(!is_forbidden || answer.reason != "OK", "allowed", &request, &answer);
-        let Some(twin) = twin.filter(|_| answer.reason != "OK") else { return };
-        let missing = shop.send(rpc, twin).await;
+        // Errors show lease ids in hexadecimal.
         let outline = |it: &Answer| {
             let error =
-                it.error.replace("vague", "vault").replace(|c: char| c.is_ascii_digit(), "");
+                it.error.replace("vague", "vault").replace(|c: char| c.is_ascii_hexdigit(), "");
             format!("{} {error}", it.reason)
         };
-        let fault = format!("a missing object gives {}", outline(&missing));
-        self.check(outline(&missing) == outline(&answer), &fault, &request, &answer);
+        for shop in shop.in_each_protocol(rpc) {
+            let answer = self.send(&shop, rpc, &request).await;
+            self.check(!is_forbidden || answer.reason != "OK", "allowed", &request, &answer);
+            let Some(twin) = twin.clone().filter(|_| answer.reason != "OK") else { continue };
+            let missing = shop.send(rpc, twin).await;
+            let fault = format!("a missing object gives {} {}", missing.reason, missing.error);
+            self.check(outline(&missing) == outline(&answer), &fault, &request, &answer);
+        }
     }
 }
 
 fn is_public(rpc: &str) -> bool {
-    rpc.starts_with("health/") || rpc.starts_with("reflection/") || rpc == "auth/Status"
+    rpc.starts_with("health/")
+        || rpc.starts_with("reflection/")
+        || ["auth/Status", "etcd/AuthStatus"].contains(&rpc)
 }
 
 /// The victim's objects, without the counters that all tenants share.
@@ -202,13 +220,24 @@ async fn plant(vault: &Caller, script: &[Line]) -> Pass {
 
 #[tokio::test]
 async fn no_attack_on_any_field_reads_or_changes_what_another_tenant_has() {
-    let tenants = Tenants::start(Cluster::builder(1).settings("dns_listen = '127.0.0.1:0'")).await;
+    let builder = Cluster::builder(1).etcd().settings("dns_listen = '127.0.0.1:0'");
+    let mut tenants = Tenants::start(builder).await;
+    for caller in [&mut tenants.admin, &mut tenants.shop, &mut tenants.vault] {
+        caller.connect_etcd(tenants.cluster.etcd_address(1));
+    }
+    etcd::another_users_lease_is_like_a_missing_one(&tenants).await;
+    etcd::the_keys_of_a_lease_and_kept_parts_of_a_key_need_read(&tenants).await;
+    etcd::a_login_needs_a_token_of_its_own_user(&tenants).await;
+    etcd::a_watch_of_etcd_ends_at_a_revocation(&tenants).await;
     let Tenants { admin, shop, vault, .. } = &tenants;
     let script = script();
     let mut victim = plant(vault, &script).await;
     let before = state(vault).await;
-    for (rpc, request) in STATE {
-        assert!(admin.call(rpc, request).await.wire.contains(MARKER), "the search misses {rpc}");
+    for (rpc, request) in STATE.into_iter().chain(ETCD_READS) {
+        for admin in admin.in_each_protocol(rpc) {
+            let answer = admin.call(rpc, request).await;
+            assert!(answer.wire.contains(MARKER), "the search misses {rpc}: {answer:?}");
+        }
     }
     metrics_and_the_status_name_nothing_that_their_reader_may_not_read(&tenants).await;
     dns_answers_only_with_what_its_user_may_read(&tenants).await;
@@ -242,8 +271,15 @@ async fn no_attack_on_any_field_reads_or_changes_what_another_tenant_has() {
         let switched = attacks(&replay, &guesses).into_iter();
         let switched = switched.filter(|it| CLASSES[&it.field] == "switch").map(|it| it.request);
         for request in switched.chain([replay]) {
-            let answer = findings.send(shop, line.rpc, &request).await;
-            findings.check(!is_forbidden || answer.reason != "OK", "allowed", &request, &answer);
+            for shop in shop.in_each_protocol(line.rpc) {
+                let answer = findings.send(&shop, line.rpc, &request).await;
+                findings.check(
+                    !is_forbidden || answer.reason != "OK",
+                    "allowed",
+                    &request,
+                    &answer,
+                );
+            }
         }
     }
     for (rpc, attack) in later {
@@ -266,12 +302,16 @@ async fn every_rpc_needs_a_credential(own: &Pass, script: &[Line]) {
     for rpc in client_rpcs() {
         let line = script.iter().find(|line| line.rpc == rpc);
         let line = line.unwrap_or_else(|| panic!("{rpc} needs a line in requests.txt"));
-        for token in [None, Some(""), Some("malformed"), Some(&*unknown)] {
-            let answer = own.caller.with(token).send(rpc, own.request(line)).await;
+        let tokens = [None, Some(""), Some("malformed"), Some(&*unknown)];
+        let callers = tokens.map(|token| own.caller.with(token).in_each_protocol(rpc)).concat();
+        for caller in callers {
+            let (answer, token) = (caller.send(rpc, own.request(line)).await, &caller.token);
             match rpc {
                 "auth/Status" => assert!(answer.messages.iter().all(|it| it["user"].is_null())),
-                "auth/Init" => assert_ne!(answer.reason, "OK"),
+                "auth/Init" | "etcd/Authenticate" => assert_ne!(answer.reason, "OK"),
                 _ if is_public(rpc) => assert_eq!(answer.reason, "OK", "{rpc} {token:?}"),
+                // This is etcd's error for a call without a credential.
+                _ if answer.error.starts_with("etcdserver: user name is empty") => {}
                 _ => assert_eq!(answer.reason, "UNAUTHENTICATED", "{rpc} {token:?}: {answer:?}"),
             }
         }
@@ -292,7 +332,14 @@ async fn metrics_and_the_status_name_nothing_that_their_reader_may_not_read(tena
     admin.ok("cluster/Observe", "").await;
     admin.ok("kv/Put", &format!("key:'{MARKER}' value:'{MARKER}'")).await;
     assert!(admin.call("cluster/Observe", "").await.wire.contains(MARKER));
-    for rpc in ["cluster/Observe", "cluster/Status", "cluster/StateHash", "config/Effective"] {
+    for rpc in [
+        "cluster/Observe",
+        "cluster/Status",
+        "cluster/StateHash",
+        "config/Effective",
+        "etcd/Status",
+        "etcd/HashKV",
+    ] {
         let answer = monitor.gets("OK", rpc, "").await;
         assert!(!answer.wire.contains(MARKER), "{rpc}: {answer:?}");
     }
