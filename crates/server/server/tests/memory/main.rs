@@ -2,7 +2,7 @@
 //!
 //! A real node runs in this process, under an allocator that counts the bytes of all threads. It
 //! gets the requests of `cases.txt`, which build a large state and ask little of it. On a new node,
-//! each RPC of both listeners then gets its first case, with each list and text grown to the extremes.
+//! each RPC of all listeners then gets its first case, with each list and text grown to the extremes.
 //! `--nocapture` prints every measurement.
 
 mod protos;
@@ -10,7 +10,7 @@ mod protos;
 use std::{net::SocketAddr, time::Duration};
 
 use bytes::Bytes;
-use h2::client::SendRequest;
+use h2::{RecvStream, client::SendRequest};
 use peak_alloc::PeakAlloc;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -29,6 +29,8 @@ const MULTIPLE: usize = 6;
 const FIXED_BYTES: usize = 16 << 20;
 /// What a parsed document may take in addition.
 const DOCUMENT_BYTES: usize = 112 << 20;
+/// The same for the values by which a range of etcd sorts its keys: the share of a connection.
+const SORTED_BYTES: usize = 64 << 20;
 
 const LIMIT: Duration = Duration::from_secs(120);
 
@@ -62,6 +64,7 @@ struct Node {
     _dir: TempDir,
     client: SendRequest<Bytes>,
     peer: SendRequest<Bytes>,
+    etcd: SendRequest<Bytes>,
     calls: usize,
     faults: Vec<String>,
 }
@@ -86,7 +89,10 @@ impl Node {
         let json = json.replace("$cluster", &cluster.to_string());
         let json: Value = serde_json::from_str(&json.replace("$session", &session.to_string()))
             .expect(&case.json);
-        protos.encode(&rpc.request, &json)
+        match rpc.area() {
+            "json" => protos.encode_json(&rpc.request, &json),
+            _ => protos.encode(&rpc.request, &json),
+        }
     }
 
     /// Makes a call, and records a fault if its peak exceeds the bound. Returns its status.
@@ -94,7 +100,10 @@ impl Node {
         let length = u32::try_from(message.len()).expect("it is small").to_be_bytes();
         // A stream must not keep what it has received.
         let copies = if rpc.streams_requests && message.len() > 4 << 20 { 12 } else { 1 };
-        let framed = Bytes::from([&[0], &length[..], message].concat());
+        let framed = Bytes::from(match rpc.area() {
+            "json" => message.to_vec(),
+            _ => [&[0], &length[..], message].concat(),
+        });
         let before = ALLOCATOR.current_usage();
         ALLOCATOR.reset_peak_usage();
         let called = timeout(LIMIT, self.call(rpc, &framed, copies, read)).await;
@@ -110,8 +119,14 @@ impl Node {
         );
         println!("{report}");
         self.calls += 1;
-        let document = if rpc.name == "config/Publish" { DOCUMENT_BYTES } else { 0 };
-        if peak > MULTIPLE * (message.len() + response) + FIXED_BYTES + document {
+        let extra = match &*rpc.name {
+            "config/Publish" => DOCUMENT_BYTES,
+            "etcd/Range" | "json/Range" if what.contains(r#""sort_target":4,"keys_only""#) => {
+                SORTED_BYTES
+            }
+            _ => 0,
+        };
+        if peak > MULTIPLE * (message.len() + response) + FIXED_BYTES + extra {
             self.faults.push(report);
         }
         status
@@ -125,43 +140,102 @@ impl Node {
         copies: usize,
         read: usize,
     ) -> Result<(Status, usize), h2::Error> {
-        let listener = if rpc.name.starts_with("raft/") { &self.peer } else { &self.client };
-        let token = if rpc.name.starts_with("auth/") { TOKEN } else { "" };
-        let head = http::Request::post(format!("http://node{}", rpc.path))
-            .header("content-type", "application/grpc")
-            .header("authorization", format!("Bearer {token}").trim_end())
-            .body(())
-            .expect("it is well formed");
+        let head = http::Request::post(format!("http://node{}", rpc.path));
+        let content_type =
+            if rpc.area() == "json" { "application/json" } else { "application/grpc" };
+        let head = head.header("content-type", content_type);
+        let (listener, head) = match rpc.area() {
+            "raft" => (&self.peer, head),
+            "etcd" | "json" => (&self.etcd, head),
+            "auth" => (&self.client, head.header("authorization", format!("Bearer {TOKEN}"))),
+            _ => (&self.client, head),
+        };
+        let head = head.body(()).expect("it is well formed");
         let (answer, mut body) = listener.clone().ready().await?.send_request(head, false)?;
         for copy in 1..=copies {
             // The node may have refused the call already.
             let _refused = body.send_data(framed.clone(), copy == copies);
         }
-        let (head, mut answer) = answer.await?.into_parts();
-        let (mut prefix, mut left, mut largest, mut total) = (Vec::new(), 0, 0, 0);
-        while let Some(data) = answer.data().await {
-            let mut data = data?;
-            answer.flow_control().release_capacity(data.len())?;
-            total += data.len();
-            while !data.is_empty() {
-                if left > 0 {
-                    left -= data.split_to(left.min(data.len())).len();
-                    continue;
-                }
-                prefix.extend(data.split_to(1));
-                if let [_, a, b, c, d] = prefix[..] {
-                    left = u32::from_be_bytes([a, b, c, d]) as usize;
-                    largest = largest.max(left);
-                    prefix.clear();
-                }
-            }
-            if rpc.streams_responses && !rpc.streams_requests && total >= read {
-                return Ok((Status::ok(""), largest));
+        let read = if rpc.stays_open { read } else { usize::MAX };
+        match rpc.area() {
+            "json" => receive_json(answer.await?, read).await,
+            _ => receive(answer.await?, read, copies).await,
+        }
+    }
+
+    /// Sends a case so many times, which it counts from `first`.
+    async fn run(&mut self, protos: &Protos, rpc: &Rpc, case: &Case, first: usize) {
+        for number in first..first + case.times {
+            let message = self.encode(protos, rpc, case, number);
+            let status = self.measure(rpc, &case.json, &message, case.stream_bytes).await;
+            if format!("{:?}", status.code()) != case.code {
+                let (code, message) = (status.code(), status.message());
+                self.faults.push(format!("{} {}: {code:?}: {message}", rpc.name, case.json));
+                break;
             }
         }
-        let trailers = answer.trailers().await?.unwrap_or(head.headers);
-        Ok((Status::from_header_map(&trailers).expect("a status"), largest))
     }
+}
+
+/// Reads a gRPC response to its end, or until it has had `read` bytes and has begun so many messages.
+async fn receive(
+    response: http::Response<RecvStream>,
+    read: usize,
+    mut messages: usize,
+) -> Result<(Status, usize), h2::Error> {
+    let (head, mut answer) = response.into_parts();
+    let (mut prefix, mut left, mut largest, mut total) = (Vec::new(), 0, 0, 0);
+    while let Some(data) = answer.data().await {
+        let mut data = data?;
+        answer.flow_control().release_capacity(data.len())?;
+        total += data.len();
+        while !data.is_empty() {
+            if left > 0 {
+                left -= data.split_to(left.min(data.len())).len();
+                continue;
+            }
+            prefix.extend(data.split_to(1));
+            if let [_, a, b, c, d] = prefix[..] {
+                left = u32::from_be_bytes([a, b, c, d]) as usize;
+                (largest, messages) = (largest.max(left), messages.saturating_sub(1));
+                prefix.clear();
+            }
+        }
+        if total >= read && messages == 0 {
+            return Ok((Status::ok(""), largest));
+        }
+    }
+    let trailers = answer.trailers().await?.unwrap_or(head.headers);
+    Ok((Status::from_header_map(&trailers).expect("a status"), largest))
+}
+
+/// The same for the gateway, where each message of a stream is a line that ends a frame.
+async fn receive_json(
+    response: http::Response<RecvStream>,
+    read: usize,
+) -> Result<(Status, usize), h2::Error> {
+    let (head, mut answer) = response.into_parts();
+    let (mut error, mut line, mut largest, mut total) = (Vec::new(), 0, 0, 0);
+    while let Some(data) = answer.data().await {
+        let data = data?;
+        answer.flow_control().release_capacity(data.len())?;
+        (line, total) = (line + data.len(), total + data.len());
+        largest = largest.max(line);
+        if !head.status.is_success() || data.starts_with(b"{\"error\"") {
+            error.extend_from_slice(&data);
+        } else if data.ends_with(b"\n") && total >= read {
+            break;
+        } else if data.ends_with(b"\n") {
+            line = 0;
+        }
+    }
+    if error.is_empty() && head.status.is_success() {
+        return Ok((Status::ok(""), largest));
+    }
+    let json: Value = serde_json::from_slice(&error).expect("an error is JSON");
+    let error = json.get("error").unwrap_or(&json);
+    let code = error["code"].as_i64().and_then(|code| code.try_into().ok()).expect("a code");
+    Ok((Status::new(Code::from_i32(code), error["message"].to_string()), largest))
 }
 
 async fn start() -> Node {
@@ -173,6 +247,7 @@ async fn start() -> Node {
         listen: loopback(),
         peer_listen: loopback(),
         admin_listen: loopback(),
+        etcd_listen: loopback(),
         bootstrap: true,
         initial_cluster: "1=127.0.0.1:1".to_owned(),
         lab: true,
@@ -193,7 +268,8 @@ async fn start() -> Node {
     timeout(LIMIT, founded).await.expect("it leads itself");
     let (client, peer) = (server.addresses().client, server.addresses().peer);
     let (client, peer) = (connect(client).await, connect(peer).await);
-    Node { server, _dir: dir, client, peer, calls: 0, faults: Vec::new() }
+    let etcd = connect(server.addresses().etcd.expect("it is turned on")).await;
+    Node { server, _dir: dir, client, peer, etcd, calls: 0, faults: Vec::new() }
 }
 
 /// It is the only test of this program, because the allocator counts all threads.
@@ -202,15 +278,13 @@ async fn the_worst_requests_of_each_rpc_take_a_bounded_multiple_of_their_size() 
     let (protos, cases) = (Protos::read(), cases());
     let mut node = start().await;
     for case in &cases {
-        let rpc = protos.rpcs.iter().find(|rpc| rpc.name == case.rpc).expect(&case.rpc);
-        for number in 1..=case.times {
-            let message = node.encode(&protos, rpc, case, number);
-            let status = node.measure(rpc, &case.json, &message, case.stream_bytes).await;
-            if format!("{:?}", status.code()) != case.code {
-                let (code, message) = (status.code(), status.message());
-                node.faults.push(format!("{} {}: {code:?}: {message}", case.rpc, case.json));
-                break;
-            }
+        let name = case.rpc.replace("json/", "etcd/");
+        let rpc = protos.rpcs.iter().find(|rpc| rpc.name == name).expect(&case.rpc);
+        if rpc.name == case.rpc {
+            node.run(&protos, rpc, case, 1).await;
+        }
+        if let Some(rpc) = rpc.in_gateway() {
+            node.run(&protos, &rpc, case, 1 + case.times).await;
         }
     }
     node.server.stop(Scope::Cluster).await;
@@ -230,7 +304,8 @@ async fn the_worst_requests_of_each_rpc_take_a_bounded_multiple_of_their_size() 
             for size in extreme.sizes {
                 let (what, message) = (format!("{} x {size}", extreme.what), extreme.encode(*size));
                 let status = node.measure(rpc, &what, &[&valid[..], &message].concat(), 1).await;
-                if status.code() == Code::Unknown {
+                // etcd has no other code for the errors of its elections.
+                if status.code() == Code::Unknown && !status.message().starts_with("election: ") {
                     node.faults.push(format!("{} {what}: {}", rpc.name, status.message()));
                 }
             }

@@ -6,6 +6,7 @@ use prost::{
     Message as _,
     encoding::{WireType, encode_key, encode_varint},
 };
+use prost_reflect::{DescriptorPool, DynamicMessage};
 use prost_types::{
     DescriptorProto, FieldDescriptorProto, FileDescriptorSet,
     field_descriptor_proto::{Label, Type},
@@ -19,8 +20,11 @@ const LARGEST: usize = (8 << 20) - (64 << 10);
 /// Numbers of elements: just below each limit of the scanner, and far above them.
 const ELEMENTS: &[usize] = &[2_000, 16_000, 32_000, 65_000, 131_000, 2_000_000];
 
-/// Lengths of texts and bytes: just below the limits of keys and of values, and the largest.
+/// Lengths of texts and bytes: just below the limits of keys and of texts, and the largest.
 const LENGTHS: &[usize] = &[8_000, 1_048_000, LARGEST];
+
+/// Levels of a message that contains itself: the most that are valid, and far more.
+const DEPTHS: &[usize] = &[15, 40, 5_000];
 
 /// The token of the administrator.
 pub(crate) const TOKEN: &str = "qt_of-the-administrator";
@@ -28,18 +32,34 @@ pub(crate) const TOKEN: &str = "qt_of-the-administrator";
 /// A field number that no message has.
 const UNKNOWN: u32 = 2_000;
 
+#[derive(Clone)]
 pub(crate) struct Rpc {
-    /// The area and the method, such as `kv/Put`.
+    /// The area and the method, such as `kv/Put`. etcd's area is `etcd`, and its gateway's `json`.
     pub(crate) name: String,
     pub(crate) path: String,
     pub(crate) request: String,
     pub(crate) streams_requests: bool,
-    pub(crate) streams_responses: bool,
+    /// Whether it streams responses that do not end with its requests.
+    pub(crate) stays_open: bool,
+}
+
+impl Rpc {
+    pub(crate) fn area(&self) -> &str {
+        self.name.split('/').next().unwrap_or_default()
+    }
+
+    /// The same RPC through the JSON gateway, if that has it.
+    pub(crate) fn in_gateway(&self) -> Option<Self> {
+        let (path, _) = quorate_etcd::ROUTES.iter().find(|(_, rpc)| *rpc == self.path)?;
+        let (name, path) = (self.name.replace("etcd/", "json/"), format!("/v3{path}"));
+        Some(Self { name, path, streams_requests: false, ..self.clone() })
+    }
 }
 
 pub(crate) struct Protos {
     pub(crate) rpcs: Vec<Rpc>,
     messages: BTreeMap<String, DescriptorProto>,
+    etcd: DescriptorPool,
 }
 
 /// A part of a request that can have several sizes.
@@ -48,13 +68,15 @@ pub(crate) struct Extreme {
     pub(crate) sizes: &'static [usize],
     /// The numbers of the fields around it, from the innermost.
     around: Vec<u32>,
+    /// What is repeated inside them. If it is empty, they are repeated themselves.
     unit: Vec<u8>,
 }
 
 impl Extreme {
     pub(crate) fn encode(&self, size: usize) -> Vec<u8> {
         let inner = self.unit.repeat(size);
-        self.around.iter().fold(inner, |inner, number| delimited(*number, &inner))
+        let around = self.around.repeat(if self.unit.is_empty() { size } else { 1 });
+        around.iter().fold(inner, |inner, number| delimited(*number, &inner))
     }
 }
 
@@ -68,25 +90,28 @@ fn delimited(number: u32, content: &[u8]) -> Vec<u8> {
 
 impl Protos {
     pub(crate) fn read() -> Self {
-        let mut protos = Self { rpcs: Vec::new(), messages: BTreeMap::new() };
+        let etcd = DescriptorPool::decode(quorate_etcd_proto::DESCRIPTORS).expect("valid");
+        let mut protos = Self { rpcs: Vec::new(), messages: BTreeMap::new(), etcd };
         let sets = [
             quorate_proto::DESCRIPTORS,
             quorate_health::pb::DESCRIPTORS,
             v1::FILE_DESCRIPTOR_SET,
             v1alpha::FILE_DESCRIPTOR_SET,
+            quorate_etcd_proto::DESCRIPTORS,
         ];
         for file in sets.iter().flat_map(|set| FileDescriptorSet::decode(*set).expect("valid").file)
         {
             let package = file.package();
             protos.add(&format!(".{package}"), &file.message_type);
-            let area = package.split('.').nth(1).unwrap_or_default();
+            let area = package.split('.').nth(1).unwrap_or("etcd");
             for service in &file.service {
                 protos.rpcs.extend(service.method.iter().map(|method| Rpc {
                     name: format!("{area}/{}", method.name()),
                     path: format!("/{package}.{}/{}", service.name(), method.name()),
                     request: method.input_type().to_owned(),
                     streams_requests: method.client_streaming(),
-                    streams_responses: method.server_streaming(),
+                    stays_open: method.server_streaming()
+                        && (!method.client_streaming() || method.name() == "Watch"),
                 }));
             }
         }
@@ -113,11 +138,17 @@ impl Protos {
             unknown("unknown bytes", &[LARGEST], &[UNKNOWN], b"x"),
             unknown("nested groups", &[1_000, 1_000_000], &[], b"\x83\x7d"),
         ];
-        self.grow(request, "", &[], &mut extremes);
+        self.grow((request, request), "", &[], &mut extremes);
         extremes
     }
 
-    fn grow(&self, message: &str, path: &str, around: &[u32], extremes: &mut Vec<Extreme>) {
+    fn grow(
+        &self,
+        (request, message): (&str, &str),
+        path: &str,
+        around: &[u32],
+        extremes: &mut Vec<Extreme>,
+    ) {
         for field in &self.messages[message].field {
             let (path, number) =
                 (format!("{path}.{}", field.name()), field.number().unsigned_abs());
@@ -139,10 +170,22 @@ impl Protos {
                 // A refusal that quotes a control character needs five bytes for it.
                 add("control characters", LENGTHS, &within, vec![1]);
             }
-            if is_message {
-                self.grow(field.type_name(), &path, &within, extremes);
+            if field.type_name() == request {
+                add("nested levels", DEPTHS, &within, Vec::new());
+            } else if is_message {
+                self.grow((request, field.type_name()), &path, &within, extremes);
             }
         }
+    }
+
+    /// The body for the gateway: the same request as JSON, or the expansion of a text.
+    pub(crate) fn encode_json(&self, message: &str, json: &Value) -> Vec<u8> {
+        if let Some(text) = json.as_str() {
+            return expanded(text).into_bytes();
+        }
+        let descriptor = self.etcd.get_message_by_name(&message[1..]).expect("it is etcd's");
+        let request = DynamicMessage::decode(descriptor, &self.encode(message, json)[..]);
+        serde_json::to_vec(&request.expect("it fits")).expect("it has a JSON form")
     }
 
     /// Encodes a request in the notation of `cases.txt`.
