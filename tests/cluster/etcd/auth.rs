@@ -42,7 +42,8 @@ impl Secured {
         let ca = dir.path().join("ca.pem");
         fs::write(&ca, authority.pem()).expect("it is written");
         let settings = format!(
-            "tls_client_ca = '{}'\ntls_client_cert_optional = true\nstreams_max = 64",
+            "tls_client_ca = '{}'\ntls_client_cert_optional = true\n\
+             streams_max = 64\nbuffer_memory = '64MiB'",
             ca.display()
         );
         let builder = Cluster::builder(1).program(PROGRAM).etcd().tls().auth();

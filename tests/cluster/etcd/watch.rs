@@ -144,9 +144,9 @@ pub(super) async fn each_watch_counts_as_a_stream(etcd: &Etcd) {
     eventually("a free permit", async || watches.create(watch("many")).await.ok()).await;
 }
 
-/// A connection gets 64 MiB.
+/// A connection gets 16 MiB.
 pub(super) async fn a_revision_above_the_memory_quota_needs_fragments(etcd: &Etcd) {
-    const KEYS: usize = 46;
+    const KEYS: usize = 13;
     let large = put("", &"v".repeat(1_500_000));
     for number in 0..KEYS {
         etcd.put(PutRequest { key: format!("huge/{number}").into(), ..large.clone() }).await;
