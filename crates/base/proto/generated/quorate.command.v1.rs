@@ -15,7 +15,7 @@ pub struct Command {
     /// The operation.
     #[prost(
         oneof = "command::Op",
-        tags = "10, 11, 12, 200, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 30, 31, 32, 33, 34, 60, 61, 35, 36, 37, 38, 39, 47, 50, 51, 52, 40, 41, 2046, 42, 43, 70, 71, 72, 73, 74, 75, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102, 110, 111"
+        tags = "10, 11, 12, 200, 13, 27, 28, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 30, 31, 32, 33, 34, 60, 61, 35, 36, 37, 38, 39, 47, 50, 51, 52, 40, 41, 2046, 42, 43, 70, 71, 72, 73, 74, 75, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102, 110, 111"
     )]
     pub op: ::core::option::Option<command::Op>,
 }
@@ -39,6 +39,12 @@ pub mod command {
         /// Compacts the history.
         #[prost(message, tag = "13")]
         Compact(super::super::super::kv::v1::CompactRequest),
+        /// Sets how much history is kept.
+        #[prost(message, tag = "27")]
+        SetRetention(super::super::super::kv::v1::SetRetentionRequest),
+        /// Raises the revision of keys.
+        #[prost(message, tag = "28")]
+        SkipRevisions(super::super::super::kv::v1::SkipRevisionsRequest),
         /// Opens a session.
         #[prost(message, tag = "14")]
         OpenSession(super::super::super::session::v1::OpenSessionRequest),
@@ -1018,7 +1024,7 @@ pub struct Outcome {
     /// The result.
     #[prost(
         oneof = "outcome::Result",
-        tags = "1, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 32, 33, 34, 60, 50, 51, 52, 35, 36, 37, 38, 39, 47, 42, 43, 70, 80, 81, 82, 83, 84, 85, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102"
+        tags = "1, 10, 11, 12, 13, 27, 28, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 32, 33, 34, 60, 50, 51, 52, 35, 36, 37, 38, 39, 47, 42, 43, 70, 80, 81, 82, 83, 84, 85, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102"
     )]
     pub result: ::core::option::Option<outcome::Result>,
 }
@@ -1042,6 +1048,12 @@ pub mod outcome {
         /// Of a compaction.
         #[prost(message, tag = "13")]
         Compact(super::super::super::kv::v1::CompactResponse),
+        /// Of a new retention.
+        #[prost(message, tag = "27")]
+        SetRetention(super::super::super::kv::v1::SetRetentionResponse),
+        /// Of skipped revisions.
+        #[prost(message, tag = "28")]
+        SkipRevisions(super::super::super::kv::v1::SkipRevisionsResponse),
         /// Of an opened session.
         #[prost(message, tag = "14")]
         OpenSession(super::super::super::session::v1::OpenSessionResponse),
@@ -1218,6 +1230,10 @@ pub enum Reason {
     FutureRevision = 4,
     /// The session has ended or never existed: NOT_FOUND.
     SessionNotFound = 5,
+    /// A put keeps a part of a key that does not exist: NOT_FOUND.
+    KeyNotFound = 36,
+    /// A lease has this id: ALREADY_EXISTS.
+    LeaseExists = 37,
     /// The lock has another holder: FAILED_PRECONDITION.
     LockHeld = 6,
     /// The lock is not held with this token: FAILED_PRECONDITION.
@@ -1346,6 +1362,8 @@ impl Reason {
             Self::Compacted => "REASON_COMPACTED",
             Self::FutureRevision => "REASON_FUTURE_REVISION",
             Self::SessionNotFound => "REASON_SESSION_NOT_FOUND",
+            Self::KeyNotFound => "REASON_KEY_NOT_FOUND",
+            Self::LeaseExists => "REASON_LEASE_EXISTS",
             Self::LockHeld => "REASON_LOCK_HELD",
             Self::WrongFencingToken => "REASON_WRONG_FENCING_TOKEN",
             Self::WaitCancelled => "REASON_WAIT_CANCELLED",
@@ -1414,6 +1432,8 @@ impl Reason {
             "REASON_COMPACTED" => Some(Self::Compacted),
             "REASON_FUTURE_REVISION" => Some(Self::FutureRevision),
             "REASON_SESSION_NOT_FOUND" => Some(Self::SessionNotFound),
+            "REASON_KEY_NOT_FOUND" => Some(Self::KeyNotFound),
+            "REASON_LEASE_EXISTS" => Some(Self::LeaseExists),
             "REASON_LOCK_HELD" => Some(Self::LockHeld),
             "REASON_WRONG_FENCING_TOKEN" => Some(Self::WrongFencingToken),
             "REASON_WAIT_CANCELLED" => Some(Self::WaitCancelled),

@@ -5,7 +5,7 @@ pub struct KeyValue {
     /// The key; 1 to 8,192 bytes.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: ::prost::bytes::Bytes,
-    /// The value; at most 1 MiB.
+    /// The value; at most 1.5 MiB.
     #[prost(bytes = "bytes", tag = "2")]
     pub value: ::prost::bytes::Bytes,
     /// The revision that created the key, since its last deletion if there was one.
@@ -20,6 +20,9 @@ pub struct KeyValue {
     /// The session that the key is bound to; 0 is none. The key is deleted when the session ends.
     #[prost(uint64, tag = "6")]
     pub session_id: u64,
+    /// The lease id of that session, if it is a lease; else 0.
+    #[prost(int64, tag = "7")]
+    pub lease_id: i64,
 }
 impl ::prost::Name for KeyValue {
     const NAME: &'static str = "KeyValue";
@@ -82,6 +85,10 @@ pub struct RangeRequest {
     /// Returns only the number of keys, up to 1,000,000. `limit` does not apply.
     #[prost(bool, tag = "7")]
     pub count_only: bool,
+    /// Reads the whole range at once, to count, filter or sort it. Only `limit` then ends the
+    /// response. INVALID_ARGUMENT (TOO_LARGE) if that needs more than 20,000 keys or 4 MiB.
+    #[prost(message, optional, tag = "8")]
+    pub whole: ::core::option::Option<WholeRange>,
 }
 impl ::prost::Name for RangeRequest {
     const NAME: &'static str = "RangeRequest";
@@ -93,13 +100,100 @@ impl ::prost::Name for RangeRequest {
         "/quorate.kv.v1.RangeRequest".into()
     }
 }
+/// Selects and orders the keys of a whole range. `limit` applies after both.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WholeRange {
+    /// The field to sort by.
+    #[prost(enumeration = "whole_range::SortBy", tag = "1")]
+    pub sort_by: i32,
+    /// Whether the largest comes first.
+    #[prost(bool, tag = "2")]
+    pub descending: bool,
+    /// Omits keys that were last changed before this revision.
+    #[prost(uint64, tag = "3")]
+    pub min_mod_revision: u64,
+    /// Omits keys that were last changed after this revision.
+    #[prost(uint64, optional, tag = "4")]
+    pub max_mod_revision: ::core::option::Option<u64>,
+    /// Omits keys that were created before this revision.
+    #[prost(uint64, tag = "5")]
+    pub min_create_revision: u64,
+    /// Omits keys that were created after this revision.
+    #[prost(uint64, optional, tag = "6")]
+    pub max_create_revision: ::core::option::Option<u64>,
+}
+/// Nested message and enum types in `WholeRange`.
+pub mod whole_range {
+    /// A field to sort by. Keys with equal fields are in ascending order.
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum SortBy {
+        /// The key.
+        Unspecified = 0,
+        /// The version.
+        Version = 1,
+        /// The creation revision.
+        CreateRevision = 2,
+        /// The revision of the last change.
+        ModRevision = 3,
+        /// The value.
+        Value = 4,
+    }
+    impl SortBy {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unspecified => "SORT_BY_UNSPECIFIED",
+                Self::Version => "SORT_BY_VERSION",
+                Self::CreateRevision => "SORT_BY_CREATE_REVISION",
+                Self::ModRevision => "SORT_BY_MOD_REVISION",
+                Self::Value => "SORT_BY_VALUE",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "SORT_BY_UNSPECIFIED" => Some(Self::Unspecified),
+                "SORT_BY_VERSION" => Some(Self::Version),
+                "SORT_BY_CREATE_REVISION" => Some(Self::CreateRevision),
+                "SORT_BY_MOD_REVISION" => Some(Self::ModRevision),
+                "SORT_BY_VALUE" => Some(Self::Value),
+                _ => None,
+            }
+        }
+    }
+}
+impl ::prost::Name for WholeRange {
+    const NAME: &'static str = "WholeRange";
+    const PACKAGE: &'static str = "quorate.kv.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.kv.v1.WholeRange".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.kv.v1.WholeRange".into()
+    }
+}
 /// The response to a RangeRequest.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RangeResponse {
-    /// The keys in ascending byte order.
+    /// The keys in ascending byte order, unless `whole` sorts them.
     #[prost(message, repeated, tag = "1")]
     pub kvs: ::prost::alloc::vec::Vec<KeyValue>,
-    /// The number of keys in `kvs`; with `count_only`, the number of keys in the range.
+    /// The number of keys in `kvs`; with `count_only` or `whole`, the number of keys in the range,
+    /// before any filter.
     #[prost(uint64, tag = "2")]
     pub count: u64,
     /// Whether the range has more keys than were returned or counted.
@@ -109,7 +203,7 @@ pub struct RangeResponse {
     #[prost(uint64, tag = "4")]
     pub revision: u64,
     /// The first key that was left out: use it as the `key` of the next request. Empty if `more` is
-    /// not set.
+    /// not set, and with `whole`.
     #[prost(bytes = "bytes", tag = "5")]
     pub next_key: ::prost::bytes::Bytes,
 }
@@ -129,11 +223,11 @@ pub struct PutRequest {
     /// The key; 1 to 8,192 bytes.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: ::prost::bytes::Bytes,
-    /// The value; at most 1 MiB.
+    /// The value; at most 1.5 MiB.
     #[prost(bytes = "bytes", tag = "2")]
     pub value: ::prost::bytes::Bytes,
     /// Binds the key to this session; the key is deleted when the session ends. 0 is none.
-    /// NOT_FOUND if the session does not exist.
+    /// NOT_FOUND if the session does not exist, or is a lease.
     #[prost(uint64, tag = "3")]
     pub session_id: u64,
     /// Whether to return the replaced version.
@@ -155,6 +249,16 @@ pub struct PutRequest {
     /// ended. It can be up to 1,024 ahead of the mark. Empty: a retry may be applied twice.
     #[prost(string, tag = "6")]
     pub request_id: ::prost::alloc::string::String,
+    /// Binds the key to this lease instead of a session. NOT_FOUND if it does not exist.
+    /// INVALID_ARGUMENT (TOO_LARGE) if it has 10,000 keys, or keys of 4 MiB in all.
+    #[prost(int64, tag = "7")]
+    pub lease_id: i64,
+    /// Keeps the key's value; `value` must be empty. NOT_FOUND (KEY_NOT_FOUND) without such a key.
+    #[prost(bool, tag = "8")]
+    pub keep_value: bool,
+    /// Keeps the key's session or lease; both ids must be 0. NOT_FOUND as for `keep_value`.
+    #[prost(bool, tag = "9")]
+    pub keep_session: bool,
 }
 impl ::prost::Name for PutRequest {
     const NAME: &'static str = "PutRequest";
@@ -192,7 +296,7 @@ pub struct StreamedPut {
     /// The key; 1 to 8,192 bytes.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: ::prost::bytes::Bytes,
-    /// The value; at most 1 MiB.
+    /// The value; at most 1.5 MiB.
     #[prost(bytes = "bytes", tag = "2")]
     pub value: ::prost::bytes::Bytes,
     /// Binds the key to this session; as in PutRequest.
@@ -336,7 +440,7 @@ pub struct Compare {
     #[prost(enumeration = "compare::Operator", tag = "3")]
     pub operator: i32,
     /// The field to compare.
-    #[prost(oneof = "compare::Target", tags = "4, 5, 6, 7, 8, 9")]
+    #[prost(oneof = "compare::Target", tags = "4, 5, 6, 7, 8, 9, 10")]
     pub target: ::core::option::Option<compare::Target>,
 }
 /// Nested message and enum types in `Compare`.
@@ -414,6 +518,9 @@ pub mod compare {
         /// Matches while this lock is held with this token.
         #[prost(message, tag = "9")]
         HeldLock(super::HeldLock),
+        /// The lease that the key is bound to; 0 is none.
+        #[prost(int64, tag = "10")]
+        LeaseId(i64),
     }
 }
 impl ::prost::Name for Compare {
@@ -427,16 +534,16 @@ impl ::prost::Name for Compare {
     }
 }
 /// An operation of a transaction.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RequestOp {
     /// The operation. `request_id`, `stale` and `require_lock` inside it must be empty.
-    #[prost(oneof = "request_op::Request", tags = "1, 2, 3")]
+    #[prost(oneof = "request_op::Request", tags = "1, 2, 3, 4")]
     pub request: ::core::option::Option<request_op::Request>,
 }
 /// Nested message and enum types in `RequestOp`.
 pub mod request_op {
     /// The operation. `request_id`, `stale` and `require_lock` inside it must be empty.
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Request {
         /// Reads a range, including earlier changes of this transaction.
         #[prost(message, tag = "1")]
@@ -447,6 +554,11 @@ pub mod request_op {
         /// Deletes a range.
         #[prost(message, tag = "3")]
         DeleteRange(super::DeleteRangeRequest),
+        /// Runs a nested transaction. Its comparisons see the state before the outermost one. Its lists
+        /// are shorter than 128 by the longest list of each transaction around it. At most 16 levels,
+        /// with 1,024 comparisons and operations in all.
+        #[prost(message, tag = "4")]
+        Txn(super::TxnRequest),
     }
 }
 impl ::prost::Name for RequestOp {
@@ -463,7 +575,7 @@ impl ::prost::Name for RequestOp {
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ResponseOp {
     /// The response, of the same kind as the operation.
-    #[prost(oneof = "response_op::Response", tags = "1, 2, 3")]
+    #[prost(oneof = "response_op::Response", tags = "1, 2, 3, 4")]
     pub response: ::core::option::Option<response_op::Response>,
 }
 /// Nested message and enum types in `ResponseOp`.
@@ -480,6 +592,9 @@ pub mod response_op {
         /// To a deletion.
         #[prost(message, tag = "3")]
         DeleteRange(super::DeleteRangeResponse),
+        /// To a nested transaction.
+        #[prost(message, tag = "4")]
+        Txn(super::TxnResponse),
     }
 }
 impl ::prost::Name for ResponseOp {
@@ -551,7 +666,8 @@ pub struct WatchRequest {
     #[prost(bytes = "bytes", tag = "2")]
     pub range_end: ::prost::bytes::Bytes,
     /// The first revision to deliver; 0 starts after the newest revision.
-    /// OUT_OF_RANGE if it was compacted.
+    /// OUT_OF_RANGE if it is below the compact revision. The changes of that revision itself come
+    /// without the versions before them.
     #[prost(uint64, tag = "3")]
     pub start_revision: u64,
     /// Whether to include the replaced version in each change, if history still has it.
@@ -711,6 +827,150 @@ impl ::prost::Name for CompactResponse {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/quorate.kv.v1.CompactResponse".into()
+    }
+}
+/// How much history of keys is kept. With neither field, it is kept until a client compacts it.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Retention {
+    /// The limit.
+    #[prost(oneof = "retention::Limit", tags = "1, 2")]
+    pub limit: ::core::option::Option<retention::Limit>,
+}
+/// Nested message and enum types in `Retention`.
+pub mod retention {
+    /// The limit.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Limit {
+        /// At least so many revisions, and at most a tenth more; from 1.
+        #[prost(uint64, tag = "1")]
+        Revisions(u64),
+        /// The revisions of at least this long, and of at most a tenth longer; 1 s to 10 years.
+        #[prost(message, tag = "2")]
+        Age(::prost_types::Duration),
+    }
+}
+impl ::prost::Name for Retention {
+    const NAME: &'static str = "Retention";
+    const PACKAGE: &'static str = "quorate.kv.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.kv.v1.Retention".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.kv.v1.Retention".into()
+    }
+}
+/// Changes the retention. A new age counts from now, also for the existing history.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetRetentionRequest {
+    /// The new retention. Required.
+    #[prost(message, optional, tag = "1")]
+    pub retention: ::core::option::Option<Retention>,
+    /// Makes retries safe; as in PutRequest.
+    #[prost(string, tag = "2")]
+    pub request_id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for SetRetentionRequest {
+    const NAME: &'static str = "SetRetentionRequest";
+    const PACKAGE: &'static str = "quorate.kv.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.kv.v1.SetRetentionRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.kv.v1.SetRetentionRequest".into()
+    }
+}
+/// The response to a SetRetentionRequest.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetRetentionResponse {
+    /// The store's revision.
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+}
+impl ::prost::Name for SetRetentionResponse {
+    const NAME: &'static str = "SetRetentionResponse";
+    const PACKAGE: &'static str = "quorate.kv.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.kv.v1.SetRetentionResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.kv.v1.SetRetentionResponse".into()
+    }
+}
+/// Requests the retention.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetRetentionRequest {
+    /// Reads the local state of the node that answers; as in RangeRequest.
+    #[prost(bool, tag = "1")]
+    pub stale: bool,
+}
+impl ::prost::Name for GetRetentionRequest {
+    const NAME: &'static str = "GetRetentionRequest";
+    const PACKAGE: &'static str = "quorate.kv.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.kv.v1.GetRetentionRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.kv.v1.GetRetentionRequest".into()
+    }
+}
+/// The response to a GetRetentionRequest.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetRetentionResponse {
+    /// The retention.
+    #[prost(message, optional, tag = "1")]
+    pub retention: ::core::option::Option<Retention>,
+    /// The store's revision.
+    #[prost(uint64, tag = "2")]
+    pub revision: u64,
+    /// The oldest revision that can be read; 0 before the first compaction.
+    #[prost(uint64, tag = "3")]
+    pub compact_revision: u64,
+}
+impl ::prost::Name for GetRetentionResponse {
+    const NAME: &'static str = "GetRetentionResponse";
+    const PACKAGE: &'static str = "quorate.kv.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.kv.v1.GetRetentionResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.kv.v1.GetRetentionResponse".into()
+    }
+}
+/// Raises the revision.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SkipRevisionsRequest {
+    /// The new revision, at most 2^62. Nothing changes unless it is above the store's.
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+    /// Makes retries safe; as in PutRequest.
+    #[prost(string, tag = "2")]
+    pub request_id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for SkipRevisionsRequest {
+    const NAME: &'static str = "SkipRevisionsRequest";
+    const PACKAGE: &'static str = "quorate.kv.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.kv.v1.SkipRevisionsRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.kv.v1.SkipRevisionsRequest".into()
+    }
+}
+/// The response to a SkipRevisionsRequest.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SkipRevisionsResponse {
+    /// The store's revision afterwards.
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+}
+impl ::prost::Name for SkipRevisionsResponse {
+    const NAME: &'static str = "SkipRevisionsResponse";
+    const PACKAGE: &'static str = "quorate.kv.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.kv.v1.SkipRevisionsResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.kv.v1.SkipRevisionsResponse".into()
     }
 }
 /// Generated client implementations.
@@ -991,6 +1251,82 @@ pub mod kv_service_client {
                 .insert(GrpcMethod::new("quorate.kv.v1.KvService", "Compact"));
             self.inner.unary(req, path, codec).await
         }
+        /// Sets how much history of keys the cluster keeps. A new cluster keeps 100,000 revisions.
+        pub async fn set_retention(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetRetentionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetRetentionResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.kv.v1.KvService/SetRetention",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.kv.v1.KvService", "SetRetention"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns that setting, and how much history there is.
+        pub async fn get_retention(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetRetentionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetRetentionResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.kv.v1.KvService/GetRetention",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.kv.v1.KvService", "GetRetention"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Raises the revision without changing a key, and discards all history, so that revisions stay
+        /// above those of a store that this one replaces. Watches of keys end as compacted.
+        pub async fn skip_revisions(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SkipRevisionsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SkipRevisionsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.kv.v1.KvService/SkipRevisions",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.kv.v1.KvService", "SkipRevisions"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -1074,6 +1410,31 @@ pub mod kv_service_server {
             &self,
             request: tonic::Request<super::CompactRequest>,
         ) -> std::result::Result<tonic::Response<super::CompactResponse>, tonic::Status>;
+        /// Sets how much history of keys the cluster keeps. A new cluster keeps 100,000 revisions.
+        async fn set_retention(
+            &self,
+            request: tonic::Request<super::SetRetentionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetRetentionResponse>,
+            tonic::Status,
+        >;
+        /// Returns that setting, and how much history there is.
+        async fn get_retention(
+            &self,
+            request: tonic::Request<super::GetRetentionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetRetentionResponse>,
+            tonic::Status,
+        >;
+        /// Raises the revision without changing a key, and discards all history, so that revisions stay
+        /// above those of a store that this one replaces. Watches of keys end as compacted.
+        async fn skip_revisions(
+            &self,
+            request: tonic::Request<super::SkipRevisionsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SkipRevisionsResponse>,
+            tonic::Status,
+        >;
     }
     /// Reads and writes keys. Every change gets the next revision; a request that changes nothing gets
     /// none. A new cluster starts at a small revision above 0. Only keys use this counter: locks,
@@ -1450,6 +1811,141 @@ pub mod kv_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CompactSvc(inner);
+                        let codec = crate::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.kv.v1.KvService/SetRetention" => {
+                    #[allow(non_camel_case_types)]
+                    struct SetRetentionSvc<T: KvService>(pub Arc<T>);
+                    impl<
+                        T: KvService,
+                    > tonic::server::UnaryService<super::SetRetentionRequest>
+                    for SetRetentionSvc<T> {
+                        type Response = super::SetRetentionResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SetRetentionRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as KvService>::set_retention(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SetRetentionSvc(inner);
+                        let codec = crate::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.kv.v1.KvService/GetRetention" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetRetentionSvc<T: KvService>(pub Arc<T>);
+                    impl<
+                        T: KvService,
+                    > tonic::server::UnaryService<super::GetRetentionRequest>
+                    for GetRetentionSvc<T> {
+                        type Response = super::GetRetentionResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetRetentionRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as KvService>::get_retention(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetRetentionSvc(inner);
+                        let codec = crate::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.kv.v1.KvService/SkipRevisions" => {
+                    #[allow(non_camel_case_types)]
+                    struct SkipRevisionsSvc<T: KvService>(pub Arc<T>);
+                    impl<
+                        T: KvService,
+                    > tonic::server::UnaryService<super::SkipRevisionsRequest>
+                    for SkipRevisionsSvc<T> {
+                        type Response = super::SkipRevisionsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SkipRevisionsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as KvService>::skip_revisions(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SkipRevisionsSvc(inner);
                         let codec = crate::Codec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

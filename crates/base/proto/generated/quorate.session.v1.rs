@@ -11,6 +11,10 @@ pub struct OpenSessionRequest {
     /// Makes retries safe: a UUID.
     #[prost(string, tag = "3")]
     pub request_id: ::prost::alloc::string::String,
+    /// Unless 0, opens a lease with this id, and `ttl` may be up to 9,000,000,000 s. ALREADY_EXISTS
+    /// if the caller has such a lease.
+    #[prost(int64, tag = "4")]
+    pub lease_id: i64,
 }
 impl ::prost::Name for OpenSessionRequest {
     const NAME: &'static str = "OpenSessionRequest";
@@ -96,6 +100,9 @@ pub struct CloseSessionRequest {
     /// Makes retries safe: a UUID.
     #[prost(string, tag = "2")]
     pub request_id: ::prost::alloc::string::String,
+    /// The lease to close, in place of `session_id`.
+    #[prost(int64, tag = "3")]
+    pub lease_id: i64,
 }
 impl ::prost::Name for CloseSessionRequest {
     const NAME: &'static str = "CloseSessionRequest";
@@ -154,6 +161,9 @@ pub struct Session {
     /// The user that opened it; empty if it was opened without a credential, or the user was deleted.
     #[prost(string, tag = "9")]
     pub user: ::prost::alloc::string::String,
+    /// Its lease id; 0 unless it is a lease.
+    #[prost(int64, tag = "10")]
+    pub lease_id: i64,
 }
 /// Nested message and enum types in `Session`.
 pub mod session {
@@ -181,6 +191,8 @@ pub mod session {
         Lock = 3,
         /// One instance that was registered without a session.
         Instance = 4,
+        /// A lease, to which a client binds keys.
+        Lease = 5,
     }
     impl Purpose {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -194,6 +206,7 @@ pub mod session {
                 Self::Wait => "PURPOSE_WAIT",
                 Self::Lock => "PURPOSE_LOCK",
                 Self::Instance => "PURPOSE_INSTANCE",
+                Self::Lease => "PURPOSE_LEASE",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -204,6 +217,7 @@ pub mod session {
                 "PURPOSE_WAIT" => Some(Self::Wait),
                 "PURPOSE_LOCK" => Some(Self::Lock),
                 "PURPOSE_INSTANCE" => Some(Self::Instance),
+                "PURPOSE_LEASE" => Some(Self::Lease),
                 _ => None,
             }
         }
@@ -355,6 +369,9 @@ pub mod session_service_client {
     /// same step. If there are more, lock waiters and locks are released first, then instances, then
     /// keys, in steps of at most 512 about every 10 ms. Until then, a lock still appears as held, and
     /// an instance or a key can still be read.
+    ///
+    /// A lease is a session as etcd has it. Its client chooses its lease id, which may be used again
+    /// after it has ended. Only keys can be bound to it, and all of them are deleted in one revision.
     ///
     /// If permissions are enforced, a session exists only for its user and for administrators. It is not
     /// renewed while it holds something that its user may no longer write.
@@ -639,6 +656,9 @@ pub mod session_service_server {
     /// same step. If there are more, lock waiters and locks are released first, then instances, then
     /// keys, in steps of at most 512 about every 10 ms. Until then, a lock still appears as held, and
     /// an instance or a key can still be read.
+    ///
+    /// A lease is a session as etcd has it. Its client chooses its lease id, which may be used again
+    /// after it has ended. Only keys can be bound to it, and all of them are deleted in one revision.
     ///
     /// If permissions are enforced, a session exists only for its user and for administrators. It is not
     /// renewed while it holds something that its user may no longer write.

@@ -352,6 +352,24 @@ impl Unary for crate::kv::v1::CompactRequest {
         service: "quorate.kv.v1.KvService", name: "Compact", path: "/quorate.kv.v1.KvService/Compact",
     };
 }
+impl Unary for crate::kv::v1::SetRetentionRequest {
+    type Response = crate::kv::v1::SetRetentionResponse;
+    const METHOD: Method = Method {
+        service: "quorate.kv.v1.KvService", name: "SetRetention", path: "/quorate.kv.v1.KvService/SetRetention",
+    };
+}
+impl Unary for crate::kv::v1::GetRetentionRequest {
+    type Response = crate::kv::v1::GetRetentionResponse;
+    const METHOD: Method = Method {
+        service: "quorate.kv.v1.KvService", name: "GetRetention", path: "/quorate.kv.v1.KvService/GetRetention",
+    };
+}
+impl Unary for crate::kv::v1::SkipRevisionsRequest {
+    type Response = crate::kv::v1::SkipRevisionsResponse;
+    const METHOD: Method = Method {
+        service: "quorate.kv.v1.KvService", name: "SkipRevisions", path: "/quorate.kv.v1.KvService/SkipRevisions",
+    };
+}
 impl Unary for crate::event::v1::AppendRequest {
     type Response = crate::event::v1::AppendResponse;
     const METHOD: Method = Method {

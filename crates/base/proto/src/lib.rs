@@ -11,6 +11,7 @@ mod outcome;
 mod probe;
 pub mod status;
 mod trace_parent;
+mod txn;
 mod unary;
 
 pub use codec::Codec;

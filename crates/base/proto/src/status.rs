@@ -36,6 +36,7 @@ pub const fn code(reason: Reason) -> Code {
         | Reason::TooLarge => Code::InvalidArgument,
         Reason::Compacted | Reason::FutureRevision | Reason::Trimmed => Code::OutOfRange,
         Reason::SessionNotFound
+        | Reason::KeyNotFound
         | Reason::InstanceNotFound
         | Reason::ConfigNotFound
         | Reason::DefinitionNotFound
@@ -73,6 +74,7 @@ pub const fn code(reason: Reason) -> Code {
         | Reason::TransferAborted => Code::Aborted,
         Reason::EventIdExists
         | Reason::GroupExists
+        | Reason::LeaseExists
         | Reason::DefinitionExists
         | Reason::MemberExists
         | Reason::AuthObjectExists

@@ -230,6 +230,22 @@ pub enum Planted {
     LastAdministratorRemoved,
     /// An incremental snapshot keeps the old users and credentials.
     DeltaKeepsCredentials,
+    /// The keys of a lease are deleted a few at a time, like those of other sessions.
+    LeaseEndsInSteps,
+    /// The id of an ended lease still leads to its session.
+    LeaseIdSurvives,
+    /// A nested transaction compares after the writes before it.
+    NestedCompareSeesWrites,
+    /// A put that keeps the value writes an empty one.
+    KeptValueLost,
+    /// A whole range applies its limit before it sorts.
+    SortBeforeLimitSkipped,
+    /// The sweep removes the deletions of the compact revision, at which a watch may start.
+    DeletionSweptAtCompactRevision,
+    /// Retention by age compacts up to the newest revision.
+    RetentionTooShort,
+    /// Skipping revisions leaves the history, so that a watch of the replaced store continues.
+    SkipKeepsHistory,
 }
 
 /// The bugs that the program contains, by their names in experiments and plans.

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 use crate::node::Api;
-use quorate_proto::cluster::v1::NodeStatus;
-use quorate_replica::Directory;
+use quorate_proto::{cluster::v1::NodeStatus, command::v1::Refusal};
+use quorate_replica::{Directory, Needs};
 use quorate_types::NodeId;
 
 impl Api {
@@ -14,6 +14,12 @@ impl Api {
     #[must_use]
     pub fn knows_leader(&self) -> bool {
         self.node.watch_status().borrow().leader_id != 0
+    }
+
+    /// The refusal if this node has had no leader for longer than an election should take.
+    #[must_use]
+    pub fn leader_outage(&self) -> Option<Refusal> {
+        self.node.outages().current(Needs::Leader)
     }
 
     /// Reports the leader's client address, or `None` if it is unknown: at once, and whenever it may

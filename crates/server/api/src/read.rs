@@ -83,6 +83,7 @@ reads! {
     event::ListStreamsRequest,
     group::ListParkedRequest,
     group::ListRequest,
+    kv::GetRetentionRequest,
     kv::RangeRequest,
     lock::DescribeRequest,
     lock::ListRequest,

@@ -14,5 +14,6 @@ mod services;
 mod status;
 mod translator;
 
+pub use gateway::ROUTES;
 pub use listener::{Frontend, Options};
 pub use translator::VERSION;

@@ -13,7 +13,6 @@ use crate::{methods::METHODS, status};
 use quorate_api::{Api, Kind};
 use quorate_grpc::{Answer, Protocol, Protos, Requests};
 use quorate_net::Caller;
-use quorate_proto::{command::v1::Reason, refusal};
 
 /// The two texts, as they are encoded in the header `grpc-message`.
 const NO_LEADER: &str = "etcdserver:%20no%20leader";
@@ -43,11 +42,11 @@ pub(crate) struct Calls {
 impl Calls {
     pub(crate) fn call(&self, connection: Caller, request: Request<Body>) -> Answer {
         if request.headers().get("hasleader").is_some_and(|value| value == "true") {
-            if self.api.knows_leader() {
-                return self.requests.call(connection, request);
-            }
-            let refusal = refusal(Reason::NoQuorum, "this node knows no leader");
-            return self.requests.refuse(&request, refusal);
+            // During an election it waits: a refusal would end a watch that reconnects after a failover.
+            return match self.api.leader_outage() {
+                None => self.requests.call(connection, request),
+                Some(refusal) => self.requests.refuse(&request, refusal),
+            };
         }
         let operation = self.requests.operation(request.uri().path());
         let streams = operation.is_some_and(|operation| operation.kind == Kind::Stream);

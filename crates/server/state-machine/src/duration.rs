@@ -34,12 +34,20 @@ pub(crate) fn read(duration: &prost_types::Duration, field: &str) -> Result<Dura
 
 /// Decodes a TTL within its bounds; an absent one is [`TTL_DEFAULT`].
 pub(crate) fn read_ttl(ttl: Option<&prost_types::Duration>) -> Result<Duration, Refusal> {
+    read_ttl_up_to(ttl, TTL_MAX)
+}
+
+/// The same with another longest TTL, of whole hours.
+pub(crate) fn read_ttl_up_to(
+    ttl: Option<&prost_types::Duration>,
+    max: Duration,
+) -> Result<Duration, Refusal> {
     let Some(ttl) = ttl else { return Ok(TTL_DEFAULT) };
     let ttl = read(ttl, "ttl")?;
-    if (TTL_MIN..=TTL_MAX).contains(&ttl) {
+    if (TTL_MIN..=max).contains(&ttl) {
         return Ok(ttl);
     }
-    let sentence = format!("`ttl` is {ttl:?}; it must be from 1 s to 24 h");
+    let sentence = format!("`ttl` is {ttl:?}; it must be from 1 s to {} h", max.as_secs() / 3_600);
     Err(invalid(sentence))
 }
 

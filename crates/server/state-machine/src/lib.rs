@@ -53,6 +53,7 @@ pub use event::{APPEND_BYTES_MAX, APPEND_TAGS_MAX, DATA_BYTES_MAX, EVENTS_MAX, S
 pub use group::{Seen, Supply};
 pub use kv::deletions::limit_deletion;
 pub use kv::put_stream::validate_streamed_put;
+pub use kv::range::Reserve;
 pub use kv::txn::only_reads;
 pub use limits::COMMAND_BYTES_MAX;
 pub use lock::{lock_event, lock_rows, take_back};
@@ -60,6 +61,7 @@ pub use rows::head::{Head, KvHead};
 pub use rows::history::{ChangeFilter, ChangeGatherer, ChangeList, ChangePlace, RowList};
 pub use rows::read::validate_range;
 pub use rows::view::{SessionInfo, View};
+pub use session::lease::{KEY_BYTES_MAX as LEASE_KEY_BYTES_MAX, KEYS_MAX as LEASE_KEYS_MAX};
 pub use snapshot::census::Census;
 pub use snapshot::delta::{Chunks, Delta, DeltaStep, DeltaWriter, is_delta, summarize};
 pub use snapshot::restore::restore;

@@ -12,9 +12,9 @@ use quorate_proto::{
 pub(crate) const KEY_BYTES_MAX: usize = 8_192;
 
 /// The largest value, in bytes.
-pub(crate) const VALUE_BYTES_MAX: usize = 1 << 20;
+pub(crate) const VALUE_BYTES_MAX: usize = 3 << 19;
 
-/// The largest command, in bytes: four values and their overhead.
+/// The largest command, in bytes.
 pub const COMMAND_BYTES_MAX: usize = (4 << 20) + (64 << 10);
 
 /// The largest result of a command, in bytes, since it is stored for retries.

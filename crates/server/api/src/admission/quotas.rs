@@ -71,6 +71,8 @@ pub(crate) struct Quotas {
     namespaces: Mutex<BTreeMap<u32, Caller>>,
     /// The size above which a request is refused.
     pub(crate) message_bytes_max: usize,
+    /// The most memory for one response: the share of a connection.
+    pub(crate) response_bytes_max: usize,
     metrics: Metrics,
 }
 
@@ -99,6 +101,7 @@ impl Quotas {
             ],
             namespaces: Mutex::default(),
             message_bytes_max: limits.message_bytes_max,
+            response_bytes_max: limits.buffer_bytes_max / 4,
             metrics,
         }
     }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use crate::{
+    admission::Memory,
     call::Call,
     node::{Api, about, answer, revision},
     read::Read,
@@ -10,7 +11,10 @@ use crate::{
 };
 use quorate_proto::{
     command::v1::{Refusal, command::Op, outcome},
-    kv::v1::{RangeRequest, RangeResponse, WatchRequest, WatchResponse},
+    kv::v1::{
+        GetRetentionRequest, GetRetentionResponse, RangeRequest, RangeResponse, WatchRequest,
+        WatchResponse,
+    },
 };
 use quorate_replica::streaming::{Changes, Updates, follow};
 use quorate_state_machine::{Keyspace, View, validate_range};
@@ -29,6 +33,16 @@ impl Read for RangeRequest {
 
     fn run(&self, view: &View) -> Result<RangeResponse, Refusal> {
         answer(view.range(self))
+    }
+}
+
+impl Read for GetRetentionRequest {
+    fn is_short(&self) -> bool {
+        true
+    }
+
+    fn run(&self, view: &View) -> Result<GetRetentionResponse, Refusal> {
+        answer(view.retention().map(Ok))
     }
 }
 
@@ -51,6 +65,27 @@ impl Watch for WatchRequest {
 }
 
 impl Api {
+    /// Reads a whole range of any size. It counts against the memory of the caller's connection while
+    /// it is read.
+    ///
+    /// # Errors
+    /// As [`Api::read`]; `TOO_LARGE` if it needs more memory than a connection gets.
+    pub async fn range_whole(
+        &self,
+        mut request: RangeRequest,
+        call: Call,
+    ) -> Result<RangeResponse, Refusal> {
+        request.whole.get_or_insert_default();
+        if request.is_short() {
+            return self.read(request, call).await;
+        }
+        request.check(&call)?;
+        let view = self.judged(self.view(request.stale, &call).await?, &call, &request)?;
+        let (memory, mut held) = (Memory::of(&call), None);
+        let mut reserve = move |bytes| memory.hold_read(&mut held, bytes);
+        self.reads.run(view, move |view| answer(view.range_whole(&request, &mut reserve))).await
+    }
+
     /// Answers a transaction without changes. It needs no log entry, and does not delay writes.
     pub(crate) async fn read_txn(&self, op: Op, call: &Call) -> Result<outcome::Result, Refusal> {
         call.admit_list()?;
@@ -65,7 +100,7 @@ fn registered(revision: Revision) -> WatchResponse {
     WatchResponse { revision: revision.value(), caught_up: true, ..Default::default() }
 }
 
-fn check_watch(request: &WatchRequest) -> Result<(), Refusal> {
+pub(super) fn check_watch(request: &WatchRequest) -> Result<(), Refusal> {
     let (key, range_end) = (request.key.clone(), request.range_end.clone());
     let range = RangeRequest { key, range_end, ..Default::default() };
     validate_range(&range)

@@ -15,3 +15,4 @@ mod work;
 
 pub(crate) use call::call;
 pub(crate) use pages::page;
+pub use routes::ROUTES;

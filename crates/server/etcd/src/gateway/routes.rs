@@ -4,9 +4,9 @@ use std::sync::LazyLock;
 
 use prost_reflect::{DescriptorPool, MethodDescriptor};
 
-/// Each path after `/v3`, also those of the RPCs that are only refused.
+/// Each path of the JSON gateway after `/v3` with its RPC, also those that are only refused.
 #[rustfmt::skip]
-pub(super) const ROUTES: &[(&str, &str)] = &[
+pub const ROUTES: &[(&str, &str)] = &[
     ("/kv/range", "/etcdserverpb.KV/Range"),
     ("/kv/put", "/etcdserverpb.KV/Put"),
     ("/kv/deleterange", "/etcdserverpb.KV/DeleteRange"),

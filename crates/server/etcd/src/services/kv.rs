@@ -43,12 +43,14 @@ impl Kv for Translator {
         request: Request<pb::RangeRequest>,
     ) -> Result<Response<Self::RangeStreamStream>, Status> {
         let (call, request) = parts(request);
+        // A negative minimum filters nothing, but etcd refuses it here too.
+        let has_minimum = request.min_mod_revision != 0 || request.min_create_revision != 0;
         let mut request = convert::range(request)?;
         let whole = request.whole.take().unwrap_or_default();
         if whole.descending || whole.sort_by != 0 {
             return Err(Status::unimplemented("RangeStream does not support custom sort orders"));
         }
-        if whole != WholeRange::default() {
+        if has_minimum || whole != WholeRange::default() {
             return Err(Status::unimplemented("RangeStream does not support revision filters"));
         }
         let pages = self.api.watch(RangeStream(request), call).await.map_err(refused)?;

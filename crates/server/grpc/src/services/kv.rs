@@ -14,6 +14,9 @@ service! {
         delete_range(pb::DeleteRangeRequest) => change,
         txn(pb::TxnRequest) => change,
         compact(pb::CompactRequest) => change,
+        set_retention(pb::SetRetentionRequest) => change,
+        get_retention(pb::GetRetentionRequest) => read,
+        skip_revisions(pb::SkipRevisionsRequest) => change,
     }
     watches {
         watch(pb::WatchRequest) => WatchStream,

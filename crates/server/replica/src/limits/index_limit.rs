@@ -60,14 +60,10 @@ fn written_keys(op: &Op) -> Vec<&Bytes> {
     match op {
         Op::Put(put) => vec![&put.key],
         Op::PutBatch(batch) => batch.puts.iter().map(|put| &put.key).collect(),
-        Op::Txn(txn) => {
-            let requests = txn.success.iter().chain(&txn.failure).flat_map(|op| &op.request);
-            requests
-                .filter_map(
-                    |request| if let Request::Put(put) = request { Some(&put.key) } else { None },
-                )
-                .collect()
-        }
+        Op::Txn(txn) => txn
+            .leaves()
+            .filter_map(|leaf| if let Request::Put(put) = leaf { Some(&put.key) } else { None })
+            .collect(),
         _ => Vec::new(),
     }
 }

@@ -22,7 +22,7 @@ use quorate_state_machine::{
 use quorate_store::StoreError;
 use quorate_types::{KeyRange, Planted, Revision, planted};
 
-/// The most bytes of changes in a piece, unless a single change is larger, up to about 2 MiB with
+/// The most bytes of changes in a piece, unless a single change is larger, up to about 3 MiB with
 /// the version before it. Both fit into the 4 MiB that gRPC clients accept by default.
 const PIECE_BYTES_MAX: usize = 512 * 1024;
 

@@ -187,6 +187,11 @@ settings! {
     ///
     /// At least 1.
     streams_max: usize = "16384", value("N");
+    /// Memory for unanswered requests and unread responses; one connection gets at most a quarter.
+    ///
+    /// At least 64 MiB.
+    #[serde(deserialize_with = "bytes_text")]
+    buffer_memory: u64 = "256MiB", bytes();
     /// Maximum number of SQL statements that clients run at the same time.
     ///
     /// At least 1.

@@ -239,8 +239,18 @@ impl Config {
                 "must be between 64 KiB (65536) and 64 MiB (67108864)",
             );
         }
-        let limits = Limits { calls_max, waits_max, streams_max, ..Limits::default() };
-        Ok(Limits { message_bytes_max, overload_control, ..limits })
+        let buffer_bytes_max = match usize::try_from(self.buffer_memory) {
+            Ok(bytes) if (64 << 20..=1 << 40).contains(&self.buffer_memory) => bytes,
+            _ => return refuse("--buffer-memory", "must be between 64 MiB and 1024 GiB"),
+        };
+        Ok(Limits {
+            calls_max,
+            waits_max,
+            streams_max,
+            message_bytes_max,
+            buffer_bytes_max,
+            overload_control,
+        })
     }
 
     fn sql_limits(&self) -> Result<SqlLimits, ConfigError> {

@@ -32,7 +32,7 @@ pub struct Applied {
     /// The earliest log time at which something is due: the end of a wait, or leftover work. The
     /// end of a request id's window is *not* included; it waits for the next entry.
     pub next_timer: Option<LogTime>,
-    /// Whether the revision leapt: this is the first entry after a restore, and history that a
+    /// Whether the revision leapt: revisions were skipped or restored, and history that a
     /// reader may wait for will not come.
     pub leapt: bool,
     /// Whether the roster or a member's registration was written.

@@ -114,6 +114,15 @@ impl Allowance {
         true
     }
 
+    /// Counts items that are released together. They may exceed the allowance, unless it is used up.
+    pub(crate) fn take_all(&mut self, things: u64, bytes: u64) -> bool {
+        let is_taken = self.take(usize::try_from(bytes).unwrap_or(usize::MAX));
+        if is_taken {
+            self.things = self.things.saturating_sub(things.saturating_sub(1));
+        }
+        is_taken
+    }
+
     pub(crate) fn at_most(self, things: u64) -> Self {
         Self { things: self.things.min(things), ..self }
     }

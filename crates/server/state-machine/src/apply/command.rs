@@ -114,6 +114,8 @@ pub(crate) fn of(op: &Op) -> &dyn Command {
         Op::Txn(command) => command,
         Op::LimitedDeletion(command) => command,
         Op::Compact(command) => command,
+        Op::SetRetention(command) => command,
+        Op::SkipRevisions(command) => command,
         Op::OpenSession(command) => command,
         Op::CloseSession(command) => command,
         Op::Acquire(command) => command,

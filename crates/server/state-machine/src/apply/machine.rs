@@ -22,7 +22,7 @@ use crate::{
     },
     auth::{audit, history, usage},
     event::retention,
-    group, lock,
+    group, kv, lock,
     rows::{
         compaction,
         head::{self, Counters, Head},
@@ -212,6 +212,7 @@ fn apply_entry(
         ending::step(buffer)?;
     }
     compaction::step(buffer)?;
+    kv::retention::keep_scheduling(buffer);
     group::sweep(buffer)?;
     group::keep_counting(buffer);
     usage::settle(buffer)?;
@@ -246,6 +247,7 @@ fn fire_timers(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
             timers::GROUP_COUNT => group::count(buffer, &write_buffer::text(&key)?, deadline)?,
             timers::QUERY_SWEEP => sql::sweep(buffer, &key, deadline)?,
             timers::HISTORY => history::compact(buffer, &key, deadline)?,
+            timers::RETENTION => kv::retention::fall_due(buffer, &key, deadline)?,
             timers::WORK => {
                 buffer.clear_timer(deadline, timers::WORK, &[]);
                 (buffer.counters.work_due_ms, buffer.timed) = (0, true);

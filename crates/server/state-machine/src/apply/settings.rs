@@ -10,7 +10,8 @@ const LIMITS: Limits = Limits { keys: 20_000, bytes: 4 << 20, released: 512 };
 /// The settings of the state machine.
 #[derive(Clone, Debug)]
 pub struct MachineConfig {
-    /// How many revisions of history automatic compaction keeps; 0 disables it.
+    /// How many revisions of history automatic compaction keeps; 0 disables it. For keys, a
+    /// command can change that.
     pub retained_revisions: u64,
     /// How much work one entry may do.
     pub limits: Limits,

@@ -29,6 +29,8 @@ pub(crate) const QUERY_SWEEP: u8 = 8;
 pub(crate) const GROUP_COUNT: u8 = 9;
 /// A compaction for a namespace's history; the key is a part of the keyspace, and the namespace.
 pub(crate) const HISTORY: u8 = 10;
+/// The retention of keys by age; `kv/retention.rs` describes the key.
+pub(crate) const RETENTION: u8 = 11;
 
 /// The interval between entries that do leftover work, in log time.
 const WORK_INTERVAL: Duration = Duration::from_millis(10);

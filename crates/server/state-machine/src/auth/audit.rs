@@ -13,7 +13,7 @@ use crate::{
     },
     event, lock,
     rows::write_buffer::WriteBuffer,
-    session,
+    session::{self, ending},
 };
 use quorate_proto::{
     AUDIT_STREAM,
@@ -26,11 +26,11 @@ use quorate_proto::{
     group::v1::ParkedAction,
     kv::v1::{
         DeleteRangeRequest, DeleteRangeResponse, TxnRequest, TxnResponse, request_op::Request,
-        response_op::Response,
+        response_op::Response, retention::Limit,
     },
 };
 use quorate_store::StoreError;
-use quorate_types::{Planted, SessionId, planted};
+use quorate_types::{Planted, planted};
 
 /// The user of an event that a node has caused.
 pub(crate) const NODE: &str = "node";
@@ -88,7 +88,8 @@ pub(crate) fn intervention(
     };
     let (session, record) = match op {
         Op::CloseSession(it) => {
-            (Some(SessionId::new(it.session_id)), Record::new("CloseSession", it.session_id, ""))
+            let session = ending::closed_by(buffer, it)?;
+            (session, Record::new("CloseSession", session.unwrap_or_default(), ""))
         }
         Op::Release(it) => (
             lock::holder(buffer, &it.name, it.fencing_token)?,
@@ -106,11 +107,7 @@ pub fn is_audited_removal(op: &Op) -> bool {
     let is_range = |it: &DeleteRangeRequest| !it.range_end.is_empty();
     match op {
         Op::DeleteRange(it) => is_range(it),
-        Op::Txn(it) => it
-            .success
-            .iter()
-            .chain(&it.failure)
-            .any(|op| matches!(&op.request, Some(Request::DeleteRange(it)) if is_range(it))),
+        Op::Txn(it) => it.leaves().any(|op| matches!(op, Request::DeleteRange(it) if is_range(it))),
         Op::TrimStream(_) | Op::DeleteStream(_) | Op::SettleParked(_) | Op::DeleteConfig(_) => true,
         _ => false,
     }
@@ -133,6 +130,14 @@ pub(crate) fn records(buffer: &WriteBuffer<'_>, op: &Op, outcome: &Outcome) -> V
         Op::Compact(it) => {
             of("Compact", &it.revision, &if it.coordination { "coordination" } else { "keys" })
         }
+        Op::SetRetention(it) => match it.retention.unwrap_or_default().limit {
+            Some(Limit::Revisions(count)) => {
+                of("SetRetention", &"", &format_args!("{count} revisions"))
+            }
+            Some(Limit::Age(age)) => of("SetRetention", &"", &age),
+            None => of("SetRetention", &"", &"manual"),
+        },
+        Op::SkipRevisions(it) => of("SkipRevisions", &it.revision, &""),
         Op::BreakLock(it) => of("BreakLock", &it.name, &it.reason),
         Op::SetStreamLimits(it) => {
             let limits = it.limits.unwrap_or_default();
@@ -247,31 +252,34 @@ fn deletions(
     txn: Option<&TxnRequest>,
     answer: &Answer,
 ) -> Vec<Record> {
-    let record = |request: &DeleteRangeRequest, response: &DeleteRangeResponse| {
-        (response.deleted > 0 && !request.range_end.is_empty()).then(|| {
-            let detail =
-                format!("{} keys before \"{}\"", response.deleted, shown(&request.range_end));
-            Record::new("DeleteRange", shown(&request.key), detail)
-        })
-    };
+    let mut records = Vec::new();
     match (deletion, txn, answer) {
-        (Some(request), _, Answer::DeleteRange(response)) => {
-            Vec::from_iter(record(request, response))
-        }
-        _ if planted(Planted::DeletionNotAudited) => Vec::new(),
-        (_, Some(txn), Answer::Txn(TxnResponse { succeeded, responses, .. })) => {
-            let ops = if *succeeded { &txn.success } else { &txn.failure };
-            let pairs = ops.iter().zip(responses).map(|(op, done)| (&op.request, &done.response));
-            let records = pairs.filter_map(|pair| match pair {
-                (Some(Request::DeleteRange(op)), Some(Response::DeleteRange(done))) => {
-                    record(op, done)
-                }
-                _ => None,
-            });
-            records.collect()
-        }
-        _ => Vec::new(),
+        (Some(request), _, Answer::DeleteRange(done)) => records.extend(deleted(request, done)),
+        _ if planted(Planted::DeletionNotAudited) => {}
+        (_, Some(txn), Answer::Txn(done)) => add_deletions(txn, done, &mut records),
+        _ => {}
     }
+    records
+}
+
+fn add_deletions(txn: &TxnRequest, response: &TxnResponse, records: &mut Vec<Record>) {
+    let ops = if response.succeeded { &txn.success } else { &txn.failure };
+    for (op, done) in ops.iter().zip(&response.responses) {
+        match (&op.request, &done.response) {
+            (Some(Request::DeleteRange(op)), Some(Response::DeleteRange(done))) => {
+                records.extend(deleted(op, done));
+            }
+            (Some(Request::Txn(op)), Some(Response::Txn(done))) => add_deletions(op, done, records),
+            _ => {}
+        }
+    }
+}
+
+fn deleted(request: &DeleteRangeRequest, response: &DeleteRangeResponse) -> Option<Record> {
+    (response.deleted > 0 && !request.range_end.is_empty()).then(|| {
+        let detail = format!("{} keys before \"{}\"", response.deleted, shown(&request.range_end));
+        Record::new("DeleteRange", shown(&request.key), detail)
+    })
 }
 
 /// A key as text. A long one ends with `...`, because audit events count against no quota.

@@ -108,7 +108,10 @@ impl Requires for Op {
                 None => require(Requirement::Node),
             },
             Self::PutBatch(it) => it.puts.requires(require),
-            Self::Compact(_) => require(on(Write, Cluster, names::COMPACTION)),
+            Self::Compact(_) | Self::SetRetention(_) => {
+                require(on(Write, Cluster, names::COMPACTION))
+            }
+            Self::SkipRevisions(_) => require(ADMINISTRATOR),
 
             Self::OpenSession(_) => require(Requirement::AnyWrite),
             Self::CloseSession(it) => bound(it.session_id, require),
@@ -255,9 +258,13 @@ macro_rules! requirements {
 requirements! {
     kv::HeldLock => |Self { name, fencing_token }, require| held(name, *fencing_token, require);
     kv::PutRequest => |it, require| {
-        let Self { key, value: _, session_id, prev_kv, require_lock, request_id: _ } = it;
+        // A lease id leads only to a lease of the caller.
+        let Self {
+            key, value: _, session_id, prev_kv, require_lock, request_id: _, lease_id: _, keep_value,
+            keep_session,
+        } = it;
         require(on(Write, Key, key));
-        if *prev_kv {
+        if *prev_kv || *keep_value || *keep_session {
             require(on(Read, Key, key));
         }
         require_lock.iter().for_each(|lock| lock.requires(require));
@@ -283,6 +290,7 @@ requirements! {
         Some(kv::request_op::Request::Range(it)) => it.requires(require),
         Some(kv::request_op::Request::Put(it)) => it.requires(require),
         Some(kv::request_op::Request::DeleteRange(it)) => it.requires(require),
+        Some(kv::request_op::Request::Txn(it)) => it.requires(require),
         None => {}
     };
     kv::TxnRequest => |Self { compare, success, failure, request_id: _ }, require| {
@@ -359,6 +367,7 @@ requirements! {
     discovery::ListServicesRequest => |_, _| {};
     event::ListStreamsRequest => |_, _| {};
     group::ListRequest => |_, _| {};
+    kv::GetRetentionRequest => |_, _| {};
     lock::ListRequest => |_, _| {};
     session::ListRequest => |_, _| {};
     sql::ListDefinitionsRequest => |_, _| {};

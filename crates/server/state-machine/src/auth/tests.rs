@@ -13,7 +13,7 @@ use quorate_proto::{
     command::v1::{Actor, AdvanceTime, PutBatch, Reason, RecoverAdmin, command::Op, outcome},
     event::v1::DeleteStreamRequest,
     kv::v1::{PutRequest, StreamedPut},
-    session::v1::OpenSessionRequest,
+    session::v1::{CloseSessionRequest, OpenSessionRequest},
 };
 
 fn secret(token: &str) -> Option<Secret> {
@@ -235,4 +235,24 @@ fn an_expired_administrator_comes_back_only_through_a_node() {
     h.actor = None;
     h.ok(recover);
     assert_eq!(h.log_in("new").reason(put("a", "")), Some(Reason::Unauthenticated));
+}
+
+#[test]
+fn a_tenant_neither_detects_nor_uses_the_lease_ids_of_another() {
+    let mut h = Harness::new();
+    h.enforce();
+    h.tenant("shop", "writer", Quotas::default());
+    h.tenant("bank", "writer", Quotas::default());
+    let grant = || Op::OpenSession(OpenSessionRequest { lease_id: 7, ..Default::default() });
+    let revoke = || Op::CloseSession(CloseSessionRequest { lease_id: 7, ..Default::default() });
+    let leased = |key: &'static str| {
+        Op::Put(PutRequest { key: key.into(), lease_id: 7, ..Default::default() })
+    };
+    h.log_in("shop").ok(grant());
+    h.ok(leased("shop/a"));
+    assert_eq!(h.log_in("bank").reason(leased("bank/a")), Some(Reason::SessionNotFound));
+    assert_eq!(h.reason(revoke()), Some(Reason::SessionNotFound));
+    h.ok(grant());
+    assert_eq!(h.apply(revoke()).changes.len(), 0);
+    assert_eq!(h.log_in("admin").apply(revoke()).changes.len(), 1);
 }

@@ -168,6 +168,7 @@ layouts! {
     Namespace | NamespaceCount => Layout::Cluster,
     Head | Timer | Request | RequestWindow | PutStream => Layout::Internal,
     EndedSession | UserSession | WaiterRequest | WaiterOrigin | EventLabel => Layout::Internal,
+    Lease | LeaseSize => Layout::Internal,
     GroupDetail | GroupSweep | GroupInput => Layout::Internal,
     Query | QueryRoster | QueryTrimmed | QueryState | QueryOutput => Layout::Internal,
     QueryInput | QueryPrefixes => Layout::Internal,

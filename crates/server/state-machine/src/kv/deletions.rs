@@ -16,7 +16,7 @@ use quorate_proto::{
     command::v1::{
         LimitedDeletion, Origin, Outcome, Reason, Refusal, command::Op, limited_deletion::Request,
     },
-    kv::v1::{RequestOp, request_op},
+    kv::v1::request_op,
     refusal,
 };
 use quorate_types::{Planted, planted};
@@ -25,10 +25,10 @@ use quorate_types::{Planted, planted};
 /// `bytes_max` bytes of disk space. `None` if the command deletes no keys.
 #[must_use]
 pub fn limit_deletion(op: Op, bytes_max: u64) -> Option<Op> {
-    let deletes = |op: &RequestOp| matches!(op.request, Some(request_op::Request::DeleteRange(_)));
+    let deletes = |leaf: &request_op::Request| matches!(leaf, request_op::Request::DeleteRange(_));
     let request = match op {
         Op::DeleteRange(request) => Request::DeleteRange(request),
-        Op::Txn(txn) if txn.success.iter().chain(&txn.failure).any(deletes) => Request::Txn(txn),
+        Op::Txn(txn) if txn.leaves().any(deletes) => Request::Txn(txn),
         _ => return None,
     };
     Some(Op::LimitedDeletion(LimitedDeletion { request: Some(request), bytes_max }))
@@ -88,7 +88,7 @@ impl Command for LimitedDeletion {
 mod tests {
     use super::*;
     use crate::testing::{Harness, delete, put};
-    use quorate_proto::kv::v1::{CompactRequest, DeleteRangeRequest, TxnRequest};
+    use quorate_proto::kv::v1::{CompactRequest, DeleteRangeRequest, RequestOp, TxnRequest};
     use quorate_raft::Payload;
 
     /// The space for the deletion of 100 keys of three bytes.

@@ -1,7 +1,9 @@
-//! Keys: puts, deletions, transactions and put streams.
+//! Keys: puts, deletions, ranges, transactions, put streams, and the retention of history.
 
 pub(crate) mod deletions;
 pub(crate) mod put_stream;
+pub(crate) mod range;
+pub(crate) mod retention;
 pub(crate) mod txn;
 mod write;
 

@@ -1,10 +1,10 @@
 //! Transactions: comparisons, then one of two lists of operations, in one revision.
 //!
-//! Reads see the writes before them. A transaction that writes a key twice is rejected before it
+//! Reads see the writes before them, but the comparisons of nested transactions do not, as in etcd. A transaction that writes a key twice is rejected before it
 //! runs. A rejected operation undoes the whole transaction.
 
 use core::cmp::Ordering;
-use std::collections::BTreeSet;
+use std::vec;
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -39,15 +39,20 @@ use quorate_proto::{
     },
 };
 use quorate_store::StoreError;
-use quorate_types::KeyRange;
+use quorate_types::{KeyRange, Planted, Revision, planted};
 
 /// The most comparisons, and the most operations of one list, of a transaction.
 const OPS_MAX: usize = 128;
 
+/// The most comparisons and operations of a transaction with all nested ones.
+const ELEMENTS_MAX: usize = 1_024;
+
+/// The most transactions inside each other.
+const DEPTH_MAX: usize = 16;
+
 impl Command for TxnRequest {
     fn properties(&self) -> Properties<'_> {
-        let puts = |op: &RequestOp| matches!(op.request, Some(Request::Put(_)));
-        let needs_space = self.success.iter().chain(&self.failure).any(puts);
+        let needs_space = self.leaves().any(|leaf| matches!(leaf, Request::Put(_)));
         Properties { request_id: &self.request_id, needs_space, subject: &[] }
     }
 
@@ -56,15 +61,7 @@ impl Command for TxnRequest {
     }
 
     fn check(&self) -> Result<(), Refusal> {
-        let lists = [self.compare.len(), self.success.len(), self.failure.len()];
-        if let Some(count) = lists.into_iter().find(|&count| count > OPS_MAX) {
-            return Err(invalid(format!(
-                "a transaction's list holds {count} elements; the limit is {OPS_MAX}"
-            )));
-        }
-        self.compare.iter().try_for_each(check_compare)?;
-        check_ops(&self.success)?;
-        check_ops(&self.failure)
+        check_txn(self, (OPS_MAX, 1), &mut 0).map(drop)
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
@@ -85,57 +82,151 @@ fn check_compare(compare: &Compare) -> Result<(), Refusal> {
     }
 }
 
+/// Checks a transaction whose lists may have `ops_max` elements. Returns what either branch writes.
+fn check_txn<'a>(
+    txn: &'a TxnRequest,
+    (ops_max, depth): (usize, usize),
+    elements: &mut usize,
+) -> Result<Writes<'a>, Refusal> {
+    let lists = [txn.compare.len(), txn.success.len(), txn.failure.len()];
+    let longest = lists.into_iter().max().unwrap_or_default();
+    *elements += lists.into_iter().sum::<usize>();
+    let too_many = |message: String| Err(invalid(message).with("rule", "too_many_operations"));
+    if longest > ops_max {
+        return too_many(format!(
+            "a transaction's list holds {longest} elements; the limit is {ops_max}"
+        ));
+    } else if depth > DEPTH_MAX || *elements > ELEMENTS_MAX {
+        return too_many(format!(
+            "transactions nest at most {DEPTH_MAX} deep, with {ELEMENTS_MAX} elements in all"
+        ));
+    }
+    txn.compare.iter().try_for_each(check_compare)?;
+    let nested = (ops_max - longest, depth + 1);
+    let mut writes = check_ops(&txn.success, nested, elements)?;
+    writes.extend(check_ops(&txn.failure, nested, elements)?);
+    Ok(writes)
+}
+
 /// Checks one list: each operation, and that no key is written twice.
-fn check_ops(ops: &[RequestOp]) -> Result<(), Refusal> {
-    let mut puts: BTreeSet<&Bytes> = BTreeSet::new();
-    let mut deletes = Vec::new();
+fn check_ops<'a>(
+    ops: &'a [RequestOp],
+    nested: (usize, usize),
+    elements: &mut usize,
+) -> Result<Writes<'a>, Refusal> {
+    let mut writes = Writes::default();
     for op in ops {
-        let (id, locked, stale) = match &op.request {
+        let mut own = Writes::default();
+        let (id, is_flagged) = match &op.request {
             None => return Err(invalid("a transaction's operation is empty")),
             Some(Request::Range(request)) => {
                 validate_range(request)?;
-                ("", false, request.stale)
+                ("", request.stale)
             }
             Some(Request::Put(request)) => {
                 request.check()?;
-                if !puts.insert(&request.key) {
-                    return Err(invalid("a transaction writes one key twice"));
-                }
-                (request.request_id.as_str(), request.require_lock.is_some(), false)
+                own.puts.push(&request.key);
+                (&*request.request_id, request.require_lock.is_some())
             }
             Some(Request::DeleteRange(request)) => {
                 request.check()?;
-                deletes.push(KeyRange::from_wire(&request.key, &request.range_end));
-                (request.request_id.as_str(), request.require_lock.is_some(), false)
+                own.deletes.push(KeyRange::from_wire(&request.key, &request.range_end));
+                (&*request.request_id, request.require_lock.is_some())
+            }
+            Some(Request::Txn(request)) => {
+                own = check_txn(request, nested, elements)?;
+                (&*request.request_id, false)
             }
         };
-        if !id.is_empty() || locked || stale {
+        if !id.is_empty() || is_flagged {
             return Err(invalid(
                 "request_id, require_lock and stale must be empty inside a transaction: \
                  set request_id on the transaction, compare held_lock",
             ));
         }
+        let twice = |message: &str| Err(invalid(message).with("rule", "duplicate_key"));
+        if own.puts.iter().any(|key| writes.puts.binary_search(key).is_ok()) {
+            return twice("a transaction writes one key twice");
+        } else if own.deletes_a_put_of(&writes) || writes.deletes_a_put_of(&own) {
+            return twice("a transaction writes one key twice: a put lies in a deleted range");
+        }
+        writes.extend(own);
     }
-    let overlap = deletes.iter().any(|range| puts.iter().any(|key| range.contains(key)));
-    if overlap {
-        return Err(invalid("a transaction writes one key twice: a put lies in a deleted range"));
+    Ok(writes)
+}
+
+/// The keys that some operations may write.
+#[derive(Default)]
+struct Writes<'a> {
+    /// Ascending.
+    puts: Vec<&'a Bytes>,
+    deletes: Vec<KeyRange>,
+}
+
+impl Writes<'_> {
+    fn extend(&mut self, other: Self) {
+        for key in other.puts {
+            self.puts.insert(self.puts.partition_point(|known| *known < key), key);
+        }
+        self.deletes.extend(other.deletes);
     }
-    Ok(())
+
+    fn deletes_a_put_of(&self, other: &Self) -> bool {
+        self.deletes.iter().any(|range| {
+            let first = other.puts.get(other.puts.partition_point(|key| **key < range.start));
+            first.is_some_and(|key| range.contains(key))
+        })
+    }
 }
 
 /// Executes a transaction. Stops when the budget is exceeded; the command is then rejected.
 fn txn(buffer: &mut WriteBuffer<'_>, request: &TxnRequest) -> Decision<TxnResponse> {
+    let mut results = Vec::new();
+    choose(buffer, request, &mut results)?;
+    let before = buffer.head.kv_revision();
+    execute(buffer, request, &mut Path { results: results.into_iter(), before })
+}
+
+/// What is known before the first operation runs.
+struct Path {
+    /// Whether the comparisons match, for each transaction in the order in which they begin.
+    results: vec::IntoIter<bool>,
+    /// The newest revision.
+    before: Revision,
+}
+
+/// Evaluates the comparisons of a transaction, and of those in its chosen branch.
+fn choose(
+    buffer: &mut WriteBuffer<'_>,
+    request: &TxnRequest,
+    results: &mut Vec<bool>,
+) -> Result<(), StoreError> {
     let mut succeeded = true;
     for compare in &request.compare {
         succeeded = succeeded && !buffer.budget.is_exceeded() && passes(buffer, compare)?;
     }
+    results.push(succeeded);
+    for op in if succeeded { &request.success } else { &request.failure } {
+        if let Some(Request::Txn(nested)) = &op.request {
+            choose(buffer, nested, results)?;
+        }
+    }
+    Ok(())
+}
+
+fn execute(
+    buffer: &mut WriteBuffer<'_>,
+    request: &TxnRequest,
+    path: &mut Path,
+) -> Decision<TxnResponse> {
+    let succeeded = path.results.next().expect("each transaction on the path was evaluated");
     let ops = if succeeded { &request.success } else { &request.failure };
     let mut responses = Vec::with_capacity(ops.len());
     for op in ops {
         if buffer.budget.is_exceeded() {
             break;
         }
-        match run(buffer, op)? {
+        match run(buffer, op, path)? {
             Ok(response) => responses.push(ResponseOp { response: Some(response) }),
             Err(refusal) => return Ok(Err(refusal)),
         }
@@ -148,8 +239,7 @@ fn txn(buffer: &mut WriteBuffer<'_>, request: &TxnRequest) -> Decision<TxnRespon
 /// Whether a transaction changes nothing, whatever the result of its comparisons.
 #[must_use]
 pub fn only_reads(request: &TxnRequest) -> bool {
-    let reads = |op: &RequestOp| matches!(op.request, Some(Request::Range(_)));
-    request.success.iter().chain(&request.failure).all(reads)
+    request.leaves().all(|leaf| matches!(leaf, Request::Range(_)))
 }
 
 impl View {
@@ -175,11 +265,14 @@ impl View {
     }
 }
 
-fn run(buffer: &mut WriteBuffer<'_>, op: &RequestOp) -> Decision<Response> {
+fn run(buffer: &mut WriteBuffer<'_>, op: &RequestOp, path: &mut Path) -> Decision<Response> {
     Ok(match op.request.as_ref().expect("validation requires an operation") {
+        Request::Range(request) if request.revision > path.before.value() => {
+            Err(read::future(Revision::new(request.revision), path.before))
+        }
         Request::Range(request) => {
             let mut budget = buffer.budget;
-            let response = read::range(buffer, &buffer.head, request, &mut budget)?;
+            let response = kv::range::range(buffer, &buffer.head, request, &mut budget)?;
             buffer.budget = budget;
             response.map(Response::Range)
         }
@@ -187,6 +280,10 @@ fn run(buffer: &mut WriteBuffer<'_>, op: &RequestOp) -> Decision<Response> {
         Request::DeleteRange(request) => {
             kv::delete_range(buffer, request)?.map(Response::DeleteRange)
         }
+        Request::Txn(request) if planted(Planted::NestedCompareSeesWrites) => {
+            txn(buffer, request)?.map(Response::Txn)
+        }
+        Request::Txn(request) => execute(buffer, request, path)?.map(Response::Txn),
     })
 }
 
@@ -251,6 +348,7 @@ fn holds(compare: &Compare, kv: Option<&KeyValue>) -> bool {
         Target::CreateRevision(with) => number(|kv| kv.create_revision, with),
         Target::ModRevision(with) => number(|kv| kv.mod_revision, with),
         Target::SessionId(with) => number(|kv| kv.session_id, with),
+        Target::LeaseId(with) => kv.map_or(0, |kv| kv.lease_id).cmp(with),
         Target::Value(with) => match kv {
             Some(kv) => kv.value.cmp(with),
             None => return false,

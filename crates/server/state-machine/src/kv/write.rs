@@ -10,8 +10,11 @@ use crate::{
     },
     limits::{LOCK_NAME_BYTES_MAX, check_key, check_range, check_value},
     lock,
-    rows::{keyspace::current_range, write_buffer::WriteBuffer},
-    session,
+    rows::{
+        keyspace::{self, Binding, current_range},
+        write_buffer::WriteBuffer,
+    },
+    session::{self, lease},
 };
 use quorate_proto::{
     command::v1::{Origin, Outcome, Reason, Refusal},
@@ -19,7 +22,7 @@ use quorate_proto::{
     refusal,
 };
 use quorate_store::StoreError;
-use quorate_types::{KeyRange, SessionId};
+use quorate_types::{KeyRange, Planted, SessionId, planted};
 
 impl Command for PutRequest {
     client_request!(Put, needs_space: true, subject: key);
@@ -27,6 +30,13 @@ impl Command for PutRequest {
     fn check(&self) -> Result<(), Refusal> {
         check_key("key", &self.key)?;
         check_value(&self.value)?;
+        if self.keep_value && !self.value.is_empty() {
+            return Err(invalid("`value` must be empty with `keep_value`"));
+        }
+        let bindings = [self.session_id != 0, self.lease_id != 0, self.keep_session];
+        if bindings.into_iter().filter(|is_set| *is_set).count() > 1 {
+            return Err(invalid("set only one of `session_id`, `lease_id` and `keep_session`"));
+        }
         check_held_lock(self.require_lock.as_ref())
     }
 
@@ -40,17 +50,35 @@ pub(crate) fn put(buffer: &mut WriteBuffer<'_>, request: &PutRequest) -> Decisio
     if let Err(refusal) = check_lock(buffer, request.require_lock.as_ref())? {
         return Ok(Err(refusal));
     }
-    let session = SessionId::new(request.session_id);
-    if !session.is_zero() && session::load_own(buffer, session)?.is_none() {
-        return Ok(Err(session_not_found(session)));
+    let PutRequest { key, lease_id, keep_value, keep_session, .. } = request;
+    let mut binding = Binding { session: SessionId::new(request.session_id), lease_id: *lease_id };
+    if *lease_id != 0 {
+        let Some(session) = lease::find(buffer, buffer.rights.as_deref(), *lease_id)? else {
+            return Ok(Err(lease::not_found(*lease_id)));
+        };
+        binding.session = session;
+    } else if !binding.session.is_zero() && session::load_own(buffer, binding.session)?.is_none() {
+        return Ok(Err(session_not_found(binding.session)));
     }
-    let prev_kv = if request.prev_kv { buffer.row(Keyspace::User, &request.key)? } else { None };
-    if !buffer.budget.spend(1, prev_kv.as_ref().map_or(0, |prev| prev.value.len())) {
+    if *keep_value || *keep_session {
+        let Some(current) = keyspace::current(buffer, Keyspace::User, key)? else {
+            let message = "the key does not exist, so it has no value or session to keep";
+            return Ok(Err(refusal(Reason::KeyNotFound, message)));
+        };
+        if *keep_session {
+            binding = current.binding();
+        }
+    }
+    let prev = if request.prev_kv || *keep_value { buffer.row(Keyspace::User, key)? } else { None };
+    if !buffer.budget.spend(1, prev.as_ref().map_or(0, |prev| prev.value.len())) {
         return Ok(Ok(PutResponse::default()));
     }
-    let revision =
-        buffer.write_row(Keyspace::User, &request.key, request.value.clone(), session)?;
-    Ok(Ok(PutResponse { revision: revision.value(), prev_kv }))
+    let kept = prev.as_ref().filter(|_| *keep_value && !planted(Planted::KeptValueLost));
+    // A kept value is copied, or the feed would keep the store's block with it.
+    let value = kept.map_or_else(|| request.value.clone(), |it| Bytes::copy_from_slice(&it.value));
+    let revision = buffer.write_bound(Keyspace::User, key, value, binding)?.value();
+    let response = PutResponse { revision, prev_kv: prev.filter(|_| request.prev_kv) };
+    Ok(lease::check_size(buffer, binding)?.map(|()| response))
 }
 
 impl Command for DeleteRangeRequest {

@@ -3,6 +3,9 @@
 //! Reads follow the compact revision at once. The rows behind it are deleted a few at each entry,
 //! in the order of the changes, so that no entry takes long and every node deletes the same rows.
 //! Each revision counter has its own compact revision and its own sweep.
+//!
+//! A watch of keys may start at the compact revision. So the sweep frees what the deletions of that
+//! revision replaced, but leaves their own small rows until the next compaction.
 
 use crate::{
     apply::{
@@ -65,8 +68,9 @@ impl Command for CompactRequest {
 
 /// Does the next step of automatic compaction and of the sweeps; runs after each entry.
 pub(crate) fn step(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
-    let retained = buffer.config.retained_revisions;
     for keyspace in HISTORIES {
+        let chosen = buffer.counters.retained.filter(|_| keyspace == Keyspace::User);
+        let retained = chosen.map_or(buffer.config.retained_revisions, |it| it.revisions);
         let newest = buffer.head.revision_of(keyspace).value();
         let kept = newest - buffer.head.compact_revision_of(keyspace).value();
         // A tenth of slack keeps the compact revision from moving with every write.
@@ -110,8 +114,15 @@ fn sweep(buffer: &mut WriteBuffer<'_>, keyspace: Keyspace) -> Result<(), StoreEr
     let least = if buffer.timed { SWEEP_STEPS_TIMED } else { SWEEP_STEPS };
     let steps = least + 2 * buffer.change_count();
     let of_keys = keyspace == Keyspace::User;
-    let through = buffer.head.compact_revision_of(keyspace);
+    let mut through = buffer.head.compact_revision_of(keyspace);
     let Swept { revision, changes } = swept(buffer, keyspace);
+    let mut left = buffer.counters.left_revision;
+    if of_keys && left != 0 {
+        if revision == left {
+            return sweep_left(buffer, steps);
+        }
+        through = Revision::new(left);
+    }
     let from = (Revision::new(revision).next(), changes);
     let mut swept = Swept { revision: through.value(), changes: 0 };
     let (mut dead, mut pointers, mut bytes) = (Vec::with_capacity(steps), Vec::new(), 0);
@@ -121,7 +132,12 @@ fn sweep(buffer: &mut WriteBuffer<'_>, keyspace: Keyspace) -> Result<(), StoreEr
         let ChangeId { revision, sub, .. } = row.id;
         let replaced = (!row.replaced.revision.is_zero()).then_some(row.replaced);
         let deletion = (row.kind == ChangeKind::Delete).then_some(row.id);
-        dead.extend(replaced.into_iter().chain(deletion).map(ChangeId::key));
+        let stays = of_keys && revision == through && deletion.is_some();
+        let stays = stays && !planted(Planted::DeletionSweptAtCompactRevision);
+        if stays {
+            left = revision.value();
+        }
+        dead.extend(replaced.into_iter().chain(deletion.filter(|_| !stays)).map(ChangeId::key));
         if row.has_waypoint {
             let key = row.kv()?.key;
             pointers.push(keyspace::waypoints(&key).u64(revision.value()).bytes());
@@ -137,11 +153,30 @@ fn sweep(buffer: &mut WriteBuffer<'_>, keyspace: Keyspace) -> Result<(), StoreEr
         buffer.delete(key);
     }
     if of_keys {
-        buffer.counters.kv_swept = swept;
+        (buffer.counters.kv_swept, buffer.counters.left_revision) = (swept, left);
         buffer.counters.deletion_bytes = buffer.counters.deletion_bytes.saturating_sub(freed);
     } else {
         buffer.counters.swept = swept;
     }
+    Ok(())
+}
+
+/// Deletes the next rows of deletions that were left at an earlier compact revision.
+fn sweep_left(buffer: &mut WriteBuffer<'_>, steps: usize) -> Result<(), StoreError> {
+    let revision = Revision::new(buffer.counters.left_revision);
+    let from = (revision, buffer.counters.left_changes);
+    let (mut dead, mut bytes, mut next) = (Vec::new(), 0, (0, 0));
+    for (step, row) in (1..).zip(keyspace::changes(buffer, Keyspace::User, from, revision)) {
+        let row = row?;
+        dead.extend((row.kind == ChangeKind::Delete).then(|| row.id.key()));
+        bytes += row.bytes();
+        if step == steps || bytes > SWEEP_BYTES {
+            next = (revision.value(), row.id.sub + 1);
+            break;
+        }
+    }
+    dead.iter().for_each(|key| buffer.delete(key));
+    (buffer.counters.left_revision, buffer.counters.left_changes) = next;
     Ok(())
 }
 

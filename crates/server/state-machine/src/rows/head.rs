@@ -101,6 +101,26 @@ pub(crate) struct Swept {
     pub(crate) changes: u32,
 }
 
+/// How much history of keys is kept (`kv/retention.rs`).
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub(crate) struct Retained {
+    /// The number of the entry that set it.
+    #[prost(uint64, tag = "1")]
+    pub(crate) set_by: u64,
+    /// The limit by count; 0 is none.
+    #[prost(uint64, tag = "2")]
+    pub(crate) revisions: u64,
+    /// The limit by age, in milliseconds; 0 is none.
+    #[prost(uint64, tag = "3")]
+    pub(crate) age_ms: u64,
+    /// The last revision whose compaction is scheduled.
+    #[prost(uint64, tag = "4")]
+    pub(crate) scheduled: u64,
+    /// When the next one is scheduled, in milliseconds of log time; 0 if that timer is not set.
+    #[prost(uint64, tag = "5")]
+    pub(crate) due_ms: u64,
+}
+
 /// Internal counters, replicated like everything else.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Counters {
@@ -110,6 +130,13 @@ pub(crate) struct Counters {
     pub(crate) swept: Swept,
     /// The sweep behind [`KvHead::compact_revision`].
     pub(crate) kv_swept: Swept,
+    /// The revision whose deletions that sweep has left, because a watch could start at it; 0 if
+    /// there is none.
+    pub(crate) left_revision: u64,
+    /// How many changes of that revision were swept again.
+    pub(crate) left_changes: u32,
+    /// The retention of keys; `None` until a command sets it.
+    pub(crate) retained: Option<Retained>,
     /// The number of the oldest request that may be remembered.
     pub(crate) request_first: u64,
     /// The number for the next remembered request.
@@ -223,6 +250,12 @@ struct HeadRow {
     kv_swept_revision: u64,
     #[prost(uint32, tag = "29")]
     kv_swept_changes: u32,
+    #[prost(uint64, tag = "30")]
+    left_revision: u64,
+    #[prost(uint32, tag = "31")]
+    left_changes: u32,
+    #[prost(message, optional, tag = "32")]
+    retained: Option<Retained>,
     #[prost(uint64, tag = "50")]
     auth_version: u64,
     #[prost(enumeration = "Mode", tag = "51")]
@@ -312,6 +345,9 @@ pub(crate) fn decode(row: &[u8]) -> Result<(Head, Counters), StoreError> {
         format: row.format,
         swept: Swept { revision: row.swept_revision, changes: row.swept_changes },
         kv_swept: Swept { revision: row.kv_swept_revision, changes: row.kv_swept_changes },
+        left_revision: row.left_revision,
+        left_changes: row.left_changes,
+        retained: row.retained,
         request_first: row.request_first,
         request_next: row.request_next,
         request_count: row.request_count,
@@ -360,6 +396,9 @@ pub(crate) fn encode(head: &Head, counters: &Counters) -> Bytes {
         kv_compact_revision: head.kv.compact_revision.value(),
         kv_swept_revision: counters.kv_swept.revision,
         kv_swept_changes: counters.kv_swept.changes,
+        left_revision: counters.left_revision,
+        left_changes: counters.left_changes,
+        retained: counters.retained,
         request_first: counters.request_first,
         request_next: counters.request_next,
         request_count: counters.request_count,
@@ -416,6 +455,9 @@ mod tests {
             format: 1,
             swept: Swept { revision: 2, changes: 3 },
             kv_swept: Swept { revision: 12, changes: 1 },
+            left_revision: 11,
+            left_changes: 4,
+            retained: Some(Retained { age_ms: 9, ..Retained::default() }),
             request_first: 7,
             request_next: 9,
             request_count: 2,

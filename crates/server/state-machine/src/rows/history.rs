@@ -190,7 +190,9 @@ pub(crate) fn changes(
 ) -> Decision<ChangeList> {
     let from = after.revision.next();
     let compact = head.compact_revision_of(filter.keyspace);
-    if from <= compact && !compact.is_zero() {
+    // As in etcd, a watch of keys may start at the compact revision itself.
+    let oldest = if filter.keyspace == Keyspace::User { compact } else { compact.next() };
+    if from < oldest {
         return Ok(Err(compacted(head, filter.keyspace, from)));
     }
     let newest = head.revision_of(filter.keyspace);
@@ -207,7 +209,7 @@ pub(crate) fn changes(
             gatherer.walked += row.bytes();
             continue;
         }
-        let prev = if filter.with_prev && !replaced.revision.is_zero() {
+        let prev = if filter.with_prev && !replaced.revision.is_zero() && id.revision > compact {
             Some(keyspace::load(reader, replaced)?)
         } else {
             None

@@ -12,7 +12,7 @@ use prost::Message as _;
 use crate::{
     apply::effect::{Change, ChangeKind, Keyspace},
     rows::{
-        tables::{Fields, Key, Table},
+        tables::{Fields, Key, Table, miscounted},
         write_buffer::{WriteBuffer, decode},
     },
 };
@@ -67,6 +67,37 @@ pub(crate) fn bound_key(session: SessionId, keyspace: Keyspace, key: &[u8]) -> B
     Key::of(Table::Bound).u64(session.value()).u8(keyspace.byte()).raw(key).bytes()
 }
 
+/// What a row is bound to.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Binding {
+    /// The session; zero is none.
+    pub(crate) session: SessionId,
+    /// Its lease id; 0 unless it is a lease.
+    pub(crate) lease_id: i64,
+}
+
+/// The keys that are bound to a lease.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub(crate) struct LeaseSize {
+    /// Their number.
+    #[prost(uint64, tag = "1")]
+    pub(crate) keys: u64,
+    /// Their length without values, in bytes.
+    #[prost(uint64, tag = "2")]
+    pub(crate) bytes: u64,
+}
+
+impl LeaseSize {
+    fn key(session: SessionId) -> Key {
+        Key::of(Table::LeaseSize).u64(session.value())
+    }
+
+    /// Zero for a session that is no lease.
+    pub(crate) fn of(buffer: &WriteBuffer<'_>, session: SessionId) -> Result<Self, StoreError> {
+        Ok(buffer.load(&Self::key(session))?.unwrap_or_default())
+    }
+}
+
 /// Identifies a change in history: by its revision, and its number within that revision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ChangeId {
@@ -109,19 +140,26 @@ pub(crate) struct Current {
     pub(crate) create_revision: u64,
     pub(crate) version: u64,
     pub(crate) session: SessionId,
+    pub(crate) lease_id: i64,
     /// The size of its key and value, for quotas.
     pub(crate) bytes: u32,
 }
 
 impl Current {
-    pub(crate) fn encode(&self) -> [u8; 40] {
-        let mut row = [0; 40];
+    /// The row and its length. These rows are kept in memory, so only a key with a lease has the id.
+    fn encode(&self) -> ([u8; 48], usize) {
+        let mut row = [0; 48];
         row[..12].copy_from_slice(&self.id.encode());
         row[12..20].copy_from_slice(&self.create_revision.to_be_bytes());
         row[20..28].copy_from_slice(&self.version.to_be_bytes());
         row[28..36].copy_from_slice(&self.session.value().to_be_bytes());
-        row[36..].copy_from_slice(&self.bytes.to_be_bytes());
-        row
+        row[36..40].copy_from_slice(&self.bytes.to_be_bytes());
+        row[40..].copy_from_slice(&self.lease_id.to_be_bytes());
+        (row, if self.lease_id == 0 { 40 } else { 48 })
+    }
+
+    pub(crate) const fn binding(&self) -> Binding {
+        Binding { session: self.session, lease_id: self.lease_id }
     }
 
     /// The row without its value.
@@ -133,6 +171,7 @@ impl Current {
             mod_revision: self.id.revision.value(),
             version: self.version,
             session_id: self.session.value(),
+            lease_id: self.lease_id,
         }
     }
 
@@ -144,6 +183,7 @@ impl Current {
             version: fields.u64()?,
             session: SessionId::new(fields.u64()?),
             bytes: fields.u32()?,
+            lease_id: if row.len() > 40 { fields.u64()?.cast_signed() } else { 0 },
         })
     }
 }
@@ -298,6 +338,17 @@ impl WriteBuffer<'_> {
         value: Bytes,
         session: SessionId,
     ) -> Result<Revision, StoreError> {
+        self.write_bound(keyspace, key, value, Binding { session, lease_id: 0 })
+    }
+
+    /// The same for a session that may be a lease.
+    pub(crate) fn write_bound(
+        &mut self,
+        keyspace: Keyspace,
+        key: &[u8],
+        value: Bytes,
+        binding: Binding,
+    ) -> Result<Revision, StoreError> {
         let row_key = current_key(keyspace, key);
         let before = self.get(&row_key)?.map(|row| Current::decode(&row)).transpose()?;
         let key = Bytes::copy_from_slice(key);
@@ -306,20 +357,15 @@ impl WriteBuffer<'_> {
             id,
             create_revision: before.map_or(id.revision.value(), |row| row.create_revision),
             version: before.map_or(1, |row| row.version + 1),
-            session,
+            session: binding.session,
+            lease_id: binding.lease_id,
             bytes: u32::try_from(key.len() + value.len()).expect("a command has a few MiB"),
         };
         self.resize(keyspace, &row_key, before, Some(current))?;
-        self.rebind(keyspace, &key, before.map_or(SessionId::ZERO, |row| row.session), session);
-        self.put_copy(row_key, &current.encode());
-        let kv = KeyValue {
-            key,
-            value,
-            create_revision: current.create_revision,
-            mod_revision: id.revision.value(),
-            version: current.version,
-            session_id: session.value(),
-        };
+        self.rebind(keyspace, &key, before.unwrap_or_default().binding(), binding)?;
+        let (row, length) = current.encode();
+        self.put_copy(row_key, &row[..length]);
+        let kv = KeyValue { value, ..current.describe(&key) };
         self.record(keyspace, ChangeKind::Put, kv, id, before)?;
         Ok(id.revision)
     }
@@ -333,7 +379,7 @@ impl WriteBuffer<'_> {
         let Some(before) = current(self, keyspace, key)? else { return Ok(None) };
         let key = Bytes::copy_from_slice(key);
         let id = self.take_change_id(keyspace, &key);
-        self.rebind(keyspace, &key, before.session, SessionId::ZERO);
+        self.rebind(keyspace, &key, before.binding(), Binding::default())?;
         let row_key = current_key(keyspace, &key);
         self.resize(keyspace, &row_key, Some(before), None)?;
         self.delete(row_key);
@@ -382,16 +428,43 @@ impl WriteBuffer<'_> {
         ChangeId { revision, sub, in_kv_table: keyspace == Keyspace::User }
     }
 
-    fn rebind(&mut self, keyspace: Keyspace, key: &[u8], before: SessionId, session: SessionId) {
-        if before == session {
-            return;
+    fn rebind(
+        &mut self,
+        keyspace: Keyspace,
+        key: &[u8],
+        before: Binding,
+        after: Binding,
+    ) -> Result<(), StoreError> {
+        if before == after {
+            return Ok(());
         }
-        if !before.is_zero() {
-            self.delete(bound_key(before, keyspace, key));
+        if !before.session.is_zero() {
+            self.delete(bound_key(before.session, keyspace, key));
+            self.resize_lease(before, key, u64::checked_sub)?;
         }
-        if !session.is_zero() {
-            self.put(bound_key(session, keyspace, key), Bytes::new());
+        if !after.session.is_zero() {
+            self.put(bound_key(after.session, keyspace, key), Bytes::new());
+            self.resize_lease(after, key, u64::checked_add)?;
         }
+        Ok(())
+    }
+
+    fn resize_lease(
+        &mut self,
+        Binding { session, lease_id }: Binding,
+        key: &[u8],
+        change: fn(u64, u64) -> Option<u64>,
+    ) -> Result<(), StoreError> {
+        if lease_id == 0 {
+            return Ok(());
+        }
+        let size = LeaseSize::of(self, session)?;
+        match change(size.keys, 1).zip(change(size.bytes, key.len() as u64)) {
+            None => return Err(miscounted("keys of leases")),
+            Some((0, _)) => self.delete(LeaseSize::key(session)),
+            Some((keys, bytes)) => self.save(LeaseSize::key(session), &LeaseSize { keys, bytes }),
+        }
+        Ok(())
     }
 
     fn record(

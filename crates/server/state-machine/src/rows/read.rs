@@ -6,7 +6,11 @@ use core::ops::ControlFlow;
 use bytes::Bytes;
 
 use crate::{
-    apply::{budget::Budget, effect::Keyspace, outcome::Decision},
+    apply::{
+        budget::Budget,
+        effect::Keyspace,
+        outcome::{Decision, invalid},
+    },
     limits::check_range,
     rows::{
         head::Head,
@@ -16,7 +20,7 @@ use crate::{
 };
 use quorate_proto::{
     command::v1::{Reason, Refusal},
-    kv::v1::{KeyValue, RangeRequest, RangeResponse},
+    kv::v1::{KeyValue, RangeRequest, RangeResponse, whole_range::SortBy},
     refusal,
 };
 use quorate_store::{Reader, StoreError};
@@ -44,6 +48,9 @@ const PAST_ROWS_MAX: u64 = 2 * COUNTED_KEYS_MAX;
 /// # Errors
 /// The refusal of the request.
 pub fn validate_range(request: &RangeRequest) -> Result<(), Refusal> {
+    if request.whole.is_some_and(|whole| SortBy::try_from(whole.sort_by).is_err()) {
+        return Err(invalid("`sort_by` is not a known field"));
+    }
     check_range("range", &request.key, &request.range_end)
 }
 
@@ -55,13 +62,18 @@ pub(crate) fn check_revision(
 ) -> Result<(), Refusal> {
     let newest = head.revision_of(keyspace);
     if revision > newest {
-        let message = format!("revision {revision} does not exist yet: the newest is {newest}");
-        return Err(refusal(Reason::FutureRevision, message).with("revision", newest));
+        return Err(future(revision, newest));
     }
     if revision < head.compact_revision_of(keyspace) {
         return Err(compacted(head, keyspace, revision));
     }
     Ok(())
+}
+
+/// The refusal for a revision after the newest.
+pub(crate) fn future(revision: Revision, newest: Revision) -> Refusal {
+    let message = format!("revision {revision} does not exist yet: the newest is {newest}");
+    refusal(Reason::FutureRevision, message).with("revision", newest)
 }
 
 /// The refusal for a revision whose history was compacted.
@@ -72,14 +84,41 @@ pub(crate) fn compacted(head: &Head, keyspace: Keyspace, revision: Revision) -> 
     refusal(Reason::Compacted, message).with("compact_revision", compact)
 }
 
-/// `kv.v1.KvService/Range`. Reads at most one key after the page. If the budget is exceeded, the
+/// One page of a range. Reads at most one key after the page. If the budget is exceeded, the
 /// answer is incomplete and the caller rejects the request.
-pub(crate) fn range(
+pub(crate) fn page(
     reader: &dyn Reader,
     head: &Head,
     request: &RangeRequest,
     budget: &mut Budget,
 ) -> Decision<RangeResponse> {
+    let mut page = Page::new(request, budget);
+    Ok(scan(reader, head, request, &mut page)?.map(|()| {
+        let Page { kvs, count, next_key, .. } = page;
+        let (more, revision) = (!next_key.is_empty(), head.kv_revision().value());
+        RangeResponse { kvs, count, more, revision, next_key }
+    }))
+}
+
+/// Receives the keys of a range in ascending order.
+pub(crate) trait Collector {
+    /// Counts what is read.
+    fn budget(&mut self) -> &mut Budget;
+
+    /// Takes a key. Breaks if no more are needed.
+    fn add(&mut self, reader: &dyn Reader, found: Found) -> Result<ControlFlow<()>, StoreError>;
+
+    /// Whether to end before this key, after much history was read.
+    fn ends_before(&mut self, key: &Bytes) -> bool;
+}
+
+/// Passes the keys of a request's range, at its revision, to a collector.
+pub(crate) fn scan(
+    reader: &dyn Reader,
+    head: &Head,
+    request: &RangeRequest,
+    page: &mut impl Collector,
+) -> Decision<()> {
     let revision = Revision::new(request.revision);
     let newest = head.kv_revision();
     let at = if revision.is_zero() { newest } else { revision };
@@ -87,25 +126,22 @@ pub(crate) fn range(
         return Ok(Err(refusal));
     }
     let range = KeyRange::from_wire(&request.key, &request.range_end);
-    let mut page = Page::new(request, budget);
     if range.is_empty() {
     } else if request.range_end.is_empty() && at == newest {
         if let Some(current) = keyspace::current(reader, Keyspace::User, &request.key)? {
-            let _ = page.add(reader, &Found::Newest(request.key.clone(), current))?;
+            let _ = page.add(reader, Found::Newest(request.key.clone(), current))?;
         }
     } else if at == newest {
         for row in keyspace::currents(reader, Keyspace::User, &range) {
             let (key, current) = row?;
-            if page.add(reader, &Found::Newest(key, current))?.is_break() {
+            if page.add(reader, Found::Newest(key, current))?.is_break() {
                 break;
             }
         }
     } else {
-        add_keys_at(reader, &range, at, &mut page)?;
+        add_keys_at(reader, &range, at, page)?;
     }
-    let Page { kvs, count, next_key, .. } = page;
-    let (more, revision) = (!next_key.is_empty(), newest.value());
-    Ok(Ok(RangeResponse { kvs, count, more, revision, next_key }))
+    Ok(Ok(()))
 }
 
 /// Adds the version of each key that was current at a revision, until the page is full.
@@ -115,7 +151,7 @@ fn add_keys_at(
     reader: &dyn Reader,
     range: &KeyRange,
     at: Revision,
-    page: &mut Page<'_>,
+    page: &mut impl Collector,
 ) -> Result<(), StoreError> {
     let end = range.end.as_ref().map(|end| keyspace::waypoints(end).bytes());
     let end = end.or_else(|| Key::of(Table::Waypoint).prefix().end);
@@ -126,11 +162,10 @@ fn add_keys_at(
     let mut currents = keyspace::currents(reader, Keyspace::User, range);
     let mut existing = currents.next().transpose()?;
     let mut marked = first_marked(keyspace::waypoints(&range.start))?;
-    let before = *page.budget;
+    let before = *page.budget();
     while let Some(key) = existing.iter().map(|(key, _)| key).chain(&marked).min().cloned() {
-        let (rows, bytes) = page.budget.spent_since(&before);
-        if rows > PAST_ROWS_MAX || bytes > PAST_BYTES_MAX {
-            page.next_key = key;
+        let (rows, bytes) = page.budget().spent_since(&before);
+        if (rows > PAST_ROWS_MAX || bytes > PAST_BYTES_MAX) && page.ends_before(&key) {
             break;
         }
         let current = existing.take_if(|(of, _)| *of == key).map(|(_, current)| current);
@@ -141,12 +176,12 @@ fn add_keys_at(
                 let waypoint = if is_marked { waypoint_after(reader, &key, at)? } else { None };
                 let newest = current.filter(|row| row.create_revision <= at.value());
                 let from = waypoint.or_else(|| newest.map(|row| row.id)).unwrap_or_default();
-                walk_back(reader, from, at, page.budget)?.map(|id| Found::Past(key.clone(), id))
+                walk_back(reader, from, at, page.budget())?.map(|id| Found::Past(key.clone(), id))
             }
         };
         let continues = match found {
-            Some(found) => page.add(reader, &found)?.is_continue(),
-            None => page.budget.spend(1, key.len()),
+            Some(found) => page.add(reader, found)?.is_continue(),
+            None => page.budget().spend(1, key.len()),
         };
         if !continues {
             break;
@@ -197,7 +232,7 @@ fn walk_back(
 }
 
 /// A key in a range before its version is read.
-enum Found {
+pub(crate) enum Found {
     /// The key, and what is known of its newest version.
     Newest(Bytes, Current),
     /// The key, and the position of the version.
@@ -205,14 +240,18 @@ enum Found {
 }
 
 impl Found {
-    fn key(&self) -> &Bytes {
+    pub(crate) fn key(&self) -> &Bytes {
         let (Self::Newest(key, _) | Self::Past(key, _)) = self;
         key
     }
 
     /// Reads the version, and returns it with the bytes of key and value that were read. The newest
     /// one needs no lookup if its value is not requested.
-    fn load(&self, reader: &dyn Reader, keys_only: bool) -> Result<(KeyValue, usize), StoreError> {
+    pub(crate) fn load(
+        &self,
+        reader: &dyn Reader,
+        keys_only: bool,
+    ) -> Result<(KeyValue, usize), StoreError> {
         let mut kv = match self {
             Self::Newest(key, current) if keys_only => current.describe(key),
             Self::Newest(_, Current { id, .. }) | Self::Past(_, id) => keyspace::load(reader, *id)?,
@@ -259,9 +298,20 @@ impl<'a> Page<'a> {
             next_key: Bytes::new(),
         }
     }
+}
 
-    /// Adds a key, or records it as the first omitted one. Breaks when the page is complete.
-    fn add(&mut self, reader: &dyn Reader, found: &Found) -> Result<ControlFlow<()>, StoreError> {
+impl Collector for Page<'_> {
+    fn budget(&mut self) -> &mut Budget {
+        self.budget
+    }
+
+    fn ends_before(&mut self, key: &Bytes) -> bool {
+        self.next_key = key.clone();
+        true
+    }
+
+    /// Adds a key, or records it as the first omitted one.
+    fn add(&mut self, reader: &dyn Reader, found: Found) -> Result<ControlFlow<()>, StoreError> {
         if !self.budget.spend(1, 0) {
             return Ok(ControlFlow::Break(()));
         }

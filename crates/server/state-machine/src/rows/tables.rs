@@ -37,6 +37,10 @@ pub(crate) enum Table {
     EndedSession = 0x22,
     /// `user, session` of the sessions that a user has opened.
     UserSession = 0x23,
+    /// `lease id, user` -> the session of a lease (`session/lease.rs`).
+    Lease = 0x24,
+    /// `session` -> the number and size of the keys of a lease that has any (`keyspace.rs`).
+    LeaseSize = 0x25,
     /// Locks (`lock/`).
     Lock = 0x30,
     /// Waiters in queues (`lock/`).

@@ -25,15 +25,14 @@ use crate::{
         head::{self, Head},
         history::{self, ChangeFilter, ChangeList, ChangePlace, RowList},
         keyspace::{self, Current},
-        read::{self, validate_range},
+        read,
         tables::{Key, Table},
     },
 };
 use quorate_proto::{
     auth::v1::{Access, Kind},
     cluster::v1::StateHashResponse,
-    command::v1::Refusal,
-    kv::v1::{KeyValue, RangeRequest, RangeResponse},
+    kv::v1::{KeyValue, RangeRequest},
 };
 use quorate_store::{Reader, Rows, StoreError};
 use quorate_types::{Duration, KeyRange, Revision, SessionId};
@@ -173,27 +172,10 @@ impl View {
         Ok(head::load(self.reader.as_ref())?.0)
     }
 
-    /// `kv.v1.KvService/Range`. Returns at most 10,000 keys and about 3 MiB; `more` tells whether
-    /// the list was cut. At a past revision it reads about 32 MiB at most, so the list may be empty
-    /// although there is more.
-    ///
-    /// # Errors
-    /// If the store cannot be read. The inner error is the refusal of a malformed request, or of a
-    /// revision that was compacted or does not exist yet.
-    pub fn range(
-        &self,
-        request: &RangeRequest,
-    ) -> Result<Result<RangeResponse, Refusal>, StoreError> {
-        if let Err(refusal) = validate_range(request) {
-            return Ok(Err(refusal));
-        }
-        read::range(self.reader.as_ref(), &self.head()?, request, &mut Budget::new(Limits::NONE))
-    }
-
     /// The changes after a position that `filter` selects, in order, up to about `bytes_max`; a
     /// single change may be larger. A revision is split only if it does not fit by itself. Skipped
     /// history counts too, so the list may be empty although there is more. Rejected as compacted
-    /// if the revision after `after` is not kept.
+    /// if the changes after `after` are not kept.
     ///
     /// # Errors
     /// If the store cannot be read.
@@ -238,27 +220,32 @@ impl View {
     /// If the store cannot be read. The inner error is the refusal of a revision that was compacted
     /// or is not applied yet.
     pub fn state_hash(&self, revision: Revision) -> Decision<StateHashResponse> {
-        let head = self.head()?;
-        let revision = if revision.is_zero() { head.kv_revision() } else { revision };
-        if let Err(refusal) = read::check_revision(&head, Keyspace::User, revision) {
-            return Ok(Err(refusal));
-        }
-        let compact = head.compact_revision_of(Keyspace::User);
-        let hash = self.hash_keys(revision, compact)?;
+        let (hash, revision, compact) = match self.hash_of_keys(revision)? {
+            Ok(hashed) => hashed,
+            Err(refusal) => return Ok(Err(refusal)),
+        };
         Ok(Ok(StateHashResponse {
             node_id: 0,
             revision: revision.value(),
             compact_revision: compact.value(),
-            hash,
-            applied_index: head.index.value(),
+            hash: format!("{hash:032x}"),
+            applied_index: self.head()?.index.value(),
             full_hash: self.hash_rows()?,
         }))
     }
 
-    /// Hashes the keys at the compact revision, and the changes after it.
-    fn hash_keys(&self, upto: Revision, compact: Revision) -> Result<String, StoreError> {
-        let mut hash = Xxh3::new();
+    /// Hashes the keys at the compact revision, and the changes after it through a revision; zero is
+    /// the newest. Returns the hash, that revision, and the compact revision.
+    ///
+    /// # Errors
+    /// As [`View::state_hash`].
+    pub fn hash_of_keys(&self, upto: Revision) -> Decision<(u128, Revision, Revision)> {
         let (reader, head) = (self.reader.as_ref(), self.head()?);
+        let upto = if upto.is_zero() { head.kv_revision() } else { upto };
+        if let Err(refusal) = read::check_revision(&head, Keyspace::User, upto) {
+            return Ok(Err(refusal));
+        }
+        let (mut hash, compact) = (Xxh3::new(), head.kv.compact_revision);
         let all = Bytes::from_static(&[0]);
         let mut request = RangeRequest {
             key: all.clone(),
@@ -267,7 +254,7 @@ impl View {
             ..Default::default()
         };
         while !compact.is_zero() && !request.key.is_empty() {
-            let page = read::range(reader, &head, &request, &mut Budget::new(Limits::NONE))?;
+            let page = read::page(reader, &head, &request, &mut Budget::new(Limits::NONE))?;
             let page = page.map_err(|refusal| StoreError::Failed(refusal.message))?;
             page.kvs.iter().for_each(|kv| update(&mut hash, &[], &kv.encode_to_vec()));
             request.key = page.next_key;
@@ -276,7 +263,7 @@ impl View {
             let row = row?;
             update(&mut hash, &[row.kind.byte()], &row.kv()?.encode_to_vec());
         }
-        Ok(hex(&hash))
+        Ok(Ok((hash.digest128(), upto, compact)))
     }
 
     fn hash_rows(&self) -> Result<String, StoreError> {

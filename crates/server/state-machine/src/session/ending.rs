@@ -7,7 +7,7 @@
 //! can be bound to it, and the tokens of its locks are void. What was bound to it is released in
 //! stages: all queue positions before any lock, all locks before any key. An entry releases a
 //! bounded number ([`Limits::released`]), which is enough for most sessions. Later entries release
-//! the rest, and a timer makes sure that they come.
+//! the rest, and a timer makes sure that they come. The keys of a lease are released all at once.
 //!
 //! [`Limits::released`]: crate::Limits::released
 
@@ -25,20 +25,20 @@ use crate::{
     },
     lock,
     rows::{
-        keyspace,
+        keyspace::{self, LeaseSize},
         page::page_start,
         tables::{Fields, Key, Table, miscounted},
         view::View,
         write_buffer::{self, WriteBuffer},
     },
-    session,
+    session::{self, lease},
 };
 use quorate_proto::{
     command::v1::{Done, ExpireSessions, Origin, Outcome, Refusal},
     session::v1::{CloseSessionRequest, CloseSessionResponse},
 };
 use quorate_store::StoreError;
-use quorate_types::{Planted, SessionId, planted};
+use quorate_types::{KeyRange, Planted, SessionId, planted};
 
 /// The part of an entry's allowance for sessions that ended earlier is one in this many, unless a
 /// timer created the entry. This keeps the delay for writers small.
@@ -60,14 +60,17 @@ impl Command for CloseSessionRequest {
 
     fn check(&self) -> Result<(), Refusal> {
         check_is_uuid(&self.request_id)?;
-        if self.session_id == 0 {
-            return Err(invalid("`session_id` is missing"));
+        match (self.session_id, self.lease_id) {
+            (0, 0) => Err(invalid("`session_id` is missing")),
+            (0, _) | (_, 0) => Ok(()),
+            _ => Err(invalid("set only one of `session_id` and `lease_id`")),
         }
-        Ok(())
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
-        let session = SessionId::new(self.session_id);
+        let Some(session) = closed_by(buffer, self)? else {
+            return Ok(Err(lease::not_found(self.lease_id)));
+        };
         if session::load(buffer, session)?
             .is_none_or(|row| session::is_hidden(&row, buffer.rights.as_deref()))
         {
@@ -75,6 +78,17 @@ impl Command for CloseSessionRequest {
         }
         end(buffer, &[session], End::Closed)?;
         done(CloseSessionResponse { revision: buffer.head.kv_revision().value() })
+    }
+}
+
+/// The session that a request names; `None` if it names a lease that does not exist.
+pub(crate) fn closed_by(
+    buffer: &WriteBuffer<'_>,
+    request: &CloseSessionRequest,
+) -> Result<Option<SessionId>, StoreError> {
+    match request.lease_id {
+        0 => Ok(Some(SessionId::new(request.session_id))),
+        lease_id => lease::find(buffer, buffer.rights.as_deref(), lease_id),
     }
 }
 
@@ -251,6 +265,12 @@ fn release_rows(
 ) -> Result<bool, StoreError> {
     let range = Key::of(Table::Bound).u64(session.value()).u8(keyspace.byte()).prefix();
     let prefix = range.start.len();
+    if keyspace == Keyspace::User && !planted(Planted::LeaseEndsInSteps) {
+        let size = LeaseSize::of(buffer, session)?;
+        if size.keys > 0 {
+            return release_lease(buffer, &range, size);
+        }
+    }
     let start = match &**after {
         [] => range.start,
         after => page_start(range.start, &keyspace::bound_key(session, keyspace, after)),
@@ -270,6 +290,26 @@ fn release_rows(
         *after = last;
     }
     Ok(all)
+}
+
+/// Deletes all keys of a lease in a revision of their own, or none if the entry has done enough.
+fn release_lease(
+    buffer: &mut WriteBuffer<'_>,
+    bound: &KeyRange,
+    size: LeaseSize,
+) -> Result<bool, StoreError> {
+    if !buffer.allowance.take_all(size.keys, size.bytes) {
+        return Ok(false);
+    }
+    let rows = buffer.scan(&bound.start, bound.end.as_deref());
+    let keys = rows.map(|row| Ok(row?.0.slice(bound.start.len()..)));
+    let keys = keys.collect::<Result<Vec<_>, StoreError>>()?;
+    buffer.end_revision(Keyspace::User);
+    for key in keys {
+        buffer.delete_row(Keyspace::User, &key)?;
+    }
+    buffer.end_revision(Keyspace::User);
+    Ok(true)
 }
 
 impl View {

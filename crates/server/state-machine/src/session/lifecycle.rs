@@ -23,6 +23,7 @@ use crate::{
         view::{SessionInfo, View},
         write_buffer::{self, WriteBuffer},
     },
+    session::lease,
 };
 use quorate_proto::{
     auth::v1 as auth,
@@ -38,6 +39,9 @@ use quorate_types::{Duration, Planted, SessionId, planted};
 /// The TTL of a session that was opened for a queue position. The node that parks the call renews
 /// it, so the position is removed if the node fails.
 pub(crate) const WAITING_TTL: Duration = Duration::from_secs(10);
+
+/// The longest TTL of a lease, as in etcd.
+const LEASE_TTL_MAX: Duration = Duration::from_secs(9_000_000_000);
 
 /// The largest number of objects of one kind that is counted for a session.
 const COUNTED_MAX: usize = 10_000;
@@ -73,6 +77,9 @@ pub(crate) struct SessionRow {
     /// The namespace whose quota it counts against; empty without one.
     #[prost(string, tag = "7")]
     pub(crate) namespace: String,
+    /// Its lease id; 0 unless it is a lease.
+    #[prost(int64, tag = "8")]
+    pub(crate) lease_id: i64,
 }
 
 /// The purpose of a session.
@@ -89,6 +96,8 @@ pub(crate) enum Kind {
     Holding = 3,
     /// For one instance.
     Instance = 4,
+    /// For keys, which name it by its lease id (`lease.rs`).
+    Lease = 5,
 }
 
 impl SessionRow {
@@ -107,18 +116,27 @@ pub(crate) fn key(session: SessionId) -> Key {
     Key::of(Table::Session).u64(session.value())
 }
 
+fn requested_ttl(request: &OpenSessionRequest) -> Result<Duration, Refusal> {
+    let max = if request.lease_id == 0 { duration::TTL_MAX } else { LEASE_TTL_MAX };
+    duration::read_ttl_up_to(request.ttl.as_ref(), max)
+}
+
 impl Command for OpenSessionRequest {
     client_request!(OpenSession, needs_space: true);
 
     fn check(&self) -> Result<(), Refusal> {
         check_is_uuid(&self.request_id)?;
-        duration::read_ttl(self.ttl.as_ref())?;
+        requested_ttl(self)?;
         check_owner(&self.owner)
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
-        let ttl = duration::read_ttl(self.ttl.as_ref()).expect(CHECKED);
-        let session = start(buffer, Kind::Explicit, ttl, &self.owner);
+        let (ttl, lease_id) = (requested_ttl(self).expect(CHECKED), self.lease_id);
+        if lease_id != 0 && lease::find(buffer, buffer.rights.as_deref(), lease_id)?.is_some() {
+            return Ok(Err(lease::exists(lease_id)));
+        }
+        let kind = if lease_id == 0 { Kind::Explicit } else { Kind::Lease };
+        let session = start_with(buffer, (kind, lease_id), ttl, &self.owner);
         done(OpenSessionResponse {
             session_id: session.value(),
             ttl: Some(duration::to_wire(ttl)),
@@ -167,6 +185,15 @@ pub(crate) fn start(
     ttl: Duration,
     owner: &str,
 ) -> SessionId {
+    start_with(buffer, (kind, 0), ttl, owner)
+}
+
+fn start_with(
+    buffer: &mut WriteBuffer<'_>,
+    (kind, lease_id): (Kind, i64),
+    ttl: Duration,
+    owner: &str,
+) -> SessionId {
     let session = SessionId::new(buffer.entry_number());
     let ttl_ms = duration::millis(ttl);
     let home = buffer.rights.as_ref().and_then(|rights| rights.home());
@@ -178,7 +205,11 @@ pub(crate) fn start(
         kind: kind.into(),
         user: buffer.requester().user,
         namespace: home.map(|home| home.name.clone()).unwrap_or_default(),
+        lease_id,
     };
+    if lease_id != 0 {
+        buffer.put(lease::key(lease_id, row.user), lease::value(session));
+    }
     if row.user != 0 {
         buffer.put(user_sessions(row.user).u64(session.value()), Bytes::new());
     }
@@ -191,6 +222,9 @@ pub(crate) fn start(
 pub(crate) fn remove(buffer: &mut WriteBuffer<'_>, session: SessionId) -> Result<bool, StoreError> {
     let Some(row) = load(buffer, session)? else { return Ok(false) };
     buffer.delete(key(session));
+    if row.lease_id != 0 && !planted(Planted::LeaseIdSurvives) {
+        buffer.delete(lease::key(row.lease_id, row.user));
+    }
     if row.user != 0 {
         buffer.delete(user_sessions(row.user).u64(session.value()));
     }
@@ -249,12 +283,13 @@ pub(crate) fn load(
 
 /// A session that locks, instances and keys may be bound to. Sessions of waiters are excluded,
 /// because the end of a wait must not release anything else. So are sessions of nodes: renewing a
-/// lock bound to one would keep a dead node registered.
+/// lock bound to one would keep a dead node registered. So are leases.
 fn load_bindable(
     buffer: &WriteBuffer<'_>,
     session: SessionId,
 ) -> Result<Option<SessionRow>, StoreError> {
-    Ok(load(buffer, session)?.filter(|row| row.kind() != Kind::Waiting && !row.is_of_node()))
+    let is_reserved = |row: &SessionRow| matches!(row.kind(), Kind::Waiting | Kind::Lease);
+    Ok(load(buffer, session)?.filter(|row| !is_reserved(row) && !row.is_of_node()))
 }
 
 /// The same for a session that a request names. Another user's is missing.
@@ -416,12 +451,14 @@ impl View {
             Kind::Waiting => Purpose::Wait,
             Kind::Holding => Purpose::Lock,
             Kind::Instance => Purpose::Instance,
+            Kind::Lease => Purpose::Lease,
         };
         Ok(Session {
             session_id: session.value(),
             ttl: Some(duration::to_wire(row.ttl())),
             owner: row.owner.clone(),
             purpose: purpose.into(),
+            lease_id: row.lease_id,
             user: UserRow::load(self.reader().as_ref(), row.user)?.unwrap_or_default().name,
             lock_count: self.count_below(bound(session, Keyspace::Locks))?,
             instance_count: self.count_below(bound(session, Keyspace::Instances))?,
@@ -458,7 +495,7 @@ impl View {
 }
 
 /// The rows of one part of the keyspace that are bound to a session.
-fn bound(session: SessionId, keyspace: Keyspace) -> Key {
+pub(super) fn bound(session: SessionId, keyspace: Keyspace) -> Key {
     Key::of(Table::Bound).u64(session.value()).u8(keyspace.byte())
 }
 

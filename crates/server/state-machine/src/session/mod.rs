@@ -1,7 +1,9 @@
 //! Sessions: their start, and their end with everything that is bound to them.
 
 pub(crate) mod ending;
+pub(crate) mod lease;
 mod lifecycle;
+mod read;
 
 pub(crate) use lifecycle::{
     Kind, SessionRow, WAITING_TTL, exists, is_hidden, key, load, load_own, remove, restart,

@@ -300,3 +300,42 @@ fn a_transaction_that_only_reads_is_answered_by_a_view_as_by_the_log() {
     let failure = vec![op(put("a", ""))];
     assert!(!only_reads(&TxnRequest { failure, ..request }));
 }
+
+fn nested(compare: Vec<Compare>, success: Vec<RequestOp>, failure: Vec<RequestOp>) -> RequestOp {
+    let txn = TxnRequest { compare, success, failure, ..TxnRequest::default() };
+    RequestOp { request: Some(Request::Txn(txn)) }
+}
+
+#[test]
+fn a_nested_transaction_compares_before_any_write_and_shares_the_revision() {
+    let mut harness = Harness::new();
+    let is_missing = vec![compare("a", "", Operator::Equal, Target::Version(0))];
+    let inner = nested(is_missing, vec![op(put("b", "missing"))], vec![op(put("b", "found"))]);
+    let request = TxnRequest { success: vec![op(put("a", "1")), inner], ..TxnRequest::default() };
+    assert!(!only_reads(&TxnRequest { success: request.success[1..].to_vec(), ..request.clone() }));
+    assert_eq!(run(&mut harness, request).revision, 1);
+    let b = harness.view().range(&range("b", "", 0)).unwrap().unwrap().kvs.remove(0);
+    assert_eq!((&*b.value, b.mod_revision), (&b"missing"[..], 1));
+}
+
+#[test]
+fn nested_transactions_are_bounded_and_write_no_key_twice_on_any_path() {
+    let rule = |success| {
+        let refusal = validate(&Op::Txn(TxnRequest { success, ..TxnRequest::default() })).err();
+        refusal.map_or_else(String::new, |it| it.metadata["rule"].clone())
+    };
+    let either = |one, other| nested(Vec::new(), vec![op(one)], vec![op(other)]);
+    let only = |ops| nested(Vec::new(), ops, Vec::new());
+    assert_eq!(rule(vec![either(put("a", ""), delete("a", "\0"))]), "");
+    assert_eq!(rule(vec![op(put("a", "")), either(put("b", ""), put("a", ""))]), "duplicate_key");
+    let (puts, deletes) = (only(vec![op(put("b", ""))]), only(vec![op(delete("a", "c"))]));
+    assert_eq!(rule(vec![puts.clone(), deletes.clone()]), "duplicate_key");
+    assert_eq!(rule(vec![deletes, puts]), "duplicate_key");
+
+    let deep = |levels| (1..levels).fold(Vec::new(), |ops, _| vec![only(ops)]);
+    let wide = |count| only(vec![reads(range("a", "", 0)); count]);
+    assert_eq!(rule(deep(16)) + &rule(vec![wide(127)]), "");
+    for too_many in [deep(17), vec![wide(128)], vec![wide(110); 10]] {
+        assert_eq!(rule(too_many), "too_many_operations");
+    }
+}

@@ -180,7 +180,9 @@ impl Model {
         let view = self.h.view();
         let filter =
             ChangeFilter { keyspace: PARTS[at], range: KeyRange::prefix(b""), with_prev: true };
-        let mut place = ChangePlace::after(Revision::new(self.compacted[at]));
+        // A watch of keys may start at the compact revision.
+        let start = self.compacted[at].saturating_sub(u64::from(at == 0));
+        let mut place = ChangePlace::after(Revision::new(start));
         let mut found = Vec::new();
         while place.revision.value() < self.newest[at] {
             let list = view.changes(&filter, place, piece_bytes).unwrap().unwrap();
@@ -193,7 +195,8 @@ impl Model {
             let is_kept = change.kv.mod_revision > self.compacted[at];
             let replaced = view.replaced(change).unwrap();
             assert!(replaced == change.prev || replaced.is_none() && !is_kept);
-            kept.extend(is_kept.then(|| change.clone()));
+            let change = Change { prev: change.prev.clone().filter(|_| is_kept), ..change.clone() };
+            kept.extend((change.kv.mod_revision > start).then_some(change));
         }
         assert_eq!(found, kept);
     }
@@ -261,6 +264,11 @@ fn run(rng: &mut Rng) {
     for at in 0..2 {
         model.apply(compact(model.newest[at], at == 1));
     }
+    let is_left = |it: &&Change| {
+        (it.keyspace, it.kind, it.kv.mod_revision)
+            == (PARTS[0], ChangeKind::Delete, model.newest[0])
+    };
+    let left = model.changes.iter().filter(is_left).count();
     let h = &mut model.h;
     let hash = |h: &Harness| h.view().state_hash(Revision::ZERO).unwrap().unwrap().hash;
     let unswept = hash(h);
@@ -269,7 +277,10 @@ fn run(rng: &mut Rng) {
         h.apply_payload(Payload::Noop);
     }
     assert_eq!(hash(h), unswept);
-    assert_eq!(count(h, Table::Change) + count(h, Table::KvChange), count(h, Table::Current));
+    assert_eq!(
+        count(h, Table::Change) + count(h, Table::KvChange),
+        count(h, Table::Current) + left
+    );
     assert_eq!(count(h, Table::Waypoint), 0);
     assert_eq!(crate::rows::head::load(&*h.store).unwrap().1.deletion_bytes, 0);
 }

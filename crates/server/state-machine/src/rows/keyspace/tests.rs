@@ -308,7 +308,10 @@ fn a_row_that_is_newer_than_the_state_is_damage() {
     let key = current_key(Keyspace::User, b"a");
     let mut row = Current::decode(&harness.state()[&key]).unwrap();
     row.id.revision = Revision::new(9);
-    harness.store.commit(Batch { rows: vec![(key, Some(row.encode().to_vec().into()))] }).unwrap();
+    harness
+        .store
+        .commit(Batch { rows: vec![(key, Some(row.encode().0.to_vec().into()))] })
+        .unwrap();
 
     let (version, origin) = (COMMAND_VERSION, Some(harness.next_origin()));
     let command = Command { version, actor: None, origin, op: Some(delete("a", "")) };

@@ -1,0 +1,164 @@
+//! How much history of keys is kept, and the command that skips revisions.
+//!
+//! `rows/compaction.rs` applies a limit by count. A limit by age uses two kinds of timers: a tenth of
+//! the age after a write, one notes the newest revision, and the whole age later, another compacts
+//! it. So about ten are set at a time, and none in an idle cluster.
+
+use core::ops::RangeInclusive;
+
+use crate::{
+    apply::{
+        command::{CHECKED, Command, client_request, done},
+        outcome::{Decision, invalid},
+        settings::MachineConfig,
+        timers::RETENTION,
+    },
+    duration,
+    rows::{
+        head::{self, Retained},
+        tables::Fields,
+        view::View,
+        write_buffer::WriteBuffer,
+    },
+};
+use quorate_proto::{
+    command::v1::{Origin, Outcome, Refusal},
+    kv::v1::{
+        GetRetentionResponse, Retention, SetRetentionRequest, SetRetentionResponse,
+        SkipRevisionsRequest, SkipRevisionsResponse, retention::Limit,
+    },
+};
+use quorate_store::StoreError;
+use quorate_types::{Duration, LogTime, Planted, Revision, planted};
+
+/// The ages that can be set, in milliseconds: 1 s to 10 years.
+const AGES_MS: RangeInclusive<u64> = 1_000..=3_653 * 86_400_000;
+
+/// The highest revision to skip to. Clients of etcd have signed revisions.
+const SKIPPED_MAX: u64 = 1 << 62;
+
+/// The limits by count and by age in milliseconds.
+fn limits(request: &SetRetentionRequest) -> Result<(u64, u64), Refusal> {
+    match request.retention.ok_or_else(|| invalid("`retention` is missing"))?.limit {
+        None => Ok((0, 0)),
+        Some(Limit::Revisions(0)) => Err(invalid("`revisions` is 0; it must be at least 1")),
+        Some(Limit::Revisions(revisions)) => Ok((revisions, 0)),
+        Some(Limit::Age(age)) => match duration::millis(duration::read(&age, "age")?) {
+            age_ms if AGES_MS.contains(&age_ms) => Ok((0, age_ms)),
+            _ => Err(invalid(format!("`age` is {age}; it must be from 1 s to 10 years"))),
+        },
+    }
+}
+
+impl Command for SetRetentionRequest {
+    client_request!(SetRetention, needs_space: false);
+
+    fn check(&self) -> Result<(), Refusal> {
+        limits(self).map(drop)
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        let (revisions, age_ms) = limits(self).expect(CHECKED);
+        let before = buffer.counters.retained;
+        // A tool that sets the same age again and again must not delay the compactions.
+        if before.is_none_or(|it| (it.revisions, it.age_ms) != (revisions, age_ms)) {
+            if let Some(it) = before.filter(|it| it.due_ms != 0) {
+                buffer.clear_timer(LogTime::from_millis(it.due_ms), RETENTION, &[]);
+            }
+            let (set_by, scheduled) =
+                (buffer.entry_number(), buffer.head.kv.compact_revision.value());
+            buffer.counters.retained =
+                Some(Retained { set_by, revisions, age_ms, scheduled, due_ms: 0 });
+        }
+        done(SetRetentionResponse { revision: buffer.head.kv_revision().value() })
+    }
+}
+
+impl Command for SkipRevisionsRequest {
+    client_request!(SkipRevisions, needs_space: false);
+
+    fn check(&self) -> Result<(), Refusal> {
+        match self.revision {
+            1..=SKIPPED_MAX => Ok(()),
+            revision => {
+                Err(invalid(format!("`revision` is {revision}; it must be from 1 to 2^62")))
+            }
+        }
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        let (kv, revision) = (&mut buffer.head.kv, Revision::new(self.revision));
+        if revision > kv.revision {
+            kv.revision = revision;
+            if !planted(Planted::SkipKeepsHistory) {
+                kv.compact_revision = revision;
+            }
+            buffer.applied.leapt = true;
+        }
+        done(SkipRevisionsResponse { revision: buffer.head.kv_revision().value() })
+    }
+}
+
+/// Runs after each entry: a timer makes sure that new revisions are scheduled for compaction.
+pub(crate) fn keep_scheduling(buffer: &mut WriteBuffer<'_>) {
+    if let Some(retained) = &mut buffer.counters.retained
+        && retained.age_ms > 0
+        && retained.due_ms == 0
+        && retained.scheduled < buffer.head.kv.revision.value()
+    {
+        let due = buffer.now.after(Duration::from_millis(retained.age_ms / 10));
+        retained.due_ms = due.as_millis();
+        buffer.set_timer(due, RETENTION, &[]);
+    }
+}
+
+/// Handles a timer. That of a compaction has the setting's entry and the revision in its key.
+pub(crate) fn fall_due(
+    buffer: &mut WriteBuffer<'_>,
+    key: &[u8],
+    deadline: LogTime,
+) -> Result<(), StoreError> {
+    buffer.clear_timer(deadline, RETENTION, key);
+    let (Some(retained), kv) = (&mut buffer.counters.retained, &mut buffer.head.kv) else {
+        return Ok(());
+    };
+    if key.is_empty() {
+        (retained.scheduled, retained.due_ms) = (kv.revision.value(), 0);
+        let key = [retained.set_by, retained.scheduled].map(u64::to_be_bytes).concat();
+        let due = buffer.now.after(Duration::from_millis(retained.age_ms));
+        buffer.set_timer(due, RETENTION, &key);
+        return Ok(());
+    }
+    let mut fields = Fields::of_value(key);
+    if fields.u64()? == retained.set_by {
+        kv.compact_revision = kv.compact_revision.max(Revision::new(fields.u64()?));
+        if planted(Planted::RetentionTooShort) {
+            kv.compact_revision = kv.revision;
+        }
+    }
+    Ok(())
+}
+
+impl View {
+    /// `kv.v1.KvService/GetRetention`.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn retention(&self) -> Result<GetRetentionResponse, StoreError> {
+        let (head, counters) = head::load(self.reader().as_ref())?;
+        let limit = match counters.retained {
+            None => Some(Limit::Revisions(MachineConfig::default().retained_revisions)),
+            Some(Retained { revisions: 0, age_ms: 0, .. }) => None,
+            Some(Retained { revisions, age_ms: 0, .. }) => Some(Limit::Revisions(revisions)),
+            Some(it) => Some(Limit::Age(duration::to_wire(Duration::from_millis(it.age_ms)))),
+        };
+        Ok(GetRetentionResponse {
+            retention: Some(Retention { limit }),
+            revision: head.kv.revision.value(),
+            compact_revision: head.kv.compact_revision.value(),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests;

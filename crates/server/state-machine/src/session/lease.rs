@@ -1,0 +1,89 @@
+//! Leases: sessions as etcd has them, with an id that the client chooses (decision 38).
+//!
+//! Only keys are bound to a lease, and so few that one entry deletes all of them (`ending.rs`). Each
+//! user has ids of its own, so that a tenant can neither detect nor occupy those of another.
+
+use bytes::Bytes;
+
+use crate::{
+    apply::outcome::Decision,
+    auth::rights::Rights,
+    rows::{
+        keyspace::{Binding, LeaseSize},
+        tables::{Fields, Key, Table},
+        write_buffer::WriteBuffer,
+    },
+};
+use quorate_proto::{
+    command::v1::{Reason, Refusal},
+    refusal,
+};
+use quorate_store::{Reader, StoreError};
+use quorate_types::SessionId;
+
+/// The most keys of a lease.
+pub const KEYS_MAX: u64 = 10_000;
+
+/// Their largest length in all, in bytes: what one deletion may read.
+pub const KEY_BYTES_MAX: u64 = 4 << 20;
+
+/// The prefix of the rows of all users for an id.
+fn rows(lease_id: i64) -> Key {
+    Key::of(Table::Lease).u64(lease_id.cast_unsigned())
+}
+
+/// The row of a user's lease.
+pub(crate) fn key(lease_id: i64, user: u64) -> Key {
+    rows(lease_id).u64(user)
+}
+
+/// Its value.
+pub(crate) fn value(session: SessionId) -> Bytes {
+    Bytes::copy_from_slice(&session.value().to_be_bytes())
+}
+
+/// The session of a caller's lease. A caller that is not restricted also finds those of others.
+pub(crate) fn find(
+    reader: &dyn Reader,
+    caller: Option<&Rights>,
+    lease_id: i64,
+) -> Result<Option<SessionId>, StoreError> {
+    let mut row = reader.get(&key(lease_id, caller.map_or(0, |it| it.actor().user_id)))?;
+    if row.is_none() && !caller.is_some_and(Rights::is_restricted) {
+        let range = rows(lease_id).prefix();
+        let first = reader.scan(&range.start, range.end.as_deref()).next();
+        row = first.transpose()?.map(|(_, value)| value);
+    }
+    row.map(|row| Fields::of_value(&row).u64().map(SessionId::new)).transpose()
+}
+
+/// Refuses a put after which a lease has too many keys.
+pub(crate) fn check_size(buffer: &WriteBuffer<'_>, binding: Binding) -> Decision<()> {
+    let Binding { session, lease_id } = binding;
+    if lease_id == 0 {
+        return Ok(Ok(()));
+    }
+    let (what, limit) = match LeaseSize::of(buffer, session)? {
+        size if size.keys > KEYS_MAX => ("keys", KEYS_MAX),
+        size if size.bytes > KEY_BYTES_MAX => ("bytes of keys", KEY_BYTES_MAX),
+        _ => return Ok(Ok(())),
+    };
+    let message =
+        format!("lease {lease_id:x} would have more than {limit} {what}: use another one");
+    Ok(Err(refusal(Reason::TooLarge, message).with("lease_id", lease_id).with("limit", limit)))
+}
+
+/// The refusal for a lease that does not exist. Like etcd's tools, it shows the id in hexadecimal.
+pub(crate) fn not_found(lease_id: i64) -> Refusal {
+    let message = format!("lease {lease_id:x} has ended or never existed: open a new one");
+    refusal(Reason::SessionNotFound, message).with("lease_id", lease_id)
+}
+
+/// The refusal for an id that is in use.
+pub(crate) fn exists(lease_id: i64) -> Refusal {
+    let message = format!("lease {lease_id:x} exists: choose another id");
+    refusal(Reason::LeaseExists, message).with("lease_id", lease_id)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,64 @@
+//! Reads of leases.
+
+use bytes::Bytes;
+
+use crate::{
+    apply::{effect::Keyspace, outcome::Decision},
+    limits::too_many,
+    rows::{
+        tables::{Fields, Key, Table},
+        view::{SessionInfo, View},
+    },
+    session::{lease, lifecycle::bound},
+};
+use quorate_proto::auth::v1::Kind;
+use quorate_store::StoreError;
+use quorate_types::SessionId;
+
+/// The most ids in a list, which then takes less than 6 MiB in a response.
+const LISTED_MAX: usize = 400_000;
+
+impl View {
+    /// The session of the viewer's lease; `None` if it has no such lease.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn lease(&self, lease_id: i64) -> Result<Option<SessionInfo>, StoreError> {
+        let session = lease::find(self.reader().as_ref(), self.viewer(), lease_id)?;
+        session.map_or(Ok(None), |session| self.session(session))
+    }
+
+    /// The ids of the viewer's leases, oldest first.
+    ///
+    /// # Errors
+    /// If the store cannot be read. The inner error is the refusal for more than 400,000.
+    pub fn lease_ids(&self) -> Decision<Vec<i64>> {
+        let user = self.viewer().filter(|it| it.is_restricted()).map(|it| it.actor().user_id);
+        let (range, mut ids) = (Key::of(Table::Lease).prefix(), Vec::new());
+        for row in self.reader().scan(&range.start, range.end.as_deref()) {
+            let (key, session) = row?;
+            let mut fields = Fields::of_key(&key);
+            let (id, owner) = (fields.u64()?.cast_signed(), fields.u64()?);
+            if user.is_none_or(|user| user == owner)
+                && ids.last().is_none_or(|(_, last)| *last != id)
+            {
+                ids.push((Fields::of_value(&session).u64()?, id));
+            }
+            if ids.len() > LISTED_MAX {
+                return Ok(Err(too_many("the list of leases", ids.len(), LISTED_MAX)));
+            }
+        }
+        ids.sort_unstable();
+        Ok(Ok(ids.into_iter().map(|(_, id)| id).collect()))
+    }
+
+    /// The keys of a lease that the viewer may read, ascending: at most 10,000 and 4 MiB.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn lease_keys(&self, session: SessionId) -> Result<Vec<Bytes>, StoreError> {
+        let table = bound(session, Keyspace::User);
+        let rows = self.scan_visible(Kind::Key, table.clone(), table.clone().prefix());
+        rows.map(|row| Ok(row?.0.slice(table.len()..))).collect()
+    }
+}
