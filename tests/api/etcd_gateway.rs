@@ -21,11 +21,11 @@ struct Http(TlsStream<TcpStream>);
 impl Http {
     /// `None` if the node closes the connection.
     async fn connect(cluster: &Cluster) -> Option<Self> {
-        let ca = fs::read(cluster.ca_file()).unwrap();
-        let mut config = quorate_net::client_config(&ca, None).unwrap();
+        let ca = fs::read(cluster.ca_file()).expect("the node serves");
+        let mut config = quorate_net::client_config(&ca, None).expect("the node serves");
         Arc::make_mut(&mut config).alpn_protocols = vec![b"http/1.1".to_vec()];
         let address = cluster.etcd_address(1);
-        let tcp = TcpStream::connect(address).await.unwrap();
+        let tcp = TcpStream::connect(address).await.expect("the node serves");
         TlsConnector::from(config).connect(address.ip().into(), tcp).await.ok().map(Self)
     }
 
@@ -33,8 +33,8 @@ impl Http {
     async fn ask(&mut self, line: &str, headers: &str, json: &str, end: &str) -> String {
         let length = json.len();
         let head = format!("{line} HTTP/1.1\r\nHost: db\r\nContent-Length: {length}\r\n{headers}");
-        self.0.write_all(format!("{head}\r\n{json}").as_bytes()).await.unwrap();
-        self.0.flush().await.unwrap();
+        self.0.write_all(format!("{head}\r\n{json}").as_bytes()).await.expect("the node serves");
+        self.0.flush().await.expect("the node serves");
         self.until(end).await
     }
 

@@ -216,6 +216,27 @@ impl KvService for Node {
     ) -> Result<Response<CompactResponse>, Status> {
         Err(Status::unimplemented("not in these tests"))
     }
+
+    async fn set_retention(
+        &self,
+        _: Request<quorate_proto::kv::v1::SetRetentionRequest>,
+    ) -> Result<Response<quorate_proto::kv::v1::SetRetentionResponse>, Status> {
+        Err(Status::unimplemented("not in these tests"))
+    }
+
+    async fn get_retention(
+        &self,
+        _: Request<quorate_proto::kv::v1::GetRetentionRequest>,
+    ) -> Result<Response<quorate_proto::kv::v1::GetRetentionResponse>, Status> {
+        Err(Status::unimplemented("not in these tests"))
+    }
+
+    async fn skip_revisions(
+        &self,
+        _: Request<quorate_proto::kv::v1::SkipRevisionsRequest>,
+    ) -> Result<Response<quorate_proto::kv::v1::SkipRevisionsResponse>, Status> {
+        Err(Status::unimplemented("not in these tests"))
+    }
 }
 
 async fn free_port() -> TcpListener {

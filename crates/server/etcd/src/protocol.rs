@@ -87,6 +87,7 @@ mod tests {
     use tonic::Code;
 
     use super::*;
+    use quorate_proto::{command::v1::Reason, refusal};
 
     #[tokio::test]
     async fn a_stream_that_ends_without_a_leader_gets_a_text_at_which_clients_reconnect() {

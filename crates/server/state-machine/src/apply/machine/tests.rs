@@ -229,6 +229,7 @@ fn the_command_format_is_the_golden_one() {
                 fencing_token: 5,
             }),
             request_id: "6:7:6".into(),
+            ..PutRequest::default()
         })),
     };
     let text = hex_lines(&command.encode_to_vec());

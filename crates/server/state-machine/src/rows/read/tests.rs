@@ -55,7 +55,7 @@ impl Model {
                         create_revision: prev.map_or(revision, |prev| prev.create_revision),
                         mod_revision: revision,
                         version: prev.map_or(1, |prev| prev.version + 1),
-                        session_id: 0,
+                        ..KeyValue::default()
                     };
                     self.now.insert(key.clone(), kv);
                     self.changes.push((ChangeKind::Put, key.clone(), revision));
