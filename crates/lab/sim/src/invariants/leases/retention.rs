@@ -20,6 +20,10 @@ impl Retained {
         Self { retention, since: LogTime::ZERO, entries: Vec::new() }
     }
 
+    pub(super) fn has_changed(&self) -> bool {
+        self.since != LogTime::ZERO
+    }
+
     /// The last entry since the setting that is at least so old.
     fn older_than(&self, age: Duration, now: LogTime) -> Option<(LogTime, u64)> {
         let entry = self.entries.iter().rfind(|(at, _)| now.since(*at) >= age);

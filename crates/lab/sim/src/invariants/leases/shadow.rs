@@ -320,7 +320,9 @@ impl Leases {
             })?;
         }
         let read = view.retention().expect(READABLE).retention;
-        require(read == Some(self.retained.retention), "retention-holds", || {
+        // A view reports the default of real nodes, which a simulation lowers.
+        let is_default = !self.retained.has_changed();
+        require(is_default || read == Some(self.retained.retention), "retention-holds", || {
             format!("{:?} is read as {read:?}", self.retained.retention)
         })
     }

@@ -278,7 +278,7 @@ async fn only_a_merged_cursor_continues_a_split_step_without_waiting_for_memory(
 
         fn history(&self, after: u64) -> Decision<Piece<Self>> {
             let piece = self.0.history(after)?;
-            Ok(piece.map(|Piece { items, place, more }| Piece { items, place, more }))
+            Ok(piece.map(|it| Piece { items: it.items, place: it.place, more: it.more }))
         }
 
         fn live(&self, _: u64) -> Option<Piece<Self>> {

@@ -159,7 +159,7 @@ fn history_that_was_compacted_is_refused_and_never_a_gap() {
         world.put(key);
     }
     world.apply(Op::Compact(CompactRequest { revision: 2, ..Default::default() }));
-    let mut core = world.changes().core_catching_up(Revision::new(1));
+    let mut core = world.changes().core_catching_up(Revision::ZERO);
     let refused = core.poll(&world.head()).expect("the state is read").unwrap_err();
     assert_eq!(refused.reason(), Reason::Compacted);
     let mut core = world.changes().core_catching_up(Revision::new(2));

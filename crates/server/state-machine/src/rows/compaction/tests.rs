@@ -43,7 +43,8 @@ fn reads_below_are_refused_at_once_and_those_above_stay_true() {
         assert_eq!(at(revision).unwrap().kvs[0].value, value);
     }
     let from = |revision| changes(&view, revision, 1_000);
-    assert_eq!(from(3).unwrap_err().reason(), Reason::Compacted);
+    assert_eq!(from(2).unwrap_err().reason(), Reason::Compacted);
+    assert_eq!(from(3).unwrap().changes[0].prev, None);
     assert_eq!(from(4).unwrap().changes[0].prev.as_ref().unwrap().value, "3");
 }
 
@@ -75,7 +76,7 @@ fn the_sweep_leaves_one_version_of_each_live_key_and_nothing_of_the_dead() {
     idle(&mut harness, 1);
     assert!(rows(&harness, Table::KvChange) < first, "each entry sweeps");
     idle(&mut harness, 10);
-    assert_eq!(rows(&harness, Table::KvChange), 3, "the three versions themselves");
+    assert_eq!(rows(&harness, Table::KvChange), 4, "three versions, and the last deletion");
     let found = harness.view().range(&range("a", "\0", newest.value())).unwrap().unwrap();
     assert_eq!(found.count, 3);
     assert_eq!(harness.put("d", "again"), newest.value() + 1);
@@ -90,7 +91,12 @@ fn a_revision_of_many_changes_is_swept_in_parts() {
     harness.outcome(delete("0", "\0"));
     harness.outcome(compact(301));
     idle(&mut harness, 40);
-    assert_eq!((rows(&harness, Table::KvChange), rows(&harness, Table::Waypoint)), (0, 0));
+    assert_eq!((rows(&harness, Table::KvChange), rows(&harness, Table::Waypoint)), (300, 0));
+    harness.put("a", "");
+    harness.outcome(compact(302));
+    assert!(rows(&harness, Table::KvChange) > 200, "the deletions are left to later entries");
+    idle(&mut harness, 40);
+    assert_eq!(rows(&harness, Table::KvChange), 1);
 }
 
 #[test]
@@ -157,7 +163,8 @@ fn a_compaction_is_swept_without_further_writes() {
         harness.put(&format!("{key:04}"), "");
     }
     harness.outcome(delete("0", "\0"));
-    harness.outcome(compact(3_001));
+    harness.put("a", "");
+    harness.outcome(compact(3_002));
     assert!(rows(&harness, Table::KvChange) > 5_000);
     let mut entries = 0;
     while let Some(due) = harness.machine.next_timer() {
@@ -166,5 +173,5 @@ fn a_compaction_is_swept_without_further_writes() {
         entries += 1;
         assert!(entries < 100, "it comes to an end");
     }
-    assert_eq!((rows(&harness, Table::KvChange), rows(&harness, Table::Waypoint)), (0, 0));
+    assert_eq!((rows(&harness, Table::KvChange), rows(&harness, Table::Waypoint)), (1, 0));
 }
