@@ -71,7 +71,7 @@ async fn a_wrong_password_changes_nothing(source: &Cluster, target: &Cluster) {
     let before = revision(target).await;
     let mut command = import(source, &target.endpoint(1), &[]);
     let output = run(command.env("ETCDCTL_PASSWORD", "guessed")).await;
-    let error = expect_exit(&output, 67);
+    let error = expect_exit(&output, 80);
     assert!(error.contains("authentication failed") && !error.contains("guessed"), "{error}");
     assert_eq!(revision(target).await, before);
 }
@@ -159,11 +159,11 @@ async fn a_compacted_revision_is_reported(source: &Cluster, target: &Cluster) {
 }
 
 async fn a_cluster_does_not_replace_its_keys_by_its_own(source: &Cluster) {
-    let before = contents(source, "lock/").await;
+    let before = (contents(source, "lock/").await, revision(source).await);
     let mut command = import(source, &source.endpoint(1), &["--prefix", "lock/", "--replace"]);
     command.arg("--tls-ca").arg(source.ca_file()).arg("--token-file").arg(source.token_file());
     assert!(expect_exit(&run(&mut command).await, 2).contains("names this cluster"));
-    assert_eq!(contents(source, "lock/").await, before);
+    assert_eq!((contents(source, "lock/").await, revision(source).await), before);
 }
 
 /// Imports `lock/` again, and runs `change` after the revision was chosen: the command first

@@ -18,9 +18,13 @@ use crate::{
     },
     local::{certificates::NodeFiles, process::shell_word},
 };
-use quorate_proto::cluster::v1::{
-    AddMemberRequest, ListMembersRequest, ListMembersResponse, Member, MemberState,
-    PromoteMemberRequest, RemoveMemberRequest, ReplaceMemberRequest, SetPriorityRequest,
+use quorate_proto::{
+    NODE_SERVICE,
+    cluster::v1::{
+        AddMemberRequest, ListMembersRequest, ListMembersResponse, Member, MemberState,
+        PromoteMemberRequest, RemoveMemberRequest, ReplaceMemberRequest, SetPriorityRequest,
+    },
+    discovery::v1::ResolveRequest,
 };
 use quorate_types::Duration;
 
@@ -113,6 +117,8 @@ impl MembersCommand {
         let (cluster, show, request_id) = (context.client.cluster(), context.show, String::new());
         let stale = matches!(self, Self::Members { stale: true, .. });
         let mut list = cluster.members(ListMembersRequest { stale }).await?;
+        let joins = matches!(self, Self::Add { .. } | Self::Replace { .. });
+        let etcd_port = if joins { etcd_port(context).await? } else { None };
         match self {
             Self::Members { wait, .. } => {
                 if wait {
@@ -127,7 +133,9 @@ impl MembersCommand {
                 let request =
                     AddMemberRequest { node_id: id, peer_address, learner, priority, request_id };
                 let answer = cluster.add_member(request).await?;
-                show.answer(&answer, |it| how_to_start(context, it.member.as_ref(), &list))
+                show.answer(&answer, |it| {
+                    how_to_start(context, it.member.as_ref(), &list, etcd_port)
+                })
             }
             Self::Replace { id, peer_address, new_id } => {
                 let peer_address = peer_address.unwrap_or_default();
@@ -138,7 +146,9 @@ impl MembersCommand {
                     request_id,
                 };
                 let answer = cluster.replace_member(request).await?;
-                show.answer(&answer, |it| how_to_start(context, it.member.as_ref(), &list))
+                show.answer(&answer, |it| {
+                    how_to_start(context, it.member.as_ref(), &list, etcd_port)
+                })
             }
             Self::Remove { id, no_wait } => {
                 let mut answer =
@@ -235,8 +245,22 @@ fn table(list: &ListMembersResponse) -> Table {
     table
 }
 
+/// The port at which a running node serves etcd's API, if one does.
+async fn etcd_port(context: &Context) -> Result<Option<u16>, Error> {
+    let request = ResolveRequest { service: NODE_SERVICE.into(), ..Default::default() };
+    let nodes = context.client.discovery().resolve(request).await?.instances;
+    Ok(nodes
+        .iter()
+        .find_map(|node| node.metadata.get("etcd_url")?.rsplit(':').next()?.parse().ok()))
+}
+
 /// The command that starts a new member. The explanation goes to standard error.
-fn how_to_start(context: &Context, new: Option<&Member>, list: &ListMembersResponse) -> Shown {
+fn how_to_start(
+    context: &Context,
+    new: Option<&Member>,
+    list: &ListMembersResponse,
+    etcd_port: Option<u16>,
+) -> Shown {
     let new = new.cloned().unwrap_or_default();
     let (same, others): (Vec<_>, Vec<_>) =
         list.members.iter().partition(|it| it.peer_address == new.peer_address);
@@ -246,7 +270,7 @@ fn how_to_start(context: &Context, new: Option<&Member>, list: &ListMembersRespo
     let mut flags =
         vec![("--id", new.node_id.to_string()), ("--data-dir", dir.display().to_string())];
     let client = same.iter().map(|it| &*it.client_address).find(|it| !it.is_empty());
-    flags.extend(listeners(&new.peer_address, client));
+    flags.extend(listeners(&new.peer_address, client, etcd_port));
     flags.push(("--join", peers.join(",")));
     if let (Some(dir), Some(_)) = (&context.up_dir, &context.found_ca) {
         let files = NodeFiles::for_joining(dir);
@@ -262,18 +286,29 @@ fn how_to_start(context: &Context, new: Option<&Member>, list: &ListMembersRespo
 }
 
 /// The flags for the addresses of a node, with the usual ports for those that are not known.
-fn listeners(peer: &str, client: Option<&str>) -> Vec<(&'static str, String)> {
+fn listeners(
+    peer: &str,
+    client: Option<&str>,
+    etcd_port: Option<u16>,
+) -> Vec<(&'static str, String)> {
     let split = |address: &str| {
         let (host, port) = address.rsplit_once(':').unwrap_or_default();
         (host.to_owned(), port.parse::<u16>().unwrap_or_default())
     };
     let (host, port) = split(peer);
     let usual = format!("{host}:{}", port.saturating_sub(PORT_DISTANCE));
+    let is_loopback = peer.parse::<SocketAddr>().is_ok_and(|peer| peer.ip().is_loopback());
+    // Nodes on one machine cannot share a port.
+    let own =
+        if is_loopback || host == "localhost" { port.checked_add(2 * PORT_DISTANCE) } else { None };
+    let etcd = etcd_port.map(|port| format!("{host}:{}", own.unwrap_or(port)));
     let mut flags = Vec::new();
     for (listen, advertise, address) in [
-        ("--listen", "--advertise", client.unwrap_or(&usual)),
-        ("--peer-listen", "--peer-advertise", peer),
+        ("--listen", "--advertise", Some(client.unwrap_or(&usual))),
+        ("--peer-listen", "--peer-advertise", Some(peer)),
+        ("--etcd-listen", "--etcd-advertise", etcd.as_deref()),
     ] {
+        let Some(address) = address else { continue };
         if address.parse::<SocketAddr>().is_ok() {
             flags.push((listen, address.to_owned()));
         } else {
@@ -282,7 +317,6 @@ fn listeners(peer: &str, client: Option<&str>) -> Vec<(&'static str, String)> {
             flags.extend([(listen, format!("{ip}:{port}")), (advertise, address.to_owned())]);
         }
     }
-    let is_loopback = peer.parse::<SocketAddr>().is_ok_and(|peer| peer.ip().is_loopback());
     let admin = if is_loopback { &host } else { "127.0.0.1" };
     flags.push(("--admin-listen", format!("{admin}:{}", port.saturating_add(PORT_DISTANCE))));
     flags
@@ -294,12 +328,14 @@ mod tests {
 
     #[test]
     fn a_host_name_is_advertised_and_a_successor_keeps_the_client_address() {
-        let flags = listeners("db4:7411", Some("10.0.0.4:80"));
+        let flags = listeners("db4:7411", Some("10.0.0.4:80"), Some(2379));
         let flags: Vec<_> = flags.iter().flat_map(|(flag, value)| [*flag, value]).collect();
         assert_eq!(
             flags.join(" "),
             "--listen 10.0.0.4:80 --peer-listen 0.0.0.0:7411 --peer-advertise db4:7411 \
-             --admin-listen 127.0.0.1:7421"
+             --etcd-listen 0.0.0.0:2379 --etcd-advertise db4:2379 --admin-listen 127.0.0.1:7421"
         );
+        let local = listeners("127.0.0.1:7414", None, Some(7431));
+        assert!(local.contains(&("--etcd-listen", "127.0.0.1:7434".to_owned())), "{local:?}");
     }
 }

@@ -40,7 +40,7 @@ func (c *Cluster) secure(options Options, host net.IP) ([]string, error) {
 		return nil, err
 	}
 	cert, key, err := issue(certFile, &x509.Certificate{
-		Subject: pkix.Name{CommonName: "node"}, IPAddresses: []net.IP{host},
+		Subject: pkix.Name{CommonName: "node"}, IPAddresses: []net.IP{host}, DNSNames: []string{"peer"},
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
 	}, ca, caKey)
 	if err != nil {
@@ -64,7 +64,7 @@ func (c *Cluster) secure(options Options, host net.IP) ([]string, error) {
 		}
 	}
 	if options.PeerTLS {
-		flags = append(flags, "--peer-tls-cert", certFile, "--peer-tls-key", keyFile, "--peer-tls-ca", c.CAFile())
+		flags = append(flags, "--peer-tls-cert", certFile, "--peer-tls-key", keyFile, "--peer-tls-ca", c.CAFile(), "--peer-tls-name", "peer")
 	}
 	return flags, nil
 }

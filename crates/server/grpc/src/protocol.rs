@@ -37,7 +37,12 @@ pub(crate) static NATIVE: Protocol = Protocol {
     protos: &NATIVE_PROTOS,
     credential: authorization,
     status: from_refusal,
-    unknown: |_| Status::unimplemented(""),
+    unknown: |path| match path.starts_with("/etcdserverpb.") {
+        true => Status::unimplemented(
+            "this is Quorate's own API; etcd's is at the node's --etcd-listen",
+        ),
+        false => Status::unimplemented(""),
+    },
 };
 
 fn authorization(headers: &HeaderMap) -> Option<&HeaderValue> {

@@ -3,6 +3,7 @@
 use clap::Args;
 use serde_json::json;
 use tonic::Code;
+use uuid::Uuid;
 
 use crate::cli::{
     Error, OutputFormat,
@@ -19,6 +20,7 @@ use crate::cli::{
     program::{context::Context, error::refused},
 };
 use quorate_client::{Delete, KeyRange, Kv, Range, Revision};
+use quorate_proto::{auth::v1 as auth, cluster::v1 as cluster};
 
 /// How far the revision is raised above etcd's. An etcd that is still in use must not catch up,
 /// or a client that moves later would miss changes without an error.
@@ -52,6 +54,17 @@ pub(crate) async fn import(context: &Context, args: ImportArgs) -> Result<(), Er
     let range = KeyRange::prefix(args.prefix.unwrap_or_default().as_bytes());
     let source = Source::new(&args.source, range.clone(), &context.client)?;
     let head = source.head().await?;
+    let own = context.client.cluster().status(cluster::StatusRequest { local: true }).await?;
+    if Uuid::try_parse(&own.cluster_id).is_ok_and(|id| id.as_u64_pair().1 == head.cluster_id) {
+        return Err(Error::Usage("--from-etcd names this cluster; nothing was changed".to_owned()));
+    }
+    if head.keys == 0 {
+        let error = Error::with_hint(
+            "etcd has no such keys",
+            "nothing was changed; check --from-etcd and --prefix",
+        );
+        return Err(error.exiting_with(Some(refused(Code::NotFound))));
+    }
     let existing = kv.range(Range::keys(range).limit(1).keys_only()).await?;
     if let Some(first) = existing.kvs.first().filter(|_| !args.replace) {
         let what = format!("this cluster already has {}", key_name(&first.key));
@@ -63,11 +76,13 @@ pub(crate) async fn import(context: &Context, args: ImportArgs) -> Result<(), Er
     let plan = Plan::read(&source, head).await?;
     let leases = Leases::find(context.client.sessions(), &plan).await?;
 
-    let raised = raise_revision(&kv, &source, plan.revision).await?;
-    if source.head().await?.revision >= raised.value() {
-        let what = "--from-etcd names this cluster; no key was changed";
-        return Err(Error::Usage(what.to_owned()));
+    let auth = context.client.auth().status(auth::StatusRequest::default()).await?;
+    if auth.initialized && !plan.leases.is_empty() {
+        say(
+            "warning: the leases will belong to you; with enforced permissions, only administrators can use them",
+        );
     }
+    raise_revision(&kv, &source, plan.revision).await?;
     let outcome = transfer(&kv, &source, &plan, leases, args.replace).await;
     let hint = "the import is incomplete: repeat it with --replace";
     report(context, &plan, &outcome.map_err(|error| error.hinting(hint))?)
@@ -81,7 +96,11 @@ async fn transfer(
     replace: bool,
 ) -> Result<Outcome, Error> {
     if replace {
-        delete_in_batches(kv, Delete::keys(source.range.clone()).into(), |_| Ok(())).await?;
+        let all = Delete::keys(source.range.clone()).into();
+        let deleted = delete_in_batches(kv, all, |_| Ok(())).await?.deleted;
+        if deleted > 0 {
+            say(&format!("deleted {} of this cluster", counted(deleted, "key")));
+        }
     }
     copy::create_in_order(kv, plan).await?;
     leases.grant(plan).await?;

@@ -126,6 +126,11 @@ impl SourceArgs {
                 let (name, password) = both.split_once(':').expect("it has a colon");
                 (name.to_owned(), password.to_owned())
             }
+            (Some(both), ..) if both.contains(':') => {
+                return Err(usage(
+                    "others can see --etcd-user: put NAME:PASSWORD into ETCDCTL_USER",
+                ));
+            }
             _ => return Err(usage("etcd's user needs --etcd-password-file or ETCDCTL_PASSWORD")),
         };
         Ok(Some(AuthenticateRequest { name, password }))
@@ -158,6 +163,8 @@ pub(super) struct Source {
 pub(super) struct Head {
     pub(super) revision: u64,
     pub(super) keys: u64,
+    /// The id of the cluster that has answered.
+    pub(super) cluster_id: u64,
 }
 
 impl Source {
@@ -184,8 +191,8 @@ impl Source {
     pub(super) async fn head(&self) -> Result<Head, Error> {
         let request = RangeRequest { count_only: true, ..self.request() };
         let answer = self.read(request).await.map_err(|error| self.failed(&error))?;
-        let revision = answer.header.map_or(0, |header| header.revision.unsigned_abs());
-        Ok(Head { revision, keys: answer.count.unsigned_abs() })
+        let (header, keys) = (answer.header.unwrap_or_default(), answer.count.unsigned_abs());
+        Ok(Head { revision: header.revision.unsigned_abs(), keys, cluster_id: header.cluster_id })
     }
 
     /// The keys at a revision. They always have their values: without them etcd 3.7 omits the
@@ -302,18 +309,28 @@ impl Source {
 
     fn failed(&self, error: &client::Error) -> Error {
         let message = error.message();
+        // etcd reports a wrong or missing login as an invalid argument.
+        let is_unknown = error.code() == Code::InvalidArgument && message.contains("user");
         let hint = if error.tls_fault().is_some() {
             "check the scheme of --from-etcd, --etcd-cacert and --etcd-cert"
         } else if message.ends_with("has been compacted") {
             "etcd discarded the revision that was being copied; stop what compacts it, such as \
              kube-apiserver or --auto-compaction-retention"
-        } else if error.is_denied() || message.contains("user") {
-            "pass a user that may read the keys, with --etcd-user and --etcd-password-file"
+        } else if is_unknown {
+            "pass a user of etcd with --etcd-user and --etcd-password-file"
+        } else if error.is_denied() {
+            "pass a user that may read all these keys, or select fewer with --prefix"
+        } else if !self.has_answered.get() {
+            "check --from-etcd and `etcdctl endpoint health`; TLS needs --etcd-cacert"
         } else {
             "check --from-etcd and `etcdctl endpoint health`, or increase --timeout"
         };
         Error::with_hint(format!("etcd at {}: {message}", self.addresses.join(", ")), hint)
-            .exiting_with(Some(refused(error.code())))
+            .exiting_with(Some(refused(if is_unknown {
+                Code::Unauthenticated
+            } else {
+                error.code()
+            })))
     }
 }
 

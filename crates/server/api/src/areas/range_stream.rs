@@ -3,7 +3,7 @@
 //! Each page is read from a new view when the reader has taken an earlier one. So a slow reader
 //! holds no old state, and a compaction of its revision ends its stream.
 
-use std::sync::Arc;
+use std::{mem, sync::Arc};
 
 use prost::Message as _;
 
@@ -15,13 +15,14 @@ use crate::{
 };
 use quorate_proto::{
     command::v1::Refusal,
-    kv::v1::{RangeRequest, RangeResponse},
+    kv::v1::{KeyValue, RangeRequest, RangeResponse},
 };
 use quorate_replica::streaming::{Queue, Updates, updates};
-use quorate_state_machine::{Keyspace, Require, Requires};
+use quorate_state_machine::{Keyspace, Require, Requires, View};
 
 /// Requests a range in parts; `limit` applies to all together, and `whole` is ignored. Only the last
-/// part has `revision`, `more` and `count`, which is that of the whole range.
+/// part has `revision`, `more` and `count`, which is that of the whole range. The key that
+/// reaches the limit is in that part, because Kubernetes reads no further.
 #[derive(Clone, Debug)]
 pub struct RangeStream(pub RangeRequest);
 
@@ -45,12 +46,16 @@ impl Watch for RangeStream {
 
 async fn send(api: Arc<Api>, mut pages: Pages, queue: Queue<RangeResponse>) -> Result<(), Refusal> {
     while let Ok(slot) = queue.reserve_read().await {
-        let request = pages.next.clone();
-        let page = api.reads.run(api.node.view(), move |view| answer(view.range(&request))).await?;
-        let is_last = !page.more;
-        if let Some(part) = pages.add(page) {
-            queue.resize(slot, part.encoded_len()).send(part);
-        }
+        let (part, is_last) = loop {
+            let request = pages.next.clone();
+            let read = move |view: &View| answer(view.range(&request));
+            let page = api.reads.run(api.node.view(), read).await?;
+            let is_last = !page.more;
+            if let Some(part) = pages.add(page) {
+                break (part, is_last);
+            }
+        };
+        queue.resize(slot, part.encoded_len()).send(part);
         if is_last {
             break;
         }
@@ -65,6 +70,8 @@ struct Pages {
     /// The keys that the caller wants; `None` is all.
     limit: Option<u64>,
     count: u64,
+    /// The keys of the next part.
+    kvs: Vec<KeyValue>,
     /// The store's revision when the stream began.
     revision: u64,
 }
@@ -75,7 +82,7 @@ impl Pages {
             next.revision = revision;
         }
         let limit = (next.limit != 0 && !next.count_only).then_some(next.limit);
-        Self { next, limit, count: 0, revision }
+        Self { next, limit, count: 0, kvs: Vec::new(), revision }
     }
 
     /// Takes the response to `next`, and returns the part to send, if there is one.
@@ -86,9 +93,13 @@ impl Pages {
             self.next.limit = limit.saturating_sub(self.count);
             self.next.count_only = self.count >= limit;
         }
-        let part = RangeResponse { kvs: page.kvs, ..RangeResponse::default() };
+        self.kvs.extend(page.kvs);
+        if page.more && (self.next.count_only || self.kvs.is_empty()) {
+            return None;
+        }
+        let part = RangeResponse { kvs: mem::take(&mut self.kvs), ..RangeResponse::default() };
         if page.more {
-            return (!part.kvs.is_empty()).then_some(part);
+            return Some(part);
         }
         let more = self.limit.is_some_and(|limit| self.count > limit);
         Some(RangeResponse { count: self.count, more, revision: self.revision, ..part })
@@ -98,7 +109,6 @@ impl Pages {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_proto::kv::v1::KeyValue;
 
     /// A page of at most three of the keys 1 to 10.
     fn page(request: &RangeRequest) -> RangeResponse {
@@ -137,6 +147,7 @@ mod tests {
                 }
             };
             assert_eq!(sent, (1..=keys).collect::<Vec<u8>>(), "{limit}");
+            assert_eq!(last.kvs.last().map_or(0, |kv| kv.key[0]), keys, "{limit}");
             assert_eq!((last.count, last.more, last.revision), (10, more, 7), "{limit}");
         }
     }
