@@ -49,8 +49,8 @@ var rules = []rule{
 			}
 		}
 	})},
-	{name: "`RangeStream` with a sort target, but no sort order", refuses: func(c call, quorate outcome) bool {
-		return c.method == rangeStream && hasNoOrder(c.request.(*pb.RangeRequest)) && quorate.code == codes.Unimplemented
+	{name: "`RangeStream` with a sort target, but no sort order", allows: func(c call, etcd, quorate outcome) bool {
+		return c.method == rangeStream && hasNoOrder(c.request.(*pb.RangeRequest)) && etcd.code == codes.OK && quorate.code == codes.OK
 	}},
 	{name: "Put and deletion of one key in a transaction", refuses: func(c call, quorate outcome) bool {
 		return c.method == txn && quorate.text == "etcdserver: duplicate key given in txn request" && hidesOverlap(c.request.(*pb.TxnRequest))

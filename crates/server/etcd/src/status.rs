@@ -120,6 +120,15 @@ pub(crate) fn status(refusal: Refusal) -> Status {
     known.because(&refusal.message)
 }
 
+/// The same for a request that was converted. If it is invalid and breaks no rule of etcd, it exceeds
+/// a limit of ours, such as that of keys.
+pub(crate) fn refused(refusal: Refusal) -> Status {
+    if refusal.reason() == Reason::InvalidArgument && !refusal.metadata.contains_key("rule") {
+        return TOO_LARGE.because(&refusal.message);
+    }
+    status(refusal)
+}
+
 /// The error for the path of one of etcd's RPCs that `proto/etcd` does not declare. It names the
 /// command to use. No client retries UNIMPLEMENTED.
 pub(crate) fn unsupported(path: &str) -> Option<Status> {

@@ -52,7 +52,9 @@ pub(crate) fn check_key(what: &str, key: &[u8]) -> Result<(), Refusal> {
 
 /// Checks the keys of a range; an empty end stands for one key.
 pub(crate) fn check_range(what: &str, start: &[u8], end: &[u8]) -> Result<(), Refusal> {
-    check_key(&format!("{what}'s key"), start)?;
+    // The next page starts at the last key with a zero byte, also after the longest key.
+    let last = start.strip_suffix(&[0]).filter(|last| !end.is_empty() && !last.is_empty());
+    check_key(&format!("{what}'s key"), last.unwrap_or(start))?;
     if end.is_empty() { Ok(()) } else { check_key(&format!("{what}'s end"), end) }
 }
 

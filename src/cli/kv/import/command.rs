@@ -26,6 +26,9 @@ use quorate_proto::{auth::v1 as auth, cluster::v1 as cluster};
 /// or a client that moves later would miss changes without an error.
 const REVISION_GAP: u64 = 100_000_000;
 
+/// The highest revision of etcd. A higher one could use up this cluster's, which never go back.
+const REVISION_MAX: u64 = 1 << 56;
+
 /// Flags of `kv import`.
 #[derive(Debug, Args)]
 pub struct ImportArgs {
@@ -54,7 +57,7 @@ pub(crate) async fn import(context: &Context, args: ImportArgs) -> Result<(), Er
     let range = KeyRange::prefix(args.prefix.unwrap_or_default().as_bytes());
     let source = Source::new(&args.source, range.clone(), &context.client)?;
     let head = source.head().await?;
-    let own = context.client.cluster().status(cluster::StatusRequest { local: true }).await?;
+    let own = context.client.cluster().status(cluster::StatusRequest::default()).await?;
     if Uuid::try_parse(&own.cluster_id).is_ok_and(|id| id.as_u64_pair().1 == head.cluster_id) {
         return Err(Error::Usage("--from-etcd names this cluster; nothing was changed".to_owned()));
     }
@@ -64,6 +67,14 @@ pub(crate) async fn import(context: &Context, args: ImportArgs) -> Result<(), Er
             "nothing was changed; check --from-etcd and --prefix",
         );
         return Err(error.exiting_with(Some(refused(Code::NotFound))));
+    }
+    // Deletions would still succeed.
+    if let Some(node) =
+        own.nodes.iter().find(|node| node.disk_free_bytes < node.disk_min_free_bytes)
+    {
+        let what = format!("the disk of node {} is nearly full", node.node_id);
+        let error = Error::with_hint(what, "nothing was changed; free disk space first");
+        return Err(error.exiting_with(Some(refused(Code::ResourceExhausted))));
     }
     let existing = kv.range(Range::keys(range).limit(1).keys_only()).await?;
     if let Some(first) = existing.kvs.first().filter(|_| !args.replace) {
@@ -118,6 +129,11 @@ async fn transfer(
 
 /// Skips to a revision far above etcd's and this cluster's. A watch at either gets `compacted`.
 async fn raise_revision(kv: &Kv, source: &Source, etcd_revision: u64) -> Result<Revision, Error> {
+    if etcd_revision > REVISION_MAX {
+        return Err(Error::failed(format!(
+            "etcd reports the implausible revision {etcd_revision}"
+        )));
+    }
     let own = kv.range(Range::keys(source.range.clone()).limit(1).keys_only()).await?.revision;
     Ok(kv.skip_revisions(Revision::new(own.max(etcd_revision) + REVISION_GAP)).await?)
 }

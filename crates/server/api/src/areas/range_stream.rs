@@ -20,7 +20,8 @@ use quorate_proto::{
 use quorate_replica::streaming::{Queue, Updates, updates};
 use quorate_state_machine::{Keyspace, Require, Requires, View};
 
-/// Requests a range in parts; `limit` applies to all together, and `whole` is ignored. Only the last
+/// Requests a range in parts; `limit` applies to all together. With `whole` there is one part, as
+/// from [`Api::range_whole`]. Only the last
 /// part has `revision`, `more` and `count`, which is that of the whole range. The key that
 /// reaches the limit is in that part, because Kubernetes reads no further.
 #[derive(Clone, Debug)]
@@ -36,8 +37,17 @@ impl Watch for RangeStream {
     type Response = RangeResponse;
 
     async fn open(self, api: &Arc<Api>, call: Call) -> Result<Updates<RangeResponse>, Refusal> {
-        let request = RangeRequest { whole: None, ..self.0 };
+        let request = self.0;
         request.check(&call)?;
+        if request.whole.is_some() {
+            let reader = Arc::clone(api);
+            return Ok(updates(api.scope(call.clone()), async move |queue: Queue<_>| {
+                let Ok(slot) = queue.reserve_read().await else { return Ok(()) };
+                let all = reader.range_whole(request, call).await?;
+                queue.resize(slot, all.encoded_len()).send(all);
+                Ok(())
+            }));
+        }
         let newest = revision(&api.view(request.stale, &call).await?, Keyspace::User)?;
         let (pages, reader) = (Pages::new(request, newest.value()), Arc::clone(api));
         Ok(updates(api.scope(call), move |queue| send(reader, pages, queue)))

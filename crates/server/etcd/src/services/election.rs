@@ -13,10 +13,10 @@ use tonic::{Request, Response, Status};
 use crate::{
     convert::key_value,
     services::queue::{Queue, delete_if, lease_or_new, only_if},
-    status::status,
+    status::{refused, status},
     translator::{Translator, parts},
 };
-use quorate_api::{Call, Refusal, Updates};
+use quorate_api::{Call, RangeStream, Refusal, Updates};
 use quorate_etcd_proto::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
     ProclaimResponse, ResignRequest, ResignResponse, election_server::Election,
@@ -27,6 +27,7 @@ use quorate_proto::{
         KeyValue, KvEvent, PutRequest, RangeRequest, WatchRequest, WatchResponse, compare::Target,
         kv_event::Kind, request_op,
     },
+    refusal,
 };
 
 #[tonic::async_trait]
@@ -39,7 +40,7 @@ impl Election for Translator {
     ) -> Result<Response<CampaignResponse>, Status> {
         let (call, CampaignRequest { name, lease, value }) = parts(request);
         let turn = Queue::new(&self.api, &name).take_turn(lease, value, call).await;
-        let (entry, _) = turn.map_err(status)?.ok_or_else(not_leader)?;
+        let (entry, _) = turn.map_err(refused)?.ok_or_else(not_leader)?;
         let (header, rev) = (self.header(entry.written), entry.created.cast_signed());
         let leader = LeaderKey { name, key: entry.key, rev, lease: entry.lease };
         Ok(Response::new(CampaignResponse { header, leader: Some(leader) }))
@@ -153,7 +154,10 @@ impl Observer {
     /// Reads the leader, and watches the queue from there.
     async fn read(&mut self) -> Result<(Option<KeyValue>, u64), Refusal> {
         let api = &self.translator.api;
-        let mut found = api.range_whole(self.first.clone(), self.call.clone()).await?;
+        // As a stream, it waits for memory instead of reading a value that cannot be sent yet.
+        let mut read = api.watch(RangeStream(self.first.clone()), self.call.clone()).await?;
+        let lost = || Err(refusal(Reason::Internal, "a read has ended without a response"));
+        let mut found = read.next().await.unwrap_or_else(lost)?;
         let (key, range_end) = (self.first.key.clone(), self.first.range_end.clone());
         let request =
             WatchRequest { key, range_end, start_revision: found.revision + 1, prev_kv: false };

@@ -6,15 +6,12 @@ use tonic::{Request, Response, Status};
 
 use crate::{
     convert::{self, unsigned},
-    status::{TOO_LARGE, status},
+    status::{TOO_LARGE, refused, status},
     translator::{Translator, parts},
 };
-use quorate_api::{RangeStream, Refusal};
+use quorate_api::RangeStream;
 use quorate_etcd_proto::etcdserverpb::{self as pb, kv_server::Kv, request_op};
-use quorate_proto::{
-    command::v1::Reason,
-    kv::v1::{CompactRequest, WholeRange},
-};
+use quorate_proto::kv::v1::{CompactRequest, WholeRange};
 
 /// etcd limits the log entry of a write to 1.5 MiB. 17 bytes of that surround the request.
 const WRITE_BYTES_MAX: usize = (3 << 19) - 17;
@@ -45,20 +42,25 @@ impl Kv for Translator {
         let (call, request) = parts(request);
         // A negative minimum filters nothing, but etcd refuses it here too.
         let has_minimum = request.min_mod_revision != 0 || request.min_create_revision != 0;
+        let has_order = request.sort_order != 0;
         let mut request = convert::range(request)?;
-        let whole = request.whole.take().unwrap_or_default();
-        if whole.descending || whole.sort_by != 0 {
+        let whole = request.whole.unwrap_or_default();
+        // A target without an order sorts too, and etcd accepts only that.
+        let sorts = whole.sort_by != 0;
+        if whole.descending || sorts && has_order {
             return Err(Status::unimplemented("RangeStream does not support custom sort orders"));
         }
-        if has_minimum || whole != WholeRange::default() {
+        if has_minimum || whole != (WholeRange { sort_by: whole.sort_by, ..WholeRange::default() })
+        {
             return Err(Status::unimplemented("RangeStream does not support revision filters"));
         }
+        request.whole = request.whole.filter(|_| sorts);
         let pages = self.api.watch(RangeStream(request), call).await.map_err(refused)?;
         let translator = self.clone();
         let responses = pages.map(move |page| {
             // Only the last part has a revision.
             let header = |revision: u64| translator.header(revision).filter(|_| revision != 0);
-            let range_response = Some(convert::range_response(page.map_err(status)?, header));
+            let range_response = Some(convert::range_response(page.map_err(refused)?, header));
             Ok::<_, Status>(pb::RangeStreamResponse { range_response })
         });
         Ok(Response::new(responses.boxed()))
@@ -123,13 +125,4 @@ fn check_size(request: &impl Message) -> Result<(), Status> {
 fn only_reads(request: &pb::TxnRequest) -> bool {
     let mut operations = request.success.iter().chain(&request.failure);
     operations.all(|op| matches!(op.request, Some(request_op::Request::RequestRange(_))))
-}
-
-/// If a converted request is invalid and breaks no rule of etcd, it exceeds a limit of ours, such as
-/// that of keys.
-fn refused(refusal: Refusal) -> Status {
-    if refusal.reason() == Reason::InvalidArgument && !refusal.metadata.contains_key("rule") {
-        return TOO_LARGE.because(&refusal.message);
-    }
-    status(refusal)
 }

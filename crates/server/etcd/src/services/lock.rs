@@ -5,7 +5,7 @@ use tonic::{Request, Response, Status};
 
 use crate::{
     services::queue::Queue,
-    status::status,
+    status::{refused, status},
     translator::{Translator, parts},
 };
 use quorate_etcd_proto::v3lockpb::{
@@ -19,7 +19,7 @@ impl Lock for Translator {
         let (call, LockRequest { name, lease }) = parts(request);
         let turn = Queue::new(&self.api, &name).take_turn(lease, Bytes::new(), call).await;
         let (entry, revision) =
-            turn.map_err(status)?.ok_or_else(|| Status::unknown("mutex: session is expired"))?;
+            turn.map_err(refused)?.ok_or_else(|| Status::unknown("mutex: session is expired"))?;
         Ok(Response::new(LockResponse { header: self.header(revision), key: entry.key }))
     }
 

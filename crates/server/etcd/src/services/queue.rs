@@ -69,21 +69,35 @@ impl Queue {
                 Ok(entry) => entry,
                 Err(refusal) => return drop(caller.send(Err(refusal))),
             };
-            let mut has_waited = false;
-            let turn = self.wait(&entry, &waiting, &mut caller, &mut has_waited).await;
+            let turn = self.wait(&entry, &waiting, &mut caller).await;
             let has_failed = turn.is_err();
             let is_abandoned = caller.send(turn).is_err();
-            // An earlier call may have got the turn with this key, and then keeps it.
-            let is_own = has_waited || entry.created == entry.written;
-            if is_own && (has_failed || is_abandoned) {
+            if has_failed || is_abandoned {
                 waiting.deadline = None;
-                let leave = delete_if(entry.key, Target::ModRevision(entry.written));
-                if let Err(refusal) = self.api.change_retried(leave, waiting).await {
+                if let Err(refusal) = self.api.change_retried(self.leave(entry), waiting).await {
                     tracing::debug!(reason = %refusal.message, "cannot remove a waiter");
                 }
             }
         });
         turn.await.unwrap_or_else(|_| Err(refusal(Reason::Internal, "the waiter's task has ended")))
+    }
+
+    /// Removes the key of a call that has failed, unless another call with its lease may have got the
+    /// turn. One that wrote later has changed the key. If one wrote earlier, it has no turn only as
+    /// long as an older key exists. The calls may arrive in any order.
+    fn leave(&self, entry: Entry) -> TxnRequest {
+        let remove = delete_if(entry.key, Target::ModRevision(entry.written));
+        if entry.created == entry.written {
+            return remove;
+        }
+        let RangeRequest { key, range_end, .. } = self.first();
+        let (operator, target) =
+            (Operator::Greater.into(), Some(Target::CreateRevision(entry.created - 1)));
+        TxnRequest {
+            compare: vec![Compare { key, range_end, operator, target }],
+            failure: vec![RequestOp { request: Some(Request::Txn(remove)) }],
+            ..TxnRequest::default()
+        }
     }
 
     /// Writes the key of a lease. Unlike etcd it does so even if the key exists, which keeps its
@@ -106,13 +120,7 @@ impl Queue {
     }
 
     /// Waits for the entries before this one, the last one first, so that a deletion wakes one waiter.
-    async fn wait(
-        &self,
-        entry: &Entry,
-        call: &Call,
-        caller: &mut oneshot::Sender<Turn>,
-        has_waited: &mut bool,
-    ) -> Turn {
+    async fn wait(&self, entry: &Entry, call: &Call, caller: &mut oneshot::Sender<Turn>) -> Turn {
         let whole = WholeRange {
             sort_by: SortBy::CreateRevision.into(),
             descending: true,
@@ -122,10 +130,11 @@ impl Queue {
         // This node has applied the put, so its state has all earlier entries that still exist.
         let before =
             RangeRequest { whole: Some(whole), keys_only: true, stale: true, ..self.first() };
+        let mut has_waited = false;
         loop {
             let mut before = self.api.range_whole(before.clone(), call.clone()).await?;
             // This node may have seen the last deletion late, when the lease had already ended.
-            let stale = !(*has_waited && before.kvs.is_empty());
+            let stale = !(has_waited && before.kvs.is_empty());
             let key = entry.key.clone();
             let own = RangeRequest { key, keys_only: true, stale, ..RangeRequest::default() };
             let own = self.api.read(own, call.clone()).await?;
@@ -135,7 +144,7 @@ impl Queue {
             let Some(last) = before.kvs.pop() else {
                 return Ok(Some((entry.clone(), own.revision)));
             };
-            *has_waited = true;
+            has_waited = true;
             tokio::select! {
                 deleted = self.deletion(last.key, before.revision, call) => deleted?,
                 deleted = self.deletion(entry.key.clone(), own.revision, call) => deleted?,

@@ -220,50 +220,57 @@ impl View {
     /// If the store cannot be read. The inner error is the refusal of a revision that was compacted
     /// or is not applied yet.
     pub fn state_hash(&self, revision: Revision) -> Decision<StateHashResponse> {
-        let (hash, revision, compact) = match self.hash_of_keys(revision)? {
-            Ok(hashed) => hashed,
-            Err(refusal) => return Ok(Err(refusal)),
-        };
+        let head = self.head()?;
+        let compact = head.kv.compact_revision;
+        let revision = if revision.is_zero() { head.kv_revision() } else { revision };
+        if let Err(refusal) = read::check_revision(&head, Keyspace::User, revision) {
+            return Ok(Err(refusal));
+        }
         Ok(Ok(StateHashResponse {
             node_id: 0,
             revision: revision.value(),
             compact_revision: compact.value(),
-            hash: format!("{hash:032x}"),
-            applied_index: self.head()?.index.value(),
+            hash: hex(&self.hash_keys(revision, compact)?),
+            applied_index: head.index.value(),
             full_hash: self.hash_rows()?,
         }))
     }
 
-    /// Hashes the keys at the compact revision, and the changes after it through a revision; zero is
-    /// the newest. Returns the hash, that revision, and the compact revision.
+    /// Hashes the keys at a revision, so that no compaction changes the result; zero is the newest.
+    /// Returns the hash, that revision, and the compact revision.
     ///
     /// # Errors
     /// As [`View::state_hash`].
-    pub fn hash_of_keys(&self, upto: Revision) -> Decision<(u128, Revision, Revision)> {
-        let (reader, head) = (self.reader.as_ref(), self.head()?);
-        let upto = if upto.is_zero() { head.kv_revision() } else { upto };
-        if let Err(refusal) = read::check_revision(&head, Keyspace::User, upto) {
+    pub fn hash_of_keys(&self, at: Revision) -> Decision<(u128, Revision, Revision)> {
+        let head = self.head()?;
+        let at = if at.is_zero() { head.kv_revision() } else { at };
+        if let Err(refusal) = read::check_revision(&head, Keyspace::User, at) {
             return Ok(Err(refusal));
         }
-        let (mut hash, compact) = (Xxh3::new(), head.kv.compact_revision);
+        Ok(Ok((self.hash_keys(at, at)?.digest128(), at, head.kv.compact_revision)))
+    }
+
+    /// Hashes the keys at the revision `base`, and the changes after it.
+    fn hash_keys(&self, upto: Revision, base: Revision) -> Result<Xxh3, StoreError> {
+        let (mut hash, reader, head) = (Xxh3::new(), self.reader.as_ref(), self.head()?);
         let all = Bytes::from_static(&[0]);
         let mut request = RangeRequest {
             key: all.clone(),
             range_end: all,
-            revision: compact.value(),
+            revision: base.value(),
             ..Default::default()
         };
-        while !compact.is_zero() && !request.key.is_empty() {
+        while !base.is_zero() && !request.key.is_empty() {
             let page = read::page(reader, &head, &request, &mut Budget::new(Limits::NONE))?;
             let page = page.map_err(|refusal| StoreError::Failed(refusal.message))?;
             page.kvs.iter().for_each(|kv| update(&mut hash, &[], &kv.encode_to_vec()));
             request.key = page.next_key;
         }
-        for row in keyspace::changes(reader, Keyspace::User, (compact.next(), 0), upto) {
+        for row in keyspace::changes(reader, Keyspace::User, (base.next(), 0), upto) {
             let row = row?;
             update(&mut hash, &[row.kind.byte()], &row.kv()?.encode_to_vec());
         }
-        Ok(Ok((hash.digest128(), upto, compact)))
+        Ok(hash)
     }
 
     fn hash_rows(&self) -> Result<String, StoreError> {
