@@ -1,13 +1,17 @@
 //! Cases of the Lock and Election services.
 
+use std::time::Duration;
+
+use quorate::testing::Cluster;
 use quorate_etcd_proto::{
-    etcdserverpb::{LeaseTimeToLiveRequest, PutRequest},
+    etcdserverpb::{LeaseTimeToLiveRequest, PutRequest, RangeRequest},
     v3electionpb::{
         CampaignRequest, LeaderRequest, ProclaimRequest, ResignRequest,
         election_client::ElectionClient,
     },
     v3lockpb::{LockRequest, LockResponse, UnlockRequest, lock_client::LockClient},
 };
+use quorate_proto::lab::v1::{Direction, LinkFault, MessageKind};
 use tokio::task::JoinHandle;
 use tonic::{Code, Response, Status};
 
@@ -61,6 +65,45 @@ pub(super) async fn waiters_get_a_lock_in_order_or_leave_its_queue(etcd: &Etcd, 
     let held = retry.await.expect("it ends").expect("it is the first");
     assert!(held.key == "lock/-1c" && revision(held.header) >= freed, "{held:?}");
     assert!(etcd.get("lock/-1c").await.is_some());
+}
+
+pub(super) async fn a_cancelled_call_that_arrives_after_its_retry_leaves_the_lock_to_it(
+    cluster: &Cluster,
+) {
+    let leader = cluster.wait_for_leader().await;
+    let follower = leader % 3 + 1;
+    let (near, far) = (Etcd::at(cluster, leader), Etcd::at(cluster, follower));
+    near.grant(0x3a).await;
+    near.grant(0x3b).await;
+    lock(&near, "late", 0x3a).await.expect("it ends").expect("it is free");
+    let retry = lock(&near, "late", 0x3b);
+    reaches(&near, "late/3b", 1).await;
+
+    let slow = LinkFault {
+        peer_id: leader,
+        direction: Direction::ToPeer.into(),
+        kinds: vec![MessageKind::Forward.into()],
+        delay: Duration::from_millis(400).try_into().ok(),
+        ..LinkFault::default()
+    };
+    cluster.break_link(follower, slow, Duration::from_secs(60)).await.expect("it has a lab");
+    let cancelled = lock(&far, "late", 0x3b);
+    reaches(&near, "late/3b", 2).await;
+    cancelled.abort();
+    // The removal is on its way when the retry gets the lock. These puts arrive after it.
+    let local = RangeRequest { serializable: true, ..key("late/3b") };
+    let has_put = async || {
+        let found = far.kv().range(local.clone()).await.expect("it is read").into_inner();
+        found.kvs.first().is_none_or(|kv| kv.version == 2).then_some(())
+    };
+    eventually("the follower has the put", has_put).await;
+    near.delete(key("late/3a")).await;
+    for _ in 0..2 {
+        far.put(put("after the removal", "")).await;
+    }
+    cluster.heal_links().await;
+    let is_granted = retry.await.expect("it ends").is_ok();
+    assert_eq!(near.get("late/3b").await.is_some(), is_granted);
 }
 
 pub(super) async fn a_lock_without_a_lease_gets_one_of_a_minute(etcd: &Etcd) {

@@ -18,7 +18,7 @@ use crate::PROGRAM;
 
 #[tokio::test]
 async fn three_nodes_serve_etcds_clients() {
-    let builder = Cluster::builder(3).program(PROGRAM).etcd();
+    let builder = Cluster::builder(3).program(PROGRAM).etcd().lab();
     let mut cluster = builder.settings("etcd_progress_interval = '50ms'").start().await;
     let leader = cluster.wait_for_leader().await;
     let (etcd, other) = (Etcd::at(&cluster, leader % 3 + 1), Etcd::at(&cluster, leader));
@@ -36,6 +36,7 @@ async fn three_nodes_serve_etcds_clients() {
         an_idle_watch_gets_notices_after_the_last_request(&etcd);
         a_notice_divides_the_changes_of_all_watches(&etcd, &other);
         waiters_get_a_lock_in_order_or_leave_its_queue(&etcd, &other);
+        a_cancelled_call_that_arrives_after_its_retry_leaves_the_lock_to_it(&cluster);
         a_lock_without_a_lease_gets_one_of_a_minute(&etcd);
         observers_follow_the_leaders_of_an_election(&etcd, &other);
         patroni_takes_and_watches_its_leader_key(&cluster);

@@ -163,6 +163,11 @@ func TestThePrimarySurvivesQuorateFailoversAndIsReplacedWhenItDies(t *testing.T)
 	rows := a.mustSQL(t, "select count(*) from notes")
 	a.kill()
 	rig.Await(t, "b is the primary", func() error { return b.is("primary") })
+	// Patroni reports the role before PostgreSQL has ended its recovery.
+	rig.Await(t, "b is promoted", func() error {
+		_, err := b.sql("create table promoted ()")
+		return err
+	})
 	require.Equal(t, rows, b.mustSQL(t, "select count(*) from notes"))
 	a.start(t)
 	awaitReplica(t, b, a)

@@ -70,7 +70,7 @@ pub(crate) async fn import(context: &Context, args: ImportArgs) -> Result<(), Er
     }
     // Deletions would still succeed.
     if let Some(node) =
-        own.nodes.iter().find(|node| node.disk_free_bytes < node.disk_min_free_bytes)
+        own.nodes.iter().find(|node| node.alarms.contains(&cluster::Alarm::NoSpace.into()))
     {
         let what = format!("the disk of node {} is nearly full", node.node_id);
         let error = Error::with_hint(what, "nothing was changed; free disk space first");

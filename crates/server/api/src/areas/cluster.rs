@@ -47,9 +47,9 @@ pub struct Responder {
 pub struct KeysHash {
     /// The hash.
     pub hash: u128,
-    /// The newest revision that it covers.
+    /// The revision of these keys.
     pub revision: u64,
-    /// The oldest one; 0 before the first compaction.
+    /// The compact revision; 0 before the first compaction.
     pub compact_revision: u64,
 }
 

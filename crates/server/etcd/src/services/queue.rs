@@ -5,7 +5,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::StreamExt as _;
-use tokio::sync::oneshot;
+use tokio::{
+    sync::oneshot,
+    time::{Instant, sleep_until},
+};
 
 use quorate_api::{Api, Call, Refusal};
 use quorate_proto::{
@@ -25,6 +28,9 @@ use quorate_types::{Duration, KeyRange};
 
 /// The TTL of the lease that etcd grants to a caller without one. Nothing renews it.
 const DEFAULT_TTL: Duration = Duration::from_secs(60);
+
+/// The pause before a removal is repeated.
+const REMOVAL_PAUSE: Duration = Duration::from_millis(500);
 
 /// The queue of a name.
 #[derive(Clone, Debug)]
@@ -74,12 +80,26 @@ impl Queue {
             let is_abandoned = caller.send(turn).is_err();
             if has_failed || is_abandoned {
                 waiting.deadline = None;
-                if let Err(refusal) = self.api.change_retried(self.leave(entry), waiting).await {
-                    tracing::debug!(reason = %refusal.message, "cannot remove a waiter");
-                }
+                self.remove(self.leave(entry), waiting).await;
             }
         });
         turn.await.unwrap_or_else(|_| Err(refusal(Reason::Internal, "the waiter's task has ended")))
+    }
+
+    /// Repeats a removal until an outage has ended, because the key would block the queue as long as its
+    /// lease lives. The permit of the waiting call bounds the number of these tasks.
+    async fn remove(&self, leave: TxnRequest, call: Call) {
+        use Reason::{DeadlineExceeded, NoQuorum, NotLeader, OutcomeUnknown, Overloaded};
+        while let Err(refusal) = self.api.change_retried(leave.clone(), call.clone()).await {
+            let is_transient = matches!(
+                refusal.reason(),
+                DeadlineExceeded | NoQuorum | NotLeader | OutcomeUnknown | Overloaded
+            );
+            if !is_transient || self.api.admission().drain().requests.is_cancelled() {
+                return tracing::debug!(reason = %refusal.message, "cannot remove a waiter");
+            }
+            sleep_until(Instant::now() + REMOVAL_PAUSE).await;
+        }
     }
 
     /// Removes the key of a call that has failed, unless another call with its lease may have got the
