@@ -23,6 +23,7 @@ use crate::{
     leader::LeaderHint,
     methods::names,
     protocol::Protocol,
+    responses,
     router::{Answer, Services},
     slow::{Ended, SlowLog},
     spans::Spans,
@@ -135,7 +136,8 @@ impl Requests {
                 request.extensions_mut().insert(call);
                 let answer = this.services.call(request.map(Body::new));
                 let run = ticket.run(answer, |response| response.as_ref().is_ok_and(is_rejection));
-                let Ok(response) = run.await.map_err(protocol.status)?;
+                let Ok(mut response) = run.await.map_err(protocol.status)?;
+                responses::restore(&mut response);
                 Ok(response)
             };
             let mut response =

@@ -4,17 +4,14 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use futures_util::{
-    StreamExt as _,
-    stream::{self, BoxStream},
-};
+use futures_util::{StreamExt as _, stream};
 use tonic::{Request, Response, Status};
 
 use crate::{
     convert::key_value,
     services::queue::{Queue, delete_if, lease_or_new, only_if},
     status::{refused, status},
-    translator::{Translator, parts},
+    translator::{Responses, Translator, parts, streamed},
 };
 use quorate_api::{Call, RangeStream, Refusal, Updates};
 use quorate_etcd_proto::v3electionpb::{
@@ -32,7 +29,7 @@ use quorate_proto::{
 
 #[tonic::async_trait]
 impl Election for Translator {
-    type ObserveStream = BoxStream<'static, Result<LeaderResponse, Status>>;
+    type ObserveStream = Responses<LeaderResponse>;
 
     async fn campaign(
         &self,
@@ -92,7 +89,7 @@ impl Election for Translator {
             let (header, kv) = (observer.translator.header(revision), Some(key_value(kv)));
             Ok::<_, Status>(Some((LeaderResponse { header, kv }, observer)))
         });
-        Ok(Response::new(responses.boxed()))
+        Ok(streamed(responses))
     }
 
     async fn resign(

@@ -1,13 +1,13 @@
 //! `etcdserverpb.KV`: ranges, writes, transactions and compaction.
 
-use futures_util::{StreamExt as _, stream::BoxStream};
+use futures_util::StreamExt as _;
 use prost::Message;
 use tonic::{Request, Response, Status};
 
 use crate::{
     convert::{self, unsigned},
     status::{TOO_LARGE, refused, status},
-    translator::{Translator, parts},
+    translator::{Responses, Translator, parts, streamed},
 };
 use quorate_api::RangeStream;
 use quorate_etcd_proto::etcdserverpb::{self as pb, kv_server::Kv, request_op};
@@ -33,7 +33,7 @@ impl Kv for Translator {
         Ok(Response::new(convert::range_response(read.map_err(refused)?, |at| self.header(at))))
     }
 
-    type RangeStreamStream = BoxStream<'static, Result<pb::RangeStreamResponse, Status>>;
+    type RangeStreamStream = Responses<pb::RangeStreamResponse>;
 
     async fn range_stream(
         &self,
@@ -63,7 +63,7 @@ impl Kv for Translator {
             let range_response = Some(convert::range_response(page.map_err(refused)?, header));
             Ok::<_, Status>(pb::RangeStreamResponse { range_response })
         });
-        Ok(Response::new(responses.boxed()))
+        Ok(streamed(responses))
     }
 
     async fn put(

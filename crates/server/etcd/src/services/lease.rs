@@ -1,12 +1,12 @@
 //! `etcdserverpb.Lease`: leases, which are sessions with an id that their client may choose.
 
-use futures_util::{StreamExt as _, TryStreamExt as _, stream::BoxStream};
+use futures_util::TryStreamExt as _;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::{
     convert::{signed, unsigned},
     status::{LEASE_NOT_FOUND, TTL_TOO_LARGE, status},
-    translator::{Translator, broken, parts},
+    translator::{Responses, Translator, broken, parts, streamed},
 };
 use quorate_etcd_proto::etcdserverpb::{self as pb, lease_server::Lease};
 use quorate_proto::session::v1::{CloseSessionRequest, OpenSessionRequest};
@@ -56,7 +56,7 @@ impl Lease for Translator {
         Ok(Response::new(pb::LeaseRevokeResponse { header: self.header(closed.revision) }))
     }
 
-    type LeaseKeepAliveStream = BoxStream<'static, Result<pb::LeaseKeepAliveResponse, Status>>;
+    type LeaseKeepAliveStream = Responses<pb::LeaseKeepAliveResponse>;
 
     async fn lease_keep_alive(
         &self,
@@ -72,7 +72,7 @@ impl Lease for Translator {
             // At 0, the client gives its lease up.
             ttl: renewal.ttl.map_or(0, |ttl| signed(ttl.as_secs()).max(1)),
         });
-        Ok(Response::new(responses.map_err(status).boxed()))
+        Ok(streamed(responses.map_err(status)))
     }
 
     async fn lease_time_to_live(

@@ -15,7 +15,7 @@ use core::{
 use bytes::Bytes;
 use futures_util::{
     Stream, StreamExt as _,
-    stream::{self, AbortHandle, Abortable, BoxStream, FuturesUnordered, StreamFuture},
+    stream::{self, AbortHandle, Abortable, FuturesUnordered, StreamFuture},
 };
 use tokio::{
     sync::watch,
@@ -28,7 +28,7 @@ use self::multiplexer::{Multiplexer, header_revision, start_after};
 use crate::{
     convert::key_value,
     status::status,
-    translator::{Translator, parts},
+    translator::{Responses, Translator, parts, streamed},
 };
 use quorate_api::{Call, Memory, Refusal, Updates};
 use quorate_etcd_proto::{
@@ -50,7 +50,7 @@ const HOLD_MAX: Duration = Duration::from_millis(100);
 
 #[tonic::async_trait]
 impl Watch for Translator {
-    type WatchStream = BoxStream<'static, Result<WatchResponse, Status>>;
+    type WatchStream = Responses<WatchResponse>;
 
     async fn watch(
         &self,
@@ -61,7 +61,7 @@ impl Watch for Translator {
         let responses = stream::try_unfold(watches, |mut watches| async move {
             watches.respond().await.map(|response| Some((response, watches)))
         });
-        Ok(Response::new(responses.boxed()))
+        Ok(streamed(responses))
     }
 }
 

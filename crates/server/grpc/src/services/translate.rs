@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
-use futures_util::{TryStreamExt as _, stream::MapErr};
+use futures_util::TryStreamExt as _;
+use prost::Message;
 use tonic::{Request, Response, Status};
 
-pub(super) use crate::protocol::broken;
+use crate::responses::streamed;
+pub(super) use crate::{protocol::broken, responses::Responses};
 use quorate_api::{Api, COMMAND_BYTES_MAX, Call, Refusal, Updates};
 use quorate_proto::{command::v1::Reason, refusal};
 
@@ -13,11 +15,8 @@ use quorate_proto::{command::v1::Reason, refusal};
 #[derive(Clone, Debug)]
 pub(crate) struct Translator(pub(crate) Arc<Api>);
 
-/// A stream of responses as tonic sends it.
-pub(crate) type Responses<R> = MapErr<Updates<R>, fn(Refusal) -> Status>;
-
-pub(super) fn responses<R>(updates: Updates<R>) -> Response<Responses<R>> {
-    Response::new(updates.map_err(Status::from))
+pub(super) fn responses<R: Message + 'static>(updates: Updates<R>) -> Response<Responses<R>> {
+    streamed(updates.map_err(Status::from))
 }
 
 /// The admitted call and the message of a request.

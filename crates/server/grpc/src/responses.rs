@@ -1,0 +1,131 @@
+//! Encodes the responses of a stream, in place of tonic.
+//!
+//! tonic keeps the buffer of a stream's last message until it sends the next one. No quota can free
+//! that, so a thousand idle watches would keep a thousand copies of a large value. Here each frame
+//! owns its buffer. A service gives tonic an empty stream, and `requests.rs` replaces the body.
+
+use std::{
+    pin::Pin,
+    sync::{Arc, Mutex, PoisonError},
+    task::{Context, Poll},
+};
+
+use bytes::{BufMut as _, Bytes};
+use futures_util::{Stream, StreamExt as _, stream};
+use http::HeaderMap;
+use http_body::{Body as HttpBody, Frame};
+use prost::Message;
+use tonic::{Response, Status, body::Body};
+
+use crate::shape::PREFIX_BYTES;
+
+/// Messages that are ready share a frame until it has so many bytes.
+const FRAME_BYTES: usize = 32 << 10;
+
+/// The type that a service declares for a stream of responses.
+pub type Responses<R> = stream::Empty<Result<R, Status>>;
+
+/// The body of a response, on its way through tonic. Extensions must be `Clone` and `Sync`.
+#[derive(Clone)]
+struct Replacement(Arc<Mutex<Body>>);
+
+/// The response of a service that streams these messages, up to the first error.
+pub fn streamed<R: Message>(
+    messages: impl Stream<Item = Result<R, Status>> + Send + 'static,
+) -> Response<Responses<R>> {
+    let body = Body::new(Encoded { messages: Some(Box::pin(messages)), end: None });
+    let mut response = Response::new(stream::empty());
+    response.extensions_mut().insert(Replacement(Arc::new(Mutex::new(body))));
+    response
+}
+
+/// Gives a response from [`streamed`] its body. Others stay as they are.
+pub(crate) fn restore(response: &mut http::Response<Body>) {
+    if let Some(Replacement(body)) = response.extensions_mut().remove() {
+        let mut body = body.lock().unwrap_or_else(PoisonError::into_inner);
+        *response.body_mut() = std::mem::take(&mut body);
+    }
+}
+
+struct Encoded<S> {
+    /// `None` after their end.
+    messages: Option<Pin<Box<S>>>,
+    /// The status that is still to be sent.
+    end: Option<Status>,
+}
+
+impl<R: Message, S: Stream<Item = Result<R, Status>>> HttpBody for Encoded<S> {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let mut data = Vec::new();
+        while let Some(messages) = self.messages.as_mut().filter(|_| data.len() < FRAME_BYTES) {
+            let end = match messages.poll_next_unpin(context) {
+                Poll::Pending if data.is_empty() => return Poll::Pending,
+                Poll::Pending => break,
+                Poll::Ready(Some(Ok(message))) => encode(&message, &mut data).err(),
+                Poll::Ready(Some(Err(status))) => Some(status),
+                Poll::Ready(None) => Some(Status::ok("")),
+            };
+            if end.is_some() {
+                (self.messages, self.end) = (None, end);
+            }
+        }
+        if !data.is_empty() {
+            return Poll::Ready(Some(Ok(Frame::data(data.into()))));
+        }
+        Poll::Ready(self.end.take().map(|status| {
+            let mut trailers = HeaderMap::new();
+            status.add_header(&mut trailers).map(|()| Frame::trailers(trailers))
+        }))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.messages.is_none() && self.end.is_none()
+    }
+}
+
+fn encode(message: &impl Message, data: &mut Vec<u8>) -> Result<(), Status> {
+    let bytes = message.encoded_len();
+    let length =
+        u32::try_from(bytes).map_err(|_| Status::resource_exhausted("a response exceeds 4 GiB"))?;
+    data.reserve(PREFIX_BYTES + bytes);
+    data.put_u8(0);
+    data.put_u32(length);
+    message.encode_raw(data);
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use http_body_util::BodyExt as _;
+
+    use super::*;
+
+    fn body(messages: impl Stream<Item = Result<String, Status>> + Send + 'static) -> Body {
+        let mut response = http::Response::new(Body::empty());
+        *response.extensions_mut() = streamed(messages).into_parts().2;
+        restore(&mut response);
+        response.into_body()
+    }
+
+    #[tokio::test]
+    async fn an_idle_stream_keeps_no_part_of_its_last_message() {
+        let mut body = body(stream::iter([Ok("x".repeat(1 << 20))]).chain(stream::pending()));
+        let data = body.frame().await.unwrap().unwrap().into_data().unwrap();
+        assert!(data.len() > 1 << 20 && data.is_unique());
+    }
+
+    #[tokio::test]
+    async fn the_messages_before_an_error_are_sent_and_none_after_it() {
+        let messages =
+            [Ok("a".to_owned()), Ok(String::new()), Err(Status::aborted("")), Ok("b".to_owned())];
+        let all = body(stream::iter(messages)).collect().await.unwrap();
+        assert_eq!(all.trailers().unwrap()["grpc-status"], "10");
+        assert_eq!(all.to_bytes(), &b"\0\0\0\0\x03\x0a\x01a\0\0\0\0\0"[..]);
+    }
+}
