@@ -68,7 +68,7 @@ pub(super) async fn waiters_get_a_lock_in_order_or_leave_its_queue(etcd: &Etcd, 
 }
 
 pub(super) async fn a_cancelled_call_that_arrives_after_its_retry_leaves_the_lock_to_it(
-    cluster: &Cluster,
+    cluster: &mut Cluster,
 ) {
     let leader = cluster.wait_for_leader().await;
     let follower = leader % 3 + 1;

@@ -36,7 +36,7 @@ async fn three_nodes_serve_etcds_clients() {
         an_idle_watch_gets_notices_after_the_last_request(&etcd);
         a_notice_divides_the_changes_of_all_watches(&etcd, &other);
         waiters_get_a_lock_in_order_or_leave_its_queue(&etcd, &other);
-        a_cancelled_call_that_arrives_after_its_retry_leaves_the_lock_to_it(&cluster);
+        a_cancelled_call_that_arrives_after_its_retry_leaves_the_lock_to_it(&mut cluster);
         a_lock_without_a_lease_gets_one_of_a_minute(&etcd);
         observers_follow_the_leaders_of_an_election(&etcd, &other);
         patroni_takes_and_watches_its_leader_key(&cluster);
