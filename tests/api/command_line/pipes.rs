@@ -16,6 +16,11 @@ const CASES: &[(&[&str], &str, &str)] = &[
         "ran success",
     ),
     (
+        &["kv import etcd_password_file"],
+        "head -c 5000 /dev/zero | quorate kv import --from-etcd 127.0.0.1:1 --etcd-user u --etcd-password-file - 2>&1 || true",
+        "standard input: it has more than 4096 bytes",
+    ),
+    (
         &["config publish file", "config publish schema", "config diff file"],
         r#"echo '{"n":1}' | marked | quorate config publish c - --format json
         echo 'n = 1' | marked | quorate config publish t - --format toml

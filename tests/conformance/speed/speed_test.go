@@ -131,7 +131,8 @@ func cells(format string, quorate, etcd []float64) string {
 		if slices.ContainsFunc(values, math.IsNaN) {
 			return "load not reached"
 		}
-		return fmt.Sprintf(format, slices.Sorted(slices.Values(values))[len(values)/2])
+		sorted := slices.Sorted(slices.Values(values))
+		return fmt.Sprintf(format, (sorted[(len(sorted)-1)/2]+sorted[len(sorted)/2])/2)
 	}
 	return median(format, quorate) + " | " + median(format, etcd) + " | " + median("%.2f", ratios)
 }
