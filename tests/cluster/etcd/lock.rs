@@ -90,7 +90,7 @@ pub(super) async fn a_cancelled_call_that_arrives_after_its_retry_leaves_the_loc
     let cancelled = lock(&far, "late", 0x3b);
     reaches(&near, "late/3b", 2).await;
     cancelled.abort();
-    // The removal is on its way when the retry gets the lock. These puts arrive after it.
+    // The removal is in flight when the retry gets the lock. These puts arrive after it.
     let local = RangeRequest { serializable: true, ..key("late/3b") };
     let has_put = async || {
         let found = far.kv().range(local.clone()).await.expect("it is read").into_inner();

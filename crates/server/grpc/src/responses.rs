@@ -25,7 +25,7 @@ const FRAME_BYTES: usize = 32 << 10;
 /// The type that a service declares for a stream of responses.
 pub type Responses<R> = stream::Empty<Result<R, Status>>;
 
-/// The body of a response, on its way through tonic. Extensions must be `Clone` and `Sync`.
+/// The body of a response while tonic has it. Extensions must be `Clone` and `Sync`.
 #[derive(Clone)]
 struct Replacement(Arc<Mutex<Body>>);
 
