@@ -1,8 +1,8 @@
 //! Measures what enforced permissions cost, in the short turns of `versus`.
 //!
 //! One program runs three clusters: without permissions, with one user, and with many users and
-//! roles. Each call in the last one comes from another user. All keys are in a namespace without
-//! limits, whose usage is still counted.
+//! roles. The last one is measured twice: with a few users that call, and with another user for each
+//! call. All keys are in a namespace without limits, whose usage is still counted.
 
 use std::{path::Path, sync::Arc};
 
@@ -29,10 +29,13 @@ const NAMESPACE: &str = "rivals";
 /// The number of concurrent calls that create users and roles.
 const SETUP_CLIENTS: u64 = 64;
 
+/// How many users call in the first of these measurements.
+const FEW_CALLERS: u64 = 100;
+
 /// The number of the administrator's token.
 const ADMINISTRATOR: u64 = u64::MAX;
 
-/// Prints the rates without permissions, and the ratios of the other two clusters to them.
+/// Prints the rates without permissions, and the ratios of the other measurements to them.
 pub async fn run(
     recipe: &Recipe,
     users: u64,
@@ -53,18 +56,24 @@ pub async fn run(
             bench.set_callers(&(0..users).map(bearer).collect::<Arc<[_]>>());
         }
         bench.write(options.memory_puts.max(options.keys)).await?;
+        if clusters.len() == 2 {
+            let mut few = Bench::open(&cluster, leader, options).await?;
+            few.set_callers(&(0..users.min(FEW_CALLERS)).map(bearer).collect::<Arc<[_]>>());
+            benches.push(few);
+        }
         clusters.push(cluster);
         benches.push(bench);
     }
     println!("\nRatios are medians of the turns, with their quartiles.\n");
-    println!("| | off | enforced | with {users} users, {roles} roles |\n|---|--:|--:|--:|");
+    let many = format!("{users} users, {roles} roles; {FEW_CALLERS} call | all call in turn");
+    println!("| | off | enforced | {many} |\n|---|--:|--:|--:|--:|");
     let workloads = [Workload::Put, Workload::Get];
     for workload in workloads.into_iter().filter(|it| options.workloads().contains(it)) {
         for clients in options.clients_of(workload) {
             let rates = in_turns(&mut benches, workload, clients, options).await?;
-            let [one, many] = [1, 2].map(|at| ratio(&rates[at], &rates[0]));
+            let [one, few, all] = [1, 2, 3].map(|at| ratio(&rates[at], &rates[0]));
             let name = Cell::Rate(workload, clients).name();
-            println!("| {name} | {:.0} | {one} | {many} |", median(&rates[0]));
+            println!("| {name} | {:.0} | {one} | {few} | {all} |", median(&rates[0]));
         }
     }
     Ok(())
