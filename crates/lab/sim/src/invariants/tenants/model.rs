@@ -37,6 +37,8 @@ pub(crate) struct Permissions {
     /// Those that were not removed; some have expired.
     pub(crate) tokens: Vec<Token>,
     pub(crate) namespaces: BTreeSet<String>,
+    /// The hashes of all recovery tokens. Each works once, so it stays revoked.
+    pub(super) recoveries: BTreeSet<Option<Bytes>>,
 }
 
 /// The objects that decide what a command needs.

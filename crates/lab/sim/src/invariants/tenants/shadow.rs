@@ -241,7 +241,10 @@ impl Tenants {
         };
         case.is_retry = match &case.op {
             Op::InitAuth(it) => self.permissions.token_of(it.secret.as_ref()).is_some(),
-            Op::RecoverAdmin(it) => self.permissions.token_of(it.secret.as_ref()).is_some(),
+            Op::RecoverAdmin(it) => {
+                self.permissions.token_of(it.secret.as_ref()).is_some()
+                    || self.permissions.recoveries.contains(&it.secret.clone().map(|it| it.sha256))
+            }
             _ => self.requests.contains(&case.request()),
         };
         let Some(actor) = actor else { return Ok(Some(case)) };
@@ -347,6 +350,9 @@ impl Tenants {
     ) -> Result<(), Broken> {
         let audited: Vec<_> =
             applied.events.iter().filter(|it| it.stream == AUDIT_STREAM).collect();
+        if let (Op::RecoverAdmin(it), Some(_), None) = (&case.op, done, reason(done)) {
+            self.permissions.recoveries.insert(it.secret.clone().map(|it| it.sha256));
+        }
         let Some(done) = done.filter(|_| reason(done).is_none() && !case.is_retry) else {
             // A command that no call waits for has no outcome.
             let holds = audited.is_empty() || case.origin.sequence == 0;
