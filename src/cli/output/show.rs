@@ -105,7 +105,10 @@ pub(crate) fn say(text: &str) {
 
 /// Replaces the last message on a terminal.
 pub(crate) fn say_over(text: &str) {
-    let _ = write!(io::stderr(), "\r\x1b[K{text}");
+    // A line that wraps could not be replaced.
+    let size = rustix::termios::tcgetwinsize(io::stderr()).ok().filter(|size| size.ws_col > 0);
+    let width = size.map_or(text.len(), |size| usize::from(size.ws_col) - 1);
+    let _ = write!(io::stderr(), "\r\x1b[K{text:.width$}");
 }
 
 /// A message on a terminal that is replaced while work proceeds, and removed at the end.

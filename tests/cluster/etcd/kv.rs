@@ -2,7 +2,7 @@
 
 use quorate::testing::Cluster;
 use quorate_etcd_proto::etcdserverpb::{
-    Compare, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    CompactionRequest, Compare, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
     compare::TargetUnion,
     range_request::{SortOrder, SortTarget},
     request_op::Request,
@@ -72,4 +72,23 @@ pub(super) async fn nested_comparisons_see_the_state_before_the_transaction(etcd
     assert!(matches!(&done.responses[1].response, Some(Response::ResponseTxn(it)) if it.succeeded));
     let written = etcd.get("nested/b").await.expect("it exists");
     assert_eq!((&written.value[..], written.mod_revision), (&b"absent"[..], revision(done.header)));
+}
+
+pub(super) async fn a_compaction_ends_the_range_stream_of_a_slow_reader(etcd: &Etcd) {
+    // More than the node reads ahead.
+    const KEYS: usize = 30;
+    for number in 0..KEYS {
+        etcd.put(put(&format!("slow/{number}"), &"x".repeat(1 << 20))).await;
+    }
+    let mut parts = etcd.kv().range_stream(prefix("slow/")).await.expect("it opens").into_inner();
+    let revision = etcd.delete(prefix("slow/")).await;
+    let compaction = CompactionRequest { revision, ..Default::default() };
+    etcd.kv().compact(compaction).await.expect("it compacts");
+    let end = loop {
+        match parts.message().await {
+            Ok(Some(_)) => {}
+            end => break end,
+        }
+    };
+    assert_error(end, OutOfRange, "etcdserver: mvcc: required revision has been compacted");
 }

@@ -27,6 +27,7 @@ async fn three_nodes_serve_etcds_clients() {
         errors_have_etcds_texts(&etcd);
         a_page_counts_the_whole_range(&etcd);
         nested_comparisons_see_the_state_before_the_transaction(&etcd);
+        a_compaction_ends_the_range_stream_of_a_slow_reader(&etcd);
         a_follower_knows_the_time_to_live(&etcd, &other);
         the_keys_of_a_full_lease_are_read_at_once_and_end_in_one_revision(&etcd);
         creations_and_cancellations_are_answered_in_order(&etcd);

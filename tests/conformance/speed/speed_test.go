@@ -7,7 +7,9 @@ import (
 	"math"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -107,6 +109,9 @@ func measure(t *testing.T, s system, f figures) {
 		before, _ := rig.Usage(t, s.pids...)
 		rate, _ := w.load(t, s, w.total, 0)
 		after, resident := rig.Usage(t, s.pids...)
+		// The kernel would write what earlier work has left, and delay the syncs of this run.
+		syscall.Sync()
+		time.Sleep(time.Second)
 		reached, p99 := w.load(t, s, w.offered*pacedSeconds, w.offered)
 		// A percentile at a lower load is not comparable.
 		if reached < 0.9*float64(w.offered) {

@@ -94,7 +94,10 @@ pub(crate) async fn import(context: &Context, args: ImportArgs) -> Result<(), Er
         );
     }
     raise_revision(&kv, &source, plan.revision).await?;
-    let outcome = transfer(&kv, &source, &plan, leases, args.replace).await;
+    let outcome = tokio::select! {
+        outcome = transfer(&kv, &source, &plan, leases, args.replace) => outcome,
+        Ok(()) = tokio::signal::ctrl_c() => Err(Error::failed("interrupted").exiting_with(Some(130))),
+    };
     let hint = "the import is incomplete: repeat it with --replace";
     report(context, &plan, &outcome.map_err(|error| error.hinting(hint))?)
 }

@@ -6,7 +6,7 @@
 //! Users' keys have their own revisions and table of changes, and a few waypoints lead to their
 //! older versions (decision 31).
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use prost::Message as _;
 
 use crate::{
@@ -284,8 +284,10 @@ pub(crate) fn currents<'a>(
 ) -> impl Iterator<Item = Result<(Bytes, Current), StoreError>> + use<'a> {
     let range = current_range(keyspace, range);
     reader.scan(&range.start, range.end.as_deref()).map(|row| {
-        let (key, row) = row?;
-        Ok((key.slice(2..), Current::decode(&row)?))
+        let (mut key, row) = row?;
+        // A slice would allocate, to share the key.
+        key.advance(2);
+        Ok((key, Current::decode(&row)?))
     })
 }
 
