@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
+use prost::Message as _;
 use tonic::{Request, Response, Status};
 
 use crate::{
@@ -13,11 +14,12 @@ use crate::{
     status::{refused, status},
     translator::{Responses, Translator, parts, streamed},
 };
-use quorate_api::{Call, RangeStream, Refusal, Updates};
+use quorate_api::{Call, Memory, RangeStream, Refusal, Updates};
 use quorate_etcd_proto::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
     ProclaimResponse, ResignRequest, ResignResponse, election_server::Election,
 };
+use quorate_net::Permit;
 use quorate_proto::{
     command::v1::Reason,
     kv::v1::{
@@ -83,6 +85,7 @@ impl Election for Translator {
             leader: None,
             changes: None,
             events: VecDeque::new(),
+            held: None,
         };
         let responses = stream::try_unfold(observer, |mut observer| async move {
             let (kv, revision) = observer.next_value().await.map_err(status)?;
@@ -109,10 +112,13 @@ struct Observer {
     translator: Translator,
     call: Call,
     first: RangeRequest,
-    leader: Option<Bytes>,
+    /// A copy of the leader's key. A slice would keep its value in memory.
+    leader: Option<Vec<u8>>,
     /// The changes of the queue since it was read; `None` if it must be read again.
     changes: Option<Updates<WatchResponse>>,
     events: VecDeque<KvEvent>,
+    /// Covers `events` while the client reads an earlier value.
+    held: Option<Permit>,
 }
 
 impl Observer {
@@ -126,6 +132,7 @@ impl Observer {
                 }
             };
             let Some(event) = self.events.pop_front() else {
+                (self.events, self.held) = (VecDeque::new(), None);
                 match changes.next().await {
                     Some(Ok(update)) => self.events = update.events.into(),
                     Some(Err(refusal)) if refusal.reason() != Reason::Compacted => {
@@ -137,11 +144,14 @@ impl Observer {
             };
             let (kind, kv) = (event.kind(), event.kv.unwrap_or_default());
             // The first key in an empty queue leads.
-            if *self.leader.get_or_insert_with(|| kv.key.clone()) != kv.key {
+            if *self.leader.get_or_insert_with(|| kv.key.to_vec()) != kv.key {
                 continue;
             }
             if kind == Kind::Put {
                 let revision = kv.mod_revision;
+                if !self.hold_events() {
+                    self.watch_after(revision).await?;
+                }
                 return Ok((kv, revision));
             }
             self.changes = None;
@@ -155,13 +165,23 @@ impl Observer {
         let mut read = api.watch(RangeStream(self.first.clone()), self.call.clone()).await?;
         let lost = || Err(refusal(Reason::Internal, "a read has ended without a response"));
         let mut found = read.next().await.unwrap_or_else(lost)?;
-        let (key, range_end) = (self.first.key.clone(), self.first.range_end.clone());
-        let request =
-            WatchRequest { key, range_end, start_revision: found.revision + 1, prev_kv: false };
-        self.changes = Some(api.watch_locally(request, self.call.clone()).await?);
-        self.events.clear();
-        self.leader = found.kvs.first().map(|kv| kv.key.clone());
+        self.watch_after(found.revision).await?;
+        self.leader = found.kvs.first().map(|kv| kv.key.to_vec());
         Ok((found.kvs.pop(), found.revision))
+    }
+
+    async fn watch_after(&mut self, revision: u64) -> Result<(), Refusal> {
+        let (key, range_end) = (self.first.key.clone(), self.first.range_end.clone());
+        let request = WatchRequest { key, range_end, start_revision: revision + 1, prev_kv: false };
+        self.changes = Some(self.translator.api.watch_locally(request, self.call.clone()).await?);
+        (self.events, self.held) = (VecDeque::new(), None);
+        Ok(())
+    }
+
+    /// Counts the rest of an update once; `false` if there is no memory for it.
+    fn hold_events(&mut self) -> bool {
+        let bytes = || self.events.iter().map(|it| size_of_val(it) + it.encoded_len()).sum();
+        self.held.is_some() || Memory::of(&self.call).hold_gathered(&mut self.held, bytes()).is_ok()
     }
 }
 

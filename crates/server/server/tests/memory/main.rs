@@ -163,6 +163,31 @@ impl Node {
         }
     }
 
+    /// Records a fault if idle observers keep the large value that they have sent. Call it when that
+    /// is on disk, so that each reads a copy.
+    async fn observe_large_value(&mut self) {
+        let (before, mut idle) = (ALLOCATOR.current_usage(), Vec::new());
+        for _ in 0..40 {
+            let head = http::Request::post("http://node/v3/election/observe").body(());
+            let mut sender = self.etcd.clone().ready().await.expect("it is open");
+            let (answer, mut body) =
+                sender.send_request(head.expect("it is well formed"), false).expect("it is open");
+            // The name is `large1`.
+            body.send_data(r#"{"name":"bGFyZ2Ux"}"#.into(), true).expect("it is open");
+            let (mut answer, mut left) = (answer.await.expect("it answers").into_body(), 2_000_000);
+            while left > 0 {
+                let data = answer.data().await.expect("it has the value").expect("it is open");
+                answer.flow_control().release_capacity(data.len()).expect("it was received");
+                left -= data.len().min(left);
+            }
+            idle.push(answer);
+        }
+        let kept = ALLOCATOR.current_usage().saturating_sub(before);
+        if kept > FIXED_BYTES {
+            self.faults.push(format!("{} idle observers keep {kept} bytes", idle.len()));
+        }
+    }
+
     /// Sends a case so many times, which it counts from `first`.
     async fn run(&mut self, protos: &Protos, rpc: &Rpc, case: &Case, first: usize) {
         for number in first..first + case.times {
@@ -287,6 +312,7 @@ async fn the_worst_requests_of_each_rpc_take_a_bounded_multiple_of_their_size() 
             node.run(&protos, &rpc, case, 1 + case.times).await;
         }
     }
+    timeout(LIMIT, node.observe_large_value()).await.expect("the observers get the value");
     node.server.stop(Scope::Cluster).await;
     let mut node = Node { calls: node.calls, faults: node.faults, ..start().await };
     // Without an administrator, the other calls of its service would be refused unread.
