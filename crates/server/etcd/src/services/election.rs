@@ -3,7 +3,6 @@
 
 use std::collections::VecDeque;
 
-use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use prost::Message as _;
 use tonic::{Request, Response, Status};
