@@ -31,6 +31,9 @@ const FIXED_BYTES: usize = 16 << 20;
 const DOCUMENT_BYTES: usize = 112 << 20;
 /// The same for the values by which a range of etcd sorts its keys: the share of a connection.
 const SORTED_BYTES: usize = 64 << 20;
+/// The same for the deletion of 4 MiB of keys, which writes each key several times.
+const DELETED_BYTES: usize = 32 << 20;
+const LONG_KEYS: [&str; 2] = [r#"{"ID":8#}"#, r#"{"key":"longest/","range_end":"longest0"}"#];
 
 const LIMIT: Duration = Duration::from_secs(120);
 
@@ -124,6 +127,7 @@ impl Node {
             "etcd/Range" | "json/Range" if what.contains(r#""sort_target":4,"keys_only""#) => {
                 SORTED_BYTES
             }
+            "etcd/LeaseRevoke" | "kv/DeleteRange" if LONG_KEYS.contains(&what) => DELETED_BYTES,
             _ => 0,
         };
         if peak > MULTIPLE * (message.len() + response) + FIXED_BYTES + extra {
