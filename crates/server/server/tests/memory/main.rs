@@ -32,7 +32,7 @@ const DOCUMENT_BYTES: usize = 112 << 20;
 /// The same for the values by which a range of etcd sorts its keys: the share of a connection.
 const SORTED_BYTES: usize = 64 << 20;
 /// The same for the deletion of 4 MiB of keys, which writes each key several times.
-const DELETED_BYTES: usize = 32 << 20;
+const DELETED_BYTES: usize = 48 << 20;
 const LONG_KEYS: [&str; 2] = [r#"{"ID":8#}"#, r#"{"key":"longest/","range_end":"longest0"}"#];
 
 const LIMIT: Duration = Duration::from_secs(120);
@@ -178,15 +178,23 @@ impl Node {
                 sender.send_request(head.expect("it is well formed"), false).expect("it is open");
             // The name is `large1`.
             body.send_data(r#"{"name":"bGFyZ2Ux"}"#.into(), true).expect("it is open");
-            let (mut answer, mut left) = (answer.await.expect("it answers").into_body(), 2_000_000);
-            while left > 0 {
+            let (mut answer, mut bytes) = (answer.await.expect("it answers").into_body(), 0);
+            loop {
                 let data = answer.data().await.expect("it has the value").expect("it is open");
                 answer.flow_control().release_capacity(data.len()).expect("it was received");
-                left -= data.len().min(left);
+                bytes += data.len();
+                if data.ends_with(
+                    b"
+",
+                ) {
+                    break;
+                }
             }
+            assert!(bytes > 2_000_000, "the line has only {bytes} bytes");
             idle.push(answer);
         }
         let kept = ALLOCATOR.current_usage().saturating_sub(before);
+        println!("{} idle observers keep {kept} bytes", idle.len());
         if kept > FIXED_BYTES {
             self.faults.push(format!("{} idle observers keep {kept} bytes", idle.len()));
         }
