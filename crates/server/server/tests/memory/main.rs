@@ -183,10 +183,7 @@ impl Node {
                 let data = answer.data().await.expect("it has the value").expect("it is open");
                 answer.flow_control().release_capacity(data.len()).expect("it was received");
                 bytes += data.len();
-                if data.ends_with(
-                    b"
-",
-                ) {
+                if data.ends_with(b"\n") {
                     break;
                 }
             }
