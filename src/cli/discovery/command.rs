@@ -1,0 +1,73 @@
+//! The verbs of `quorate service`.
+
+use clap::Subcommand;
+
+use crate::cli::{
+    Error,
+    discovery::{
+        instance::{DeregisterArgs, ReportArgs, StateArgs, deregister, report, set_state},
+        read::{ListArgs, ResolveArgs, WatchArgs, list, resolve, watch},
+        register::{RegisterArgs, register},
+        values::State,
+    },
+    program::context::Context,
+};
+
+/// `quorate service`.
+#[derive(Debug, Subcommand)]
+pub enum ServiceCommand {
+    /// Register an instance; with CMD, keep it registered while CMD runs
+    #[command(
+        after_help = "Examples:\n  quorate service register web --address 127.0.0.1:9000 --ttl 30s\n  quorate service register web --address 127.0.0.1:9000 --probe http:/readyz -- ./web-server\n\nWith CMD, the instance stays registered while CMD runs, and quorate exits with CMD's exit code;\nuse --error-exit-code to distinguish quorate's own errors. CMD runs as with `quorate lock acquire`:\nit gets quorate's signals, and is stopped if quorate is killed.\n\nWithout CMD, it stays registered until --ttl expires, or until `deregister` if --ttl is not given."
+    )]
+    Register(RegisterArgs),
+    /// Remove an instance
+    #[command(after_help = "Example:\n  quorate service deregister web web-1")]
+    Deregister(DeregisterArgs),
+    /// Stop sending new calls to an instance and let it finish the current ones
+    #[command(after_help = "Example:\n  quorate service drain web web-1")]
+    Drain(StateArgs),
+    /// Take an instance out of service until `resume`, whatever its probe finds
+    #[command(after_help = "Example:\n  quorate service maintenance web web-1")]
+    Maintenance(StateArgs),
+    /// Report the health of an instance that has no probe
+    #[command(
+        after_help = "Example:\n  quorate service report web web-1 warning --detail 'disk 91% full'"
+    )]
+    Report(ReportArgs),
+    /// End the draining or maintenance of an instance
+    #[command(after_help = "Example:\n  quorate service resume web web-1")]
+    Resume(StateArgs),
+    /// Show the instances of a service
+    #[command(
+        after_help = "Examples:\n  quorate service resolve web\n  quorate service resolve web --health passing,warning --service-version '2.*' --meta tier=gold"
+    )]
+    Resolve(ResolveArgs),
+    /// List the services that have instances
+    #[command(after_help = "Example:\n  quorate service list")]
+    List(ListArgs),
+    /// Stream changes to the instances of a service, or of all services
+    #[command(after_help = "Example:\n  quorate service watch web")]
+    Watch(WatchArgs),
+}
+
+impl ServiceCommand {
+    /// Returns the exit code, which may be that of the user's command.
+    pub(crate) async fn run(self, context: &Context) -> Result<u8, Error> {
+        match self {
+            Self::Register(args) => {
+                let code = args.error_exit_code;
+                return register(context, args).await.map_err(|error| error.exiting_with(code));
+            }
+            Self::Deregister(args) => deregister(context, args).await?,
+            Self::Drain(args) => set_state(context, args, State::Draining).await?,
+            Self::Maintenance(args) => set_state(context, args, State::Maintenance).await?,
+            Self::Report(args) => report(context, args).await?,
+            Self::Resume(args) => set_state(context, args, State::Serving).await?,
+            Self::Resolve(args) => resolve(context, args).await?,
+            Self::List(args) => list(context, args).await?,
+            Self::Watch(args) => watch(context, args).await?,
+        }
+        Ok(0)
+    }
+}
