@@ -17,9 +17,12 @@ use crate::{
 /// Flags of `node`.
 #[derive(Clone, Debug, Args)]
 #[command(
-    after_help = "Example: the first of three nodes of a new cluster; all get the same --initial-cluster\n  quorate node --id 1 --data-dir n1 --listen 127.0.0.1:7401 --peer-listen 127.0.0.1:7411 \\\n    --admin-listen 127.0.0.1:7421 --bootstrap \\\n    --initial-cluster 1=127.0.0.1:7411,2=127.0.0.1:7412,3=127.0.0.1:7413\n\nThe list creates the cluster at the first start. Later starts do not need it.\n\nExample: a fourth node for that cluster\n  quorate node --data-dir n4 --listen 127.0.0.1:7404 --peer-listen 127.0.0.1:7414 \\\n    --admin-listen 127.0.0.1:7424 --join 127.0.0.1:7411\n\nA --config file has the flags' names with underscores, in the table [node]:\n  [node]\n  data_dir = \"n1\"\n\n  [client]\n  endpoints = [\"127.0.0.1:7401\"]"
+    after_help = "Example: the first of three nodes of a new cluster; all get the same --initial-cluster\n  quorate node --id 1 --data-dir n1 --listen 127.0.0.1:7401 --peer-listen 127.0.0.1:7411 \\\n    --admin-listen 127.0.0.1:7421 --bootstrap \\\n    --initial-cluster 1=127.0.0.1:7411,2=127.0.0.1:7412,3=127.0.0.1:7413\n\nThe list creates the cluster at the first start. The same flags serve a restart, and the successor after a lost disk.\n\nExample: a fourth node for that cluster\n  quorate node --data-dir n4 --listen 127.0.0.1:7404 --peer-listen 127.0.0.1:7414 \\\n    --admin-listen 127.0.0.1:7424 --join 127.0.0.1:7411\n\nA --config file has the flags' names with underscores, in the table [node]:\n  [node]\n  data_dir = \"n1\"\n\n  [client]\n  endpoints = [\"127.0.0.1:7401\"]\n\nExample: check that file before a restart\n  quorate node --config quorate.toml --check"
 )]
 pub struct NodeArgs {
+    /// Check the settings and the files that they name, and exit; the node may be running
+    #[arg(long)]
+    check: bool,
     #[command(flatten)]
     settings: Settings,
     /// The settings that come from variables and not from flags.
@@ -32,10 +35,16 @@ impl NodeArgs {
         let backup = backup_to_restore(self.settings.restore.take().map(Input::from)).await?;
         self.settings.restore = backup.as_ref().map(|backup| backup.path.clone());
         let sources = Sources {
-            file: file.map(Path::to_owned),
+            // Other machines print it in commands.
+            file: file.map(|file| std::path::absolute(file).unwrap_or_else(|_| file.to_owned())),
             from_variables: self.from_variables,
             overrides: self.settings,
         };
+        if self.check {
+            let next = server::check(&sources).map_err(|error| Error::Usage(error.to_string()))?;
+            println!("the settings are valid; the next start {next}");
+            return Ok(());
+        }
         server::run(sources).await.map_err(|error| match error.is_usage() {
             true => Error::Usage(error.to_string()),
             false => Error::failed(error.to_string()),

@@ -2,29 +2,26 @@
 //!
 //! The cluster carries a change out by itself, so interrupting a command that waits cancels nothing.
 
-use std::net::SocketAddr;
-
 use clap::Subcommand;
 use tokio::time::{Instant, sleep_until};
 
 use crate::{
     cli::{
         Error,
+        cluster::start_command::start_command,
         output::{
             show::{Shown, say},
             table::{Cell, Paint, Table, id, optional},
         },
         program::context::Context,
     },
-    local::{certificates::NodeFiles, process::shell_word},
 };
 use quorate_proto::{
-    NODE_SERVICE,
     cluster::v1::{
         AddMemberRequest, ListMembersRequest, ListMembersResponse, Member, MemberState,
         PromoteMemberRequest, RemoveMemberRequest, ReplaceMemberRequest, SetPriorityRequest,
     },
-    discovery::v1::ResolveRequest,
+    config::v1::Setting,
 };
 use quorate_types::Duration;
 
@@ -33,9 +30,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// After this time, a command reports what it waits for.
 const QUIET: Duration = Duration::from_secs(2);
-
-/// By default, the client port is this far below the peer port, and the admin port this far above.
-const PORT_DISTANCE: u16 = 10;
 
 /// The commands of `quorate cluster` about members.
 #[derive(Debug, Subcommand)]
@@ -118,7 +112,7 @@ impl MembersCommand {
         let stale = matches!(self, Self::Members { stale: true, .. });
         let mut list = cluster.members(ListMembersRequest { stale }).await?;
         let joins = matches!(self, Self::Add { .. } | Self::Replace { .. });
-        let etcd_port = if joins { etcd_port(context).await? } else { None };
+        let model = if joins { context.client.config().effective().await?.settings } else { vec![] };
         match self {
             Self::Members { wait, .. } => {
                 if wait {
@@ -134,7 +128,7 @@ impl MembersCommand {
                     AddMemberRequest { node_id: id, peer_address, learner, priority, request_id };
                 let answer = cluster.add_member(request).await?;
                 show.answer(&answer, |it| {
-                    how_to_start(context, it.member.as_ref(), &list, etcd_port)
+                    how_to_start(context, it.member.as_ref(), &list, &model)
                 })
             }
             Self::Replace { id, peer_address, new_id } => {
@@ -147,7 +141,7 @@ impl MembersCommand {
                 };
                 let answer = cluster.replace_member(request).await?;
                 show.answer(&answer, |it| {
-                    how_to_start(context, it.member.as_ref(), &list, etcd_port)
+                    how_to_start(context, it.member.as_ref(), &list, &model)
                 })
             }
             Self::Remove { id, no_wait } => {
@@ -245,97 +239,18 @@ fn table(list: &ListMembersResponse) -> Table {
     table
 }
 
-/// The port at which a running node serves etcd's API, if one does.
-async fn etcd_port(context: &Context) -> Result<Option<u16>, Error> {
-    let request = ResolveRequest { service: NODE_SERVICE.into(), ..Default::default() };
-    let nodes = context.client.discovery().resolve(request).await?.instances;
-    Ok(nodes
-        .iter()
-        .find_map(|node| node.metadata.get("etcd_url")?.rsplit(':').next()?.parse().ok()))
-}
-
 /// The command that starts a new member. The explanation goes to standard error.
 fn how_to_start(
     context: &Context,
     new: Option<&Member>,
     list: &ListMembersResponse,
-    etcd_port: Option<u16>,
+    model: &[Setting],
 ) -> Shown {
     let new = new.cloned().unwrap_or_default();
-    let (same, others): (Vec<_>, Vec<_>) =
-        list.members.iter().partition(|it| it.peer_address == new.peer_address);
-    let voters = others.iter().filter(|it| it.state() == MemberState::Voter);
-    let peers: Vec<&str> = voters.map(|it| &*it.peer_address).filter(|it| !it.is_empty()).collect();
-    let dir = context.up_dir.clone().unwrap_or_default().join(format!("node-{}", new.node_id));
-    let mut flags =
-        vec![("--id", new.node_id.to_string()), ("--data-dir", dir.display().to_string())];
-    let client = same.iter().map(|it| &*it.client_address).find(|it| !it.is_empty());
-    flags.extend(listeners(&new.peer_address, client, etcd_port));
-    flags.push(("--join", peers.join(",")));
-    if let (Some(dir), Some(_)) = (&context.up_dir, &context.found_ca) {
-        let files = NodeFiles::for_joining(dir);
-        flags.extend(files.flags().map(|(flag, file)| (flag, file.display().to_string())));
-    }
-    let more =
-        if context.up_dir.is_some() { "" } else { " and the other nodes' settings, for example" };
-    say(&format!("{}; start it with an empty directory{more}:", sentence(&new)));
-    let program = std::env::args().next().unwrap_or_else(|| "quorate".to_owned());
-    let flags: Vec<_> =
-        flags.iter().map(|(flag, value)| format!("{flag} {}", shell_word(value))).collect();
-    format!("{} node {}", shell_word(&program), flags.join(" ")).into()
-}
-
-/// The flags for the addresses of a node, with the usual ports for those that are not known.
-fn listeners(
-    peer: &str,
-    client: Option<&str>,
-    etcd_port: Option<u16>,
-) -> Vec<(&'static str, String)> {
-    let split = |address: &str| {
-        let (host, port) = address.rsplit_once(':').unwrap_or_default();
-        (host.to_owned(), port.parse::<u16>().unwrap_or_default())
+    let hint = match new.replaces {
+        0 => String::new(),
+        old => format!(" and the settings of node {old}, or else with this command"),
     };
-    let (host, port) = split(peer);
-    let usual = format!("{host}:{}", port.saturating_sub(PORT_DISTANCE));
-    let is_loopback = peer.parse::<SocketAddr>().is_ok_and(|peer| peer.ip().is_loopback());
-    // Nodes on one machine cannot share a port.
-    let own =
-        if is_loopback || host == "localhost" { port.checked_add(2 * PORT_DISTANCE) } else { None };
-    let etcd = etcd_port.map(|port| format!("{host}:{}", own.unwrap_or(port)));
-    let mut flags = Vec::new();
-    for (listen, advertise, address) in [
-        ("--listen", "--advertise", Some(client.unwrap_or(&usual))),
-        ("--peer-listen", "--peer-advertise", Some(peer)),
-        ("--etcd-listen", "--etcd-advertise", etcd.as_deref()),
-    ] {
-        let Some(address) = address else { continue };
-        if address.parse::<SocketAddr>().is_ok() {
-            flags.push((listen, address.to_owned()));
-        } else {
-            let (host, port) = split(address);
-            let ip = if host == "localhost" { "127.0.0.1" } else { "0.0.0.0" };
-            flags.extend([(listen, format!("{ip}:{port}")), (advertise, address.to_owned())]);
-        }
-    }
-    let admin = if is_loopback { &host } else { "127.0.0.1" };
-    flags.push(("--admin-listen", format!("{admin}:{}", port.saturating_add(PORT_DISTANCE))));
-    flags
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_host_name_is_advertised_and_a_successor_keeps_the_client_address() {
-        let flags = listeners("db4:7411", Some("10.0.0.4:80"), Some(2379));
-        let flags: Vec<_> = flags.iter().flat_map(|(flag, value)| [*flag, value]).collect();
-        assert_eq!(
-            flags.join(" "),
-            "--listen 10.0.0.4:80 --peer-listen 0.0.0.0:7411 --peer-advertise db4:7411 \
-             --etcd-listen 0.0.0.0:2379 --etcd-advertise db4:2379 --admin-listen 127.0.0.1:7421"
-        );
-        let local = listeners("127.0.0.1:7414", None, Some(7431));
-        assert!(local.contains(&("--etcd-listen", "127.0.0.1:7434".to_owned())), "{local:?}");
-    }
+    say(&format!("{}; start it with an empty directory{hint}:", sentence(&new)));
+    start_command(context, &new, list, model).into()
 }

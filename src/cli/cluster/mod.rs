@@ -3,6 +3,7 @@
 mod command;
 pub(crate) mod members;
 pub(crate) mod snapshot;
+mod start_command;
 pub(crate) mod status;
 
 pub(crate) use command::ClusterCommand;

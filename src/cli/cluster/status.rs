@@ -29,7 +29,7 @@ const CLEAR: &[u8] = b"\x1b[2J\x1b[H";
 /// Flags of `status`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  quorate status\n  quorate status --watch\n\nExit code: 0 if there is a leader and all nodes answer, can vote and keep up, 1 if not, 78 if no node can be reached."
+    after_help = "Examples:\n  quorate status\n  quorate status --watch\n\nExit code: 0 if there is a leader and all nodes answer, can vote, keep up and have valid settings, 1 if not, 78 if no node can be reached."
 )]
 pub struct StatusArgs {
     /// Refresh every second
@@ -89,7 +89,12 @@ fn trouble(answer: &StatusResponse) -> Option<String> {
     // Without a leader no node can serve, and that is reported once.
     let unfit = answering().filter(|node| is_led && !node.problem.is_empty());
     let unfit = unfit.map(|node| format!("node {} {}", node.node_id, node.problem));
-    let all: Vec<_> = leaderless.into_iter().chain(silent).chain(unfit).chain(damaged).collect();
+    let invalid = answering().filter(|node| node.alarms().any(|it| it == Alarm::SettingsInvalid));
+    let invalid = invalid.map(|node| {
+        format!("node {} would not start again: see `quorate node --check` there", node.node_id)
+    });
+    let all = leaderless.into_iter().chain(silent).chain(unfit).chain(damaged).chain(invalid);
+    let all = Vec::from_iter(all);
     (!all.is_empty()).then(|| all.join(", "))
 }
 
@@ -174,20 +179,20 @@ fn role(node: &NodeStatus, members: &[Member]) -> Cell {
         Role::Follower if is_unfit => (format!("{text}, not ready"), Paint::Bad),
         _ => (text.to_owned(), paint),
     };
-    let draining = if node.draining { ", draining" } else { "" };
-    let short = node.alarms.contains(&Alarm::NoSpace.into());
-    let (space, paint) = if short { (", no space", Paint::Bad) } else { ("", paint) };
-    let (space, paint) = match node.catch_up_needs_bytes.div_ceil(1 << 20) {
-        0 => (space.to_owned(), paint),
-        mib => (format!(", needs {mib} MiB free to catch up"), Paint::Bad),
-    };
-    let full = node.alarms.contains(&Alarm::IndexFull.into());
-    let (full, paint) = if full { (", index full", Paint::Bad) } else { ("", paint) };
-    let ahead = node.alarms.contains(&Alarm::LogTimeAhead.into());
-    let (ahead, paint) = if ahead { (", log time ahead", Paint::Bad) } else { ("", paint) };
-    let differs = node.alarms.contains(&Alarm::StateDiffers.into());
-    let (differs, paint) = if differs { (", state differs", Paint::Bad) } else { ("", paint) };
-    Cell::painted(format!("{text}{draining}{space}{full}{ahead}{differs}"), paint)
+    let short = node.catch_up_needs_bytes.div_ceil(1 << 20);
+    let short = (short > 0).then(|| format!("needs {short} MiB free to catch up"));
+    let alarms = node.alarms().filter_map(|alarm| match alarm {
+        Alarm::NoSpace => short.is_none().then_some("no space"),
+        Alarm::IndexFull => Some("index full"),
+        Alarm::LogTimeAhead => Some("log time ahead"),
+        Alarm::StateDiffers => Some("state differs"),
+        Alarm::SettingsInvalid => Some("settings invalid"),
+        Alarm::Unspecified => None,
+    });
+    let problems = Vec::from_iter(short.as_deref().into_iter().chain(alarms));
+    let paint = if problems.is_empty() { paint } else { Paint::Bad };
+    let parts = [&*text].into_iter().chain(node.draining.then_some("draining")).chain(problems);
+    Cell::painted(Vec::from_iter(parts).join(", "), paint)
 }
 
 #[cfg(test)]

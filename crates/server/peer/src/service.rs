@@ -13,7 +13,7 @@ use tonic::{Request, Response, Status, Streaming};
 use tracing::{debug, warn};
 
 use quorate_proto::raft::v1::{
-    AppendEntriesRequest, AppendEntriesResponse, ForwardRequest, ForwardResponse, HandshakeRequest,
+    AppendEntriesRequest, AppendEntriesResponse, CheckFounderRequest, CheckFounderResponse, ForwardRequest, ForwardResponse, HandshakeRequest,
     HandshakeResponse, Identity, InstallSnapshotRequest, InstallSnapshotResponse, JoinRequest,
     JoinResponse, NodeStatusRequest, NodeStatusResponse, RequestVoteRequest, RequestVoteResponse,
     ScrubStepRequest, ScrubStepResponse, ServeReadRequest, ServeReadResponse,
@@ -23,7 +23,7 @@ use quorate_proto::raft::v1::{
 use quorate_proto::status::from_refusal;
 use quorate_raft::Message;
 use quorate_replica::wire::raft as wire;
-use quorate_types::{Duration, NodeId};
+use quorate_types::{Duration, Incarnation, NodeId};
 
 use crate::{
     batch::Batches,
@@ -162,6 +162,16 @@ impl RaftService for PeerService {
 
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
         self.inbox()?.join(request.into_inner()).await.map(Response::new).map_err(from_refusal)
+    }
+
+    async fn check_founder(
+        &self,
+        request: Request<CheckFounderRequest>,
+    ) -> Result<Response<CheckFounderResponse>, Status> {
+        let CheckFounderRequest { node_id, incarnation } = request.into_inner();
+        let disk = Incarnation::parse(&incarnation);
+        let taken = self.shared.directory.is_taken(NodeId::new(node_id), disk);
+        Ok(Response::new(CheckFounderResponse { taken }))
     }
 
     async fn summarize_state(

@@ -1,11 +1,17 @@
-//! `quorate node --join`: asks a cluster to bind an empty data directory to a member's id.
+//! How an empty data directory gets its id: by founding a cluster, or by joining one.
 //!
-//! The disk's incarnation is durable before the request, and the answer before the node sends a Raft
+//! A founder first asks the other nodes whether its id is taken, so that the same settings serve
+//! after a lost disk. That is a convenience: safety rests on the handshake (rule 20).
+//!
+//! In a join, the disk's incarnation is durable before the request, and the answer before the node sends a Raft
 //! message. After a crash in between, the same request gets the same id.
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::{
+    task::JoinSet,
+    time::{Instant, sleep_until, timeout},
+};
 use tonic::Code;
 
 use crate::{Addresses, Error, ValidConfig};
@@ -14,14 +20,17 @@ use quorate_peer::{connect, text};
 use quorate_proto::{
     cluster::v1::{ListMembersRequest, MemberState, cluster_service_client::ClusterServiceClient},
     command::v1::Reason,
-    raft::v1::{JoinRequest, JoinResponse, raft_service_client::RaftServiceClient},
+    raft::v1::{CheckFounderRequest, JoinRequest, JoinResponse, raft_service_client::RaftServiceClient},
     status::reason,
 };
-use quorate_storage::DataDir;
+use quorate_storage::{Bootstrap, DataDir, Identity};
 use quorate_types::{ClusterId, Duration, NodeId};
 
 /// The time limit for one address.
 const ATTEMPT: Duration = Duration::from_secs(5);
+
+/// How long a founder waits for objections.
+const OBJECTION_WAIT: Duration = Duration::from_secs(2);
 
 /// The pause after all addresses were tried.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
@@ -47,6 +56,76 @@ pub(crate) fn advertised(config: &ValidConfig, bound: Addresses) -> (String, Str
         config.advertise.clone().unwrap_or_else(|| bound.client.to_string()),
         peer.cloned().unwrap_or_else(|| bound.peer.to_string()),
     )
+}
+
+/// The id that the data directory must have; 0 for any. A founder's id stays in the settings when
+/// its successor has joined.
+pub(crate) fn expected_id(config: &ValidConfig) -> NodeId {
+    let succeeds = config.founds && DataDir::has_joined(&config.given.data_dir);
+    if succeeds { NodeId::ZERO } else { config.id }
+}
+
+/// Opens the data directory. If its id is then 0, the node has to [`join`].
+pub(crate) async fn open(
+    config: &mut ValidConfig,
+    tls: Option<&Arc<Tls>>,
+) -> Result<DataDir, Error> {
+    let path = config.given.data_dir.clone();
+    let disk = Identity::read(&path)?;
+    let may_found = config.founds && disk.is_none_or(|disk| disk.cluster_id.is_none());
+    let objector = if may_found { objector(config, disk, tls).await } else { None };
+    if let Some(member) = &objector {
+        if config.restore.is_some() {
+            return Err(Error::Start(format!(
+                "a cluster is running at {member}: stop it and restore again, or remove --restore \
+                 to join it"
+            )));
+        }
+        tracing::info!(member, "the cluster exists, so this node joins it");
+        if disk.is_some_and(|disk| !disk.node_id.is_zero()) {
+            DataDir::discard_founding(&path)?;
+        }
+    }
+    let founds = may_found && objector.is_none();
+    if !founds {
+        config.id = if objector.is_some() { NodeId::ZERO } else { expected_id(config) };
+    }
+    let bootstrap = match (founds, config.join.is_empty()) {
+        (true, _) => Bootstrap::Yes,
+        (false, false) => Bootstrap::Join,
+        (false, true) => Bootstrap::No,
+    };
+    Ok(DataDir::open(&path, config.id, bootstrap)?)
+}
+
+/// The address of a member that knows another disk under this founder's id, if one answers.
+async fn objector(
+    config: &ValidConfig,
+    disk: Option<Identity>,
+    tls: Option<&Arc<Tls>>,
+) -> Option<String> {
+    // The directory of another node is refused later, and stays as it is.
+    if disk.is_some_and(|disk| ![NodeId::ZERO, config.id].contains(&disk.node_id)) {
+        return None;
+    }
+    let incarnation = disk.map(|disk| disk.incarnation.to_string()).unwrap_or_default();
+    let request = CheckFounderRequest { node_id: config.id.value(), incarnation };
+    let own = [config.peer_advertise.as_ref(), config.initial_cluster.get(&config.id)];
+    let mut asked = JoinSet::new();
+    for address in BTreeSet::from_iter(config.join.iter().filter(|it| !own.contains(&Some(it)))) {
+        let (address, request, tls) = (address.clone(), request.clone(), tls.cloned());
+        asked.spawn(timeout(OBJECTION_WAIT, async move {
+            let channel = connect(&address, tls.as_ref()).await.ok()?;
+            let answer = RaftServiceClient::new(channel).check_founder(request).await.ok()?;
+            answer.into_inner().taken.then_some(address)
+        }));
+    }
+    while let Some(answer) = asked.join_next().await {
+        if let Ok(Ok(Some(address))) = answer {
+            return Some(address);
+        }
+    }
+    None
 }
 
 /// Asks the members in turn until the cluster accepts or refuses, and records the answer.

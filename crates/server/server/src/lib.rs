@@ -34,7 +34,7 @@ pub use auth::request_recovery;
 pub use drain::Scope;
 pub use error::Error;
 pub use quorate_api::OverloadControl;
-pub use run::run;
+pub use run::{check, run};
 pub use settings::sources::Sources;
 pub use settings::{Config, LogFormat, Settings, parse_bytes, parse_duration};
 pub use settings::{ConfigError, validate::ValidConfig};

@@ -3,11 +3,14 @@
 use std::{future::Future, pin::Pin};
 
 use crate::{
-    Error, Scope, Server, Sources, descriptors,
+    Error, Scope, Server, Sources,
+    assemble::Certificates,
+    auth, descriptors, join,
     settings::reload::Reloader,
     signals::{Request, Signals, Stop},
     supervisor, telemetry,
 };
+use quorate_storage::{self as storage, Identity};
 
 /// Runs a node until it is stopped, removed from its cluster, or fails.
 /// SIGTERM and SIGINT drain it; a second one ends the
@@ -18,6 +21,42 @@ use crate::{
 /// If the node cannot start, its disk fails, or its cluster rejects it.
 pub fn run(sources: Sources) -> Pin<Box<dyn Future<Output = Result<(), Error>>>> {
     Box::pin(run_until_stopped(sources))
+}
+
+/// Checks what a start checks, as far as that changes nothing: the settings, the certificates, the
+/// first token, and the owner and format of the data directory. Binds no port and takes no lock, so
+/// the node may be running. Returns what the next start would do, as text.
+///
+/// # Errors
+/// The first reason why the node would not start.
+pub fn check(sources: &Sources) -> Result<String, Error> {
+    let config = sources.load()?;
+    telemetry::filter(&config.log_level)?;
+    let config = config.validate()?;
+    Certificates::read(&config)?;
+    auth::read_first_token(&config.given.admin_token_file)?;
+    let (path, wanted) = (&config.given.data_dir, join::expected_id(&config));
+    let found = Identity::read(path)?.map(|disk| disk.node_id).filter(|id| !id.is_zero());
+    Ok(match (found, &config.restore) {
+        (Some(found), _) if found == wanted || wanted.is_zero() => {
+            format!("continues as node {found}")
+        }
+        (Some(found), _) => {
+            return Err(storage::Error::OtherNode { path: path.clone(), found, wanted }.into());
+        }
+        (None, Some(file)) => {
+            let unusable = |why| Error::Start(format!("--restore: {why}"));
+            storage::backup::digest_of(file).map_err(unusable)?;
+            format!("restores {} as node {wanted} of a new cluster", file.display())
+        }
+        (None, None) if config.founds => {
+            format!("founds the cluster as node {wanted}, or joins it if that id is taken")
+        }
+        (None, None) if config.join.is_empty() => {
+            return Err(storage::Error::Empty { path: path.clone() }.into());
+        }
+        (None, None) => format!("joins the cluster at {}", config.join.join(", ")),
+    })
 }
 
 async fn run_until_stopped(sources: Sources) -> Result<(), Error> {

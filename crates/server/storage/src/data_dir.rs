@@ -152,6 +152,29 @@ impl DataDir {
         Ok(Self { inner: Arc::new(this) })
     }
 
+    /// Empties the directory of a founder that its cluster has refused, so that it can join. The
+    /// caller must know that the cluster has another disk under this id: no quorum has then
+    /// counted this one. After a crash, the call can be repeated.
+    ///
+    /// # Errors
+    /// If another process has locked the directory, or the disk fails.
+    ///
+    /// # Panics
+    /// If the directory belongs to a cluster.
+    pub fn discard_founding(path: &Path) -> Result<(), Error> {
+        let _lock = lock(path)?;
+        let Some(identity) = Identity::read(path)? else { return Ok(()) };
+        assert!(identity.cluster_id.is_none(), "only a disk outside any cluster is discarded");
+        let failed = |error| Error::io("empty", path.display().to_string(), error);
+        for part in [WAL_DIRECTORY, STATE_DIRECTORY].map(|part| path.join(part)) {
+            if part.exists() {
+                fs::remove_dir_all(part).map_err(failed)?;
+            }
+        }
+        sync_directory(path).map_err(failed)?;
+        begin(path, NodeId::ZERO, Bootstrap::Join).map(drop)
+    }
+
     /// The node, disk and cluster that the directory belongs to, as far as known.
     #[must_use]
     pub fn identity(&self) -> Identity {
@@ -232,6 +255,12 @@ impl DataDir {
     /// If they cannot be read or are damaged.
     pub fn joined(&self) -> Result<Option<BTreeMap<NodeId, String>>, Error> {
         joined::read(&self.inner.path)
+    }
+
+    /// Whether the directory at `path` got its id by joining a cluster.
+    #[must_use]
+    pub fn has_joined(path: &Path) -> bool {
+        path.join(JOINED_FILE).exists()
     }
 
     /// Whether a process holds the directory at `path`.

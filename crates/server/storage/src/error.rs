@@ -8,9 +8,8 @@ use std::{io, path::PathBuf};
 use quorate_types::NodeId;
 
 /// Advice for a member whose data is missing or corrupt.
-pub const LOST_MEMBER: &str = "never start a node on a copy of a member's directory: it may \
-     lack writes that were acknowledged; run `quorate cluster replace ID` once, then start the \
-     node with an empty directory and --join, without --bootstrap and its old id; without a majority, found a new cluster from a backup \
+pub const LOST_MEMBER: &str = "run `quorate cluster replace ID` once, then start the node with an \
+     empty directory, never with a copy; without a majority, restore a backup \
      (docs/operations/cluster.md)";
 
 /// An error of this crate. None may be retried: the node stops.

@@ -422,6 +422,14 @@ impl Directory {
         }
     }
 
+    /// Whether the cluster exists, and would refuse this disk under the id of `node`.
+    #[must_use]
+    pub fn is_taken(&self, node: NodeId, disk: Option<Incarnation>) -> bool {
+        let known = self.peers.load().get(&node).and_then(|peer| peer.incarnation);
+        let is_other = known.is_some() && known != disk;
+        self.cluster_id().is_some() && (is_other || self.is_removed(node))
+    }
+
     /// The logs of nodes that were founded with different voters have the same index and term for
     /// their first entry, but different content.
     fn check_voters(&self, from: NodeId, theirs: &[u64]) -> Result<(), String> {

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     declare::settings,
     flag::{Choices, bytes, choice, duration, input, switch, value},
-    units::{bytes_text, duration_text},
+    units::{bytes_text, duration_text, list_text},
 };
 use quorate_api::OverloadControl;
 use quorate_types::Duration;
@@ -38,8 +38,8 @@ pub enum LogFormat {
 }
 
 settings! {
-    /// Node id, unique in the cluster; required with --bootstrap. 0 is the id in the data
-    /// directory, or with --join one that the cluster assigns.
+    /// Node id, unique in the cluster; 0 is the id in the data directory, or else the one that
+    /// --initial-cluster or the cluster assigns.
     ///
     /// An id is never changed or used again.
     id: u64 = "0", value("ID");
@@ -78,6 +78,7 @@ settings! {
     weight: u32 = "1", value("N");
     /// Addresses that probes of instances may go to: none, or a list of own-address, own-host and
     /// networks such as 10.0.0.0/8.
+    #[serde(deserialize_with = "list_text")]
     probe_targets: String = "own-address", value("TARGET,...");
     /// Address to answer DNS queries on, over UDP and TCP.
     dns_listen: String, value("IP:PORT").if_empty("off");
@@ -85,16 +86,18 @@ settings! {
     ///
     /// At most 100 bytes.
     dns_domain: String = "quorate", value("NAME");
-    /// Create a new cluster if the data directory is empty.
+    /// Create a new cluster if the data directory is empty, or join it if it exists already.
     bootstrap: bool, switch();
     /// The founding members and their peer addresses; the same on each of them.
     ///
     /// A node with an empty data directory creates the cluster with them. Later the list is
     /// optional and only gives addresses.
+    #[serde(deserialize_with = "list_text")]
     initial_cluster: String, value("ID=HOST:PORT,...");
     /// Join the cluster of these members (peer addresses) if the data directory is empty.
+    #[serde(deserialize_with = "list_text")]
     join: String, value("HOST:PORT,...");
-    /// Create the cluster from a backup; needs --bootstrap and the same file on every initial node;
+    /// Create the cluster from a backup; needs --initial-cluster and the same file on every initial node;
     /// `-` reads standard input.
     restore: PathBuf, input("FILE");
     /// Allow plaintext on addresses other than loopback.

@@ -1,4 +1,4 @@
-//! Parses the durations and sizes of settings.
+//! Parses the durations, sizes and lists of settings.
 
 use serde::{Deserialize, Deserializer, de::Error as _};
 
@@ -48,6 +48,20 @@ pub(super) fn duration_text<'de, D: Deserializer<'de>>(
 ) -> Result<Option<Duration>, D::Error> {
     let text = String::deserialize(input)?;
     parse_duration(&text).map(Some).map_err(D::Error::custom)
+}
+
+/// A list, as an array or with commas as in a flag.
+pub(super) fn list_text<'de, D: Deserializer<'de>>(input: D) -> Result<Option<String>, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(untagged, expecting = "expected a string or a list of strings")]
+    enum List {
+        Text(String),
+        Items(Vec<String>),
+    }
+    Ok(Some(match List::deserialize(input)? {
+        List::Text(text) => text,
+        List::Items(items) => items.join(","),
+    }))
 }
 
 #[cfg(test)]

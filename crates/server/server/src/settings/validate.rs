@@ -26,6 +26,9 @@ pub struct ValidConfig {
     pub(crate) etcd: Option<EtcdSettings>,
     pub(crate) discovery: DiscoverySettings,
     pub(crate) initial_cluster: BTreeMap<NodeId, String>,
+    /// Whether the node founds the cluster if its directory is empty and no member objects.
+    pub(crate) founds: bool,
+    /// The peer addresses at which it looks for its cluster.
     pub(crate) join: Vec<String>,
     pub(crate) restore: Option<PathBuf>,
     pub(crate) limits: Limits,
@@ -70,9 +73,6 @@ impl Config {
     /// # Errors
     /// The first invalid setting.
     pub fn validate(self) -> Result<ValidConfig, ConfigError> {
-        if self.id == 0 && self.bootstrap {
-            return refuse("--id", "is required with --bootstrap, and at least 1");
-        }
         if self.data_dir.as_os_str().is_empty() {
             return refuse("--data-dir", "is required");
         }
@@ -81,7 +81,6 @@ impl Config {
         check_collector(&self.otlp_endpoint)?;
         let limits = self.limits()?;
         let sql = self.sql_limits()?;
-        let id = NodeId::new(self.id);
         let (tls, peer_tls) = (self.tls()?, self.peer_tls()?);
         let connections = self.connection_limits()?;
         let listen = self.listener("--listen", &self.listen, "--tls-cert", tls.is_some())?;
@@ -97,22 +96,15 @@ impl Config {
         let advertise = advertised("--advertise", &self.advertise)?;
         let etcd = self.etcd(tls.is_some())?;
         let initial_cluster = parse_cluster(&self.initial_cluster)?;
-        if self.bootstrap && initial_cluster.is_empty() {
-            return refuse("--bootstrap", "also needs --initial-cluster 1=HOST:PORT,...");
-        }
-        let join = self.join_addresses()?;
         let restore = (!self.restore.as_os_str().is_empty()).then(|| self.restore.clone());
-        if restore.is_some() && !self.bootstrap {
-            let why = "a backup creates a new cluster: also pass --bootstrap and \
-                       --initial-cluster";
-            return refuse("--restore", why);
+        let peer_advertise = advertised("--peer-advertise", &self.peer_advertise)?;
+        let own = peer_advertise.clone().unwrap_or_else(|| peer_listen.to_string());
+        let (id, founds) = self.founder(&initial_cluster, &own)?;
+        let peer_advertise = peer_advertise.or_else(|| initial_cluster.get(&id).cloned());
+        let mut join = self.join_addresses()?;
+        if self.bootstrap || founds {
+            join.extend(initial_cluster.values().cloned());
         }
-        if self.bootstrap && !initial_cluster.contains_key(&id) {
-            let why = format!("does not contain this node, {id}");
-            return refuse("--initial-cluster", why);
-        }
-        let peer_advertise = advertised("--peer-advertise", &self.peer_advertise)?
-            .or_else(|| initial_cluster.get(&id).cloned());
         if peer_advertise.is_none() && peer_listen.ip().is_unspecified() {
             return refuse(
                 "--peer-advertise",
@@ -130,6 +122,7 @@ impl Config {
             etcd,
             discovery,
             initial_cluster,
+            founds,
             join,
             restore,
             limits,
@@ -140,10 +133,37 @@ impl Config {
         })
     }
 
-    fn join_addresses(&self) -> Result<Vec<String>, ConfigError> {
-        if self.bootstrap && !self.join.is_empty() {
-            return refuse("--join", "a node joins a cluster or creates one: remove --bootstrap");
+    /// The node's id as far as the settings determine it, and whether it is a founder. `own` is its
+    /// peer address.
+    fn founder(
+        &self,
+        founders: &BTreeMap<NodeId, String>,
+        own: &str,
+    ) -> Result<(NodeId, bool), ConfigError> {
+        let (given, restores) = (NodeId::new(self.id), !self.restore.as_os_str().is_empty());
+        if !self.bootstrap && !restores {
+            return Ok((given, false));
         }
+        if founders.is_empty() {
+            let setting = if restores { "--restore" } else { "--bootstrap" };
+            return refuse(setting, "also needs --initial-cluster 1=HOST:PORT,...");
+        }
+        let is_own = |(id, address): &(&NodeId, &String)| match given.is_zero() {
+            true => *address == own,
+            false => **id == given,
+        };
+        match founders.iter().find(is_own) {
+            Some((id, _)) => Ok((*id, true)),
+            // A later member may have the founders' settings, with an address of its own.
+            None if !restores && (given.is_zero() || !self.join.is_empty()) => Ok((given, false)),
+            None if given.is_zero() => {
+                refuse("--initial-cluster", format!("does not contain this node's address, {own}"))
+            }
+            None => refuse("--initial-cluster", format!("does not contain this node, {given}")),
+        }
+    }
+
+    fn join_addresses(&self) -> Result<Vec<String>, ConfigError> {
         self.join
             .split(',')
             .filter_map(|part| advertised("--join", part.trim()).transpose())

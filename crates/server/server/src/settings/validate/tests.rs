@@ -29,11 +29,10 @@ fn a_good_configuration_passes() {
 
 #[test]
 fn what_is_missing_is_named() {
-    assert!(refusal(|c| c.id = 0).starts_with("--id"));
     assert!(refusal(|c| c.data_dir = PathBuf::new()).starts_with("--data-dir"));
     assert!(refusal(|c| c.initial_cluster = String::new()).starts_with("--bootstrap"));
-    let why = refusal(|c| (c.bootstrap, c.restore) = (false, "backup".into()));
-    assert!(why.starts_with("--restore") && why.contains("--bootstrap"), "{why}");
+    let why = refusal(|c| (c.initial_cluster, c.restore) = (String::new(), "backup".into()));
+    assert!(why.starts_with("--restore") && why.contains("--initial-cluster"), "{why}");
 }
 
 #[test]
@@ -155,8 +154,24 @@ fn timeouts_leave_time_for_heartbeats() {
 fn a_node_that_joins_needs_no_id_but_an_address_for_its_peers() {
     let joining = || Config { data_dir: "d".into(), join: "a:1, b:2".into(), ..Config::default() };
     assert_eq!(joining().validate().expect("valid").join, ["a:1", "b:2"]);
-    assert!(refusal(|c| c.join = "a:1".into()).contains("remove --bootstrap"));
     assert!(refusal(|c| *c = Config { join: "a".into(), ..joining() }).starts_with("--join: `a`"));
     let open = Config { peer_listen: "0.0.0.0:1".into(), insecure_listen: true, ..joining() };
     assert!(refusal(|c| *c = open).starts_with("--peer-advertise"));
+}
+
+#[test]
+fn one_file_serves_founders_and_later_members() {
+    let text = "data_dir = 'd'\nbootstrap = true\njoin = ['c:3']\ninitial_cluster = ['1=a:1', '2=b:2']";
+    let valid = |id, peer_advertise: &str, restore: &str| {
+        let file = crate::Settings::from_toml(text).expect("valid").over_defaults();
+        let (peer_advertise, restore) = (peer_advertise.into(), restore.into());
+        let valid = Config { id, peer_advertise, restore, ..file }.validate();
+        valid.map(|it| (it.id.value(), it.founds, it.join.join(","))).map_err(|it| it.to_string())
+    };
+    let found = |id, founds| Ok((id, founds, "c:3,a:1,b:2".to_owned()));
+    assert_eq!(valid(0, "b:2", ""), found(2, true));
+    assert_eq!(valid(0, "b:2", "backup"), found(2, true));
+    assert_eq!(valid(0, "d:4", ""), found(0, false));
+    assert_eq!(valid(4, "b:2", ""), found(4, false));
+    assert!(valid(0, "d:4", "backup").unwrap_err().ends_with("this node's address, d:4"));
 }

@@ -1,0 +1,169 @@
+//! The command that starts a new member, as `cluster add` and `cluster replace` print it.
+//!
+//! It has the settings of a running node, the model: its settings file, and its flags and variables
+//! as flags. Only the id, the addresses and, on the same host, the directory differ.
+
+use std::{net::SocketAddr, path::Path};
+
+use crate::{
+    cli::program::context::Context,
+    local::{certificates::NodeFiles, process::shell_word},
+};
+use quorate_proto::{
+    cluster::v1::{ListMembersResponse, Member, MemberState},
+    config::v1::Setting,
+};
+
+/// By default, the client port is this far below the peer port, and the admin port this far above.
+const PORT_DISTANCE: u16 = 10;
+
+/// The settings that a new member does not take from the model's flags.
+const OWN: [&str; 5] = ["bootstrap", "initial_cluster", "restore", "zone", "admin_token_file"];
+
+/// Settings by their names in the file.
+type Values = Vec<(String, String)>;
+
+pub(super) fn start_command(
+    context: &Context,
+    new: &Member,
+    list: &ListMembersResponse,
+    model: &[Setting],
+) -> String {
+    let mut values = settings(new, list, model);
+    if let Some(dir) = &context.up_dir {
+        let path = |path: &Path| path.display().to_string();
+        set(&mut values, "data_dir", path(&dir.join(format!("node-{}", new.node_id))));
+        if context.found_ca.is_some() {
+            for (flag, file) in NodeFiles::for_joining(dir).flags() {
+                set(&mut values, &flag[2..].replace('-', "_"), path(file));
+            }
+        }
+    }
+    let flags = values.iter().map(|(name, value)| match (name.replace('_', "-"), &**value) {
+        (flag, "true") => format!("--{flag}"),
+        (flag, value) => format!("--{flag} {}", shell_word(value)),
+    });
+    let program = std::env::args().next().unwrap_or_else(|| "quorate".to_owned());
+    format!("{} node {}", shell_word(&program), Vec::from_iter(flags).join(" "))
+}
+
+fn set(values: &mut Values, name: &str, value: String) {
+    match values.iter_mut().find(|(known, _)| known == name) {
+        Some((_, old)) => *old = value,
+        None => values.push((name.to_owned(), value)),
+    }
+}
+
+fn split(address: &str) -> (&str, u16) {
+    let (host, port) = address.rsplit_once(':').unwrap_or_default();
+    (host, port.parse().unwrap_or_default())
+}
+
+fn settings(new: &Member, list: &ListMembersResponse, model: &[Setting]) -> Values {
+    let of_model = |name: &str| model.iter().find(|it| it.name == name).map_or("", |it| &it.value);
+    let file = model.iter().find_map(|it| it.source.strip_prefix("file "));
+    let mut values = Values::from_iter(file.map(|file| ("config".to_owned(), file.to_owned())));
+    set(&mut values, "id", new.node_id.to_string());
+
+    let (host, port) = split(&new.peer_address);
+    let ip = new.peer_address.parse::<SocketAddr>().ok().map(|address| address.ip());
+    let is_local = host == "localhost" || ip.is_some_and(|ip| ip.is_loopback());
+    let shares_host = is_local || split(of_model("peer_listen")).0 == host;
+    let mut dir = Path::new(of_model("data_dir")).to_owned();
+    if shares_host {
+        dir.set_file_name(format!("node-{}", new.node_id));
+    }
+    set(&mut values, "data_dir", dir.display().to_string());
+
+    let (same, others): (Vec<_>, Vec<_>) =
+        list.members.iter().partition(|it| it.peer_address == new.peer_address);
+    let client = same.iter().map(|it| it.client_address.clone()).find(|it| !it.is_empty());
+    let client = client.unwrap_or_else(|| format!("{host}:{}", port.saturating_sub(PORT_DISTANCE)));
+    // The model's address of an optional listener, on the new host. One host cannot share a port.
+    let moved = |listen: &str, distances: u16| match split(of_model(listen)) {
+        ("", _) => None,
+        _ if shares_host => Some(format!("{host}:{}", port.saturating_add(distances * PORT_DISTANCE))),
+        (_, port) => Some(format!("{host}:{port}")),
+    };
+    for (listen, advertise, address) in [
+        ("listen", "advertise", Some(client)),
+        ("peer_listen", "peer_advertise", Some(new.peer_address.clone())),
+        ("etcd_listen", "etcd_advertise", moved("etcd_listen", 2)),
+        ("admin_listen", "", moved("admin_listen", 1)),
+        ("dns_listen", "", moved("dns_listen", 4)),
+    ] {
+        let Some(address) = address else { continue };
+        let (host, port) = split(&address);
+        let is_ip = address.parse::<SocketAddr>().is_ok();
+        let model = of_model(listen).parse::<SocketAddr>();
+        let is_private = advertise.is_empty() && model.is_ok_and(|it| it.ip().is_loopback());
+        let ip = match host {
+            _ if is_private && !is_local => "127.0.0.1",
+            _ if is_ip => host,
+            "localhost" => "127.0.0.1",
+            _ => "0.0.0.0",
+        };
+        set(&mut values, listen, format!("{ip}:{port}"));
+        if !advertise.is_empty() && (!is_ip || !of_model(advertise).is_empty()) {
+            set(&mut values, advertise, address);
+        }
+    }
+    let voters = others.iter().filter(|it| it.state() == MemberState::Voter);
+    let peers = voters.map(|it| &*it.peer_address).filter(|it| !it.is_empty());
+    set(&mut values, "join", Vec::from_iter(peers).join(","));
+
+    for Setting { name, value, source, .. } in model {
+        let is_flag = source == "flag" || source.starts_with("variable ");
+        let is_own = OWN.contains(&&**name) || values.iter().any(|(known, _)| known == name);
+        if is_flag && !is_own && value != "false" {
+            set(&mut values, name, value.clone());
+        }
+    }
+    values
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn printed(peer_address: &str, model: &[(&str, &str, &str)]) -> String {
+        let member = |node_id, peer: &str, client: &str| Member {
+            node_id,
+            peer_address: peer.to_owned(),
+            client_address: client.to_owned(),
+            state: MemberState::Voter.into(),
+            ..Member::default()
+        };
+        let members = vec![member(1, "db1:7411", ""), member(3, "db3:7411", "10.0.0.3:80")];
+        let model = Vec::from_iter(model.iter().map(|&(name, value, source)| Setting {
+            name: name.to_owned(),
+            value: value.to_owned(),
+            source: source.to_owned(),
+            ..Setting::default()
+        }));
+        let list = ListMembersResponse { members, ..Default::default() };
+        let values = settings(&member(4, peer_address, ""), &list, &model);
+        Vec::from_iter(values.iter().map(|(name, value)| format!("{name}={value}"))).join(" ")
+    }
+
+    #[test]
+    fn a_new_member_gets_the_models_settings_with_addresses_of_its_own() {
+        let model = [
+            ("admin_listen", "127.0.0.1:7421", "default"),
+            ("bootstrap", "true", "flag"),
+            ("data_dir", "/data/quorate", "file /etc/q.toml"),
+            ("etcd_listen", "0.0.0.0:2379", "variable QUORATE_ETCD_LISTEN"),
+            ("tls_cert", "node.pem", "flag"),
+        ];
+        assert_eq!(
+            printed("db3:7411", &model),
+            "config=/etc/q.toml id=4 data_dir=/data/quorate listen=10.0.0.3:80 \
+             peer_listen=0.0.0.0:7411 peer_advertise=db3:7411 etcd_listen=0.0.0.0:2379 \
+             etcd_advertise=db3:2379 admin_listen=127.0.0.1:7421 join=db1:7411 tls_cert=node.pem"
+        );
+        let local = printed("127.0.0.1:7414", &model);
+        for part in ["data_dir=/data/node-4", "listen=127.0.0.1:7404", ":7434", ":7424"] {
+            assert!(local.contains(part), "{local}");
+        }
+    }
+}
