@@ -78,7 +78,7 @@ fn fuzz_answers_shown() {
             kv::CompactResponse kv::WatchResponse lock::AcquireResponse lock::RenewResponse
             lock::ReleaseResponse lock::DescribeResponse lock::ListResponse lock::WatchResponse
             discovery::RegisterResponse discovery::DeregisterResponse
-            discovery::SetInstanceHealthResponse
+            discovery::SetInstanceHealthResponse discovery::ListMaintenanceResponse
             discovery::SetInstanceStateResponse discovery::ResolveResponse
             discovery::ListServicesResponse discovery::WatchResponse event::AppendResponse
             event::ReadResponse event::SubscribeResponse event::ListStreamsResponse

@@ -9,6 +9,7 @@ use std::{
 };
 
 use quorate::{
+    client::RegistrationState,
     pb::{
         cluster::v1::StatusRequest,
         discovery::v1::{Health, Instance, Probe, RegisterRequest, ResolveRequest},
@@ -186,6 +187,43 @@ async fn probes_continue_after_a_restart_and_end_with_their_instance() {
 }
 
 #[tokio::test]
+async fn an_instance_that_stays_critical_is_removed_also_by_a_new_leader() {
+    let mut cluster = settled().await;
+    let web = Web::start().await;
+    let cli = Cli::of(&cluster);
+    let register = format!("service register web --address {}", web.address);
+    for more in [
+        "healthy --probe http:/ready --probe-interval 100ms --health passing",
+        "held --probe http:/missing --probe-interval 100ms --state maintenance",
+        "probed --probe http:/missing --probe-interval 100ms",
+        "reported --health critical",
+    ] {
+        let line = format!("{register} --deregister-critical-after 1s --instance-id {more}");
+        cli.ok(&words(&line)).await;
+    }
+    let leader = cluster.wait_for_leader().await;
+    cluster.stop(leader).await;
+    let discovery = cluster.client().discovery();
+    let left = eventually("two removals", async || {
+        let request = ResolveRequest { service: "web".into(), ..Default::default() };
+        Some(discovery.resolve(request).await.ok()?.instances).filter(|left| left.len() <= 2)
+    })
+    .await;
+    assert_eq!(Vec::from_iter(left.iter().map(|it| it.instance_id.as_str())), ["healthy", "held"]);
+
+    let kept = discovery
+        .register("kept", &web.address)
+        .ttl(Duration::from_secs(3))
+        .probe(Probe::http("/missing").every(Duration::from_millis(100)))
+        .deregister_critical_after(Duration::from_secs(1));
+    let kept = kept.await.expect("it is valid");
+    eventually("its handle to register it again", async || {
+        matches!(kept.state(), RegistrationState::Registered { again: 1.. }).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn a_probe_of_another_address_needs_the_operators_permission() {
     let web = Web::start().await;
     let register = "service register web --address 127.0.0.1:1 --probe";
@@ -244,6 +282,15 @@ async fn commands_set_the_health_and_resolve_by_it() {
         assert_eq!(table.lines().skip(1).map(|row| &row[..1]).collect::<String>(), expected);
     }
     assert!(run("resolve web").await.contains("slow"));
+
+    run("deregister web a").await;
+    let held = run("list --maintenance").await;
+    assert!(held.lines().any(|row| row.starts_with("web") && row.contains(" no ")), "{held}");
+    run("register web --address h:1 --instance-id a").await;
+    assert!(run("drain web a").await.starts_with("a is in maintenance"));
+    run("deregister web a").await;
+    assert!(run("resume web a").await.contains("no longer in maintenance"));
+    assert!(!run("list --maintenance").await.contains("web"));
 
     let bench = cli.json(&words("bench discovery --instances 3 --clients 2 --count 7")).await;
     assert!(bench["operations"] == 7 && bench["checks"]["missed"] == 0, "{bench}");

@@ -7,7 +7,7 @@ use quorate::{
 };
 use tokio::process::Command;
 
-use crate::PROGRAM;
+use crate::{PROGRAM, settle};
 
 /// A node that answers DNS queries about these instances; `None` without dig.
 async fn node(instances: impl IntoIterator<Item = RegisterRequest>) -> Option<Cluster> {
@@ -17,6 +17,7 @@ async fn node(instances: impl IntoIterator<Item = RegisterRequest>) -> Option<Cl
     }
     let settings = "dns_listen = '127.0.0.1:0'\ndns_domain = 'q.test'";
     let cluster = Cluster::builder(1).program(PROGRAM).settings(settings).start().await;
+    let cluster = settle(cluster).await;
     let discovery = cluster.client().discovery();
     for instance in instances {
         discovery.register_instance(instance).await.expect("it is valid");
@@ -51,6 +52,12 @@ async fn dig_finds_the_healthy_instances_over_udp_and_tcp() {
         RegisterRequest { health: Health::Critical.into(), zone: "us".into(), ..web("10.0.0.3:1") },
         RegisterRequest { state: InstanceState::Draining.into(), ..web("10.0.0.4:1") },
         RegisterRequest { state: InstanceState::Maintenance.into(), ..web("10.0.0.5:1") },
+        RegisterRequest { service: "WEB".into(), ..web("10.0.0.6:1") },
+        RegisterRequest { service: "Shop".into(), zone: "EU".into(), ..web("10.0.0.7:1") },
+        RegisterRequest { service: "SHOP".into(), ..web("10.0.0.8:1") },
+        RegisterRequest { service: "Shopping".into(), ..web("10.0.0.9:1") },
+        RegisterRequest { service: "db".into(), ..web("one.example:1") },
+        RegisterRequest { service: "db".into(), ..web("two.example:1") },
     ];
     let Some(cluster) = node(instances).await else { return };
     let srv = "1 1 81 0a000001.addr.q.test.\n\
@@ -62,6 +69,10 @@ async fn dig_finds_the_healthy_instances_over_udp_and_tcp() {
         ("wEb.Service.Q.test A", "10.0.0.1\n10.0.0.2"),
         ("web.service.q.test AAAA", "fd00::1"),
         ("eu.web.service.q.test A", "10.0.0.1"),
+        ("shop.service.q.test A", "10.0.0.7"),
+        ("eu.SHOP.service.q.test A", "10.0.0.7"),
+        ("_db._tcp.service.q.test A", ""),
+        ("q.test NS", "7f000001.addr.q.test."),
         ("web.service.q.test SRV", srv),
         ("_web._tcp.service.q.test SRV", srv),
         ("0a000002.addr.q.test A", "10.0.0.2"),
@@ -78,6 +89,13 @@ async fn dig_finds_the_healthy_instances_over_udp_and_tcp() {
     for (query, status, part) in [
         ("eu.web.service.q.test SRV", "NOERROR", "10.0.0.1"),
         ("us.web.service.q.test A", "NOERROR", "ANSWER: 0"),
+        ("+noquestion +nocmd sHoP.sErViCe.q.TeSt A", "NOERROR", "sHoP.sErViCe.q.TeSt."),
+        ("db.service.q.test A", "ANSWER: 1,", "CNAME"),
+        ("db.service.q.test SRV", "ANSWER: 2,", "two.example."),
+        ("q.test NS", "ADDITIONAL: 2", "7f000001.addr.q.test."),
+        ("q.test SOA", "ANSWER: 1,", "hostmaster.q.test."),
+        ("+dnssec q.test ANY", "ANSWER: 2,", "flags: do;"),
+        ("sho.service.q.test A", "NXDOMAIN", "SOA"),
         ("service.q.test A", "NOERROR", "SOA"),
         ("other.service.q.test A", "NXDOMAIN", "SOA"),
         ("web.service.example A", "REFUSED", "ANSWER: 0"),

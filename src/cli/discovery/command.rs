@@ -5,6 +5,7 @@ use clap::Subcommand;
 use crate::cli::{
     Error,
     discovery::{
+        describe::{DescribeArgs, describe},
         instance::{DeregisterArgs, ReportArgs, StateArgs, deregister, report, set_state},
         read::{ListArgs, ResolveArgs, WatchArgs, list, resolve, watch},
         register::{RegisterArgs, register},
@@ -27,7 +28,7 @@ pub enum ServiceCommand {
     /// Stop sending new calls to an instance and let it finish the current ones
     #[command(after_help = "Example:\n  quorate service drain web web-1")]
     Drain(StateArgs),
-    /// Take an instance out of service until `resume`, whatever its probe finds
+    /// Take an instance out of service until `resume`, even if it registers again
     #[command(after_help = "Example:\n  quorate service maintenance web web-1")]
     Maintenance(StateArgs),
     /// Report the health of an instance that has no probe
@@ -43,8 +44,15 @@ pub enum ServiceCommand {
         after_help = "Examples:\n  quorate service resolve web\n  quorate service resolve web --health passing,warning --service-version '2.*' --meta tier=gold"
     )]
     Resolve(ResolveArgs),
+    /// Show the health of a service, or all details of one instance
+    #[command(
+        after_help = "Examples:\n  quorate service describe web\n  quorate service describe web web-1"
+    )]
+    Describe(DescribeArgs),
     /// List the services that have instances
-    #[command(after_help = "Example:\n  quorate service list")]
+    #[command(
+        after_help = "Examples:\n  quorate service list\n  quorate service list --maintenance"
+    )]
     List(ListArgs),
     /// Stream changes to the instances of a service, or of all services
     #[command(after_help = "Example:\n  quorate service watch web")]
@@ -65,6 +73,7 @@ impl ServiceCommand {
             Self::Report(args) => report(context, args).await?,
             Self::Resume(args) => set_state(context, args, State::Serving).await?,
             Self::Resolve(args) => resolve(context, args).await?,
+            Self::Describe(args) => describe(context, args).await?,
             Self::List(args) => list(context, args).await?,
             Self::Watch(args) => watch(context, args).await?,
         }

@@ -19,7 +19,7 @@ pub struct StateArgs {
     name: String,
     /// The instance's id
     instance_id: String,
-    /// Act only on this registration, as in `service register -o json` [default: any]
+    /// Act for this registration, as in `service register -o json`, not as an operator
     #[arg(long, value_name = "ID", default_value_t = 0, hide_default_value = true)]
     registration_id: u64,
 }
@@ -78,8 +78,14 @@ pub(super) async fn set_state(
     };
     let answer = context.client.discovery().set_instance_state(request).await?;
     context.show.answer(&answer, |answer| {
-        let (id, state) = (printable(&instance_id), word(state.into()));
-        format!("{id} is {state}, revision {}", answer.revision).into()
+        let id = printable(&instance_id);
+        let now = word(if answer.in_maintenance { State::Maintenance } else { state }.into());
+        let line = match answer.revision {
+            0 if answer.in_maintenance => format!("{id} is not registered, and stays {now}"),
+            0 => format!("{id} is not registered, and no longer in maintenance"),
+            revision => format!("{id} is {now}, revision {revision}"),
+        };
+        line.into()
     })
 }
 

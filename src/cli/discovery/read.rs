@@ -7,13 +7,13 @@ use crate::cli::{
     discovery::values::{health, health_word, key_value},
     output::{
         show::{Markers, Shown},
-        table::{Table, duration, optional, printable},
+        table::{Table, duration, optional, printable, time},
     },
     program::context::Context,
 };
 use quorate_proto::discovery::v1::{
-    Health, Instance, InstanceEvent, ListServicesRequest, ResolveRequest, WatchRequest,
-    instance_event::Kind,
+    Health, Instance, InstanceEvent, ListMaintenanceRequest, ListServicesRequest, ResolveRequest,
+    WatchRequest, instance_event::Kind,
 };
 
 /// Flags of `service resolve`.
@@ -41,6 +41,9 @@ pub struct ResolveArgs {
 /// Flags of `service list`.
 #[derive(Debug, Args)]
 pub struct ListArgs {
+    /// List the instance ids in maintenance instead, also those that are not registered
+    #[arg(long)]
+    maintenance: bool,
     /// Read the local state of the node that answers, which may be stale
     #[arg(long)]
     stale: bool,
@@ -94,12 +97,39 @@ fn metadata(instance: &Instance) -> String {
 }
 
 pub(super) async fn list(context: &Context, args: ListArgs) -> Result<(), Error> {
+    if args.maintenance {
+        return list_maintenance(context, args.stale).await;
+    }
     let request = ListServicesRequest { stale: args.stale };
     let answer = context.client.discovery().list_services(request).await?;
     context.show.answer(&answer, |answer| {
         let mut table = Table::new(&["SERVICE", "INSTANCES"]);
         for service in &answer.services {
             table.row([printable(&service.name).into(), service.instance_count.into()]);
+        }
+        table.into()
+    })
+}
+
+async fn list_maintenance(context: &Context, stale: bool) -> Result<(), Error> {
+    let discovery = context.client.discovery();
+    let request = |page_token| ListMaintenanceRequest { page_size: 0, page_token, stale };
+    let mut all = discovery.list_maintenance(request(String::new())).await?;
+    while !all.next_page_token.is_empty() {
+        let page = discovery.list_maintenance(request(all.next_page_token)).await?;
+        all.entries.extend(page.entries);
+        all.next_page_token = page.next_page_token;
+    }
+    context.show.answer(&all, |all| {
+        let mut table = Table::new(&["SERVICE", "INSTANCE", "ADDRESS", "REGISTERED", "SINCE"]);
+        for entry in &all.entries {
+            table.row([
+                printable(&entry.service).into(),
+                printable(&entry.instance_id).into(),
+                printable(&entry.address).into(),
+                if entry.registered { "yes" } else { "no" }.into(),
+                time(entry.start_time.as_ref()).into(),
+            ]);
         }
         table.into()
     })

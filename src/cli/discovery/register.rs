@@ -23,7 +23,7 @@ use crate::{
     server::parse_duration,
 };
 use quorate_client::{Registration, RegistrationState};
-use quorate_proto::discovery::v1::{Health, InstanceState, RegisterRequest};
+use quorate_proto::discovery::v1::{Health, InstanceState, RegisterRequest, RegisterResponse};
 use quorate_types::Duration;
 
 /// The default TTL of an instance that is registered for a command.
@@ -37,8 +37,9 @@ pub struct RegisterArgs {
     /// Address of the instance
     #[arg(long, value_name = "HOST:PORT")]
     address: String,
-    /// Instance id [default: chosen by the cluster]
-    #[arg(long, default_value = "", hide_default_value = true)]
+    /// This instance's id, unique in the service [default: chosen by the cluster]
+    #[arg(long = "as", value_name = "NAME", alias = "instance-id")]
+    #[arg(default_value = "", hide_default_value = true)]
     instance_id: String,
     /// Time after the last renewal at which the instance expires; 1s to 24h [default with CMD: 10s]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
@@ -54,6 +55,9 @@ pub struct RegisterArgs {
     service_version: String,
     #[command(flatten)]
     probe: Box<ProbeArgs>,
+    /// Remove the instance after it has been critical for this long; 1s to 30 days [default: never]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    deregister_critical_after: Option<Duration>,
     /// Initial health: passing, warning or critical [default: passing; with --probe: critical]
     #[arg(long, value_parser = checked_health)]
     health: Option<Health>,
@@ -86,16 +90,22 @@ pub(super) async fn register(context: &Context, args: RegisterArgs) -> Result<u8
         version: args.service_version,
         probe: args.probe.into_probe()?,
         health: args.health.unwrap_or_default().into(),
+        deregister_critical_after: args
+            .deregister_critical_after
+            .map(|limit| to_proto(limit, "--deregister-critical-after"))
+            .transpose()?,
         ..Default::default()
     };
     let discovery = context.client.discovery();
     if args.command.is_empty() {
         let answer = discovery.register_instance(request).await?;
+        mention_maintenance(&answer);
         context.show.answer(&answer, |answer| printable(&answer.instance_id).into())?;
         return Ok(0);
     }
     let watchdog = Watchdog::start()?;
     let registration = discovery.register_guard(request).await?;
+    mention_maintenance(registration.answer());
     let ttl = ttl.unwrap_or(TTL_WITH_COMMAND);
     run_while_registered(registration, ttl, watchdog, &args.command).await
 }
@@ -143,5 +153,12 @@ async fn release_registration(registration: Registration) {
         && !matches!(error.code(), Code::NotFound | Code::FailedPrecondition)
     {
         say(&format!("cannot deregister the instance, it expires after its TTL: {error}"));
+    }
+}
+
+fn mention_maintenance(answer: &RegisterResponse) {
+    if answer.in_maintenance {
+        let id = printable(&answer.instance_id);
+        say(&format!("{id} is in maintenance until `quorate service resume`"));
     }
 }

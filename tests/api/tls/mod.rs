@@ -6,6 +6,7 @@ mod identities;
 mod limits;
 mod peers;
 mod pki;
+mod probes;
 mod web;
 
 use std::net::SocketAddr;

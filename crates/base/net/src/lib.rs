@@ -19,6 +19,7 @@ mod incoming;
 mod limits;
 mod listener;
 mod meter;
+mod probing;
 mod quota;
 #[cfg(test)]
 mod tests;
@@ -36,6 +37,7 @@ pub use incoming::{Connection, Incoming, incoming};
 pub use limits::ConnectionLimits;
 pub use listener::ListenOptions;
 pub use meter::Meter;
+pub use probing::{ProbeTrust, probe_config};
 pub use quota::{Caller, Full, Permit, Quota, Resource, Share, stalled};
 pub use tls::Tls;
 pub use token::{Token, token_sha256};

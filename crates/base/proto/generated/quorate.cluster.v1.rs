@@ -1023,6 +1023,8 @@ pub enum Alarm {
     StateDiffers = 100,
     /// The node's index of keys takes more memory than `--index-memory`: it rejects new keys.
     IndexFull = 101,
+    /// The node's settings file is invalid. It runs with the earlier settings, and would not start again.
+    SettingsInvalid = 102,
 }
 impl Alarm {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1036,6 +1038,7 @@ impl Alarm {
             Self::LogTimeAhead => "ALARM_LOG_TIME_AHEAD",
             Self::StateDiffers => "ALARM_STATE_DIFFERS",
             Self::IndexFull => "ALARM_INDEX_FULL",
+            Self::SettingsInvalid => "ALARM_SETTINGS_INVALID",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1046,6 +1049,7 @@ impl Alarm {
             "ALARM_LOG_TIME_AHEAD" => Some(Self::LogTimeAhead),
             "ALARM_STATE_DIFFERS" => Some(Self::StateDiffers),
             "ALARM_INDEX_FULL" => Some(Self::IndexFull),
+            "ALARM_SETTINGS_INVALID" => Some(Self::SettingsInvalid),
             _ => None,
         }
     }

@@ -15,7 +15,7 @@ pub struct Command {
     /// The operation.
     #[prost(
         oneof = "command::Op",
-        tags = "10, 11, 12, 200, 13, 27, 28, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 30, 31, 32, 33, 34, 60, 61, 35, 36, 37, 38, 39, 47, 50, 51, 52, 40, 41, 2046, 42, 43, 70, 71, 72, 73, 74, 75, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102, 110, 111"
+        tags = "10, 11, 12, 200, 13, 27, 28, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 30, 31, 32, 33, 34, 60, 61, 35, 36, 37, 38, 39, 47, 44, 45, 46, 50, 51, 52, 40, 41, 2046, 42, 43, 70, 71, 72, 73, 74, 75, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102, 110, 111"
     )]
     pub op: ::core::option::Option<command::Op>,
 }
@@ -123,6 +123,15 @@ pub mod command {
         /// Extends deliveries.
         #[prost(message, tag = "47")]
         Extend(super::super::super::group::v1::ExtendRequest),
+        /// Changes settings of a consumer group.
+        #[prost(message, tag = "44")]
+        UpdateGroup(super::super::super::group::v1::UpdateRequest),
+        /// Moves a consumer group.
+        #[prost(message, tag = "45")]
+        SeekGroup(super::super::super::group::v1::SeekRequest),
+        /// Sets the retention limits of the streams with a prefix.
+        #[prost(message, tag = "46")]
+        SetPrefixLimits(super::super::super::event::v1::SetPrefixLimitsRequest),
         /// Publishes a document.
         #[prost(message, tag = "50")]
         PublishConfig(super::PublishConfig),
@@ -716,6 +725,9 @@ pub struct ReportProbe {
     /// The reason, at most 256 bytes.
     #[prost(string, tag = "5")]
     pub detail: ::prost::alloc::string::String,
+    /// Sets no health, but removes the instance if log time has reached its `removal_time`.
+    #[prost(bool, tag = "6")]
+    pub remove: bool,
 }
 impl ::prost::Name for ReportProbe {
     const NAME: &'static str = "ReportProbe";
@@ -996,7 +1008,7 @@ impl ::prost::Name for Deliveries {
     }
 }
 /// An event that was given to a consumer.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Delivery {
     /// Its position.
     #[prost(uint64, tag = "1")]
@@ -1007,6 +1019,9 @@ pub struct Delivery {
     /// Identifies the delivery.
     #[prost(uint64, tag = "3")]
     pub delivery_id: u64,
+    /// Why its last failed attempt failed.
+    #[prost(string, tag = "4")]
+    pub reason: ::prost::alloc::string::String,
 }
 impl ::prost::Name for Delivery {
     const NAME: &'static str = "Delivery";
@@ -1024,7 +1039,7 @@ pub struct Outcome {
     /// The result.
     #[prost(
         oneof = "outcome::Result",
-        tags = "1, 10, 11, 12, 13, 27, 28, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 32, 33, 34, 60, 50, 51, 52, 35, 36, 37, 38, 39, 47, 42, 43, 70, 80, 81, 82, 83, 84, 85, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102"
+        tags = "1, 10, 11, 12, 13, 27, 28, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 32, 33, 34, 60, 50, 51, 52, 35, 36, 37, 38, 39, 47, 44, 45, 46, 42, 43, 70, 80, 81, 82, 83, 84, 85, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102"
     )]
     pub result: ::core::option::Option<outcome::Result>,
 }
@@ -1123,6 +1138,15 @@ pub mod outcome {
         /// Of extended deliveries.
         #[prost(message, tag = "47")]
         Extend(super::super::super::group::v1::ExtendResponse),
+        /// Of a changed group.
+        #[prost(message, tag = "44")]
+        UpdateGroup(super::super::super::group::v1::UpdateResponse),
+        /// Of a moved group.
+        #[prost(message, tag = "45")]
+        SeekGroup(super::super::super::group::v1::SeekResponse),
+        /// Of the limits of a prefix.
+        #[prost(message, tag = "46")]
+        SetPrefixLimits(super::super::super::event::v1::SetPrefixLimitsResponse),
         /// Of a broken lock.
         #[prost(message, tag = "42")]
         BreakLock(super::super::super::lock::v1::BreakResponse),

@@ -304,6 +304,9 @@ pub mod election_service_client {
     /// Elects one leader among candidates, in the order of their campaigns. The election NAME is the
     /// exclusive lock `election/NAME`: use that name in `require_lock` to fence a write, in
     /// LockService/Describe to see the candidates, and in LockService/Break to remove a leader.
+    ///
+    /// To list the elections, call LockService/List with the prefix `election/`. Each lock's holder is
+    /// the leader, with its `value`, and `waiter_count` is the number of other candidates.
     #[derive(Debug, Clone)]
     pub struct ElectionServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -602,6 +605,9 @@ pub mod election_service_server {
     /// Elects one leader among candidates, in the order of their campaigns. The election NAME is the
     /// exclusive lock `election/NAME`: use that name in `require_lock` to fence a write, in
     /// LockService/Describe to see the candidates, and in LockService/Break to remove a leader.
+    ///
+    /// To list the elections, call LockService/List with the prefix `election/`. Each lock's holder is
+    /// the leader, with its `value`, and `waiter_count` is the number of other candidates.
     #[derive(Debug)]
     pub struct ElectionServiceServer<T> {
         inner: Arc<T>,

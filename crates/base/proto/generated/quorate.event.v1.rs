@@ -334,6 +334,11 @@ pub struct ReadRequest {
     /// Reads from `from` down to the first retained event; with `from` 0, from the last one.
     #[prost(bool, tag = "6")]
     pub backwards: bool,
+    /// Starts with the first retained event that was recorded at or after this time; backwards, with the
+    /// last one at or before it. `from` must be 0. After a repair of log time, a read can also return
+    /// events that were recorded with the wrong clocks, and all that follow them.
+    #[prost(message, optional, tag = "7")]
+    pub from_time: ::core::option::Option<::prost_types::Timestamp>,
 }
 impl ::prost::Name for ReadRequest {
     const NAME: &'static str = "ReadRequest";
@@ -383,6 +388,11 @@ pub struct SubscribeRequest {
     /// WRONG_IDENTITY: after a restore, the same numbers belong to other events. Empty is not checked.
     #[prost(string, tag = "5")]
     pub cluster_id: ::prost::alloc::string::String,
+    /// Starts at a time as in ReadRequest, instead of `from` or `from_end`. If no event is that new, it
+    /// starts with the next one. A time more than 10 s ahead of the cluster's clock is refused. To
+    /// resume, unset it and set `from`.
+    #[prost(message, optional, tag = "6")]
+    pub from_time: ::core::option::Option<::prost_types::Timestamp>,
 }
 impl ::prost::Name for SubscribeRequest {
     const NAME: &'static str = "SubscribeRequest";
@@ -475,12 +485,15 @@ pub struct Stream {
     /// The approximate size of its retained events as stored, in bytes, without indexes.
     #[prost(uint64, tag = "6")]
     pub bytes: u64,
-    /// Its retention limits; if unset, all events are retained.
+    /// The retention limits that apply to it; if unset, all events are retained.
     #[prost(message, optional, tag = "7")]
     pub limits: ::core::option::Option<StreamLimits>,
     /// Whether it was deleted and not appended to since.
     #[prost(bool, tag = "8")]
     pub deleted: bool,
+    /// The prefix whose rule `limits` come from; unset if they are the stream's own, or if there are none.
+    #[prost(string, optional, tag = "9")]
+    pub limits_prefix: ::core::option::Option<::prost::alloc::string::String>,
 }
 impl ::prost::Name for Stream {
     const NAME: &'static str = "Stream";
@@ -615,6 +628,107 @@ impl ::prost::Name for SetStreamLimitsResponse {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/quorate.event.v1.SetStreamLimitsResponse".into()
+    }
+}
+/// The retention limits of the streams with a prefix.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PrefixLimits {
+    /// The beginning of the streams' names; empty for the default of all streams.
+    #[prost(string, tag = "1")]
+    pub prefix: ::prost::alloc::string::String,
+    /// The limits of each stream; unset if the rule was removed.
+    #[prost(message, optional, tag = "2")]
+    pub limits: ::core::option::Option<StreamLimits>,
+    /// Whether some streams have not been trimmed yet after the last change of the rule.
+    #[prost(bool, tag = "3")]
+    pub applying: bool,
+}
+impl ::prost::Name for PrefixLimits {
+    const NAME: &'static str = "PrefixLimits";
+    const PACKAGE: &'static str = "quorate.event.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.event.v1.PrefixLimits".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.event.v1.PrefixLimits".into()
+    }
+}
+/// Sets the rule for a prefix.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetPrefixLimitsRequest {
+    /// The prefix; at most 128 bytes, and not starting with `$`. Empty sets the default of all streams.
+    #[prost(string, tag = "1")]
+    pub prefix: ::prost::alloc::string::String,
+    /// The limits to set or remove, as in SetStreamLimits; at least one. A rule without limits is
+    /// removed, and its streams follow the next shorter prefix.
+    #[prost(message, optional, tag = "2")]
+    pub limits: ::core::option::Option<StreamLimits>,
+    /// Makes retries safe; as in AppendRequest.
+    #[prost(string, tag = "3")]
+    pub request_id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for SetPrefixLimitsRequest {
+    const NAME: &'static str = "SetPrefixLimitsRequest";
+    const PACKAGE: &'static str = "quorate.event.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.event.v1.SetPrefixLimitsRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.event.v1.SetPrefixLimitsRequest".into()
+    }
+}
+/// The response to a SetPrefixLimitsRequest.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetPrefixLimitsResponse {
+    /// The rule with its new limits.
+    #[prost(message, optional, tag = "1")]
+    pub rule: ::core::option::Option<PrefixLimits>,
+}
+impl ::prost::Name for SetPrefixLimitsResponse {
+    const NAME: &'static str = "SetPrefixLimitsResponse";
+    const PACKAGE: &'static str = "quorate.event.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.event.v1.SetPrefixLimitsResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.event.v1.SetPrefixLimitsResponse".into()
+    }
+}
+/// Requests the rules for prefixes.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListPrefixLimitsRequest {
+    /// Lists only rules whose prefixes start with this one; empty lists all.
+    #[prost(string, tag = "1")]
+    pub prefix: ::prost::alloc::string::String,
+    /// Reads the local state of the node that answers; as in kv.v1.RangeRequest.
+    #[prost(bool, tag = "2")]
+    pub stale: bool,
+}
+impl ::prost::Name for ListPrefixLimitsRequest {
+    const NAME: &'static str = "ListPrefixLimitsRequest";
+    const PACKAGE: &'static str = "quorate.event.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.event.v1.ListPrefixLimitsRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.event.v1.ListPrefixLimitsRequest".into()
+    }
+}
+/// The response to a ListPrefixLimitsRequest.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListPrefixLimitsResponse {
+    /// The rules, ordered by prefix.
+    #[prost(message, repeated, tag = "1")]
+    pub rules: ::prost::alloc::vec::Vec<PrefixLimits>,
+}
+impl ::prost::Name for ListPrefixLimitsResponse {
+    const NAME: &'static str = "ListPrefixLimitsResponse";
+    const PACKAGE: &'static str = "quorate.event.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.event.v1.ListPrefixLimitsResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.event.v1.ListPrefixLimitsResponse".into()
     }
 }
 /// Deletes the oldest events of a stream.
@@ -917,7 +1031,8 @@ pub mod event_service_client {
         /// Streams events from a given version or position: first the retained ones, then new ones. If the
         /// stream does not exist yet, the subscription waits for it. Slow readers are served from stored
         /// history and never slow down writers. OUT_OF_RANGE with the first retained version if events
-        /// that this reader has not received yet were deleted; also if `from` is after the next event.
+        /// that this reader has not received yet were deleted; also if `from` is after the next event,
+        /// or if `from_time` is in the future.
         /// INVALID_ARGUMENT for a name that no stream can have.
         pub async fn subscribe(
             &mut self,
@@ -943,7 +1058,7 @@ pub mod event_service_client {
                 .insert(GrpcMethod::new("quorate.event.v1.EventService", "Subscribe"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Lists the streams that exist or have limits.
+        /// Lists the streams that exist or have limits of their own.
         pub async fn list_streams(
             &mut self,
             request: impl tonic::IntoRequest<super::ListStreamsRequest>,
@@ -1020,6 +1135,62 @@ pub mod event_service_client {
             req.extensions_mut()
                 .insert(
                     GrpcMethod::new("quorate.event.v1.EventService", "SetStreamLimits"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Sets the rule for a prefix: the retention limits of each existing and future stream whose name
+        /// starts with it. A stream follows one set of limits: its own if it has any, or else those of its
+        /// longest prefix. No rule applies to a reserved stream such as `$audit`. A cluster has at most 1,000.
+        pub async fn set_prefix_limits(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetPrefixLimitsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetPrefixLimitsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.event.v1.EventService/SetPrefixLimits",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("quorate.event.v1.EventService", "SetPrefixLimits"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists the rules for prefixes.
+        pub async fn list_prefix_limits(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListPrefixLimitsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListPrefixLimitsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.event.v1.EventService/ListPrefixLimits",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("quorate.event.v1.EventService", "ListPrefixLimits"),
                 );
             self.inner.unary(req, path, codec).await
         }
@@ -1126,13 +1297,14 @@ pub mod event_service_server {
         /// Streams events from a given version or position: first the retained ones, then new ones. If the
         /// stream does not exist yet, the subscription waits for it. Slow readers are served from stored
         /// history and never slow down writers. OUT_OF_RANGE with the first retained version if events
-        /// that this reader has not received yet were deleted; also if `from` is after the next event.
+        /// that this reader has not received yet were deleted; also if `from` is after the next event,
+        /// or if `from_time` is in the future.
         /// INVALID_ARGUMENT for a name that no stream can have.
         async fn subscribe(
             &self,
             request: tonic::Request<super::SubscribeRequest>,
         ) -> std::result::Result<tonic::Response<Self::SubscribeStream>, tonic::Status>;
-        /// Lists the streams that exist or have limits.
+        /// Lists the streams that exist or have limits of their own.
         async fn list_streams(
             &self,
             request: tonic::Request<super::ListStreamsRequest>,
@@ -1155,6 +1327,24 @@ pub mod event_service_server {
             request: tonic::Request<super::SetStreamLimitsRequest>,
         ) -> std::result::Result<
             tonic::Response<super::SetStreamLimitsResponse>,
+            tonic::Status,
+        >;
+        /// Sets the rule for a prefix: the retention limits of each existing and future stream whose name
+        /// starts with it. A stream follows one set of limits: its own if it has any, or else those of its
+        /// longest prefix. No rule applies to a reserved stream such as `$audit`. A cluster has at most 1,000.
+        async fn set_prefix_limits(
+            &self,
+            request: tonic::Request<super::SetPrefixLimitsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetPrefixLimitsResponse>,
+            tonic::Status,
+        >;
+        /// Lists the rules for prefixes.
+        async fn list_prefix_limits(
+            &self,
+            request: tonic::Request<super::ListPrefixLimitsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListPrefixLimitsResponse>,
             tonic::Status,
         >;
         /// Deletes the events of a stream before a given version or position. NOT_FOUND if the stream
@@ -1513,6 +1703,98 @@ pub mod event_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = SetStreamLimitsSvc(inner);
+                        let codec = crate::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.event.v1.EventService/SetPrefixLimits" => {
+                    #[allow(non_camel_case_types)]
+                    struct SetPrefixLimitsSvc<T: EventService>(pub Arc<T>);
+                    impl<
+                        T: EventService,
+                    > tonic::server::UnaryService<super::SetPrefixLimitsRequest>
+                    for SetPrefixLimitsSvc<T> {
+                        type Response = super::SetPrefixLimitsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SetPrefixLimitsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as EventService>::set_prefix_limits(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SetPrefixLimitsSvc(inner);
+                        let codec = crate::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.event.v1.EventService/ListPrefixLimits" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListPrefixLimitsSvc<T: EventService>(pub Arc<T>);
+                    impl<
+                        T: EventService,
+                    > tonic::server::UnaryService<super::ListPrefixLimitsRequest>
+                    for ListPrefixLimitsSvc<T> {
+                        type Response = super::ListPrefixLimitsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListPrefixLimitsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as EventService>::list_prefix_limits(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListPrefixLimitsSvc(inner);
                         let codec = crate::Codec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -49,6 +49,9 @@ pub struct CreateRequest {
     /// Makes retries safe; as in event.v1.AppendRequest.
     #[prost(string, tag = "4")]
     pub request_id: ::prost::alloc::string::String,
+    /// Starts at a time, instead of `from` or `from_end`; as in event.v1.SubscribeRequest.
+    #[prost(message, optional, tag = "5")]
+    pub from_time: ::core::option::Option<::prost_types::Timestamp>,
 }
 impl ::prost::Name for CreateRequest {
     const NAME: &'static str = "CreateRequest";
@@ -66,7 +69,7 @@ pub struct CreateResponse {
     /// The group with its effective settings.
     #[prost(message, optional, tag = "1")]
     pub group: ::core::option::Option<Group>,
-    /// False if the group existed; `from` and `from_end` had no effect then.
+    /// False if the group existed; the start had no effect then.
     #[prost(bool, tag = "2")]
     pub created: bool,
 }
@@ -78,6 +81,135 @@ impl ::prost::Name for CreateResponse {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/quorate.group.v1.CreateResponse".into()
+    }
+}
+/// Requests the description of a group.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DescribeRequest {
+    /// Its name.
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    /// Reads the local state of the node that answers; as in kv.v1.RangeRequest.
+    #[prost(bool, tag = "2")]
+    pub stale: bool,
+}
+impl ::prost::Name for DescribeRequest {
+    const NAME: &'static str = "DescribeRequest";
+    const PACKAGE: &'static str = "quorate.group.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.group.v1.DescribeRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.group.v1.DescribeRequest".into()
+    }
+}
+/// The response to a DescribeRequest.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DescribeResponse {
+    /// The group and its progress.
+    #[prost(message, optional, tag = "1")]
+    pub progress: ::core::option::Option<Progress>,
+}
+impl ::prost::Name for DescribeResponse {
+    const NAME: &'static str = "DescribeResponse";
+    const PACKAGE: &'static str = "quorate.group.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.group.v1.DescribeResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.group.v1.DescribeResponse".into()
+    }
+}
+/// Changes at least one setting of a group. Its stream, filters and strategy cannot change.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UpdateRequest {
+    /// Its name.
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    /// As in Group; unset keeps the current value.
+    #[prost(message, optional, tag = "2")]
+    pub ack_timeout: ::core::option::Option<::prost_types::Duration>,
+    /// As in Group; 0 keeps the current value. An open event that has had so many attempts gets one more.
+    #[prost(uint32, tag = "3")]
+    pub max_attempts: u32,
+    /// Makes retries safe; as in event.v1.AppendRequest.
+    #[prost(string, tag = "4")]
+    pub request_id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for UpdateRequest {
+    const NAME: &'static str = "UpdateRequest";
+    const PACKAGE: &'static str = "quorate.group.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.group.v1.UpdateRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.group.v1.UpdateRequest".into()
+    }
+}
+/// The response to an UpdateRequest.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct UpdateResponse {
+    /// The group with its new settings.
+    #[prost(message, optional, tag = "1")]
+    pub group: ::core::option::Option<Group>,
+}
+impl ::prost::Name for UpdateResponse {
+    const NAME: &'static str = "UpdateResponse";
+    const PACKAGE: &'static str = "quorate.group.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.group.v1.UpdateResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.group.v1.UpdateResponse".into()
+    }
+}
+/// Moves a group.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SeekRequest {
+    /// Its name.
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    /// Where it continues; as in CreateRequest, so 0 is the first retained event.
+    #[prost(uint64, tag = "2")]
+    pub from: u64,
+    /// Continues after the last event; `from` must be 0.
+    #[prost(bool, tag = "3")]
+    pub from_end: bool,
+    /// Continues at a time, instead of `from` or `from_end`; as in event.v1.SubscribeRequest.
+    #[prost(message, optional, tag = "4")]
+    pub from_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// Makes retries safe; as in event.v1.AppendRequest.
+    #[prost(string, tag = "5")]
+    pub request_id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for SeekRequest {
+    const NAME: &'static str = "SeekRequest";
+    const PACKAGE: &'static str = "quorate.group.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.group.v1.SeekRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.group.v1.SeekRequest".into()
+    }
+}
+/// The response to a SeekRequest.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SeekResponse {
+    /// The group at its new start.
+    #[prost(message, optional, tag = "1")]
+    pub progress: ::core::option::Option<Progress>,
+    /// How many events were parked. Those from the new start on are delivered again, the others never.
+    #[prost(uint64, tag = "2")]
+    pub dropped_parked_count: u64,
+}
+impl ::prost::Name for SeekResponse {
+    const NAME: &'static str = "SeekResponse";
+    const PACKAGE: &'static str = "quorate.group.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.group.v1.SeekResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.group.v1.SeekResponse".into()
     }
 }
 /// Deletes a group.
@@ -163,7 +295,7 @@ pub struct Progress {
     #[prost(uint64, tag = "6")]
     pub lag: u64,
     /// How many of its events were removed from their streams before they were settled, since the
-    /// group was created. That includes parked events.
+    /// group was created. That includes parked events. A seek keeps the count as it is then.
     #[prost(uint64, tag = "7")]
     pub missed_count: u64,
     /// Whether many events were just appended or removed, and are not counted yet. Until they are,
@@ -243,6 +375,13 @@ pub struct Delivery {
     /// Identifies the delivery; needed to settle the event.
     #[prost(uint64, tag = "3")]
     pub delivery_id: u64,
+    /// Why the last failed attempt failed: the `reason` of its settlement, or "not settled within the
+    /// ack timeout". Empty if none has failed, or if the consumer gave no reason.
+    #[prost(string, tag = "4")]
+    pub reason: ::prost::alloc::string::String,
+    /// When the event was parked; only in ListParked.
+    #[prost(message, optional, tag = "5")]
+    pub park_time: ::core::option::Option<::prost_types::Timestamp>,
 }
 impl ::prost::Name for Delivery {
     const NAME: &'static str = "Delivery";
@@ -272,7 +411,7 @@ impl ::prost::Name for FetchResponse {
     }
 }
 /// What becomes of one event.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Settlement {
     /// The event's position.
     #[prost(uint64, tag = "1")]
@@ -286,6 +425,10 @@ pub struct Settlement {
     /// How long to wait before the next delivery; only with RETRY.
     #[prost(message, optional, tag = "4")]
     pub delay: ::core::option::Option<::prost_types::Duration>,
+    /// Why the attempt failed; at most 1 KiB. With RETRY and PARK, the group keeps it until the event
+    /// fails again or leaves the group.
+    #[prost(string, tag = "5")]
+    pub reason: ::prost::alloc::string::String,
 }
 impl ::prost::Name for Settlement {
     const NAME: &'static str = "Settlement";
@@ -324,7 +467,7 @@ impl ::prost::Name for SettleRequest {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SettleResponse {
     /// The positions of events for which nothing changed: the delivery was settled before, or it timed
-    /// out and the event was delivered again, replayed, dropped or removed since.
+    /// out and the event was delivered again, replayed, dropped or removed since, or the group was moved.
     #[prost(uint64, repeated, tag = "1")]
     pub expired: ::prost::alloc::vec::Vec<u64>,
 }
@@ -705,8 +848,9 @@ pub mod group_service_client {
             self
         }
         /// Creates a group. If it exists with the same settings, nothing changes, not even its position,
-        /// and `created` is false. ALREADY_EXISTS if it has other settings; OUT_OF_RANGE if `from` is after
-        /// the next event, or is a version that was removed.
+        /// and `created` is false. ALREADY_EXISTS if it has other settings, which the error names;
+        /// OUT_OF_RANGE if `from` is after the next event or is a version that was removed, or if
+        /// `from_time` is in the future.
         pub async fn create(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateRequest>,
@@ -726,6 +870,78 @@ pub mod group_service_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.group.v1.GroupService", "Create"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Describes a group: its settings and its progress. NOT_FOUND if it does not exist.
+        pub async fn describe(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DescribeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.group.v1.GroupService/Describe",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.group.v1.GroupService", "Describe"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Changes settings of a group. It keeps its position and its open and parked events. Deliveries in
+        /// flight keep their deadlines, and a last attempt stays the last. NOT_FOUND if it does not exist.
+        pub async fn update(
+            &mut self,
+            request: impl tonic::IntoRequest<super::UpdateRequest>,
+        ) -> std::result::Result<tonic::Response<super::UpdateResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.group.v1.GroupService/Update",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.group.v1.GroupService", "Update"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Moves a group backwards or forwards. It forgets its open and parked events, and then delivers
+        /// every event from the new start on, with all attempts. Deliveries in flight can no longer be
+        /// settled or extended. NOT_FOUND if the group does not exist; OUT_OF_RANGE as in Create.
+        pub async fn seek(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SeekRequest>,
+        ) -> std::result::Result<tonic::Response<super::SeekResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.group.v1.GroupService/Seek",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.group.v1.GroupService", "Seek"));
             self.inner.unary(req, path, codec).await
         }
         /// Deletes a group and its parked events; the events themselves stay in their streams. NOT_FOUND
@@ -798,7 +1014,7 @@ pub mod group_service_client {
             self.inner.unary(req, path, codec).await
         }
         /// Settles events that a consumer has fetched. A settlement also counts after the timeout, until
-        /// the event is delivered again, replayed or dropped.
+        /// the event is delivered again, replayed or dropped, or the group is moved.
         pub async fn settle(
             &mut self,
             request: impl tonic::IntoRequest<super::SettleRequest>,
@@ -910,12 +1126,34 @@ pub mod group_service_server {
     #[async_trait]
     pub trait GroupService: std::marker::Send + std::marker::Sync + 'static {
         /// Creates a group. If it exists with the same settings, nothing changes, not even its position,
-        /// and `created` is false. ALREADY_EXISTS if it has other settings; OUT_OF_RANGE if `from` is after
-        /// the next event, or is a version that was removed.
+        /// and `created` is false. ALREADY_EXISTS if it has other settings, which the error names;
+        /// OUT_OF_RANGE if `from` is after the next event or is a version that was removed, or if
+        /// `from_time` is in the future.
         async fn create(
             &self,
             request: tonic::Request<super::CreateRequest>,
         ) -> std::result::Result<tonic::Response<super::CreateResponse>, tonic::Status>;
+        /// Describes a group: its settings and its progress. NOT_FOUND if it does not exist.
+        async fn describe(
+            &self,
+            request: tonic::Request<super::DescribeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeResponse>,
+            tonic::Status,
+        >;
+        /// Changes settings of a group. It keeps its position and its open and parked events. Deliveries in
+        /// flight keep their deadlines, and a last attempt stays the last. NOT_FOUND if it does not exist.
+        async fn update(
+            &self,
+            request: tonic::Request<super::UpdateRequest>,
+        ) -> std::result::Result<tonic::Response<super::UpdateResponse>, tonic::Status>;
+        /// Moves a group backwards or forwards. It forgets its open and parked events, and then delivers
+        /// every event from the new start on, with all attempts. Deliveries in flight can no longer be
+        /// settled or extended. NOT_FOUND if the group does not exist; OUT_OF_RANGE as in Create.
+        async fn seek(
+            &self,
+            request: tonic::Request<super::SeekRequest>,
+        ) -> std::result::Result<tonic::Response<super::SeekResponse>, tonic::Status>;
         /// Deletes a group and its parked events; the events themselves stay in their streams. NOT_FOUND
         /// if it does not exist.
         async fn delete(
@@ -935,7 +1173,7 @@ pub mod group_service_server {
             request: tonic::Request<super::FetchRequest>,
         ) -> std::result::Result<tonic::Response<super::FetchResponse>, tonic::Status>;
         /// Settles events that a consumer has fetched. A settlement also counts after the timeout, until
-        /// the event is delivered again, replayed or dropped.
+        /// the event is delivered again, replayed or dropped, or the group is moved.
         async fn settle(
             &self,
             request: tonic::Request<super::SettleRequest>,
@@ -1072,6 +1310,139 @@ pub mod group_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CreateSvc(inner);
+                        let codec = crate::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.group.v1.GroupService/Describe" => {
+                    #[allow(non_camel_case_types)]
+                    struct DescribeSvc<T: GroupService>(pub Arc<T>);
+                    impl<
+                        T: GroupService,
+                    > tonic::server::UnaryService<super::DescribeRequest>
+                    for DescribeSvc<T> {
+                        type Response = super::DescribeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DescribeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as GroupService>::describe(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DescribeSvc(inner);
+                        let codec = crate::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.group.v1.GroupService/Update" => {
+                    #[allow(non_camel_case_types)]
+                    struct UpdateSvc<T: GroupService>(pub Arc<T>);
+                    impl<
+                        T: GroupService,
+                    > tonic::server::UnaryService<super::UpdateRequest>
+                    for UpdateSvc<T> {
+                        type Response = super::UpdateResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::UpdateRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as GroupService>::update(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = UpdateSvc(inner);
+                        let codec = crate::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.group.v1.GroupService/Seek" => {
+                    #[allow(non_camel_case_types)]
+                    struct SeekSvc<T: GroupService>(pub Arc<T>);
+                    impl<T: GroupService> tonic::server::UnaryService<super::SeekRequest>
+                    for SeekSvc<T> {
+                        type Response = super::SeekResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SeekRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as GroupService>::seek(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SeekSvc(inner);
                         let codec = crate::Codec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

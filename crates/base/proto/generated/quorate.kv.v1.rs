@@ -245,8 +245,11 @@ pub struct PutRequest {
     /// REQUEST_FORGOTTEN) if the clock that generated it was at most 5 s ahead of the cluster's; with
     /// any other UUID the request is applied again.
     ///
-    /// A sequence number is remembered until the low-water mark has passed it or the session has
-    /// ended. It can be up to 1,024 ahead of the mark. Empty: a retry may be applied twice.
+    /// The other form is for clients with a session. `15:7:5` is request 7 of session 15, whose client
+    /// has the responses to all requests before 5. A sequence number is remembered until the low-water
+    /// mark has passed it or the session has ended. It can be up to 1,024 ahead of the mark.
+    ///
+    /// Empty: a retry may be applied twice.
     #[prost(string, tag = "6")]
     pub request_id: ::prost::alloc::string::String,
     /// Binds the key to this lease instead of a session. NOT_FOUND if it does not exist.

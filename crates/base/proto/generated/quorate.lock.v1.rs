@@ -18,8 +18,8 @@ pub struct AcquireRequest {
     /// A human-readable label, at most 256 bytes.
     #[prost(string, tag = "5")]
     pub owner: ::prost::alloc::string::String,
-    /// Makes retries safe: a UUID, or `SESSION:SEQUENCE:LOW_WATER_MARK`. A retry takes over the
-    /// position in the queue, or gets the same token while the lock is still held with it.
+    /// Makes retries safe: a UUID; kv.v1.PutRequest has the details. A retry takes over the position
+    /// in the queue, or gets the same token while the lock is still held with it.
     #[prost(string, tag = "6")]
     pub request_id: ::prost::alloc::string::String,
     /// Holds the lock together with other shared holders, up to 1,000; further ones wait. Without
@@ -60,10 +60,10 @@ pub struct AcquireResponse {
     /// The session that holds the lock.
     #[prost(uint64, tag = "3")]
     pub session_id: u64,
-    /// The effective TTL. Count it from the arrival of the response minus the duration of the call;
-    /// after a retry, of the last call. If the request named a session, it counts from that session's
-    /// last renewal. After a wait the node renews the grant before it responds, so at least half of the
-    /// TTL is left then.
+    /// The effective TTL. Count it from when you sent the request that got this response. If the
+    /// request named a session, count it from that session's last renewal. After a long wait that
+    /// count is too cautious, because at least half of the TTL is left when the node responds: renew
+    /// the lock, and count from that request.
     #[prost(message, optional, tag = "4")]
     pub ttl: ::core::option::Option<::prost_types::Duration>,
     /// The coordination revision at the grant.

@@ -741,6 +741,43 @@ impl ::prost::Name for JoinResponse {
         "/quorate.raft.v1.JoinResponse".into()
     }
 }
+/// Names a founder and its disk.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckFounderRequest {
+    /// The founder's id.
+    #[prost(uint64, tag = "1")]
+    pub node_id: u64,
+    /// The UUID of its data directory; empty if it has none yet.
+    #[prost(string, tag = "2")]
+    pub incarnation: ::prost::alloc::string::String,
+}
+impl ::prost::Name for CheckFounderRequest {
+    const NAME: &'static str = "CheckFounderRequest";
+    const PACKAGE: &'static str = "quorate.raft.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.raft.v1.CheckFounderRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.raft.v1.CheckFounderRequest".into()
+    }
+}
+/// The response to a CheckFounderRequest.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckFounderResponse {
+    /// Whether the cluster exists, and the id belongs to another disk or was removed.
+    #[prost(bool, tag = "1")]
+    pub taken: bool,
+}
+impl ::prost::Name for CheckFounderResponse {
+    const NAME: &'static str = "CheckFounderResponse";
+    const PACKAGE: &'static str = "quorate.raft.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.raft.v1.CheckFounderResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.raft.v1.CheckFounderResponse".into()
+    }
+}
 /// Requests that a follower forwards to the leader.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ForwardRequest {
@@ -1365,6 +1402,31 @@ pub mod raft_service_client {
                 .insert(GrpcMethod::new("quorate.raft.v1.RaftService", "Join"));
             self.inner.unary(req, path, codec).await
         }
+        /// Asks whether a node may still found the cluster under an id. Changes nothing and needs no leader.
+        pub async fn check_founder(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CheckFounderRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CheckFounderResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.raft.v1.RaftService/CheckFounder",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.raft.v1.RaftService", "CheckFounder"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Forwards requests from a follower to the leader, in batches.
         pub async fn forward(
             &mut self,
@@ -1556,6 +1618,14 @@ pub mod raft_service_server {
             &self,
             request: tonic::Request<super::JoinRequest>,
         ) -> std::result::Result<tonic::Response<super::JoinResponse>, tonic::Status>;
+        /// Asks whether a node may still found the cluster under an id. Changes nothing and needs no leader.
+        async fn check_founder(
+            &self,
+            request: tonic::Request<super::CheckFounderRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CheckFounderResponse>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the Forward method.
         type ForwardStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::ForwardResponse, tonic::Status>,
@@ -1975,6 +2045,51 @@ pub mod raft_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = JoinSvc(inner);
+                        let codec = crate::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.raft.v1.RaftService/CheckFounder" => {
+                    #[allow(non_camel_case_types)]
+                    struct CheckFounderSvc<T: RaftService>(pub Arc<T>);
+                    impl<
+                        T: RaftService,
+                    > tonic::server::UnaryService<super::CheckFounderRequest>
+                    for CheckFounderSvc<T> {
+                        type Response = super::CheckFounderResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CheckFounderRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as RaftService>::check_founder(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CheckFounderSvc(inner);
                         let codec = crate::Codec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

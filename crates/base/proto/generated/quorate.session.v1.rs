@@ -131,7 +131,7 @@ impl ::prost::Name for CloseSessionResponse {
         "/quorate.session.v1.CloseSessionResponse".into()
     }
 }
-/// An open session. The leader alone knows when it was last renewed, so the remaining time is absent.
+/// An open session. The leader alone knows its remaining time; Describe can ask for it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Session {
     /// The session's id.
@@ -288,6 +288,12 @@ pub struct DescribeRequest {
     /// Reads the local state of the node that answers; as in kv.v1.RangeRequest.
     #[prost(bool, tag = "2")]
     pub stale: bool,
+    /// The lease to describe, in place of `session_id`.
+    #[prost(int64, tag = "3")]
+    pub lease_id: i64,
+    /// Also asks the leader for `time_left`, which does not renew the session. Not with `stale`.
+    #[prost(bool, tag = "4")]
+    pub with_time_left: bool,
 }
 impl ::prost::Name for DescribeRequest {
     const NAME: &'static str = "DescribeRequest";
@@ -340,6 +346,10 @@ pub struct DescribeResponse {
     /// The revision of keys at the time of the read.
     #[prost(uint64, tag = "6")]
     pub revision: u64,
+    /// The time until the session expires unless it is renewed; only with `with_time_left`. A new
+    /// leader may extend it.
+    #[prost(message, optional, tag = "7")]
+    pub time_left: ::core::option::Option<::prost_types::Duration>,
 }
 impl ::prost::Name for DescribeResponse {
     const NAME: &'static str = "DescribeResponse";

@@ -292,6 +292,12 @@ impl Unary for crate::discovery::v1::ListServicesRequest {
         service: "quorate.discovery.v1.DiscoveryService", name: "ListServices", path: "/quorate.discovery.v1.DiscoveryService/ListServices",
     };
 }
+impl Unary for crate::discovery::v1::ListMaintenanceRequest {
+    type Response = crate::discovery::v1::ListMaintenanceResponse;
+    const METHOD: Method = Method {
+        service: "quorate.discovery.v1.DiscoveryService", name: "ListMaintenance", path: "/quorate.discovery.v1.DiscoveryService/ListMaintenance",
+    };
+}
 impl Unary for crate::election::v1::CampaignRequest {
     type Response = crate::election::v1::CampaignResponse;
     const METHOD: Method = Method {
@@ -394,6 +400,18 @@ impl Unary for crate::event::v1::SetStreamLimitsRequest {
         service: "quorate.event.v1.EventService", name: "SetStreamLimits", path: "/quorate.event.v1.EventService/SetStreamLimits",
     };
 }
+impl Unary for crate::event::v1::SetPrefixLimitsRequest {
+    type Response = crate::event::v1::SetPrefixLimitsResponse;
+    const METHOD: Method = Method {
+        service: "quorate.event.v1.EventService", name: "SetPrefixLimits", path: "/quorate.event.v1.EventService/SetPrefixLimits",
+    };
+}
+impl Unary for crate::event::v1::ListPrefixLimitsRequest {
+    type Response = crate::event::v1::ListPrefixLimitsResponse;
+    const METHOD: Method = Method {
+        service: "quorate.event.v1.EventService", name: "ListPrefixLimits", path: "/quorate.event.v1.EventService/ListPrefixLimits",
+    };
+}
 impl Unary for crate::event::v1::TrimStreamRequest {
     type Response = crate::event::v1::TrimStreamResponse;
     const METHOD: Method = Method {
@@ -410,6 +428,24 @@ impl Unary for crate::group::v1::CreateRequest {
     type Response = crate::group::v1::CreateResponse;
     const METHOD: Method = Method {
         service: "quorate.group.v1.GroupService", name: "Create", path: "/quorate.group.v1.GroupService/Create",
+    };
+}
+impl Unary for crate::group::v1::DescribeRequest {
+    type Response = crate::group::v1::DescribeResponse;
+    const METHOD: Method = Method {
+        service: "quorate.group.v1.GroupService", name: "Describe", path: "/quorate.group.v1.GroupService/Describe",
+    };
+}
+impl Unary for crate::group::v1::UpdateRequest {
+    type Response = crate::group::v1::UpdateResponse;
+    const METHOD: Method = Method {
+        service: "quorate.group.v1.GroupService", name: "Update", path: "/quorate.group.v1.GroupService/Update",
+    };
+}
+impl Unary for crate::group::v1::SeekRequest {
+    type Response = crate::group::v1::SeekResponse;
+    const METHOD: Method = Method {
+        service: "quorate.group.v1.GroupService", name: "Seek", path: "/quorate.group.v1.GroupService/Seek",
     };
 }
 impl Unary for crate::group::v1::DeleteRequest {
@@ -518,6 +554,12 @@ impl Unary for crate::raft::v1::JoinRequest {
     type Response = crate::raft::v1::JoinResponse;
     const METHOD: Method = Method {
         service: "quorate.raft.v1.RaftService", name: "Join", path: "/quorate.raft.v1.RaftService/Join",
+    };
+}
+impl Unary for crate::raft::v1::CheckFounderRequest {
+    type Response = crate::raft::v1::CheckFounderResponse;
+    const METHOD: Method = Method {
+        service: "quorate.raft.v1.RaftService", name: "CheckFounder", path: "/quorate.raft.v1.RaftService/CheckFounder",
     };
 }
 impl Unary for crate::raft::v1::ScrubStepRequest {

@@ -23,6 +23,19 @@ impl Probe {
         Self { kind: Kind::Grpc.into(), grpc_service: service.into(), ..Self::default() }
     }
 
+    /// Connects with TLS, and trusts the system CAs of the nodes unless `tls_ca` is set.
+    #[must_use]
+    pub fn with_tls(self) -> Self {
+        Self { tls: true, ..self }
+    }
+
+    /// Adds a header to an HTTP or gRPC probe. Readers of the instance do not see its value.
+    #[must_use]
+    pub fn header(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
+        self.headers.insert(name.into(), value.into());
+        self
+    }
+
     /// Sets the pause between two probes. The cluster accepts 100 ms to 1 h; default 5 s.
     #[must_use]
     pub fn every(self, interval: Duration) -> Self {

@@ -75,6 +75,14 @@ pub enum Planted {
     ProbeEndsMaintenance,
     /// An instance with a probe can report its own health.
     OwnReportOverridesProbe,
+    /// A new registration ignores the operator's maintenance of its id.
+    RegistrationEndsMaintenance,
+    /// An instance that drains or resumes itself ends an operator's maintenance.
+    OwnStateEndsMaintenance,
+    /// A critical instance is removed before its time.
+    CriticalRemovedEarly,
+    /// Neither recovery nor maintenance clears the time of an instance's removal.
+    RemovalTimeOutlastsRecovery,
     /// A document is published although it was validated against an earlier schema.
     OutdatedSchemaCheckCounts,
     /// A rollback builds on the newest content instead of the old one.
@@ -97,6 +105,14 @@ pub enum Planted {
     LagCountsOtherEvents,
     /// A parked event stays in its group after it was removed from its stream.
     RemovedEventStaysParked,
+    /// A group that is moved still counts the events that were ahead of it before.
+    SeekKeepsBacklog,
+    /// New settings of a group are answered, but not stored.
+    GroupUpdateLost,
+    /// A group does not keep the reason of a settlement.
+    FailureReasonLost,
+    /// The limits for a prefix reach a stream only with its next append.
+    PrefixSparesIdleStreams,
     /// A call of a former registration changes the instance that replaced it.
     FormerRegistrationActs,
     /// A retry is answered with a lock, session or registration that has ended since.

@@ -245,6 +245,26 @@ fn a_probe_that_ends_maintenance() {
 }
 
 #[test]
+fn a_registration_that_ends_maintenance() {
+    finds(Planted::RegistrationEndsMaintenance, PROBES_FROM, 12, &["instance-health"]);
+}
+
+#[test]
+fn an_instance_that_ends_its_operators_maintenance() {
+    finds(Planted::OwnStateEndsMaintenance, PROBES_FROM, 12, &["instance-health"]);
+}
+
+#[test]
+fn a_critical_instance_that_is_removed_early() {
+    finds(Planted::CriticalRemovedEarly, PROBES_FROM, 12, &["instance-health"]);
+}
+
+#[test]
+fn a_time_of_removal_that_outlasts_recovery() {
+    finds(Planted::RemovalTimeOutlastsRecovery, PROBES_FROM, 12, &["instance-health"]);
+}
+
+#[test]
 fn an_instance_that_overrides_its_probe() {
     finds(Planted::OwnReportOverridesProbe, PROBES_FROM, 12, &["instance-health"]);
 }
@@ -357,6 +377,10 @@ planted_in_groups! {
     a_group_that_misses_events_without_a_trace: MissedEventNotCounted by ["group-none-lost"];
     a_group_whose_lag_counts_other_events: LagCountsOtherEvents by ["group-counts"];
     a_group_that_keeps_removed_events_parked: RemovedEventStaysParked by ["group-counts"];
+    a_seek_that_keeps_the_former_lag: SeekKeepsBacklog by ["group-counts"];
+    an_update_of_a_group_that_is_lost: GroupUpdateLost by ["group-settings", "group-once", "group-blame", "group-settles"];
+    a_parked_event_without_its_reason: FailureReasonLost by ["group-reason"];
+    limits_of_a_prefix_that_spare_idle_streams: PrefixSparesIdleStreams by ["prefix-limits", "group-once", "group-order"];
 }
 
 #[test]

@@ -112,7 +112,9 @@ impl World {
                 Broken::new("state-store", format!("node {} cannot apply: {error}", node + 1))
             })?,
         };
-        probed.map_or(Ok(()), |probed| probed.check(&before, entries, &applied))?;
+        if let Some(probed) = probed {
+            probed.check(&before, entries, &applied, &View::new(process.store.snapshot()))?;
+        }
         Checks::within_limits(entries, &applied, self.plan.settings.machine().limits)?;
         let (head, hash) = (applied.head.clone(), process.store.hash());
         let view = View::new(process.store.snapshot());

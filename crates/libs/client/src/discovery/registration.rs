@@ -39,13 +39,14 @@ const TTL_DEFAULT: Duration = Duration::from_secs(10);
 pub struct RegistrationRequest {
     discovery: Discovery,
     ttl: Option<Duration>,
+    critical_limit: Option<Duration>,
     request: RegisterRequest,
 }
 
 impl RegistrationRequest {
     pub(crate) fn new(discovery: Discovery, service: String, address: String) -> Self {
         let request = RegisterRequest { service, address, ..Default::default() };
-        Self { discovery, ttl: None, request }
+        Self { discovery, ttl: None, critical_limit: None, request }
     }
 
     /// The instance's id, at most 256 bytes. Default: chosen by the cluster.
@@ -97,6 +98,14 @@ impl RegistrationRequest {
         self
     }
 
+    /// Removes the instance after it has been critical for this long; 1 s to 30 days, default never.
+    /// A live handle registers it again at its next renewal, and the time starts again. With a
+    /// probe, it is then critical until the probe passes.
+    pub const fn deregister_critical_after(mut self, limit: Duration) -> Self {
+        self.critical_limit = Some(limit);
+        self
+    }
+
     /// The initial health: passing, warning or critical. Default: critical with a probe, otherwise
     /// passing.
     pub fn health(mut self, health: Health) -> Self {
@@ -104,7 +113,7 @@ impl RegistrationRequest {
         self
     }
 
-    /// The initial state. Default: serving.
+    /// The initial state. Default: serving. An operator's maintenance of the id takes precedence.
     pub fn state(mut self, state: InstanceState) -> Self {
         self.request.set_state(state);
         self
@@ -119,7 +128,10 @@ impl RegistrationRequest {
     /// As [`Discovery::register_guard`].
     pub async fn register(self) -> Result<Registration, Error> {
         let ttl = self.ttl.map(|ttl| to_proto(ttl, "ttl")).transpose()?;
-        self.discovery.register_guard(RegisterRequest { ttl, ..self.request }).await
+        let limit = self.critical_limit.map(|it| to_proto(it, "deregister_critical_after"));
+        let deregister_critical_after = limit.transpose()?;
+        let request = RegisterRequest { ttl, deregister_critical_after, ..self.request };
+        self.discovery.register_guard(request).await
     }
 }
 
@@ -282,7 +294,8 @@ impl Registration {
         self.set_state(InstanceState::Maintenance).await
     }
 
-    /// Ends draining or maintenance. Not cancel-safe either.
+    /// Ends draining or its own maintenance. An operator's maintenance continues, whatever the
+    /// handle sets. Not cancel-safe either.
     ///
     /// # Errors
     /// As [`Registration::drain`].

@@ -13,10 +13,11 @@ use crate::{
     },
 };
 use quorate_proto::discovery::v1::{
-    DeregisterRequest, DeregisterResponse, Instance, InstanceEvent, ListServicesRequest,
-    ListServicesResponse, RegisterRequest, RegisterResponse, RenewRequest, RenewResponse,
-    ResolveRequest, ResolveResponse, SetInstanceHealthRequest, SetInstanceHealthResponse,
-    SetInstanceStateRequest, SetInstanceStateResponse, WatchRequest, WatchResponse,
+    DeregisterRequest, DeregisterResponse, Instance, InstanceEvent, ListMaintenanceRequest,
+    ListMaintenanceResponse, ListServicesRequest, ListServicesResponse, RegisterRequest,
+    RegisterResponse, RenewRequest, RenewResponse, ResolveRequest, ResolveResponse,
+    SetInstanceHealthRequest, SetInstanceHealthResponse, SetInstanceStateRequest,
+    SetInstanceStateResponse, WatchRequest, WatchResponse,
     discovery_service_client::DiscoveryServiceClient, instance_event::Kind,
 };
 
@@ -121,6 +122,9 @@ impl Discovery {
 
     /// Sets whether an instance accepts new calls, and changes nothing else.
     ///
+    /// With `operator` or without a `registration_id`, maintenance holds for each later registration
+    /// of the id, until an operator sets SERVING. That needs no instance then.
+    ///
     /// Not cancel-safe: if dropped, the change may or may not take effect, but never twice.
     ///
     /// # Errors
@@ -184,6 +188,19 @@ impl Discovery {
         &self,
         request: ListServicesRequest,
     ) -> Result<ListServicesResponse, Error> {
+        self.client.read(request).await
+    }
+
+    /// Returns a page of the instance ids that operators have put into maintenance, registered or not.
+    ///
+    /// Cancel-safe.
+    ///
+    /// # Errors
+    /// As [`Discovery::resolve`].
+    pub async fn list_maintenance(
+        &self,
+        request: ListMaintenanceRequest,
+    ) -> Result<ListMaintenanceResponse, Error> {
         self.client.read(request).await
     }
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::{BufMut as _, BytesMut};
 use http::{
-    Request, StatusCode, header,
+    HeaderMap, HeaderName, HeaderValue, Request, StatusCode, header,
     uri::{Authority, PathAndQuery},
 };
 use hyper_util::rt::TokioIo;
@@ -20,7 +20,10 @@ use tokio::{
     net::TcpStream,
 };
 #[cfg(feature = "tls")]
-use tokio_rustls::{TlsConnector, rustls::ClientConfig};
+use tokio_rustls::{
+    TlsConnector,
+    rustls::{self, AlertDescription, CertificateError, ClientConfig, pki_types::ServerName},
+};
 use tonic::{Code, codegen::StdError};
 
 use crate::{
@@ -45,8 +48,12 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 pub struct Target {
     authority: Authority,
     resolved: Option<SocketAddr>,
+    /// Marked as sensitive, so that `Debug` hides them.
+    headers: HeaderMap,
     #[cfg(feature = "tls")]
     tls: Option<Arc<ClientConfig>>,
+    #[cfg(feature = "tls")]
+    server_name: Option<ServerName<'static>>,
 }
 
 impl Target {
@@ -63,8 +70,11 @@ impl Target {
         Ok(Self {
             authority,
             resolved: None,
+            headers: HeaderMap::new(),
             #[cfg(feature = "tls")]
             tls: None,
+            #[cfg(feature = "tls")]
+            server_name: None,
         })
     }
 
@@ -81,6 +91,38 @@ impl Target {
     pub fn tls(mut self, config: Arc<ClientConfig>) -> Self {
         self.tls = Some(config);
         self
+    }
+
+    /// The name for SNI and for the check of the certificate. Default: the host.
+    ///
+    /// # Errors
+    /// If it is neither a DNS name nor an IP address.
+    #[cfg(feature = "tls")]
+    pub fn server_name(mut self, name: &str) -> Result<Self, Error> {
+        let parsed = ServerName::try_from(name.to_owned()).map_err(|_| {
+            Error::new("server_name", format!("{name:?} is not a DNS name or an IP address"))
+        })?;
+        self.server_name = Some(parsed);
+        Ok(self)
+    }
+
+    /// Sets a header of HTTP and gRPC requests. `Host` replaces the authority of the request, but
+    /// neither the address nor the name for TLS.
+    ///
+    /// # Errors
+    /// If the name or the value is malformed. The error does not quote the value.
+    pub fn header(mut self, name: &str, value: &str) -> Result<Self, Error> {
+        let name = HeaderName::try_from(name)
+            .map_err(|_| Error::new("header", "a name is not an HTTP token"))?;
+        let text = value.trim();
+        let is_host = || text.parse::<Authority>().is_ok() && !text.contains('@');
+        let mut value = HeaderValue::try_from(text)
+            .ok()
+            .filter(|_| name != header::HOST || is_host())
+            .ok_or_else(|| Error::new("header", format!("the value of {name} is malformed")))?;
+        value.set_sensitive(true);
+        self.headers.insert(name, value);
+        Ok(self)
     }
 
     async fn dial(&self) -> Result<TcpStream, StdError> {
@@ -110,12 +152,48 @@ impl Target {
         if let Some(config) = &self.tls {
             let mut config = ClientConfig::clone(config);
             config.alpn_protocols = alpn.into_iter().map(Vec::from).collect();
-            let name = self.authority.host().trim_matches(['[', ']']).to_owned().try_into()?;
-            let io = TlsConnector::from(Arc::new(config)).connect(name, io).await?;
+            let name = match &self.server_name {
+                Some(name) => name.clone(),
+                None => self.authority.host().trim_matches(['[', ']']).to_owned().try_into()?,
+            };
+            let handshake = TlsConnector::from(Arc::new(config)).connect(name, io).await;
+            let io = handshake.map_err(|error| {
+                tls_failure(&error).unwrap_or_else(|| format!("TLS: the handshake failed: {error}"))
+            })?;
             return Ok((Box::new(io), "https"));
         }
         Ok((Box::new(io), "http"))
     }
+}
+
+/// The reason of an error that TLS has caused. The text of rustls could quote the certificate.
+#[cfg(feature = "tls")]
+fn tls_failure(error: &(dyn std::error::Error + 'static)) -> Option<String> {
+    use CertificateError as Flaw;
+    let tls = std::iter::successors(Some(error), |&error| error.source()).find_map(|error| {
+        error.downcast_ref::<std::io::Error>()?.get_ref()?.downcast_ref::<rustls::Error>()
+    })?;
+    let reason = match tls {
+        rustls::Error::InvalidCertificate(flaw) => match flaw {
+            Flaw::Expired | Flaw::ExpiredContext { .. } => "the certificate has expired",
+            Flaw::NotValidYet | Flaw::NotValidYetContext { .. } => {
+                "the certificate is not valid yet"
+            }
+            Flaw::UnknownIssuer | Flaw::BadSignature => {
+                "the certificate is not signed by a trusted CA"
+            }
+            Flaw::NotValidForName | Flaw::NotValidForNameContext { .. } => {
+                "the certificate is for another name"
+            }
+            _ => "the certificate is not valid for a server; it may be that of a CA",
+        },
+        rustls::Error::InvalidMessage(_) => "the server does not use TLS",
+        rustls::Error::AlertReceived(AlertDescription::CertificateRequired) => {
+            "the server requires a client certificate"
+        }
+        other => return Some(format!("TLS: {other}")),
+    };
+    Some(format!("TLS: {reason}"))
 }
 
 /// Drives a connection until an exchange on it ends. The exchange reports the connection's errors.
@@ -175,12 +253,19 @@ impl Http {
             .ignore_invalid_headers_in_responses(true)
             .handshake(TokioIo::new(io))
             .await?;
-        let request = Request::get(self.path.clone())
+        let mut request = Request::get(self.path.clone())
             .header(header::HOST, self.target.authority.as_str())
             .header(header::USER_AGENT, USER_AGENT)
             .header(header::CONNECTION, "close")
             .body(String::new())?;
-        Ok(drive(connection, sender.send_request(request)).await?.status())
+        request.headers_mut().extend(self.target.headers.clone());
+        let response = drive(connection, sender.send_request(request)).await;
+        // With TLS 1.3, a server refuses a client only after the handshake.
+        #[cfg(feature = "tls")]
+        if let Some(reason) = response.as_ref().err().and_then(|error| tls_failure(error)) {
+            return Err(reason.into());
+        }
+        Ok(response?.status())
     }
 }
 
@@ -216,12 +301,17 @@ impl Grpc {
             .max_header_list_size(READ_BYTES_MAX)
             .handshake(io)
             .await?;
-        let uri = format!("{scheme}://{}/grpc.health.v1.Health/Check", self.target.authority);
-        let request = Request::post(uri)
+        let mut headers = self.target.headers.clone();
+        let host = headers.remove(header::HOST);
+        let authority =
+            host.as_ref().map_or(Ok(self.target.authority.as_str()), HeaderValue::to_str)?;
+        let uri = format!("{scheme}://{authority}/grpc.health.v1.Health/Check");
+        let mut request = Request::post(uri)
             .header(header::CONTENT_TYPE, "application/grpc")
             .header(header::TE, "trailers")
             .header(header::USER_AGENT, USER_AGENT)
             .body(())?;
+        request.headers_mut().extend(headers);
         // A gRPC message follows a compression flag and its length.
         let mut message = BytesMut::zeroed(1);
         message.put_u32(self.request.encoded_len().try_into()?);

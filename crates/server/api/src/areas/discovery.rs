@@ -12,9 +12,9 @@ use quorate_proto::{
     NODE_SERVICE,
     command::v1::{Reason, Refusal, command::Op},
     discovery::v1::{
-        Instance, InstanceEvent, ListServicesRequest, ListServicesResponse, RegisterRequest,
-        RenewRequest, RenewResponse, ResolveRequest, ResolveResponse, WatchRequest, WatchResponse,
-        instance_event,
+        Instance, InstanceEvent, ListMaintenanceRequest, ListMaintenanceResponse,
+        ListServicesRequest, ListServicesResponse, RegisterRequest, RenewRequest, RenewResponse,
+        ResolveRequest, ResolveResponse, WatchRequest, WatchResponse, instance_event,
     },
     refusal,
 };
@@ -29,6 +29,8 @@ use quorate_types::{KeyRange, SessionId};
 
 /// Separates the service and the instance id in a row's key.
 const SEPARATOR: char = '\0';
+/// The longest key of a row, in bytes.
+const PAGE_TOKEN_BYTES_MAX: usize = 513;
 
 impl Api {
     /// Checks a command that changes an instance, and admits any other.
@@ -99,6 +101,19 @@ impl Read for ResolveRequest {
 impl Read for ListServicesRequest {
     fn run(&self, view: &View) -> Result<ListServicesResponse, Refusal> {
         view.services().map_err(|error| from_store_error(&error))
+    }
+}
+
+impl Read for ListMaintenanceRequest {
+    fn check(&self, _: &Call) -> Result<(), Refusal> {
+        if self.page_token.len() > PAGE_TOKEN_BYTES_MAX {
+            return Err(invalid("`page_token` is not the `next_page_token` of a response"));
+        }
+        Ok(())
+    }
+
+    fn run(&self, view: &View) -> Result<ListMaintenanceResponse, Refusal> {
+        view.maintenance(self).map_err(|error| from_store_error(&error))
     }
 }
 

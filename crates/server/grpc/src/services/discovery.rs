@@ -13,6 +13,7 @@ service! {
         set_instance_health(pb::SetInstanceHealthRequest) => change,
         resolve(pb::ResolveRequest) => read,
         list_services(pb::ListServicesRequest) => read,
+        list_maintenance(pb::ListMaintenanceRequest) => read,
     }
     watches {
         watch(pb::WatchRequest) => WatchStream,

@@ -133,7 +133,7 @@ impl Dns {
         let (listings, api) = (Arc::clone(&self.listings), Arc::clone(&self.api));
         let respond = move || {
             let _permit = permit;
-            let services = |name: &str| {
+            let open = |name: &str| {
                 let request = ResolveRequest { service: name.into(), ..ResolveRequest::default() };
                 match api.check_user(USER, &request, "dns").map_err(|refusal| refusal.reason()) {
                     Ok(_) => listings.get(&view, name),
@@ -144,6 +144,8 @@ impl Dns {
                     Err(_) => None,
                 }
             };
+            let services =
+                |prefix: &str, name: &str| Listings::in_any_case(&view, (prefix, name), open);
             records::respond(
                 &services,
                 &domain,

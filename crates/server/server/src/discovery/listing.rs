@@ -34,6 +34,26 @@ pub(super) struct Listing {
 pub(super) struct Listings(Mutex<BTreeMap<String, (Instant, Arc<Listing>)>>);
 
 impl Listings {
+    /// The first service with instances among the spellings of `prefix` and `name`, which is in
+    /// lower case. `open` lists one spelling. `None` if the state cannot be read.
+    pub(super) fn in_any_case(
+        view: &View,
+        (prefix, name): (&str, &str),
+        open: impl Fn(&str) -> Option<Arc<Listing>>,
+    ) -> Option<Arc<Listing>> {
+        let lower = format!("{prefix}{name}");
+        let mut listing = open(&lower)?;
+        if listing.instances.is_empty() {
+            for spelling in view.spellings(prefix, name).ok()?.iter().filter(|it| **it != lower) {
+                listing = open(spelling)?;
+                if !listing.instances.is_empty() {
+                    break;
+                }
+            }
+        }
+        Some(listing)
+    }
+
     /// `None` if the state cannot be read.
     pub(super) fn get(&self, view: &View, service: &str) -> Option<Arc<Listing>> {
         let kept = || self.0.lock().unwrap_or_else(PoisonError::into_inner);

@@ -2,6 +2,8 @@
 //!
 //! The replicated health is the truth. A node keeps only the count of consecutive results, so a
 //! report that is lost or stale is repeated after the next probe.
+//!
+//! A second node confirms that an instance stays critical before it is removed (decision 20).
 
 use std::{
     collections::BTreeMap,
@@ -20,7 +22,7 @@ use quorate_proto::{
     discovery::v1::{Health, Instance, Probe},
 };
 use quorate_replica::Handle;
-use quorate_types::{Duration, Rng};
+use quorate_types::{Duration, LogTime, Rng};
 
 /// The most probes and reports in flight on a node. Others wait, and their time limit starts later.
 pub(crate) const IN_FLIGHT_MAX: usize = 256;
@@ -33,6 +35,12 @@ const SPREAD: Duration = Duration::from_secs(1);
 /// The time limit of a report.
 const REPORT_LIMIT: Duration = Duration::from_secs(2);
 
+/// The longest time for which a node must see an instance fail before it proposes the removal. So
+/// the instance can recover after an outage of the cluster, however much log time has passed.
+const CONFIRMATION_MAX: Duration = Duration::from_secs(60);
+/// The pause between two looks at a critical instance without a probe.
+const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+
 /// An instance to probe. If any of this changes, the count of results starts again.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Subject {
@@ -40,7 +48,41 @@ pub(super) struct Subject {
     pub(super) instance_id: String,
     pub(super) create_revision: u64,
     pub(super) address: String,
+    /// As [`outline`] returns it.
     pub(super) probe: Probe,
+}
+
+/// A probe without its large parts, because each node keeps those of all instances in memory.
+pub(super) fn outline(probe: Probe) -> Probe {
+    Probe { headers: BTreeMap::new(), tls_ca: String::new(), ..probe }
+}
+
+/// An instance that is removed if it stays critical.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Suspect {
+    service: String,
+    instance_id: String,
+    revision: u64,
+    removal: LogTime,
+    /// For how long this node must see it fail.
+    confirmation: Duration,
+    interval: Duration,
+    timeout: Duration,
+}
+
+impl Suspect {
+    /// `None` unless the instance has a time of removal.
+    pub(super) fn of(instance: &Instance) -> Option<Self> {
+        Some(Self {
+            removal: LogTime::from_timestamp(instance.removal_time?),
+            service: instance.service.clone(),
+            instance_id: instance.instance_id.clone(),
+            revision: instance.revision,
+            confirmation: span(instance.deregister_critical_after).min(CONFIRMATION_MAX),
+            interval: instance.probe.as_ref().map_or(LOOK_INTERVAL, |probe| span(probe.interval)),
+            timeout: instance.probe.as_ref().map_or(Duration::ZERO, |probe| span(probe.timeout)),
+        })
+    }
 }
 
 /// What the probes of a node share.
@@ -91,17 +133,14 @@ impl Probes {
 
     async fn once(&self, subject: &Subject, judge: &mut Judge) {
         let Subject { service, instance_id, address, probe, .. } = subject;
-        let Ok(Some(instance)) = self.node.view().instance(service, instance_id) else { return };
-        if instance.address != *address || instance.probe.as_ref() != Some(probe) {
+        let Some(instance) = self.load(service, instance_id) else { return };
+        if instance.address != *address
+            || instance.probe.clone().map(outline).as_ref() != Some(probe)
+        {
             // It was replaced, and this task is about to be stopped.
             return;
         }
-        // The node that accepted the registration may have had another setting.
-        let outcome = match self.targets.permit(address, probe) {
-            Ok(check) => check.run_within(span(probe.timeout)).await,
-            Err(refusal) => Outcome::failing(refusal),
-        };
-        self.node.metrics().record_probe(outcome.verdict == Verdict::Failing);
+        let Some(outcome) = self.run(&instance).await else { return };
         let Some(health) = judge.record(&instance, outcome.verdict) else { return };
         let report = Op::ReportProbe(ReportProbe {
             service: instance.service,
@@ -109,6 +148,7 @@ impl Probes {
             revision: instance.revision,
             health: health.into(),
             detail: outcome.detail.clone(),
+            remove: false,
         });
         match self.node.propose(report, Some(Instant::now() + REPORT_LIMIT)).await {
             Ok(_) => {
@@ -117,10 +157,105 @@ impl Probes {
             Err(refused) => tracing::debug!(error = refused.message, "probe not reported"),
         }
     }
+
+    /// An instance with the secrets of its probe.
+    fn load(&self, service: &str, id: &str) -> Option<Instance> {
+        let view = self.node.view();
+        let mut instance = view.instance(service, id).ok()??;
+        if instance.probe.as_ref().is_some_and(|probe| !probe.headers.is_empty()) {
+            instance.probe = view.probe_with_secrets(service, id).ok()?;
+        }
+        Some(instance)
+    }
+
+    /// Runs the probe of an instance; `None` if it has none.
+    async fn run(&self, instance: &Instance) -> Option<Outcome> {
+        let probe = instance.probe.as_ref()?;
+        // The node that accepted the registration may have had another setting.
+        let outcome = match self.targets.permit(&instance.address, probe) {
+            Ok(check) => check.run_within(span(probe.timeout)).await,
+            Err(refusal) => Outcome::failing(refusal),
+        };
+        self.node.metrics().record_probe(outcome.verdict == Verdict::Failing);
+        Some(outcome)
+    }
+
+    /// Probes a critical instance as long as it is polled, and proposes its removal once this node
+    /// has seen it fail for long enough. The state machine decides whether its time has come.
+    pub(super) async fn confirm(self: Arc<Self>, suspect: Suspect) {
+        let share = self.share_of(&suspect.service);
+        let mut streak = Streak::default();
+        let step_max = suspect.interval * 2 + suspect.timeout;
+        let mut not_before = Instant::now();
+        loop {
+            let of_service = share.acquire().await;
+            let permit = self.in_flight.acquire().await;
+            let is_failing = Box::pin(self.is_failing(&suspect)).await;
+            let now = Instant::now();
+            if streak.record(is_failing, now, step_max) >= suspect.confirmation && now >= not_before
+            {
+                match Box::pin(self.remove(&suspect)).await {
+                    Some(early_by) => not_before = Instant::now() + early_by,
+                    None => streak = Streak::default(),
+                }
+            }
+            drop((of_service, permit));
+            sleep_until(Instant::now() + suspect.interval).await;
+        }
+    }
+
+    /// A failure counts only while this node knows a leader: otherwise the node may be the one that
+    /// is cut off, and no recovery can be reported.
+    async fn is_failing(&self, suspect: &Suspect) -> bool {
+        let instance = self.load(&suspect.service, &suspect.instance_id);
+        let Some(instance) = instance.filter(|it| it.revision == suspect.revision) else {
+            return false;
+        };
+        let outcome = self.run(&instance).await;
+        outcome.is_none_or(|it| it.verdict == Verdict::Failing) && self.node.standing().0.is_some()
+    }
+
+    /// Proposes the removal. Returns by how much log time it was too early; `None` if it failed.
+    async fn remove(&self, suspect: &Suspect) -> Option<Duration> {
+        let Suspect { service, instance_id, revision, removal, .. } = suspect;
+        let report = Op::ReportProbe(ReportProbe {
+            service: service.clone(),
+            instance_id: instance_id.clone(),
+            revision: *revision,
+            health: Health::Critical.into(),
+            detail: String::new(),
+            remove: true,
+        });
+        self.node.propose(report, Some(Instant::now() + REPORT_LIMIT)).await.ok()?;
+        let view = self.node.view();
+        if view.instance(service, instance_id).ok()?.is_none() {
+            tracing::info!(service, instance_id, "removed an instance that stayed critical");
+        }
+        Some(removal.since(view.head().ok()?.time))
+    }
 }
 
 fn span(stored: Option<prost_types::Duration>) -> Duration {
     stored.and_then(|span| span.try_into().ok()).expect("the state machine completes a probe")
+}
+
+/// For how long a node has seen only failures.
+#[derive(Debug, Default)]
+struct Streak {
+    last: Option<Instant>,
+    length: Duration,
+}
+
+impl Streak {
+    /// Records a result, and returns the length. A pause of the node adds at most `step_max`.
+    fn record(&mut self, is_failing: bool, now: Instant, step_max: Duration) -> Duration {
+        self.length = match self.last.filter(|_| is_failing) {
+            Some(last) => self.length + (now - last).min(step_max),
+            None => Duration::ZERO,
+        };
+        self.last = is_failing.then_some(now);
+        self.length
+    }
 }
 
 /// Decides from the results of probes when to report.
@@ -164,6 +299,17 @@ impl Judge {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_success_ends_a_streak_of_failures_and_a_pause_of_the_node_does_not_fill_it() {
+        let (start, second) = (Instant::now(), Duration::from_secs(1));
+        let mut streak = Streak::default();
+        let lengths = [(5, true), (6, true), (900, true), (901, false), (902, true), (903, true)]
+            .map(|(at, is_failing)| {
+                streak.record(is_failing, start + second * at, second).as_secs()
+            });
+        assert_eq!(lengths, [0, 1, 2, 0, 0, 1]);
+    }
 
     #[test]
     fn the_report_of_a_probe_is_repeated_until_it_is_replicated() {

@@ -1,18 +1,22 @@
 //! Follows the registry, and runs the probes that are this node's share (decision 20).
 //!
 //! An instance belongs to the serving node with the highest hash of both their keys (rendezvous
-//! hashing). Nodes need not agree at every moment, because the log ignores stale reports.
+//! hashing). Nodes need not agree at every moment, because the log ignores stale reports. The
+//! node with the second highest hash confirms the removal of an instance that stays critical.
 
 use std::{collections::BTreeMap, mem, sync::Arc};
 
 use bytes::Bytes;
-use tokio::time::{Instant, sleep_until};
+use tokio::{
+    task::JoinHandle,
+    time::{Instant, sleep_until},
+};
 use tokio_util::task::AbortOnDropHandle;
 use tower::BoxError;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::{
-    probe::{Probes, Subject},
+    probe::{Probes, Subject, Suspect, outline},
     targets::ProbeTargets,
 };
 use quorate_proto::{
@@ -36,6 +40,7 @@ pub(crate) async fn probe_share(node: Handle, instance_id: String, targets: Prob
     let probes = Probes::new(node.clone(), targets);
     let mut shares = Shares::default();
     let mut tasks = BTreeMap::new();
+    let mut confirmations = BTreeMap::new();
     loop {
         sleep_until(Instant::now() + POLL_INTERVAL).await;
         if let Err(error) = follow(&node, &mut shares).await {
@@ -44,16 +49,28 @@ pub(crate) async fn probe_share(node: Handle, instance_id: String, targets: Prob
         if !mem::take(&mut shares.changed) {
             continue;
         }
-        let mut before = mem::take(&mut tasks);
-        for (key, subject) in shares.of(me) {
-            let running = before.remove(key).filter(|(probed, _)| probed == subject);
-            let task = running.unwrap_or_else(|| {
-                let task = tokio::spawn(Arc::clone(&probes).repeat(subject.clone()));
-                (subject.clone(), AbortOnDropHandle::new(task))
-            });
-            tasks.insert(key.clone(), task);
-        }
+        let subjects = shares.subjects.iter().filter(|(key, _)| shares.is_probed_by(key, me));
+        keep_running(&mut tasks, subjects, |it| tokio::spawn(Arc::clone(&probes).repeat(it)));
+        let suspects = shares.suspects.iter().filter(|(key, _)| shares.is_confirmed_by(key, me));
+        keep_running(&mut confirmations, suspects, |it| {
+            tokio::spawn(Arc::clone(&probes).confirm(it))
+        });
         node.metrics().set_probed_instances(tasks.len());
+    }
+}
+
+/// Leaves one task for each wanted instance. It is started again if the instance has changed.
+fn keep_running<'a, T: Clone + PartialEq + 'a>(
+    tasks: &mut BTreeMap<Bytes, (T, AbortOnDropHandle<()>)>,
+    wanted: impl Iterator<Item = (&'a Bytes, &'a T)>,
+    start: impl Fn(T) -> JoinHandle<()>,
+) {
+    let mut before = mem::take(tasks);
+    for (key, instance) in wanted {
+        let running = before.remove(key).filter(|(old, _)| old == instance);
+        let task = running
+            .unwrap_or_else(|| (instance.clone(), AbortOnDropHandle::new(start(instance.clone()))));
+        tasks.insert(key.clone(), task);
     }
 }
 
@@ -78,6 +95,7 @@ async fn follow(node: &Handle, shares: &mut Shares) -> Result<(), BoxError> {
 struct Shares {
     revision: Revision,
     subjects: BTreeMap<Bytes, Subject>,
+    suspects: BTreeMap<Bytes, Suspect>,
     /// The hash of each serving node's instance id.
     nodes: BTreeMap<Bytes, u64>,
     /// Set if a share may have changed.
@@ -104,29 +122,59 @@ impl Shares {
         }
         // A copy, because a slice would keep the whole row in memory.
         let key = Bytes::copy_from_slice(&kv.key);
-        let before = (self.nodes.remove(&key), self.subjects.remove(&key));
+        let before =
+            (self.nodes.remove(&key), self.subjects.remove(&key), self.suspects.remove(&key));
         if *kind == ChangeKind::Put {
             let instance = decode_instance(kv.value.clone())?;
+            self.suspects.extend(Suspect::of(&instance).map(|suspect| (key.clone(), suspect)));
             if instance.service == NODE_SERVICE && instance.health() == Health::Passing {
                 self.nodes.insert(key.clone(), xxh3_64(instance.instance_id.as_bytes()));
             } else if let Instance { service, instance_id, address, probe: Some(probe), .. } =
                 instance
             {
-                let create_revision = kv.create_revision;
+                let (create_revision, probe) = (kv.create_revision, outline(probe));
                 let subject = Subject { service, instance_id, create_revision, address, probe };
                 self.subjects.insert(key.clone(), subject);
             }
         }
-        self.changed |= (before.0.as_ref(), before.1.as_ref())
-            != (self.nodes.get(&key), self.subjects.get(&key));
+        self.changed |= (before.0.as_ref(), before.1.as_ref(), before.2.as_ref())
+            != (self.nodes.get(&key), self.subjects.get(&key), self.suspects.get(&key));
         Ok(())
     }
 
-    /// The share of a node. If no node is registered, as can happen with full disks, each has all.
-    fn of(&self, node: u64) -> impl Iterator<Item = (&Bytes, &Subject)> {
-        self.subjects.iter().filter(move |(key, _)| {
-            let owner = self.nodes.values().max_by_key(|node| xxh3_64_with_seed(key, **node));
-            owner.is_none_or(|owner| *owner == node)
-        })
+    /// The serving node with the highest hash for an instance, apart from `except`.
+    fn highest(&self, key: &[u8], except: Option<u64>) -> Option<u64> {
+        let nodes = self.nodes.values().copied().filter(|node| Some(*node) != except);
+        nodes.max_by_key(|node| xxh3_64_with_seed(key, *node))
+    }
+
+    /// If no node is registered, as can happen with full disks, each probes all instances.
+    fn is_probed_by(&self, key: &[u8], node: u64) -> bool {
+        self.highest(key, None).is_none_or(|owner| owner == node)
+    }
+
+    /// A node confirms its own probes only if no other one serves.
+    fn is_confirmed_by(&self, key: &[u8], node: u64) -> bool {
+        let owner = self.highest(key, None);
+        self.highest(key, owner).or(owner).is_none_or(|second| second == node)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_node_confirms_a_removal_and_it_is_not_the_one_that_probes() {
+        for count in 1..=5_u64 {
+            let nodes = (0..count).map(|node| (Bytes::from(node.to_string()), node)).collect();
+            let shares = Shares { nodes, ..Shares::default() };
+            for key in (0..20_u8).map(|n| [n]) {
+                let second =
+                    Vec::from_iter((0..count).filter(|n| shares.is_confirmed_by(&key, *n)));
+                assert_eq!(second.len(), 1);
+                assert_eq!(shares.is_probed_by(&key, second[0]), count == 1);
+            }
+        }
     }
 }

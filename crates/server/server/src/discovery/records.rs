@@ -12,13 +12,16 @@ use hickory_proto::{
     op::{Edns, Header, Message, MessageType, Metadata, OpCode, Query, ResponseCode},
     rr::{
         DNSClass, Name, RData, Record, RecordType,
-        rdata::{SOA, SRV},
+        rdata::{CNAME, NS, SOA, SRV},
     },
     serialize::binary::BinDecodable as _,
 };
 
 use super::listing::Listing;
-use quorate_proto::discovery::v1::{Health, Instance};
+use quorate_proto::{
+    NODE_SERVICE,
+    discovery::v1::{Health, Instance},
+};
 use quorate_types::Rng;
 
 /// How long resolvers may cache a response, also a negative one, in seconds.
@@ -28,8 +31,9 @@ const UDP_BYTES_MAX: u16 = 1_232;
 /// The most records in an answer. So many of the longest SRV records fit into a TCP message.
 const RECORDS_MAX: usize = 200;
 
-/// Finds the instances of a service; `None` if the state cannot be read.
-type Services<'a> = &'a dyn Fn(&str) -> Option<Arc<Listing>>;
+/// Finds the instances of a service by the prefix of its namespace and its name in lower case;
+/// `None` if the state cannot be read.
+type Services<'a> = &'a dyn Fn(&str, &str) -> Option<Arc<Listing>>;
 
 /// How a query arrived.
 #[derive(Clone, Copy, Debug)]
@@ -110,16 +114,23 @@ fn answer(
         Ok(found) => (ResponseCode::NoError, found),
         Err(code) => (code, Vec::new()),
     };
-    found.retain(|data| kind == RecordType::ANY || data.record_type() == kind);
+    found.retain(|data| {
+        kind == RecordType::ANY || [kind, RecordType::CNAME].contains(&data.record_type())
+    });
     let record = |name: &Name, data| Record::from_rdata(name.clone(), TTL_SECONDS, data);
     while !found.is_empty() && response.answers.len() < RECORDS_MAX {
         let data = found.swap_remove(rng.below(found.len() as u64) as usize);
-        if let RData::SRV(SRV { target, .. }) = &data
+        let is_alias = data.record_type() == RecordType::CNAME;
+        if let RData::SRV(SRV { target, .. }) | RData::NS(NS(target)) = &data
             && let Some(ip) = ip_of(target, domain)
         {
             add_once(&mut response.additionals, record(target, ip.into()));
         }
         add_once(&mut response.answers, record(question.name(), data));
+        // A name has at most one alias (RFC 2181 §10.1).
+        if is_alias {
+            break;
+        }
     }
     if response.answers.is_empty() {
         response.authorities.push(record(domain, soa(domain)));
@@ -145,13 +156,14 @@ fn look_up(
     let labels = name.iter().take(name.iter().len() - domain.iter().len()).map(str::from_utf8);
     let labels: Vec<_> = labels.collect::<Result<_, _>>().map_err(|_| ResponseCode::NXDomain)?;
     let (labels, prefix) = match labels.as_slice() {
-        [] => return Ok(vec![soa(domain)]),
+        [] => return apex(services, domain),
         // NXDOMAIN would deny all names below these (RFC 8020).
         ["addr" | "ns"] => return Ok(Vec::new()),
         [_, "addr"] => return Ok(vec![ip_of(&name, domain).ok_or(ResponseCode::NXDomain)?.into()]),
         [rest @ .., namespace, "ns"] => (rest, format!("{namespace}/")),
         all => (all, String::new()),
     };
+    let is_srv_name = matches!(*labels, [_, "_tcp", "service"]);
     let (service, zone) = match *labels {
         // Likewise. They exist for any namespace, so they reveal none.
         [] | ["service"] | ["_tcp", "service"] => return Ok(Vec::new()),
@@ -160,8 +172,9 @@ fn look_up(
         [zone, service, "service"] => (service, zone),
         _ => return Err(ResponseCode::NXDomain),
     };
-    let listing = services(&(prefix + service)).ok_or(ResponseCode::ServFail)?;
-    let mut instances = listing.instances.iter().filter(|it| zone.is_empty() || it.zone == zone);
+    let listing = services(&prefix, service).ok_or(ResponseCode::ServFail)?;
+    let mut instances =
+        listing.instances.iter().filter(|it| zone.is_empty() || it.zone.eq_ignore_ascii_case(zone));
     let usable =
         instances.clone().filter(|it| matches!(it.health(), Health::Passing | Health::Warning));
     if !listing.is_complete && usable.clone().next().is_none() {
@@ -176,19 +189,41 @@ fn look_up(
         found.extend(usable.clone().filter_map(|instance| srv(instance, domain)));
     }
     if kind != RecordType::SRV {
-        let addresses = usable.filter_map(|instance| instance.address.parse::<SocketAddr>().ok());
+        let addresses = usable.clone().filter_map(|it| it.address.parse::<SocketAddr>().ok());
         found.extend(addresses.map(|address| RData::from(address.ip())));
+    }
+    // An alias would hide the IP addresses of other instances. Resolvers follow a cached one for SRV
+    // too, so the name for SRV never has one.
+    if found.is_empty()
+        && !is_srv_name
+        && matches!(kind, RecordType::A | RecordType::AAAA | RecordType::CNAME)
+    {
+        let hosts = usable.filter_map(|it| target(it, domain)).filter(|host| *host != name);
+        found.extend(hosts.map(|host| RData::CNAME(CNAME(host))));
     }
     Ok(found)
 }
 
-/// `None` if the instance's host is no DNS name.
+/// The records of the domain itself. As in Consul, its name servers are the nodes of the cluster.
+fn apex(services: Services<'_>, domain: &Name) -> Result<Vec<RData>, ResponseCode> {
+    let nodes = services("", NODE_SERVICE).ok_or(ResponseCode::ServFail)?;
+    let names = nodes.instances.iter().filter_map(|node| target(node, domain));
+    Ok(names.map(|name| RData::NS(NS(name))).chain([soa(domain)]).collect())
+}
+
+/// The name of an instance's host; `None` if that is no DNS name.
+fn target(instance: &Instance, domain: &Name) -> Option<Name> {
+    if let Ok(address) = instance.address.parse::<SocketAddr>() {
+        return name_of(address.ip(), domain);
+    }
+    let mut name = Name::from_ascii(instance.address.rsplit_once(':')?.0).ok()?;
+    name.set_fqdn(true);
+    Some(name)
+}
+
 fn srv(instance: &Instance, domain: &Name) -> Option<RData> {
-    let (host, port) = instance.address.rsplit_once(':')?;
-    let target = match instance.address.parse::<SocketAddr>() {
-        Ok(address) => name_of(address.ip(), domain)?,
-        Err(_) => Name::from_ascii(host).ok()?,
-    };
+    let (_, port) = instance.address.rsplit_once(':')?;
+    let target = target(instance, domain)?;
     Some(RData::SRV(SRV::new(1, instance.weight.try_into().ok()?, port.parse().ok()?, target)))
 }
 
@@ -213,7 +248,12 @@ fn ip_of(name: &Name, domain: &Name) -> Option<IpAddr> {
 
 /// Only its last field matters, the TTL of negative responses (RFC 2308): there are no secondaries.
 fn soa(domain: &Name) -> RData {
-    RData::SOA(SOA::new(domain.clone(), domain.clone(), 1, 3_600, 600, 86_400, TTL_SECONDS))
+    let below = |labels: &[&'static str]| {
+        let labels = labels.iter().map(|label| label.as_bytes()).chain(domain.iter());
+        Name::from_labels(labels).expect("the domain leaves space for these labels")
+    };
+    let (nodes, mailbox) = (below(&[NODE_SERVICE, "service"]), below(&["hostmaster"]));
+    RData::SOA(SOA::new(nodes, mailbox, 1, 3_600, 600, 86_400, TTL_SECONDS))
 }
 
 #[cfg(test)]
@@ -231,7 +271,7 @@ mod tests {
         }
         let domain = Name::from_ascii("q.").unwrap();
         let listings = crate::discovery::listing::Listings::default();
-        let services = |name: &str| listings.get(&h.view(), name);
+        let services = |_: &str, name: &str| listings.get(&h.view(), name);
         for (name, expected) in [
             ("web.service.q.", "A AAAA SRV SRV SRV"),
             ("_web._tcp.service.q.", "A AAAA SRV SRV SRV"),
@@ -280,7 +320,7 @@ mod tests {
             query.set_edns(Edns::new()).to_vec().unwrap()
         });
         let listings = crate::discovery::listing::Listings::default();
-        let services = |name: &str| listings.get(&h.view(), name);
+        let services = |_: &str, name: &str| listings.get(&h.view(), name);
         quorate_fuzz::Target::new("dns queries", 2_000).allocating(64, 4 << 20).made(
             |rng| quorate_fuzz::mutate(&good, rng),
             |query, rng| {

@@ -10,6 +10,7 @@ use quorate_health::{
     Check, Outcome,
     checks::{Grpc, Http, Target, Tcp},
 };
+use quorate_net::{ProbeTrust, probe_config};
 use quorate_proto::discovery::v1::{Probe, probe::Kind};
 
 /// The setting `probe_targets`.
@@ -77,6 +78,7 @@ impl ProbeTargets {
         }
         let target =
             Target::new(address).map_err(|error| format!("`{field}`: {}", error.reason))?;
+        let target = configure(target, probe)?;
         match probe.kind() {
             Kind::Tcp | Kind::Unspecified => Ok(Permitted::Tcp(Tcp::new(target))),
             Kind::Grpc => Ok(Permitted::Grpc(Grpc::new(target, &probe.grpc_service))),
@@ -88,6 +90,29 @@ impl ProbeTargets {
             }
         }
     }
+}
+
+/// Adds the headers and TLS of a probe. Neither changes the address that is dialled.
+fn configure(mut target: Target, probe: &Probe) -> Result<Target, String> {
+    for (name, value) in &probe.headers {
+        target = target
+            .header(name, value)
+            .map_err(|error| format!("`probe.headers`: {}", error.reason))?;
+    }
+    if !probe.tls {
+        return Ok(target);
+    }
+    if !probe.tls_server_name.is_empty() {
+        target = target
+            .server_name(&probe.tls_server_name)
+            .map_err(|error| format!("`probe.tls_server_name`: {}", error.reason))?;
+    }
+    let (trust, field) = match probe.tls_ca.as_str() {
+        _ if probe.tls_skip_verify => (ProbeTrust::Any, "`probe.tls`"),
+        "" => (ProbeTrust::System, "`probe.tls_ca` is needed"),
+        pem => (ProbeTrust::Cas(pem), "`probe.tls_ca`"),
+    };
+    Ok(target.tls(probe_config(trust).map_err(|error| format!("{field}: {error}"))?))
 }
 
 impl Check for Permitted {

@@ -277,6 +277,7 @@ const INSTANCE_CALLS: &[Call] = &[
             state,
             request_id,
             registration_id,
+            operator: true,
         })
     },
     |it| {
@@ -300,6 +301,7 @@ const INSTANCE_CALLS: &[Call] = &[
             revision: it.id,
             health,
             detail,
+            remove: false,
         })
     },
 ];
@@ -504,7 +506,8 @@ fn deliver(h: &mut Harness) -> Handle {
 
 fn settle(it: Handle, action: Action) -> Op {
     let (action, delivery_id) = (action.into(), it.id);
-    let settlements = vec![group::Settlement { position: 1, delivery_id, action, delay: None }];
+    let settlements =
+        vec![group::Settlement { position: 1, delivery_id, action, ..Default::default() }];
     Op::Settle(group::SettleRequest { group: "g".into(), settlements, ..Default::default() })
 }
 

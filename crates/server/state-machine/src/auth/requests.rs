@@ -140,6 +140,7 @@ impl Requires for Op {
 
             Self::Append(it) => it.requires(require),
             Self::SetStreamLimits(it) => require(removal(&it.stream)),
+            Self::SetPrefixLimits(it) => require(over(Admin, Stream, Names::prefix(&it.prefix))),
             Self::TrimStream(it) => require(removal(&it.stream)),
             Self::DeleteStream(it) => require(removal(&it.stream)),
 
@@ -147,6 +148,11 @@ impl Requires for Op {
                 require(on(Write, Group, &group.name));
                 group.requires(require);
             }),
+            Self::UpdateGroup(it) => require(on(Admin, Group, &it.group)),
+            Self::SeekGroup(it) => {
+                require(on(Admin, Group, &it.group));
+                require(Requirement::GroupInput(&it.group));
+            }
             Self::DeleteGroup(it) => require(on(Admin, Group, &it.group)),
             Self::Fetch(it) => {
                 require(on(Write, Group, &it.group));
@@ -339,6 +345,7 @@ requirements! {
     event::DescribeStreamRequest => |it, require| require(on(Read, Stream, &it.stream));
     event::ReadRequest => |it, require| events(&it.stream, &it.filters, require);
     event::SubscribeRequest => |it, require| events(&it.stream, &it.filters, require);
+    group::DescribeRequest => |it, require| require(on(Read, Group, &it.group));
     group::ListParkedRequest => |it, require| {
         require(on(Read, Group, &it.group));
         require(Requirement::GroupInput(&it.group));
@@ -364,7 +371,9 @@ requirements! {
     auth::StatusRequest => |_, _| {};
     cluster::ListMembersRequest => |_, _| {};
     config::ListRequest => |_, _| {};
+    discovery::ListMaintenanceRequest => |_, _| {};
     discovery::ListServicesRequest => |_, _| {};
+    event::ListPrefixLimitsRequest => |_, _| {};
     event::ListStreamsRequest => |_, _| {};
     group::ListRequest => |_, _| {};
     kv::GetRetentionRequest => |_, _| {};

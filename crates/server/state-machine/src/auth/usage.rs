@@ -70,8 +70,10 @@ impl WriteBuffer<'_> {
         }
     }
 
-    /// Reports that a session of a namespace was opened (1) or has ended (-1).
+    /// Reports that a session was opened (1) or has ended (-1); `namespace` may be empty.
     pub(crate) fn account_session(&mut self, namespace: &str, change: i64) {
+        let sessions = &mut self.counters.counts.sessions;
+        *sessions = sessions.saturating_add_signed(change);
         if !namespace.is_empty() {
             self.growth.entry(namespace.into()).or_default().sessions += change;
         }
@@ -196,6 +198,7 @@ fn count(
         current_key(Keyspace::Locks, prefix.as_bytes()),
         current_key(Keyspace::Locks, format!("{ELECTION_PREFIX}{prefix}").as_bytes()),
         current_key(Keyspace::Instances, prefix.as_bytes()),
+        Key::of(Table::Maintenance).raw(prefix.as_bytes()).bytes(),
         stream_key(&prefix).bytes(),
         Key::of(Table::DocumentBytes).raw(prefix.as_bytes()).bytes(),
     ];
@@ -223,6 +226,7 @@ fn add(usage: &mut Usage, key: &[u8], value: Bytes) -> Result<(), StoreError> {
     usage.keys += u64::from(key.starts_with(&current_key(Keyspace::User, b"")));
     usage.bytes += match key[0] {
         table if table == Table::Current as u8 => u64::from(Current::decode(&value)?.bytes),
+        table if table == Table::Maintenance as u8 => value.len() as u64,
         table if table == Table::Stream as u8 => decode::<StreamRow>(value)?.usage(&key[1..]),
         _ => Fields::of_value(&value).u64()?,
     };

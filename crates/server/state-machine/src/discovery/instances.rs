@@ -8,7 +8,8 @@
 //!
 //! A row omits the state "serving" and the checked health "passing", like those written before
 //! these existed. The health that clients see is derived from both when a row is read, so a probe
-//! cannot override a state.
+//! cannot override a state. A row also has the secret values of its probe's headers, which that
+//! read removes.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -19,7 +20,10 @@ use crate::{
         effect::Keyspace,
         outcome::{Decision, grant_ended, invalid, session_not_found},
     },
-    discovery::probe,
+    discovery::{
+        maintenance::{self, CHOSEN_ID_PREFIX},
+        probe,
+    },
     duration,
     limits::{check_metadata, check_size, check_text},
     rows::{
@@ -34,14 +38,14 @@ use crate::{
 use quorate_proto::{
     command::v1::{Done, Origin, Outcome, Reason, Refusal, ReportProbe, outcome::Result as Answer},
     discovery::v1::{
-        DeregisterRequest, DeregisterResponse, Health, Instance, InstanceState, RegisterRequest,
-        RegisterResponse, SetInstanceHealthRequest, SetInstanceHealthResponse,
+        DeregisterRequest, DeregisterResponse, Health, Instance, InstanceState, Probe,
+        RegisterRequest, RegisterResponse, SetInstanceHealthRequest, SetInstanceHealthResponse,
         SetInstanceStateRequest, SetInstanceStateResponse,
     },
     refusal,
 };
 use quorate_store::StoreError;
-use quorate_types::{Duration, KeyRange, Planted, SessionId, planted};
+use quorate_types::{Duration, KeyRange, LogTime, Planted, SessionId, planted};
 
 /// The longest name of a service, instance or zone, in bytes.
 pub(super) const NAME_BYTES_MAX: usize = 256;
@@ -51,6 +55,9 @@ const ADDRESS_BYTES_MAX: usize = 512;
 const WEIGHT_MAX: u32 = 65_535;
 /// The longest reason for a health, in bytes.
 const DETAIL_BYTES_MAX: usize = 256;
+/// The bounds of `deregister_critical_after`.
+const CRITICAL_MIN: Duration = Duration::from_secs(1);
+const CRITICAL_MAX: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
 /// Registers an instance, or replaces the one with the same id.
 impl Command for RegisterRequest {
@@ -83,6 +90,7 @@ impl Command for RegisterRequest {
         if self.registration_id != 0 && self.instance_id.is_empty() {
             return Err(invalid("`registration_id` needs the `instance_id` of that registration"));
         }
+        critical_limit(self.deregister_critical_after)?;
         let ttl = own_ttl(self)?;
         if ttl.is_some() && self.session_id != 0 {
             let message =
@@ -105,7 +113,7 @@ impl Command for RegisterRequest {
             }
         };
         let id = match self.instance_id.as_str() {
-            "" => choose_id(buffer, &self.service)?,
+            "" => choose_id(buffer, &self.service, &self.address)?,
             id => id.to_owned(),
         };
         let key = row_key(&self.service, &id);
@@ -123,15 +131,15 @@ impl Command for RegisterRequest {
         let registration_id =
             if self.registration_id == 0 { revision } else { self.registration_id };
         let probe = self.probe.as_ref().map(|probe| probe::complete(probe).expect(CHECKED));
-        let (health, health_detail) = match &before {
-            Some(old) if probe.is_some() && old.probe == probe && old.address == self.address => {
-                (old.checked_health(), old.health_detail.clone())
-            }
-            _ if probe.is_none() || self.health != 0 => (kept_health(self.health()), String::new()),
-            _ => (Health::Critical, String::new()),
-        };
+        let (health, health_detail) = first_health(self, probe.as_ref(), before.as_ref());
+        let mut in_maintenance = maintenance::holds(buffer, &self.service, &id)?;
+        if planted(Planted::RegistrationEndsMaintenance) {
+            in_maintenance = false;
+        }
+        let state = if in_maintenance { InstanceState::Maintenance } else { self.state() };
+        let critical_limit = critical_limit(self.deregister_critical_after).expect(CHECKED);
         let ttl = ttl.map(duration::to_wire);
-        let instance = Instance {
+        let mut instance = Instance {
             service: self.service.clone(),
             instance_id: id,
             address: self.address.clone(),
@@ -143,13 +151,16 @@ impl Command for RegisterRequest {
             revision,
             registration_id,
             register_time: Some(buffer.time_of_day().to_timestamp()),
-            state: kept_state(self.state()).into(),
+            state: kept_state(state).into(),
             health: Health::Unspecified.into(),
             checked_health: health.into(),
             health_detail,
             version: self.version.clone(),
             probe,
+            deregister_critical_after: critical_limit.map(duration::to_wire),
+            removal_time: None,
         };
+        schedule_removal(&mut instance, buffer.now);
         // The row moves to its new session before the old one ends, so that it does not end with
         // it.
         let value = instance.encode_to_vec().into();
@@ -164,6 +175,7 @@ impl Command for RegisterRequest {
             ttl,
             revision: revision.value(),
             registration_id,
+            in_maintenance,
         })
     }
 
@@ -189,8 +201,32 @@ impl Command for RegisterRequest {
     }
 }
 
+/// The checked health of a new registration, with its reason. `probe` is complete.
+fn first_health(
+    request: &RegisterRequest,
+    probe: Option<&Probe>,
+    before: Option<&Instance>,
+) -> (Health, String) {
+    // Secrets are not compared, so that the health reveals nothing about them.
+    let shown = |probe: Option<&Probe>| probe.cloned().map(probe::without_secrets);
+    // An instance that was removed for its health must not get calls each time it returns.
+    let may_return_critical = request.registration_id != 0
+        && critical_limit(request.deregister_critical_after).expect(CHECKED).is_some();
+    match before {
+        _ if probe.is_none() => (kept_health(request.health()), String::new()),
+        Some(old)
+            if old.address == request.address && shown(old.probe.as_ref()) == shown(probe) =>
+        {
+            (old.checked_health(), old.health_detail.clone())
+        }
+        _ if request.health == 0 || may_return_critical => (Health::Critical, String::new()),
+        _ => (kept_health(request.health()), String::new()),
+    }
+}
+
 /// Sets whether an instance accepts new calls. Everything else stays, including its session.
-/// Setting the current state changes nothing.
+/// Setting the current state changes nothing. Only an operator's SERVING ends an operator's
+/// maintenance.
 impl Command for SetInstanceStateRequest {
     client_request!(SetInstanceState, needs_space: false, subject: instance_id);
 
@@ -205,17 +241,40 @@ impl Command for SetInstanceStateRequest {
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
-        let mut instance =
-            match find(buffer, &self.service, &self.instance_id, self.registration_id)? {
-                Ok(instance) => instance,
-                Err(refusal) => return Ok(Err(refusal)),
-            };
-        let state = kept_state(self.state());
+        let (service, id) = (&self.service, &self.instance_id);
+        let is_operator = self.operator || self.registration_id == 0;
+        let mut was_held = maintenance::holds(buffer, service, id)?;
+        if planted(Planted::OwnStateEndsMaintenance) {
+            was_held &= is_operator;
+        }
+        let in_maintenance = match self.state() {
+            InstanceState::Maintenance if is_operator => true,
+            InstanceState::Serving if is_operator => false,
+            _ => was_held,
+        };
+        if was_held && !in_maintenance {
+            maintenance::end(buffer, service, id)?;
+        }
+        let mut instance = match find(buffer, service, id, self.registration_id)? {
+            Ok(instance) => instance,
+            Err(_) if was_held && self.registration_id == 0 => {
+                return done(SetInstanceStateResponse { revision: 0, in_maintenance });
+            }
+            Err(refusal) => return Ok(Err(refusal)),
+        };
+        if in_maintenance
+            && !was_held
+            && let Err(refusal) = maintenance::begin(buffer, &instance)?
+        {
+            return Ok(Err(refusal));
+        }
+        let state =
+            if in_maintenance { InstanceState::Maintenance } else { kept_state(self.state()) };
         if kept_state(instance.state()) != state {
             instance.set_state(state);
             update(buffer, &mut instance)?;
         }
-        done(SetInstanceStateResponse { revision: instance.revision })
+        done(SetInstanceStateResponse { revision: instance.revision, in_maintenance })
     }
 }
 
@@ -260,6 +319,9 @@ impl Command for SetInstanceHealthRequest {
 
 /// Sets the health that a probe found, unless the instance has changed since the probe began. So a
 /// late report affects neither a new registration nor the result of a later probe.
+///
+/// An instance that stays critical is removed by a report too, never by a timer: log time also
+/// passes while nothing probes it.
 impl Command for ReportProbe {
     fn properties(&self) -> Properties<'_> {
         Properties::INTERNAL
@@ -283,10 +345,19 @@ impl Command for ReportProbe {
         if planted(Planted::ProbeEndsMaintenance) {
             instance.set_state(InstanceState::Unspecified);
         }
-        if instance.revision == self.revision {
+        if instance.revision != self.revision {
+            return done(Done {});
+        }
+        if planted(Planted::CriticalRemovedEarly) {
+            instance.removal_time = instance.removal_time.map(|_| buffer.now.to_timestamp());
+        }
+        if !self.remove {
             instance.set_checked_health(kept_health(self.health()));
             instance.health_detail.clone_from(&self.detail);
             update(buffer, &mut instance)?;
+        } else if instance.removal_time.is_some_and(|at| LogTime::from_timestamp(at) <= buffer.now)
+        {
+            remove(buffer, &instance)?;
         }
         done(Done {})
     }
@@ -331,9 +402,30 @@ pub fn check_registration(instance: &Instance, registration_id: u64) -> Result<(
 fn update(buffer: &mut WriteBuffer<'_>, instance: &mut Instance) -> Result<(), StoreError> {
     let key = row_key(&instance.service, &instance.instance_id);
     instance.revision = buffer.revision_for(Keyspace::Instances, &key).value();
+    schedule_removal(instance, buffer.now);
     let session = SessionId::new(instance.session_id);
     buffer.write_row(Keyspace::Instances, &key, instance.encode_to_vec().into(), session)?;
     Ok(())
+}
+
+/// Starts, keeps or clears the time at which a critical instance may be removed.
+fn schedule_removal(instance: &mut Instance, now: LogTime) {
+    let is_counted = instance.checked_health() == Health::Critical
+        && instance.state() != InstanceState::Maintenance;
+    if planted(Planted::RemovalTimeOutlastsRecovery) && instance.removal_time.is_some() {
+        return;
+    }
+    let limit = critical_limit(instance.deregister_critical_after).expect(CHECKED);
+    let started = instance.removal_time;
+    instance.removal_time = limit
+        .filter(|_| is_counted)
+        .map(|limit| started.unwrap_or_else(|| now.after(limit).to_timestamp()));
+}
+
+/// Removes an instance, and closes its own session.
+fn remove(buffer: &mut WriteBuffer<'_>, instance: &Instance) -> Result<(), StoreError> {
+    buffer.delete_row(Keyspace::Instances, &row_key(&instance.service, &instance.instance_id))?;
+    end_own(buffer, SessionId::new(instance.session_id))
 }
 
 /// Removes an instance.
@@ -351,8 +443,7 @@ impl Command for DeregisterRequest {
             Ok(instance) => instance,
             Err(refusal) => return Ok(Err(refusal)),
         };
-        buffer.delete_row(Keyspace::Instances, &row_key(service, id))?;
-        end_own(buffer, SessionId::new(instance.session_id))?;
+        remove(buffer, &instance)?;
         done(DeregisterResponse { revision: buffer.head.revision.value() })
     }
 }
@@ -408,20 +499,33 @@ fn own_ttl(request: &RegisterRequest) -> Result<Option<Duration>, Refusal> {
     }
 }
 
+/// How long an instance may stay critical; `None` if it is absent or 0.
+fn critical_limit(given: Option<prost_types::Duration>) -> Result<Option<Duration>, Refusal> {
+    let field = "deregister_critical_after";
+    match duration::read(&given.unwrap_or_default(), field)? {
+        limit if limit.is_zero() => Ok(None),
+        limit if (CRITICAL_MIN..=CRITICAL_MAX).contains(&limit) => Ok(Some(limit)),
+        limit => Err(invalid(format!("`{field}` is {limit:?}; it must be from 1 s to 30 days"))),
+    }
+}
+
 /// The key of an instance in its keyspace.
 pub(crate) fn row_key(service: &str, id: &str) -> Vec<u8> {
     [service.as_bytes(), b"\0", id.as_bytes()].concat()
 }
 
-/// An id that no instance of the service has. It is derived from the entry's number, so that every
-/// node chooses the same.
-fn choose_id(buffer: &WriteBuffer<'_>, service: &str) -> Result<String, StoreError> {
+/// The id of this address that is in maintenance, or else one that no instance of the service has.
+/// That is derived from the entry's number, so that every node chooses the same.
+fn choose_id(buffer: &WriteBuffer<'_>, service: &str, address: &str) -> Result<String, StoreError> {
+    if let Some(id) = maintenance::chosen_id(buffer, service, address)? {
+        return Ok(id);
+    }
     let index = buffer.entry_number();
-    let mut id = format!("i-{index}");
+    let mut id = format!("{CHOSEN_ID_PREFIX}{index}");
     let mut turn = 1_u64;
     while buffer.row(Keyspace::Instances, &row_key(service, &id))?.is_some() {
         turn += 1;
-        id = format!("i-{index}-{turn}");
+        id = format!("{CHOSEN_ID_PREFIX}{index}-{turn}");
     }
     Ok(id)
 }
@@ -442,12 +546,13 @@ const fn kept_health(health: Health) -> Health {
     }
 }
 
-/// The instance in a row, with its state and health filled in.
+/// The instance in a row, with its state and health filled in, and without secrets.
 ///
 /// # Errors
 /// If the row does not hold an instance.
 pub fn decode_instance(row: Bytes) -> Result<Instance, StoreError> {
     let mut instance: Instance = write_buffer::decode(row)?;
+    instance.probe = instance.probe.map(probe::without_secrets);
     if instance.state() == InstanceState::Unspecified {
         instance.set_state(InstanceState::Serving);
     }
@@ -474,14 +579,7 @@ pub(crate) fn remove_nodes(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreErro
     let instances: Vec<Instance> = keyspace::rows(buffer, Keyspace::Instances, &range)
         .map(|row| write_buffer::decode(row?.value))
         .collect::<Result<_, StoreError>>()?;
-    for instance in instances {
-        buffer.delete_row(
-            Keyspace::Instances,
-            &row_key(quorate_proto::NODE_SERVICE, &instance.instance_id),
-        )?;
-        end_own(buffer, SessionId::new(instance.session_id))?;
-    }
-    Ok(())
+    instances.iter().try_for_each(|instance| remove(buffer, instance))
 }
 
 /// Closes a session that was opened for an instance which no longer exists.

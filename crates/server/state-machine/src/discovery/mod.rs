@@ -1,6 +1,9 @@
-//! Service discovery: instances and their probes.
+//! Service discovery: instances, their probes, and the maintenance of their ids.
 
 mod instances;
+#[cfg(test)]
+mod lifetime_tests;
+mod maintenance;
 mod probe;
 mod read;
 

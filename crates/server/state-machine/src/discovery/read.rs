@@ -1,4 +1,4 @@
-//! Reads of instances and services.
+//! Reads of instances, services and maintenance.
 
 use prost::Message as _;
 
@@ -6,13 +6,20 @@ use super::instances::{NAME_BYTES_MAX, decode_instance, row_key};
 use crate::{
     apply::{effect::Keyspace, outcome::invalid},
     limits::{check_metadata, check_text},
-    rows::{keyspace, page::page_start, view::View, write_buffer},
+    rows::{
+        keyspace,
+        page::{page_size, page_start},
+        tables::{Key, Table},
+        view::View,
+        write_buffer,
+    },
 };
 use quorate_proto::{
     auth::v1::Kind,
     command::v1::Refusal,
     discovery::v1::{
-        Health, Instance, ListServicesResponse, ResolveRequest, ResolveResponse, Service,
+        Health, Instance, ListMaintenanceRequest, ListMaintenanceResponse, ListServicesResponse,
+        Maintenance, Probe, ResolveRequest, ResolveResponse, Service,
     },
 };
 use quorate_store::StoreError;
@@ -21,6 +28,8 @@ use quorate_types::KeyRange;
 /// The bytes of examined instances after which a page ends. It fits into the 4 MiB that gRPC
 /// clients accept by default.
 const PAGE_BYTES_MAX: usize = 3 << 20;
+/// The most steps of a search for spellings. One of a DNS label takes at most 127.
+const SPELLING_STEPS_MAX: usize = 1_024;
 
 /// Checks the filters of a request for instances.
 ///
@@ -91,6 +100,74 @@ impl View {
         let row =
             keyspace::row(self.reader().as_ref(), Keyspace::Instances, &row_key(service, id))?;
         row.map(|row| decode_instance(row.value)).transpose()
+    }
+
+    /// The probe of an instance with the values of its headers, which no client may see.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn probe_with_secrets(&self, service: &str, id: &str) -> Result<Option<Probe>, StoreError> {
+        let row =
+            keyspace::row(self.reader().as_ref(), Keyspace::Instances, &row_key(service, id))?;
+        let instance: Option<Instance> =
+            row.map(|row| write_buffer::decode(row.value)).transpose()?;
+        Ok(instance.and_then(|instance| instance.probe))
+    }
+
+    /// The services whose names are `prefix` and then `name` in any ASCII case, in descending byte
+    /// order: lower case comes first. Of a service with many spellings, only the first are found.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn spellings(&self, prefix: &str, name: &str) -> Result<Vec<String>, StoreError> {
+        let wanted = row_key(&format!("{prefix}{name}"), "");
+        let mut found = Vec::new();
+        let mut open = vec![prefix.as_bytes().to_vec()];
+        for _ in 0..SPELLING_STEPS_MAX {
+            let Some(start) = open.pop() else { break };
+            let range = KeyRange::prefix(&start);
+            let first =
+                keyspace::currents(self.reader().as_ref(), Keyspace::Instances, &range).next();
+            if first.transpose()?.is_none() {
+                continue;
+            }
+            let Some(byte) = wanted.get(start.len()) else {
+                found.push(write_buffer::text(&start[..start.len() - 1])?);
+                continue;
+            };
+            let longer = |byte: u8| [start.as_slice(), &[byte]].concat();
+            if byte.is_ascii_alphabetic() {
+                open.push(longer(byte.to_ascii_uppercase()));
+            }
+            open.push(longer(byte.to_ascii_lowercase()));
+        }
+        Ok(found)
+    }
+
+    /// `discovery.v1.DiscoveryService/ListMaintenance`.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn maintenance(
+        &self,
+        request: &ListMaintenanceRequest,
+    ) -> Result<ListMaintenanceResponse, StoreError> {
+        let table = Key::of(Table::Maintenance);
+        let mut range = table.clone().prefix();
+        range.start = page_start(range.start, &table.clone().raw(request.page_token.as_bytes()));
+        let mut page = ListMaintenanceResponse::default();
+        let mut last = Vec::new();
+        for row in self.scan_visible(Kind::Service, table, range) {
+            if page.entries.len() == page_size(request.page_size) {
+                page.next_page_token = write_buffer::text(&last)?;
+                break;
+            }
+            let entry: Maintenance = write_buffer::decode(row?.1)?;
+            last = row_key(&entry.service, &entry.instance_id);
+            let instance = keyspace::current(self.reader().as_ref(), Keyspace::Instances, &last)?;
+            page.entries.push(Maintenance { registered: instance.is_some(), ..entry });
+        }
+        Ok(page)
     }
 
     /// All instances, by service and id, for a watch of all services.

@@ -57,6 +57,8 @@ pub(crate) enum Table {
     HoldRequest = 0x36,
     /// Their grants by session (`lock/holds.rs`).
     HoldSession = 0x37,
+    /// `service, 0, instance id` -> an operator's maintenance (`discovery/maintenance.rs`).
+    Maintenance = 0x3a,
     /// `position` -> an event (`event/stream.rs`).
     Event = 0x40,
     /// Streams (`event/stream.rs`).
@@ -69,6 +71,10 @@ pub(crate) enum Table {
     StreamSweep = 0x44,
     /// `kind, label, position` of events with a type or tag (`event/index.rs`).
     EventLabel = 0x45,
+    /// `prefix` -> the limits of the streams with it (`event/limits.rs`).
+    PrefixRule = 0x46,
+    /// `prefix` -> the next stream to visit after its rule has changed (`event/prefixes.rs`).
+    PrefixPass = 0x47,
     /// `deadline, kind, key` of timers.
     Timer = 0x50,
     /// `number` -> a request with a UUID and its outcome, in each window's order of forgetting.

@@ -8,6 +8,7 @@ use quorate_proto::{
     auth::v1::{Access, Kind, Usage},
     command::v1::command::Op,
     config::v1::ListRequest,
+    discovery::v1::{ListMaintenanceRequest, Maintenance},
     event::v1::ListStreamsRequest,
 };
 use quorate_state_machine::{
@@ -91,6 +92,9 @@ pub(super) fn recount(view: &View, namespace: &str, objects: &Objects) -> Usage 
     all.extend(sizes(Keyspace::Locks, &prefix));
     all.extend(sizes(Keyspace::Locks, &format!("election/{prefix}")));
     all.extend(sizes(Keyspace::Instances, &prefix));
+    let held = view.maintenance(&ListMaintenanceRequest::default()).expect(READABLE).entries;
+    let held = held.into_iter().filter(|it| it.service.starts_with(&prefix));
+    all.extend(held.map(|it| Maintenance { registered: false, ..it }.encoded_len()));
     let request = ListStreamsRequest { prefix: prefix.clone(), ..Default::default() };
     for stream in view.streams(&request).expect(READABLE).expect("it is valid").streams {
         let events = view.events(&stream.name, 0, usize::MAX, usize::MAX).expect(READABLE);

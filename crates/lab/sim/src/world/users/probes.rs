@@ -52,6 +52,7 @@ fn draw(seen: &Probed, rng: &mut Rng) -> Op {
                 state,
                 request_id,
                 registration_id,
+                operator: rng.below(4) == 0,
             })
         }
         (3 | 4, _) => Op::SetInstanceHealth(SetInstanceHealthRequest {
@@ -62,14 +63,16 @@ fn draw(seen: &Probed, rng: &mut Rng) -> Op {
             request_id,
             registration_id,
         }),
-        (7.., Some(revision)) => {
-            Op::ReportProbe(ReportProbe { service, instance_id, revision, health, detail })
+        (turn @ 7.., Some(revision)) => {
+            let remove = turn >= 10;
+            Op::ReportProbe(ReportProbe { service, instance_id, revision, health, detail, remove })
         }
         _ => Op::Register(RegisterRequest {
             service,
             instance_id,
             address: "host:80".to_owned(),
             probe: (rng.below(3) > 0).then(Probe::tcp),
+            deregister_critical_after: Probed::CRITICAL_LIMIT.try_into().ok(),
             ..RegisterRequest::default()
         }),
     }

@@ -5,7 +5,6 @@ use crate::{Applied, ChangeKind, testing::Harness, validate_resolve};
 use quorate_proto::discovery::v1::ResolveRequest;
 use quorate_proto::{
     command::v1::{ExpireSessions, ExpiredSession, command::Op, outcome},
-    discovery::v1::Probe,
     session::v1::{CloseSessionRequest, OpenSessionRequest},
 };
 
@@ -215,11 +214,10 @@ fn malformed_requests_are_refused_and_change_nothing() {
 fn set_state(id: &str, state: InstanceState) -> Op {
     let (service, instance_id) = ("web".to_owned(), id.to_owned());
     Op::SetInstanceState(SetInstanceStateRequest {
-        registration_id: 0,
         service,
         instance_id,
         state: state.into(),
-        request_id: String::new(),
+        ..SetInstanceStateRequest::default()
     })
 }
 
@@ -310,7 +308,7 @@ fn a_state_that_is_none_is_refused_and_so_is_one_without_an_owner() {
             instance_id,
             state,
             request_id,
-            registration_id: 0,
+            ..SetInstanceStateRequest::default()
         })
     };
     for op in [
@@ -337,8 +335,8 @@ fn probed(id: &str) -> RegisterRequest {
 /// The report of a probe of "one" that begins now.
 fn report(h: &Harness, health: Health) -> Op {
     let Instance { service, instance_id, revision, .. } = instance(h, "one");
-    let detail = "why".to_owned();
-    Op::ReportProbe(ReportProbe { service, instance_id, revision, health: health.into(), detail })
+    let (health, detail) = (health.into(), "why".to_owned());
+    Op::ReportProbe(ReportProbe { service, instance_id, revision, health, detail, remove: false })
 }
 
 fn set_health(id: &str, health: Health) -> Op {
@@ -423,7 +421,21 @@ fn health_and_probes_survive_a_restore() {
 fn a_bad_probe_is_refused_with_its_field() {
     let mut h = Harness::new();
     let before = h.state();
+    let headers = |pairs: &[(&str, &str)]| Probe {
+        headers: pairs.iter().map(|&(name, value)| (name.into(), value.into())).collect(),
+        ..Probe::http("/")
+    };
+    let tls = || Probe { tls: true, ..Probe::tcp() };
     for (field, probe) in [
+        ("headers", headers(&[("a", "secret\r\nb: c")])),
+        ("headers", headers(&[("a: secret", "")])),
+        ("headers", headers(&[("a", "secret"), ("A", "secret")])),
+        ("headers", headers(&[("Transfer-Encoding", "chunked")])),
+        ("headers", headers(&[("a", "secret".repeat(2_000).as_str())])),
+        ("headers", Probe { kind: Probe::tcp().kind, ..headers(&[("a", "secret")]) }),
+        ("tls_skip_verify", Probe { tls_skip_verify: true, ..Probe::tcp() }),
+        ("tls_ca", Probe { tls_skip_verify: true, tls_ca: "pem".into(), ..tls() }),
+        ("tls_ca", Probe { tls_ca: "-----BEGIN PRIVATE KEY-----".into(), ..tls() }),
         ("kind", Probe::default()),
         ("address", Probe { address: "no port".into(), ..Probe::tcp() }),
         ("http_path", Probe { http_path: "/".into(), ..Probe::tcp() }),
@@ -435,6 +447,7 @@ fn a_bad_probe_is_refused_with_its_field() {
     ] {
         let refusal = h.refused(Op::Register(RegisterRequest { probe: Some(probe), ..web("one") }));
         assert!(refusal.message.starts_with(&format!("`probe.{field}`")), "{refusal:?}");
+        assert!(!refusal.message.contains("secret"), "{refusal:?}");
     }
     assert!(h.state() == before);
 }
