@@ -1,47 +1,66 @@
-//! `quorate events groups` and `quorate events consume`: consumer groups.
+//! `quorate events groups`: consumer groups.
 
 use clap::{Args, Subcommand, ValueEnum};
-use uuid::Uuid;
 
 use crate::{
     cli::{
         Error,
-        event::{FilterArgs, From, lines, parse_from},
-        output::{
-            show::{Shown, say},
-            table::{Table, printable},
+        event::{
+            FilterArgs,
+            start::{Start, parse_from},
         },
-        program::context::Context,
+        output::{
+            fields::fields,
+            plain::delivery_lines,
+            show::{Shown, say},
+            table::{Table, duration, printable},
+        },
+        program::{context::Context, flags::Prefix},
     },
     server::parse_duration,
 };
 use quorate_proto::group::v1::{
-    Action, CreateRequest, DeleteRequest, Delivery, FetchRequest, FetchResponse, Group,
-    ListParkedRequest, ListParkedResponse, ListRequest, ListResponse, ParkedAction,
-    SettleParkedRequest, SettleParkedResponse, Strategy,
+    CreateRequest, DeleteRequest, DescribeRequest, Group, ListParkedRequest, ListParkedResponse,
+    ListRequest, ListResponse, ParkedAction, Progress, SeekRequest, SettleParkedRequest,
+    SettleParkedResponse, Strategy, UpdateRequest,
+};
+use quorate_proto::{
+    command::v1::Reason,
+    event::v1::{DescribeStreamRequest, EventFilter},
 };
 
 /// The most events that one request settles.
 const SETTLED_MAX: usize = 1_000;
-
-/// How long one fetch waits.
-const FETCH_WAIT: prost_types::Duration = prost_types::Duration { seconds: 30, nanos: 0 };
 
 /// `quorate events groups`.
 #[derive(Debug, Subcommand)]
 pub enum GroupsCommand {
     /// List the groups with their progress
     #[command(after_help = "Example:\n  quorate events groups list")]
-    List,
+    List(Prefix),
+    /// Show the settings and the progress of a group
+    #[command(after_help = "Example:\n  quorate events groups describe billing")]
+    Describe(NameArgs),
     /// Create a group; one that exists with the same settings keeps its position
     #[command(
         after_help = "Examples:\n  quorate events groups create billing --type Created\n  quorate events groups create mail --strategy ordered-by-stream --from end"
     )]
     Create(CreateArgs),
+    /// Change settings of a group; it keeps its position and its parked events
+    #[command(
+        after_help = "Example:\n  quorate events groups update billing --ack-timeout 2m --max-attempts 5\n\nThe stream, the filter and the strategy of a group cannot change."
+    )]
+    Update(UpdateArgs),
+    /// Move a group back to deliver events again, or forward to skip them
+    #[command(
+        visible_alias = "rewind",
+        after_help = "Examples:\n  quorate events groups seek billing --from 2h\n  quorate events groups seek billing --from end\n\nThe group forgets its open and parked events, and delivers every event from the new start on.\nConsumers can keep running; what they have fetched before can no longer be settled."
+    )]
+    Seek(SeekArgs),
     /// Delete a group and its parked events
     #[command(after_help = "Example:\n  quorate events groups delete billing")]
     Delete(NameArgs),
-    /// Print the parked events of a group
+    /// Print the parked events of a group, with their attempts and the reasons of their failures
     #[command(after_help = "Example:\n  quorate events groups parked billing")]
     Parked(NameArgs),
     /// Deliver parked events again
@@ -81,15 +100,44 @@ pub struct CreateArgs {
     /// How events are distributed among the consumers
     #[arg(long, value_enum, default_value_t = How::RoundRobin)]
     strategy: How,
-    /// Where to begin: start, end, or a version (for all streams: a position)
-    #[arg(long, default_value = "start", value_name = "start|end|N", value_parser = parse_from)]
-    from: From,
+    /// Where to begin: start, end, a version (for all streams: a position), or a record time such as
+    /// 2026-03-01T09:00:00Z, 2026-03-01 (UTC) or 15m (ago)
+    #[arg(long, default_value = "start", value_name = "start|end|N|TIME", value_parser = parse_from)]
+    from: Start,
     /// Time for a consumer to settle an event, before another one gets it
     #[arg(long, default_value = "30s", value_name = "DURATION", value_parser = parse_timeout)]
     ack_timeout: prost_types::Duration,
     /// Number of deliveries after which an event is parked
     #[arg(long, default_value_t = 10, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     max_attempts: u32,
+}
+
+/// Flags of `events groups update`.
+#[derive(Debug, Args)]
+pub struct UpdateArgs {
+    /// The group's name
+    group: String,
+    /// Time for a consumer to settle an event, before another one gets it
+    #[arg(long, value_name = "DURATION", value_parser = parse_timeout)]
+    #[arg(required_unless_present = "max_attempts")]
+    ack_timeout: Option<prost_types::Duration>,
+    /// Number of deliveries after which an event is parked
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    max_attempts: Option<u32>,
+}
+
+/// Flags of `events groups seek`.
+#[derive(Debug, Args)]
+pub struct SeekArgs {
+    /// The group's name
+    group: String,
+    /// Where to continue: start, end, a version (for all streams: a position), or a record time such
+    /// as 2026-03-01T09:00:00Z, 2026-03-01 (UTC) or 15m (ago)
+    #[arg(long, value_name = "start|end|N|TIME", value_parser = parse_from)]
+    from: Start,
+    /// Move the group although it has parked events; those before the new start are dropped
+    #[arg(long)]
+    drop_parked: bool,
 }
 
 /// The strategies by the names of their flags.
@@ -105,27 +153,13 @@ pub(super) enum How {
     SingleConsumer,
 }
 
-/// Flags of `events consume`.
-#[derive(Debug, Args)]
-pub struct ConsumeArgs {
-    /// The group's name
-    group: String,
-    /// This consumer's name, unique in the group
-    #[arg(long = "as", value_name = "NAME", default_value_t = format!("cli-{}", Uuid::new_v4()))]
-    #[arg(hide_default_value = true)]
-    name: String,
-    /// Stop after this number of events; 0 to continue indefinitely
-    #[arg(long, default_value_t = 0, hide_default_value = true)]
-    limit: u64,
-    /// Most events to fetch at once; they must be printed within the group's --ack-timeout
-    #[arg(long, default_value_t = 100, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000))]
-    batch_size: u32,
-}
-
 impl GroupsCommand {
     pub(super) async fn run(self, context: &Context) -> Result<(), Error> {
         match self {
-            Self::List => list(context).await,
+            Self::List(prefix) => list(context, prefix.text()).await,
+            Self::Describe(args) => describe(context, args).await,
+            Self::Update(args) => update(context, args).await,
+            Self::Seek(args) => seek(context, args).await,
             Self::Create(args) => create(context, args).await,
             Self::Delete(NameArgs { group }) => {
                 let request = DeleteRequest { group, ..Default::default() };
@@ -139,8 +173,8 @@ impl GroupsCommand {
     }
 }
 
-async fn list(context: &Context) -> Result<(), Error> {
-    let mut request = ListRequest::default();
+async fn list(context: &Context, prefix: String) -> Result<(), Error> {
+    let mut request = ListRequest { prefix, ..Default::default() };
     let mut all = ListResponse::default();
     loop {
         let page = context.client.groups().list(request.clone()).await?;
@@ -150,15 +184,7 @@ async fn list(context: &Context) -> Result<(), Error> {
         }
         request.page_token = page.next_page_token;
     }
-    for progress in &all.groups {
-        let name = progress.group.as_ref().map(|group| printable(&group.name)).unwrap_or_default();
-        if progress.full {
-            say(&format!("{name} is full: it gets new events when some are settled or dropped"));
-        }
-        if progress.provisional {
-            say(&format!("{name} is still counting events: its lag may be lower"));
-        }
-    }
+    all.groups.iter().for_each(warn);
     context.show.answer(&all, |all| {
         let mut table = Table::new(&[
             "GROUP", "STREAM", "STRATEGY", "THROUGH", "LAST", "LAG", "OPEN", "PARKED", "MISSED",
@@ -186,13 +212,25 @@ async fn list(context: &Context) -> Result<(), Error> {
     })
 }
 
+/// Reports what the numbers of a group do not show.
+fn warn(progress: &Progress) {
+    let name = progress.group.as_ref().map(|group| printable(&group.name)).unwrap_or_default();
+    if progress.full {
+        say(&format!("{name} is full: it gets new events when some are settled or dropped"));
+    }
+    if progress.provisional {
+        say(&format!("{name} is still counting events: its lag may be lower"));
+    }
+}
+
 fn strategy_name(strategy: Strategy) -> String {
     let name = strategy.as_str_name();
     name.strip_prefix("STRATEGY_").unwrap_or(name).to_lowercase().replace('_', "-")
 }
 
 async fn create(context: &Context, args: CreateArgs) -> Result<(), Error> {
-    let From(from) = args.from;
+    let Start { from, from_end, from_time } = args.from;
+    let stream = args.stream.clone();
     let strategy = match args.strategy {
         How::RoundRobin => Strategy::RoundRobin,
         How::OrderedByStream => Strategy::OrderedByStream,
@@ -207,17 +245,103 @@ async fn create(context: &Context, args: CreateArgs) -> Result<(), Error> {
         ack_timeout: Some(args.ack_timeout),
         max_attempts: args.max_attempts,
     };
-    let request = CreateRequest {
-        group: Some(group),
-        from: from.unwrap_or_default(),
-        from_end: from.is_none(),
-        request_id: String::new(),
-    };
+    let request =
+        CreateRequest { group: Some(group), from, from_end, from_time, request_id: String::new() };
     let answer = context.client.groups().create(request).await?;
+    if !stream.is_empty() && is_missing(context, &stream).await {
+        say(&format!("note: stream {stream:?} does not exist yet; the group waits for its events"));
+    }
     context.show.answer(&answer, |answer| {
         let name = answer.group.as_ref().map(|group| printable(&group.name)).unwrap_or_default();
         let what = if answer.created { "created" } else { "exists; its position is unchanged" };
         format!("{name}: {what}").into()
+    })
+}
+
+/// Whether a stream is known not to exist.
+async fn is_missing(context: &Context, stream: &str) -> bool {
+    let request = DescribeStreamRequest { stream: stream.to_owned(), stale: false };
+    match context.client.events().describe_stream(request).await {
+        Ok(answer) => answer.stream.is_some_and(|stream| stream.version == 0 || stream.deleted),
+        Err(error) => error.reason() == Some(Reason::StreamNotFound),
+    }
+}
+
+async fn describe(context: &Context, NameArgs { group }: NameArgs) -> Result<(), Error> {
+    let answer = context.client.groups().describe(DescribeRequest { group, stale: false }).await?;
+    answer.progress.iter().for_each(warn);
+    context.show.answer(&answer, |answer| {
+        let progress = answer.progress.clone().unwrap_or_default();
+        let group = progress.group.unwrap_or_default();
+        let (place, stream) = match group.stream.as_str() {
+            "" => ("position", "(all)"),
+            stream => ("version", stream),
+        };
+        let filters: Vec<String> = group.filters.iter().map(filter_flags).collect();
+        fields([
+            ("group", group.name.clone()),
+            ("stream", stream.to_owned()),
+            ("filter", filters.join(" or ")),
+            ("strategy", strategy_name(group.strategy())),
+            ("ack timeout", duration(group.ack_timeout.as_ref())),
+            ("max attempts", group.max_attempts.to_string()),
+            ("through", format!("{place} {} of {}", progress.through, progress.last)),
+            ("lag", progress.lag.to_string()),
+            ("open", progress.open_count.to_string()),
+            ("parked", progress.parked_count.to_string()),
+            ("missed", progress.missed_count.to_string()),
+        ])
+    })
+}
+
+/// A filter as the flags that create it.
+fn filter_flags(EventFilter { stream_prefix, types, tags }: &EventFilter) -> String {
+    let prefix = (!stream_prefix.is_empty()).then(|| format!("--prefix {stream_prefix}"));
+    let types = types.iter().map(|kind| format!("--type {kind}"));
+    let tags = tags.iter().map(|tag| format!("--tag {tag}"));
+    Vec::from_iter(prefix.into_iter().chain(types).chain(tags)).join(" ")
+}
+
+async fn update(context: &Context, args: UpdateArgs) -> Result<(), Error> {
+    let UpdateArgs { group, ack_timeout, max_attempts } = args;
+    let max_attempts = max_attempts.unwrap_or_default();
+    let request = UpdateRequest { group, ack_timeout, max_attempts, request_id: String::new() };
+    let answer = context.client.groups().update(request).await?;
+    context.show.answer(&answer, |answer| {
+        let Group { name, ack_timeout, max_attempts, .. } =
+            answer.group.clone().unwrap_or_default();
+        let (name, timeout) = (printable(&name), duration(ack_timeout.as_ref()));
+        format!("{name}: ack timeout {timeout}, max attempts {max_attempts}").into()
+    })
+}
+
+async fn seek(context: &Context, args: SeekArgs) -> Result<(), Error> {
+    let SeekArgs { group, from: start, drop_parked } = args;
+    let (groups, name) = (context.client.groups(), printable(&group));
+    // From the start, all parked events are delivered again.
+    if !drop_parked && start != Start::default() {
+        let answer =
+            groups.describe(DescribeRequest { group: group.clone(), stale: false }).await?;
+        if let count @ 1.. = answer.progress.map_or(0, |progress| progress.parked_count) {
+            return Err(Error::with_hint(
+                format!("{name} has parked events ({count}); a seek drops those before its start"),
+                format!(
+                    "see them with `quorate events groups parked {name}`, or add --drop-parked"
+                ),
+            ));
+        }
+    }
+    let Start { from, from_end, from_time } = start;
+    let request = SeekRequest { group, from, from_end, from_time, request_id: String::new() };
+    let answer = groups.seek(request).await?;
+    context.show.answer(&answer, |answer| {
+        let Progress { lag, provisional, .. } = answer.progress.clone().unwrap_or_default();
+        let bound = if provisional { "at most " } else { "" };
+        let parked = match answer.dropped_parked_count {
+            0 => String::new(),
+            count => format!("; {count} no longer parked"),
+        };
+        format!("{name}: moved, its lag is {bound}{lag}{parked}").into()
     })
 }
 
@@ -240,7 +364,7 @@ async fn parked_pages(
 
 async fn parked(context: &Context, args: NameArgs) -> Result<(), Error> {
     let show = |page: &ListParkedResponse| {
-        context.show.message(page, |page: &ListParkedResponse| lines(&page.parked))
+        context.show.message(page, |page| Shown::Lines(delivery_lines(page).unwrap_or_default()))
     };
     parked_pages(context, args.group, show).await
 }
@@ -264,6 +388,7 @@ async fn settle_parked(
         parked_pages(context, group.clone(), collect).await?;
     }
     let mut all = SettleParkedResponse::default();
+    let verb = if action == ParkedAction::Replay { "replayed" } else { "dropped" };
     for positions in positions.chunks(SETTLED_MAX) {
         let request = SettleParkedRequest {
             group: group.clone(),
@@ -276,53 +401,13 @@ async fn settle_parked(
         all.parked_count = answer.parked_count;
     }
     context.show.answer(&all, |all| {
-        format!("{} settled, {} still parked", all.settled_count, all.parked_count).into()
+        format!("{} {verb}, {} still parked", all.settled_count, all.parked_count).into()
     })?;
     if all.settled_count < named {
         let what = format!("{} of {named} events were not parked", named - all.settled_count);
         return Err(Error::with_hint(what, "`quorate events groups parked GROUP` lists them"));
     }
     Ok(())
-}
-
-/// Prints events, and acknowledges them once they are printed.
-pub(super) async fn consume(context: &Context, args: ConsumeArgs) -> Result<(), Error> {
-    let ConsumeArgs { group, name: consumer, limit, batch_size } = args;
-    let groups = context.client.groups();
-    let mut left = limit;
-    loop {
-        let wanted = u32::try_from(left).ok().filter(|_| limit > 0);
-        let max = wanted.map_or(batch_size, |wanted| wanted.min(batch_size));
-        let request = FetchRequest {
-            group: group.clone(),
-            consumer: consumer.clone(),
-            max,
-            wait: Some(FETCH_WAIT),
-        };
-        let answer = groups.fetch(request).await?;
-        if answer.deliveries.is_empty() {
-            continue;
-        }
-        context.show.message(&answer, |answer: &FetchResponse| lines(&answer.deliveries))?;
-        let this = groups.consumer(group.as_str(), consumer.as_str());
-        let expired = this.settle(&answer.deliveries, Action::Acknowledge).await?;
-        if let Some(first) = expired.first() {
-            say(&format!(
-                "{} events, from position {first}, were acknowledged too late and may be processed \
-                 twice; use a smaller --batch-size, or a group with a longer --ack-timeout",
-                expired.len()
-            ));
-        }
-        left = left.saturating_sub(u64::try_from(answer.deliveries.len()).unwrap_or(left));
-        if limit > 0 && left == 0 {
-            return Ok(());
-        }
-    }
-}
-
-fn lines(deliveries: &[Delivery]) -> Shown {
-    let events = deliveries.iter().filter_map(|delivery| delivery.event.as_ref());
-    Shown::Lines(events.map(lines::render).collect())
 }
 
 fn parse_timeout(text: &str) -> Result<prost_types::Duration, String> {

@@ -118,22 +118,25 @@ async fn groups_are_managed_and_consumed_from_the_command_line() {
     let consumer = groups.consumer("mail", "me");
     let deliveries = consumer.fetch().await.expect("fetched");
     assert!(consumer.extend(&deliveries).await.expect("extended").is_empty());
-    consumer.settle(&deliveries, Action::Park).await.expect("settled");
+    consumer.settle_with_reason(&deliveries, Action::Park, "no address").await.expect("settled");
     assert_eq!(consumer.extend(&deliveries).await.expect("answered"), [3]);
     let wrong = cli.run(&["events", "groups", "drop", "mail", "1"]).await;
     assert!(wrong.code == 1 && wrong.stderr.contains("1 of 1 events were not parked"), "{wrong:?}");
     let parked = cli.ok(&["events", "groups", "parked", "mail"]).await;
     assert!(parked.contains("\"position\":3"), "{parked}");
+    assert!(parked.contains(r#""attempt":1,"reason":"no address""#), "{parked}");
+    let kept = cli.fails(&["events", "groups", "seek", "mail", "--from", "end"], 1).await;
+    assert!(kept.contains("has parked events (1)"), "{kept}");
     let list = cli.ok(&["events", "groups", "list"]).await;
     assert!(list.contains("mail") && list.contains("round-robin"), "{list}");
     let replayed = cli.ok(&["events", "groups", "replay", "mail"]).await;
-    assert_eq!(replayed, "1 settled, 0 still parked\n");
+    assert_eq!(replayed, "1 replayed, 0 still parked\n");
     eventually("the metrics to show the event", async || {
         let page = metrics(cluster.admin_address(1)).await;
         page.contains("quorate_group_lag{group=\"mail\"} 1").then_some(())
     })
     .await;
-    cli.ok(&["events", "delete", "s"]).await;
+    cli.ok(&["events", "delete", "s", "--all"]).await;
     eventually("the metrics to show the loss", async || {
         let page = metrics(cluster.admin_address(1)).await;
         let has = |line| page.contains(line);
@@ -144,6 +147,51 @@ async fn groups_are_managed_and_consumed_from_the_command_line() {
     cli.ok(&["events", "groups", "delete", "mail"]).await;
     let line = cli.fails(&["events", "consume", "mail"], 69).await;
     assert!(line.contains("no consumer group \"mail\""), "{line}");
+    change_and_move_a_group(&cluster).await;
+    start_at_times_under_the_limits_of_a_prefix(&cli).await;
+}
+
+async fn change_and_move_a_group(cluster: &Cluster) {
+    let (cli, client) = (Cli::of(cluster), cluster.client());
+    let create = ["events", "groups", "create", "jobs", "--stream", "job-1"];
+    let created = cli.run(&create).await;
+    assert!(created.code == 0 && created.stderr.contains("does not exist yet"), "{created:?}");
+    let updated = cli.ok(&["events", "groups", "update", "jobs", "--max-attempts", "4"]).await;
+    assert_eq!(updated, "jobs: ack timeout 30s, max attempts 4\n");
+    let other = cli.run(&create).await;
+    assert!(other.code != 0 && other.stderr.contains("max_attempts is 4"), "{other:?}");
+
+    client.events().append(Append::to("job-1").event("T", "1")).await.expect("appended");
+    let consumer = client.groups().consumer("jobs", "me");
+    let first = consumer.fetch().await.expect("fetched");
+    let seek = cli.ok(&["events", "groups", "seek", "jobs", "--from", "1h"]);
+    let (again, moved) = tokio::join!(consumer.fetch(), seek);
+    assert_eq!(moved, "jobs: moved, its lag is 1\n");
+    let again = again.expect("the seek wakes the fetch");
+    let expired = consumer.settle(&first, Action::Acknowledge).await.expect("answered");
+    assert_eq!((expired, again[0].attempt), (positions(&again), 1));
+    let described = cli.ok(&["events", "groups", "describe", "jobs"]).await;
+    assert!(described.contains("version 1 of 1"), "{described}");
+}
+
+async fn start_at_times_under_the_limits_of_a_prefix(cli: &Cli) {
+    cli.run_with(&["events", "append", "job-1"], "{\"type\":\"T\"}\n{\"type\":\"T\"}\n").await;
+    cli.ok(&["events", "limits", "--prefix", "job-", "--max-count", "2"]).await;
+    assert!(cli.ok(&["events", "limits", "--prefix", ""]).await.contains("job-"));
+    let limits = cli.ok(&["events", "limits", "job-1"]).await;
+    assert!(limits.contains("count 2 (prefix job-)"), "{limits}");
+    for (flags, count) in [
+        (&["--from", "1h"][..], 2),
+        (&["--from", "2999-01-01"], 0),
+        (&["--from", "1h", "--backwards"], 0),
+        (&["--from", "2999-01-01", "--backwards"], 2),
+    ] {
+        let read = cli.ok(&[&["events", "read", "job-1"][..], flags].concat()).await;
+        assert_eq!(read.lines().count(), count, "{flags:?}");
+    }
+    let first = cli.run(&["events", "subscribe", "job-1", "--from", "1h", "--limit", "1"]).await;
+    assert!(first.stdout.contains("\"version\":2"), "{first:?}");
+    cli.fails(&["events", "subscribe", "--from", "2999-01-01"], 64 + 11).await;
 }
 
 #[tokio::test]

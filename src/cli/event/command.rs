@@ -1,57 +1,58 @@
 //! `quorate events`: append to streams, read them, subscribe, and limit what they keep.
 //!
-//! Input and output are JSON lines in the format of `event_lines`; `--raw` and `-o json` print the
-//! canonical JSON of the responses. Status messages go to standard error.
-
-use std::io::IsTerminal as _;
+//! Input and output are JSON lines in the format of `lines.rs`. Status messages go to standard error.
 
 use clap::{Args, Subcommand};
-use serde::{Deserialize, Serialize};
 
 use crate::cli::{
     Error, OutputFormat,
     event::{
-        batches::{Batches, is_too_large},
+        append::{self, AppendArgs, append},
+        consume::{ConsumeArgs, consume},
+        describe::{DescribeArgs, describe},
         export::{self, ExportArgs},
+        filter::FilterArgs,
         import::{self, ImportArgs},
         lines,
         retention::{self, DeleteArgs, LimitsArgs, TrimArgs},
+        start::{Start, parse_from, parse_read_from},
     },
-    group::{self, ConsumeArgs, GroupsCommand},
+    group::GroupsCommand,
     output::{
-        show::{Markers, Shown, say},
+        show::{Markers, Shown},
         table::{Cell, Table, printable, time},
     },
-    program::context::Context,
+    program::{context::Context, flags::Prefix},
 };
 use quorate_proto::event::v1::{
-    AppendCondition, AppendRequest, AppendResponse, AppendedStream, EventFilter, ExpectedState,
-    ListStreamsRequest, ListStreamsResponse, ReadRequest, RecordedEvent, Stream, SubscribeRequest,
-    append_request::Expected,
+    ExpectedState, ListStreamsRequest, ListStreamsResponse, ReadRequest, RecordedEvent, Stream,
+    SubscribeRequest, append_request::Expected,
 };
 
 /// `quorate events`.
 #[derive(Debug, Subcommand)]
 pub enum EventsCommand {
-    /// Append events from standard input, one JSON object per line
-    #[command(
-        after_help = "Example:\n  echo '{\"type\":\"Visited\",\"data\":{\"n\":1}}' | quorate events append visits\n\nA line is {\"type\":..., \"data\"?, \"id\"?, \"metadata\"?, \"tags\"?, \"content_type\"?, \"key\"?, \"headers\"?,\n\"event_time\"?}. data is any JSON value; for another payload, use \"data_text\" or \"data_base64\".\nWithout STREAM, each line names its stream in \"stream\". The text output of `events read` is valid input;\nthe copies get new versions, positions and record times.\n\nLines are appended in atomic batches of up to 1000 events, 4 MiB, 100 streams and 8000 tags. A pause\nin a pipe also ends a batch, except with --expect and --unless-*. An error names the lines that were\nappended before it.\n\nOnly one event with a tag:\n  echo '{\"type\":\"Registered\",\"tags\":[\"email:ada@example.org\"]}' |\n    quorate events append user-7 --unless-tag email:ada@example.org"
-    )]
+    /// Append events, or load the rows of a CSV or JSON lines file
+    #[command(after_help = append::HELP)]
     Append(AppendArgs),
     /// Print the existing events of a stream, or of all streams
     #[command(
-        after_help = "Examples:\n  quorate events read orders\n  quorate events read --type Created --tag customer:7\n  quorate events read orders --backwards --limit 1\n\nA JSON payload is printed in \"data\", other text in \"data_text\", and binary data in \"data_base64\"."
+        after_help = "Examples:\n  quorate events read orders\n  quorate events read --type Created --tag customer:7\n  quorate events read orders --backwards --limit 1\n  quorate events read orders --from 15m\n\nA JSON payload is printed in \"data\", other text in \"data_text\", and binary data in \"data_base64\"."
     )]
     Read(ReadArgs),
     /// Print the events of a stream, or of all streams, as they are appended
     #[command(after_help = "Example:\n  quorate events subscribe orders --from start")]
     Subscribe(SubscribeArgs),
     /// List the streams
-    #[command(after_help = "Example:\n  quorate events streams")]
+    #[command(after_help = "Example:\n  quorate events list --prefix order-")]
+    #[command(name = "list", alias = "streams")]
     Streams(StreamsArgs),
-    /// Show or set the retention limits of a stream
+    /// Show the versions, the size and the limits of one stream
+    #[command(after_help = "Example:\n  quorate events describe orders")]
+    Describe(DescribeArgs),
+    /// Show or set the retention limits of a stream, or of all streams with a prefix
     #[command(
-        after_help = "Examples:\n  quorate events limits orders --max-age 30d --max-count 1000000\n  quorate events limits orders --max-age none\n  quorate events limits orders\n\nLimits that are not given stay unchanged; none, or 0, removes a limit. When a limit is exceeded,\nthe oldest events are deleted; this applies to existing events too. Versions and positions are\nnever reused. Limits can be set before the first event."
+        after_help = "Examples:\n  quorate events limits orders --max-age 30d --max-count 1000000\n  quorate events limits orders --max-age none\n  quorate events limits orders\n  quorate events limits --prefix click- --max-age 7d\n  quorate events limits --prefix \"\"\n\nLimits that are not given stay unchanged; none, or 0, removes a limit. When a limit is exceeded,\nthe oldest events are deleted; this applies to existing events too. Versions and positions are\nnever reused. Limits can be set before the first event.\n\nA stream follows its own limits if it has any, or else those of its longest prefix. So a stream whose\nlast limit is removed follows its prefix again; --keep-all exempts it. The prefix \"\" is the default of\nall streams except $audit. Without a limit, --prefix lists the rules that start with it."
     )]
     Limits(LimitsArgs),
     /// Delete the oldest events of a stream
@@ -62,8 +63,10 @@ pub enum EventsCommand {
     /// Manage consumer groups, which share the work on events
     #[command(subcommand)]
     Groups(GroupsCommand),
-    /// Print the events that a consumer group gives to this consumer, and acknowledge them
-    #[command(after_help = "Example:\n  quorate events consume billing --as worker-1")]
+    /// Run a command for each event of a consumer group, or print and acknowledge the events
+    #[command(
+        after_help = "Examples:\n  quorate events consume billing -- ./bill.sh\n  quorate events consume billing --concurrency 8 --time-limit 5m -- ./bill.sh\n  quorate events consume billing --limit 10\n\nCMD gets the payload on standard input, and the rest in QUORATE_EVENT_* variables. Exit code 0\nacknowledges the event, 65 parks it, and any other retries it; after 126 or 127, quorate exits too.\nThe delivery is extended while CMD runs, and CMD is stopped if it is lost. SIGTERM finishes the\ncurrent events. See docs/guides/scripts.md.\n\nWithout CMD, an event is acknowledged once it is printed, or read from the pipe. It is not\ndelivered again if the reader then fails."
+    )]
     Consume(ConsumeArgs),
     /// Save events to a file, as JSON lines
     #[command(
@@ -77,56 +80,9 @@ pub enum EventsCommand {
     Import(ImportArgs),
     /// Delete all events and limits of a stream
     #[command(
-        after_help = "Example:\n  quorate events delete orders --expect 1000\n\nA later append creates the stream again; its versions continue after the last one.\nA deletion does not erase the events from the disks; see docs/guides/event-retention.md."
+        after_help = "Examples:\n  quorate events delete orders --all\n  quorate events delete orders --expect 1000\n\nA later append creates the stream again; its versions continue after the last one.\nA deletion does not erase the events from the disks; see docs/guides/event-retention.md."
     )]
     Delete(DeleteArgs),
-}
-
-/// Flags of `events append`.
-#[derive(Debug, Args)]
-pub struct AppendArgs {
-    /// The stream's name; omit it if each line names its stream
-    #[arg(default_value = "", hide_default_value = true)]
-    stream: String,
-    /// Required state of the stream before the first append: any, exists, no-stream, or its last
-    /// version
-    #[arg(long, default_value = "any", value_name = "any|exists|no-stream|N")]
-    #[arg(value_parser = parse_expect)]
-    expect: Expect,
-    /// Append only if no event of any stream has this type; with several types, one of them
-    #[arg(long, value_name = "TYPE")]
-    unless_type: Vec<String>,
-    /// Append only if no event of any stream has this tag; with several tags, all of them
-    #[arg(long, value_name = "TAG")]
-    unless_tag: Vec<String>,
-    /// Consider only events after this position for --unless-type and --unless-tag
-    #[arg(long, default_value_t = 0, value_name = "POSITION", hide_default_value = true)]
-    after: u64,
-    /// Append only while this lock is held with this fencing token
-    #[arg(long, value_name = "NAME:TOKEN", value_parser = crate::cli::kv::held_lock)]
-    require_lock: Option<quorate_proto::kv::v1::HeldLock>,
-}
-
-/// Flags that select events.
-#[derive(Clone, Debug, Default, PartialEq, Args, Serialize, Deserialize)]
-pub(crate) struct FilterArgs {
-    /// Only events with this type; with several types, one of them
-    #[arg(long = "type", value_name = "TYPE")]
-    types: Vec<String>,
-    /// Only events with this tag; with several tags, all of them
-    #[arg(long = "tag", value_name = "TAG")]
-    tags: Vec<String>,
-    /// Only events of streams with this prefix
-    #[arg(long, default_value = "", hide_default_value = true)]
-    prefix: String,
-}
-
-impl FilterArgs {
-    pub(crate) fn into_filters(self) -> Vec<EventFilter> {
-        let Self { types, tags, prefix: stream_prefix } = self;
-        let filter = EventFilter { stream_prefix, types, tags };
-        if filter == EventFilter::default() { Vec::new() } else { vec![filter] }
-    }
 }
 
 /// Flags of `events read`.
@@ -135,11 +91,12 @@ pub struct ReadArgs {
     /// The stream's name; omit it to read all streams in the global order
     #[arg(default_value = "", hide_default_value = true)]
     stream: String,
-    /// Where to begin: start, or a version (for all streams: a position). Default: start, or the
-    /// last event with --backwards
-    #[arg(long, default_value = "start", value_name = "start|N", value_parser = parse_start)]
+    /// Where to begin: start, a version (for all streams: a position), or a record time such as
+    /// 2026-03-01T09:00:00Z, 2026-03-01 (UTC) or 15m (ago). Default: start, or the last event with
+    /// --backwards
+    #[arg(long, default_value = "start", value_name = "start|N|TIME", value_parser = parse_read_from)]
     #[arg(hide_default_value = true)]
-    from: u64,
+    from: Start,
     /// Print the newest event first
     #[arg(long)]
     backwards: bool,
@@ -162,9 +119,10 @@ pub struct SubscribeArgs {
     /// The stream's name; omit it to subscribe to all streams in the global order
     #[arg(default_value = "", hide_default_value = true)]
     stream: String,
-    /// Where to begin: start, end, or a version (for all streams: a position)
-    #[arg(long, default_value = "end", value_name = "start|end|N", value_parser = parse_from)]
-    from: From,
+    /// Where to begin: start, end, a version (for all streams: a position), or a record time such as
+    /// 2026-03-01T09:00:00Z, 2026-03-01 (UTC) or 15m (ago)
+    #[arg(long, default_value = "end", value_name = "start|end|N|TIME", value_parser = parse_from)]
+    from: Start,
     #[command(flatten)]
     filter: FilterArgs,
     /// Stop after this number of events; 0 to continue indefinitely
@@ -175,12 +133,11 @@ pub struct SubscribeArgs {
     raw: bool,
 }
 
-/// Flags of `events streams`.
+/// Flags of `events list`.
 #[derive(Debug, Args)]
 pub struct StreamsArgs {
-    /// List only streams with this prefix
-    #[arg(long, default_value = "", hide_default_value = true)]
-    prefix: String,
+    #[command(flatten)]
+    prefix: Prefix,
     /// Read the local state of the node that answers, which may be stale
     #[arg(long)]
     stale: bool,
@@ -190,10 +147,6 @@ pub struct StreamsArgs {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Expect(pub(crate) Option<Expected>);
 
-/// Where a subscription begins; `None` is after the last event.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct From(pub(crate) Option<u64>);
-
 impl EventsCommand {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Error> {
         match self {
@@ -201,8 +154,9 @@ impl EventsCommand {
             Self::Read(args) => read(context, args).await,
             Self::Subscribe(args) => subscribe(context, args).await,
             Self::Streams(args) => streams(context, args).await,
+            Self::Describe(args) => describe(context, args).await,
             Self::Groups(command) => command.run(context).await,
-            Self::Consume(args) => group::consume(context, args).await,
+            Self::Consume(args) => consume(context, args).await,
             Self::Export(args) => export::export(context, args).await,
             Self::Import(args) => import::import(context, args).await,
             Self::Limits(args) => retention::limits(context, args).await,
@@ -212,74 +166,11 @@ impl EventsCommand {
     }
 }
 
-async fn append(context: &Context, args: AppendArgs) -> Result<(), Error> {
-    if std::io::stdin().is_terminal() {
-        say("reading events from standard input, one JSON object per line; press Ctrl-D to finish");
-    }
-    let Expect(mut expected) = args.expect;
-    let none = EventFilter { types: args.unless_type, tags: args.unless_tag, ..Default::default() };
-    let mut condition = (none != EventFilter::default())
-        .then(|| AppendCondition { none_match: vec![none], after: args.after });
-    let is_conditional = expected.is_some() || condition.is_some();
-    let parse = |line: &str| lines::parse(line, &args.stream);
-    let mut batches = Batches::open(&"-".into(), is_conditional, parse)?;
-    while let Some(batch) = batches.next().await? {
-        let mut stack = vec![batch];
-        while let Some(batch) = stack.pop() {
-            let mut events = batch.events();
-            if !args.stream.is_empty() {
-                events.iter_mut().for_each(|event| event.stream.clear());
-            }
-            let request = AppendRequest {
-                stream: args.stream.clone(),
-                events,
-                expected,
-                condition: condition.clone(),
-                require_lock: args.require_lock.clone(),
-                ..Default::default()
-            };
-            let answer = match context.client.events().append(request).await {
-                Ok(answer) => answer,
-                Err(error) if is_too_large(&error) => {
-                    batch.split(error, &mut stack)?;
-                    continue;
-                }
-                Err(error) => return Err(batch.failed(error)),
-            };
-            // The next batch requires that no other writer came in between.
-            expected = expected.map(|_| Expected::ExpectedVersion(answer.last_version));
-            if let Some(condition) = &mut condition {
-                condition.after = answer.last_position;
-            }
-            // The rest of the input is appended even if the reader of the output has left.
-            context.show.message(&answer, appended).or_else(Error::unless_closed)?;
-        }
-    }
-    Ok(())
-}
-
-fn appended(answer: &AppendResponse) -> Shown {
-    let again = if answer.duplicate { " (already appended earlier)" } else { "" };
-    let stream =
-        |name: &str, first, last| format!("{}: {}", printable(name), range("version", first, last));
-    let of = |to: &AppendedStream| stream(&to.stream, to.first_version, to.last_version);
-    let streams = if answer.streams.is_empty() {
-        stream(&answer.stream, answer.first_version, answer.last_version)
-    } else {
-        answer.streams.iter().map(of).collect::<Vec<_>>().join("; ")
-    };
-    let positions = range("position", answer.first_position, answer.last_position);
-    format!("{streams}, {positions}{again}").into()
-}
-
-pub(crate) fn range(what: &str, first: u64, last: u64) -> String {
-    if first == last { format!("{what} {first}") } else { format!("{what}s {first} to {last}") }
-}
-
 async fn read(context: &Context, args: ReadArgs) -> Result<(), Error> {
     let ReadArgs { stream, from, backwards, filter, limit, stale, raw } = args;
     let filters = filter.into_filters();
-    let request = ReadRequest { stream, from, limit, stale, filters, backwards };
+    let Start { from, from_time, .. } = from;
+    let request = ReadRequest { stream, from, from_time, limit, stale, filters, backwards };
     let mut read = context.client.events().read(request);
     let show = canonical(context, raw);
     while let Some(response) = read.next().await? {
@@ -289,11 +180,13 @@ async fn read(context: &Context, args: ReadArgs) -> Result<(), Error> {
 }
 
 async fn subscribe(context: &Context, args: SubscribeArgs) -> Result<(), Error> {
-    let SubscribeArgs { stream, from: From(from), filter, limit, raw } = args;
+    let SubscribeArgs { stream, from: Start { from, from_end, from_time }, filter, limit, raw } =
+        args;
     let request = SubscribeRequest {
         stream,
-        from: from.unwrap_or_default(),
-        from_end: from.is_none(),
+        from,
+        from_end,
+        from_time,
         filters: filter.into_filters(),
         cluster_id: String::new(),
     };
@@ -317,11 +210,11 @@ async fn subscribe(context: &Context, args: SubscribeArgs) -> Result<(), Error> 
     Ok(())
 }
 
-/// Whether to print canonical JSON: `--raw` has the same effect as `-o json`.
+/// Whether to print canonical JSON: `--raw` has the same effect as `-o proto-json`.
 fn canonical(context: &Context, raw: bool) -> crate::cli::output::show::Show {
     let mut show = context.show;
     if raw {
-        show.format = OutputFormat::Jsonl;
+        show.format = OutputFormat::ProtoJson;
     }
     show
 }
@@ -332,7 +225,7 @@ fn lines(events: &[RecordedEvent]) -> Shown {
 
 async fn streams(context: &Context, args: StreamsArgs) -> Result<(), Error> {
     let mut request =
-        ListStreamsRequest { prefix: args.prefix, stale: args.stale, ..Default::default() };
+        ListStreamsRequest { prefix: args.prefix.text(), stale: args.stale, ..Default::default() };
     let mut all = ListStreamsResponse::default();
     loop {
         let page = context.client.events().list_streams(request.clone()).await?;
@@ -379,36 +272,16 @@ pub(crate) fn parse_expect(text: &str) -> Result<Expect, String> {
     }))
 }
 
-fn parse_start(text: &str) -> Result<u64, String> {
-    if text == "start" {
-        return Ok(0);
-    }
-    text.parse().map_err(|_| format!("`{text}` is neither start nor a number"))
-}
-
-pub(crate) fn parse_from(text: &str) -> Result<From, String> {
-    if text == "end" {
-        return Ok(From(None));
-    }
-    parse_start(text)
-        .map(|from| From(Some(from)))
-        .map_err(|_| format!("`{text}` is neither start, end nor a number"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn expectations_and_places_are_words_or_numbers() {
+    fn expectations_are_words_or_numbers() {
         assert_eq!(parse_expect("any"), Ok(Expect(None)));
         assert_eq!(parse_expect("7"), Ok(Expect(Some(Expected::ExpectedVersion(7)))));
         let none = Expected::ExpectedState(ExpectedState::NoStream.into());
         assert_eq!(parse_expect("no-stream"), Ok(Expect(Some(none))));
         assert!(parse_expect("none").is_err());
-        assert_eq!(parse_from("end"), Ok(From(None)));
-        assert_eq!(parse_from("start"), Ok(From(Some(0))));
-        assert_eq!(parse_from("7"), Ok(From(Some(7))));
-        assert!(parse_from("middle").is_err() && parse_start("end").is_err());
     }
 }

@@ -1,11 +1,20 @@
 //! `quorate events`: streams, their retention, and files of events.
 
+mod append;
 pub(crate) mod batches;
 mod command;
+mod consume;
+mod describe;
 pub(crate) mod export;
+mod filter;
 pub(crate) mod import;
 pub(crate) mod lines;
 pub(crate) mod retention;
+mod rows;
+mod sender;
+pub(crate) mod start;
 
 pub(crate) use command::EventsCommand;
-pub(crate) use command::{Expect, FilterArgs, From, parse_expect, parse_from, range, table};
+pub(crate) use command::{Expect, parse_expect, table};
+pub(crate) use filter::FilterArgs;
+pub(crate) use sender::range;

@@ -8,22 +8,25 @@ use crate::{
     cli::{
         Error,
         event::{Expect, parse_expect, table},
-        output::table::{duration, printable},
-        program::context::Context,
+        output::table::{Table, duration, optional, printable},
+        program::{context::Context, flags::NameOrPrefix},
     },
     server::parse_duration,
 };
 use quorate_proto::event::v1::{
-    DeleteStreamRequest, DescribeStreamRequest, DescribeStreamResponse, SetStreamLimitsRequest,
-    SetStreamLimitsResponse, Stream, StreamLimits, TrimStreamRequest, append_request,
-    delete_stream_request, trim_stream_request::Before,
+    DeleteStreamRequest, DescribeStreamRequest, ListPrefixLimitsRequest, PrefixLimits,
+    SetPrefixLimitsRequest, SetStreamLimitsRequest, Stream, StreamLimits, TrimStreamRequest,
+    append_request, delete_stream_request, trim_stream_request::Before,
 };
+
+/// A limit that no stream reaches, and that overrides the limits of a prefix like any other.
+const KEEP_ALL_COUNT: u64 = u64::MAX;
 
 /// Flags of `events limits`.
 #[derive(Debug, Args)]
 pub struct LimitsArgs {
-    /// The stream's name
-    stream: String,
+    #[command(flatten)]
+    of: NameOrPrefix,
     /// Maximum age of events: 90s, 12h, 30d; none for no limit
     #[arg(long, value_name = "DURATION|none", value_parser = parse_age)]
     max_age: Option<prost_types::Duration>,
@@ -33,6 +36,9 @@ pub struct LimitsArgs {
     /// Maximum total size of events: 65536, 64KiB, 10GiB; none for no limit
     #[arg(long, value_name = "BYTES|none", value_parser = parse_bytes_or_none)]
     max_bytes: Option<u64>,
+    /// Keep all events, although a shorter prefix has limits; --max-count none ends this
+    #[arg(long, conflicts_with_all = ["max_age", "max_count", "max_bytes"])]
+    keep_all: bool,
 }
 
 /// Flags of `events trim`.
@@ -56,24 +62,69 @@ pub struct DeleteArgs {
     /// Required state of the stream: any, exists, or its last version
     #[arg(long, default_value = "any", value_name = "any|exists|N", value_parser = parse_expect)]
     expect: Expect,
+    /// Confirm that all its events are deleted; not needed with a version in --expect
+    #[arg(long)]
+    all: bool,
 }
 
 pub(crate) async fn limits(context: &Context, args: LimitsArgs) -> Result<(), Error> {
-    let LimitsArgs { stream, max_age, max_count, max_bytes } = args;
-    let limits = StreamLimits { max_age, max_count, max_bytes };
-    let events = context.client.events();
-    if limits == StreamLimits::default() {
-        let answer = events.describe_stream(DescribeStreamRequest { stream, stale: false }).await?;
-        return context.show.answer(&answer, |answer: &DescribeStreamResponse| {
-            table(answer.stream.as_slice()).into()
-        });
+    let LimitsArgs { of, max_age, max_count, max_bytes, keep_all } = args;
+    let limits = if keep_all {
+        let max_age = Some(prost_types::Duration::default());
+        StreamLimits { max_age, max_count: Some(KEEP_ALL_COUNT), max_bytes: Some(0) }
+    } else {
+        StreamLimits { max_age, max_count, max_bytes }
+    };
+    let limits = (limits != StreamLimits::default()).then_some(limits);
+    match of.split()? {
+        (stream, false) => stream_limits(context, stream, limits).await,
+        (prefix, true) => prefix_limits(context, prefix, limits).await,
     }
-    let request =
-        SetStreamLimitsRequest { stream, limits: Some(limits), request_id: String::new() };
+}
+
+async fn stream_limits(
+    context: &Context,
+    stream: String,
+    limits: Option<StreamLimits>,
+) -> Result<(), Error> {
+    let events = context.client.events();
+    if limits.is_none() {
+        let answer = events.describe_stream(DescribeStreamRequest { stream, stale: false }).await?;
+        return context.show.answer(&answer, |answer| table(answer.stream.as_slice()).into());
+    }
+    let request = SetStreamLimitsRequest { stream, limits, request_id: String::new() };
     let answer = events.set_stream_limits(request).await?;
-    context
-        .show
-        .answer(&answer, |answer: &SetStreamLimitsResponse| table(answer.stream.as_slice()).into())
+    context.show.answer(&answer, |answer| table(answer.stream.as_slice()).into())
+}
+
+async fn prefix_limits(
+    context: &Context,
+    prefix: String,
+    limits: Option<StreamLimits>,
+) -> Result<(), Error> {
+    let events = context.client.events();
+    if limits.is_none() {
+        let request = ListPrefixLimitsRequest { prefix, stale: false };
+        let answer = events.list_prefix_limits(request).await?;
+        return context.show.answer(&answer, |answer| rules(&answer.rules).into());
+    }
+    let request = SetPrefixLimitsRequest { prefix, limits, request_id: String::new() };
+    let answer = events.set_prefix_limits(request).await?;
+    context.show.answer(&answer, |answer| rules(answer.rule.as_slice()).into())
+}
+
+fn rules(rules: &[PrefixLimits]) -> Table {
+    let mut table = Table::new(&["PREFIX", "LIMITS", "STATE"]);
+    for PrefixLimits { prefix, limits, applying } in rules {
+        let state = match (*applying, limits) {
+            (true, _) => "applying",
+            (false, Some(_)) => "applied",
+            (false, None) => "removed",
+        };
+        let prefix = if prefix.is_empty() { "(default)".to_owned() } else { printable(prefix) };
+        table.row([prefix.into(), optional(&words(*limits).join(", ")).into(), state.into()]);
+    }
+    table
 }
 
 pub(crate) async fn trim(context: &Context, args: TrimArgs) -> Result<(), Error> {
@@ -94,6 +145,12 @@ pub(crate) async fn delete(context: &Context, args: DeleteArgs) -> Result<(), Er
         append_request::Expected::ExpectedVersion(version) => Expected::ExpectedVersion(version),
         append_request::Expected::ExpectedState(state) => Expected::ExpectedState(state),
     });
+    if !args.all && !matches!(expected, Some(Expected::ExpectedVersion(_))) {
+        return Err(Error::Usage(format!(
+            "this deletes every event of {:?}; add --all or --expect VERSION to confirm",
+            args.stream
+        )));
+    }
     let request = DeleteStreamRequest { stream: args.stream, expected, request_id: String::new() };
     let answer = context.client.events().delete_stream(request).await?;
     context.show.answer(&answer, |answer| {
@@ -107,17 +164,24 @@ fn plural(events: u64) -> String {
     if events == 1 { "1 event".to_owned() } else { format!("{events} events") }
 }
 
-/// A short description of a stream's limits.
+/// A short description of a stream's limits, and where they come from.
 pub(crate) fn describe(stream: &Stream) -> String {
-    let limits = stream.limits.unwrap_or_default();
-    let mut words = Vec::new();
-    if stream.deleted {
-        words.push("deleted".to_owned());
+    let deleted = stream.deleted.then(|| "deleted".to_owned());
+    let text = Vec::from_iter(deleted.into_iter().chain(words(stream.limits))).join(", ");
+    match stream.limits_prefix.as_deref() {
+        None => optional(&text),
+        Some("") => format!("{text} (default)"),
+        Some(prefix) => format!("{text} (prefix {})", printable(prefix)),
     }
-    words.extend(limits.max_age.as_ref().map(|age| format!("age {}", duration(Some(age)))));
-    words.extend(limits.max_count.map(|count| format!("count {count}")));
-    words.extend(limits.max_bytes.map(|bytes| format!("bytes {bytes}")));
-    if words.is_empty() { "-".to_owned() } else { words.join(", ") }
+}
+
+fn words(limits: Option<StreamLimits>) -> Vec<String> {
+    let StreamLimits { max_age, max_count, max_bytes } = limits.unwrap_or_default();
+    let age = max_age.map(|age| format!("age {}", duration(Some(&age))));
+    let count = max_count.filter(|count| *count != KEEP_ALL_COUNT).map(|it| format!("count {it}"));
+    let bytes = max_bytes.map(|bytes| format!("bytes {bytes}"));
+    let words: Vec<String> = [age, count, bytes].into_iter().flatten().collect();
+    if words.is_empty() && max_count.is_some() { vec!["keep all".to_owned()] } else { words }
 }
 
 fn parse_age(text: &str) -> Result<prost_types::Duration, String> {

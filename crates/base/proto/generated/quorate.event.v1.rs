@@ -335,8 +335,8 @@ pub struct ReadRequest {
     #[prost(bool, tag = "6")]
     pub backwards: bool,
     /// Starts with the first retained event that was recorded at or after this time; backwards, with the
-    /// last one at or before it. `from` must be 0. After a repair of log time, a read can also return
-    /// events that were recorded with the wrong clocks, and all that follow them.
+    /// last one at or before it. `from` must be 0. After a repair of log time, the start can be earlier:
+    /// at the events that were recorded with the wrong clocks.
     #[prost(message, optional, tag = "7")]
     pub from_time: ::core::option::Option<::prost_types::Timestamp>,
 }

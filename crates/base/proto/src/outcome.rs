@@ -15,11 +15,12 @@ use crate::{
     },
     election::v1::ProclaimResponse,
     event::v1::{
-        AppendResponse, DeleteStreamResponse, SetStreamLimitsResponse, TrimStreamResponse,
+        AppendResponse, DeleteStreamResponse, SetPrefixLimitsResponse, SetStreamLimitsResponse,
+        TrimStreamResponse,
     },
     group::v1::{
-        CreateRequest, CreateResponse, DeleteResponse, ExtendResponse, Group, SettleParkedResponse,
-        SettleResponse,
+        CreateRequest, CreateResponse, DeleteResponse, ExtendResponse, Group, SeekResponse,
+        SettleParkedResponse, SettleResponse, Settlement, UpdateResponse,
     },
     kv::v1::{
         CompactResponse, DeleteRangeResponse, PutResponse, SetRetentionResponse,
@@ -40,6 +41,20 @@ pub fn refusal(reason: Reason, message: impl Into<String>) -> Refusal {
 impl From<Group> for CreateRequest {
     fn from(group: Group) -> Self {
         Self { group: Some(group), ..Self::default() }
+    }
+}
+
+impl Settlement {
+    /// The longest `reason`, in bytes.
+    pub const REASON_BYTES_MAX: usize = 1_024;
+
+    /// A text as a valid `reason`. If it is too long, its end is replaced by `...`.
+    #[must_use]
+    pub fn fit_reason(text: &str) -> String {
+        if text.len() <= Self::REASON_BYTES_MAX {
+            return text.to_owned();
+        }
+        format!("{}...", &text[..text.floor_char_boundary(Self::REASON_BYTES_MAX - 3)])
     }
 }
 
@@ -119,6 +134,8 @@ outcomes! {
     SetInstanceStateResponse => SetInstanceState,
     SetInstanceHealthResponse => SetInstanceHealth,
     CreateResponse => CreateGroup,
+    UpdateResponse => UpdateGroup,
+    SeekResponse => SeekGroup,
     DeleteResponse => DeleteGroup,
     Deliveries => Fetch,
     SettleResponse => Settle,
@@ -138,6 +155,7 @@ outcomes! {
     CatalogChanged => CatalogChanged,
     PutBatchDone => PutBatch,
     SetStreamLimitsResponse => SetStreamLimits,
+    SetPrefixLimitsResponse => SetPrefixLimits,
     TrimStreamResponse => TrimStream,
     DeleteStreamResponse => DeleteStream,
     auth::InitResponse => InitAuth,

@@ -14,10 +14,11 @@ use quorate_proto::{
     command::v1::Reason,
     event::v1::{
         AppendRequest, AppendResponse, DeleteStreamRequest, DeleteStreamResponse,
-        DescribeStreamRequest, DescribeStreamResponse, ListStreamsRequest, ListStreamsResponse,
-        ReadRequest, ReadResponse, RecordedEvent, SetStreamLimitsRequest, SetStreamLimitsResponse,
-        SubscribeRequest, SubscribeResponse, TrimStreamRequest, TrimStreamResponse,
-        event_service_client::EventServiceClient,
+        DescribeStreamRequest, DescribeStreamResponse, ListPrefixLimitsRequest,
+        ListPrefixLimitsResponse, ListStreamsRequest, ListStreamsResponse, ReadRequest,
+        ReadResponse, RecordedEvent, SetPrefixLimitsRequest, SetPrefixLimitsResponse,
+        SetStreamLimitsRequest, SetStreamLimitsResponse, SubscribeRequest, SubscribeResponse,
+        TrimStreamRequest, TrimStreamResponse, event_service_client::EventServiceClient,
     },
 };
 
@@ -143,6 +144,34 @@ impl Events {
         self.client.change(request).await
     }
 
+    /// Sets the retention limits of each existing and future stream with a prefix, unless it has limits
+    /// of its own or a longer prefix has some. An unset limit stays unchanged, 0 removes it.
+    ///
+    /// Not cancel-safe: if dropped, the change may or may not take effect, but never twice.
+    ///
+    /// # Errors
+    /// INVALID_ARGUMENT if 1,000 other prefixes have limits; otherwise as
+    /// [`Events::set_stream_limits`].
+    pub async fn set_prefix_limits(
+        &self,
+        request: SetPrefixLimitsRequest,
+    ) -> Result<SetPrefixLimitsResponse, Error> {
+        self.client.change(request).await
+    }
+
+    /// Lists the prefixes that have limits.
+    ///
+    /// Cancel-safe.
+    ///
+    /// # Errors
+    /// UNAVAILABLE or DEADLINE_EXCEEDED if no node responded.
+    pub async fn list_prefix_limits(
+        &self,
+        request: ListPrefixLimitsRequest,
+    ) -> Result<ListPrefixLimitsResponse, Error> {
+        self.client.read(request).await
+    }
+
     /// Deletes a stream's events before a given version or position.
     ///
     /// Not cancel-safe: if dropped, the change may or may not take effect, but never twice.
@@ -206,6 +235,7 @@ impl Resume for ReadRequest {
     fn advance(&mut self, response: &mut ReadResponse) -> Disposition {
         if let Some(next) = after(&self.stream, &response.events) {
             self.from = if self.backwards { next - 2 } else { next };
+            self.from_time = None;
             if self.from == 0 {
                 return Disposition::Last;
             }
@@ -239,6 +269,7 @@ impl Resume for SubscribeRequest {
             reached.then_some(passed + 1).or_else(|| after(&self.stream, &response.events));
         if let Some(next) = passed {
             self.from = self.from.max(next);
+            self.from_time = None;
         }
         Disposition::Deliver
     }
@@ -266,6 +297,19 @@ mod tests {
         assert_eq!((read.from, read.limit), (3, 1));
         let mut third = ReadResponse { events: vec![event(3, 15)] };
         assert_eq!(read.advance(&mut third), Disposition::Last);
+    }
+
+    #[test]
+    fn a_start_at_a_time_continues_by_number() {
+        let (from_time, events) = (Some(prost_types::Timestamp::default()), vec![event(2, 14)]);
+        let mut read = ReadRequest { from_time, ..Default::default() };
+        read.advance(&mut ReadResponse { events: events.clone() });
+        assert_eq!((read.from, read.from_time), (15, None));
+        let mut subscription = SubscribeRequest { from_time, ..Default::default() };
+        subscription.advance(&mut SubscribeResponse::default());
+        assert_eq!(subscription.from_time, from_time);
+        subscription.advance(&mut SubscribeResponse { events, position: 14, ..Default::default() });
+        assert_eq!((subscription.from, subscription.from_time), (15, None));
     }
 
     #[test]

@@ -5,10 +5,11 @@ use crate::{
     call::{Limit, router::Effect},
 };
 use quorate_proto::group::v1::{
-    Action, CreateRequest, CreateResponse, DeleteRequest, DeleteResponse, Delivery, ExtendRequest,
-    ExtendResponse, Extension, FetchRequest, FetchResponse, ListParkedRequest, ListParkedResponse,
-    ListRequest, ListResponse, SettleParkedRequest, SettleParkedResponse, SettleRequest,
-    SettleResponse, Settlement,
+    Action, CreateRequest, CreateResponse, DeleteRequest, DeleteResponse, Delivery,
+    DescribeRequest, DescribeResponse, ExtendRequest, ExtendResponse, Extension, FetchRequest,
+    FetchResponse, ListParkedRequest, ListParkedResponse, ListRequest, ListResponse, SeekRequest,
+    SeekResponse, SettleParkedRequest, SettleParkedResponse, SettleRequest, SettleResponse,
+    Settlement, UpdateRequest, UpdateResponse,
 };
 use quorate_types::Duration;
 
@@ -64,10 +65,41 @@ impl Groups {
     ///
     /// # Errors
     /// ALREADY_EXISTS if there is a group with this name and other settings; OUT_OF_RANGE if `from`
-    /// is after the next event or was removed; DEADLINE_EXCEEDED with
-    /// an unknown outcome; UNAVAILABLE if nothing was proposed.
+    /// is after the next event or was removed, or if `from_time` is in the future; DEADLINE_EXCEEDED
+    /// with an unknown outcome; UNAVAILABLE if nothing was proposed.
     pub async fn create(&self, request: impl Into<CreateRequest>) -> Result<CreateResponse, Error> {
         self.client.change::<CreateRequest>(request.into()).await
+    }
+
+    /// The settings and the progress of a group.
+    ///
+    /// Cancel-safe.
+    ///
+    /// # Errors
+    /// NOT_FOUND if there is no such group; otherwise as [`Groups::list`].
+    pub async fn describe(&self, request: DescribeRequest) -> Result<DescribeResponse, Error> {
+        self.client.read(request).await
+    }
+
+    /// Changes the timeout or the attempts of a group. It keeps its position and its parked events.
+    ///
+    /// Not cancel-safe, like [`Groups::create`].
+    ///
+    /// # Errors
+    /// INVALID_ARGUMENT if no setting is given; otherwise as [`Groups::delete`].
+    pub async fn update(&self, request: UpdateRequest) -> Result<UpdateResponse, Error> {
+        self.client.change(request).await
+    }
+
+    /// Moves a group to a version, a position or a time. It forgets its open and parked events, so
+    /// deliveries in flight can no longer be settled.
+    ///
+    /// Not cancel-safe, like [`Groups::create`].
+    ///
+    /// # Errors
+    /// As [`Groups::delete`].
+    pub async fn seek(&self, request: SeekRequest) -> Result<SeekResponse, Error> {
+        self.client.change(request).await
     }
 
     /// Deletes a group and its parked events.
@@ -222,11 +254,29 @@ impl Consumer {
     /// # Errors
     /// As [`Groups::settle`].
     pub async fn settle(&self, events: &[Delivery], action: Action) -> Result<Vec<u64>, Error> {
+        self.settle_with_reason(events, action, "").await
+    }
+
+    /// Like [`Consumer::settle`], for events that are retried or parked. The group keeps the reason,
+    /// and returns it with the next delivery and in [`Groups::list_parked`]. A reason of more than
+    /// 1 KiB is shortened, and ends with `...` then.
+    ///
+    /// Not cancel-safe, like [`Groups::create`].
+    ///
+    /// # Errors
+    /// As [`Groups::settle`].
+    pub async fn settle_with_reason(
+        &self,
+        events: &[Delivery],
+        action: Action,
+        reason: &str,
+    ) -> Result<Vec<u64>, Error> {
         let settlement = |delivery: &Delivery| Settlement {
             position: position(delivery),
             delivery_id: delivery.delivery_id,
             action: action.into(),
             delay: None,
+            reason: Settlement::fit_reason(reason),
         };
         let request = SettleRequest {
             group: self.group.clone(),

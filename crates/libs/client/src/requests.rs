@@ -394,6 +394,7 @@ impl From<Append> for AppendRequest {
 pub struct EventsOf {
     stream: String,
     from: u64,
+    from_time: Option<prost_types::Timestamp>,
     filters: Vec<EventFilter>,
 }
 
@@ -411,7 +412,14 @@ impl EventsOf {
     /// Begins at this version of the stream, or at this position of the global order. Default: at
     /// the first event that still exists.
     pub const fn from(mut self, first: u64) -> Self {
-        self.from = first;
+        (self.from, self.from_time) = (first, None);
+        self
+    }
+
+    /// Begins at the first retained event that was recorded at or after this time; backwards, at the
+    /// last one at or before it. A subscription cannot begin in the future.
+    pub fn since(mut self, time: std::time::SystemTime) -> Self {
+        (self.from, self.from_time) = (0, Some(time.into()));
         self
     }
 
@@ -424,13 +432,13 @@ impl EventsOf {
 }
 
 impl From<EventsOf> for ReadRequest {
-    fn from(EventsOf { stream, from, filters }: EventsOf) -> Self {
-        Self { stream, from, filters, ..Default::default() }
+    fn from(EventsOf { stream, from, from_time, filters }: EventsOf) -> Self {
+        Self { stream, from, from_time, filters, ..Default::default() }
     }
 }
 
 impl From<EventsOf> for SubscribeRequest {
-    fn from(EventsOf { stream, from, filters }: EventsOf) -> Self {
-        Self { stream, from, filters, ..Default::default() }
+    fn from(EventsOf { stream, from, from_time, filters }: EventsOf) -> Self {
+        Self { stream, from, from_time, filters, ..Default::default() }
     }
 }

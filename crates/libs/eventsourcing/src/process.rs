@@ -288,17 +288,18 @@ impl<P: Process> ProcessManager<P> {
         let cause = format!("{} {}", event.stream, event.id);
         let event = Recorded::new(event, delivery.attempt > 1);
         let steps = self.steps(&cause, event.time());
-        let (action, delay) = match self.process.on_event(&event, &steps).await {
-            Ok(()) => (Action::Acknowledge, None),
+        let (action, delay, reason) = match self.process.on_event(&event, &steps).await {
+            Ok(()) => (Action::Acknowledge, None, String::new()),
             Err(error) => {
                 let process = P::NAME;
                 tracing::warn!(process, position, %error, "event failed");
                 let pause = PAUSE.saturating_mul(1 << delivery.attempt.min(16)).min(PAUSE_MAX);
-                (Action::Retry, prost_types::Duration::try_from(pause).ok())
+                let reason = Settlement::fit_reason(&error.to_string());
+                (Action::Retry, prost_types::Duration::try_from(pause).ok(), reason)
             }
         };
         let delivery_id = running.end(position);
-        let settlement = Settlement { position, delivery_id, action: action.into(), delay };
+        let settlement = Settlement { position, delivery_id, action: action.into(), delay, reason };
         let request = SettleRequest {
             group: self.cluster.name(P::NAME),
             settlements: vec![settlement],

@@ -13,7 +13,8 @@ use quorate_proto::{
     command::v1::{Command, Deliveries, command::Op, outcome::Result as Done},
     event::v1::RecordedEvent,
     group::v1::{
-        Action, Group, ListParkedRequest, ListRequest, ParkedAction, Progress, Settlement, Strategy,
+        Action, Delivery, Group, ListParkedRequest, ListRequest, ParkedAction, Progress,
+        SeekRequest, Settlement, Strategy,
     },
 };
 use quorate_raft::{Entry, Payload};
@@ -44,15 +45,25 @@ struct Log {
     events: BTreeMap<u64, RecordedEvent>,
     /// The last removed version of each stream.
     trimmed: BTreeMap<String, u64>,
+    /// The last version of each stream, as of the command that is followed.
+    versions: BTreeMap<String, u64>,
+    /// The limits of streams and of prefixes; 0 is none.
     max_counts: BTreeMap<String, u64>,
+    rules: BTreeMap<String, u64>,
 }
 
 /// What consumers of a group got and did.
 #[derive(Debug, Default)]
 struct Model {
     settings: Group,
-    /// The last version of each stream that was removed before the group was created.
+    /// The last version of each stream that was removed before the group was created or moved.
     before: BTreeMap<String, u64>,
+    /// The first version or position since it was moved.
+    from: u64,
+    /// How many events it had missed when it was moved.
+    missed_before: u64,
+    /// The positions and ids of some deliveries that the last move has ended.
+    ended: Vec<(u64, u64)>,
     given: BTreeMap<u64, Last>,
     /// The events that were acknowledged, skipped or dropped.
     settled: BTreeSet<u64>,
@@ -65,6 +76,10 @@ struct Last {
     consumer: String,
     attempt: u32,
     is_alone: bool,
+    /// Whether it was the last attempt, by the settings at that time.
+    is_last: bool,
+    /// The reason of its settlement.
+    reason: String,
     /// When it times out; `None` once it is settled.
     due: Option<u64>,
     is_parked: bool,
@@ -93,10 +108,9 @@ impl Groups {
             let given = model.given.iter().filter(|(position, last)| {
                 last.id + 60 > newest || self.log.is_kept(&self.log.events[*position])
             });
-            all.extend(given.map(|(&position, last)| Given {
-                group: group.clone(),
-                position,
-                delivery_id: last.id,
+            let given = given.map(|(&position, last)| (position, last.id));
+            all.extend(given.chain(model.ended.iter().copied()).map(|(position, delivery_id)| {
+                Given { group: group.clone(), position, delivery_id }
             }));
         }
         all
@@ -134,7 +148,11 @@ impl Groups {
                 changed |= self.follow(&op, done, entry.time.as_millis())?;
             }
         }
-        if !changed || self.groups.is_empty() {
+        if !changed {
+            return Ok(());
+        }
+        self.log.check_rules(view)?;
+        if self.groups.is_empty() {
             return Ok(());
         }
         self.recount(applied, view)
@@ -149,7 +167,11 @@ impl Groups {
             return Ok(false);
         }
         match (op, done) {
-            (_, Done::Append(done)) => log.limit(&done.stream, done.last_version),
+            (_, Done::Append(done)) => {
+                let version = log.versions.entry(done.stream.clone()).or_default();
+                *version = done.last_version.max(*version);
+                log.limit(&done.stream, done.last_version);
+            }
             (_, Done::TrimStream(done)) => log.trim(&done.stream, done.first_version - 1),
             (_, Done::DeleteStream(done)) => {
                 log.trim(&done.stream, done.last_version);
@@ -159,6 +181,24 @@ impl Groups {
                 log.max_counts
                     .insert(set.stream.clone(), set.limits.unwrap_or_default().max_count());
                 log.limit(&set.stream, done.stream.as_ref().map_or(0, |stream| stream.version));
+            }
+            (Op::SetPrefixLimits(set), Done::SetPrefixLimits(_)) => {
+                log.rules.insert(set.prefix.clone(), set.limits.unwrap_or_default().max_count());
+                // The workloads have so few streams that the command itself visits all of them.
+                let mut streams = log.versions.clone();
+                streams.retain(|stream, _| stream.starts_with(&set.prefix));
+                streams.iter().for_each(|(stream, version)| log.limit(stream, *version));
+            }
+            (Op::UpdateGroup(update), Done::UpdateGroup(_)) => {
+                let settings = &mut groups.get_mut(&update.group).expect(KNOWN).settings;
+                settings.ack_timeout = update.ack_timeout.or(settings.ack_timeout);
+                if update.max_attempts > 0 {
+                    settings.max_attempts = update.max_attempts;
+                }
+            }
+            (Op::SeekGroup(seek), Done::SeekGroup(done)) => {
+                let progress = done.progress.clone().unwrap_or_default();
+                groups.get_mut(&seek.group).expect(KNOWN).moved(log, seek, &progress);
             }
             (_, Done::CreateGroup(done)) => {
                 let settings = done.group.clone().unwrap_or_default();
@@ -210,9 +250,14 @@ impl Groups {
             let name = progress.group.as_ref().map(|group| group.name.clone()).unwrap_or_default();
             let request = ListParkedRequest { group: name.clone(), ..Default::default() };
             let page = view.parked(&request).expect(READABLE).unwrap_or_default();
-            let listed =
-                page.parked.into_iter().filter_map(|it| Some(it.event?.position)).collect();
-            self.groups[&name].recount(&self.log, &progress, &listed, now, is_prompt)?;
+            let position = |it: &Delivery| it.event.as_ref().map(|event| event.position);
+            let listed = page.parked.iter().filter_map(position).collect();
+            let model = &self.groups[&name];
+            require(progress.group.as_ref() == Some(&model.settings), "group-settings", || {
+                format!("{:?} should be {:?}", progress.group, model.settings)
+            })?;
+            model.recount(&self.log, &progress, &listed, now, is_prompt)?;
+            page.parked.iter().try_for_each(|parked| model.check_reason(parked))?;
         }
         Ok(())
     }
@@ -229,9 +274,25 @@ impl Log {
     }
 
     fn limit(&mut self, stream: &str, last_version: u64) {
-        if let Some(&count @ 1..) = self.max_counts.get(stream) {
+        let own = self.max_counts.get(stream).filter(|count| **count > 0);
+        let rules = self.rules.iter().filter(|(it, count)| stream.starts_with(*it) && **count > 0);
+        let longest = rules.max_by_key(|(prefix, _)| prefix.len()).map(|(_, count)| count);
+        if let Some(count) = own.or(longest).copied() {
             self.trim(stream, last_version.saturating_sub(count));
         }
+    }
+
+    /// Checks where the streams begin whose prefixes have had limits.
+    fn check_rules(&self, view: &View) -> Result<(), Broken> {
+        let has_rule = |stream: &&String| self.rules.keys().any(|it| stream.starts_with(it));
+        for stream in self.versions.keys().filter(has_rule) {
+            let first = view.stream_bounds(stream).expect(READABLE).first;
+            let expected = self.trimmed.get(stream).map_or(1, |version| version + 1);
+            require(first == expected, "prefix-limits", || {
+                format!("{stream} begins with {first}, not {expected}, under {:?}", self.rules)
+            })?;
+        }
+        Ok(())
     }
 }
 
@@ -243,10 +304,41 @@ impl Model {
     /// Whether the event is one of the group's, and is not settled.
     fn owes(&self, event: &RecordedEvent) -> bool {
         let Group { stream, filters, .. } = &self.settings;
+        let place = if stream.is_empty() { event.position } else { event.version };
         (stream.is_empty() || *stream == event.stream)
+            && place >= self.from
             && !self.settled.contains(&event.position)
             && selects(filters, event)
             && is_after(&self.before, event)
+    }
+
+    fn moved(&mut self, log: &Log, seek: &SeekRequest, progress: &Progress) {
+        let in_flight = self.given.iter().filter(|(_, last)| last.due.is_some());
+        *self = Self {
+            settings: self.settings.clone(),
+            before: log.trimmed.clone(),
+            from: if seek.from_end { progress.last + 1 } else { seek.from },
+            missed_before: progress.missed_count,
+            ended: in_flight.map(|(&position, last)| (position, last.id)).take(2).collect(),
+            ..Self::default()
+        };
+    }
+
+    /// When a delivery times out that begins now.
+    fn due(&self, now: u64) -> Option<u64> {
+        let timeout = self.settings.ack_timeout?;
+        Some(now + timeout.seconds as u64 * 1_000 + timeout.nanos as u64 / 1_000_000)
+    }
+
+    /// Checks the attempts and the reason of a parked event.
+    fn check_reason(&self, parked: &Delivery) -> Result<(), Broken> {
+        let last = parked.event.as_ref().and_then(|event| self.given.get(&event.position));
+        let holds = last.is_some_and(|last| {
+            let timeout = "not settled within the ack timeout";
+            let reason = if last.due.is_some() { timeout } else { last.reason.as_str() };
+            (parked.attempt, parked.reason.as_str()) == (last.attempt, reason)
+        });
+        require(holds, "group-reason", || format!("{parked:?} is parked after {last:?}"))
     }
 
     fn is_held(&self, position: u64, now: u64) -> bool {
@@ -257,7 +349,7 @@ impl Model {
     fn is_parked(&self, position: u64, now: u64) -> bool {
         self.given.get(&position).is_some_and(|last| {
             let has_failed = last.is_alone && last.due.is_some_and(|due| due <= now);
-            last.is_parked || has_failed && last.attempt >= self.settings.max_attempts
+            last.is_parked || has_failed && last.is_last
         })
     }
 
@@ -301,6 +393,7 @@ impl Model {
             require(open.is_none(), "group-order", || {
                 format!("{name} delivers event {at} before {:?} is settled", open.map(|it| it.0))
             })?;
+            let due = self.due(now);
             let last = self.given.entry(at).or_default();
             require(is_alone || last.due.is_none(), "group-blame", || {
                 format!("{name} delivers event {at} in a batch after it has timed out")
@@ -310,7 +403,9 @@ impl Model {
                 consumer: consumer.to_owned(),
                 attempt: last.attempt + 1,
                 is_alone,
-                due: Some(now + ACK_TIMEOUT_MS),
+                is_last: last.attempt + 1 >= self.settings.max_attempts,
+                reason: String::new(),
+                due,
                 ..*last
             };
         }
@@ -339,9 +434,10 @@ impl Model {
         self.check_answer(at, it.delivery_id, accepted, must)?;
         let Some(last) = self.given.get_mut(&at).filter(|_| accepted) else { return Ok(()) };
         last.due = None;
+        last.reason.clone_from(&it.reason);
         match it.action() {
             Action::Park => last.is_parked = true,
-            Action::Retry => last.is_parked = last.attempt >= self.settings.max_attempts,
+            Action::Retry => last.is_parked = last.is_last,
             _ => self.finish(at),
         }
         Ok(())
@@ -349,8 +445,9 @@ impl Model {
 
     fn extended(&mut self, at: u64, id: u64, accepted: bool, now: u64) -> Result<(), Broken> {
         self.check_answer(at, id, accepted, self.is_held(at, now))?;
+        let due = self.due(now);
         if let Some(last) = self.given.get_mut(&at).filter(|_| accepted) {
-            last.due = Some(now + ACK_TIMEOUT_MS);
+            last.due = due;
         }
         Ok(())
     }
@@ -381,7 +478,7 @@ impl Model {
         is_prompt: bool,
     ) -> Result<(), Broken> {
         let name = &self.settings.name;
-        let (mut lag, mut parked, mut missed) = (0, BTreeSet::new(), 0);
+        let (mut lag, mut parked, mut missed) = (0, BTreeSet::new(), self.missed_before);
         for (&at, event) in log.events.iter().filter(|(_, event)| self.owes(event)) {
             if !log.is_kept(event) && !self.is_held(at, now) {
                 missed += 1;

@@ -71,7 +71,7 @@ impl Case {
                     position,
                     delivery_id,
                     action: Action::Acknowledge.into(),
-                    delay: None,
+                    ..Settlement::default()
                 };
                 let settlements = given.iter().map(acknowledge).collect();
                 self.apply(Op::Settle(SettleRequest { group, settlements, ..Default::default() }))?;

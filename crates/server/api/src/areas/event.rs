@@ -4,15 +4,16 @@ use std::{cell::Cell, sync::Arc};
 
 use crate::{
     call::Call,
-    node::{Api, answer, invalid},
+    node::{Api, answer},
     read::Read,
     watch::Watch,
 };
 use quorate_proto::{
     command::v1::{Reason, Refusal},
     event::v1::{
-        DescribeStreamRequest, DescribeStreamResponse, ListStreamsRequest, ListStreamsResponse,
-        ReadRequest, ReadResponse, RecordedEvent, SubscribeRequest, SubscribeResponse,
+        DescribeStreamRequest, DescribeStreamResponse, ListPrefixLimitsRequest,
+        ListPrefixLimitsResponse, ListStreamsRequest, ListStreamsResponse, ReadRequest,
+        ReadResponse, RecordedEvent, SubscribeRequest, SubscribeResponse,
     },
     refusal,
 };
@@ -21,7 +22,8 @@ use quorate_replica::{
     streaming::{EventPlace, Events, Queue, Update, Updates, follow, updates},
 };
 use quorate_state_machine::{
-    EventPage, Selection, StreamBounds, View, check_filters, check_start, check_stream,
+    EventPage, Selection, StreamBounds, View, check_filters, check_from, check_past, check_start,
+    check_stream,
 };
 use quorate_types::Position;
 
@@ -34,10 +36,11 @@ const READ_BYTES: usize = 256 * 1024;
 impl Watch for ReadRequest {
     type Response = ReadResponse;
 
-    async fn open(self, api: &Arc<Api>, call: Call) -> Result<Updates<ReadResponse>, Refusal> {
+    async fn open(mut self, api: &Arc<Api>, call: Call) -> Result<Updates<ReadResponse>, Refusal> {
+        check_from(self.from, false, self.from_time)?;
         check_filters("filters", &self.filters)?;
         let view = api.view(self.stale, &call).await?;
-        let last = if self.stream.is_empty() {
+        let mut last = if self.stream.is_empty() {
             head(&view)?.value()
         } else {
             let bounds = bounds(&view, &self.stream)?;
@@ -49,6 +52,15 @@ impl Watch for ReadRequest {
             bounds.start(&self.stream, self.from)?;
             bounds.last
         };
+        match self.from_time {
+            Some(time) if self.backwards => {
+                let stream = self.stream.clone();
+                let search = move |view: &View| answer(view.last_until(&stream, time).map(Ok));
+                last = api.reads.run(view, search).await?;
+            }
+            Some(time) => self.from = first_since(api, view, self.stream.clone(), time).await?,
+            None => {}
+        }
         let api_of_task = Arc::clone(api);
         let produce = move |queue| read_all(api_of_task, last, self, queue);
         Ok(updates(api.scope(call), produce))
@@ -59,9 +71,7 @@ impl Watch for SubscribeRequest {
     type Response = SubscribeResponse;
 
     async fn open(self, api: &Arc<Api>, call: Call) -> Result<Updates<SubscribeResponse>, Refusal> {
-        if self.from_end && self.from != 0 {
-            return Err(invalid("set either from or from_end, not both"));
-        }
+        check_from(self.from, self.from_end, self.from_time)?;
         if !self.stream.is_empty() {
             check_stream(&self.stream)?;
         }
@@ -76,6 +86,14 @@ impl Watch for SubscribeRequest {
             // This node may be behind the one at which the client has read.
             check(&api.view(false, &call).await?)?;
         }
+        let mut from = self.from;
+        if let Some(time) = self.from_time {
+            let view = api.view(false, &call).await?;
+            let head = view.head().map_err(|error| from_store_error(&error))?;
+            // Log time does not advance while the cluster is idle.
+            check_past(time, head.time_of_day().max(api.node.wall()))?;
+            from = first_since(api, view, self.stream.clone(), time).await?;
+        }
         let events = Events::new(api.node.clone(), &self.stream, self.filters);
         let (cursor, mut opening) = if self.from_end {
             let place = end(&api.view(false, &call).await?, &self.stream)?;
@@ -87,7 +105,7 @@ impl Watch for SubscribeRequest {
             };
             (events.caught_up(place), vec![registered])
         } else {
-            (events.starting_at(self.from), Vec::new())
+            (events.starting_at(from), Vec::new())
         };
         let cluster_id = Cell::new(cluster_id);
         opening.iter_mut().for_each(|first| first.cluster_id = cluster_id.take());
@@ -102,6 +120,12 @@ impl Read for ListStreamsRequest {
     }
 }
 
+impl Read for ListPrefixLimitsRequest {
+    fn run(&self, view: &View) -> Result<ListPrefixLimitsResponse, Refusal> {
+        view.prefix_limits(self).map_err(|error| from_store_error(&error))
+    }
+}
+
 impl Read for DescribeStreamRequest {
     fn is_short(&self) -> bool {
         true
@@ -110,6 +134,16 @@ impl Read for DescribeStreamRequest {
     fn run(&self, view: &View) -> Result<DescribeStreamResponse, Refusal> {
         answer(view.describe_stream(self))
     }
+}
+
+/// The version or position at which a reader begins that starts at a time.
+async fn first_since(
+    api: &Api,
+    view: View,
+    stream: String,
+    time: prost_types::Timestamp,
+) -> Result<u64, Refusal> {
+    api.reads.run(view, move |view: &View| answer(view.first_since(&stream, time).map(Ok))).await
 }
 
 /// The id of this cluster, unless a resumed subscription began at another one.

@@ -14,8 +14,8 @@ use crate::{
 use quorate_proto::{
     command::v1::{Deliveries, Reason, Refusal, command::Op, outcome},
     group::v1::{
-        Delivery, FetchRequest, FetchResponse, ListParkedRequest, ListParkedResponse, ListRequest,
-        ListResponse,
+        Delivery, DescribeRequest, DescribeResponse, FetchRequest, FetchResponse,
+        ListParkedRequest, ListParkedResponse, ListRequest, ListResponse,
     },
     refusal,
 };
@@ -126,6 +126,12 @@ impl Api {
 impl Read for ListRequest {
     fn run(&self, view: &View) -> Result<ListResponse, Refusal> {
         view.groups(self).map_err(|error| from_store_error(&error))
+    }
+}
+
+impl Read for DescribeRequest {
+    fn run(&self, view: &View) -> Result<DescribeResponse, Refusal> {
+        answer(view.describe_group(self))
     }
 }
 

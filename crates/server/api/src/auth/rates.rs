@@ -111,7 +111,8 @@ impl Rates {
         let is_counted = match op {
             _ if rights.head().version == 0 => false,
             Op::Fetch(_) => false,
-            Op::CreateToken(_) | Op::SetStreamLimits(_) => true,
+            Op::CreateToken(_) | Op::SetStreamLimits(_) | Op::SetPrefixLimits(_) => true,
+            Op::UpdateGroup(_) | Op::SeekGroup(_) => true,
             Op::UpdateUser(it) => {
                 !it.add_roles.is_empty() || it.remove_roles.len() + it.remove_identities.len() == 0
             }

@@ -10,6 +10,8 @@ service! {
         list_streams(pb::ListStreamsRequest) => read,
         describe_stream(pb::DescribeStreamRequest) => read,
         set_stream_limits(pb::SetStreamLimitsRequest) => change,
+        set_prefix_limits(pb::SetPrefixLimitsRequest) => change,
+        list_prefix_limits(pb::ListPrefixLimitsRequest) => read,
         trim_stream(pb::TrimStreamRequest) => change,
         delete_stream(pb::DeleteStreamRequest) => change,
     }

@@ -7,6 +7,9 @@ service! {
     GroupService
     unary {
         create(pb::CreateRequest) => change,
+        describe(pb::DescribeRequest) => read,
+        update(pb::UpdateRequest) => change,
+        seek(pb::SeekRequest) => change,
         delete(pb::DeleteRequest) => change,
         list(pb::ListRequest) => read,
         fetch(pb::FetchRequest) => fetch,

@@ -21,7 +21,7 @@ use crate::{
         timers,
     },
     auth::{audit, history, usage},
-    event::retention,
+    event::{prefixes, retention},
     group, kv, lock,
     rows::{
         compaction,
@@ -243,6 +243,9 @@ fn fire_timers(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
             }
             timers::AGE => retention::grow_old(buffer, &write_buffer::text(&key)?, deadline)?,
             timers::SWEEP => retention::sweep(buffer, deadline)?,
+            timers::PREFIX_PASS => {
+                prefixes::continue_pass(buffer, &write_buffer::text(&key)?, deadline)?;
+            }
             timers::GROUP => group::fall_due(buffer, &write_buffer::text(&key)?, deadline)?,
             timers::GROUP_COUNT => group::count(buffer, &write_buffer::text(&key)?, deadline)?,
             timers::QUERY_SWEEP => sql::sweep(buffer, &key, deadline)?,

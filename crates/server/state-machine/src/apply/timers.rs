@@ -31,6 +31,8 @@ pub(crate) const GROUP_COUNT: u8 = 9;
 pub(crate) const HISTORY: u8 = 10;
 /// The retention of keys by age; `kv/retention.rs` describes the key.
 pub(crate) const RETENTION: u8 = 11;
+/// The next step over the streams of a prefix whose limits have changed; the key is the prefix.
+pub(crate) const PREFIX_PASS: u8 = 16;
 
 /// The interval between entries that do leftover work, in log time.
 const WORK_INTERVAL: Duration = Duration::from_millis(10);

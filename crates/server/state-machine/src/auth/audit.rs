@@ -16,14 +16,14 @@ use crate::{
     session::{self, ending},
 };
 use quorate_proto::{
-    AUDIT_STREAM,
+    AUDIT_STREAM, NODE_SERVICE,
     auth::v1::{Grant, Namespace, Token},
     command::v1::{
         Done, Origin, Outcome, RecordCall, Refusal, command::Op, limited_deletion,
         outcome::Result as Answer, record_call::Call,
     },
-    event::v1::Event,
-    group::v1::ParkedAction,
+    event::v1::{Event, StreamLimits},
+    group::v1::{ParkedAction, SeekRequest},
     kv::v1::{
         DeleteRangeRequest, DeleteRangeResponse, TxnRequest, TxnResponse, request_op::Request,
         response_op::Response, retention::Limit,
@@ -139,13 +139,8 @@ pub(crate) fn records(buffer: &WriteBuffer<'_>, op: &Op, outcome: &Outcome) -> V
         },
         Op::SkipRevisions(it) => of("SkipRevisions", &it.revision, &""),
         Op::BreakLock(it) => of("BreakLock", &it.name, &it.reason),
-        Op::SetStreamLimits(it) => {
-            let limits = it.limits.unwrap_or_default();
-            let age = limits.max_age.map(|age| format!("max age {age}"));
-            let count = limits.max_count.map(|count| format!("max count {count}"));
-            let bytes = limits.max_bytes.map(|bytes| format!("max bytes {bytes}"));
-            of("SetStreamLimits", &it.stream, &list([age, count, bytes].iter().flatten()))
-        }
+        Op::SetStreamLimits(it) => of("SetStreamLimits", &it.stream, &limits(it.limits)),
+        Op::SetPrefixLimits(it) => of("SetPrefixLimits", &it.prefix, &limits(it.limits)),
         Op::TrimStream(it) => match answer {
             Answer::TrimStream(trim) if trim.trimmed_count > 0 => {
                 of("TrimStream", &it.stream, &format_args!("{} events", trim.trimmed_count))
@@ -153,15 +148,44 @@ pub(crate) fn records(buffer: &WriteBuffer<'_>, op: &Op, outcome: &Outcome) -> V
             _ => Vec::new(),
         },
         Op::DeleteStream(it) => of("DeleteStream", &it.stream, &""),
+        Op::UpdateGroup(it) => {
+            let timeout = it.ack_timeout.map(|timeout| format!("ack timeout {timeout}"));
+            let attempts =
+                (it.max_attempts > 0).then(|| format!("max attempts {}", it.max_attempts));
+            of("UpdateGroup", &it.group, &list([timeout, attempts].iter().flatten()))
+        }
+        Op::SeekGroup(it) => of("SeekGroup", &it.group, &seek(it, answer)),
         Op::DeleteGroup(it) => of("DeleteGroup", &it.group, &""),
         Op::SettleParked(it) => match answer {
-            Answer::SettleParked(parked)
-                if parked.settled_count > 0 && it.action() == ParkedAction::Drop =>
-            {
-                of("DropParked", &it.group, &format_args!("{} events", parked.settled_count))
+            Answer::SettleParked(parked) if parked.settled_count > 0 => {
+                let drops = it.action() == ParkedAction::Drop;
+                let action = if drops { "DropParked" } else { "ReplayParked" };
+                of(action, &it.group, &format_args!("{} events", parked.settled_count))
             }
             _ => Vec::new(),
         },
+        Op::PublishConfig(it) => match (&it.request, answer) {
+            (Some(it), Answer::PublishConfig(new)) if !new.unchanged => {
+                of("PublishDocument", &it.name, &format_args!("version {}", new.version))
+            }
+            _ => Vec::new(),
+        },
+        Op::RollbackConfig(it) => match (&it.request, answer) {
+            (Some(it), Answer::RollbackConfig(new)) if !new.unchanged => {
+                let detail = format!("version {} restores version {}", new.version, it.version);
+                of("RollbackDocument", &it.name, &detail)
+            }
+            _ => Vec::new(),
+        },
+        // It is ordinary work if a process or a node drains its own instance.
+        Op::SetInstanceState(it) if it.registration_id != 0 || it.service == NODE_SERVICE => {
+            Vec::new()
+        }
+        Op::SetInstanceState(it) => {
+            let state = it.state().as_str_name().trim_start_matches("INSTANCE_STATE_");
+            let detail = format!("instance {}: {}", it.instance_id, state.to_ascii_lowercase());
+            of("SetInstanceState", &it.service, &detail)
+        }
         Op::DeleteConfig(it) => of("DeleteDocument", &it.name, &""),
         Op::DropDefinition(it) => match answer {
             Answer::CatalogChanged(drop) if drop.changed => of("DropDefinition", &it.name, &""),
@@ -219,7 +243,6 @@ pub(crate) fn records(buffer: &WriteBuffer<'_>, op: &Op, outcome: &Outcome) -> V
         | Op::CancelAcquire(_)
         | Op::Register(_)
         | Op::Deregister(_)
-        | Op::SetInstanceState(_)
         | Op::SetInstanceHealth(_)
         | Op::ReportProbe(_)
         | Op::Append(_)
@@ -227,8 +250,6 @@ pub(crate) fn records(buffer: &WriteBuffer<'_>, op: &Op, outcome: &Outcome) -> V
         | Op::Fetch(_)
         | Op::Settle(_)
         | Op::Extend(_)
-        | Op::PublishConfig(_)
-        | Op::RollbackConfig(_)
         | Op::CreateDefinition(_)
         | Op::PauseQuery(_)
         | Op::ResumeQuery(_)
@@ -244,6 +265,25 @@ pub(crate) fn records(buffer: &WriteBuffer<'_>, op: &Op, outcome: &Outcome) -> V
         | Op::TestCommand(_)
         | Op::RegisterMember(_) => Vec::new(),
     }
+}
+
+fn limits(limits: Option<StreamLimits>) -> String {
+    let limits = limits.unwrap_or_default();
+    let age = limits.max_age.map(|age| format!("max age {age}"));
+    let count = limits.max_count.map(|count| format!("max count {count}"));
+    let bytes = limits.max_bytes.map(|bytes| format!("max bytes {bytes}"));
+    list([age, count, bytes].iter().flatten())
+}
+
+fn seek(request: &SeekRequest, answer: &Answer) -> String {
+    let to = match (request.from_time, request.from_end, request.from) {
+        (Some(time), ..) => time.to_string(),
+        (None, true, _) => "the end".to_owned(),
+        (None, false, 0) => "the start".to_owned(),
+        (None, false, from) => from.to_string(),
+    };
+    let parked = if let Answer::SeekGroup(done) = answer { done.dropped_parked_count } else { 0 };
+    format!("to {to}, {parked} parked events dropped")
 }
 
 /// One record for each range in which keys were deleted. A single key is ordinary work.

@@ -129,6 +129,7 @@ impl Command for DeleteNamespaceRequest {
                 row.usage.bytes > 0 || row.counted_to.is_some(),
                 "streams, locks or instances: remove them first",
             ),
+            (has(Table::PrefixRule)?, "limits for prefixes of streams: remove them first"),
             (has(Table::Group)?, "consumer groups: delete them first"),
             (has(Table::Definition)?, "sources, views or queries: drop them first"),
             (has(Table::UserName)?, "users: delete them first"),

@@ -35,7 +35,7 @@ impl Head {
 }
 
 impl WriteBuffer<'_> {
-    /// The time of day of the entry, for people only. No decision may depend on it.
+    /// The time of day of the entry, for times that people read or give. No timer may depend on it.
     pub(crate) fn time_of_day(&self) -> LogTime {
         self.now.before(self.head.time_offset)
     }

@@ -19,6 +19,7 @@ use crate::{
     event::{
         conditions::{self, check_expectation},
         index, retention,
+        start::check_time,
         stream::{
             Labels, StreamRow, VersionRow, check_writable, event_key, id_key, load_event,
             load_version, read_number, stream_key, version_key,
@@ -59,8 +60,6 @@ pub const APPEND_TAGS_MAX: usize = 8_000;
 pub const STREAMS_MAX: usize = 100;
 /// The largest encoded size of the events of one append, in bytes.
 pub const APPEND_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// The seconds since 1970 that a timestamp can have: the years 1 to 9999.
-const SECONDS: core::ops::RangeInclusive<i64> = -62_135_596_800..=253_402_300_799;
 
 /// Appends events to streams, or repeats the answer if they are already there.
 impl Command for AppendRequest {
@@ -240,11 +239,7 @@ fn check_event(event: &Event) -> Result<Option<Uuid>, Refusal> {
     }
     let bytes = event.headers.iter().map(|header| header.name.len() + header.value.len()).sum();
     check_size("`headers`", bytes, HEADERS_BYTES_MAX)?;
-    if let Some(time) = &event.event_time
-        && !(SECONDS.contains(&time.seconds) && (0..1_000_000_000).contains(&time.nanos))
-    {
-        return Err(invalid("`event_time` is not a valid timestamp"));
-    }
+    check_time("event_time", event.event_time)?;
     if event.id.is_empty() {
         return Ok(None);
     }

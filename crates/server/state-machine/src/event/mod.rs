@@ -4,9 +4,12 @@ mod append;
 pub(crate) mod conditions;
 pub(crate) mod filter;
 pub(crate) mod index;
+mod limits;
 pub(crate) mod merge;
 pub(crate) mod page;
+pub(crate) mod prefixes;
 pub(crate) mod retention;
+pub(crate) mod start;
 pub(crate) mod stream;
 
 pub(crate) use append::append_own;

@@ -13,6 +13,7 @@ use crate::{
     event::{
         filter::{is_indexed, matches, selects},
         index::{Found, Search},
+        limits::describe,
         stream::{
             Labels, StreamRow, Trims, VersionRow, event_key, load_event, read_number, stream_key,
             version_key, versions_key,
@@ -127,7 +128,8 @@ impl View {
                 response.next_page_token = last.unwrap_or_default();
                 break;
             }
-            response.streams.push(row.describe(&write_buffer::text(Fields::of_key(&key).rest())?)?);
+            let name = write_buffer::text(Fields::of_key(&key).rest())?;
+            response.streams.push(describe(self.reader().as_ref(), &name, &row)?);
         }
         Ok(Ok(response))
     }

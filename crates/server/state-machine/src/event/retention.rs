@@ -11,10 +11,10 @@ use crate::{
         outcome::{Decision, invalid},
         timers::{AGE, SWEEP},
     },
-    duration,
     event::{
         conditions::{check_expectation, check_expected},
         index,
+        limits::{LimitsRow, check_change, describe},
         stream::{
             StreamBounds, StreamRow, VersionRow, check_stream, check_writable, event_key,
             first_owing, id_key, load_version, owing_key, read_number, stream_key, version_key,
@@ -32,8 +32,8 @@ use quorate_proto::{
     command::v1::{Origin, Outcome, Reason, Refusal},
     event::v1::{
         DeleteStreamRequest, DeleteStreamResponse, DescribeStreamRequest, DescribeStreamResponse,
-        SetStreamLimitsRequest, SetStreamLimitsResponse, StreamLimits, TrimStreamRequest,
-        TrimStreamResponse, append_request, delete_stream_request, trim_stream_request::Before,
+        SetStreamLimitsRequest, SetStreamLimitsResponse, TrimStreamRequest, TrimStreamResponse,
+        append_request, delete_stream_request, trim_stream_request::Before,
     },
     refusal,
 };
@@ -60,27 +60,18 @@ impl Command for SetStreamLimitsRequest {
 
     fn check(&self) -> Result<(), Refusal> {
         check_stream(&self.stream)?;
-        let limits = self.limits.unwrap_or_default();
-        if limits == StreamLimits::default() {
-            return Err(invalid("`limits` is empty; set one, or 0 to take one away"));
-        }
-        limits.max_age.as_ref().map_or(Ok(()), |age| duration::read(age, "max_age").map(|_| ()))
+        check_change(self.limits)
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
-        let (name, limits) = (&self.stream, self.limits.unwrap_or_default());
+        let name = &self.stream;
         let mut row = buffer.load::<StreamRow>(&stream_key(name))?.unwrap_or_default();
         let owed = row.owes();
-        if let Some(age) = &limits.max_age {
-            row.max_age_ms = duration::millis(duration::read(age, "max_age").expect(CHECKED));
-            clear_age_timer(buffer, name, &mut row);
-        }
-        row.max_count = limits.max_count.unwrap_or(row.max_count);
-        row.max_bytes = limits.max_bytes.unwrap_or(row.max_bytes);
-        let to = within_size(buffer, name, &row)?.max(within_age(buffer, name, &row)?);
-        trim_to(buffer, name, &mut row, to)?;
-        arm_age_timer(buffer, name, &mut row)?;
-        let stream = Some(row.describe(name)?);
+        let own = LimitsRow::own(&row).changed(self.limits);
+        (row.max_age_ms, row.max_count, row.max_bytes) =
+            (own.max_age_ms, own.max_count, own.max_bytes);
+        enforce(buffer, name, &mut row)?;
+        let stream = Some(describe(buffer, name, &row)?);
         if row == StreamRow::default() {
             account(buffer, name, &row)?;
             buffer.delete(stream_key(name)); // It never was, and nothing is asked of it any more.
@@ -187,12 +178,36 @@ pub(crate) fn appended(
     streams: usize,
 ) -> Result<(), StoreError> {
     let owed = row.owes();
-    if row.is_limited() {
-        let to = within_size(buffer, name, &row)?;
-        trim_to(buffer, name, &mut row, to)?;
-        arm_age_timer(buffer, name, &mut row)?;
-    }
+    let limits = LimitsRow::of(buffer, name, &row)?;
+    let to = within_size(buffer, name, &row, limits)?;
+    trim_to(buffer, name, &mut row, to)?;
+    arm_age_timer(buffer, name, &mut row, limits)?;
     sweep_and_save(buffer, name, row, owed, SWEPT_PER_COMMAND / streams + 2 * count)
+}
+
+/// Enforces a stream's limits after they have changed.
+fn enforce(
+    buffer: &mut WriteBuffer<'_>,
+    name: &str,
+    row: &mut StreamRow,
+) -> Result<(), StoreError> {
+    let limits = LimitsRow::of(buffer, name, row)?;
+    clear_age_timer(buffer, name, row);
+    let to = within_size(buffer, name, row, limits)?.max(within_age(buffer, name, row, limits)?);
+    trim_to(buffer, name, row, to)?;
+    arm_age_timer(buffer, name, row, limits)
+}
+
+/// Enforces a stream's limits after the rule for one of its prefixes has changed. The timer of the
+/// sweep deletes the rows.
+pub(super) fn follow_rule(
+    buffer: &mut WriteBuffer<'_>,
+    name: &str,
+    before: &StreamRow,
+) -> Result<(), StoreError> {
+    let mut row = before.clone();
+    enforce(buffer, name, &mut row)?;
+    if row == *before { Ok(()) } else { sweep_and_save(buffer, name, row, before.owes(), 0) }
 }
 
 /// Handles the timer of a stream's age.
@@ -208,9 +223,7 @@ pub(crate) fn grow_old(
     }
     row.age_due_ms = 0;
     let owed = row.owes();
-    let to = within_age(buffer, name, &row)?;
-    trim_to(buffer, name, &mut row, to)?;
-    arm_age_timer(buffer, name, &mut row)?;
+    enforce(buffer, name, &mut row)?;
     sweep_and_save(buffer, name, row, owed, SWEPT_PER_COMMAND)
 }
 
@@ -240,13 +253,18 @@ fn not_found(name: &str) -> Refusal {
 }
 
 /// The last version to remove so that the rest is within the limits of count and bytes.
-fn within_size(buffer: &WriteBuffer<'_>, name: &str, row: &StreamRow) -> Result<u64, StoreError> {
+fn within_size(
+    buffer: &WriteBuffer<'_>,
+    name: &str,
+    row: &StreamRow,
+    limits: LimitsRow,
+) -> Result<u64, StoreError> {
     let mut to = row.trimmed;
-    if row.max_count > 0 {
-        to = to.max(row.version.saturating_sub(row.max_count));
+    if limits.max_count > 0 {
+        to = to.max(row.version.saturating_sub(limits.max_count));
     }
-    let excess = row.bytes_end.saturating_sub(row.max_bytes);
-    if row.max_bytes > 0 && excess > row.bytes_trimmed && to < row.version {
+    let excess = row.bytes_end.saturating_sub(limits.max_bytes);
+    if limits.max_bytes > 0 && excess > row.bytes_trimmed && to < row.version {
         let too_few = |version: &VersionRow| version.bytes_end < excess;
         let enough = last_that(buffer, name, to, row.version, too_few)? + 1;
         let done = to > row.trimmed && load_version(buffer, name, to)?.bytes_end >= excess;
@@ -257,11 +275,16 @@ fn within_size(buffer: &WriteBuffer<'_>, name: &str, row: &StreamRow) -> Result<
 }
 
 /// The last version that is too old.
-fn within_age(buffer: &WriteBuffer<'_>, name: &str, row: &StreamRow) -> Result<u64, StoreError> {
-    if row.max_age_ms == 0 {
+fn within_age(
+    buffer: &WriteBuffer<'_>,
+    name: &str,
+    row: &StreamRow,
+    limits: LimitsRow,
+) -> Result<u64, StoreError> {
+    if limits.max_age_ms == 0 {
         return Ok(row.trimmed);
     }
-    let age = Duration::from_millis(row.max_age_ms);
+    let age = Duration::from_millis(limits.max_age_ms);
     let now = buffer.now;
     last_that(buffer, name, row.trimmed, row.version, |version| version.time.after(age) <= now)
 }
@@ -319,13 +342,14 @@ fn arm_age_timer(
     buffer: &mut WriteBuffer<'_>,
     name: &str,
     row: &mut StreamRow,
+    limits: LimitsRow,
 ) -> Result<(), StoreError> {
-    if row.max_age_ms == 0 || row.age_due_ms > 0 || row.trimmed == row.version {
+    if limits.max_age_ms == 0 || row.age_due_ms > 0 || row.trimmed == row.version {
         return Ok(());
     }
     let oldest = load_version(buffer, name, row.trimmed + 1)?.time;
     let due =
-        oldest.after(Duration::from_millis(row.max_age_ms)).max(buffer.now.after(AGE_INTERVAL));
+        oldest.after(Duration::from_millis(limits.max_age_ms)).max(buffer.now.after(AGE_INTERVAL));
     row.age_due_ms = due.as_millis();
     buffer.set_timer(due, AGE, name.as_bytes());
     Ok(())
@@ -424,7 +448,8 @@ impl View {
             write_buffer::load::<StreamRow>(self.reader().as_ref(), &stream_key(&request.stream))?;
         Ok(match row {
             Some(row) => {
-                Ok(DescribeStreamResponse { stream: Some(row.describe(&request.stream)?) })
+                let stream = describe(self.reader().as_ref(), &request.stream, &row)?;
+                Ok(DescribeStreamResponse { stream: Some(stream) })
             }
             None => Err(not_found(&request.stream)),
         })

@@ -12,7 +12,6 @@ use uuid::Uuid;
 
 use crate::{
     apply::outcome::invalid,
-    duration,
     limits::{STREAM_BYTES_MAX, check_text},
     rows::{
         tables::{Fields, Key, Table},
@@ -22,11 +21,11 @@ use crate::{
 use quorate_proto::{
     AUDIT_STREAM,
     command::v1::{Reason, Refusal},
-    event::v1::{RecordedEvent, Stream, StreamLimits},
+    event::v1::{RecordedEvent, Stream},
     refusal,
 };
 use quorate_store::{Reader, StoreError};
-use quorate_types::{Duration, LogTime, Position};
+use quorate_types::{LogTime, Position};
 
 /// A stream as it is stored. The row stays when the stream is deleted, so that its versions
 /// continue.
@@ -76,7 +75,7 @@ impl StreamRow {
         self.version > 0 && !self.deleted
     }
 
-    /// Whether retention limits are set.
+    /// Whether it has retention limits of its own.
     pub(crate) const fn is_limited(&self) -> bool {
         self.max_age_ms > 0 || self.max_count > 0 || self.max_bytes > 0
     }
@@ -92,22 +91,12 @@ impl StreamRow {
         self.swept < self.trimmed
     }
 
-    /// The limits in answers.
-    fn limits(&self) -> StreamLimits {
-        let age = Duration::from_millis(self.max_age_ms);
-        StreamLimits {
-            max_age: (self.max_age_ms > 0).then(|| duration::to_wire(age)),
-            max_count: (self.max_count > 0).then_some(self.max_count),
-            max_bytes: (self.max_bytes > 0).then_some(self.max_bytes),
-        }
-    }
-
     /// The first version that is kept, or the next one if there is none.
     pub(crate) fn first_version(&self) -> Result<u64, StoreError> {
         self.trimmed.checked_add(1).ok_or_else(malformed)
     }
 
-    /// The stream as it is shown to readers.
+    /// The stream as it is shown to readers, without its limits (`limits.rs`).
     pub(crate) fn describe(&self, name: &str) -> Result<Stream, StoreError> {
         let at = LogTime::from_millis(self.create_time_ms);
         Ok(Stream {
@@ -117,8 +106,8 @@ impl StreamRow {
             create_time: (self.create_time_ms > 0).then(|| at.to_timestamp()),
             first_version: self.first_version()?,
             bytes: self.bytes_end.checked_sub(self.bytes_trimmed).ok_or_else(malformed)?,
-            limits: self.is_limited().then(|| self.limits()),
             deleted: self.deleted,
+            ..Stream::default()
         })
     }
 }

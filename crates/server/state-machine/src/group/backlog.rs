@@ -14,8 +14,8 @@ use crate::{
         filter::{is_indexed, matches, selects},
         index::{Found, Search},
         stream::{
-            StreamRow, VersionRow, event_key, load_event, read_number, stream_key, version_key,
-            versions_key,
+            StreamRow, VersionRow, event_key, load_event, owing_key, read_number, stream_key,
+            version_key, versions_key,
         },
     },
     rows::{
@@ -23,7 +23,7 @@ use crate::{
         write_buffer::{self, WriteBuffer},
     },
 };
-use quorate_proto::group::v1::Group as Settings;
+use quorate_proto::group::v1::{Group as Settings, Progress};
 use quorate_store::{Reader, StoreError};
 use quorate_types::{Duration, LogTime, Planted, Position, planted};
 
@@ -201,8 +201,36 @@ impl GroupRow {
         self.through = if self.backlog == 0 { self.counted } else { self.through.max(place) };
     }
 
+    /// Its progress, and the work that it took to count on. `is_sweeping` is whether any stream has rows
+    /// of removed events.
+    pub(super) fn progress(
+        mut self,
+        reader: &dyn Reader,
+        head: Position,
+        is_sweeping: bool,
+        work_max: u64,
+    ) -> Result<(Progress, u64), StoreError> {
+        let stream = &self.settings.stream;
+        let is_sweeping =
+            is_sweeping && (stream.is_empty() || reader.get(&owing_key(stream))?.is_some());
+        let work = if work_max > 0 { self.count_on(reader, head, work_max)?.1 } else { 0 };
+        let last = last_place(reader, &self.settings, head)?;
+        let progress = Progress {
+            through: self.through,
+            last,
+            open_count: self.open_count,
+            parked_count: self.parked_count,
+            lag: self.lag(last),
+            missed_count: self.missed_count,
+            provisional: is_sweeping || self.counted < last,
+            full: self.space() == 0,
+            group: Some(self.settings),
+        };
+        Ok((progress, work))
+    }
+
     /// How many events it still has to process, at most; `last` is the last place there is.
-    pub(super) fn lag(&self, last: u64) -> u64 {
+    fn lag(&self, last: u64) -> u64 {
         let mut backlog = self.backlog;
         if planted(Planted::LagCountsOtherEvents) {
             backlog = self.counted - self.through;

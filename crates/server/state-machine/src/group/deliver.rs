@@ -40,6 +40,8 @@ const WORK_SHARE: u64 = 4;
 const TAKEN_MIN: usize = 32;
 /// The most bytes of events that one fetch reads to deliver them or pass over them, approximately.
 const READ_BYTES_MAX: usize = 4 << 20;
+/// The reason of an attempt that has timed out.
+const TIMED_OUT: &str = "not settled within the ack timeout";
 
 impl Command for FetchRequest {
     fn properties(&self) -> Properties<'_> {
@@ -72,7 +74,7 @@ impl Command for FetchRequest {
                 group.row.active.clone_from(&self.consumer);
                 group.row.active_since = buffer.entry_number();
             }
-            group.row.active_until_ms = due.as_millis();
+            group.row.stay_active(due);
         }
         let max = if self.max == 0 { FETCHED_DEFAULT } else { self.max as usize };
         let ready = group.row.first(buffer, List::Ready, max)?.len();
@@ -82,9 +84,9 @@ impl Command for FetchRequest {
         let chosen = group.choose(buffer, max)?;
         let mut deliveries = Vec::with_capacity(chosen.len());
         for &(position, ref entry) in &chosen {
-            let EntryRow { attempt, delivery_id, .. } =
+            let EntryRow { attempt, delivery_id, reason, .. } =
                 group.give(buffer, position, entry, due, chosen.len() > 1);
-            deliveries.push(Delivery { position, attempt, delivery_id });
+            deliveries.push(Delivery { position, attempt, delivery_id, reason });
         }
         group.save(buffer)?;
         done(Deliveries { deliveries })
@@ -109,7 +111,7 @@ impl Group {
                 self.miss(buffer, position, &entry)?;
                 continue;
             };
-            bytes += size;
+            bytes += size + entry.reason.len();
             // A consumer may also ask for a whole batch again because of one event.
             let is_last = entry.attempt > 0 && entry.attempt >= self.row.settings.max_attempts - 1;
             let is_alone = (entry.timed_out || is_last) && !planted(Planted::TimedOutBatchRepeated);
@@ -185,7 +187,8 @@ pub(crate) fn fall_due(
                 group.release(buffer, position, &entry, false)?;
                 continue;
             }
-            group.retry(buffer, position, &EntryRow { timed_out: true, ..entry }, None)?;
+            let entry = EntryRow { timed_out: true, reason: TIMED_OUT.to_owned(), ..entry };
+            group.retry(buffer, position, &entry, None)?;
         } else {
             group.hold(buffer, position, &entry, State::Ready, LogTime::ZERO);
         }

@@ -9,6 +9,7 @@
 //! `removed.rs` those that retention takes away.
 
 mod backlog;
+mod change;
 mod deliver;
 mod read;
 mod removed;

@@ -2,7 +2,7 @@
 
 use crate::{
     apply::outcome::Decision,
-    event::stream::{first_owing, load_kept, load_kept_counting, owing_key},
+    event::stream::{first_owing, load_kept, load_kept_counting},
     rows::{
         page::{page_size, page_start},
         tables::last_number,
@@ -14,14 +14,15 @@ use quorate_proto::{
     auth::v1::Kind,
     command::v1::Deliveries,
     group::v1::{
-        Delivery, ListParkedRequest, ListParkedResponse, ListRequest, ListResponse, Progress,
+        Delivery, DescribeRequest, DescribeResponse, ListParkedRequest, ListParkedResponse,
+        ListRequest, ListResponse,
     },
 };
 use quorate_store::StoreError;
-use quorate_types::Position;
+use quorate_types::{LogTime, Position};
 
 use super::{
-    backlog::{Walk, last_place},
+    backlog::Walk,
     rows::{EntryRow, GroupRow, List, group_key, not_found},
 };
 
@@ -68,39 +69,39 @@ impl View {
         let start = page_start(range.start, &group_key(&request.page_token));
         let size = page_size(request.page_size);
         let (reader, head) = (self.reader().as_ref(), self.head()?.position);
-        let (is_sweeping, mut work) = (first_owing(reader)?.is_some(), 0);
+        let (is_sweeping, mut work_left) = (first_owing(reader)?.is_some(), LIST_WORK_MAX);
         let mut response = ListResponse::default();
         for row in self.scan_visible(
             Kind::Group,
             group_key(""),
             quorate_types::KeyRange { start, end: range.end },
         ) {
-            let mut row: GroupRow = write_buffer::decode(row?.1)?;
+            let row: GroupRow = write_buffer::decode(row?.1)?;
             if response.groups.len() == size {
                 let last = response.groups.last().and_then(|last| last.group.as_ref());
                 response.next_page_token = last.map(|last| last.name.clone()).unwrap_or_default();
                 break;
             }
-            let stream = &row.settings.stream;
-            let is_sweeping =
-                is_sweeping && (stream.is_empty() || reader.get(&owing_key(stream))?.is_some());
-            if work < LIST_WORK_MAX {
-                work += row.count_on(reader, head, LIST_WORK_MAX - work)?.1;
-            }
-            let last = last_place(reader, &row.settings, head)?;
-            response.groups.push(Progress {
-                through: row.through,
-                last,
-                open_count: row.open_count,
-                parked_count: row.parked_count,
-                lag: row.lag(last),
-                missed_count: row.missed_count,
-                provisional: is_sweeping || row.counted < last,
-                full: row.space() == 0,
-                group: Some(row.settings),
-            });
+            let (progress, spent) = row.progress(reader, head, is_sweeping, work_left)?;
+            work_left = work_left.saturating_sub(spent);
+            response.groups.push(progress);
         }
         Ok(response)
+    }
+
+    /// `group.v1.GroupService/Describe`.
+    ///
+    /// # Errors
+    /// If the store cannot be read. The inner error is the refusal if there is no such group.
+    pub fn describe_group(&self, request: &DescribeRequest) -> Decision<DescribeResponse> {
+        let reader = self.reader().as_ref();
+        let Some(row) = write_buffer::load::<GroupRow>(reader, &group_key(&request.group))? else {
+            return Ok(Err(not_found(&request.group)));
+        };
+        let is_sweeping = first_owing(reader)?.is_some();
+        let (progress, _) =
+            row.progress(reader, self.head()?.position, is_sweeping, LIST_WORK_MAX)?;
+        Ok(Ok(DescribeResponse { progress: Some(progress) }))
     }
 
     /// What a fetch of this consumer would find. `seen` keeps how far the callers have looked, so that they read each event once.
@@ -150,6 +151,8 @@ impl View {
                 event: Some(event),
                 attempt: delivery.attempt,
                 delivery_id: delivery.delivery_id,
+                reason: delivery.reason.clone(),
+                park_time: None,
             }));
         }
         Ok(deliveries)
@@ -180,8 +183,11 @@ impl View {
             after = position;
             let Some((event, _)) = kept else { continue };
             let entry = row.entry(reader, position)?.unwrap_or_default();
-            let EntryRow { attempt, delivery_id, .. } = entry;
-            response.parked.push(Delivery { event: Some(event), attempt, delivery_id });
+            let EntryRow { attempt, delivery_id, reason, park_time_ms, .. } = entry;
+            bytes += reason.len();
+            let park_time = Some(LogTime::from_millis(park_time_ms).to_timestamp());
+            let event = Some(event);
+            response.parked.push(Delivery { event, attempt, delivery_id, reason, park_time });
         }
         Ok(Ok(response))
     }

@@ -2,7 +2,7 @@
 //!
 //! A removal only raises a number (`retention.rs`), so a group learns of each event later, exactly
 //! once: when a fetch meets it, or when its rows are swept. It then counts as missed, unless it was
-//! removed before the group was created. A consumer that has the event can still settle it.
+//! removed before the group was created or moved. A consumer that has the event can still settle it.
 
 use core::ops::RangeInclusive;
 

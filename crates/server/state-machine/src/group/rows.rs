@@ -28,7 +28,7 @@ pub(super) const HELD_MAX: u64 = if cfg!(test) { 250 } else { 10_000 };
 /// A group as it is stored.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct GroupRow {
-    /// Its number; the group's other rows begin with it.
+    /// The number of the entry that created or last moved it; the group's other rows begin with it.
     #[prost(uint64, tag = "1")]
     pub(super) id: u64,
     /// Its name and effective settings.
@@ -115,6 +115,15 @@ pub(super) struct EntryRow {
     /// Whether it was swept while in flight. Its consumer can still settle it.
     #[prost(bool, tag = "9")]
     pub(super) swept: bool,
+    /// Whether the last delivery was its last attempt, by the settings at that time.
+    #[prost(bool, tag = "10")]
+    pub(super) is_last: bool,
+    /// Why the last failed attempt failed.
+    #[prost(string, tag = "11")]
+    pub(super) reason: String,
+    /// When it was parked, in milliseconds of the time of day.
+    #[prost(uint64, tag = "12")]
+    pub(super) park_time_ms: u64,
 }
 
 /// The lists of a group.
@@ -173,6 +182,12 @@ impl GroupRow {
         self.settings.strategy() == Strategy::SingleConsumer
             && self.active != consumer
             && self.active_until_ms > now.as_millis()
+    }
+
+    /// Keeps other consumers out until a delivery is due. Earlier deliveries may last longer, if the
+    /// timeout was shortened since.
+    pub(super) fn stay_active(&mut self, due: LogTime) {
+        self.active_until_ms = self.active_until_ms.max(due.as_millis());
     }
 
     /// How many more events it may take in. Swept events do not keep new ones out, up to a limit.
@@ -271,7 +286,8 @@ impl Group {
             None => State::Ready,
         };
         let timed_out = parked.is_some_and(|parked| parked.timed_out);
-        let entry = EntryRow { state: state.into(), key, timed_out, ..EntryRow::default() };
+        let reason = parked.map(|parked| parked.reason.clone()).unwrap_or_default();
+        let entry = EntryRow { state: state.into(), key, timed_out, reason, ..EntryRow::default() };
         self.change(buffer, position, parked, Some(&entry));
         Ok(())
     }
@@ -292,6 +308,7 @@ impl Group {
             due_ms: due.as_millis(),
             unsettled: true,
             batched,
+            is_last: from.attempt + 1 >= self.row.settings.max_attempts,
             ..from.clone()
         };
         self.change(buffer, position, Some(from), Some(&to));
@@ -323,7 +340,9 @@ impl Group {
         if park && from.swept {
             return self.miss(buffer, position, from);
         }
-        let parked = EntryRow { state: State::Parked.into(), due_ms: 0, ..from.clone() };
+        let park_time_ms = buffer.time_of_day().as_millis();
+        let parked =
+            EntryRow { state: State::Parked.into(), due_ms: 0, park_time_ms, ..from.clone() };
         self.change(buffer, position, Some(from), park.then_some(&parked));
         if park && self.row.parked_count == HELD_MAX {
             tracing::warn!(group = ?self.row.settings.name, "consumer group is full of parked events");
@@ -377,7 +396,7 @@ impl Group {
         }
         // Any event of a batch may be the reason why it timed out.
         let is_blamed = !(entry.unsettled && entry.batched) || planted(Planted::TimeoutParksBatch);
-        if is_blamed && entry.attempt >= self.row.settings.max_attempts {
+        if is_blamed && entry.is_last {
             return self.release(buffer, position, entry, true);
         }
         let state = if due.is_some() { State::Delayed } else { State::Ready };

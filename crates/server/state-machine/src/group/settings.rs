@@ -4,6 +4,7 @@
 
 use bytes::Bytes;
 use prost::Message as _;
+use prost_types::Timestamp;
 
 use crate::{
     apply::{
@@ -15,6 +16,7 @@ use crate::{
     duration,
     event::{
         filter::check_filters,
+        start::{check_from, check_past, first_since},
         stream::{StreamBounds, StreamRow, check_start, check_stream, stream_key},
     },
     limits::{check_size, check_text, too_many},
@@ -32,7 +34,7 @@ use quorate_proto::{
     refusal,
 };
 use quorate_store::StoreError;
-use quorate_types::LogTime;
+use quorate_types::{Duration, LogTime};
 
 use super::{
     backlog::last_place,
@@ -69,9 +71,7 @@ impl Command for CreateRequest {
         if Strategy::try_from(group.strategy).is_err() {
             return Err(invalid(format!("unknown `group.strategy` {}", group.strategy)));
         }
-        if self.from_end && self.from != 0 {
-            return Err(invalid("set either `from` or `from_end`, not both"));
-        }
+        check_from(self.from, self.from_end, self.from_time)?;
         effective(group).map(|_| ())
     }
 
@@ -84,9 +84,7 @@ impl Command for CreateRequest {
             if group.row.settings == settings {
                 return done(CreateResponse { group: Some(settings), created: false });
             }
-            let name = &settings.name;
-            let message = format!("consumer group \"{name}\" exists with other settings");
-            return Ok(Err(refusal(Reason::GroupExists, message).with("group", name)));
+            return Ok(Err(exists(&group.row.settings, &settings)));
         }
         if buffer.counters.groups >= GROUPS_MAX as u64 {
             return Ok(Err(too_many("the list of groups", GROUPS_MAX, GROUPS_MAX)));
@@ -105,7 +103,7 @@ impl Command for CreateRequest {
         if let Err(refusal) = fits {
             return Ok(Err(refusal));
         }
-        let through = match start(buffer, self, &settings)? {
+        let through = match start(buffer, &settings, self.from, self.from_end, self.from_time)? {
             Ok(first) => first - 1,
             Err(refusal) => return Ok(Err(refusal)),
         };
@@ -119,11 +117,49 @@ impl Command for CreateRequest {
     }
 }
 
-/// The first version or position of a new group.
-fn start(buffer: &WriteBuffer<'_>, request: &CreateRequest, settings: &Settings) -> Decision<u64> {
-    let (stream, from) = (&settings.stream, request.from);
-    let last = last_place(buffer, settings, buffer.head.position)?;
-    if request.from_end {
+/// The refusal to create a group that exists with other settings.
+fn exists(old: &Settings, new: &Settings) -> Refusal {
+    let Settings { name, stream, filters, strategy, ack_timeout, max_attempts } = old;
+    let fixed = [
+        (*stream != new.stream).then(|| "stream".to_owned()),
+        (*filters != new.filters).then(|| "filters".to_owned()),
+        (*strategy != new.strategy).then(|| "strategy".to_owned()),
+    ];
+    let changeable = [
+        (*ack_timeout != new.ack_timeout)
+            .then(|| format!("ack_timeout is {}", ack_timeout.unwrap_or_default())),
+        (*max_attempts != new.max_attempts).then(|| format!("max_attempts is {max_attempts}")),
+    ];
+    let advice = if fixed.iter().all(Option::is_none) {
+        "change them with `quorate events groups update`"
+    } else {
+        "`quorate events groups update` changes only ack_timeout and max_attempts, so delete the \
+         group or choose another name"
+    };
+    let settings: Vec<String> = fixed.into_iter().chain(changeable).flatten().collect();
+    let settings = settings.join(", ");
+    let message =
+        format!("consumer group \"{name}\" exists with other settings ({settings}): {advice}");
+    refusal(Reason::GroupExists, message).with("group", name)
+}
+
+/// The first version or position of a group, for the `from`, `from_end` and `from_time` of a request.
+pub(super) fn start(
+    buffer: &WriteBuffer<'_>,
+    settings: &Settings,
+    from: u64,
+    from_end: bool,
+    from_time: Option<Timestamp>,
+) -> Decision<u64> {
+    let (stream, head) = (&settings.stream, buffer.head.position);
+    if let Some(time) = from_time {
+        return Ok(match check_past(time, buffer.time_of_day()) {
+            Ok(()) => Ok(first_since(buffer, stream, head, time)?),
+            Err(refusal) => Err(refusal),
+        });
+    }
+    let last = last_place(buffer, settings, head)?;
+    if from_end {
         return Ok(Ok(last + 1));
     }
     if let Err(refusal) = check_start(stream, from, last) {
@@ -140,13 +176,7 @@ fn effective(group: &Settings) -> Result<Settings, Refusal> {
         Strategy::Unspecified => Strategy::RoundRobin,
         strategy => strategy,
     };
-    let timeout = match &group.ack_timeout {
-        None => TTL_DEFAULT,
-        Some(timeout) => duration::read(timeout, "ack_timeout")?,
-    };
-    if !(duration::TTL_MIN..=duration::TTL_MAX).contains(&timeout) {
-        return Err(invalid(format!("`ack_timeout` is {timeout:?}; it must be from 1 s to 24 h")));
-    }
+    let timeout = group.ack_timeout.as_ref().map_or(Ok(TTL_DEFAULT), read_timeout)?;
     let max_attempts = if group.max_attempts == 0 { ATTEMPTS_DEFAULT } else { group.max_attempts };
     Ok(Settings {
         strategy: strategy.into(),
@@ -154,6 +184,15 @@ fn effective(group: &Settings) -> Result<Settings, Refusal> {
         max_attempts,
         ..group.clone()
     })
+}
+
+/// Decodes an `ack_timeout` within its bounds.
+pub(super) fn read_timeout(timeout: &prost_types::Duration) -> Result<Duration, Refusal> {
+    let timeout = duration::read(timeout, "ack_timeout")?;
+    if !(duration::TTL_MIN..=duration::TTL_MAX).contains(&timeout) {
+        return Err(invalid(format!("`ack_timeout` is {timeout:?}; it must be from 1 s to 24 h")));
+    }
+    Ok(timeout)
 }
 
 impl Command for DeleteRequest {
@@ -173,10 +212,15 @@ impl Command for DeleteRequest {
         buffer.delete(group_key(&self.group));
         buffer.delete(input_key(&row.settings));
         buffer.counters.groups -= 1;
-        buffer.put(Key::of(Table::GroupSweep).u64(row.id), Bytes::new());
-        buffer.counters.deleted_groups += 1;
+        discard_rows(buffer, &row);
         done(DeleteResponse {})
     }
+}
+
+/// Leaves the rows of a group's events to the sweep.
+pub(super) fn discard_rows(buffer: &mut WriteBuffer<'_>, row: &GroupRow) {
+    buffer.put(Key::of(Table::GroupSweep).u64(row.id), Bytes::new());
+    buffer.counters.deleted_groups += 1;
 }
 
 /// Whether rows of deleted groups are left.

@@ -8,7 +8,7 @@ use crate::{
         outcome::{Decision, invalid},
     },
     duration,
-    limits::{check_text, too_many},
+    limits::{check_size, check_text, too_many},
     rows::write_buffer::WriteBuffer,
 };
 use quorate_proto::{
@@ -77,7 +77,7 @@ impl Command for ExtendRequest {
             }
             group.hold(buffer, position, &entry, State::InFlight, due);
             if group.row.settings.strategy() == Strategy::SingleConsumer {
-                group.row.active_until_ms = due.as_millis();
+                group.row.stay_active(due);
             }
         }
         let ack_timeout = group.row.settings.ack_timeout;
@@ -89,6 +89,10 @@ impl Command for ExtendRequest {
 impl Command for SettleRequest {
     client_request!(Settle, needs_space: false, subject: group);
 
+    fn uses_reserve(&self) -> bool {
+        self.settlements.iter().any(|settlement| !settlement.reason.is_empty())
+    }
+
     fn check(&self) -> Result<(), Refusal> {
         check_text("group", &self.group, 1, NAME_BYTES_MAX)?;
         if self.settlements.is_empty() {
@@ -97,7 +101,8 @@ impl Command for SettleRequest {
         if self.settlements.len() > EVENTS_MAX {
             return Err(too_many("`settlements`", self.settlements.len(), EVENTS_MAX));
         }
-        for Settlement { position, action, delay, .. } in &self.settlements {
+        for Settlement { position, action, delay, reason, .. } in &self.settlements {
+            check_size("`reason`", reason.len(), Settlement::REASON_BYTES_MAX)?;
             let action = Action::try_from(*action).unwrap_or_default();
             if action == Action::Unspecified {
                 return Err(invalid(format!(
@@ -127,7 +132,10 @@ impl Command for SettleRequest {
                 expired.push(position);
                 continue;
             };
-            let entry = EntryRow { unsettled: false, ..entry };
+            let mut entry = EntryRow { unsettled: false, ..entry };
+            if !planted(Planted::FailureReasonLost) {
+                entry.reason.clone_from(&settlement.reason);
+            }
             match settlement.action() {
                 Action::Acknowledge | Action::Skip => {
                     group.release(buffer, position, &entry, false)?;

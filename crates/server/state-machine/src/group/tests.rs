@@ -1,6 +1,8 @@
 //! An event of a group is settled or parked in the end, never lost, and never with two consumers at
 //! once. `crates/lab/sim/src/tests/groups.rs` has the search with a model.
 
+mod change;
+
 use std::{cell::RefCell, collections::BTreeMap};
 
 use super::rows::{GroupRow, HELD_MAX, group_key};
@@ -94,7 +96,7 @@ fn settle(h: &mut Harness, events: &[(u64, u32)], action: Action) -> Vec<u64> {
         position: event.0,
         delivery_id: id(event),
         action: action.into(),
-        delay: None,
+        ..Settlement::default()
     };
     let settlements = events.iter().map(settlement).collect();
     let request = SettleRequest { group: "g".into(), settlements, ..SettleRequest::default() };
@@ -227,6 +229,7 @@ fn a_retry_waits_for_its_delay() {
         delivery_id: h.index().value(),
         action: Action::Retry.into(),
         delay: Some(prost_types::Duration { seconds: 5, nanos: 0 }),
+        reason: String::new(),
     };
     let settlements = vec![later];
     h.apply(Op::Settle(SettleRequest { group: "g".into(), settlements, ..Default::default() }));

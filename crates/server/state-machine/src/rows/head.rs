@@ -121,6 +121,32 @@ pub(crate) struct Retained {
     pub(crate) due_ms: u64,
 }
 
+/// How many rows of some kinds the state has, kept up to date so that metrics need no scan.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct Counts {
+    /// Keys of users.
+    #[prost(uint64, tag = "1")]
+    pub keys: u64,
+    /// Sessions, including leases and those of the nodes.
+    #[prost(uint64, tag = "2")]
+    pub sessions: u64,
+    /// Grants of locks, including those of elections.
+    #[prost(uint64, tag = "3")]
+    pub locks: u64,
+}
+
+impl Counts {
+    /// Counts a row that was created (1) or deleted (-1). Nothing depends on the counts, so a wrong
+    /// one must not stop the node.
+    pub(crate) fn add_row(&mut self, keyspace: Keyspace, change: i64) {
+        match keyspace {
+            Keyspace::User => self.keys = self.keys.saturating_add_signed(change),
+            Keyspace::Locks => self.locks = self.locks.saturating_add_signed(change),
+            Keyspace::Instances | Keyspace::Configs | Keyspace::Members => {}
+        }
+    }
+}
+
 /// Internal counters, replicated like everything else.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Counters {
@@ -165,6 +191,8 @@ pub(crate) struct Counters {
     pub(crate) counted_position: u64,
     /// Whether the timer for such a round is set.
     pub(crate) counting: bool,
+    /// How many prefixes of streams have limits.
+    pub(crate) prefix_rules: u64,
     /// The last id of a user or credential.
     pub(crate) auth_id: u64,
     /// How many users there are.
@@ -183,6 +211,8 @@ pub(crate) struct Counters {
     pub(crate) request_turn: u64,
     /// The window that was aged last.
     pub(crate) aged_window: u64,
+    /// The numbers of keys, sessions and locks.
+    pub(crate) counts: Counts,
 }
 
 /// The encoded row.
@@ -242,6 +272,8 @@ struct HeadRow {
     counted_position: u64,
     #[prost(bool, tag = "42")]
     counting: bool,
+    #[prost(uint64, tag = "45")]
+    prefix_rules: u64,
     #[prost(uint64, tag = "26")]
     kv_revision: u64,
     #[prost(uint64, tag = "27")]
@@ -278,6 +310,8 @@ struct HeadRow {
     request_turn: u64,
     #[prost(uint64, tag = "60")]
     aged_window: u64,
+    #[prost(message, required, tag = "80")]
+    counts: Counts,
 }
 
 /// The one field of the row that every call needs.
@@ -362,6 +396,7 @@ pub(crate) fn decode(row: &[u8]) -> Result<(Head, Counters), StoreError> {
         groups: row.groups,
         counted_position: row.counted_position,
         counting: row.counting,
+        prefix_rules: row.prefix_rules,
         auth_id: row.auth_id,
         users: row.users,
         roles: row.roles,
@@ -371,6 +406,7 @@ pub(crate) fn decode(row: &[u8]) -> Result<(Head, Counters), StoreError> {
         request_windows: row.request_windows,
         request_turn: row.request_turn,
         aged_window: row.aged_window,
+        counts: row.counts,
     };
     Ok((head, counters))
 }
@@ -413,6 +449,7 @@ pub(crate) fn encode(head: &Head, counters: &Counters) -> Bytes {
         groups: counters.groups,
         counted_position: counters.counted_position,
         counting: counters.counting,
+        prefix_rules: counters.prefix_rules,
         auth_version: head.auth.version,
         auth_mode: head.auth.mode.into(),
         auth_id: counters.auth_id,
@@ -424,6 +461,7 @@ pub(crate) fn encode(head: &Head, counters: &Counters) -> Bytes {
         request_windows: counters.request_windows,
         request_turn: counters.request_turn,
         aged_window: counters.aged_window,
+        counts: counters.counts,
         time_offset_ms: duration::millis(head.time_offset),
     };
     row.encode_to_vec().into()
@@ -472,6 +510,7 @@ mod tests {
             groups: 2,
             counted_position: 3,
             counting: true,
+            prefix_rules: 19,
             auth_id: 20,
             users: 21,
             roles: 22,
@@ -481,6 +520,7 @@ mod tests {
             request_windows: 26,
             request_turn: 27,
             aged_window: 28,
+            counts: Counts { keys: 29, sessions: 30, locks: 31 },
         };
         assert_eq!(decode(&encode(&head, &counters)).unwrap(), (head, counters));
         let error = decode(&HeadRow { format: 99, ..HeadRow::default() }.encode_to_vec());

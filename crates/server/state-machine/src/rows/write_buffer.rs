@@ -61,7 +61,7 @@ pub(crate) struct WriteBuffer<'a> {
     pub(crate) budget: Budget,
     /// What the entry may still release of ended sessions.
     pub(crate) allowance: Allowance,
-    /// The work that the entry has spent on removed events for consumer groups.
+    /// The work that the entry has spent on removed events: for consumer groups and for prefixes.
     pub(crate) removal_work: u64,
     /// Whether the timer for leftover work created the entry, or it is treated that way.
     pub(crate) timed: bool,

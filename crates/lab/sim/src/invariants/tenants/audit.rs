@@ -1,8 +1,8 @@
 //! How many audit events a command must have.
 
 use quorate_proto::{
+    NODE_SERVICE,
     command::v1::{command::Op, outcome::Result as Done},
-    group::v1::ParkedAction,
     kv::v1::{TxnRequest, TxnResponse, request_op::Request, response_op::Response},
 };
 
@@ -15,9 +15,10 @@ pub(super) fn events_of(op: &Op, done: &Done, intervenes: bool) -> usize {
             !it.range_end.is_empty() && done.deleted > 0
         }
         (_, Done::TrimStream(done)) => done.trimmed_count > 0,
-        (Op::SettleParked(it), Done::SettleParked(done)) => {
-            it.action() == ParkedAction::Drop && done.settled_count > 0
-        }
+        (_, Done::SettleParked(done)) => done.settled_count > 0,
+        (_, Done::PublishConfig(done)) => !done.unchanged,
+        (_, Done::RollbackConfig(done)) => !done.unchanged,
+        (Op::SetInstanceState(it), _) => it.registration_id == 0 && it.service != NODE_SERVICE,
         (Op::DropDefinition(_), Done::CatalogChanged(done)) => done.changed,
         (Op::CloseSession(_) | Op::Release(_), _) => intervenes,
         _ => matches!(
@@ -28,6 +29,9 @@ pub(super) fn events_of(op: &Op, done: &Done, intervenes: bool) -> usize {
                 | Op::BreakLock(_)
                 | Op::SetStreamLimits(_)
                 | Op::DeleteStream(_)
+                | Op::SetPrefixLimits(_)
+                | Op::UpdateGroup(_)
+                | Op::SeekGroup(_)
                 | Op::DeleteGroup(_)
                 | Op::DeleteConfig(_)
                 | Op::AddMember(_)

@@ -162,6 +162,12 @@ impl Needs {
         self.grants.extend(prefixes.map(|prefix| Grant::on_prefix(Read, Stream, prefix)));
     }
 
+    fn input(&mut self, group: &str, objects: &Objects) {
+        if let Some(group) = objects.groups.get(group) {
+            self.events(&group.stream, &group.filters);
+        }
+    }
+
     fn append(&mut self, append: &AppendRequest) {
         let targets = append.events.iter().map(|event| &event.stream);
         let targets: Vec<_> =
@@ -205,6 +211,9 @@ impl Needs {
             Op::SetInstanceHealth(it) => self.on(Write, Service, &it.service),
             Op::Append(it) => self.append(it),
             Op::SetStreamLimits(it) => self.on(Admin, Stream, &it.stream),
+            Op::SetPrefixLimits(it) => {
+                self.grants.push(Grant::on_prefix(Admin, Stream, &it.prefix))
+            }
             Op::TrimStream(it) => self.on(Admin, Stream, &it.stream),
             Op::DeleteStream(it) => self.on(Admin, Stream, &it.stream),
             Op::CreateGroup(it) => it.group.iter().for_each(|group| {
@@ -213,10 +222,13 @@ impl Needs {
             }),
             Op::Fetch(it) => {
                 self.on(Write, Group, &it.group);
-                if let Some(group) = objects.groups.get(&it.group) {
-                    self.events(&group.stream, &group.filters);
-                }
+                self.input(&it.group, objects);
             }
+            Op::SeekGroup(it) => {
+                self.on(Admin, Group, &it.group);
+                self.input(&it.group, objects);
+            }
+            Op::UpdateGroup(it) => self.on(Admin, Group, &it.group),
             Op::Settle(it) => self.on(Write, Group, &it.group),
             Op::Extend(it) => self.on(Write, Group, &it.group),
             Op::SettleParked(it) => self.on(Write, Group, &it.group),

@@ -211,7 +211,7 @@ pub(in crate::world) fn op(call: &Call, request_id: &str) -> Option<Op> {
                 position,
                 delivery_id,
                 action: action.into(),
-                delay: None,
+                ..Settlement::default()
             };
             let settlements = events.into_iter().map(settlement).collect();
             Op::Settle(SettleRequest { group, settlements, request_id })

@@ -6,12 +6,12 @@ use crate::world::{World, WorldEvent, state::Phase};
 use quorate_proto::{
     command::v1::command::Op,
     event::v1::{
-        AppendRequest, DeleteStreamRequest, Event, EventFilter, SetStreamLimitsRequest,
-        StreamLimits, TrimStreamRequest, trim_stream_request::Before,
+        AppendRequest, DeleteStreamRequest, Event, EventFilter, SetPrefixLimitsRequest,
+        SetStreamLimitsRequest, StreamLimits, TrimStreamRequest, trim_stream_request::Before,
     },
     group::v1::{
         Action, CreateRequest, DeleteRequest, ExtendRequest, Extension, FetchRequest, Group,
-        ParkedAction, SettleParkedRequest, SettleRequest, Settlement,
+        ParkedAction, SeekRequest, SettleParkedRequest, SettleRequest, Settlement, UpdateRequest,
     },
 };
 use quorate_types::{Duration, Rng};
@@ -66,6 +66,22 @@ pub(crate) fn command(given: &[Given], rng: &mut Rng) -> Op {
             Op::Append(AppendRequest { stream, events, ..AppendRequest::default() })
         }
         54..130 if !given.is_empty() => answer(given, rng),
+        192..195 => {
+            let (from, from_end) = one_of(&[(0, false), (0, true), (5, false), (40, false)], rng);
+            Op::SeekGroup(SeekRequest { group, from, from_end, ..SeekRequest::default() })
+        }
+        195..198 => {
+            let ack_timeout = span(one_of(&[ACK_TIMEOUT_MS, ACK_TIMEOUT_MS + 400], rng));
+            let max_attempts = rng.below(4) as u32;
+            Op::UpdateGroup(UpdateRequest { group, ack_timeout, max_attempts, request_id })
+        }
+        198.. => {
+            // No other workload has streams with these prefixes.
+            let prefix = one_of(&["a-", "a-", "a-1"], rng).to_owned();
+            let max_count = Some(one_of(&[0, 3, 20], rng));
+            let limits = Some(StreamLimits { max_count, ..StreamLimits::default() });
+            Op::SetPrefixLimits(SetPrefixLimitsRequest { prefix, limits, request_id })
+        }
         _ => {
             let (consumer, max) = (one_of(&["c", "d"], rng).to_owned(), one_of(&[1, 3, 8], rng));
             Op::Fetch(FetchRequest { group, consumer, max, wait: None })
@@ -119,6 +135,7 @@ pub(super) fn answer(given: &[Given], rng: &mut Rng) -> Op {
         8 => (Action::Retry, span(300)),
         _ => (Action::Acknowledge, None),
     };
-    let settlements = vec![Settlement { position, delivery_id, action: action.into(), delay }];
+    let (action, reason) = (action.into(), format!("delivery {delivery_id}"));
+    let settlements = vec![Settlement { position, delivery_id, action, delay, reason }];
     Op::Settle(SettleRequest { group, settlements, request_id })
 }

@@ -464,6 +464,17 @@ impl Draw<'_> {
             }
             12 => Op::DeleteGroup(with!(group::DeleteRequest { group })),
             13..17 if !given.is_empty() => answer(given, self.rng),
+            19 if self.number % 5 == 3 => Op::SeekGroup(with!(group::SeekRequest { group })),
+            19 if self.number % 5 == 1 => {
+                Op::UpdateGroup(with!(group::UpdateRequest { group, max_attempts: 3 }))
+            }
+            19 if self.number % 5 == 2 => {
+                let limits = Some(with!(event::StreamLimits { max_count: Some(self.number % 2) }));
+                Op::SetPrefixLimits(with!(event::SetPrefixLimitsRequest {
+                    prefix: limited,
+                    limits
+                }))
+            }
             _ => Op::Fetch(group::FetchRequest {
                 group,
                 consumer: "c".to_owned(),

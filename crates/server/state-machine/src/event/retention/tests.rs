@@ -7,13 +7,15 @@ use uuid::Uuid;
 
 use super::*;
 use crate::{
-    Selection,
+    Selection, duration,
     rows::tables::{Key, Table},
     testing::Harness,
 };
 use quorate_proto::{
     command::v1::{command::Op, outcome},
-    event::v1::{AppendRequest, AppendResponse, Event, ExpectedState, ListStreamsRequest},
+    event::v1::{
+        AppendRequest, AppendResponse, Event, ExpectedState, ListStreamsRequest, StreamLimits,
+    },
 };
 use quorate_raft::Payload;
 use quorate_store::Store as _;

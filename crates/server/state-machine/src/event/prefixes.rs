@@ -1,0 +1,181 @@
+//! Sets and lists the rules that limit all streams with a prefix.
+//!
+//! A rule holds for each append and each check of age from its entry on (`limits.rs`). Idle streams
+//! are trimmed by a pass over the names with the prefix: the command begins it, and a timer continues
+//! it, a bounded part in each entry.
+
+use bytes::Bytes;
+
+use crate::{
+    apply::{
+        command::{Command, client_request, done},
+        outcome::{Decision, invalid},
+        timers::PREFIX_PASS,
+    },
+    auth::usage::check_share,
+    event::{
+        limits::{LimitsRow, check_change, rule_key},
+        retention::follow_rule,
+        stream::{StreamRow, stream_key},
+    },
+    group,
+    limits::{check_text, too_many},
+    rows::{
+        tables::{Fields, Key, Table},
+        view::View,
+        write_buffer::{WriteBuffer, decode, text},
+    },
+};
+use quorate_proto::{
+    auth::v1::Kind,
+    command::v1::{Origin, Outcome, Refusal},
+    event::v1::{
+        ListPrefixLimitsRequest, ListPrefixLimitsResponse, PrefixLimits, SetPrefixLimitsRequest,
+        SetPrefixLimitsResponse,
+    },
+};
+use quorate_store::StoreError;
+use quorate_types::{Duration, LogTime, Planted, planted};
+
+/// The most rules of a cluster.
+const RULES_MAX: usize = 1_000;
+/// The longest prefix, in bytes. It bounds the search for the rule of a stream.
+const PREFIX_BYTES_MAX: usize = 128;
+/// How many streams one step of a pass visits.
+const STREAMS_PER_STEP: usize = 128;
+/// The work of a visit, in the unit of [`WriteBuffer::removal_work`].
+const STREAM_WORK: u64 = 32;
+/// The pause between two steps, in log time.
+const STEP_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The row with the key of the next stream of a pass. It exists as long as the pass has a timer.
+fn pass_key(prefix: &str) -> Key {
+    Key::of(Table::PrefixPass).raw(prefix.as_bytes())
+}
+
+impl Command for SetPrefixLimitsRequest {
+    client_request!(SetPrefixLimits, needs_space: false, subject: prefix);
+
+    fn uses_reserve(&self) -> bool {
+        true
+    }
+
+    fn check(&self) -> Result<(), Refusal> {
+        check_text("prefix", &self.prefix, 0, PREFIX_BYTES_MAX)?;
+        if self.prefix.starts_with('$') {
+            return Err(invalid("`prefix` starts with `$`; limit a reserved stream by its name"));
+        }
+        check_change(self.limits)
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        let (prefix, key) = (&self.prefix, rule_key(self.prefix.as_bytes()));
+        let before = buffer.load::<LimitsRow>(&key)?;
+        let limits = before.unwrap_or_default().changed(self.limits);
+        if limits == LimitsRow::default() {
+            buffer.delete(key);
+            buffer.counters.prefix_rules -= u64::from(before.is_some());
+        } else {
+            if before.is_none() {
+                if let Err(refusal) = check_space(buffer, prefix)? {
+                    return Ok(Err(refusal));
+                }
+                buffer.counters.prefix_rules += 1;
+            }
+            buffer.save(key, &limits);
+        }
+        // A removal needs a pass too: the rule for a shorter prefix may be stricter.
+        let mut applying = buffer.get(&pass_key(prefix))?.is_some();
+        if limits != before.unwrap_or_default() && !planted(Planted::PrefixSparesIdleStreams) {
+            let first = stream_key(prefix).bytes();
+            if applying {
+                buffer.put(pass_key(prefix), first);
+            } else {
+                applying = step(buffer, prefix, &first, STREAMS_PER_STEP)?;
+            }
+        }
+        let rule = PrefixLimits { prefix: prefix.clone(), limits: limits.to_wire(), applying };
+        done(SetPrefixLimitsResponse { rule: Some(rule) })
+    }
+}
+
+/// Checks that the cluster and the prefix's namespace may have one more rule.
+fn check_space(buffer: &WriteBuffer<'_>, prefix: &str) -> Decision<()> {
+    let rules = buffer.scan_prefix(rule_key(b"")).map(|row| text(Fields::of_key(&row?.0).rest()));
+    let mut prefixes = rules.collect::<Result<Vec<_>, _>>()?;
+    prefixes.push(prefix.to_owned());
+    if prefixes.len() > RULES_MAX {
+        return Ok(Err(too_many("the list of rules for prefixes", prefixes.len(), RULES_MAX)));
+    }
+    let sizes = prefixes.iter().map(|prefix| (prefix.as_str(), 1));
+    check_share(buffer, prefix, ("rules for prefixes", RULES_MAX), sizes)
+}
+
+/// Visits streams with a prefix, from the row `start` on. Returns whether more are left; the timer is
+/// set then.
+fn step(
+    buffer: &mut WriteBuffer<'_>,
+    prefix: &str,
+    start: &[u8],
+    count_max: usize,
+) -> Result<bool, StoreError> {
+    let end = stream_key(prefix).prefix().end;
+    let rows = buffer.scan(start, end.as_deref()).take(count_max + 1);
+    let mut rows: Vec<(Bytes, Bytes)> = rows.collect::<Result<_, _>>()?;
+    let next = if rows.len() > count_max { rows.pop() } else { None };
+    for (key, row) in rows {
+        let row: StreamRow = decode(row)?;
+        if row.exists() && !row.is_limited() {
+            follow_rule(buffer, &text(Fields::of_key(&key).rest())?, &row)?;
+        }
+    }
+    let Some((next, _)) = next else {
+        buffer.delete(pass_key(prefix));
+        return Ok(false);
+    };
+    buffer.put_copy(pass_key(prefix), &next);
+    buffer.set_timer(buffer.now.after(STEP_INTERVAL), PREFIX_PASS, prefix.as_bytes());
+    Ok(true)
+}
+
+/// Handles the timer of a pass.
+pub(crate) fn continue_pass(
+    buffer: &mut WriteBuffer<'_>,
+    prefix: &str,
+    deadline: LogTime,
+) -> Result<(), StoreError> {
+    buffer.clear_timer(deadline, PREFIX_PASS, prefix.as_bytes());
+    let start = buffer.get(&pass_key(prefix))?.expect("a pass with a timer has a row");
+    // All passes share the work of an entry, and each of them advances.
+    let count_max = if group::is_spent(buffer) { 1 } else { STREAMS_PER_STEP };
+    buffer.removal_work += STREAM_WORK * count_max as u64;
+    step(buffer, prefix, &start, count_max).map(|_| ())
+}
+
+impl View {
+    /// `event.v1.EventService/ListPrefixLimits`.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn prefix_limits(
+        &self,
+        request: &ListPrefixLimitsRequest,
+    ) -> Result<ListPrefixLimitsResponse, StoreError> {
+        let range = rule_key(request.prefix.as_bytes()).prefix();
+        let mut rules = Vec::new();
+        for row in self.scan_visible(Kind::Stream, rule_key(b""), range) {
+            let (key, row) = row?;
+            let prefix = text(Fields::of_key(&key).rest())?;
+            let applying = self.reader().get(&pass_key(&prefix))?.is_some();
+            rules.push(PrefixLimits {
+                prefix,
+                limits: decode::<LimitsRow>(row)?.to_wire(),
+                applying,
+            });
+        }
+        Ok(ListPrefixLimitsResponse { rules })
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,145 @@
+//! Starts at a time: finds the version or position of an event by its record time.
+//!
+//! The search is binary, so it reads the logarithm of the number of events. Record time decreases only
+//! after a repair of log time, and only the events before the repair have times that are too late. So
+//! the search may stop early, at the first of them, but never passes an event that is new enough.
+
+use prost_types::Timestamp;
+
+use crate::{
+    apply::outcome::invalid,
+    event::stream::{StreamRow, event_key, load_event, load_version, stream_key},
+    rows::{tables::last_number, view::View, write_buffer},
+};
+use quorate_proto::{
+    command::v1::{Reason, Refusal},
+    refusal,
+};
+use quorate_store::{Reader, StoreError};
+use quorate_types::{Duration, LogTime, Position};
+
+/// The seconds since 1970 that a timestamp can have: the years 1 to 9999.
+const SECONDS: core::ops::RangeInclusive<i64> = -62_135_596_800..=253_402_300_799;
+/// How far a client's clock may be ahead when it starts at "now".
+const LEAD_MAX: Duration = Duration::from_secs(10);
+
+/// The one field of a stored event that the search decodes.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+struct Recorded {
+    #[prost(message, required, tag = "9")]
+    record_time: Timestamp,
+}
+
+/// Checks a timestamp; `field` is its name in the refusal.
+pub(crate) fn check_time(field: &str, time: Option<Timestamp>) -> Result<(), Refusal> {
+    if time.is_none_or(|it| SECONDS.contains(&it.seconds) && (0..1_000_000_000).contains(&it.nanos))
+    {
+        return Ok(());
+    }
+    Err(invalid(format!("`{field}` is not a valid timestamp")))
+}
+
+/// Checks that a request names at most one start.
+///
+/// # Errors
+/// The refusal for several, or for a malformed time.
+pub fn check_from(from: u64, from_end: bool, from_time: Option<Timestamp>) -> Result<(), Refusal> {
+    let (one, other) = match (from != 0, from_end, from_time.is_some()) {
+        (true, true, _) => ("from", "from_end"),
+        (true, _, true) => ("from", "from_time"),
+        (_, true, true) => ("from_end", "from_time"),
+        _ => return check_time("from_time", from_time),
+    };
+    Err(invalid(format!("set either {one} or {other}, not both")))
+}
+
+/// Checks that a reader that waits for new events does not start in the future: it would get those
+/// that are recorded until then. `now` is the time of day.
+///
+/// # Errors
+/// The refusal, which contains `now`.
+pub fn check_past(from_time: Timestamp, now: LogTime) -> Result<(), Refusal> {
+    if order(from_time) <= order(now.after(LEAD_MAX).to_timestamp()) {
+        return Ok(());
+    }
+    let now = now.to_timestamp();
+    let message = format!(
+        "{from_time} is in the future: the cluster's time is {now}; start earlier, or at the end"
+    );
+    Err(refusal(Reason::FutureRevision, message).with("time", now))
+}
+
+const fn order(time: Timestamp) -> (i64, i32) {
+    (time.seconds, time.nanos)
+}
+
+/// Where the retained events begin that were recorded at or after a time: a version of `stream`, or a
+/// position if that is empty. If there are none, it is that of the next event.
+pub(crate) fn first_since(
+    reader: &dyn Reader,
+    stream: &str,
+    head: Position,
+    time: Timestamp,
+) -> Result<u64, StoreError> {
+    Ok(passed(reader, stream, head, |recorded| order(recorded) < order(time))?.end)
+}
+
+/// The versions or positions from the first retained event on for which `is_passed` holds.
+fn passed(
+    reader: &dyn Reader,
+    stream: &str,
+    head: Position,
+    is_passed: impl Fn(Timestamp) -> bool,
+) -> Result<core::ops::Range<u64>, StoreError> {
+    let (first, last) = if stream.is_empty() {
+        (1, head.value())
+    } else {
+        let row = write_buffer::load::<StreamRow>(reader, &stream_key(stream))?.unwrap_or_default();
+        (row.first_version()?, row.version)
+    };
+    let (mut low, mut high) = (first, last + 1);
+    while low < high {
+        let middle = low.midpoint(high);
+        let (place, event) = if stream.is_empty() {
+            // Removed events leave gaps.
+            let [start, end] = [middle, high].map(|position| event_key(Position::new(position)));
+            let Some((key, event)) = reader.scan(&start, Some(&end)).next().transpose()? else {
+                high = middle;
+                continue;
+            };
+            (last_number(&key)?, event)
+        } else {
+            (middle, load_event(reader, load_version(reader, stream, middle)?.position)?)
+        };
+        if is_passed(write_buffer::decode::<Recorded>(event)?.record_time) {
+            low = place + 1;
+        } else {
+            high = middle;
+        }
+    }
+    Ok(first..low)
+}
+
+impl View {
+    /// The version of `stream`, or the position if that is empty, at which a reader finds the retained
+    /// events that were recorded at or after a time. If there are none, it is that of the next event.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn first_since(&self, stream: &str, time: Timestamp) -> Result<u64, StoreError> {
+        first_since(self.reader().as_ref(), stream, self.head()?.position, time)
+    }
+
+    /// The same for a reader that goes backwards from a time; 0 if all retained events are newer.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn last_until(&self, stream: &str, time: Timestamp) -> Result<u64, StoreError> {
+        let is_passed = |recorded| order(recorded) <= order(time);
+        let places = passed(self.reader().as_ref(), stream, self.head()?.position, is_passed)?;
+        Ok(if places.is_empty() { 0 } else { places.end - 1 })
+    }
+}
+
+#[cfg(test)]
+mod tests;
