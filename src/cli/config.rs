@@ -1,15 +1,22 @@
 //! `quorate config`: configuration documents, and the settings of a node.
 
+mod write;
+
 use clap::{Args, Subcommand};
 use similar::TextDiff;
 
 use crate::cli::{
-    Error, OutputFormat,
+    Error,
     output::{
+        fields::fields,
         show::{Markers, Shown, say},
         table::{Table, id, optional, printable, time},
     },
-    program::{context::Context, file::Input},
+    program::{
+        context::Context,
+        file::Input,
+        flags::{NameOrPrefix, Prefix},
+    },
 };
 use quorate_proto::config::v1::{
     DeleteRequest, Document, DocumentEvent, Format, GetRequest, HistoryRequest, ListRequest,
@@ -40,7 +47,7 @@ pub enum ConfigCommand {
         #[arg(long, value_name = "N")]
         version: Option<u64>,
         /// Print its schema instead of its content
-        #[arg(long)]
+        #[arg(long = "print-schema", alias = "schema")]
         schema: bool,
         /// Read the local state of a node, which works without a quorum and may be outdated
         #[arg(long)]
@@ -60,32 +67,42 @@ pub enum ConfigCommand {
     /// Publish an earlier version again
     #[command(after_help = "Example:\n  quorate config rollback shop 2")]
     Rollback(RollbackArgs),
-    /// Print a line for each new version; with -o json, also the content
-    #[command(after_help = "Example:\n  quorate config watch shop")]
+    /// Print a line for each new version; with -o json, also the content; or keep a file up to date
+    #[command(
+        after_help = "Examples:\n  quorate config watch shop\n  quorate config watch shop --write shop.toml -- ./server\n  quorate config watch shop --write shop.toml --restart -- ./server\n\nCMD starts once FILE is written, and gets SIGHUP after each change. It also gets quorate's signals,\nand quorate exits with its exit code. FILE and CMD stay if the document is deleted or the cluster\nis away. If the cluster is away at the start, an existing FILE is used."
+    )]
     Watch {
-        /// The document
-        name: String,
-        /// Watch all documents whose names start with NAME
-        #[arg(long)]
-        prefix: bool,
+        #[command(flatten)]
+        documents: NameOrPrefix,
+        #[command(flatten)]
+        file: write::WriteArgs,
     },
     /// List the documents
-    #[command(after_help = "Example:\n  quorate config list prod/")]
-    List {
-        /// Only names that start with this
-        prefix: Option<String>,
+    #[command(after_help = "Example:\n  quorate config list --prefix prod/")]
+    List(Prefix),
+    /// Show the facts about the newest version of a document, without its content
+    #[command(after_help = "Example:\n  quorate config describe shop")]
+    Describe {
+        /// The document
+        name: String,
     },
     /// Delete a document with its history and schema
-    #[command(after_help = "Example:\n  quorate config delete shop")]
+    #[command(after_help = "Example:\n  quorate config delete shop --all")]
     Delete {
         /// The document
         name: String,
         /// Only if it is at this version
         #[arg(long, value_name = "VERSION")]
         expect: Option<u64>,
+        /// Confirm that all its versions are deleted; not needed with --expect
+        #[arg(long)]
+        all: bool,
     },
-    /// List the settings of a running node with their sources; choose it with --endpoints
-    #[command(after_help = "Example:\n  quorate config effective --endpoints 127.0.0.1:7402")]
+    /// The same as `quorate cluster settings`
+    #[command(
+        hide = true,
+        after_help = "Example:\n  quorate config effective --endpoints 127.0.0.1:7402"
+    )]
     Effective,
 }
 
@@ -129,8 +146,14 @@ struct ChangeArgs {
     /// Only if the document is at this version; 0 if it must not exist
     #[arg(long, value_name = "VERSION")]
     expect: Option<u64>,
-    /// Who makes the change
-    #[arg(long, env = "USER", hide_env_values = true)]
+    /// Your name, shown to others as the author
+    #[arg(
+        long = "as",
+        value_name = "NAME",
+        alias = "author",
+        env = "USER",
+        hide_env_values = true
+    )]
     author: Option<String>,
     /// Why
     #[arg(long, short = 'm')]
@@ -152,14 +175,24 @@ pub struct DiffArgs {
 }
 
 impl ConfigCommand {
-    pub(crate) async fn run(self, context: &Context) -> Result<(), Error> {
+    /// Returns the exit code, which may be that of the user's command.
+    pub(crate) async fn run(self, context: &Context) -> Result<u8, Error> {
+        match self {
+            Self::Watch { documents, file } if file.is_set() => {
+                file.run(context, documents.split()?.0).await
+            }
+            other => other.call(context).await.map(|()| 0),
+        }
+    }
+
+    async fn call(self, context: &Context) -> Result<(), Error> {
         let configs = context.client.configs();
         match self {
             Self::Publish(args) => publish(context, args).await,
             Self::Get { name, version, schema, stale } => {
                 let answer =
                     configs.get(GetRequest { name, version: version.unwrap_or(0), stale }).await?;
-                if context.show.format != OutputFormat::Table {
+                if context.show.is_json() {
                     return context.show.answer(&answer, |_| Shown::Lines(Vec::new()));
                 }
                 let found = answer.document.unwrap_or_default();
@@ -171,9 +204,19 @@ impl ConfigCommand {
                 context.show.answer(&answer, |answer| versions(&answer.versions))
             }
             Self::Rollback(args) => rollback(context, args).await,
-            Self::Watch { name, prefix } => watch(context, WatchRequest { name, prefix }).await,
-            Self::List { prefix } => list(context, prefix.unwrap_or_default()).await,
-            Self::Delete { name, expect } => {
+            Self::Watch { documents, .. } => {
+                let (name, prefix) = documents.split()?;
+                watch(context, WatchRequest { name, prefix }).await
+            }
+            Self::List(prefix) => list(context, prefix.text()).await,
+            Self::Describe { name } => {
+                let found = configs.get(name.as_str()).await?.document.unwrap_or_default();
+                context.show.answer(&found, description)
+            }
+            Self::Delete { name, expect: None, all: false } => Err(Error::Usage(format!(
+                "this deletes every version of {name:?}; add --all or --expect VERSION to confirm"
+            ))),
+            Self::Delete { name, expect, .. } => {
                 let line = format!("{}: deleted", printable(&name));
                 let request =
                     DeleteRequest { name, expected_version: expect, ..Default::default() };
@@ -255,9 +298,9 @@ async fn diff(context: &Context, args: DiffArgs) -> Result<(), Error> {
             .header(&(label(&old) + part), &format!("{new_label}{part}"))
             .to_string();
     }
-    match context.show.format {
-        OutputFormat::Table => context.show.bytes(text.as_bytes()),
-        _ => context.show.line(&serde_json::json!({ "diff": text }).to_string()),
+    match context.show.is_json() {
+        false => context.show.bytes(text.as_bytes()),
+        true => context.show.line(&serde_json::json!({ "diff": text }).to_string()),
     }
 }
 
@@ -272,6 +315,24 @@ async fn list(context: &Context, prefix: String) -> Result<(), Error> {
         }
         request.page_token = page.next_page_token;
     }
+}
+
+fn description(document: &Document) -> Shown {
+    fields([
+        ("name", document.name.clone()),
+        ("version", document.version.to_string()),
+        ("format", format_word(document)),
+        ("bytes", document.content.len().to_string()),
+        ("schema", if document.schema_revision == 0 { "no" } else { "yes" }.to_owned()),
+        ("restores", id(document.restored_version)),
+        ("published", time(document.publish_time.as_ref())),
+        ("author", document.author.clone()),
+        ("comment", document.comment.clone()),
+    ])
+}
+
+fn format_word(document: &Document) -> String {
+    document.format().as_str_name().trim_start_matches("FORMAT_").to_lowercase()
 }
 
 fn versions(documents: &[Document]) -> Shown {
@@ -289,7 +350,7 @@ fn versions(documents: &[Document]) -> Shown {
         table.row([
             printable(&document.name).into(),
             document.version.into(),
-            document.format().as_str_name().trim_start_matches("FORMAT_").to_lowercase().into(),
+            format_word(document).into(),
             if document.schema_revision == 0 { "no" } else { "yes" }.into(),
             id(document.restored_version).into(),
             time(document.publish_time.as_ref()).into(),
@@ -316,14 +377,18 @@ async fn watch(context: &Context, request: WatchRequest) -> Result<(), Error> {
 fn change(event: &DocumentEvent) -> String {
     let Document { name, version, revision, author, comment, .. } =
         event.document.clone().unwrap_or_default();
-    let [name, author, comment] = [name, author, comment].map(|text| optional(&text));
-    match event.deleted {
-        true => format!("{revision}  DELETED    {name}"),
-        false => format!("{revision}  PUBLISHED  {name}  version {version}  {author}  {comment}"),
-    }
+    let part =
+        |before: &str, text: String| if text.is_empty() { text } else { format!("{before}{text}") };
+    let (author, comment) = (part(" by ", author), part(": ", comment));
+    printable(&match event.deleted {
+        true => format!("revision {revision}: {name}: deleted"),
+        false => {
+            format!("revision {revision}: {name}: published version {version}{author}{comment}")
+        }
+    })
 }
 
-async fn effective(context: &Context) -> Result<(), Error> {
+pub(super) async fn effective(context: &Context) -> Result<(), Error> {
     let answer = context.client.configs().effective().await?;
     context.show.answer(&answer, |answer| {
         if !answer.error.is_empty() {

@@ -3,6 +3,8 @@
 //! With a command, the lock is renewed while the command runs, and the command is stopped if the
 //! lock is lost. Standard output then belongs to the command.
 
+mod once;
+
 use std::{convert::Infallible, ffi::OsString, future::Future};
 
 use clap::{Args, Subcommand};
@@ -11,12 +13,15 @@ use tokio::time::{Instant, sleep_until};
 use crate::{
     cli::{
         Error,
-        child::{Ending, Job, Watchdog},
+        child::{Ending, Job, Setup, Watchdog, check_program, grace},
         output::{
             show::{Markers, Shown, is_heard, say},
             table::{self, Table, duration, optional, printable, time},
         },
-        program::context::Context,
+        program::{
+            context::Context,
+            flags::{NameOrPrefix, Prefix},
+        },
     },
     server::parse_duration,
 };
@@ -36,7 +41,7 @@ const PATIENCE: Duration = Duration::from_secs(1);
 pub enum LockCommand {
     /// Acquire a lock; with CMD, hold it while CMD runs
     #[command(
-        after_help = "Examples:\n  quorate lock acquire demo --ttl 10s -- ./backup.sh\n  quorate -o json lock acquire demo --ttl 30s --wait 0s\n  quorate lock acquire data --shared -- ./report.sh\n  quorate lock acquire deploys --permits 3 -- ./deploy.sh\n\nCMD gets QUORATE_LOCK_NAME and QUORATE_FENCING_TOKEN in its environment. quorate exits with\nCMD's exit code; use --error-exit-code to distinguish quorate's own errors. Signals are forwarded\nto CMD. The lock is released when CMD and the processes that it started have ended, except daemons.\n\nIf renewals fail or quorate is suspended (Ctrl-Z), these processes get SIGTERM, and after a fifth\nof the TTL (at most 5s) SIGKILL, before the lock expires; quorate then exits with 74. They can\noverlap with the next holder only if the lock was taken away or this machine was paused. If\nquorate is killed, they are stopped too.\n\nWithout CMD, the lock is held until its TTL expires or it is released."
+        after_help = "Examples:\n  quorate lock acquire demo --ttl 10s -- ./backup.sh\n  quorate -o json lock acquire demo --ttl 30s --wait 0s\n  quorate lock acquire data --shared -- ./report.sh\n  quorate lock acquire deploys --permits 3 -- ./deploy.sh\n  quorate lock acquire nightly --once-per 1d -- ./report.sh\n\nCMD gets QUORATE_LOCK_NAME and QUORATE_FENCING_TOKEN in its environment. quorate exits with\nCMD's exit code; use --error-exit-code to distinguish quorate's own errors. Signals are forwarded\nto CMD. The lock is released when CMD and the processes that it started have ended, except daemons.\n\nIf renewals fail or quorate is suspended (Ctrl-Z), these processes get SIGTERM, and after a fifth\nof the TTL (at most 5s) SIGKILL, before the lock expires; quorate then exits with 74. They can\noverlap with the next holder only if the lock was taken away or this machine was paused. If\nquorate is killed, they are stopped too.\n\nWithout CMD, the lock is held until its TTL expires or it is released."
     )]
     Acquire(AcquireArgs),
     /// Extend a held lock by its TTL
@@ -72,6 +77,9 @@ pub struct AcquireArgs {
     /// Take one permit of a semaphore with N; 1 to 1000
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     permits: Option<u32>,
+    /// For cron: of all hosts that start CMD within half of this period, one runs it; the others exit with 0
+    #[arg(long, value_name = "PERIOD", requires = "command", value_parser = once::parse_period)]
+    once_per: Option<Duration>,
     #[command(flatten)]
     hold: HoldArgs,
 }
@@ -88,8 +96,8 @@ pub(super) struct HoldArgs {
     /// Keep others out for this long if CMD is killed, or the lock expires or is broken; at most 60s [default: 0s]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     lock_delay: Option<Duration>,
-    /// Label of the holder, shown to others [default: the user name and process id]
-    #[arg(long)]
+    /// Your name, shown to others as the owner [default: the user name and process id]
+    #[arg(long = "as", value_name = "NAME", alias = "owner")]
     owner: Option<String>,
     /// Exit with this code if quorate itself fails, to distinguish it from the exit codes of CMD
     #[arg(short = 'E', long, value_name = "CODE")]
@@ -145,9 +153,8 @@ pub struct DescribeArgs {
 /// Flags of `lock list`.
 #[derive(Debug, Args)]
 pub struct ListArgs {
-    /// List only locks with this prefix
-    #[arg(long, default_value = "", hide_default_value = true)]
-    prefix: String,
+    #[command(flatten)]
+    prefix: Prefix,
     /// Read the local state of the node that answers, which may be stale
     #[arg(long)]
     stale: bool,
@@ -156,18 +163,20 @@ pub struct ListArgs {
 /// Flags of `lock watch`.
 #[derive(Debug, Args)]
 pub struct WatchArgs {
-    /// The lock's name, or the prefix with --prefix; an empty prefix matches all locks
-    name: String,
-    /// Watch all locks whose names start with NAME
-    #[arg(long)]
-    prefix: bool,
+    #[command(flatten)]
+    locks: NameOrPrefix,
 }
 
 impl LockCommand {
     /// Returns the exit code, which may be that of the user's command.
     pub(crate) async fn run(self, context: &Context) -> Result<u8, Error> {
         match self {
-            Self::Acquire(AcquireArgs { name, shared, permits, hold }) => {
+            Self::Acquire(AcquireArgs { name, shared, permits, once_per, hold }) => {
+                if let Some(period) = once_per
+                    && !hold.claim(context, &name, period).await?
+                {
+                    return Ok(0);
+                }
                 let permits = permits.unwrap_or(0);
                 let request = AcquireRequest { name, shared, permits, ..Default::default() };
                 return hold.hold(context, request).await;
@@ -184,6 +193,14 @@ impl LockCommand {
 }
 
 impl HoldArgs {
+    /// Whether this host runs the current schedule. One that lacks the command leaves it to others.
+    async fn claim(&self, context: &Context, name: &str, period: Duration) -> Result<bool, Error> {
+        check_program(&self.command[0])?;
+        let owner = self.owner.clone().unwrap_or_else(whoami);
+        let has_won = once::claim(context, name, period, &owner).await;
+        has_won.map_err(|error| error.exiting_with(self.error_exit_code))
+    }
+
     /// Completes a request with these flags, acquires the lock, and runs the command if there is one.
     pub(super) async fn hold(
         self,
@@ -211,7 +228,7 @@ async fn acquire(context: &Context, request: AcquireRequest, args: HoldArgs) -> 
         context.show.answer(&grant, grant_table)?;
         return Ok(0);
     }
-    let watchdog = Watchdog::start()?;
+    let watchdog = Watchdog::start(Setup::default())?;
     let guard = granted(&locks, &request, locks.acquire_guard(request.clone())).await?;
     let has_delay = lock_delay.is_some_and(|delay| !delay.is_zero());
     run_while_held(guard, ttl, has_delay, watchdog, &command).await
@@ -261,7 +278,9 @@ async fn run_while_held(
         ("QUORATE_LOCK_NAME", guard.name().to_owned()),
         ("QUORATE_FENCING_TOKEN", guard.fencing_token().to_string()),
     ];
-    let status = match watchdog.run(Job { command, environment, ttl, lock: Some(&guard) }).await {
+    let lock = Some(&guard);
+    let job = Job { command, environment: &environment, grace: grace(ttl), end: None, lock };
+    let status = match watchdog.run(job).await {
         Ok(Ending::Ended(status)) => Ok(status),
         Ok(Ending::Stopped) => {
             let (command, name) = (command[0].to_string_lossy(), guard.name());
@@ -403,7 +422,17 @@ fn mode(shared: bool, permits: u32) -> String {
 }
 
 async fn list(context: &Context, args: ListArgs) -> Result<(), Error> {
-    let mut request = ListRequest { prefix: args.prefix, stale: args.stale, ..Default::default() };
+    let all = held_locks(context, args.prefix.text(), args.stale).await?;
+    context.show.answer(&all, |all| locks_table(&all.locks).into())
+}
+
+/// All pages of the locks with a prefix.
+pub(super) async fn held_locks(
+    context: &Context,
+    prefix: String,
+    stale: bool,
+) -> Result<ListResponse, Error> {
+    let mut request = ListRequest { prefix, stale, ..Default::default() };
     let mut all = ListResponse::default();
     loop {
         let page = context.client.locks().list(request.clone()).await?;
@@ -414,7 +443,7 @@ async fn list(context: &Context, args: ListArgs) -> Result<(), Error> {
         }
         request.page_token = page.next_page_token;
     }
-    context.show.answer(&all, |all| locks_table(&all.locks).into())
+    Ok(all)
 }
 
 fn locks_table(locks: &[Lock]) -> Table {
@@ -442,7 +471,8 @@ fn locks_table(locks: &[Lock]) -> Table {
 }
 
 async fn watch(context: &Context, args: WatchArgs) -> Result<(), Error> {
-    let request = WatchRequest { name: args.name, prefix: args.prefix };
+    let (name, prefix) = args.locks.split()?;
+    let request = WatchRequest { name, prefix };
     let mut watch = context.client.locks().watch(request);
     let mut markers = Markers::default();
     while let Some(response) = watch.next().await? {

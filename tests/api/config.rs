@@ -1,9 +1,9 @@
 //! Configuration documents through the command line, the client and `Config<T>`.
 
-use std::fs;
+use std::{fs, os::unix::fs::PermissionsExt as _, time::Duration};
 
 use quorate::{
-    client::Reason,
+    client::{Client, Reason},
     config::{Config, Event},
     pb::config::v1::{DeleteRequest, Format, PublishRequest},
     testing::Cluster,
@@ -11,7 +11,7 @@ use quorate::{
 use serde_json::json;
 use tokio::{task::JoinSet, time::timeout};
 
-use crate::{LIMIT, cli::Cli, settled};
+use crate::{LIMIT, cli::Cli, eventually, settled};
 
 const SCHEMA: &str = r#"{"properties": {"db": {"properties": {"port": {"maximum": 99}}}}}"#;
 
@@ -37,7 +37,7 @@ async fn documents_are_published_compared_watched_and_rolled_back() {
     };
     run("publish shop ~/a.toml --expect 0 --author ada -m first", 0).await;
     let mut watch = cli.start(&["config", "watch", "sh", "--prefix"]);
-    assert!(watch.line().await.unwrap().ends_with("PUBLISHED  shop  version 1  ada  first"));
+    assert!(watch.line().await.unwrap().ends_with(": shop: published version 1 by ada: first"));
     for (line, code, expected) in [
         ("publish shop ~/a.toml", 0, "shop: unchanged at version 1"),
         ("publish shop ~/b.yml --expect 0", 74, "is at version 1, not 0"),
@@ -62,7 +62,9 @@ async fn documents_are_published_compared_watched_and_rolled_back() {
         ("list", 0, "shop  6        yaml    no      2 "),
         ("history shop", 0, "first\n"),
         ("delete shop --expect 5", 74, "is at version 6"),
-        ("delete shop", 0, "shop: deleted"),
+        ("describe shop", 0, "yaml"),
+        ("delete shop", 2, "--all"),
+        ("delete shop --all", 0, "shop: deleted"),
         ("history shop", 69, "does not exist"),
     ] {
         let output = run(line, code).await;
@@ -71,7 +73,7 @@ async fn documents_are_published_compared_watched_and_rolled_back() {
     for version in 2..=6 {
         assert!(watch.line().await.unwrap().contains(&format!("version {version}")));
     }
-    assert!(watch.line().await.unwrap().ends_with("DELETED    shop"));
+    assert!(watch.line().await.unwrap().ends_with(": shop: deleted"));
 }
 
 #[tokio::test]
@@ -154,4 +156,48 @@ async fn a_typed_configuration_follows_its_document_through_bad_versions_and_a_r
     expect("workers", 3).await;
     configs.delete(DeleteRequest { name: "shop".into(), ..Default::default() }).await.unwrap();
     expect("document \"shop\": it does not exist", 3).await;
+}
+
+#[tokio::test]
+async fn a_local_copy_bridges_an_outage_with_the_last_accepted_version_but_not_a_deletion() {
+    let mut cluster = Cluster::start(1).await;
+    let client = cluster.client().with_timeout(LIMIT);
+    let hasty = client.with_timeout(Duration::from_millis(200));
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("copy.json");
+    let start = async |client: &Client| {
+        Config::<u8>::builder().document(client, "n").local_copy(&path).start().await
+    };
+    let publish = async |content: &str| {
+        client.configs().publish(PublishRequest::new("n", Format::Json, content)).await.unwrap();
+    };
+    let copy_has = async |text: &str| {
+        let has = || fs::read_to_string(&path).unwrap().contains(text);
+        eventually(text, async || has().then_some(())).await;
+    };
+    publish("1").await;
+    let config = start(&client).await.unwrap();
+    assert!(!config.uses_local_copy());
+    assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+    publish("2").await;
+    publish("300").await;
+    eventually("the rejection", async || config.error()).await;
+    copy_has(r#""version":2"#).await;
+    drop(config);
+    publish("4").await;
+
+    cluster.kill(1).await;
+    let config = start(&hasty).await.unwrap();
+    assert_eq!((*config.get(), config.uses_local_copy()), (2, true));
+    cluster.restart(1).await;
+    eventually("the cluster's version", async || (*config.get() == 4).then_some(())).await;
+    assert!(!config.uses_local_copy());
+    copy_has(r#""version":4"#).await;
+    drop(config);
+
+    let delete = DeleteRequest { name: "n".into(), ..Default::default() };
+    client.configs().delete(delete).await.unwrap();
+    assert!(start(&client).await.unwrap_err().to_string().contains("does not exist"));
+    cluster.kill(1).await;
+    assert!(start(&hasty).await.unwrap_err().to_string().contains("lacks this document"));
 }

@@ -1,16 +1,17 @@
-//! The side of `quorate`: starts the watchdog, and sends it signals and the lock's deadline.
+//! The side of `quorate`: starts the watchdog, and sends it orders and the lock's deadline.
 //!
 //! With a controlling terminal, CMD stays in this process's group, so that job control and reads
 //! of the terminal work as without `quorate`. Otherwise it gets a group of its own.
 
 use std::{
+    convert::Infallible,
     ffi::OsString,
     fs::File,
     future::pending,
     io,
     net::Shutdown,
     os::{
-        fd::{AsRawFd as _, RawFd},
+        fd::{AsRawFd as _, OwnedFd, RawFd},
         unix::net::UnixStream,
     },
 };
@@ -23,28 +24,25 @@ use nix::{
     },
     unistd::Pid,
 };
+use rustix::process::{WaitOptions, wait};
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader},
+    sync::mpsc::Receiver,
     task::spawn_blocking,
     time::{Instant, MissedTickBehavior, interval},
 };
 
 use super::{
-    messages::{Order, Report, Start, Status, line, now},
-    signals::{FORWARDED, Signals},
-    spawn::{Spawn, own_program},
+    messages::{Order, Report, Start, Status, deadline, line},
+    orders::Orders,
+    signals::Signals,
+    spawn::{NOT_FOUND, NOT_RUN, Spawn, own_program},
     tree::Tree,
     watchdog::NAME,
 };
 use crate::cli::{Error, output::show::say};
 use quorate_client::LockGuard;
 use quorate_types::Duration;
-
-/// The exit code of a command that was not found.
-const NOT_FOUND: u8 = 127;
-
-/// The exit code of a command that could not be run.
-const NOT_RUN: u8 = 126;
 
 /// The time between SIGTERM and SIGKILL: a fifth of the TTL, at most [`GRACE_MAX`].
 const GRACE_SHARE: u32 = 5;
@@ -58,11 +56,26 @@ const DEADLINE_INTERVAL_MIN: Duration = Duration::from_millis(10);
 #[derive(Debug)]
 pub(crate) struct Job<'a> {
     pub(crate) command: &'a [OsString],
-    pub(crate) environment: [(&'a str, String); 2],
-    /// The TTL of the lock or registration.
-    pub(crate) ttl: Duration,
+    pub(crate) environment: &'a [(&'a str, String)],
+    /// The time between SIGTERM and SIGKILL.
+    pub(crate) grace: Duration,
+    /// The command is stopped early enough to have ended by then; see [`Orders::end_by`].
+    pub(crate) end: Option<Instant>,
     /// The command is stopped if this lock is lost, or early enough to end before it expires.
     pub(crate) lock: Option<&'a LockGuard>,
+}
+
+/// How a command differs from one that the caller's shell runs.
+#[derive(Debug, Default)]
+pub(crate) struct Setup {
+    /// Replaces standard input.
+    pub(crate) input: Option<OwnedFd>,
+    /// Replaces standard error.
+    pub(crate) errors: Option<OwnedFd>,
+    /// Gives it a process group of its own even at a terminal. Ctrl-C then reaches only this
+    /// process, and the command cannot read the terminal.
+    pub(crate) own_group: bool,
+    pub(crate) may_restart: bool,
 }
 
 /// The end of all processes of a command.
@@ -70,11 +83,11 @@ pub(crate) struct Job<'a> {
 pub(crate) enum Ending {
     /// It ended without being stopped, or could not start.
     Ended(Status),
-    /// It was stopped because of its lock.
+    /// It was stopped because of its lock, its deadline or an order.
     Stopped,
 }
 
-/// The watchdog of this process. Dropping it stops its command, and blocks until that has ended.
+/// The watchdog of one command. Dropping it stops its command, and blocks until that has ended.
 #[derive(Debug)]
 pub(crate) struct Watchdog {
     pid: Pid,
@@ -83,6 +96,7 @@ pub(crate) struct Watchdog {
     input: RawFd,
     blocked: SigSet,
     shares_group: bool,
+    may_restart: bool,
     /// For stopping the command if the watchdog dies.
     tree: Tree,
 }
@@ -110,34 +124,51 @@ impl Status {
 impl Watchdog {
     /// Starts the watchdog. Call this before any signal handler is installed, so that the command
     /// inherits the ignored signals.
-    pub(crate) fn start() -> Result<Self, Error> {
-        Self::spawn()
+    pub(crate) fn start(setup: Setup) -> Result<Self, Error> {
+        Self::spawn(setup)
             .map_err(|error| Error::failed(format!("cannot start the watchdog process: {error}")))
     }
 
-    fn spawn() -> io::Result<Self> {
+    fn spawn(setup: Setup) -> io::Result<Self> {
         let (socket, theirs) = UnixStream::pair()?;
-        let input = rustix::io::dup(io::stdin())?;
+        let input = setup.input.map_or_else(|| rustix::io::dup(io::stdin()), rustix::io::dup)?;
         let blocked = SigSet::thread_get_mask()?;
-        let shares_group = has_terminal();
+        let shares_group = !setup.own_group && has_terminal();
         let tree = Tree::new();
         let pid = Spawn {
             program: own_program()?.as_os_str(),
             arguments: &[NAME, "watchdog"].map(OsString::from),
             environment: &[],
             input: theirs.as_raw_fd(),
+            errors: setup.errors.as_ref().map(|errors| errors.as_raw_fd()),
             blocked: SigSet::all(),
             group: (!shares_group).then_some(Pid::from_raw(0)),
         }
         .start()?;
-        Ok(Self { pid, socket, input: input.as_raw_fd(), blocked, shares_group, tree })
+        let may_restart = setup.may_restart;
+        Ok(Self { pid, socket, input: input.as_raw_fd(), blocked, shares_group, may_restart, tree })
     }
 
     /// Runs a command until all of its processes have ended. They have also ended after an error.
-    pub(crate) async fn run(mut self, job: Job<'_>) -> Result<Ending, Error> {
-        let grace = (job.ttl / GRACE_SHARE).min(GRACE_MAX);
-        let signals = Signals::of(&FORWARDED)?;
-        let error = match self.follow(&job, grace, signals).await {
+    /// The command gets the signals of this process.
+    pub(crate) async fn run(self, job: Job<'_>) -> Result<Ending, Error> {
+        let mut signals = Signals::forwarded()?;
+        self.direct(job, async |orders: Orders| orders.forward_all(&mut signals).await).await
+    }
+
+    /// Like [`Watchdog::run`], but the command gets only the orders of `director`.
+    pub(crate) async fn direct(
+        mut self,
+        job: Job<'_>,
+        director: impl AsyncFnOnce(Orders) -> Infallible,
+    ) -> Result<Ending, Error> {
+        let grace = job.grace;
+        let (orders, given) = Orders::new(grace);
+        let followed = tokio::select! {
+            followed = self.follow(&job, given) => followed,
+            never = director(orders) => match never {},
+        };
+        let error = match followed {
             Ok(ending) => return Ok(ending),
             Err(error) => error,
         };
@@ -150,17 +181,13 @@ impl Watchdog {
         Err(Error::failed(format!("stopped {name:?} because the watchdog process failed: {error}")))
     }
 
-    async fn follow(
-        &mut self,
-        job: &Job<'_>,
-        grace: Duration,
-        mut signals: Signals,
-    ) -> io::Result<Ending> {
+    async fn follow(&mut self, job: &Job<'_>, mut given: Receiver<Order>) -> io::Result<Ending> {
+        let grace = job.grace;
         self.socket.set_nonblocking(true)?;
         let mut socket = tokio::net::UnixStream::from_std(self.socket.try_clone()?)?;
         let (reports, mut orders) = socket.split();
         let mut reports = BufReader::new(reports).lines();
-        orders.write_all(&line(&self.first_message(job, grace))).await?;
+        orders.write_all(&line(&self.first_message(job))).await?;
         let mut ticks = interval((grace / DEADLINES_PER_GRACE).max(DEADLINE_INTERVAL_MIN));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let name = job.command[0].to_string_lossy();
@@ -188,28 +215,34 @@ impl Watchdog {
                     Order::Stop
                 }
                 _ = ticks.tick(), if held.is_some() => {
-                    Order::Deadline(deadline(held.expect("the branch is enabled"), grace))
+                    let end = held.expect("the branch is enabled").valid_until();
+                    Order::Deadline(deadline(end, grace))
                 }
-                signal = signals.next() => Order::Forward(signal as i32),
+                Some(order) = given.recv() => order,
             };
             // If the watchdog has ended, its last report or the end of the socket follows.
             let _ = orders.write_all(&line(&order)).await;
-            if let Some(reason) = loss {
+            if matches!(order, Order::Stop) {
                 let _ = kill(self.pid, Signal::SIGCONT);
+            }
+            if let Some(reason) = loss {
                 report_loss(held.take(), &reason);
             }
         }
     }
 
-    fn first_message(&self, job: &Job<'_>, grace: Duration) -> Start {
+    fn first_message(&self, job: &Job<'_>) -> Start {
+        let variables = job.environment.iter().cloned();
+        let end = job.lock.map(LockGuard::valid_until).or(job.end);
         Start {
             command: job.command.to_vec(),
-            environment: job.environment.clone().map(|(name, value)| (name.into(), value)).into(),
+            environment: variables.map(|(name, value)| (name.to_owned(), value)).collect(),
             input: self.input,
             blocked: self.blocked.iter().map(|signal| signal as i32).collect(),
             shares_group: self.shares_group,
-            grace,
-            deadline: job.lock.map(|lock| deadline(lock, grace)),
+            may_restart: self.may_restart,
+            grace: job.grace,
+            deadline: end.map(|end| deadline(end, job.grace)),
         }
     }
 
@@ -241,18 +274,18 @@ impl Drop for Watchdog {
     fn drop(&mut self) {
         let _ = self.socket.shutdown(Shutdown::Both);
         let _ = waitpid(self.pid, None);
+        // The daemons of earlier commands are children of this process, and would stay as zombies.
+        while let Ok(Some(_)) = wait(WaitOptions::NOHANG) {}
     }
+}
+
+/// The time between SIGTERM and SIGKILL for a command that holds something with this TTL.
+pub(crate) fn grace(ttl: Duration) -> Duration {
+    (ttl / GRACE_SHARE).min(GRACE_MAX)
 }
 
 fn has_terminal() -> bool {
     File::open("/dev/tty").is_ok()
-}
-
-/// When to stop a command so that SIGKILL ends it before the lock can have a new holder.
-fn deadline(lock: &LockGuard, grace: Duration) -> Duration {
-    // In this order, a pause between the two readings makes the deadline earlier.
-    let at = now();
-    (at + lock.valid_until().saturating_duration_since(Instant::now())).saturating_sub(grace)
 }
 
 async fn lost(lock: Option<&LockGuard>) -> String {

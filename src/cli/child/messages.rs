@@ -4,6 +4,7 @@ use std::{ffi::OsString, os::fd::RawFd};
 
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 use quorate_types::Duration;
 
@@ -18,6 +19,8 @@ pub(super) struct Start {
     pub(super) blocked: Vec<i32>,
     /// Whether CMD runs in the process group of `quorate`.
     pub(super) shares_group: bool,
+    /// Whether [`Order::Restart`] may follow, so that `input` is needed again.
+    pub(super) may_restart: bool,
     /// The time between SIGTERM and SIGKILL.
     pub(super) grace: Duration,
     /// When to stop CMD, as a time of [`now`].
@@ -31,6 +34,10 @@ pub(super) enum Order {
     Deadline(Duration),
     /// `quorate` received this signal.
     Forward(i32),
+    /// Sends this signal to CMD's first process only.
+    Notify(i32),
+    /// Stops CMD, and starts it again.
+    Restart,
     Stop,
 }
 
@@ -62,6 +69,13 @@ pub(crate) enum Status {
 /// The time on a clock that both processes share.
 pub(super) fn now() -> Duration {
     clock_gettime(ClockId::Monotonic).try_into().expect("the monotonic clock is not negative")
+}
+
+/// When to stop CMD so that SIGKILL has ended it at `end`, as a time of [`now`].
+pub(super) fn deadline(end: Instant, grace: Duration) -> Duration {
+    // In this order, a pause between the two readings makes the deadline earlier.
+    let at = now();
+    (at + end.saturating_duration_since(Instant::now())).saturating_sub(grace)
 }
 
 pub(super) fn line(message: &impl Serialize) -> Vec<u8> {

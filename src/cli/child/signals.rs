@@ -25,8 +25,13 @@ impl Signals {
         Self::of(&[SIGHUP, SIGINT, SIGTERM])
     }
 
+    /// Handles the signals that are forwarded to CMD.
+    pub(crate) fn forwarded() -> Result<Self, Error> {
+        Self::of(&FORWARDED)
+    }
+
     /// Handles these signals, even if they were ignored or blocked.
-    pub(super) fn of(signals: &[Signal]) -> Result<Self, Error> {
+    pub(crate) fn of(signals: &[Signal]) -> Result<Self, Error> {
         let install = || {
             let handlers = signals
                 .iter()

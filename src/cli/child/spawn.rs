@@ -14,6 +14,15 @@ use nix::{
     sys::signal::{SigSet, Signal},
     unistd::Pid,
 };
+use rustix::fs::{Access, access};
+
+use crate::cli::Error;
+
+/// The exit code of a command that was not found.
+pub(crate) const NOT_FOUND: u8 = 127;
+
+/// The exit code of a command that could not be run.
+pub(crate) const NOT_RUN: u8 = 126;
 
 /// A process to start. It inherits this process's output, environment and ignored signals.
 #[derive(Debug)]
@@ -26,6 +35,8 @@ pub(super) struct Spawn<'a> {
     pub(super) environment: &'a [(String, String)],
     /// Becomes standard input.
     pub(super) input: RawFd,
+    /// Becomes standard error.
+    pub(super) errors: Option<RawFd>,
     pub(super) blocked: SigSet,
     /// The process group to join; 0 creates one, and `None` keeps that of this process.
     pub(super) group: Option<Pid>,
@@ -48,6 +59,9 @@ impl Spawn<'_> {
         let mut files = PosixSpawnFileActions::init()?;
         files.add_dup2(self.input, 0)?;
         files.add_close(self.input)?;
+        if let Some(errors) = self.errors {
+            files.add_dup2(errors, 2)?;
+        }
         let mut attributes = PosixSpawnAttr::init()?;
         let mut flags =
             PosixSpawnFlags::POSIX_SPAWN_SETSIGMASK | PosixSpawnFlags::POSIX_SPAWN_SETSIGDEF;
@@ -69,6 +83,26 @@ impl Spawn<'_> {
             self.arguments.iter().map(|argument| c_string(argument)).collect::<Result<_, _>>()?;
         posix_spawnp(&c_string(self.program)?, &files, &attributes, &arguments, &variables)
     }
+}
+
+/// Fails with the exit code of a shell if `program` is no executable file. Call it before taking
+/// work that another host could do.
+pub(crate) fn check_program(program: &OsStr) -> Result<(), Error> {
+    let mut files = if program.as_bytes().contains(&b'/') {
+        vec![PathBuf::from(program)]
+    } else {
+        let folders = env::var_os("PATH").unwrap_or_else(|| "/bin:/usr/bin".into());
+        env::split_paths(&folders).map(|folder| folder.join(program)).collect()
+    };
+    files.retain(|file| file.exists());
+    if files.iter().any(|file| file.is_file() && access(file, Access::EXEC_OK).is_ok()) {
+        return Ok(());
+    }
+    let (why, code) = match files.is_empty() {
+        true => ("it was not found", NOT_FOUND),
+        false => ("it is not executable", NOT_RUN),
+    };
+    Err(Error::failed(format!("cannot run {}: {why}", program.display())).exiting_with(Some(code)))
 }
 
 fn c_string(text: &OsStr) -> Result<CString, Errno> {

@@ -129,6 +129,16 @@ impl Tree {
         }
     }
 
+    /// Sends a signal to CMD's first process; after its end, to all that are left.
+    pub(super) fn notify(&self, signal: Signal) {
+        match self.running {
+            Some(command) => {
+                let _ = kill(command, signal);
+            }
+            None => self.signal(signal, Receivers { group: true, others: true }),
+        }
+    }
+
     /// Sends SIGTERM, and SIGKILL after `grace`. Blocks until all processes have ended.
     #[expect(clippy::disallowed_methods, reason = "only children report their end")]
     pub(super) fn stop(&mut self, grace: Duration) {

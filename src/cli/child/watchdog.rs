@@ -101,9 +101,7 @@ pub(crate) fn run() -> io::Result<()> {
     } else {
         match watch.spawn() {
             Ok(()) => watch.follow(&events),
-            Err(error) => {
-                Report::NotStarted { errno: error.raw_os_error().unwrap_or(Errno::EIO as i32) }
-            }
+            Err(error) => not_started(&error),
         }
     };
     watch.report(&last);
@@ -129,11 +127,14 @@ impl Watch {
             arguments: &start.command,
             environment: &start.environment,
             input: start.input,
+            errors: None,
             blocked: start.blocked.iter().filter_map(|&it| Signal::try_from(it).ok()).collect(),
             group,
         }
         .start();
-        let _ = close(start.input);
+        if !start.may_restart {
+            let _ = close(start.input);
+        }
         if let Some(mut founder) = founder {
             let _ = founder.wait();
         }
@@ -141,6 +142,15 @@ impl Watch {
         self.tree.started(command, group);
         self.report(&Report::Started { command: command.as_raw(), group: group.as_raw() });
         Ok(())
+    }
+
+    fn restart(&mut self) -> io::Result<()> {
+        self.tree.stop(self.start.grace);
+        self.tree = Tree::new();
+        self.received.clear();
+        self.is_interrupted = false;
+        self.unterminated = Receivers { group: true, others: true };
+        self.spawn()
     }
 
     /// Carries out orders until all processes have ended, and returns the final report.
@@ -151,10 +161,17 @@ impl Watch {
             let left = self.start.deadline.map_or(LOOK_INTERVAL, |at| at.saturating_sub(now()));
             let first = events.recv_timeout(left.min(LOOK_INTERVAL)).ok();
             let mut must_stop = false;
+            let mut must_restart = false;
             for event in first.into_iter().chain(events.try_iter().take(EVENTS_MAX)) {
                 match event {
                     Event::Order(Order::Deadline(at)) => self.start.deadline = Some(at),
                     Event::Order(Order::Forward(signal)) => self.forward(signal),
+                    Event::Order(Order::Notify(signal)) => {
+                        if let Ok(signal) = Signal::try_from(signal) {
+                            self.tree.notify(signal);
+                        }
+                    }
+                    Event::Order(Order::Restart) => must_restart = true,
                     Event::Order(Order::Stop) => must_stop = true,
                     Event::ChildEnded => {}
                 }
@@ -165,6 +182,12 @@ impl Watch {
             if must_stop || self.is_overdue() {
                 self.tree.stop(self.start.grace);
                 return Report::Stopped;
+            }
+            if must_restart {
+                if let Err(error) = self.restart() {
+                    return not_started(&error);
+                }
+                (ended_at, is_reported) = (None, false);
             }
             self.forward_unreported();
             let Some(status) = self.tree.status else { continue };
@@ -237,6 +260,10 @@ impl Watch {
         // If `quorate` is gone, the order to stop follows.
         let _ = (&self.socket).write_all(&line(report));
     }
+}
+
+fn not_started(error: &io::Error) -> Report {
+    Report::NotStarted { errno: error.raw_os_error().unwrap_or(Errno::EIO as i32) }
 }
 
 /// Takes the forwarded signals that this process has received.

@@ -1,17 +1,27 @@
 //! `quorate service register`.
 //!
 //! With a command, the instance is renewed while the command runs, registered again if it expired,
-//! and deregistered at the end. Standard output then belongs to the command.
+//! drained at SIGTERM or SIGINT, and deregistered at the end. Standard output then belongs to the
+//! command.
 
-use std::{collections::BTreeMap, ffi::OsString, pin::pin};
+use std::{
+    collections::BTreeMap,
+    convert::Infallible,
+    ffi::OsString,
+    fs::File,
+    future::pending,
+    io::{self, IsTerminal as _},
+    os::fd::OwnedFd,
+};
 
 use clap::Args;
+use tokio::time::timeout;
 use tonic::Code;
 
 use crate::{
     cli::{
         Error,
-        child::{Ending, Job, Watchdog},
+        child::{Ending, Job, Orders, Setup, Signals, Watchdog, grace},
         discovery::{
             probe::ProbeArgs,
             values::{State, checked_health, key_value},
@@ -28,6 +38,9 @@ use quorate_types::Duration;
 
 /// The default TTL of an instance that is registered for a command.
 const TTL_WITH_COMMAND: Duration = Duration::from_secs(10);
+
+/// The default time between draining and stopping a command: half of what `docker stop` allows.
+const DRAIN: Duration = Duration::from_secs(5);
 
 /// Flags of `service register`.
 #[derive(Debug, Args)]
@@ -67,6 +80,9 @@ pub struct RegisterArgs {
     /// Metadata of the instance; may be repeated
     #[arg(long = "meta", value_name = "KEY=VALUE", value_parser = key_value)]
     metadata: Vec<(String, String)>,
+    /// At SIGTERM or Ctrl-C, drain the instance for this long before CMD gets the signal; 0s for no draining [default: 5s]
+    #[arg(long, value_name = "DURATION", requires = "command", value_parser = parse_duration)]
+    drain: Option<Duration>,
     /// Exit with this code if quorate itself fails, to distinguish it from the exit codes of CMD
     #[arg(short = 'E', long, value_name = "CODE")]
     error_exit_code: Option<u8>,
@@ -103,17 +119,30 @@ pub(super) async fn register(context: &Context, args: RegisterArgs) -> Result<u8
         context.show.answer(&answer, |answer| printable(&answer.instance_id).into())?;
         return Ok(0);
     }
-    let watchdog = Watchdog::start()?;
+    // Draining would end this maintenance, and let calls in as a last resort.
+    let is_out_of_service = request.state() == InstanceState::Maintenance;
+    let drain = if is_out_of_service { Duration::ZERO } else { args.drain.unwrap_or(DRAIN) };
+    let watchdog = start_watchdog(drain)?;
     let registration = discovery.register_guard(request).await?;
     mention_maintenance(registration.answer());
     let ttl = ttl.unwrap_or(TTL_WITH_COMMAND);
-    run_while_registered(registration, ttl, watchdog, &args.command).await
+    run_while_registered(registration, ttl, drain, watchdog, &args.command).await
+}
+
+/// Starts the watchdog. Ctrl-C must not reach a command that is drained first, so that one gets a
+/// process group of its own, in which a read of the terminal would suspend it.
+fn start_watchdog(drain: Duration) -> Result<Watchdog, Error> {
+    let own_group = !drain.is_zero();
+    let null = (own_group && io::stdin().is_terminal()).then(|| File::open("/dev/null"));
+    let null = null.transpose().map_err(|error| Error::failed(format!("/dev/null: {error}")))?;
+    Watchdog::start(Setup { input: null.map(OwnedFd::from), own_group, ..Setup::default() })
 }
 
 /// Runs a command and returns its exit code.
 async fn run_while_registered(
     mut registration: Registration,
     ttl: Duration,
+    drain: Duration,
     watchdog: Watchdog,
     command: &[OsString],
 ) -> Result<u8, Error> {
@@ -121,31 +150,55 @@ async fn run_while_registered(
         ("QUORATE_SERVICE_NAME", registration.service().to_owned()),
         ("QUORATE_INSTANCE_ID", registration.instance_id().to_owned()),
     ];
-    let mut running = pin!(watchdog.run(Job { command, environment, ttl, lock: None }));
+    let job = Job { command, environment: &environment, grace: grace(ttl), end: None, lock: None };
+    let mut signals = Signals::forwarded()?;
+    let director = async |orders: Orders| {
+        let signal = tokio::select! {
+            signal = orders.forward_until_stop(&mut signals) => signal,
+            never = report_changes(&mut registration) => match never {},
+        };
+        if !drain.is_zero() {
+            tokio::select! {
+                () = drain_for(&registration, drain) => {}
+                _ = orders.forward_until_stop(&mut signals) => {}
+            }
+        }
+        orders.forward(signal).await;
+        orders.forward_all(&mut signals).await
+    };
+    let ending = watchdog.direct(job, director).await;
+    release_registration(registration).await;
+    match ending? {
+        Ending::Ended(status) => Ok(status.propagate()),
+        Ending::Stopped => unreachable!("it has no deadline, and no order stops it"),
+    }
+}
+
+async fn report_changes(registration: &mut Registration) -> Infallible {
     let mut known = 0;
     loop {
-        tokio::select! {
-            ending = &mut running => {
-                release_registration(registration).await;
-                return match ending? {
-                    Ending::Ended(status) => Ok(status.propagate()),
-                    Ending::Stopped => unreachable!("only a lock has a deadline"),
-                };
+        match registration.changed().await {
+            RegistrationState::Registered { again } if again == known => {}
+            RegistrationState::Registered { again } => {
+                known = again;
+                say("the registration had ended; registered again");
             }
-            standing = registration.changed() => match standing {
-                RegistrationState::Registered { again } if again == known => {}
-                RegistrationState::Registered { again } => {
-                    known = again;
-                    say("the registration had ended; registered again");
-                }
-                RegistrationState::Missing(error) => say(&format!("registration lost: {error}")),
-                RegistrationState::Unconfirmed(error) => {
-                    say(&format!("cannot renew the registration: {error}"));
-                }
-                _ => {}
-            },
+            RegistrationState::Missing(error) => say(&format!("registration lost: {error}")),
+            RegistrationState::Unconfirmed(error) => {
+                say(&format!("cannot renew the registration: {error}"));
+            }
+            _ => {}
         }
     }
+}
+
+/// The cluster keeps an operator's maintenance, because the call names its registration.
+async fn drain_for(registration: &Registration, wait: Duration) {
+    say(&format!("draining for {wait:?}; a second signal ends the wait"));
+    if let Err(error) = registration.drain().await {
+        say(&format!("cannot drain the instance: {error}"));
+    }
+    let _elapsed = timeout(wait, pending::<()>()).await;
 }
 
 async fn release_registration(registration: Registration) {

@@ -9,7 +9,6 @@ use crate::cli::{
     event::{
         append::{self, AppendArgs, append},
         consume::{ConsumeArgs, consume},
-        describe::{DescribeArgs, describe},
         export::{self, ExportArgs},
         filter::FilterArgs,
         import::{self, ImportArgs},
@@ -19,14 +18,15 @@ use crate::cli::{
     },
     group::GroupsCommand,
     output::{
+        fields::fields,
         show::{Markers, Shown},
-        table::{Cell, Table, printable, time},
+        table::{Cell, Table, id, printable, time},
     },
     program::{context::Context, flags::Prefix},
 };
 use quorate_proto::event::v1::{
-    ExpectedState, ListStreamsRequest, ListStreamsResponse, ReadRequest, RecordedEvent, Stream,
-    SubscribeRequest, append_request::Expected,
+    DescribeStreamRequest, ExpectedState, ListStreamsRequest, ListStreamsResponse, ReadRequest,
+    RecordedEvent, Stream, SubscribeRequest, append_request::Expected,
 };
 
 /// `quorate events`.
@@ -133,6 +133,16 @@ pub struct SubscribeArgs {
     raw: bool,
 }
 
+/// Flags of `events describe`.
+#[derive(Debug, Args)]
+pub struct DescribeArgs {
+    /// The stream's name
+    stream: String,
+    /// Read the local state of the node that answers, which may be stale
+    #[arg(long)]
+    stale: bool,
+}
+
 /// Flags of `events list`.
 #[derive(Debug, Args)]
 pub struct StreamsArgs {
@@ -237,6 +247,25 @@ async fn streams(context: &Context, args: StreamsArgs) -> Result<(), Error> {
         request.page_token = page.next_page_token;
     }
     context.show.answer(&all, |all| table(&all.streams).into())
+}
+
+async fn describe(context: &Context, args: DescribeArgs) -> Result<(), Error> {
+    let request = DescribeStreamRequest { stream: args.stream, stale: args.stale };
+    let answer = context.client.events().describe_stream(request).await?;
+    context.show.answer(&answer, |answer| {
+        let stream = answer.stream.clone().unwrap_or_default();
+        let events = (stream.version + 1).saturating_sub(stream.first_version.max(1));
+        fields([
+            ("stream", stream.name.clone()),
+            ("events", events.to_string()),
+            ("first version", id(if events == 0 { 0 } else { stream.first_version })),
+            ("last version", id(stream.version)),
+            ("last position", id(stream.last_position)),
+            ("bytes", stream.bytes.to_string()),
+            ("created", time(stream.create_time.as_ref())),
+            ("limits", retention::describe(&stream)),
+        ])
+    })
 }
 
 /// The streams as a table.

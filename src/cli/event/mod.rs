@@ -4,7 +4,6 @@ mod append;
 pub(crate) mod batches;
 mod command;
 mod consume;
-mod describe;
 pub(crate) mod export;
 mod filter;
 pub(crate) mod import;

@@ -6,7 +6,7 @@ use clap::{Parser, Subcommand};
 use crate::cli::lab::{LabArgs, check, sim, web};
 use crate::cli::{
     Globals, auth, bench,
-    cluster::{self, status},
+    cluster::{self, snapshot, status},
     config, discovery, election, event, kv, lock, node,
     program::completions,
     session, sql, up,
@@ -14,7 +14,7 @@ use crate::cli::{
 
 /// A coordination and event-streaming server on one Raft log, and its command line.
 #[derive(Debug, Parser)]
-#[command(name = "quorate", bin_name = "quorate", disable_help_subcommand = true)]
+#[command(name = "quorate", bin_name = "quorate")]
 #[command(version = LONG_VERSION, max_term_width = 100)]
 #[command(
     after_help = "Start a cluster on this machine:\n  quorate up\n\nand in another terminal:\n  quorate status\n  quorate kv put greeting hello\n  quorate lock acquire demo -- sleep 5"
@@ -46,15 +46,18 @@ pub enum Command {
     /// Acquire and inspect locks with fencing tokens
     #[command(subcommand)]
     Lock(lock::LockCommand),
-    /// Run a command as the leader of an election, or see who leads
+    /// Run a command as the leader of an election
     Elect(election::ElectArgs),
+    /// List and watch elections, and act as a leader
+    #[command(subcommand)]
+    Election(election::ElectionCommand),
     /// Register and discover services
     #[command(subcommand, visible_alias = "discovery")]
     Service(discovery::ServiceCommand),
-    /// Publish and watch configuration documents; show a node's settings
+    /// Publish and watch configuration documents
     #[command(subcommand)]
     Config(config::ConfigCommand),
-    /// Inspect sessions and what is bound to them
+    /// Open, renew, close and inspect sessions and leases
     #[command(subcommand)]
     Session(session::SessionCommand),
     /// Append to, read and subscribe to event streams
@@ -62,9 +65,12 @@ pub enum Command {
     Events(event::EventsCommand),
     /// Query event streams with SQL, in a shell or from a file
     Sql(sql::SqlArgs),
-    /// Add, remove and replace members; compare their states; take backups
+    /// Add, remove and replace members; compare their states; show their settings
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
+    /// Save a backup, or verify one; `up --restore` and `node --restore` restore it
+    #[command(subcommand)]
+    Backup(snapshot::SnapshotCommand),
     /// Turn permissions on, and check what a user may do
     #[command(subcommand)]
     Auth(auth::AuthCommand),
@@ -100,7 +106,7 @@ pub enum Command {
     /// Simulate faulty clusters from a seed or plan, and shrink failing plans
     #[cfg(feature = "lab")]
     Sim(sim::SimArgs),
-    /// Run the CMD of `lock acquire`, `elect` or `service register`, and stop it if `quorate` dies
+    /// Run the CMD of another command, and stop it if `quorate` dies
     #[command(
         hide = true,
         after_help = "Example: started by\n  quorate lock acquire demo -- sleep 5"
@@ -108,4 +114,7 @@ pub enum Command {
     Watchdog,
     /// Print a completion script for a shell
     Completions(completions::CompletionsArgs),
+    /// Print the version
+    #[command(after_help = "Example:\n  quorate version")]
+    Version,
 }

@@ -9,8 +9,9 @@ use tokio::runtime::Builder;
 
 use crate::{
     cli::{
-        Cli, Command, Error,
+        Cli, Command, Error, OutputFormat,
         child::watchdog,
+        output::show::Show,
         program::{context::Context, file},
     },
     server::{ConfigError, LogFormat, telemetry},
@@ -146,12 +147,14 @@ async fn carry_out(cli: Cli, found_ca: &OnceCell<PathBuf>) -> Result<u8, Error> 
         Command::Kv(command) => command.run(&context()?).await?,
         Command::Lock(command) => return command.run(&context()?).await,
         Command::Elect(args) => return args.run(&context()?).await,
+        Command::Election(command) => command.run(&context()?).await?,
         Command::Service(command) => return command.run(&context()?).await,
-        Command::Config(command) => command.run(&context()?).await?,
+        Command::Config(command) => return command.run(&context()?).await,
         Command::Session(command) => command.run(&context()?).await?,
         Command::Events(command) => command.run(&context()?).await?,
         Command::Sql(args) => return args.run(&context()?, &globals).await,
         Command::Cluster(command) => command.run(&context()?).await?,
+        Command::Backup(command) => command.run(&context()?).await?,
         Command::Auth(command) => return command.run(&globals, context).await,
         Command::User(command) => command.run(&context()?).await?,
         Command::Role(command) => command.run(&context()?).await?,
@@ -172,6 +175,9 @@ async fn carry_out(cli: Cli, found_ca: &OnceCell<PathBuf>) -> Result<u8, Error> 
         #[cfg(feature = "lab")]
         Command::Sim(args) => return args.run(),
         Command::Completions(args) => args.run()?,
+        Command::Version => {
+            Show::new(OutputFormat::Table).line(Cli::command().render_version().trim_end())?;
+        }
         Command::Watchdog => unreachable!("it runs without a runtime"),
     }
     Ok(0)
@@ -212,8 +218,10 @@ fn refuse_lab_flags(matches: &ArgMatches) -> Result<(), clap::Error> {
 /// The error of an invalid command line in one line, and a second line with the next step if known.
 fn summary(rendered: &str) -> Vec<String> {
     let mut what = Vec::new();
-    let mut hint = None;
-    for line in rendered.lines().map(str::trim).filter(|line| !line.is_empty()) {
+    let mut hint = own_hint(rendered).map(|hint| format!("hint: {hint}"));
+    let lines = rendered.lines().map(str::trim).filter(|line| !line.is_empty());
+    // An unknown flag is a mistake, and hardly ever meant as a value.
+    for line in lines.filter(|line| !line.starts_with("tip: to pass '--")) {
         if let Some(tip) = line.strip_prefix("tip: ") {
             hint.get_or_insert_with(|| format!("hint: {tip}"));
         } else if line.starts_with("Usage:") || line.starts_with("For more information") {
@@ -223,6 +231,18 @@ fn summary(rendered: &str) -> Vec<String> {
         }
     }
     std::iter::once(what.join(" ")).chain(hint).collect()
+}
+
+/// The next step after the mistakes for which clap has no tip, or a misleading one.
+fn own_hint(rendered: &str) -> Option<String> {
+    if rendered.starts_with("error: unrecognized subcommand 'restore'") {
+        let hint =
+            "start new nodes with `quorate node --restore FILE` or `quorate up --restore FILE`";
+        return Some(hint.to_owned());
+    }
+    let (word, _) = rendered.strip_prefix("error: unexpected argument '")?.split_once('\'')?;
+    (!word.starts_with('-') && rendered.contains("-- <CMD>"))
+        .then(|| format!("put `--` before the command to run: -- {word}"))
 }
 
 #[cfg(test)]
@@ -262,6 +282,18 @@ mod tests {
         let lines = refused("quorate lock acquire demo --ttl 5parsecs");
         assert!(lines[0].starts_with("error: invalid value '5parsecs' for '--ttl"), "{lines:?}");
         assert!(lines.len() <= 2, "{lines:?}");
+    }
+
+    #[test]
+    fn a_hint_names_the_step_that_helps() {
+        for (line, hint) in [
+            ("quorate lock acquire x echo hi", "put `--` before the command to run: -- echo"),
+            ("quorate kv get a --colour", "Usage: quorate kv get"),
+            ("quorate kv put a b --tll 5s", "'--ttl'"),
+            ("quorate backup restore file", "quorate node --restore"),
+        ] {
+            assert!(refused(line)[1].contains(hint), "{line}: {:?}", refused(line));
+        }
     }
 
     #[test]

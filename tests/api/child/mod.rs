@@ -93,7 +93,7 @@ impl Trial {
         let command = match self.wrapper {
             Wrapper::Lock => "lock acquire",
             Wrapper::Elect => "elect",
-            Wrapper::Register => "service register --address h:1",
+            Wrapper::Register => "service register --address h:1 --drain 0s",
         };
         let Self { endpoint, name, .. } = self;
         format!("'{PROGRAM}' --endpoints {endpoint} {command} {name} --ttl {ttl} --")

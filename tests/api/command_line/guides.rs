@@ -33,6 +33,7 @@ const PAGES: &[&str] = &[
     "docs/guides/election.md",
     "docs/guides/discovery.md",
     "docs/operations/observability.md",
+    "docs/guides/scripts.md",
 ];
 
 /// The other pages for users that have commands, with the reason.
@@ -59,6 +60,7 @@ const SKIPPED: &[&str] =
 /// Programs of the reader, and what stands in for them. An endless one reports its start.
 const STAND_INS: &[(&str, &str)] = &[
     ("./migrate.sh", "true"),
+    ("./my-server", "nohup sleep 600"),
     ("python3 -m http.server -b 127.0.0.1 9000", "sleep 600"),
     ("sleep 600", "sh -c 'echo started; sleep 600'"),
 ];
@@ -67,12 +69,20 @@ const STAND_INS: &[(&str, &str)] = &[
 const ENDLESS: &[&str] = &[" subscribe", "/Subscribe", " watch ", " consume ", "sleep 600"];
 
 /// Commands whose numbers depend on time or on the nodes' own entries.
-const VARYING: &[&str] =
-    &[" kv ", " lock ", " elect ", " session ", "/Acquire", " service ", "snapshot save"];
+const VARYING: &[&str] = &[
+    " kv ",
+    " lock ",
+    " elect ",
+    " election ",
+    " session ",
+    "/Acquire",
+    " service ",
+    "backup save",
+];
 
 /// Commands that are repeated until they match, because they show the work of an endless one, or
 /// the state of one node.
-const POLLED: &[&str] = &["groups list", "dig +short"];
+const POLLED: &[&str] = &["groups list", "dig +short", "cat site.toml"];
 
 struct Reader {
     shell: Shell,
@@ -130,8 +140,12 @@ fn the_settings_of_each_node_in_the_deployment_guide_can_be_pasted() {
     let page = read("docs/operations/deploy.md");
     let blocks = page.split("```toml\n").skip(1).filter_map(|rest| rest.split("```").next());
     let tables = blocks.map(|block| toml::from_str::<toml::Table>(block).expect(block));
-    let ids = tables.filter_map(|table| table.get("node")?.get("id")?.as_integer());
-    assert_eq!(Vec::from_iter(ids), [1, 2, 3]);
+    let peer =
+        |table: toml::Table| Some(table.get("node")?.get("peer_listen")?.as_str()?.to_owned());
+    assert_eq!(
+        Vec::from_iter(tables.filter_map(peer)),
+        [1, 2, 3].map(|n| format!("10.0.0.{n}:7411"))
+    );
 }
 
 /// Types a page that needs no other tool, on a cluster that runs in the folder of `shell`.
@@ -186,7 +200,7 @@ impl Reader {
             command = command
                 .replace(&(7400 + offset).to_string(), &(self.base_port + offset).to_string());
         }
-        if has(&command, ENDLESS) {
+        if has(&command, ENDLESS) && !command.contains("--limit 2 --") {
             let job = self.shell.start(&command);
             eventually(&command, async || (!job.output().is_empty()).then_some(())).await;
             return self.jobs.push((command, job));

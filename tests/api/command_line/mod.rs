@@ -7,5 +7,7 @@ pub(crate) mod guides;
 pub(crate) mod locks;
 pub(crate) mod permissions;
 pub(crate) mod pipes;
+pub(crate) mod scripts;
 pub(crate) mod sql_shell;
+pub(crate) mod verbs;
 pub(crate) mod watching;

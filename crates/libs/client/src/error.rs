@@ -120,6 +120,13 @@ impl Error {
         matches!(self.code, Code::Unauthenticated | Code::PermissionDenied)
     }
 
+    /// Whether the cluster did not answer: no node is reachable, there is no quorum, or the time
+    /// limit was reached. A refused credential or certificate is no outage.
+    #[must_use]
+    pub const fn is_outage(&self) -> bool {
+        matches!(self.code, Code::Unavailable | Code::DeadlineExceeded) && self.tls_fault.is_none()
+    }
+
     /// Why the connection failed because of TLS, or because of plaintext if TLS is required. The
     /// request certainly had no effect.
     #[must_use]

@@ -7,7 +7,7 @@ use serde_json::Value;
 use tokio::task::JoinSet;
 
 #[cfg(feature = "client")]
-use crate::document::Document;
+use crate::{copy::LocalCopy, document::Document};
 use crate::{
     error::{Error, Fault, Source},
     file::File,
@@ -25,6 +25,8 @@ pub struct Builder<T> {
     files: Vec<(usize, File)>,
     #[cfg(feature = "client")]
     documents: Vec<(usize, Document)>,
+    #[cfg(feature = "client")]
+    local_copy: Option<PathBuf>,
     rules: Vec<Rule<T>>,
     poll_interval: Duration,
 }
@@ -37,6 +39,8 @@ impl<T> Config<T> {
             files: Vec::new(),
             #[cfg(feature = "client")]
             documents: Vec::new(),
+            #[cfg(feature = "client")]
+            local_copy: None,
             rules: Vec::new(),
             poll_interval: Duration::from_millis(500),
         }
@@ -94,7 +98,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Builder<T> {
     }
 
     /// As [`Builder::document`]; while the document does not exist, it sets nothing. The cluster must
-    /// still answer at the start.
+    /// still answer at the start, unless there is a [local copy](Builder::local_copy).
     #[cfg(feature = "client")]
     pub fn optional_document(
         self,
@@ -102,6 +106,20 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Builder<T> {
         name: impl Into<String>,
     ) -> Self {
         self.add_document(Document { client: client.clone(), name: name.into(), optional: true })
+    }
+
+    /// Saves the documents in this file after each accepted version, so that [`Builder::start`]
+    /// succeeds while the cluster does not answer. It does not use the copy if the cluster refuses
+    /// the call or lacks the document, and a deletion removes the document from the copy. See
+    /// [`Config::uses_local_copy`].
+    ///
+    /// The file is replaced atomically, and only its owner may read it. Its directory must exist.
+    /// A failed write is logged and repeated. Documents are identified by their names, so give each
+    /// configuration and cluster a file of its own.
+    #[cfg(feature = "client")]
+    pub fn local_copy(mut self, path: impl Into<PathBuf>) -> Self {
+        self.local_copy = Some(path.into());
+        self
     }
 
     #[cfg(feature = "client")]
@@ -144,13 +162,35 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Builder<T> {
     /// If a layer cannot be read or parsed, the merged layers are no `T`, or a rule fails.
     pub async fn start(mut self) -> Result<Config<T>, Error> {
         #[cfg(feature = "client")]
+        let mut copy = match self.local_copy.take() {
+            Some(path) => Some(LocalCopy::open(path).await),
+            None => None,
+        };
+        #[cfg(feature = "client")]
         for (index, document) in &self.documents {
-            self.layers[*index] = document.load().await;
+            self.layers[*index] = document.load().await.unwrap_or_else(|outage| match &copy {
+                Some(copy) => copy.layer(document, &outage),
+                None => document.faulty(outage),
+            });
         }
+        #[cfg(feature = "client")]
+        let recorder = copy.as_ref().map(LocalCopy::recorder);
+        #[cfg(not(feature = "client"))]
+        let recorder = None;
         self = blocking(move || self.read_files()).await;
         let has_files = !self.files.is_empty();
-        let shared = Arc::new(Shared::new(self.layers, self.rules, self.files)?);
+        let shared = Shared::new(self.layers, self.rules, self.files, recorder);
+        // A start that fails may have learned of a deletion.
+        #[cfg(feature = "client")]
+        if let Some(copy) = &mut copy {
+            copy.save().await;
+        }
+        let shared = Arc::new(shared?);
         let mut tasks = JoinSet::new();
+        #[cfg(feature = "client")]
+        if let Some(copy) = copy {
+            tasks.spawn(copy.follow());
+        }
         if has_files {
             tasks.spawn(Arc::clone(&shared).follow_files(self.poll_interval));
         }

@@ -16,6 +16,9 @@ use quorate_proto::config::v1::{self as pb, WatchRequest};
 /// The pause after the client has given up a watch.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The fault of a required document that does not exist.
+const MISSING: &str = "it does not exist; publish it";
+
 /// A document to follow.
 pub(crate) struct Document {
     pub(crate) client: Client,
@@ -24,13 +27,18 @@ pub(crate) struct Document {
 }
 
 impl Document {
-    /// Reads the newest version.
-    pub(crate) async fn load(&self) -> Layer {
-        match self.client.configs().get(self.name.as_str()).await {
+    /// Reads the newest version. Fails only in an outage; a refusal is a faulty layer.
+    pub(crate) async fn load(&self) -> Result<Layer, Error> {
+        Ok(match self.client.configs().get(self.name.as_str()).await {
             Ok(found) => self.layer(found.document),
             Err(error) if error.reason() == Some(Reason::ConfigNotFound) => self.layer(None),
-            Err(error) => Layer::new(self.source(0), Err(Fault::new(error))),
-        }
+            Err(error) if error.is_outage() => return Err(error),
+            Err(error) => self.faulty(error),
+        })
+    }
+
+    pub(crate) fn faulty(&self, reason: impl std::fmt::Display) -> Layer {
+        Layer::new(self.source(0), Err(Fault::new(reason)))
     }
 
     /// Reports the newest version and each later one, also after an outage of any length. Ends
@@ -40,7 +48,7 @@ impl Document {
             if let Err(error) = self.watch(&report).await {
                 tracing::warn!(document = self.name, %error, "cannot watch the configuration");
                 if error.is_denied() {
-                    return report(Layer::new(self.source(0), Err(Fault::new(error))));
+                    return report(self.faulty(error));
                 }
             }
             sleep_until(Instant::now() + RETRY_INTERVAL).await;
@@ -68,7 +76,7 @@ impl Document {
         let value = match &document {
             Some(found) => Format::try_from(found.format()).and_then(|of| of.parse(&found.content)),
             None if self.optional => Ok(Value::Null),
-            None => Err(Fault::new("it does not exist; publish it")),
+            None => Err(Fault::new(MISSING)),
         };
         Layer::new(self.source(document.map_or(0, |found| found.version)), value)
     }
@@ -76,6 +84,12 @@ impl Document {
     pub(crate) fn source(&self, version: u64) -> Source {
         Source::Document { name: self.name.clone(), version }
     }
+}
+
+/// The name of the layer's document, if the cluster has reported that it does not exist.
+pub(crate) fn missing(layer: &Layer) -> Option<&str> {
+    let Source::Document { name, version: 0 } = &layer.source else { return None };
+    layer.value.as_ref().err().is_none_or(|fault| fault.reason == MISSING).then_some(name.as_str())
 }
 
 impl TryFrom<pb::Format> for Format {

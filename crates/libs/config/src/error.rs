@@ -21,6 +21,13 @@ pub enum Source {
         /// Its version; 0 if none could be read.
         version: u64,
     },
+    /// The local copy of a document, because the cluster did not answer at the start.
+    LocalCopy {
+        /// The document's name.
+        name: String,
+        /// The version that was saved; 0 if an optional document did not exist.
+        version: u64,
+    },
 }
 
 impl fmt::Display for Source {
@@ -32,6 +39,9 @@ impl fmt::Display for Source {
             Self::Flag => f.write_str("flag"),
             Self::Document { name, version: 0 } => write!(f, "document {name:?}"),
             Self::Document { name, version } => write!(f, "document {name:?} version {version}"),
+            Self::LocalCopy { name, version } => {
+                write!(f, "local copy of document {name:?} version {version}")
+            }
         }
     }
 }

@@ -6,6 +6,8 @@
 
 mod builder;
 #[cfg(feature = "client")]
+mod copy;
+#[cfg(feature = "client")]
 mod document;
 mod error;
 mod file;
@@ -13,6 +15,8 @@ mod format;
 mod layer;
 mod live;
 mod number;
+#[cfg(feature = "client")]
+mod replace;
 #[cfg(feature = "schema")]
 mod schema;
 #[cfg(test)]
@@ -23,5 +27,8 @@ pub use error::{Error, Fault, Source};
 pub use format::Format;
 pub use layer::{Field, Snapshot};
 pub use live::{Config, Event, Observer};
+#[cfg(feature = "client")]
+#[doc(hidden)]
+pub use replace::{Permissions, replace_file};
 #[cfg(feature = "schema")]
 pub use schema::Schema;

@@ -14,7 +14,7 @@ use tokio::{
 };
 
 use crate::{
-    error::Error,
+    error::{Error, Source},
     file::File,
     layer::{Layer, Rule, Snapshot, resolve},
 };
@@ -50,12 +50,25 @@ pub(crate) struct Shared<T> {
     files: Mutex<Vec<(usize, File)>>,
     inputs: Mutex<(Vec<Layer>, Vec<Rule<T>>)>,
     state: watch::Sender<State<T>>,
+    recorder: Option<Recorder>,
 }
+
+/// Receives each new set of layers, and whether it was accepted. It must not block.
+pub(crate) type Recorder = Box<dyn Fn(&[Layer], bool) + Send + Sync>;
 
 #[derive(Debug)]
 struct State<T> {
     good: Arc<Snapshot<T>>,
     error: Option<Error>,
+    /// Whether `good` has a layer from the local copy.
+    uses_local_copy: bool,
+}
+
+impl<T> State<T> {
+    fn accepted(good: Snapshot<T>, layers: &[Layer]) -> Self {
+        let uses_local_copy = layers.iter().any(|it| matches!(it.source, Source::LocalCopy { .. }));
+        Self { good: Arc::new(good), error: None, uses_local_copy }
+    }
 }
 
 impl<T> Config<T> {
@@ -77,12 +90,19 @@ impl<T> Config<T> {
         self.shared.state.borrow().error.clone()
     }
 
+    /// Whether the value comes from the local copy of a document, and may be outdated. This ends
+    /// when the cluster has delivered a valid version.
+    #[must_use]
+    pub fn uses_local_copy(&self) -> bool {
+        self.shared.state.borrow().uses_local_copy
+    }
+
     /// Observes changes from now on, and a rejection that is still in force.
     #[must_use]
     pub fn observe(&self) -> Observer<T> {
         let state = self.shared.state.subscribe();
         let good = Arc::clone(&state.borrow().good);
-        Observer { state, seen: State { good, error: None } }
+        Observer { state, seen: State { good, error: None, uses_local_copy: false } }
     }
 }
 
@@ -114,10 +134,14 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Shared<T> {
         layers: Vec<Layer>,
         rules: Vec<Rule<T>>,
         files: Vec<(usize, File)>,
+        recorder: Option<Recorder>,
     ) -> Result<Self, Error> {
-        let good = Arc::new(resolve(layers.clone(), &rules)?);
-        let state = watch::Sender::new(State { good, error: None });
-        Ok(Self { files: Mutex::new(files), inputs: Mutex::new((layers, rules)), state })
+        let resolved = resolve(layers.clone(), &rules);
+        if let Some(record) = &recorder {
+            record(&layers, resolved.is_ok());
+        }
+        let state = watch::Sender::new(State::accepted(resolved?, &layers));
+        Ok(Self { files: Mutex::new(files), inputs: Mutex::new((layers, rules)), state, recorder })
     }
 
     pub(crate) async fn follow_files(self: Arc<Self>, interval: Duration) {
@@ -148,8 +172,12 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Shared<T> {
         for (index, layer) in new {
             layers[index] = layer;
         }
-        match resolve(layers.clone(), rules) {
-            Ok(good) => drop(self.state.send_replace(State { good: Arc::new(good), error: None })),
+        let resolved = resolve(layers.clone(), rules);
+        if let Some(record) = &self.recorder {
+            record(layers, resolved.is_ok());
+        }
+        match resolved {
+            Ok(good) => drop(self.state.send_replace(State::accepted(good, layers))),
             Err(error) => {
                 tracing::warn!(%error, "configuration rejected, the last valid one stays in use");
                 self.state.send_modify(|state| state.error = Some(error));

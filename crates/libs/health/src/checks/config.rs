@@ -3,8 +3,9 @@
 use crate::{Check, Outcome};
 use quorate_config::Config;
 
-/// Passes while the newest version of a configuration is in use. While that is rejected, the check is
-/// degraded and not failing: one bad version must not take all instances out of service.
+/// Passes while the newest version of a configuration is in use. While that is rejected, or the local
+/// copy is in use, the check is degraded and not failing: one bad version must not take all instances
+/// out of service.
 #[derive(Debug)]
 pub struct ConfigLoaded<T>(Config<T>);
 
@@ -18,7 +19,11 @@ impl<T> ConfigLoaded<T> {
 
 impl<T: Send + Sync + 'static> Check for ConfigLoaded<T> {
     async fn run(&self) -> Outcome {
-        self.0.error().map_or_else(Outcome::passing, Outcome::degraded)
+        match self.0.error() {
+            Some(error) => Outcome::degraded(error),
+            None if self.0.uses_local_copy() => Outcome::degraded("the local copy is in use"),
+            None => Outcome::passing(),
+        }
     }
 }
 

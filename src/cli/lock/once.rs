@@ -1,0 +1,131 @@
+//! `lock acquire --once-per`: chooses the one host that runs a schedule of a cron job.
+//!
+//! A key has the time at which the last winner was started, and a host wins by replacing it in a
+//! transaction. Cron starts each host by that host's clock, so the times of one schedule are close
+//! even if the clocks differ, and they need no alignment with the period. The claim comes before
+//! the lock, so a loser never waits, and a winner waits for a run that outlasts its period.
+
+use prost_types::Timestamp;
+use tokio::time::{Instant, sleep_until};
+use uuid::Uuid;
+
+use crate::{
+    cli::{Error, program::context::Context},
+    server::parse_duration,
+};
+use quorate_client::{Condition, Kv, Put, Revision, Txn};
+use quorate_runtime::Clock;
+use quorate_types::{Duration, LogTime};
+
+/// The pause before another attempt during an outage.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
+/// A claim that is a period and this much ahead comes from a wrong clock.
+const AHEAD_MAX: Duration = Duration::from_secs(60);
+
+pub(super) fn parse_period(text: &str) -> Result<Duration, String> {
+    let period = parse_duration(text)?;
+    if period < Duration::from_secs(1) {
+        return Err(format!("`{text}` is less than 1s"));
+    }
+    Ok(period)
+}
+
+/// Returns whether this process runs the current schedule of the lock `name`.
+pub(super) async fn claim(
+    context: &Context,
+    name: &str,
+    period: Duration,
+    owner: &str,
+) -> Result<bool, Error> {
+    let start = Clock::start().wall();
+    let claim = Claim {
+        // With the lock's name in front, it is in the lock's namespace.
+        key: format!("{name}/last-run"),
+        value: format!("{} {owner} {}", start.to_timestamp(), Uuid::new_v4()),
+        start,
+        period,
+    };
+    let (kv, began) = (context.client.kv(), Instant::now());
+    loop {
+        match claim.attempt(&kv).await {
+            Ok(Some(has_won)) => return Ok(has_won),
+            Ok(None) => {}
+            Err(Error::Call(error))
+                if (error.is_outage() || error.outcome_unknown())
+                    && began.elapsed() < context.client.patience() =>
+            {
+                sleep_until(Instant::now() + RETRY_INTERVAL).await;
+            }
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+struct Claim {
+    key: String,
+    /// Unique, so that a write with an unknown outcome is recognized.
+    value: String,
+    start: LogTime,
+    period: Duration,
+}
+
+impl Claim {
+    /// Whether it has won; `None` if the key changed meanwhile.
+    async fn attempt(&self, kv: &Kv) -> Result<Option<bool>, Error> {
+        let key = || self.key.clone();
+        let unchanged = match kv.get(key()).await? {
+            None => Condition::missing(key()),
+            Some(last) if last.value == self.value.as_bytes() => return Ok(Some(true)),
+            Some(last) if !self.is_due(&String::from_utf8_lossy(&last.value))? => {
+                return Ok(Some(false));
+            }
+            Some(last) => Condition::unchanged_since(key(), Revision::new(last.mod_revision)),
+        };
+        let replace = Txn::new().when(unchanged).then(Put::new(key(), self.value.clone()));
+        Ok(kv.txn(replace).await?.succeeded.then_some(true))
+    }
+
+    /// Whether the claim `last` belongs to an earlier schedule.
+    fn is_due(&self, last: &str) -> Result<bool, Error> {
+        let key = &self.key;
+        let Some(time) = last.split(' ').next().and_then(|it| it.parse::<Timestamp>().ok()) else {
+            let what = format!("--once-per needs the key {key:?}, which has another use");
+            return Err(Error::with_hint(what, "choose another name for the lock"));
+        };
+        let last = LogTime::from_timestamp(time);
+        // Otherwise all hosts would be silent losers until that time.
+        if last.since(self.start) > self.period.saturating_add(AHEAD_MAX) {
+            let what = format!("the last run is in the future, at {time}");
+            let hint = format!("correct the hosts' clocks, then run `quorate kv delete {key:?}`");
+            return Err(Error::with_hint(what, hint));
+        }
+        Ok(self.start.since(last) >= self.period / 2)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn starts_less_than_half_a_period_apart_are_one_schedule() {
+        let claim = Claim {
+            key: "job/last-run".to_owned(),
+            value: String::new(),
+            start: LogTime::from_timestamp("2026-03-01T12:00:00Z".parse().expect("a time")),
+            period: Duration::from_secs(3_600),
+        };
+        for (last, is_due) in [
+            ("2026-03-01T11:00:09Z host", Some(true)),
+            ("2026-03-01T11:30:00Z host", Some(true)),
+            ("2026-03-01T11:30:01Z host", Some(false)),
+            ("2026-03-01T12:00:09Z host", Some(false)),
+            ("2026-03-01T13:00:09Z host", Some(false)),
+            ("2026-03-02T12:00:00Z host", None),
+            ("hello", None),
+        ] {
+            assert_eq!(claim.is_due(last).ok(), is_due, "{last}");
+        }
+    }
+}
