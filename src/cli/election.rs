@@ -1,28 +1,29 @@
-//! `quorate elect`: campaign in an election, see who leads, and act as the leader with its token.
+//! `quorate elect`, which runs a command as the leader, and `quorate election` for all other verbs.
 
-use clap::{ArgGroup, Args, builder::NonEmptyStringValueParser};
+use clap::{ArgGroup, Args, Subcommand, builder::NonEmptyStringValueParser};
 
 use crate::cli::{
     Error,
-    lock::HoldArgs,
+    lock::{HoldArgs, held_locks},
     output::{
         show::Shown,
-        table::{Table, optional, printable, time},
+        table::{Table, id, optional, printable, time},
     },
-    program::context::Context,
+    program::{context::Context, flags::Prefix},
 };
 use quorate_proto::{
+    ELECTION_PREFIX,
     election::v1::{Leader, ObserveResponse, ProclaimRequest, ResignRequest},
     election_lock,
-    lock::v1::AcquireRequest,
+    lock::v1::{AcquireRequest, DescribeRequest, DescribeResponse, ListResponse},
 };
 
-/// `quorate elect`.
+/// `quorate elect`. Its hidden flags are the older spellings of the verbs of `quorate election`.
 #[derive(Debug, Args)]
 #[command(
     group = ArgGroup::new("action").required(true).args(["command", "leader", "observe", "proclaim", "resign"]),
     override_usage = "quorate elect [OPTIONS] <NAME> [-- <CMD>...]",
-    after_help = "Examples:\n  quorate elect scheduler --value 10.0.0.5:8080 --ttl 10s -- ./scheduler\n  quorate elect scheduler --observe\n  quorate elect scheduler --proclaim ready --fencing-token 42\n\nThe leader of NAME holds the lock election/NAME, and CMD runs as with `quorate lock acquire`: it\ngets QUORATE_LOCK_NAME and QUORATE_FENCING_TOKEN, and is stopped if the leadership is lost (exit\ncode 74). When CMD ends, the next candidate leads.\n\n`quorate lock describe election/NAME` lists the candidates."
+    after_help = "Example:\n  quorate elect scheduler --value 10.0.0.5:8080 --ttl 10s -- ./scheduler\n\nThe leader of NAME holds the lock election/NAME, and CMD runs as with `quorate lock acquire`: it\ngets QUORATE_LOCK_NAME and QUORATE_FENCING_TOKEN, and is stopped if the leadership is lost (exit\ncode 74). When CMD ends, the next candidate leads.\n\n`quorate election describe NAME` shows the leader and the candidates."
 )]
 pub struct ElectArgs {
     /// The election's name
@@ -33,49 +34,33 @@ pub struct ElectArgs {
     value: Option<String>,
     #[command(flatten)]
     hold: HoldArgs,
-    /// Show the current leader
-    #[arg(long)]
+    #[arg(long, hide = true)]
     leader: bool,
-    /// Stream the current leader, then each change
-    #[arg(long)]
+    #[arg(long, hide = true)]
     observe: bool,
-    /// Change the leader's value
-    #[arg(long, value_name = "VALUE", requires = "fencing_token")]
+    #[arg(long, hide = true, value_name = "VALUE", requires = "fencing_token")]
     proclaim: Option<String>,
-    /// End the leadership
-    #[arg(long, requires = "fencing_token")]
+    #[arg(long, hide = true, requires = "fencing_token")]
     resign: bool,
-    /// The leader's token, for --proclaim and --resign
-    #[arg(long, value_name = "N", conflicts_with_all = ["command", "leader", "observe"])]
+    #[arg(long, hide = true, value_name = "N")]
+    #[arg(conflicts_with_all = ["command", "leader", "observe"])]
     fencing_token: Option<u64>,
 }
 
 impl ElectArgs {
     /// Returns the exit code, which may be that of the user's command.
     pub(crate) async fn run(self, context: &Context) -> Result<u8, Error> {
-        let elections = context.client.elections();
         let name = self.name;
         let fencing_token = self.fencing_token.unwrap_or(0);
         if self.leader {
-            let answer = elections.leader(&name).await?;
+            let answer = context.client.elections().leader(&name).await?;
             context.show.answer(&answer, |answer| leader_table(&name, answer.leader.as_ref()))?;
         } else if self.observe {
-            let mut states = elections.observe(name);
-            while let Some(state) = states.next().await? {
-                context.show.message(&state, state_line)?;
-            }
+            ElectionCommand::Watch { name }.run(context).await?;
         } else if let Some(value) = self.proclaim {
-            let request = ProclaimRequest { name, fencing_token, value, ..Default::default() };
-            let answer = elections.proclaim(request).await?;
-            context
-                .show
-                .answer(&answer, |done| format!("proclaimed, revision {}", done.revision).into())?;
+            ElectionCommand::Proclaim { name, value, fencing_token }.run(context).await?;
         } else if self.resign {
-            let request = ResignRequest { name, fencing_token, ..Default::default() };
-            let answer = elections.resign(request).await?;
-            context
-                .show
-                .answer(&answer, |done| format!("resigned, revision {}", done.revision).into())?;
+            ElectionCommand::Resign { name, fencing_token }.run(context).await?;
         } else {
             let value = self.value.unwrap_or_default();
             let request =
@@ -84,6 +69,134 @@ impl ElectArgs {
         }
         Ok(0)
     }
+}
+
+/// `quorate election`.
+#[derive(Debug, Subcommand)]
+pub enum ElectionCommand {
+    /// List the elections with their leaders
+    #[command(after_help = "Example:\n  quorate election list")]
+    List {
+        /// The elections to list.
+        #[command(flatten)]
+        prefix: Prefix,
+        /// Read the local state of the node that answers, which may be stale
+        #[arg(long)]
+        stale: bool,
+    },
+    /// Show the leader and the other candidates
+    #[command(after_help = "Example:\n  quorate election describe scheduler")]
+    Describe {
+        /// The election's name
+        #[arg(value_parser = NonEmptyStringValueParser::new())]
+        name: String,
+        /// Read the local state of the node that answers, which may be stale
+        #[arg(long)]
+        stale: bool,
+    },
+    /// Stream the current leader, then each change
+    #[command(after_help = "Example:\n  quorate election watch scheduler")]
+    Watch {
+        /// The election's name
+        name: String,
+    },
+    /// Change the leader's value
+    #[command(
+        after_help = "Example:\n  quorate election proclaim scheduler ready --fencing-token 42"
+    )]
+    Proclaim {
+        /// The election's name
+        name: String,
+        /// What observers see from now on
+        value: String,
+        /// The leader's token
+        #[arg(long, value_name = "N")]
+        fencing_token: u64,
+    },
+    /// End a leadership; the next candidate leads
+    #[command(after_help = "Example:\n  quorate election resign scheduler --fencing-token 42")]
+    Resign {
+        /// The election's name
+        name: String,
+        /// The leader's token
+        #[arg(long, value_name = "N")]
+        fencing_token: u64,
+    },
+}
+
+impl ElectionCommand {
+    pub(crate) async fn run(self, context: &Context) -> Result<(), Error> {
+        let (elections, show) = (context.client.elections(), context.show);
+        match self {
+            Self::List { prefix, stale } => {
+                let all = held_locks(context, election_lock(&prefix.text()), stale).await?;
+                show.answer(&all, elections_table)
+            }
+            Self::Describe { name, stale } => {
+                let request =
+                    DescribeRequest { name: election_lock(&name), stale, ..Default::default() };
+                let answer = context.client.locks().describe(request).await?;
+                show.answer(&answer, |answer| candidates_table(&name, answer))
+            }
+            Self::Watch { name } => {
+                let mut states = elections.observe(name);
+                while let Some(state) = states.next().await? {
+                    show.message(&state, state_line)?;
+                }
+                Ok(())
+            }
+            Self::Proclaim { name, value, fencing_token } => {
+                let request = ProclaimRequest { name, fencing_token, value, ..Default::default() };
+                let answer = elections.proclaim(request).await?;
+                show.answer(&answer, |it| format!("proclaimed, revision {}", it.revision).into())
+            }
+            Self::Resign { name, fencing_token } => {
+                let request = ResignRequest { name, fencing_token, ..Default::default() };
+                let answer = elections.resign(request).await?;
+                show.answer(&answer, |it| format!("resigned, revision {}", it.revision).into())
+            }
+        }
+    }
+}
+
+fn elections_table(all: &ListResponse) -> Shown {
+    let mut table = Table::new(&["ELECTION", "VALUE", "OWNER", "TOKEN", "WAITERS", "SINCE"]);
+    for lock in &all.locks {
+        let leader = lock.holder.clone().unwrap_or_default();
+        table.row([
+            printable(lock.name.strip_prefix(ELECTION_PREFIX).unwrap_or(&lock.name)).into(),
+            optional(&leader.value).into(),
+            optional(&leader.owner).into(),
+            id(leader.fencing_token).into(),
+            lock.waiter_count.into(),
+            time(leader.acquire_time.as_ref()).into(),
+        ]);
+    }
+    table.into()
+}
+
+fn candidates_table(name: &str, answer: &DescribeResponse) -> Shown {
+    let lock = answer.lock.clone().unwrap_or_default();
+    if lock.holder.is_none() && lock.delayed.is_empty() {
+        return leader_table(name, None);
+    }
+    let mut table = Table::new(&["PLACE", "VALUE", "OWNER", "TOKEN", "SINCE"]);
+    let mut row = |place: String, value: &str, owner: &str, token: u64, since: String| {
+        let cells = [place, optional(value), optional(owner), id(token), since];
+        table.row(cells.map(Into::into));
+    };
+    if let Some(it) = &lock.holder {
+        let since = time(it.acquire_time.as_ref());
+        row("leader".to_owned(), &it.value, &it.owner, it.fencing_token, since);
+    }
+    for it in &lock.delayed {
+        let until = format!("until {}", time(it.end_time.as_ref()));
+        row("lock delay".to_owned(), "", &it.owner, it.fencing_token, until);
+    }
+    for it in &lock.waiters {
+        row(format!("waiter {}", it.position), "", &it.owner, 0, time(it.enqueue_time.as_ref()));
+    }
+    table.into()
 }
 
 fn leader_table(name: &str, leader: Option<&Leader>) -> Shown {

@@ -1,28 +1,96 @@
-//! `quorate session`: inspect sessions and what is bound to them.
+//! `quorate session`: open, renew and close sessions, and see what is bound to them.
 
 use clap::{Args, Subcommand};
 
-use crate::cli::{
-    Error,
-    output::{
-        show::Shown,
-        table::{Table, duration, lease_id, optional, printable, text},
+use crate::{
+    cli::{
+        Error,
+        lock::to_proto,
+        output::{
+            fields::fields,
+            show::Shown,
+            table::{Table, duration, lease_id, optional, text},
+        },
+        program::context::Context,
     },
-    program::context::Context,
+    server::parse_duration,
 };
 use quorate_proto::session::v1::{
-    DescribeRequest, DescribeResponse, ListRequest, ListResponse, Session, session::Purpose,
+    CloseSessionRequest, DescribeRequest, DescribeResponse, ListRequest, ListResponse,
+    OpenSessionRequest, Session, session::Purpose,
 };
+use quorate_types::{Duration, SessionId};
 
 /// `quorate session`.
 #[derive(Debug, Subcommand)]
 pub enum SessionCommand {
+    /// Open a session, and print its id
+    #[command(
+        after_help = "Example:\n  id=$(quorate session open --ttl 10s)\n  quorate session keep $id &\n  quorate kv put workers/ada idle --session-id $id\n  quorate session close $id"
+    )]
+    Open(OpenArgs),
+    /// Extend a session by its TTL
+    #[command(after_help = "Example:\n  quorate session renew 15")]
+    Renew(IdArgs),
+    /// Renew a session until this command is stopped; exits with 74 if the session ends first
+    #[command(
+        after_help = "Example:\n  quorate session keep 15\n\nWhen this command is stopped, the session expires after its TTL."
+    )]
+    Keep(IdArgs),
+    /// End a session, and release its locks, instances and keys
+    #[command(after_help = "Example:\n  quorate session close 15")]
+    Close(IdArgs),
     /// List the open sessions and leases with the number of locks, instances and keys that they hold
     #[command(after_help = "Example:\n  quorate session list")]
     List(ListArgs),
-    /// Show one session and what is bound to it
-    #[command(after_help = "Example:\n  quorate session describe 15")]
+    /// Show one session or lease, its remaining time, and what is bound to it
+    #[command(
+        after_help = "Examples:\n  quorate session describe 15\n  quorate session describe 694d77aa9e38260f"
+    )]
     Describe(DescribeArgs),
+}
+
+/// Flags of `session open`.
+#[derive(Debug, Args)]
+pub struct OpenArgs {
+    /// Time after the last renewal at which the session expires; 1s to 24h
+    #[arg(long, default_value = "30s", value_name = "DURATION", value_parser = parse_duration)]
+    ttl: Duration,
+    /// Your name, shown to others as the owner
+    #[arg(long = "as", value_name = "NAME", alias = "owner")]
+    owner: Option<String>,
+}
+
+/// Identifies a session or a lease.
+#[derive(Debug, Args)]
+pub struct IdArgs {
+    /// A session's id, or a lease's id in hexadecimal, as `session list` shows them
+    id: String,
+    /// ID is a lease's, although it looks like a decimal number
+    #[arg(long)]
+    lease: bool,
+}
+
+impl IdArgs {
+    /// The session id and the lease id, of which one is 0.
+    fn ids(&self) -> Result<(u64, i64), Error> {
+        let Self { id, lease } = self;
+        if let (false, Ok(session_id)) = (*lease || id.starts_with('0'), id.parse::<u64>()) {
+            return Ok((session_id, 0));
+        }
+        let wrong = |_| Error::Usage(format!("{id:?} is the id of neither a session nor a lease"));
+        Ok((0, i64::from_str_radix(id, 16).map_err(wrong)?))
+    }
+
+    async fn session(&self, context: &Context) -> Result<SessionId, Error> {
+        let (session_id, lease_id) = self.ids()?;
+        if lease_id == 0 {
+            return Ok(SessionId::new(session_id));
+        }
+        let request = DescribeRequest { lease_id, ..Default::default() };
+        let lease = context.client.sessions().describe(request).await?.session;
+        Ok(SessionId::new(lease.unwrap_or_default().session_id))
+    }
 }
 
 /// Flags of `session list`.
@@ -36,19 +104,47 @@ pub struct ListArgs {
 /// Flags of `session describe`.
 #[derive(Debug, Args)]
 pub struct DescribeArgs {
-    /// The session's id, as shown by `lock list` and `session list`
-    #[arg(value_name = "ID")]
-    session_id: u64,
-    /// Read the local state of the node that answers, which may be stale
+    #[command(flatten)]
+    session: IdArgs,
+    /// Read the local state of the node that answers, which may be stale and has no remaining time
     #[arg(long)]
     stale: bool,
 }
 
 impl SessionCommand {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Error> {
+        let (sessions, show) = (context.client.sessions(), context.show);
         match self {
+            Self::Open(OpenArgs { ttl, owner }) => {
+                let (ttl, owner) = (Some(to_proto(ttl, "--ttl")?), owner.unwrap_or_default());
+                let request = OpenSessionRequest { ttl, owner, ..Default::default() };
+                show.answer(&sessions.open(request).await?, |it| it.session_id.to_string().into())
+            }
+            Self::Renew(args) => {
+                let answer = sessions.keep_alive(args.session(context).await?).await?;
+                show.answer(&answer, |it| {
+                    format!("renewed {} for {}", args.id, duration(it.ttl.as_ref())).into()
+                })
+            }
+            Self::Keep(args) => {
+                let guard = sessions.keep(args.session(context).await?).await?;
+                let reason = guard.lost().await;
+                Err(Error::LockLost(format!("session {} was lost: {reason}", args.id)))
+            }
+            Self::Close(args) => {
+                let (session_id, lease_id) = args.ids()?;
+                let request = CloseSessionRequest { session_id, lease_id, ..Default::default() };
+                show.answer(&sessions.close(request).await?, |_| {
+                    format!("closed {}", args.id).into()
+                })
+            }
             Self::List(args) => list(context, args).await,
-            Self::Describe(args) => describe(context, args).await,
+            Self::Describe(DescribeArgs { session, stale }) => {
+                let (session_id, lease_id) = session.ids()?;
+                let request =
+                    DescribeRequest { session_id, lease_id, stale, with_time_left: !stale };
+                show.answer(&sessions.describe(request).await?, description)
+            }
         }
     }
 }
@@ -107,31 +203,23 @@ fn purpose(session: &Session) -> String {
     word.to_owned()
 }
 
-async fn describe(context: &Context, args: DescribeArgs) -> Result<(), Error> {
-    let request = DescribeRequest { session_id: args.session_id, stale: args.stale };
-    let answer = context.client.sessions().describe(request).await?;
-    context.show.answer(&answer, description)
-}
-
 fn description(answer: &DescribeResponse) -> Shown {
     let session = answer.session.clone().unwrap_or_default();
-    let mut table = Table::new(&["FIELD", "VALUE"]);
-    table.row(["session".into(), session.session_id.into()]);
-    table.row(["owner".into(), optional(&session.owner).into()]);
-    table.row(["opened for".into(), purpose(&session).into()]);
-    table.row(["ttl".into(), duration(session.ttl.as_ref()).into()]);
-    for name in &answer.locks {
-        table.row(["lock".into(), printable(name).into()]);
-    }
-    for instance in &answer.instances {
-        let name = format!("{}/{}", printable(&instance.service), printable(&instance.instance_id));
-        table.row(["instance".into(), name.into()]);
-    }
-    for key in &answer.keys {
-        table.row(["key".into(), text(key).into()]);
-    }
-    for name in &answer.waits {
-        table.row(["waits for lock".into(), printable(name).into()]);
-    }
-    table.into()
+    let mut facts = vec![
+        ("session", session.session_id.to_string()),
+        ("owner", session.owner.clone()),
+        ("opened for", purpose(&session)),
+        ("ttl", duration(session.ttl.as_ref())),
+        ("time left", duration(answer.time_left.as_ref())),
+    ];
+    facts.extend(answer.locks.iter().map(|name| ("lock", name.clone())));
+    facts.extend(
+        answer
+            .instances
+            .iter()
+            .map(|it| ("instance", format!("{}/{}", it.service, it.instance_id))),
+    );
+    facts.extend(answer.keys.iter().map(|key| ("key", text(key))));
+    facts.extend(answer.waits.iter().map(|name| ("waits for lock", name.clone())));
+    fields(facts)
 }

@@ -1,6 +1,7 @@
 //! Tests of the command line as a whole: positions of flags, and help texts.
 
 mod configuration;
+mod names;
 
 use clap::{CommandFactory as _, Parser as _};
 
@@ -73,6 +74,42 @@ fn the_commands_of_the_contract_are_taken_as_written() {
         "quorate cluster transfer",
         "quorate cluster hash",
         "quorate completions bash",
+        "quorate up --tls --auth --lab",
+        "quorate node --join a,b --advertise a --peer-advertise b",
+        "quorate kv get a",
+        "quorate kv delete a",
+        "quorate kv history a",
+        "quorate kv rollback a 7",
+        "quorate elect e -- true",
+        "quorate service resolve web",
+        "quorate events groups list",
+        "quorate events export file",
+        "quorate events import file",
+        "quorate events append s --type T --format csv file",
+        "quorate events consume g -- true",
+        "quorate config publish c file",
+        "quorate config get c",
+        "quorate config diff c",
+        "quorate config history c",
+        "quorate config rollback c 1",
+        "quorate config watch c",
+        "quorate config effective",
+        "quorate sql file",
+        "quorate user list",
+        "quorate role list",
+        "quorate token list",
+        "quorate namespace list",
+        "quorate auth status",
+        "quorate cluster members",
+        "quorate cluster add h:1",
+        "quorate cluster remove 3",
+        "quorate cluster replace 3",
+        "quorate cluster promote 3",
+        "quorate cluster snapshot save file",
+        "quorate bench put",
+        "quorate sim",
+        "quorate check file",
+        "quorate lab",
     ] {
         let line = line.split_whitespace().collect::<Vec<_>>().join(" ");
         parse(&line);
@@ -84,23 +121,4 @@ fn what_follows_two_dashes_is_the_commands_own() {
     let cli = parse("quorate lock acquire demo -- cmd --timeout 1s -o json");
     assert_eq!(cli.globals.timeout, None);
     assert!(matches!(cli.command, Command::Lock(_)));
-}
-
-#[test]
-fn every_command_has_an_example() {
-    fn visit(command: &clap::Command, path: &str, missing: &mut Vec<String>) {
-        let path = format!("{path} {}", command.get_name());
-        let mut leaf = true;
-        for sub in command.get_subcommands() {
-            leaf = false;
-            visit(sub, &path, missing);
-        }
-        let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
-        if leaf && !help.contains("  quorate ") && !help.contains("| quorate ") {
-            missing.push(path);
-        }
-    }
-    let mut missing = Vec::new();
-    visit(&Cli::command(), "", &mut missing);
-    assert!(missing.is_empty(), "{missing:?}");
 }

@@ -268,7 +268,7 @@ async fn on_the_command_line() {
     assert!(cli.fails(&delete, 74).await.contains('6'));
     let text = cli.ok(&["events", "delete", "orders", "--expect", "6"]).await;
     assert_eq!(text, "orders: deleted 3 events, last version was 6\n");
-    cli.fails(&["events", "delete", "orders"], 69).await;
+    cli.fails(&["events", "delete", "orders", "--all"], 69).await;
     cli.fails(&["events", "limits", "nothing"], 69).await;
     for wrong in [
         &["events", "trim", "orders"][..],

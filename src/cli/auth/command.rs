@@ -52,7 +52,7 @@ pub enum AuthCommand {
     },
     /// Show whether a user's grants allow an access, and which one does; exits with 71 if none does
     #[command(
-        after_help = "Examples:\n  quorate auth can billing write key shop/x\n  quorate auth can - read stream shop/ --prefix"
+        after_help = "Examples:\n  quorate auth can billing write key shop/x\n  quorate auth can - read stream --prefix shop/"
     )]
     Can {
         /// The user; - for yourself
@@ -102,7 +102,7 @@ impl AuthCommand {
             }
             Self::Can { user, access, names } => {
                 let user = if user == "-" { String::new() } else { user };
-                let request = CanRequest { user, wanted: Some(names.grant(access)), stale: false };
+                let request = CanRequest { user, wanted: Some(names.grant(access)?), stale: false };
                 return can(&context()?, request).await;
             }
             Self::Recover { data_dir } => recover(&data_dir).await?,

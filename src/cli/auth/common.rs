@@ -5,7 +5,7 @@ use clap::{
     builder::{PossibleValuesParser, TypedValueParser},
 };
 
-use crate::cli::{Error, output::table::optional};
+use crate::cli::{Error, output::table::optional, program::flags::NameOrPrefix};
 use quorate_proto::auth::v1::{Access, Grant, Kind};
 
 /// The names that a grant covers.
@@ -14,17 +14,14 @@ pub struct Names {
     /// What the name belongs to
     #[arg(value_parser = one_of(&Kind::ALL, Kind::word))]
     kind: Kind,
-    /// The name; with --prefix, "" stands for all names
-    #[arg(id = "object", value_name = "NAME")]
-    name: String,
-    /// All names that start with NAME
-    #[arg(long)]
-    prefix: bool,
+    #[command(flatten)]
+    names: NameOrPrefix,
 }
 
 impl Names {
-    pub(super) fn grant(&self, access: Access) -> Grant {
-        Grant { prefix: self.prefix, ..Grant::exact(access, self.kind, &self.name) }
+    pub(super) fn grant(&self, access: Access) -> Result<Grant, Error> {
+        let (name, prefix) = self.names.split()?;
+        Ok(Grant { prefix, ..Grant::exact(access, self.kind, &name) })
     }
 }
 
@@ -51,7 +48,7 @@ pub(super) async fn all_pages<T>(
     Ok(all)
 }
 
-/// The error for a user or a role that no list has shown.
+/// The error for something that no list has shown.
 pub(super) fn not_found(what: &str, name: &str) -> Error {
     let message = format!("{what} {name:?} does not exist, or you do not manage it");
     Error::Call(tonic::Status::not_found(message).into())

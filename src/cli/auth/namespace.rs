@@ -4,13 +4,14 @@ use clap::{Args, Subcommand};
 
 use crate::cli::{
     Error,
-    auth::common::all_pages,
+    auth::common::{all_pages, not_found},
     output::{
         show::Shown,
         table::{Table, optional},
     },
-    program::context::Context,
+    program::{context::Context, flags::Prefix},
 };
+use quorate_client::Auth;
 use quorate_proto::auth::v1::{
     CreateNamespaceRequest, DeleteNamespaceRequest, ListNamespacesRequest, ListNamespacesResponse,
     Namespace, Quotas, UpdateNamespaceRequest,
@@ -36,7 +37,13 @@ pub enum NamespaceCommand {
     },
     /// List namespaces with their usage and quotas
     #[command(after_help = "Example:\n  quorate namespace list")]
-    List,
+    List(Prefix),
+    /// Show the usage and the quotas of one namespace
+    #[command(after_help = "Example:\n  quorate namespace describe shop")]
+    Describe {
+        /// The namespace
+        name: String,
+    },
 }
 
 /// Flags of `namespace create` and `namespace update`.
@@ -89,18 +96,28 @@ impl NamespaceCommand {
                 let request = DeleteNamespaceRequest { name, ..Default::default() };
                 show.answer(&auth.delete_namespace(request).await?, |_| done.into())
             }
-            Self::List => {
-                let namespaces = all_pages(async |page_token| {
-                    let request = ListNamespacesRequest { page_token, ..Default::default() };
-                    let page = auth.list_namespaces(request).await;
-                    page.map(|page| (page.namespaces, page.next_page_token))
-                })
-                .await?;
+            Self::Describe { name } => {
+                let found = list(&auth, &name).await?.into_iter().find(|it| it.name == name);
+                let found = found.ok_or_else(|| not_found("namespace", &name))?;
+                show.answer(&found, |found| table(std::slice::from_ref(found)))
+            }
+            Self::List(prefix) => {
+                let namespaces = list(&auth, &prefix.text()).await?;
                 let answer = ListNamespacesResponse { namespaces, ..Default::default() };
                 show.answer(&answer, |answer| table(&answer.namespaces))
             }
         }
     }
+}
+
+async fn list(auth: &Auth, prefix: &str) -> Result<Vec<Namespace>, Error> {
+    all_pages(async |page_token| {
+        let prefix = prefix.to_owned();
+        let request = ListNamespacesRequest { prefix, page_token, ..Default::default() };
+        let page = auth.list_namespaces(request).await;
+        page.map(|page| (page.namespaces, page.next_page_token))
+    })
+    .await
 }
 
 fn table(namespaces: &[Namespace]) -> Shown {
@@ -127,6 +144,9 @@ fn table(namespaces: &[Namespace]) -> Shown {
 
 /// A size in the units of `--bytes`, rounded down to a tenth.
 fn size(bytes: u64) -> String {
+    if is_exact() {
+        return bytes.to_string();
+    }
     let units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
     let (shift, unit) =
         units.into_iter().find(|(shift, _)| bytes >> *shift > 0).unwrap_or((0, "B"));

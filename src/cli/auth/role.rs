@@ -9,7 +9,7 @@ use crate::cli::{
         show::{Shown, say},
         table::{Table, optional, text},
     },
-    program::context::Context,
+    program::{context::Context, flags::Prefix},
 };
 use quorate_client::{Auth, Reason};
 use quorate_proto::auth::v1::{
@@ -28,11 +28,11 @@ pub enum RoleCommand {
     },
     /// Add a grant to a role; creates the role if it does not exist
     #[command(
-        after_help = "Examples:\n  quorate role grant billing read stream shop/order- --prefix\n  quorate role grant billing read,write key billing/ --prefix\n  quorate role grant monitor read cluster status"
+        after_help = "Examples:\n  quorate role grant billing read stream --prefix shop/order-\n  quorate role grant billing read,write key --prefix billing/\n  quorate role grant monitor read cluster status"
     )]
     Grant(GrantArgs),
     /// Remove a grant from a role; write it as it was granted
-    #[command(after_help = "Example:\n  quorate role revoke billing write key billing/ --prefix")]
+    #[command(after_help = "Example:\n  quorate role revoke billing write key --prefix billing/")]
     Revoke(GrantArgs),
     /// Delete a role that no user has
     #[command(after_help = "Example:\n  quorate role delete billing")]
@@ -41,11 +41,8 @@ pub enum RoleCommand {
         name: String,
     },
     /// List the roles that you manage
-    #[command(after_help = "Example:\n  quorate role list shop/")]
-    List {
-        /// Only names with this prefix
-        prefix: Option<String>,
-    },
+    #[command(after_help = "Example:\n  quorate role list --prefix shop/")]
+    List(Prefix),
     /// Show the grants of a role
     #[command(after_help = "Example:\n  quorate role describe shop/writer")]
     Describe {
@@ -76,7 +73,7 @@ fn parse_accesses(text: &str) -> Result<Accesses, &'static str> {
 }
 
 impl GrantArgs {
-    fn grants(&self) -> Vec<Grant> {
+    fn grants(&self) -> Result<Vec<Grant>, Error> {
         self.access.0.iter().map(|access| self.names.grant(*access)).collect()
     }
 }
@@ -92,7 +89,7 @@ impl RoleCommand {
             }
             Self::Grant(args) => show.answer(&grant(&auth, &args).await?, description),
             Self::Revoke(args) => {
-                let (remove_grants, name) = (args.grants(), args.role);
+                let (remove_grants, name) = (args.grants()?, args.role);
                 let request = UpdateRoleRequest { name, remove_grants, ..Default::default() };
                 show.answer(&auth.update_role(request).await?.role.unwrap_or_default(), description)
             }
@@ -101,8 +98,8 @@ impl RoleCommand {
                 let request = DeleteRoleRequest { name, ..Default::default() };
                 show.answer(&auth.delete_role(request).await?, |_| done.into())
             }
-            Self::List { prefix } => {
-                let roles = list(&auth, &prefix.unwrap_or_default()).await?;
+            Self::List(prefix) => {
+                let roles = list(&auth, &prefix.text()).await?;
                 show.answer(&ListRolesResponse { roles, ..Default::default() }, table)
             }
             Self::Describe { name } => {
@@ -114,7 +111,7 @@ impl RoleCommand {
 }
 
 async fn grant(auth: &Auth, args: &GrantArgs) -> Result<Role, Error> {
-    let (name, grants) = (args.role.clone(), args.grants());
+    let (name, grants) = (args.role.clone(), args.grants()?);
     let request =
         UpdateRoleRequest { name: name.clone(), add_grants: grants.clone(), ..Default::default() };
     let role = match auth.update_role(request).await {

@@ -5,9 +5,13 @@ use serde_json::json;
 
 use crate::{
     cli::{
-        Error, OutputFormat,
-        auth::user,
+        Error,
+        auth::{
+            common::{joined, not_found},
+            user,
+        },
         output::{
+            fields::fields,
             show::say,
             table::{Table, optional, time},
         },
@@ -43,6 +47,15 @@ pub enum TokenCommand {
     List {
         /// Only those of this user
         user: Option<String>,
+    },
+    /// Show when a token expires, and the roles that it has
+    #[command(after_help = "Example:\n  quorate token describe billing 7")]
+    Describe {
+        /// The user
+        user: String,
+        /// The token's id, as shown by `token list`
+        #[arg(value_name = "ID")]
+        token_id: u64,
     },
     /// Revoke a token; its open streams and waiting calls end
     #[command(after_help = "Example:\n  quorate token revoke billing 7")]
@@ -93,6 +106,20 @@ impl TokenCommand {
                 let answer = ListUsersResponse { users, ..Default::default() };
                 context.show.answer(&answer, |answer| table(&answer.users).into())
             }
+            Self::Describe { user: name, token_id } => {
+                let owner = user::find(&auth, &name).await?;
+                let found = owner.tokens.iter().find(|token| token.token_id == token_id);
+                let found = found.ok_or_else(|| not_found("token", &token_id.to_string()))?;
+                context.show.answer(found, |token| {
+                    fields([
+                        ("user", name),
+                        ("id", token_id.to_string()),
+                        ("label", token.label.clone()),
+                        ("expires", time(token.expire_time.as_ref())),
+                        ("roles", joined(&owner.roles)),
+                    ])
+                })
+            }
             Self::Revoke { user, token_id } => {
                 let done = format!("revoked token {token_id} of user {user}");
                 let request = RevokeTokenRequest { user, token_id, ..Default::default() };
@@ -111,14 +138,11 @@ pub(super) fn print(
 ) -> Result<(), Error> {
     let (id, expires) = (created.token_id, time(created.expire_time.as_ref()));
     let json = json!({"token": token.expose(), "tokenId": id.to_string(), "expireTime": expires});
-    match context.show.format {
-        OutputFormat::Json => context.show.line(&format!("{json:#}")),
-        OutputFormat::Jsonl => context.show.line(&json.to_string()),
-        OutputFormat::Table => {
+    if context.show.is_json() {
+ return context.show.json(&json);
+ }
             say(&format!("created token {id} of user {user}; it expires at {expires}"));
             context.show.line(token.expose())
-        }
-    }
 }
 
 fn table(users: &[pb::User]) -> Table {

@@ -9,7 +9,7 @@ use crate::cli::{
         show::Shown,
         table::{Table, optional, time},
     },
-    program::context::Context,
+    program::{context::Context, flags::Prefix},
 };
 use quorate_client::Auth;
 use quorate_proto::auth::v1::{
@@ -58,11 +58,8 @@ pub enum UserCommand {
         name: String,
     },
     /// List the users that you manage
-    #[command(after_help = "Example:\n  quorate user list shop/")]
-    List {
-        /// Only names with this prefix
-        prefix: Option<String>,
-    },
+    #[command(after_help = "Example:\n  quorate user list --prefix shop/")]
+    List(Prefix),
     /// Show a user with its roles and credentials
     #[command(after_help = "Example:\n  quorate user describe shop/web")]
     Describe {
@@ -121,8 +118,8 @@ impl UserCommand {
                 let request = DeleteUserRequest { name, ..Default::default() };
                 show.answer(&auth.delete_user(request).await?, |_| done.into())
             }
-            Self::List { prefix } => {
-                let users = list(&auth, &prefix.unwrap_or_default()).await?;
+            Self::List(prefix) => {
+                let users = list(&auth, &prefix.text()).await?;
                 let answer = ListUsersResponse { users, ..Default::default() };
                 show.answer(&answer, |answer| table(&answer.users))
             }

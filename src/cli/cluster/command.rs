@@ -3,8 +3,9 @@
 use clap::{Args, Subcommand};
 
 use crate::cli::{
-    Error, OutputFormat,
-    cluster::{members::MembersCommand, snapshot::SnapshotCommand},
+    Error,
+    cluster::{members::MembersCommand, snapshot::SnapshotCommand, status},
+    config,
     output::{
         json,
         table::{self, Cell, Paint, Table},
@@ -25,6 +26,15 @@ pub enum ClusterCommand {
     /// The commands that list and change the members.
     #[command(flatten)]
     Members(MembersCommand),
+    /// Show one member: its addresses, its progress in the log, and its disk
+    #[command(after_help = "Example:\n  quorate cluster describe 2")]
+    Describe {
+        /// The member
+        id: u64,
+    },
+    /// List the settings of a running node with their sources; choose it with --endpoints
+    #[command(after_help = "Example:\n  quorate cluster settings --endpoints 127.0.0.1:7402")]
+    Settings,
     /// Transfer leadership to another node
     #[command(
         after_help = "Examples:\n  quorate cluster transfer\n  quorate cluster transfer --to 2"
@@ -43,8 +53,8 @@ pub enum ClusterCommand {
         after_help = "Example:\n  quorate cluster compact\n\nThe last 100 versions of each document stay. For keys, use `quorate kv compact`."
     )]
     Compact,
-    /// Save a backup, or verify a backup file
-    #[command(subcommand)]
+    /// The same as `quorate backup`
+    #[command(subcommand, hide = true)]
     Snapshot(SnapshotCommand),
     /// Repair log time after wrong clocks moved it ahead
     #[command(
@@ -73,6 +83,8 @@ impl ClusterCommand {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Error> {
         match self {
             Self::Members(command) => command.run(context).await,
+            Self::Describe { id } => status::describe(context, id).await,
+            Self::Settings => config::effective(context).await,
             Self::Transfer(args) => transfer(context, args).await,
             Self::Hash(args) => hash(context, args).await,
             Self::Compact => compact(context).await,
@@ -148,10 +160,10 @@ async fn hash(context: &Context, args: HashArgs) -> Result<(), Error> {
         let one = context.client_of(core::slice::from_ref(&node.client_address))?;
         hashes.push(one.cluster().state_hash(StateHashRequest { revision }).await?);
     }
-    let shown = if context.show.format == OutputFormat::Table {
-        context.show.shown(&hashes_table(&hashes).into())
+    let shown = if context.show.is_json() {
+        hashes.iter().try_for_each(|hash| context.show.message(hash, |_| Shown::Lines(Vec::new())))
     } else {
-        hashes.iter().try_for_each(|hash| context.show.line(&json::line(hash)?))
+        context.show.built(|| hashes_table(&hashes).into())
     };
     shown.or_else(Error::unless_closed)?;
     if let Some((one, other)) = differing(&hashes) {

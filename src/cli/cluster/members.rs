@@ -5,16 +5,14 @@
 use clap::Subcommand;
 use tokio::time::{Instant, sleep_until};
 
-use crate::{
-    cli::{
-        Error,
-        cluster::start_command::start_command,
-        output::{
-            show::{Shown, say},
-            table::{Cell, Paint, Table, id, optional},
-        },
-        program::context::Context,
+use crate::cli::{
+    Error,
+    cluster::start_command::start_command,
+    output::{
+        show::{Shown, say},
+        table::{Cell, Paint, Table, id, optional},
     },
+    program::context::Context,
 };
 use quorate_proto::{
     cluster::v1::{
@@ -36,14 +34,15 @@ const QUIET: Duration = Duration::from_secs(2);
 pub enum MembersCommand {
     /// List the members
     #[command(
-        after_help = "Examples:\n  quorate cluster members\n  quorate cluster members --wait"
+        after_help = "Examples:\n  quorate cluster members\n  quorate cluster members --until-stable",
+        visible_alias = "list"
     )]
     Members {
         /// Read one node's own list; works without a majority
         #[arg(long)]
         stale: bool,
         /// Wait until no member is reserved, catching up or leaving
-        #[arg(long, conflicts_with = "stale")]
+        #[arg(long = "until-stable", alias = "wait", conflicts_with = "stale")]
         wait: bool,
     },
     /// Reserve an id for a new member, and print the command that starts it
@@ -112,7 +111,8 @@ impl MembersCommand {
         let stale = matches!(self, Self::Members { stale: true, .. });
         let mut list = cluster.members(ListMembersRequest { stale }).await?;
         let joins = matches!(self, Self::Add { .. } | Self::Replace { .. });
-        let model = if joins { context.client.config().effective().await?.settings } else { vec![] };
+        let model =
+            if joins { context.client.config().effective().await?.settings } else { vec![] };
         match self {
             Self::Members { wait, .. } => {
                 if wait {
@@ -127,9 +127,7 @@ impl MembersCommand {
                 let request =
                     AddMemberRequest { node_id: id, peer_address, learner, priority, request_id };
                 let answer = cluster.add_member(request).await?;
-                show.answer(&answer, |it| {
-                    how_to_start(context, it.member.as_ref(), &list, &model)
-                })
+                show.answer(&answer, |it| how_to_start(context, it.member.as_ref(), &list, &model))
             }
             Self::Replace { id, peer_address, new_id } => {
                 let peer_address = peer_address.unwrap_or_default();
@@ -140,9 +138,7 @@ impl MembersCommand {
                     request_id,
                 };
                 let answer = cluster.replace_member(request).await?;
-                show.answer(&answer, |it| {
-                    how_to_start(context, it.member.as_ref(), &list, &model)
-                })
+                show.answer(&answer, |it| how_to_start(context, it.member.as_ref(), &list, &model))
             }
             Self::Remove { id, no_wait } => {
                 let mut answer =

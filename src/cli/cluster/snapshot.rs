@@ -1,4 +1,4 @@
-//! `quorate cluster snapshot`: save a backup, verify a backup file.
+//! `quorate backup`: save a backup, verify a backup file.
 
 use std::{fs::File, io, path::Path};
 
@@ -23,20 +23,20 @@ use quorate_storage::backup::{self, BackupError, BackupFile};
 /// About how many bytes are copied between two progress updates.
 const PROGRESS_BYTES: u64 = 4 << 20;
 
-/// `quorate cluster snapshot`.
+/// `quorate backup`.
 #[derive(Debug, Subcommand)]
 pub enum SnapshotCommand {
     /// Save the cluster's state to a file without interrupting it
     #[command(
-        after_help = "Examples:\n  quorate cluster snapshot save backup.qrb\n  quorate cluster snapshot save /backups/$(date +%F).qrb --endpoints 10.0.0.2:7401\n  quorate cluster snapshot save - | gzip > backup.qrb.gz\n\nThe file appears under its name only after it was written completely and read back. For a pipe, that\nhappens in TMPDIR."
+        after_help = "Examples:\n  quorate backup save backup.qrb\n  quorate backup save /backups/$(date +%F).qrb --endpoints 10.0.0.2:7401\n  quorate backup save - | gzip > backup.qrb.gz\n\nThe file appears under its name only after it was written completely and read back. For a pipe, that\nhappens in TMPDIR."
     )]
     Save(SaveArgs),
     /// Verify every byte of a backup and show its contents; exits with 1 if it is damaged
-    #[command(after_help = "Example:\n  quorate cluster snapshot verify backup.qrb")]
+    #[command(after_help = "Example:\n  quorate backup verify backup.qrb")]
     Verify(VerifyArgs),
 }
 
-/// Flags of `cluster snapshot save`.
+/// Flags of `backup save`.
 #[derive(Debug, Args)]
 pub struct SaveArgs {
     /// File to save to; an existing file is not overwritten. - is standard output
@@ -50,7 +50,7 @@ pub struct SaveArgs {
     stale: bool,
 }
 
-/// Flags of `cluster snapshot verify`.
+/// Flags of `backup verify`.
 #[derive(Debug, Args)]
 pub struct VerifyArgs {
     /// The backup file; - reads standard input
@@ -157,7 +157,7 @@ fn backup_error(error: BackupError) -> Error {
 fn described(summary: &SnapshotSummary) -> Shown {
     let none = SnapshotHeader::default();
     let header = summary.header.as_ref().unwrap_or(&none);
-    let mut table = Table::new(&["SNAPSHOT", "HOLDS"]);
+    let mut table = Table::new(&["BACKUP", "HOLDS"]);
     let cluster = if header.cluster_id.is_empty() { "-" } else { &header.cluster_id };
     table.row(["cluster".into(), cluster.into()]);
     let time = header.time.map(|time| time.to_string());
@@ -184,6 +184,9 @@ fn described(summary: &SnapshotSummary) -> Shown {
 }
 
 fn size(bytes: u64) -> String {
+    if is_exact() {
+        return bytes.to_string();
+    }
     if bytes < 10_000 {
         return format!("{bytes} B");
     }

@@ -1,5 +1,7 @@
 //! `quorate status`: the state of all nodes, in one response for the whole cluster.
 
+use std::collections::BTreeMap;
+
 use clap::Args;
 use tokio::time::{Instant, interval_at};
 
@@ -7,13 +9,19 @@ use crate::cli::{
     Error, OutputFormat,
     cluster::members::state_name,
     output::{
+        fields::fields,
         show::say,
         table::{Cell, Paint, Table, id, optional},
     },
     program::context::Context,
 };
-use quorate_proto::cluster::v1::{
-    Alarm, ListMembersRequest, Member, MemberState, NodeStatus, Role, StatusRequest, StatusResponse,
+use quorate_proto::{
+    NODE_SERVICE,
+    cluster::v1::{
+        Alarm, ListMembersRequest, Member, MemberState, NodeStatus, Role, StatusRequest,
+        StatusResponse,
+    },
+    discovery::v1::{Instance, ResolveRequest},
 };
 use quorate_types::Duration;
 
@@ -29,7 +37,7 @@ const CLEAR: &[u8] = b"\x1b[2J\x1b[H";
 /// Flags of `status`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  quorate status\n  quorate status --watch\n\nExit code: 0 if there is a leader and all nodes answer, can vote, keep up and have valid settings, 1 if not, 78 if no node can be reached."
+    after_help = "Examples:\n  quorate status\n  quorate status --watch\n\nBEHIND is the number of committed entries that a node has not applied. `quorate cluster describe ID`\nshows more of one node.\n\nExit code: 0 if there is a leader and all nodes answer, can vote, keep up and have valid settings, 1 if not, 78 if no node can be reached."
 )]
 pub struct StatusArgs {
     /// Refresh every second
@@ -41,8 +49,8 @@ impl StatusArgs {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Error> {
         if !self.watch {
             let answer = context.client.cluster().status(StatusRequest::default()).await?;
-            let members = members(context).await;
-            let shown = context.show.answer(&answer, |answer| table(answer, &members).into());
+            let roster = Roster::read(context).await;
+            let shown = context.show.answer(&answer, |answer| table(answer, &roster).into());
             shown.or_else(Error::unless_closed)?;
             answer.nodes.iter().filter_map(size_warning).for_each(|warning| say(&warning));
             return trouble(&answer).map_or(Ok(()), |what| Err(Error::failed(what)));
@@ -51,13 +59,14 @@ impl StatusArgs {
         loop {
             turns.tick().await;
             let answer = context.client.cluster().status(StatusRequest::default()).await;
-            let members = if answer.is_ok() { members(context).await } else { Vec::new() };
+            let roster =
+                if answer.is_ok() { Roster::read(context).await } else { Roster::default() };
             if context.show.terminal && context.show.format == OutputFormat::Table {
                 context.show.bytes(CLEAR)?;
             }
             match answer {
                 Ok(answer) => {
-                    context.show.message(&answer, |answer| table(answer, &members).into())?;
+                    context.show.message(&answer, |answer| table(answer, &roster).into())?;
                     answer.nodes.iter().filter_map(size_warning).for_each(|warning| say(&warning));
                 }
                 Err(error) => say(&format!("error: {error}")),
@@ -66,13 +75,78 @@ impl StatusArgs {
     }
 }
 
-/// The members for the table; none if the node is too old to list them.
-async fn members(context: &Context) -> Vec<Member> {
-    if context.show.format != OutputFormat::Table {
-        return Vec::new();
+/// What the tables show beside the status. A part that cannot be read is empty.
+#[derive(Debug, Default)]
+struct Roster {
+    members: Vec<Member>,
+    /// The URLs of etcd's API, by the addresses of the nodes for clients.
+    etcd_urls: BTreeMap<String, String>,
+}
+
+impl Roster {
+    async fn read(context: &Context) -> Self {
+        let (cluster, discovery) = (context.client.cluster(), context.client.discovery());
+        let nodes =
+            ResolveRequest { service: NODE_SERVICE.into(), stale: true, ..Default::default() };
+        let (list, nodes) = tokio::join!(
+            cluster.members(ListMembersRequest { stale: true }),
+            discovery.resolve(nodes)
+        );
+        let url = |mut node: Instance| Some((node.address, node.metadata.remove("etcd_url")?));
+        Self {
+            members: list.unwrap_or_default().members,
+            etcd_urls: nodes.unwrap_or_default().instances.into_iter().filter_map(url).collect(),
+        }
     }
-    let list = context.client.cluster().members(ListMembersRequest { stale: true }).await;
-    list.unwrap_or_default().members
+
+    fn etcd_url(&self, node: &NodeStatus) -> &str {
+        self.etcd_urls.get(&node.client_address).map_or("", String::as_str)
+    }
+}
+
+/// `quorate cluster describe`.
+pub(super) async fn describe(context: &Context, node_id: u64) -> Result<(), Error> {
+    let answer = context.client.cluster().status(StatusRequest::default()).await?;
+    let roster = Roster::read(context).await;
+    let member = roster.members.iter().find(|member| member.node_id == node_id);
+    let Some(node) = answer.nodes.iter().find(|node| node.node_id == node_id) else {
+        let what = match member {
+            Some(member) => {
+                format!("node {node_id} is {}, and has no status", state_name(member.state()))
+            }
+            None => format!("node {node_id} is not a member"),
+        };
+        let missing = Error::Call(tonic::Status::not_found(what).into());
+        return Err(missing.hinting("`quorate cluster members` lists the members"));
+    };
+    let mut facts = vec![
+        ("id", node_id.to_string()),
+        ("state", member.map_or("", |it| state_name(it.state())).to_owned()),
+        ("priority", member.map(|it| it.priority.to_string()).unwrap_or_default()),
+        ("client address", node.client_address.clone()),
+        ("peer address", node.peer_address.clone()),
+        ("etcd", roster.etcd_url(node).to_owned()),
+    ];
+    if node.reachable {
+        facts.extend([
+            ("role", role(node, &roster.members).0),
+            ("problem", node.problem.clone()),
+            ("version", node.version.clone()),
+            ("feature level", level(node)),
+            ("term", node.term.to_string()),
+            ("log", format!("entries {} to {}", node.first_index, node.last_index)),
+            ("committed entry", node.commit_index.to_string()),
+            ("applied entry", node.applied_index.to_string()),
+            ("revision of keys", id(node.revision)),
+            ("coordination revision", id(node.coordination_revision)),
+            ("position of events", id(node.position)),
+            ("bytes of state", node.state_bytes.to_string()),
+            ("free bytes on disk", node.disk_free_bytes.to_string()),
+        ]);
+    } else {
+        facts.extend([("role", "unreachable".to_owned()), ("problem", node.error.clone())]);
+    }
+    context.show.answer(node, |_| fields(facts))
 }
 
 /// The problems that make the exit code 1: no leader, or nodes that do not answer, cannot serve
@@ -112,11 +186,11 @@ fn size_warning(node: &NodeStatus) -> Option<String> {
     })
 }
 
-fn table(answer: &StatusResponse, members: &[Member]) -> Table {
+fn table(answer: &StatusResponse, roster: &Roster) -> Table {
     let mut table = Table::new(&[
-        "ID", "ROLE", "TERM", "CLIENT", "PEER", "COMMIT", "APPLIED", "REVISION", "POSITION",
-        "LEVEL", "VERSION",
+        "ID", "ROLE", "TERM", "CLIENT", "PEER", "ETCD", "BEHIND", "REVISION", "VERSION",
     ]);
+    let committed = answer.nodes.iter().map(|node| node.commit_index).max().unwrap_or(0);
     for node in &answer.nodes {
         if !node.reachable {
             let why = if node.error.is_empty() { "no answer" } else { &node.error };
@@ -127,27 +201,28 @@ fn table(answer: &StatusResponse, members: &[Member]) -> Table {
                 dash(),
                 optional(&node.client_address).into(),
                 optional(&node.peer_address).into(),
-                dash(),
-                dash(),
-                dash(),
+                optional(roster.etcd_url(node)).into(),
                 dash(),
                 dash(),
                 optional(why).into(),
             ]);
             continue;
         }
+        let (role, paint) = role(node, &roster.members);
+        let mut version = optional(&node.version);
+        if node.feature_level < node.supported_feature_level {
+            version = format!("{version}, level {}", level(node));
+        }
         table.row([
             node.node_id.into(),
-            role(node, members),
+            Cell::painted(role, paint),
             node.term.into(),
             optional(&node.client_address).into(),
             optional(&node.peer_address).into(),
-            node.commit_index.into(),
-            node.applied_index.into(),
+            optional(roster.etcd_url(node)).into(),
+            committed.saturating_sub(node.applied_index).into(),
             id(node.revision).into(),
-            id(node.position).into(),
-            level(node).into(),
-            optional(&node.version).into(),
+            version.into(),
         ]);
     }
     table
@@ -164,7 +239,7 @@ fn level(node: &NodeStatus) -> String {
     }
 }
 
-fn role(node: &NodeStatus, members: &[Member]) -> Cell {
+fn role(node: &NodeStatus, members: &[Member]) -> (String, Paint) {
     let state = members.iter().find(|member| member.node_id == node.node_id).map(Member::state);
     let special = state.filter(|state| *state != MemberState::Voter);
     let (text, paint) = match node.role() {
@@ -192,7 +267,8 @@ fn role(node: &NodeStatus, members: &[Member]) -> Cell {
     let problems = Vec::from_iter(short.as_deref().into_iter().chain(alarms));
     let paint = if problems.is_empty() { paint } else { Paint::Bad };
     let parts = [&*text].into_iter().chain(node.draining.then_some("draining")).chain(problems);
-    Cell::painted(Vec::from_iter(parts).join(", "), paint)
+    let text = Vec::from_iter(parts).join(", ");
+    (text, paint)
 }
 
 #[cfg(test)]
@@ -227,7 +303,7 @@ mod tests {
         let gone =
             NodeStatus { node_id: 2, error: "connection refused".to_owned(), ..Default::default() };
         let answer = StatusResponse { nodes: vec![leader, gone], ..Default::default() };
-        let text = table(&answer, &[]).render(false);
+        let text = table(&answer, &Roster::default()).render(false);
         let lines: Vec<_> = text.lines().collect();
         assert!(lines[1].starts_with("1   leader       3     127.0.0.1:7401"), "{text}");
         assert!(lines[2].contains("unreachable") && lines[2].ends_with("connection refused"));
@@ -241,7 +317,9 @@ mod tests {
         let problem = "does not catch up".to_owned();
         let stuck = NodeStatus { node_id: 2, role: Role::Follower.into(), problem, ..up };
         let answer = StatusResponse { nodes: vec![leader, stuck], ..Default::default() };
-        assert!(table(&answer, &[]).render(false).contains("2   follower, not ready"));
+        assert!(
+            table(&answer, &Roster::default()).render(false).contains("2   follower, not ready")
+        );
         assert_eq!(trouble(&answer).as_deref(), Some("node 2 does not catch up"));
     }
 

@@ -1,6 +1,7 @@
 //! `quorate service`: register and discover instances.
 
 mod command;
+mod describe;
 mod instance;
 mod probe;
 mod read;

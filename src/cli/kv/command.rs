@@ -9,23 +9,32 @@ use crate::cli::{
     Error, OutputFormat,
     kv::{
         batches::delete_in_batches,
+        history::{HistoryArgs, RollbackArgs, history, rollback},
         import::{ImportArgs, import},
+        inspect::{CountArgs, DescribeArgs, count, describe, keys_with_prefix},
+        load::{LoadArgs, load},
+        rename::{RenameArgs, rename},
         retention::{RetentionArgs, retention},
     },
     output::{
-        json,
-        show::{Markers, Shown},
+        json, plain,
+        show::{Markers, Shown, say},
         table::{Table, id, text},
     },
-    program::{context::Context, file::Input},
+    program::{
+        context::Context,
+        file::Input,
+        flags::{Fence, NameOrPrefix, Prefix},
+    },
 };
+use crate::server::parse_duration;
 use quorate_client::Reason;
 use quorate_proto::kv::v1::{
-    CompactRequest, DeleteRangeRequest, DeleteRangeResponse, HeldLock, KeyValue, KvEvent,
-    PutRequest, RangeRequest, RangeResponse, ResponseOp, TxnRequest, WatchRequest, WatchResponse,
+    CompactRequest, DeleteRangeRequest, DeleteRangeResponse, KeyValue, KvEvent, PutRequest,
+    RangeRequest, RangeResponse, ResponseOp, TxnRequest, WatchRequest, WatchResponse,
     kv_event::Kind, response_op::Response,
 };
-use quorate_types::KeyRange;
+use quorate_types::{Duration, KeyRange};
 
 /// How many keys `list` requests per page.
 const PAGE_KEYS: u64 = 5_000;
@@ -41,7 +50,8 @@ pub enum KvCommand {
     Get(GetArgs),
     /// Write a key
     #[command(
-        after_help = "Examples:\n  quorate kv put greeting hello\n  quorate kv put config - < config.json"
+        after_help = "Examples:\n  quorate kv put greeting hello\n  quorate kv put config - < config.json\n  quorate kv put cache/rates 1.08 --ttl 10m",
+        alias = "set"
     )]
     Put(PutArgs),
     /// Delete a key, or all keys under a prefix (at most 10,000 without --in-batches)
@@ -52,12 +62,32 @@ pub enum KvCommand {
     /// List keys and values
     #[command(after_help = "Example:\n  quorate kv list --prefix jobs/")]
     List(ListArgs),
+    /// Count keys
+    #[command(after_help = "Example:\n  quorate kv count --prefix jobs/")]
+    Count(CountArgs),
+    /// Show the size, the revisions and the remaining time of a key
+    #[command(after_help = "Example:\n  quorate kv describe greeting")]
+    Describe(DescribeArgs),
+    /// Move a value with its TTL or session to another key, in one step
+    #[command(after_help = "Example:\n  quorate kv rename jobs/new/7 jobs/done/7")]
+    Rename(RenameArgs),
+    /// Write the keys of a file with one JSON object per line
+    #[command(
+        after_help = "Example:\n  echo '{\"key\":\"a\",\"value\":\"1\"}' | quorate kv load\n\nA value that is no string is stored as its JSON text. For binary data, use \"keyBase64\" and\n\"valueBase64\". The keys are written in order, but not in one step; an error says how many\nwere written. Existing keys are overwritten, so the command can be repeated."
+    )]
+    Load(LoadArgs),
+    /// List the writes and deletions of a key that the cluster still keeps, newest first
+    #[command(after_help = "Example:\n  quorate kv history greeting")]
+    History(HistoryArgs),
+    /// Write the value that a key had at an earlier revision; its TTL or session stays as it is now
+    #[command(after_help = "Example:\n  quorate kv rollback greeting 7")]
+    Rollback(RollbackArgs),
     /// Stream changes of a key, or of all keys with a prefix
     #[command(after_help = "Example:\n  quorate kv watch --prefix jobs/")]
     Watch(WatchArgs),
     /// Execute a transaction, given as the JSON of a kv.v1.TxnRequest
     #[command(
-        after_help = "Example: write key a only if it does not exist (keys and values are base64)\n  echo '{\"compare\":[{\"key\":\"YQ==\",\"operator\":\"OPERATOR_EQUAL\",\"version\":\"0\"}],\n         \"success\":[{\"put\":{\"key\":\"YQ==\",\"value\":\"MQ==\"}}]}' | quorate kv txn"
+        after_help = "Example: write key a only if it does not exist\n  echo '{\"compare\":[{\"key\":\"a\",\"operator\":\"OPERATOR_EQUAL\",\"version\":0}],\n         \"success\":[{\"put\":{\"key\":\"a\",\"value\":\"1\"}}]}' | quorate kv txn\n\nKeys and values are text. A value may also be any JSON, which is stored as it is written. For other\nbytes, use keyBase64, valueBase64 and rangeEndBase64."
     )]
     Txn(TxnArgs),
     /// Discard the history of keys up to a revision
@@ -99,22 +129,22 @@ pub struct PutArgs {
     /// Delete the key when this session ends
     #[arg(long, default_value_t = 0, hide_default_value = true)]
     session_id: u64,
+    /// Delete the key after this time, at least 1s; a later put replaces or removes the TTL
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    #[arg(conflicts_with = "session_id")]
+    ttl: Option<Duration>,
     /// Also print the replaced value
     #[arg(long)]
     prev: bool,
-    /// Write only if this lock is held with this fencing token
-    #[arg(long, value_name = "NAME:TOKEN", value_parser = held_lock)]
-    require_lock: Option<HeldLock>,
+    #[command(flatten)]
+    fence: Fence,
 }
 
 /// Flags of `kv delete`.
 #[derive(Debug, Args)]
 pub struct DeleteArgs {
-    /// The key, or the prefix with --prefix
-    key: String,
-    /// Delete all keys that start with KEY
-    #[arg(long)]
-    prefix: bool,
+    #[command(flatten)]
+    keys: NameOrPrefix,
     /// Delete every key; required if the prefix is empty
     #[arg(long, requires = "prefix")]
     all: bool,
@@ -125,20 +155,15 @@ pub struct DeleteArgs {
     /// Also print the deleted keys and values
     #[arg(long)]
     prev: bool,
-    /// Delete only if this lock is held with this fencing token
-    #[arg(long, value_name = "NAME:TOKEN", value_parser = held_lock)]
-    require_lock: Option<HeldLock>,
+    #[command(flatten)]
+    fence: Fence,
 }
 
 /// Flags of `kv list`.
 #[derive(Debug, Args)]
 pub struct ListArgs {
-    /// List only keys with this prefix
-    #[arg(value_name = "PREFIX", conflicts_with = "prefix")]
-    under: Option<String>,
-    /// List only keys with this prefix
-    #[arg(long)]
-    prefix: Option<String>,
+    #[command(flatten)]
+    prefix: Prefix,
     /// Maximum number of keys to list; 0 for all
     #[arg(long, default_value_t = 0, hide_default_value = true)]
     limit: u64,
@@ -156,11 +181,8 @@ pub struct ListArgs {
 /// Flags of `kv watch`.
 #[derive(Debug, Args)]
 pub struct WatchArgs {
-    /// The key, or the prefix with --prefix; an empty prefix matches all keys
-    key: String,
-    /// Watch all keys that start with KEY
-    #[arg(long)]
-    prefix: bool,
+    #[command(flatten)]
+    keys: NameOrPrefix,
     /// First revision to deliver [default: the next one]
     #[arg(long, value_name = "REVISION", default_value_t = 0, hide_default_value = true)]
     from: u64,
@@ -175,6 +197,9 @@ pub struct TxnArgs {
     /// File with the request; - reads standard input
     #[arg(default_value = "-")]
     file: Input,
+    /// The form of the request; in proto-json, all keys and values are base64
+    #[arg(long, default_value = "json", value_parser = ["json", "proto-json"])]
+    format: String,
 }
 
 /// Flags of `kv compact`.
@@ -191,6 +216,12 @@ impl KvCommand {
             Self::Put(args) => put(context, args).await,
             Self::Delete(args) => delete(context, args).await,
             Self::List(args) => list(context, args).await,
+            Self::Count(args) => count(context, args).await,
+            Self::Describe(args) => describe(context, args).await,
+            Self::Rename(args) => rename(context, args).await,
+            Self::Load(args) => load(context, args).await,
+            Self::History(args) => history(context, args).await,
+            Self::Rollback(args) => rollback(context, args).await,
             Self::Watch(args) => watch(context, args).await,
             Self::Txn(args) => txn(context, args).await,
             Self::Compact(args) => compact(context, args).await,
@@ -231,10 +262,13 @@ async fn put(context: &Context, args: PutArgs) -> Result<(), Error> {
         value,
         session_id: args.session_id,
         prev_kv: args.prev,
-        require_lock: args.require_lock,
+        require_lock: args.fence.lock()?,
         ..Default::default()
     };
-    let answer = context.client.kv().put(request).await?;
+    let answer = match args.ttl {
+        Some(ttl) => context.client.kv().put_with_ttl(request, ttl).await?,
+        None => context.client.kv().put(request).await?,
+    };
     context.show.answer(&answer, |answer| {
         let replaced = answer.prev_kv.iter().map(|kv| format!("replaced {}", text(&kv.value)));
         let lines = std::iter::once(format!("revision {}", answer.revision)).chain(replaced);
@@ -243,24 +277,24 @@ async fn put(context: &Context, args: PutArgs) -> Result<(), Error> {
 }
 
 async fn delete(context: &Context, args: DeleteArgs) -> Result<(), Error> {
+    let (name, is_prefix) = args.keys.split()?;
     // An empty shell variable must not delete everything.
-    if args.prefix && args.key.is_empty() && !args.all {
+    if is_prefix && name.is_empty() && !args.all {
         let what = "an empty prefix deletes every key; add --all to confirm";
         return Err(Error::Usage(what.to_owned()));
     }
-    if args.all && !args.key.is_empty() {
+    if args.all && !name.is_empty() {
         let what = format!(
-            "--all deletes every key and goes with --prefix \"\", but the prefix is {:?}",
-            args.key
+            "--all deletes every key and goes with --prefix \"\", but the prefix is {name:?}"
         );
         return Err(Error::Usage(what));
     }
-    let (key, range_end) = bounds(args.key, args.prefix);
+    let (key, range_end) = bounds(name.clone(), is_prefix);
     let request = DeleteRangeRequest {
         key,
         range_end,
         prev_kv: args.prev,
-        require_lock: args.require_lock,
+        require_lock: args.fence.lock()?,
         request_id: String::new(),
     };
     if args.in_batches {
@@ -274,8 +308,20 @@ async fn delete(context: &Context, args: DeleteArgs) -> Result<(), Error> {
         return context.show.answer(&total, deleted);
     }
     match context.client.kv().delete_range(request).await {
-        Ok(answer) => context.show.answer(&answer, deleted),
-        Err(error) if args.prefix && error.reason() == Some(Reason::TooLarge) => {
+        Ok(answer) => {
+            context.show.answer(&answer, deleted)?;
+            if answer.deleted == 0
+                && !is_prefix
+                && let Ok(RangeResponse { count: found @ 1.., .. }) =
+                    keys_with_prefix(&context.client.kv(), &name, true).await
+            {
+                say(&format!(
+                    "hint: {name:?} is the prefix of {found} keys; --prefix deletes them"
+                ));
+            }
+            Ok(())
+        }
+        Err(error) if is_prefix && error.reason() == Some(Reason::TooLarge) => {
             let hint = "nothing was deleted; --in-batches deletes any number, but not atomically";
             Err(Error::Call(error).hinting(hint))
         }
@@ -291,8 +337,7 @@ fn deleted(answer: &DeleteRangeResponse) -> Shown {
 }
 
 async fn list(context: &Context, args: ListArgs) -> Result<(), Error> {
-    let prefix = args.prefix.or(args.under).unwrap_or_default();
-    let (key, range_end) = bounds(prefix, true);
+    let (key, range_end) = bounds(args.prefix.text(), true);
     let mut request = RangeRequest {
         key,
         range_end,
@@ -355,7 +400,8 @@ fn keys_table(kvs: &[KeyValue], keys_only: bool) -> Table {
 }
 
 async fn watch(context: &Context, args: WatchArgs) -> Result<(), Error> {
-    let (key, range_end) = bounds(args.key, args.prefix);
+    let (name, is_prefix) = args.keys.split()?;
+    let (key, range_end) = bounds(name, is_prefix);
     let request = WatchRequest { key, range_end, start_revision: args.from, prev_kv: args.prev };
     let mut watch = context.client.kv().watch(request).await?;
     let mut markers = Markers::default();
@@ -385,7 +431,8 @@ fn change(event: &KvEvent) -> String {
 async fn txn(context: &Context, args: TxnArgs) -> Result<(), Error> {
     let text = args.file.text(INPUT_BYTES_MAX);
     let text = text.map_err(|error| Error::failed(format!("{}: {error}", args.file)))?;
-    let request: TxnRequest = json::parse(&text)?;
+    let request: TxnRequest =
+        if args.format == "json" { plain::parse(&text)? } else { json::parse(&text)? };
     let answer = context.client.kv().txn(request).await?;
     context.show.answer(&answer, |answer| {
         let branch = if answer.succeeded { "success" } else { "failure" };
@@ -428,12 +475,6 @@ fn bounds(key: String, prefix: bool) -> (Bytes, Bytes) {
     if prefix { KeyRange::prefix(key.as_bytes()).into_wire() } else { (key.into(), Bytes::new()) }
 }
 
-pub(crate) fn held_lock(text: &str) -> Result<HeldLock, String> {
-    let parsed = text.rsplit_once(':').and_then(|(name, token)| Some((name, token.parse().ok()?)));
-    let (name, fencing_token) = parsed.ok_or_else(|| format!("`{text}` is not NAME:TOKEN"))?;
-    Ok(HeldLock { name: name.to_owned(), fencing_token })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -444,13 +485,6 @@ mod tests {
         assert_eq!(bounds("a/".to_owned(), true), ("a/".into(), "a0".into()));
         let all = Bytes::from_static(&[0]);
         assert_eq!(bounds(String::new(), true), (all.clone(), all));
-    }
-
-    #[test]
-    fn a_required_lock_is_a_name_and_a_token() {
-        let held = held_lock("a:b:7").expect("well formed");
-        assert_eq!((held.name.as_str(), held.fencing_token), ("a:b", 7));
-        assert!(held_lock("demo").is_err() && held_lock("demo:x").is_err());
     }
 
     #[test]

@@ -2,7 +2,11 @@
 
 mod batches;
 mod command;
+mod history;
 mod import;
+mod inspect;
+mod load;
+mod rename;
 mod retention;
 
-pub(crate) use command::{KvCommand, held_lock};
+pub(crate) use command::KvCommand;

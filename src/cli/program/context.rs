@@ -215,7 +215,15 @@ impl File {
         };
         let text = fs::read_to_string(path).map_err(|error| printed(&error))?;
         let tables: Tables = toml::from_str(&text).map_err(|error| printed(&error.message()))?;
-        Ok(tables.client)
+        let mut file = tables.client;
+        let File { tls_ca, tls_client_cert, tls_client_key, token_file, .. } = &mut file;
+        for named in [tls_ca, tls_client_cert, tls_client_key, token_file].into_iter().flatten() {
+            // A token in place of its file stays recognisable, so that no error prints it.
+            if named.to_string_lossy().parse::<Token>().is_err() {
+                *named = path.parent().unwrap_or(path).join(&*named);
+            }
+        }
+        Ok(file)
     }
 }
 
@@ -343,6 +351,15 @@ mod tests {
         let mistaken = Globals { token_file: Some(token.expose().into()), ..Default::default() };
         let error = Context::with_variable(&mistaken, &written, None).expect_err("it is no file");
         assert!(!error.to_string().contains(token.expose()), "{error}");
+    }
+
+    #[test]
+    fn a_relative_path_in_the_file_starts_at_its_folder() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let text = "[client]\ntls_ca = 'ca.pem'\ntoken_file = '/run/token'\n";
+        let file = File::read(&write(directory.path(), "c.toml", text)).expect("valid");
+        assert_eq!(file.tls_ca, Some(directory.path().join("ca.pem")));
+        assert_eq!(file.token_file, Some(PathBuf::from("/run/token")));
     }
 
     #[test]

@@ -39,7 +39,7 @@ pub enum Error {
     /// The key to print does not exist.
     #[error("key {0:?} not found")]
     KeyNotFound(String),
-    /// A lock was lost while its command ran.
+    /// A lock was lost while its command ran, or a session while it was kept.
     #[error("{0}")]
     LockLost(String),
     /// Another error with an exit code from `--error-exit-code`.
@@ -226,7 +226,7 @@ fn hint_of(error: &client::Error) -> Option<String> {
         (Some(Reason::Compacted), _) => {
             "older history was discarded; use a later revision, or read the current state"
         }
-        (Some(Reason::StreamNotFound), _) => "`quorate events streams` lists the existing streams",
+        (Some(Reason::StreamNotFound), _) => "`quorate events list` lists the existing streams",
         (Some(Reason::InstanceNotFound), _) => {
             "`quorate service resolve NAME` lists the existing instances"
         }

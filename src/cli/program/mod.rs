@@ -5,5 +5,6 @@ pub(crate) mod completions;
 pub(crate) mod context;
 pub(crate) mod error;
 pub(crate) mod file;
+pub(crate) mod flags;
 pub(crate) mod globals;
 pub(crate) mod run;

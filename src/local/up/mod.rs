@@ -88,7 +88,7 @@ impl UpOptions {
         }
         if let Some(file) = &self.restore {
             backup::digest_of(file).map_err(|why| {
-                Error::new(why.to_string(), "use a file from `quorate cluster snapshot save`")
+                Error::new(why.to_string(), "use a file from `quorate backup save`")
             })?;
         }
         Ok(())

@@ -149,13 +149,13 @@ async fn an_export_continues_after_any_deletion_or_names_what_it_lacks() {
     let cases = [
         ("add 2 s; quorate events trim s --before 3", None, "1 2 3 4"),
         ("quorate events trim s --before 3", None, "1 2"),
-        ("quorate events delete s", None, "1 2"),
-        ("quorate events delete s; add 1 s", None, "1 2 3"),
+        ("quorate events delete s --all", None, "1 2"),
+        ("quorate events delete s --all; add 1 s", None, "1 2 3"),
         ("add 4 s; quorate events trim s --before 6", Some("s 3 to 5"), "1 2 6"),
         ("add 1 s; quorate events trim s --before 4", Some(" 3"), "1 2"),
         ("quorate events limits s --max-count 1; add 3 s", Some("s 3 to 4"), "1 2 5"),
-        ("add 2 s; quorate events delete s", Some("s 3 to 4"), "1 2"),
-        ("add 2 s; quorate events delete s; add 1 s", Some("s 3 to 4"), "1 2 5"),
+        ("add 2 s; quorate events delete s --all", Some("s 3 to 4"), "1 2"),
+        ("add 2 s; quorate events delete s --all; add 1 s", Some("s 3 to 4"), "1 2 5"),
     ];
     let selections = [
         ("s", "lacks version"),
@@ -192,7 +192,7 @@ async fn an_export_continues_after_any_deletion_or_names_what_it_lacks() {
 async fn an_export_reports_only_deletions_that_it_has_not_passed() {
     let steps = [
         (
-            "add 1 a; add 2 gone; add 1 a; add 2 gone; quorate events delete gone
+            "add 1 a; add 2 gone; add 1 a; add 2 gone; quorate events delete gone --all
             quorate events export all",
             0,
             "exported 2 events to all; 4 had been deleted",
@@ -205,8 +205,8 @@ async fn an_export_reports_only_deletions_that_it_has_not_passed() {
         ("head -1 copy > all; quorate events export all", 1, "lacks positions 2 to 3"),
         ("rm all; quorate events export all; numbers position all", 0, "1 4 7\n"),
         // An empty export is continued too.
-        ("quorate events export none a --type U; quorate events delete a", 0, "exported 0"),
-        ("quorate events export none a --type U; add 1 a; quorate events delete a", 0, ""),
+        ("quorate events export none a --type U; quorate events delete a --all", 0, "exported 0"),
+        ("quorate events export none a --type U; add 1 a; quorate events delete a --all", 0, ""),
         ("quorate events export none a --type U", 1, "may lack version 4 of \"a\""),
         ("sed 's/:7,/:99,/' copy > other; quorate events export other", 1, "another cluster"),
     ];

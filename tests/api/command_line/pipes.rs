@@ -16,6 +16,11 @@ const CASES: &[(&[&str], &str, &str)] = &[
         "ran success",
     ),
     (
+        &["kv load file"],
+        r#"echo '{"key":"loaded","value":"v"}' | marked | quorate kv load -"#,
+        "loaded 1 key",
+    ),
+    (
         &["kv import etcd_password_file"],
         "head -c 5000 /dev/zero | quorate kv import --from-etcd 127.0.0.1:1 --etcd-user u --etcd-password-file - 2>&1 || true",
         "standard input: it has more than 4096 bytes",
@@ -39,8 +44,8 @@ const CASES: &[(&[&str], &str, &str)] = &[
         "imported 1 events",
     ),
     (
-        &["cluster snapshot save file", "cluster snapshot verify file"],
-        "quorate cluster snapshot save - | tee backup | quorate cluster snapshot verify -",
+        &["backup save file", "backup verify file", "cluster snapshot save file", "cluster snapshot verify file"],
+        "quorate backup save - | tee backup | quorate backup verify -",
         "standard input is complete",
     ),
     (
@@ -153,7 +158,7 @@ async fn every_file_argument_takes_a_dash_or_refuses_it() {
 async fn a_backup_is_saved_behind_a_link_and_counts_no_deleted_stream() {
     let cluster = Cluster::start(1).await;
     let script = r#"for s in a a a b; do echo '{"type":"T"}' | quorate events append $s; done
-        quorate events trim a --before 2; quorate events delete b
+        quorate events trim a --before 2; quorate events delete b --all
         mkdir links; ln -s ../backup links/latest
         quorate cluster snapshot save links/latest; cp backup first; quorate kv put k v
         quorate cluster snapshot save links/latest --force

@@ -48,10 +48,16 @@ pub(crate) fn filter(level: &str) -> Result<EnvFilter, ConfigError> {
         return Err(ConfigError::Setting { setting: "--log-level", why: "is empty".into() });
     }
     // A misspelt level would count as the name of a module, and silence all others.
+    let mut libraries = "";
     for word in level.split(',').filter(|directive| !directive.contains(['=', '['])) {
-        word.parse::<tracing::level_filters::LevelFilter>().map_err(|why| invalid(&why))?;
+        let all =
+            word.parse::<tracing::level_filters::LevelFilter>().map_err(|why| invalid(&why))?;
+        if all > tracing::Level::INFO {
+            // They log each frame. A later directive for one of them replaces this.
+            libraries = "h2=info,hyper_util=info,tower=info,";
+        }
     }
-    EnvFilter::try_new(level).map_err(|why| invalid(&why))
+    EnvFilter::try_new(format!("{libraries}{level}")).map_err(|why| invalid(&why))
 }
 
 #[cfg(test)]
@@ -61,5 +67,13 @@ mod tests {
         assert!(super::filter("info,quorate_raft=debug").is_ok());
         assert!(super::filter("degub").is_err());
         assert!(super::filter("").is_err(), "it would silence the log");
+    }
+
+    #[test]
+    fn debug_leaves_out_the_frames_of_http2_unless_they_are_named() {
+        let directives = |level| super::filter(level).expect("it is valid").to_string();
+        assert!(directives("debug").contains("h2=info"));
+        assert!(!directives("debug,h2=debug").contains("h2=info"));
+        assert!(!directives("error").contains("h2"));
     }
 }

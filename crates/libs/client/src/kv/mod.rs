@@ -2,5 +2,6 @@
 
 pub(crate) mod put_stream;
 mod service;
+mod ttl;
 
 pub use service::{Kv, KvWatch, Watching};

@@ -48,7 +48,7 @@ pub type KvWatch = Resuming<Watching>;
 /// ```
 #[derive(Clone, Debug)]
 pub struct Kv {
-    client: Client,
+    pub(super) client: Client,
 }
 
 impl Client {

@@ -78,16 +78,33 @@ pub struct SessionGuard {
 impl SessionGuard {
     /// Opens a session and keeps it alive.
     pub(crate) async fn open(client: Client, request: OpenSessionRequest) -> Result<Self, Error> {
-        let clock = Clock::start();
-        let fresh = request.request_id.is_empty();
-        let mut sent = clock.now();
-        let opened = client.sessions().open(request).await?;
-        let (id, mut ttl) = (SessionId::new(opened.session_id), opened.ttl);
-        if !fresh {
+        if !request.request_id.is_empty() {
             // If the request id was used before, the session may be old.
-            sent = clock.now();
-            ttl = client.sessions().keep_alive(id).await?.ttl;
+            let id = SessionId::new(client.sessions().open(request).await?.session_id);
+            return Self::keep(client, id).await;
         }
+        let sessions = client.sessions();
+        Self::start(client, async move {
+            let opened = sessions.open(request).await?;
+            Ok((SessionId::new(opened.session_id), opened.ttl))
+        })
+        .await
+    }
+
+    /// Keeps an open session alive.
+    pub(crate) async fn keep(client: Client, id: SessionId) -> Result<Self, Error> {
+        let sessions = client.sessions();
+        Self::start(client, async move { Ok((id, sessions.keep_alive(id).await?.ttl)) }).await
+    }
+
+    /// `confirm` returns a session and its TTL, which counts from before that call.
+    async fn start(
+        client: Client,
+        confirm: impl Future<Output = Result<(SessionId, Option<prost_types::Duration>), Error>>,
+    ) -> Result<Self, Error> {
+        let clock = Clock::start();
+        let sent = clock.now();
+        let (id, ttl) = confirm.await?;
         let ttl = ttl.and_then(|ttl| Duration::try_from(ttl).ok()).unwrap_or(TTL_DEFAULT);
         let lease = Lease::confirmed_since(chance(), sent, Some(ttl));
         Ok(Self { id, kept: Kept::start(Open { client, id }, lease, clock) })

@@ -69,6 +69,15 @@ impl Sessions {
         SessionGuard::open(self.client.clone(), request).await
     }
 
+    /// Renews an open session until its guard is dropped, which closes it. Must be called within a
+    /// tokio runtime. Not cancel-safe, as [`Sessions::keep_alive`].
+    ///
+    /// # Errors
+    /// As [`Sessions::keep_alive`].
+    pub async fn keep(&self, session: SessionId) -> Result<SessionGuard, Error> {
+        SessionGuard::keep(self.client.clone(), session).await
+    }
+
     /// Opens a session, or with `lease_id` a lease. Keys are bound to a lease by that id; it is
     /// renewed by the `session_id` of the response.
     ///
@@ -122,7 +131,7 @@ impl Sessions {
         self.client.read(request).await
     }
 
-    /// Returns one session and what is bound to it.
+    /// Returns one session or lease and what is bound to it, and on request its remaining time.
     ///
     /// Cancel-safe.
     ///

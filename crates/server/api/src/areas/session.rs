@@ -8,7 +8,7 @@ use tokio_stream::{Stream, StreamExt as _};
 use crate::{
     admission::deadline::DEADLINE_DEFAULT,
     call::Call,
-    node::{Api, answer},
+    node::{Api, answer, invalid},
     read::Read,
 };
 use quorate_proto::{
@@ -58,6 +58,24 @@ impl Api {
         updates(scope, move |queue| keep_alive(requests, renew, queue))
     }
 
+    /// Describes a session or a lease, with its remaining time if that is requested.
+    ///
+    /// # Errors
+    /// As [`Api::read`].
+    pub async fn describe_session(
+        &self,
+        request: DescribeRequest,
+        call: Call,
+    ) -> Result<DescribeResponse, Refusal> {
+        let (with_time_left, deadline) = (request.with_time_left, call.deadline);
+        let mut response = self.read(request, call).await?;
+        if let (true, Some(session)) = (with_time_left, &response.session) {
+            let left = self.node.time_left(SessionId::new(session.session_id), deadline).await;
+            response.time_left = left.map_err(|refusal| self.refused(refusal))?.try_into().ok();
+        }
+        Ok(response)
+    }
+
     /// The time in the leader's answer about a session; `None` if the session has ended.
     pub(crate) fn unless_ended(
         &self,
@@ -78,8 +96,21 @@ impl Read for ListRequest {
 }
 
 impl Read for DescribeRequest {
+    fn check(&self, _call: &Call) -> Result<(), Refusal> {
+        if self.session_id != 0 && self.lease_id != 0 {
+            return Err(invalid("set only one of `session_id` and `lease_id`"));
+        }
+        if self.stale && self.with_time_left {
+            return Err(invalid("`with_time_left` asks the leader, so it cannot be `stale`"));
+        }
+        Ok(())
+    }
+
     fn run(&self, view: &View) -> Result<DescribeResponse, Refusal> {
-        answer(view.session_description(SessionId::new(self.session_id)))
+        answer(match self.lease_id {
+            0 => view.session_description(SessionId::new(self.session_id)),
+            lease_id => view.lease_description(lease_id),
+        })
     }
 }
 

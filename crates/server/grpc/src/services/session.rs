@@ -12,7 +12,7 @@ service! {
         open_session(pb::OpenSessionRequest) => change,
         close_session(pb::CloseSessionRequest) => change,
         list(pb::ListRequest) => read,
-        describe(pb::DescribeRequest) => read,
+        describe(pb::DescribeRequest) => describe_session,
     }
     watches {}
 

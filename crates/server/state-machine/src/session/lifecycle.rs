@@ -440,6 +440,7 @@ impl View {
             instances: self.names_below(bound(session, Keyspace::Instances), instance)?,
             keys: self.names_below(bound(session, Keyspace::User), Ok)?,
             waits: self.names_below(waits(session), text)?,
+            time_left: None,
             revision: self.head()?.kv_revision().value(),
         }))
     }

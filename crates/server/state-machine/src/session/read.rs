@@ -11,7 +11,7 @@ use crate::{
     },
     session::{lease, lifecycle::bound},
 };
-use quorate_proto::auth::v1::Kind;
+use quorate_proto::{auth::v1::Kind, session::v1::DescribeResponse};
 use quorate_store::StoreError;
 use quorate_types::SessionId;
 
@@ -26,6 +26,17 @@ impl View {
     pub fn lease(&self, lease_id: i64) -> Result<Option<SessionInfo>, StoreError> {
         let session = lease::find(self.reader().as_ref(), self.viewer(), lease_id)?;
         session.map_or(Ok(None), |session| self.session(session))
+    }
+
+    /// `session.v1.SessionService/Describe` for a lease id.
+    ///
+    /// # Errors
+    /// If the store cannot be read. The inner error is the refusal if the viewer has no such lease.
+    pub fn lease_description(&self, lease_id: i64) -> Decision<DescribeResponse> {
+        match lease::find(self.reader().as_ref(), self.viewer(), lease_id)? {
+            Some(session) => self.session_description(session),
+            None => Ok(Err(lease::not_found(lease_id))),
+        }
     }
 
     /// The ids of the viewer's leases, oldest first.

@@ -1,0 +1,89 @@
+//! Flags that several commands share, so that one idea has one spelling.
+//!
+//! Each also accepts its older spelling, which the help does not show.
+
+use clap::Args;
+
+use crate::cli::Error;
+use quorate_proto::kv::v1::HeldLock;
+
+/// What a list shows. The prefix may also stand without its flag.
+#[derive(Debug, Args)]
+pub struct Prefix {
+    #[arg(hide = true, value_name = "PREFIX", conflicts_with = "prefix")]
+    under: Option<String>,
+    /// Only names with this prefix
+    #[arg(long)]
+    prefix: Option<String>,
+}
+
+impl Prefix {
+    /// The prefix; empty for all names.
+    pub(crate) fn text(self) -> String {
+        self.prefix.or(self.under).unwrap_or_default()
+    }
+}
+
+/// One name, or all names with a prefix: `--prefix PREFIX`, or `PREFIX --prefix`.
+#[derive(Debug, Args)]
+pub struct NameOrPrefix {
+    /// The name
+    #[arg(id = "object", value_name = "NAME", required_unless_present = "prefix")]
+    name: Option<String>,
+    /// All names with this prefix, in place of one; "" matches every name
+    #[arg(long)]
+    prefix: Option<Option<String>>,
+}
+
+impl NameOrPrefix {
+    /// The text, and whether it is a prefix.
+    pub(crate) fn split(&self) -> Result<(String, bool), Error> {
+        match (&self.name, &self.prefix) {
+            (Some(name), None) => Ok((name.clone(), false)),
+            (Some(prefix), Some(None)) | (None, Some(Some(prefix))) => Ok((prefix.clone(), true)),
+            (Some(name), Some(Some(prefix))) => {
+                Err(Error::Usage(format!("give either {name:?} or --prefix {prefix:?}, not both")))
+            }
+            // An empty shell variable without quotes must not match every name.
+            (None, _) => Err(Error::Usage("--prefix needs a value".to_owned())),
+        }
+    }
+}
+
+/// The lock that a write requires. The token may also follow the name: `NAME:TOKEN`.
+#[derive(Debug, Args)]
+pub(crate) struct Fence {
+    /// Change nothing unless this lock is held with --fencing-token
+    #[arg(long, value_name = "NAME")]
+    require_lock: Option<String>,
+    /// The fencing token of --require-lock
+    #[arg(long, value_name = "N", requires = "require_lock")]
+    fencing_token: Option<u64>,
+}
+
+impl Fence {
+    pub(crate) fn lock(&self) -> Result<Option<HeldLock>, Error> {
+        let Some(text) = self.require_lock.as_deref() else { return Ok(None) };
+        let joined = || text.rsplit_once(':').and_then(|(name, n)| Some((name, n.parse().ok()?)));
+        let both = self.fencing_token.map(|token| (text, token)).or_else(joined);
+        let missing = || Error::Usage(format!("--require-lock {text:?} needs --fencing-token N"));
+        let (name, fencing_token) = both.ok_or_else(missing)?;
+        Ok(Some(HeldLock { name: name.to_owned(), fencing_token }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_required_lock_has_its_token_in_a_flag_or_behind_its_name() {
+        let lock = |text: &str, fencing_token| {
+            let held = Fence { require_lock: Some(text.to_owned()), fencing_token }.lock();
+            held.ok().flatten().map(|held| format!("{} {}", held.name, held.fencing_token))
+        };
+        assert_eq!(lock("a:b:7", None).as_deref(), Some("a:b 7"));
+        assert_eq!(lock("db:5432", Some(7)).as_deref(), Some("db:5432 7"));
+        assert_eq!((lock("demo", None), lock("demo:x", None)), (None, None));
+    }
+}
