@@ -65,7 +65,8 @@ fn the_dashboard_asks_only_for_what_is_exported() {
         let metrics: Vec<_> = words
             .filter(|word| word.starts_with("quorate_") || word.starts_with("process_"))
             .collect();
-        assert!(!metrics.is_empty(), "{expression} asks for no metric");
+        assert!(!metrics.is_empty() || expression.contains("up{"), "{expression} has no metric");
+        assert!(expression.contains("cluster=\"$cluster\""), "{expression} mixes clusters");
         for name in metrics {
             assert!(known(name), "{name} is not exported: {expression}");
         }
@@ -81,7 +82,10 @@ fn the_dashboard_can_be_imported() {
     let panels = dashboard["panels"].as_array().expect("panels");
     let rows: Vec<_> = panels.iter().filter(|panel| panel["type"] == "row").collect();
     let titles: Vec<_> = rows.iter().map(|row| row["title"].as_str().expect("a title")).collect();
-    assert_eq!(titles, ["Traffic", "Stages of a write", "Raft", "Storage", "Streams", "Process"]);
+    assert_eq!(
+        titles,
+        ["Overview", "Traffic", "Stages of a write", "Raft", "Storage", "Streams", "Process"]
+    );
     let ids: BTreeSet<_> = panels.iter().map(|panel| panel["id"].as_u64()).collect();
     assert_eq!(ids.len(), panels.len(), "each panel has an id of its own");
     let mut places = BTreeSet::new();

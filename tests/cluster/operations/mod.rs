@@ -3,6 +3,7 @@
 pub(crate) mod deploy;
 pub(crate) mod member_changes;
 pub(crate) mod members;
+pub(crate) mod monitoring;
 pub(crate) mod runbook;
 pub(crate) mod slow_requests;
 #[cfg(feature = "otel")]

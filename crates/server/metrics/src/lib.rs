@@ -6,6 +6,7 @@
 
 mod auth;
 mod clocks;
+mod cluster;
 mod connections;
 mod discovery;
 mod histogram;

@@ -19,6 +19,7 @@ use prometheus_client::{
 use crate::{
     auth::Denials,
     clocks::Clocks,
+    cluster::Cluster,
     connections::Connections,
     discovery::Discovery,
     histogram::{COUNTS, Histogram, SIZES, TIMES},
@@ -89,6 +90,7 @@ pub(super) struct Inner {
     pub(super) disk: [Gauge; 3],
     pub(super) levels: Levels,
     pub(super) clocks: Clocks,
+    pub(super) cluster: Cluster,
     pub(super) connections: Connections,
     pub(super) settings: Settings,
     pub(super) overload: Overload,
@@ -199,6 +201,7 @@ impl Metrics {
             disk: Default::default(),
             levels: Levels::default(),
             clocks: Clocks::default(),
+            cluster: Cluster::default(),
             connections: Connections::default(),
             settings: Settings::default(),
             overload: Overload::default(),
@@ -225,6 +228,7 @@ impl Metrics {
         inner.discovery.register(&mut inner.registry);
         inner.levels.register(&mut inner.registry);
         inner.clocks.register(&mut inner.registry);
+        inner.cluster.register(&mut inner.registry);
         inner.settings.register(&mut inner.registry);
         inner.connections.register(&mut inner.registry);
         inner.overload.register(&mut inner.registry);

@@ -23,6 +23,29 @@ impl Metrics {
         self.inner.settings.pending.set(pending.try_into().unwrap_or(i64::MAX));
     }
 
+    /// Sets the number of members that are in a state.
+    pub fn set_members(&self, state: &'static str, members: usize) {
+        self.inner.cluster.members.get_or_create(&[("state", state)]).set(clamp(members as u64));
+    }
+
+    /// Sets the numbers of keys, sessions and grants of locks in the state.
+    pub fn set_counts(&self, keys: u64, sessions: u64, locks: u64) {
+        self.inner.cluster.keys.set(clamp(keys));
+        self.inner.cluster.sessions.set(clamp(sessions));
+        self.inner.cluster.locks.set(clamp(locks));
+    }
+
+    /// Sets the size of the state, and the largest size that a successor could receive, in bytes.
+    pub fn set_state_size(&self, bytes: u64, replaceable: u64) {
+        self.inner.cluster.state_bytes.set(clamp(bytes));
+        self.inner.cluster.replaceable_bytes.set(clamp(replaceable));
+    }
+
+    /// Records that this node has sent a complete backup at this time, in seconds since 1970.
+    pub fn record_backup(&self, at: i64) {
+        self.inner.cluster.backup.set(at);
+    }
+
     /// Counts commands that this node proposed as the leader.
     pub fn record_proposals(&self, commands: usize) {
         self.inner.proposals.inc_by(commands as u64);

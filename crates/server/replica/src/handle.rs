@@ -21,7 +21,7 @@ use crate::{
 };
 use quorate_metrics::{Metrics, ReadStage};
 use quorate_proto::{
-    cluster::v1::NodeStatus,
+    cluster::v1::{MemberState, NodeStatus},
     command::v1::{Actor, Command, Origin, Outcome, Reason, Refusal, command},
     refusal,
 };
@@ -340,6 +340,17 @@ impl Handle {
         metrics.measure_readers(head.kv_revision, head.revision, head.position);
         metrics.measure_overload();
         metrics.set_feature_levels(status.feature_level, status.supported_feature_level);
+        metrics.set_state_size(status.state_bytes, status.replaceable_state_bytes);
+        let roster = self.directory().roster();
+        for (state, name) in [
+            (MemberState::Reserved, "reserved"),
+            (MemberState::CatchingUp, "catching_up"),
+            (MemberState::Learner, "learner"),
+            (MemberState::Voter, "voter"),
+            (MemberState::Leaving, "leaving"),
+        ] {
+            metrics.set_members(name, roster.members().filter(|it| it.state() == state).count());
+        }
     }
 
     /// The node's metrics.
@@ -384,6 +395,11 @@ impl Handle {
     /// Sets the memory of the index of keys from which new keys are rejected, in bytes; 0 is no limit.
     pub fn set_index_memory(&self, bytes: u64) {
         self.shared.index.max.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Raises or clears the alarm for an invalid settings file.
+    pub fn set_settings_invalid(&self, invalid: bool) {
+        self.shared.settings_invalid.store(invalid, Ordering::Relaxed);
     }
 
     /// Sets the required free disk space in bytes, from the next check on; 0 disables the check.

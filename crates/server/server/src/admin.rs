@@ -197,6 +197,10 @@ async fn metrics(
     // The view comes first, so that the rights are not older than the names.
     let view = health.handle.view();
     let measure = move || {
+        // A state that cannot be read also fails below, which is logged.
+        if let Ok(counts) = view.counts() {
+            api.metrics().set_counts(counts.keys, counts.sessions, counts.locks);
+        }
         let check = |principal| api.check(&principal, &Vec::<Wanted<'_>>::new(), "metrics");
         Ok::<_, Refusal>(named(&view, principal.map(check).transpose()?))
     };

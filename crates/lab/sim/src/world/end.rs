@@ -244,6 +244,12 @@ impl World {
         if let Some(process) = self.nodes.iter().find_map(|node| node.process.as_ref()) {
             let view = View::new(process.store.snapshot());
             Checks::filters_agree(&view)?;
+            let kept = view.counts().expect("memory is readable");
+            let found = view.census().expect("memory is readable");
+            if (kept.keys, kept.sessions, kept.locks) != (found.keys, found.sessions, found.locks) {
+                let message = format!("the state reports {kept:?} and has {found:?}");
+                return Err(Broken::new("counts-equal-census", message));
+            }
             if self.plan.settings.queries {
                 check_output(&view)?;
             }

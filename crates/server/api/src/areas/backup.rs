@@ -73,7 +73,12 @@ impl Watch for SaveSnapshotRequest {
         }
         let view = api.view(self.stale, &call).await?;
         let header = header(&view)?;
-        let produce = move |queue| stream(view, header, queue, permit);
+        let node = api.node.clone();
+        let produce = move |queue| async move {
+            stream(view, header, queue, permit).await?;
+            node.metrics().record_backup(node.status().clock.unwrap_or_default().seconds);
+            Ok::<_, Refusal>(())
+        };
         Ok(updates(api.scope(call), produce))
     }
 }

@@ -393,7 +393,8 @@ impl WriteBuffer<'_> {
         Ok(Some(before))
     }
 
-    /// Reports the size of a row to the quotas. Documents count each of their versions instead.
+    /// Counts a row, and reports its size to the quotas. Documents report each of their versions
+    /// instead.
     fn resize(
         &mut self,
         keyspace: Keyspace,
@@ -401,6 +402,8 @@ impl WriteBuffer<'_> {
         mut before: Option<Current>,
         after: Option<Current>,
     ) -> Result<(), StoreError> {
+        let change = i64::from(after.is_some()) - i64::from(before.is_some());
+        self.counters.counts.add_row(keyspace, change);
         let kind = match keyspace {
             Keyspace::User => Kind::Key,
             Keyspace::Locks => Kind::Lock,

@@ -1,9 +1,10 @@
-//! Counts the content of a state, for people who inspect a backup. Reads every row.
+//! Counts the content of a state, for metrics and for people who inspect a backup.
 
 use crate::{
     Keyspace, View,
     event::stream::StreamRow,
     rows::{
+        head::{self, Counts},
         tables::{Key, Table},
         write_buffer,
     },
@@ -30,7 +31,15 @@ pub struct Census {
 }
 
 impl View {
-    /// Counts the content of the state.
+    /// The numbers of keys, sessions and locks. Reads one row.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn counts(&self) -> Result<Counts, StoreError> {
+        Ok(head::load(self.reader().as_ref())?.1.counts)
+    }
+
+    /// Counts the content of the state. Reads every row.
     ///
     /// # Errors
     /// If the store cannot be read.

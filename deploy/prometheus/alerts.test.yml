@@ -1,0 +1,474 @@
+# Tests of alerts.yml: promtool test rules deploy/prometheus/alerts.test.yml
+#
+# Each check lists all alerts that fire at that time, so every other one is silent. A series has one
+# sample a minute; `1x9` is ten samples of 1. Cases of hours and days are in days.test.yml.
+
+rule_files:
+  - alerts.yml
+
+evaluation_interval: 1m
+
+tests:
+  - name: a cluster that is entirely down pages once, and a healthy one beside it hides nothing
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 1x4 0x20 }
+      - { series: 'up{job="quorate", cluster="a", instance="n2"}', values: 1x4 0x20 }
+      - { series: 'up{job="quorate", cluster="a", instance="n3"}', values: 1x4 0x20 }
+      - { series: 'quorate_raft_role{job="quorate", cluster="a", instance="n1", role="leader"}', values: 1x4 stale }
+      - { series: 'quorate_raft_role{job="quorate", cluster="a", instance="n2", role="leader"}', values: 0x4 stale }
+      - { series: 'up{job="quorate", cluster="b", instance="m1"}', values: 1x25 }
+      - { series: 'quorate_raft_role{job="quorate", cluster="b", instance="m1", role="leader"}', values: 1x25 }
+      - { series: 'up{job="postgres", instance="db"}', values: 0x25 }
+    promql_expr_test:
+      - expr: &firing group without (job, alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 6m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateClusterDown", cluster="a"}' }
+      - expr: *firing
+        eval_time: 20m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateClusterDown", cluster="a"}' }
+    alert_rule_test:
+      - alertname: QuorateClusterDown
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { job: quorate, cluster: a, severity: critical }
+            exp_annotations:
+              summary: No node of a answers scrapes.
+              runbook_url: docs/operations/runbook.md#quorateclusterdown
+
+  - name: a cluster without a quorum has no leader, whatever another cluster has
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 1x20 }
+      - { series: 'up{job="quorate", cluster="a", instance="n2"}', values: 1x4 0x15 }
+      - { series: 'up{job="quorate", cluster="a", instance="n3"}', values: 1x4 0x15 }
+      - { series: 'quorate_raft_role{job="quorate", cluster="a", instance="n1", role="leader"}', values: 1x4 0x15 }
+      - { series: 'quorate_health_probe_ok{job="quorate", cluster="a", instance="n1", probe="readiness"}', values: 1x4 0x15 }
+      - { series: 'up{job="quorate", cluster="b", instance="m1"}', values: 1x20 }
+      - { series: 'quorate_raft_role{job="quorate", cluster="b", instance="m1", role="leader"}', values: 1x20 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 5m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 6m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateNoLeader", cluster="a"}' }
+      - expr: *firing
+        eval_time: 18m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateNoLeader", cluster="a"}' }
+          - { value: 1, labels: '{alertname="QuorateNodeDown", cluster="a", instance="n2"}' }
+          - { value: 1, labels: '{alertname="QuorateNodeDown", cluster="a", instance="n3"}' }
+
+  - name: jobs distinguish clusters that have no cluster label
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate-a", instance="n1"}', values: 1x9 }
+      - { series: 'quorate_raft_role{job="quorate-a", instance="n1", role="leader"}', values: 0x9 }
+      - { series: 'up{job="quorate-b", instance="m1"}', values: 1x9 }
+      - { series: 'quorate_raft_role{job="quorate-b", instance="m1", role="leader"}', values: 1x9 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 9m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateNoLeader"}' }
+
+  - name: the targets of one cluster vanish
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 1x4 stale }
+      - { series: 'up{job="quorate", cluster="b", instance="m1"}', values: 1x20 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 9m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateTargetsVanished", cluster="a"}' }
+
+  - name: all targets vanish
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 1x4 stale }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 9m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateTargetsVanished", cluster="a"}' }
+
+  - name: there never was a target
+    interval: 1m
+    input_series:
+      - { series: 'up{job="postgres", instance="db"}', values: 1x9 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 4m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 5m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateTargetsVanished"}' }
+
+  - name: one target vanishes, and its member remains
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 1x20 }
+      - { series: 'up{job="quorate", cluster="a", instance="n2"}', values: 1x20 }
+      - { series: 'up{job="quorate", cluster="a", instance="n3"}', values: 1x4 stale }
+      - { series: 'quorate_cluster_members{job="quorate", cluster="a", instance="n1", state="voter"}', values: 3x20 }
+      - { series: 'quorate_cluster_members{job="quorate", cluster="a", instance="n2", state="voter"}', values: 3x20 }
+      - { series: 'quorate_cluster_members{job="quorate", cluster="a", instance="n1", state="reserved"}', values: 1x20 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 14m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateMemberNotScraped", cluster="a"}' }
+
+  - name: a rolling upgrade with 4 minutes for each node and one scrape without a leader causes no alert
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 1x1 0x3 1x24 }
+      - { series: 'quorate_raft_role{job="quorate", cluster="a", instance="n1", role="leader"}', values: 1x1 stale _x3 0x7 1x16 }
+      - { series: 'quorate_health_probe_ok{job="quorate", cluster="a", instance="n1", probe="readiness"}', values: 1x1 stale _x3 0 1x23 }
+      - { series: 'quorate_cluster_members{job="quorate", cluster="a", instance="n1", state="voter"}', values: 3x1 stale _x3 3x24 }
+      - { series: 'process_start_time_seconds{job="quorate", cluster="a", instance="n1"}', values: 0x1 stale _x3 360x24 }
+      - { series: 'quorate_raft_elections_total{job="quorate", cluster="a", instance="n1", reason="transfer"}', values: 0x1 stale _x3 0x7 1x16 }
+      - { series: 'quorate_build_info{job="quorate", cluster="a", instance="n1", version="1"}', values: 1x1 stale _x28 }
+      - { series: 'quorate_build_info{job="quorate", cluster="a", instance="n1", version="2"}', values: _x6 1x24 }
+      - { series: 'up{job="quorate", cluster="a", instance="n2"}', values: 1x7 0x3 1x18 }
+      - { series: 'quorate_raft_role{job="quorate", cluster="a", instance="n2", role="leader"}', values: 0x1 1x5 stale _x3 0x18 }
+      - { series: 'quorate_health_probe_ok{job="quorate", cluster="a", instance="n2", probe="readiness"}', values: 1x7 stale _x3 0 1x17 }
+      - { series: 'quorate_cluster_members{job="quorate", cluster="a", instance="n2", state="voter"}', values: 3x7 stale _x3 3x18 }
+      - { series: 'process_start_time_seconds{job="quorate", cluster="a", instance="n2"}', values: 0x7 stale _x3 720x18 }
+      - { series: 'quorate_raft_elections_total{job="quorate", cluster="a", instance="n2", reason="transfer"}', values: 0x1 1x5 stale _x3 0x18 }
+      - { series: 'quorate_build_info{job="quorate", cluster="a", instance="n2", version="1"}', values: 1x7 stale _x22 }
+      - { series: 'quorate_build_info{job="quorate", cluster="a", instance="n2", version="2"}', values: _x12 1x18 }
+      - { series: 'up{job="quorate", cluster="a", instance="n3"}', values: 1x13 0x3 1x12 }
+      - { series: 'quorate_raft_role{job="quorate", cluster="a", instance="n3", role="leader"}', values: 0x8 1x4 stale _x3 0x12 }
+      - { series: 'quorate_health_probe_ok{job="quorate", cluster="a", instance="n3", probe="readiness"}', values: 1x13 stale _x3 0 1x11 }
+      - { series: 'quorate_cluster_members{job="quorate", cluster="a", instance="n3", state="voter"}', values: 3x13 stale _x3 3x12 }
+      - { series: 'process_start_time_seconds{job="quorate", cluster="a", instance="n3"}', values: 0x13 stale _x3 1080x12 }
+      - { series: 'quorate_raft_elections_total{job="quorate", cluster="a", instance="n3", reason="transfer"}', values: 0x8 1x4 stale _x3 0x12 }
+      - { series: 'quorate_build_info{job="quorate", cluster="a", instance="n3", version="1"}', values: 1x13 stale _x16 }
+      - { series: 'quorate_build_info{job="quorate", cluster="a", instance="n3", version="2"}', values: _x18 1x12 }
+    promql_expr_test:
+      - { expr: 'count_over_time(ALERTS{alertstate="firing"}[30m])', eval_time: 30m, exp_samples: [] }
+      - expr: group by (alertname) (count_over_time(ALERTS[30m]))
+        eval_time: 30m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateNoLeader"}' }
+          - { value: 1, labels: '{alertname="QuorateNodeDown"}' }
+          - { value: 1, labels: '{alertname="QuorateNodeNotReady"}' }
+          - { value: 1, labels: '{alertname="QuorateMixedVersions"}' }
+
+  - name: a node is down, and returns
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 1x20 }
+      - { series: 'up{job="quorate", cluster="a", instance="n2"}', values: 1x4 0x9 1x5 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 9m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateNodeDown", cluster="a", instance="n2"}' }
+      - { expr: *firing, eval_time: 15m, exp_samples: [] }
+
+  - name: a node is not ready
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 1x20 }
+      - { series: 'quorate_raft_role{job="quorate", cluster="a", instance="n2", role="leader"}', values: 1x20 }
+      - { series: 'quorate_health_probe_ok{job="quorate", cluster="a", instance="n1", probe="readiness"}', values: 1x4 0x15 }
+      - { series: 'quorate_health_probe_ok{job="quorate", cluster="a", instance="n2", probe="readiness"}', values: 1x20 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 14m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateNodeNotReady", cluster="a", instance="n1", probe="readiness"}' }
+
+  - name: a node keeps restarting
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 1x9 }
+      - { series: 'process_start_time_seconds{job="quorate", cluster="a", instance="n1"}', values: 0+60x9 }
+      - { series: 'process_start_time_seconds{job="postgres", instance="db"}', values: 0+60x9 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 3m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 4m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateNodeRestarting", cluster="a", instance="n1"}' }
+
+  - name: elections count unless they are transfers
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 1x20 }
+      - { series: 'quorate_raft_elections_total{job="quorate", cluster="a", instance="n1", reason="transfer"}', values: 0+1x20 }
+      - { series: 'quorate_raft_elections_total{job="quorate", cluster="a", instance="n1", reason="timeout"}', values: 0x9 1+1x10 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 12m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 16m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateFrequentElections", cluster="a"}' }
+
+  - name: two clusters have the same labels
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 1x20 }
+      - { series: 'quorate_raft_role{job="quorate", cluster="a", instance="n1", role="leader"}', values: 1x20 }
+      - { series: 'quorate_raft_role{job="quorate", cluster="a", instance="m1", role="leader"}', values: 0x4 1x15 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 9m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateSeveralLeaders", cluster="a"}' }
+
+  - name: overload lasts, unlike a burst
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 1x30 }
+      - { series: 'quorate_overload_refused_total{job="quorate", cluster="a", instance="n1", class="lists", reason="shed"}', values: 0 500x14 501+9x15 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 12m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 27m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateOverloaded", cluster="a", instance="n1"}' }
+
+  - name: internal errors count, and refusals do not
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 1x20 }
+      - { series: 'quorate_grpc_requests_total{job="quorate", cluster="a", instance="n1", method="Get", code="NOT_FOUND"}', values: 0+9x20 }
+      - { series: 'quorate_grpc_requests_total{job="quorate", cluster="a", instance="n1", method="Get", code="INTERNAL"}', values: 0x9 1+1x10 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 9m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 16m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateInternalErrors", cluster="a", instance="n1"}' }
+
+  - name: a disk gets nearly full, then full
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 1x90 }
+      - { series: 'quorate_disk_min_free_bytes{job="quorate", cluster="a", instance="n1"}', values: 100x90 }
+      - { series: 'quorate_disk_free_bytes{job="quorate", cluster="a", instance="n1"}', values: 201x4 199x39 99x9 }
+      - { series: 'quorate_disk_short{job="quorate", cluster="a", instance="n1"}', values: 0x44 1x9 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 34m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 35m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateDiskFillingUp", cluster="a", instance="n1"}' }
+      - expr: *firing
+        eval_time: 46m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateDiskFull", cluster="a", instance="n1"}' }
+
+  - name: one disk fills within a day, and another within a week
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 1x120 }
+      - { series: 'quorate_disk_min_free_bytes{job="quorate", cluster="a", instance="n1"}', values: 100x120 }
+      - { series: 'quorate_disk_free_bytes{job="quorate", cluster="a", instance="n1"}', values: 10000-10x120 }
+      - { series: 'quorate_disk_min_free_bytes{job="quorate", cluster="a", instance="n2"}', values: 100x120 }
+      - { series: 'quorate_disk_free_bytes{job="quorate", cluster="a", instance="n2"}', values: 10000-1x120 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 80m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 90m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateDiskFillingUp", cluster="a", instance="n1"}' }
+
+  - name: the state outgrows the disk, unless that is not measured yet
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 1x90 }
+      - { series: 'quorate_state_bytes{job="quorate", cluster="a", instance="n1"}', values: 80x4 81x40 }
+      - { series: 'quorate_state_replaceable_bytes{job="quorate", cluster="a", instance="n1"}', values: 100x45 }
+      - { series: 'quorate_state_bytes{job="quorate", cluster="a", instance="n2"}', values: 81x45 }
+      - { series: 'quorate_state_replaceable_bytes{job="quorate", cluster="a", instance="n2"}', values: 0x45 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 34m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 35m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateStateTooLarge", cluster="a", instance="n1"}' }
+
+  - name: an index fills, unless it has no limit
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 1x90 }
+      - { series: 'quorate_index_bytes{job="quorate", cluster="a", instance="n1"}', values: 80x4 81x19 100x9 }
+      - { series: 'quorate_index_limit_bytes{job="quorate", cluster="a", instance="n1"}', values: 100x35 }
+      - { series: 'quorate_index_bytes{job="quorate", cluster="a", instance="n2"}', values: 81x35 }
+      - { series: 'quorate_index_limit_bytes{job="quorate", cluster="a", instance="n2"}', values: 0x35 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 19m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 20m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateIndexNearlyFull", cluster="a", instance="n1"}' }
+      - expr: *firing
+        eval_time: 26m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateIndexFull", cluster="a", instance="n1"}' }
+
+  - name: a disk gets slow
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 1x90 }
+      - { series: 'quorate_wal_fsync_seconds_bucket{job="quorate", cluster="a", instance="n1", le="0.1"}', values: 0+100x14 1490+90x20 }
+      - { series: 'quorate_wal_fsync_seconds_bucket{job="quorate", cluster="a", instance="n1", le="1.0"}', values: 0+100x35 }
+      - { series: 'quorate_wal_fsync_seconds_bucket{job="quorate", cluster="a", instance="n1", le="+Inf"}', values: 0+100x35 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 20m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 30m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateSlowDisk", cluster="a", instance="n1"}' }
+
+  - name: a state differs
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 1x9 }
+      - { series: 'quorate_scrub_state_differs{job="quorate", cluster="a", instance="n1"}', values: 0x4 1x4 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 4m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 5m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateStateDiffers", cluster="a", instance="n1"}' }
+
+  - name: a certificate has 14 days left, a CA 2 days, and both are renewed
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 1x90 }
+      - { series: 'quorate_tls_expiry_timestamp_seconds{job="quorate", cluster="a", instance="n1", listener="client", file="certificate"}', values: 1210200x39 9000000 }
+      - { series: 'quorate_tls_expiry_timestamp_seconds{job="quorate", cluster="a", instance="n1", listener="peer", file="ca"}', values: 174000x39 9000000 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 14m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 16m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateCertificateExpiresSoon", cluster="a", instance="n1", listener="peer", file="ca"}' }
+      - expr: *firing
+        eval_time: 30m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateCertificateExpiresSoon", cluster="a", instance="n1", listener="client", file="certificate"}' }
+          - { value: 1, labels: '{alertname="QuorateCertificateExpiring", cluster="a", instance="n1", listener="peer", file="ca"}' }
+      - { expr: *firing, eval_time: 40m, exp_samples: [] }
+
+  - name: a certificate has expired
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 1x9 }
+      - { series: 'quorate_tls_expiry_timestamp_seconds{job="quorate", cluster="a", instance="n1", listener="peer", file="certificate"}', values: 0x9 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 5m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateCertificateExpiring", cluster="a", instance="n1", listener="peer", file="certificate"}' }
+
+  - name: a settings file stays invalid
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 1x20 }
+      - { series: 'quorate_settings_rejected{job="quorate", cluster="a", instance="n1"}', values: 0 1 0x2 1x9 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 9m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateSettingsInvalid", cluster="a", instance="n1"}' }
+
+  - name: a clock is wrong, then log time
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 1x30 }
+      - { series: 'quorate_clock_deviation_seconds{job="quorate", cluster="a", instance="n1"}', values: 1x4 9x9 0x15 }
+      - { series: 'quorate_log_time_lead_seconds{job="quorate", cluster="a", instance="n1"}', values: 0x19 60x10 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 9m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateClockWrong", cluster="a", instance="n1"}' }
+      - { expr: *firing, eval_time: 19m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 25m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateClockWrong", cluster="a", instance="n1"}' }
+
+  - name: the lag of a group is not multiplied by the nodes
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 1x90 }
+      - { series: 'quorate_group_lag{job="quorate", cluster="a", instance="n1", group="mail"}', values: 9000x19 20000x20 }
+      - { series: 'quorate_group_lag{job="quorate", cluster="a", instance="n2", group="mail"}', values: 9000x19 20000x20 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 34m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 35m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateGroupLagging", cluster="a", group="mail"}' }
+
+  - name: a group has parked events, unlike one that only a stale node reports
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 1x90 }
+      - { series: 'quorate_group_parked{job="quorate", cluster="a", instance="n1", group="mail"}', values: 0x4 2x20 }
+      - { series: 'quorate_group_parked{job="quorate", cluster="a", instance="n1", group="billing"}', values: 0x25 }
+      - { series: 'quorate_group_parked{job="quorate", cluster="a", instance="n2", group="billing"}', values: 7x25 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 19m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 20m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateGroupParkedEvents", cluster="a", group="mail"}' }
+
+  - name: a group misses events; earlier ones do not count
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 1x90 }
+      - { series: 'quorate_group_missed_total{job="quorate", cluster="a", instance="n1", group="mail"}', values: 5x9 6x80 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 9m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateGroupMissedEvents", cluster="a", group="mail"}' }
+      - { expr: *firing, eval_time: 75m, exp_samples: [] }
+
+  - name: a query is paused
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 1x90 }
+      - { series: 'quorate_sql_paused_queries{job="quorate", cluster="a", instance="n1"}', values: 0x4 1x20 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 19m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 20m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateQueryPaused", cluster="a"}' }
+
+  - name: a namespace nears its quota
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 1x90 }
+      - { series: 'quorate_namespace_usage{job="quorate", cluster="a", instance="n1", namespace="shop", resource="keys"}', values: 80x4 81x20 }
+      - { series: 'quorate_namespace_quota{job="quorate", cluster="a", instance="n1", namespace="shop", resource="keys"}', values: 100x25 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 19m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 20m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateNamespaceNearQuota", cluster="a", namespace="shop", resource="keys"}' }

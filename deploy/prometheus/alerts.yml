@@ -1,0 +1,280 @@
+# Alerts for Quorate. docs/operations/runbook.md has an entry for each, and *.test.yml a test.
+#
+# A cluster is the targets with the same labels `job` and `cluster`; one of them is enough, and the
+# name of the job contains "quorate". Severity `critical` is meant to page, `warning` to open a ticket.
+# Put the address of your copy of the repository before each `runbook_url`.
+
+groups:
+  - name: quorate-availability
+    rules:
+      - alert: QuorateClusterDown
+        expr: max by (job, cluster) (up{job=~".*quorate.*"}) == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: 'No node of {{ or $labels.cluster $labels.job }} answers scrapes.'
+          runbook_url: docs/operations/runbook.md#quorateclusterdown
+
+      # Without any node that answers, there is no series and QuorateClusterDown fires.
+      - alert: QuorateNoLeader
+        expr: max by (job, cluster) (quorate_raft_role{role="leader"}) == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: '{{ or $labels.cluster $labels.job }} has no leader.'
+          runbook_url: docs/operations/runbook.md#quoratenoleader
+
+      - alert: QuorateTargetsVanished
+        expr: |
+          (
+            group by (job, cluster) (max_over_time(up{job=~".*quorate.*"}[1d]))
+            unless group by (job, cluster) (up{job=~".*quorate.*"})
+          )
+          or absent_over_time(up{job=~".*quorate.*"}[1d])
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: 'Prometheus has no targets for {{ or $labels.cluster $labels.job "any Quorate cluster" }}.'
+          runbook_url: docs/operations/runbook.md#quoratetargetsvanished
+
+      - alert: QuorateNodeDown
+        expr: |
+          up{job=~".*quorate.*"} == 0
+          and on (job, cluster) up{job=~".*quorate.*"} == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ $labels.instance }} does not answer scrapes.'
+          runbook_url: docs/operations/runbook.md#quoratenodedown
+
+      - alert: QuorateMemberNotScraped
+        expr: |
+          max by (job, cluster) (sum without (state) (quorate_cluster_members{state=~"voter|learner"}))
+          > count by (job, cluster) (up{job=~".*quorate.*"})
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ or $labels.cluster $labels.job }} has {{ $value }} members, and Prometheus has fewer targets.'
+          runbook_url: docs/operations/runbook.md#quoratemembernotscraped
+
+      - alert: QuorateNodeNotReady
+        expr: |
+          quorate_health_probe_ok{probe="readiness"} == 0
+          and on (job, cluster) quorate_raft_role{role="leader"} == 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ $labels.instance }} is not ready.'
+          runbook_url: docs/operations/runbook.md#quoratenodenotready
+
+      - alert: QuorateNodeRestarting
+        expr: changes(process_start_time_seconds{job=~".*quorate.*"}[30m]) > 3
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ $labels.instance }} has restarted {{ $value }} times in 30 minutes.'
+          runbook_url: docs/operations/runbook.md#quoratenoderestarting
+
+      - alert: QuorateFrequentElections
+        expr: sum by (job, cluster) (increase(quorate_raft_elections_total{reason!="transfer"}[15m])) > 5
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ or $labels.cluster $labels.job }} had more than 5 unplanned elections in 15 minutes.'
+          runbook_url: docs/operations/runbook.md#quoratefrequentelections
+
+      - alert: QuorateSeveralLeaders
+        expr: sum by (job, cluster) (quorate_raft_role{role="leader"}) > 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ or $labels.cluster $labels.job }} has {{ $value }} leaders; its targets belong to different clusters.'
+          runbook_url: docs/operations/runbook.md#quorateseveralleaders
+
+      - alert: QuorateOverloaded
+        expr: sum without (class, reason) (rate(quorate_overload_refused_total[2m])) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ $labels.instance }} rejects calls because of overload.'
+          runbook_url: docs/operations/runbook.md#quorateoverloaded
+
+      - alert: QuorateInternalErrors
+        expr: sum without (service, method, code) (rate(quorate_grpc_requests_total{code=~"INTERNAL|DATA_LOSS"}[2m])) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ $labels.instance }} fails requests with internal errors.'
+          runbook_url: docs/operations/runbook.md#quorateinternalerrors
+
+  - name: quorate-storage
+    rules:
+      - alert: QuorateDiskFull
+        expr: quorate_disk_short == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: '{{ $labels.instance }} has too little disk space; the cluster rejects writes that need space.'
+          runbook_url: docs/operations/runbook.md#quoratediskfull
+
+      # A trend needs an hour of samples.
+      - alert: QuorateDiskFillingUp
+        expr: |
+          (
+            quorate_disk_free_bytes < 2 * quorate_disk_min_free_bytes
+            or (
+              predict_linear(quorate_disk_free_bytes[6h], 24 * 3600) < quorate_disk_min_free_bytes
+              and quorate_disk_free_bytes offset 1h
+            )
+          )
+          unless quorate_disk_short == 1
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: 'The disk of {{ $labels.instance }} is nearly full, or will be within a day.'
+          runbook_url: docs/operations/runbook.md#quoratediskfillingup
+
+      - alert: QuorateStateTooLarge
+        expr: quorate_state_bytes / (quorate_state_replaceable_bytes > 0) > 0.8
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: 'The state of {{ $labels.instance }} has {{ $value | humanizePercentage }} of the size that a successor could receive.'
+          runbook_url: docs/operations/runbook.md#quoratestatetoolarge
+
+      - alert: QuorateIndexFull
+        expr: quorate_index_bytes / (quorate_index_limit_bytes > 0) >= 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: 'The index of {{ $labels.instance }} is full; it rejects new keys.'
+          runbook_url: docs/operations/runbook.md#quorateindexfull
+
+      - alert: QuorateIndexNearlyFull
+        expr: quorate_index_bytes / (quorate_index_limit_bytes > 0) > 0.8 < 1
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: 'The index of {{ $labels.instance }} has {{ $value | humanizePercentage }} of its limit.'
+          runbook_url: docs/operations/runbook.md#quorateindexnearlyfull
+
+      - alert: QuorateSlowDisk
+        expr: histogram_quantile(0.99, rate(quorate_wal_fsync_seconds_bucket[5m])) > 0.5
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: '1 % of the fsyncs of {{ $labels.instance }} take over {{ $value | humanizeDuration }}.'
+          runbook_url: docs/operations/runbook.md#quorateslowdisk
+
+      - alert: QuorateStateDiffers
+        expr: quorate_scrub_state_differs == 1
+        labels: { severity: critical }
+        annotations:
+          summary: 'The state of {{ $labels.instance }} is damaged or differs from that of the others.'
+          runbook_url: docs/operations/runbook.md#quoratestatediffers
+
+      - alert: QuorateScrubOverdue
+        expr: |
+          changes(quorate_scrub_verdicts_total[3d]) == 0
+          and quorate_scrub_verdicts_total
+          and quorate_scrub_verdicts_total offset 3d
+          and on (job, cluster, instance) quorate_cluster_members{state="voter"} > 1
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: 'No scrub has checked {{ $labels.instance }} for 3 days.'
+          runbook_url: docs/operations/runbook.md#quoratescruboverdue
+
+      # The range keeps the time of a node that has since restarted or left. A new cluster gets 26 hours.
+      - alert: QuorateBackupOverdue
+        expr: |
+          time() - max by (job, cluster) (max_over_time(quorate_backup_sent_timestamp_seconds[26h])) > 26 * 3600
+          and on (job, cluster) max_over_time(quorate_backup_sent_timestamp_seconds[1d] offset 26h)
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: 'No node of {{ or $labels.cluster $labels.job }} has sent a backup for 26 hours.'
+          runbook_url: docs/operations/runbook.md#quoratebackupoverdue
+
+  - name: quorate-configuration
+    rules:
+      - alert: QuorateCertificateExpiresSoon
+        expr: (quorate_tls_expiry_timestamp_seconds - time()) < 14 * 86400 >= 2 * 86400
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: 'The {{ $labels.file }} of the {{ $labels.listener }} listener of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}.'
+          runbook_url: docs/operations/runbook.md#quoratecertificateexpiressoon
+
+      - alert: QuorateCertificateExpiring
+        expr: (quorate_tls_expiry_timestamp_seconds - time()) < 2 * 86400
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: 'The {{ $labels.file }} of the {{ $labels.listener }} listener of {{ $labels.instance }} expires within 2 days, or has expired.'
+          runbook_url: docs/operations/runbook.md#quoratecertificateexpiring
+
+      - alert: QuorateSettingsInvalid
+        expr: quorate_settings_rejected == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: 'The settings file of {{ $labels.instance }} is invalid; the node would not start with it.'
+          runbook_url: docs/operations/runbook.md#quoratesettingsinvalid
+
+      - alert: QuorateMixedVersions
+        expr: count by (job, cluster) (group by (job, cluster, version) (quorate_build_info)) > 1
+        for: 6h
+        labels: { severity: warning }
+        annotations:
+          summary: 'The nodes of {{ or $labels.cluster $labels.job }} run {{ $value }} versions.'
+          runbook_url: docs/operations/runbook.md#quoratemixedversions
+
+      - alert: QuorateClockWrong
+        expr: quorate_clock_deviation_seconds > 5 or quorate_log_time_lead_seconds > 5
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: 'A clock or the log time of {{ or $labels.cluster $labels.job }} is wrong by {{ $value | humanizeDuration }}.'
+          runbook_url: docs/operations/runbook.md#quorateclockwrong
+
+  - name: quorate-applications
+    rules:
+      - alert: QuorateGroupLagging
+        expr: min by (job, cluster, group) (quorate_group_lag) > 10000
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: 'Consumer group {{ $labels.group }} is {{ $value | humanize }} events behind.'
+          runbook_url: docs/operations/runbook.md#quorategrouplagging
+
+      - alert: QuorateGroupParkedEvents
+        expr: min by (job, cluster, group) (quorate_group_parked) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: 'Consumer group {{ $labels.group }} has {{ $value }} parked events.'
+          runbook_url: docs/operations/runbook.md#quorategroupparkedevents
+
+      # The count is replicated and survives restarts. It falls only if the group is created again.
+      - alert: QuorateGroupMissedEvents
+        expr: max by (job, cluster, group) (delta(quorate_group_missed_total[1h])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: 'Retention has removed events that consumer group {{ $labels.group }} had not processed.'
+          runbook_url: docs/operations/runbook.md#quorategroupmissedevents
+
+      - alert: QuorateQueryPaused
+        expr: min by (job, cluster) (quorate_sql_paused_queries) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ or $labels.cluster $labels.job }} has {{ $value }} paused persistent queries.'
+          runbook_url: docs/operations/runbook.md#quoratequerypaused
+
+      # Prometheus renames the label to exported_namespace if the target has a namespace too.
+      - alert: QuorateNamespaceNearQuota
+        expr: min by (job, cluster, namespace, exported_namespace, resource) (quorate_namespace_usage / quorate_namespace_quota) > 0.8
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: 'Namespace {{ or $labels.exported_namespace $labels.namespace }} uses {{ $value | humanizePercentage }} of its quota of {{ $labels.resource }}.'
+          runbook_url: docs/operations/runbook.md#quoratenamespacenearquota

@@ -1,0 +1,256 @@
+//! The files in `deploy/prometheus/`, the dashboard and the alert runbook, against `promtool` and a
+//! real Prometheus that scrapes a real cluster.
+
+use std::{
+    env,
+    fs::{self, File},
+    io::{Read as _, Write as _},
+    net::{SocketAddr, TcpStream},
+    path::Path,
+    process::Stdio,
+    time::Duration,
+};
+
+use quorate::{pb::lock::v1::AcquireRequest, testing::Cluster};
+use serde_json::Value;
+use tokio::{
+    process::{Child, Command},
+    time::timeout,
+};
+
+use crate::{CALM, LIMIT, PROGRAM, eventually, operations::deploy::installed, proto};
+
+const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/prometheus");
+const CONFIG: &str = include_str!("../../../deploy/prometheus/prometheus.yml");
+const ALERTS: &str = include_str!("../../../deploy/prometheus/alerts.yml");
+const CASES: [&str; 2] = [
+    include_str!("../../../deploy/prometheus/alerts.test.yml"),
+    include_str!("../../../deploy/prometheus/days.test.yml"),
+];
+const RUNBOOK: &str = include_str!("../../../docs/operations/runbook.md");
+const DASHBOARD: &str = include_str!("../../../docs/operations/grafana-dashboard.json");
+
+/// The one alert that depends on the speed of this machine.
+const SLOW_DISK: &str = "QuorateSlowDisk";
+
+#[test]
+fn each_alert_has_a_runbook_entry_and_a_case_in_which_it_fires() {
+    let rules =
+        Vec::from_iter(ALERTS.split("- alert: ").skip(1).filter_map(|it| it.split_once('\n')));
+    let entries = RUNBOOK.split("\n### ").skip(1).filter_map(|it| it.split_once('\n'));
+    let entries = Vec::from_iter(entries);
+    assert!(!rules.is_empty());
+    assert_eq!(
+        Vec::from_iter(rules.iter().map(|(name, _)| name)),
+        Vec::from_iter(entries.iter().map(|(name, _)| name))
+    );
+    for ((name, rule), (_, entry)) in rules.into_iter().zip(entries) {
+        let link = format!("runbook_url: docs/operations/runbook.md#{}\n", name.to_lowercase());
+        assert!(rule.contains(&link), "{name} lacks {link}");
+        let severity = if rule.contains("severity: critical") { "(critical" } else { "(warning" };
+        for part in ["**Meaning**", severity, "**Impact.**", "**Action.**"] {
+            assert!(entry.contains(part), "the entry of {name} lacks {part}");
+        }
+        let firing = format!("{{alertname=\"{name}\",");
+        assert!(CASES.iter().any(|cases| cases.contains(&firing)), "{name} fires in no case");
+    }
+}
+
+#[tokio::test]
+async fn promtool_accepts_the_configuration_and_each_alert_fires_only_in_its_cases() {
+    if installed("promtool") {
+        let script = "promtool check config prometheus.yml; promtool test rules *.test.yml";
+        succeed(Command::new("sh").args(["-ec", script]).current_dir(FOLDER)).await;
+    }
+}
+
+#[tokio::test]
+async fn prometheus_fills_the_dashboard_and_alerts_only_once_the_cluster_is_down() {
+    if !installed("prometheus") {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster =
+        Cluster::builder(3).program(PROGRAM).tls().auth().settings(CALM).start().await;
+    let prometheus = Prometheus::start(&cluster, dir.path()).await;
+
+    let client = cluster.client();
+    client.kv().set("a", "1").await.expect("written");
+    let (ttl, wait) = (Some(proto(10 * LIMIT)), Some(proto(Duration::ZERO)));
+    let request = AcquireRequest { name: "held".to_owned(), ttl, wait, ..Default::default() };
+    client.locks().acquire(request.clone()).await.expect("granted");
+    client.locks().acquire(request).await.expect_err("a failed request for the dashboard");
+    run_the_runbook(&cluster, dir.path()).await;
+
+    let dashboard: Value = serde_json::from_str(DASHBOARD).unwrap();
+    for target in items(&dashboard["panels"]).flat_map(|panel| items(&panel["targets"])) {
+        let query = text(&target["expr"])
+            .replace("$job", "quorate")
+            .replace("$cluster", "main")
+            .replace("$instance", ".*")
+            .replace("$__rate_interval", "1m");
+        eventually(&format!("data from {query}"), async || {
+            if prometheus.values(&query).iter().any(|value| value.is_finite()) {
+                return Some(());
+            }
+            // Rates and quantiles need traffic between two scrapes.
+            client.kv().set("a", "1").await.expect("written");
+            client.kv().get("a").await.expect("read");
+            None
+        })
+        .await;
+    }
+    let version = format!("quorate_build_info{{version=\"{}\"}}", env!("CARGO_PKG_VERSION"));
+    for (query, expected) in [
+        (version.as_str(), 1.0),
+        ("quorate_cluster_members{state=\"voter\"}", 3.0),
+        ("quorate_kv_keys", 1.0),
+        ("quorate_locks_held", 1.0),
+        // One for each node's registration, and one for the lock.
+        ("quorate_sessions_open", 4.0),
+        ("quorate_state_replaceable_bytes > bool quorate_state_bytes", 1.0),
+        ("abs(time() - process_start_time_seconds) < bool 3600", 1.0),
+        ("quorate_health_probe_ok{probe=\"readiness\"}", 1.0),
+    ] {
+        let what = format!("{query} to be {expected} on each node");
+        eventually(&what, async || (prometheus.values(query) == [expected; 3]).then_some(())).await;
+    }
+
+    let groups = prometheus.get("rules").expect("the rules");
+    let rules = Vec::from_iter(items(&groups["groups"]).flat_map(|group| items(&group["rules"])));
+    assert_eq!(rules.len(), ALERTS.matches("- alert: ").count());
+    for rule in rules {
+        let (name, query) = (text(&rule["name"]), text(&rule["query"]));
+        for selector in selectors(query) {
+            let exists = async || (!prometheus.values(selector).is_empty()).then_some(());
+            eventually(&format!("{selector} of {name}"), exists).await;
+        }
+        assert!(name == SLOW_DISK || prometheus.values(query).is_empty(), "{name} is pending");
+    }
+
+    for id in cluster.ids() {
+        cluster.kill(id).await;
+    }
+    eventually("QuorateClusterDown, and no other alert", async || {
+        let all = prometheus.values(&format!("ALERTS{{alertname!=\"{SLOW_DISK}\"}}"));
+        let down = prometheus.values("ALERTS{alertname=\"QuorateClusterDown\"}");
+        (all.len() == 1 && down.len() == 1).then_some(())
+    })
+    .await;
+}
+
+/// Runs each command of the runbook once, as printed. One of them saves a backup.
+async fn run_the_runbook(cluster: &Cluster, dir: &Path) {
+    let mut script = vec!["quorate events groups create billing", "quorate namespace create shop"];
+    let blocks = RUNBOOK.split("```sh\n").skip(1).filter_map(|block| block.split("```").next());
+    for command in blocks {
+        if !script.contains(&command) {
+            script.push(command);
+        }
+    }
+    let bin = Path::new(PROGRAM).parent().unwrap().display();
+    let mut shell = Command::new("sh");
+    shell
+        .args(["-exc", &script.join("\n")])
+        .env_clear()
+        .env("PATH", format!("{bin}:{}", env::var("PATH").unwrap()))
+        .env("QUORATE_ENDPOINTS", cluster.endpoints().join(","))
+        .env("QUORATE_TLS_CA", cluster.ca_file())
+        .env("QUORATE_TOKEN_FILE", cluster.token_file())
+        .env("QUORATE_TIMEOUT", "30s")
+        .env("GROUP", "billing")
+        .current_dir(dir);
+    succeed(&mut shell).await;
+}
+
+async fn succeed(command: &mut Command) {
+    let output = command.stdin(Stdio::null()).kill_on_drop(true).output();
+    let output = timeout(4 * LIMIT, output).await.expect("it ends").expect("it starts");
+    let [out, err] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
+    assert!(output.status.success(), "{out}{err}");
+}
+
+/// The metrics in a query with their labels, except gRPC codes, which have no series until they
+/// occur.
+fn selectors(query: &str) -> impl Iterator<Item = &str> {
+    let starts = query.match_indices("quorate_").chain(query.match_indices("process_"));
+    starts.map(move |(start, _)| {
+        let rest = &query[start..];
+        let name = rest.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').next().unwrap();
+        let labels = &rest[name.len()..];
+        if labels.starts_with('{') && !labels.starts_with("{code=") {
+            &rest[..=rest.find('}').unwrap()]
+        } else {
+            name
+        }
+    })
+}
+
+fn items(array: &Value) -> impl Iterator<Item = &Value> {
+    array.as_array().into_iter().flatten()
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().expect("a string")
+}
+
+/// A Prometheus with the shipped configuration, but other targets, a token and shorter intervals.
+struct Prometheus {
+    address: SocketAddr,
+    _process: Child,
+}
+
+impl Prometheus {
+    async fn start(cluster: &Cluster, dir: &Path) -> Self {
+        // The timeout of a scrape is at most its interval.
+        let mut config = CONFIG
+            .replace("15s", "1s")
+            .replace("# authorization:", "authorization:")
+            .replace("#   credentials_file: /etc/prometheus/", "  credentials_file: ");
+        fs::copy(cluster.token_file(), dir.join("quorate.token")).unwrap();
+        for id in cluster.ids() {
+            let address = format!("\"{}\"", cluster.admin_address(id));
+            config = config.replace(&format!("\"127.0.0.1:742{id}\""), &address);
+        }
+        fs::write(dir.join("prometheus.yml"), config).unwrap();
+        fs::write(dir.join("alerts.yml"), ALERTS).unwrap();
+        let process = Command::new("prometheus")
+            .args(["--config.file=prometheus.yml", "--storage.tsdb.path=data"])
+            .arg("--web.listen-address=127.0.0.1:0")
+            .current_dir(dir)
+            .stdin(Stdio::null())
+            .stderr(File::create(dir.join("log")).unwrap())
+            .kill_on_drop(true)
+            .spawn()
+            .unwrap();
+        let address = eventually("Prometheus to log its address", async || {
+            let log = fs::read_to_string(dir.join("log")).ok()?;
+            let (line, _) = log.split_once("\"Listening on\"")?.1.split_once('\n')?;
+            line.split_whitespace().find_map(|it| it.strip_prefix("address="))?.parse().ok()
+        })
+        .await;
+        let prometheus = Self { address, _process: process };
+        eventually("Prometheus to be ready", async || prometheus.get("rules")).await;
+        prometheus
+    }
+
+    /// The data of a call of the HTTP API; `None` until Prometheus is ready.
+    fn get(&self, call: &str) -> Option<Value> {
+        let mut stream = TcpStream::connect(self.address).ok()?;
+        stream.set_read_timeout(Some(LIMIT)).ok()?;
+        // A response in HTTP/1.0 has no chunks.
+        stream.write_all(format!("GET /api/v1/{call} HTTP/1.0\r\n\r\n").as_bytes()).ok()?;
+        let mut response = String::new();
+        stream.read_to_string(&mut response).ok()?;
+        let mut body: Value = serde_json::from_str(response.split_once("\r\n\r\n")?.1).ok()?;
+        assert_eq!(body["status"], "success", "{body}");
+        Some(body["data"].take())
+    }
+
+    /// The current value of each series of a query.
+    fn values(&self, query: &str) -> Vec<f64> {
+        let escaped = Vec::from_iter(query.bytes().map(|byte| format!("%{byte:02X}"))).concat();
+        let data = self.get(&format!("query?query={escaped}")).expect("Prometheus answers");
+        items(&data["result"]).map(|series| text(&series["value"][1]).parse().unwrap()).collect()
+    }
+}
