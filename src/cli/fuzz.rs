@@ -4,7 +4,10 @@
 use prost::Message as _;
 use prost_reflect::DynamicMessage;
 
-use crate::cli::{event::lines, output::json};
+use crate::cli::{
+    event::lines,
+    output::{json, plain},
+};
 use quorate_fuzz as fuzz;
 use quorate_fuzz::Target;
 use quorate_proto::{cluster, discovery, event, kv, lock};
@@ -46,6 +49,7 @@ fn fuzz_transactions() {
     ];
     let target = Target::new("transactions", 2_000).allocating(512, 512 << 10);
     target.damaged_texts(&good, |text| {
+        let _ = plain::parse::<kv::v1::TxnRequest>(text);
         if let Ok(txn) = json::parse::<kv::v1::TxnRequest>(text) {
             let again =
                 json::parse::<kv::v1::TxnRequest>(&json::line(&txn).expect("it has a form"));
@@ -64,7 +68,7 @@ fn fuzz_answers_shown() {
                 let bytes = fuzz::message(name, $rng);
                 let bytes = if $input.is_empty() { bytes } else { fuzz::mutate(&[bytes], $rng) };
                 if let Ok(message) = $area::v1::$message::decode(bytes.as_slice()) {
-                    let _ = (json::line(&message), json::pretty(&message));
+                    let _ = (json::line(&message), plain::text(&message, true));
                 }
             })+
         };

@@ -96,9 +96,9 @@ impl Cli {
         .await
     }
 
-    /// Like [`Cli::ok`], with `-o json`; returns the response.
+    /// Like [`Cli::ok`], with `-o proto-json`; returns the response.
     pub(crate) async fn json(&self, args: &[&str]) -> Value {
-        let text = self.ok(&[&["-o", "json"], args].concat()).await;
+        let text = self.ok(&[&["-o", "proto-json"], args].concat()).await;
         serde_json::from_str(&text).unwrap_or_else(|error| panic!("{args:?}: {error}: {text}"))
     }
 

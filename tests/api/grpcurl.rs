@@ -1,4 +1,4 @@
-//! Tests of every service with the real grpcurl: reflection works, and its JSON equals `-o json`.
+//! Tests of every service with the real grpcurl: reflection works, and its JSON equals `-o proto-json`.
 
 use std::{env, fs, process::Stdio};
 
@@ -163,7 +163,7 @@ async fn sql(grpcurl: &Grpcurl, cli: &Cli) {
     let is_certain = |part: &Value| part.get("progress").is_none_or(|of| of["caughtUp"] == true);
     parts.retain(is_certain);
     assert_eq!((code, &parts[1]["rows"]["rows"][0]["json"]), (0, &json!(r#"{"n":7}"#)));
-    let printed = cli.ok(&["sql", "-o", "jsonl", "-e", select]).await;
+    let printed = cli.ok(&["sql", "-o", "proto-json", "-e", select]).await;
     let printed = printed.lines().map(|line| serde_json::from_str(line).expect("JSON"));
     assert_eq!(printed.filter(is_certain).collect::<Vec<_>>(), parts);
     let listed = grpcurl.call(&method("ListDefinitions"), json!({})).await;
@@ -323,7 +323,7 @@ async fn events(grpcurl: &Grpcurl, cli: &Cli) {
         "EXPECTED_STATE_NO_STREAM"});
     let appended = grpcurl.call(&format!("{service}/Append"), request).await;
     let line = "{\"type\":\"Created\",\"data\":{\"n\":1}}\n";
-    let typed = cli.run_with(&["-o", "json", "events", "append", "orders"], line).await;
+    let typed = cli.run_with(&["-o", "proto-json", "events", "append", "orders"], line).await;
     assert_eq!(form(&appended), form(&one(&typed.stdout)));
 
     let read = grpcurl.call(&format!("{service}/Read"), json!({"stream": "orders"})).await;
@@ -340,7 +340,8 @@ async fn events(grpcurl: &Grpcurl, cli: &Cli) {
     let subscribe = format!("{service}/Subscribe");
     let (code, seen) = grpcurl.caught_up(&subscribe, json!({"stream": "orders"})).await;
     assert_eq!(code, 64 + 4, "the deadline ends it");
-    let mut typed = cli.start(&["-o", "json", "events", "subscribe", "orders", "--from", "start"]);
+    let mut typed =
+        cli.start(&["-o", "proto-json", "events", "subscribe", "orders", "--from", "start"]);
     assert_eq!(Some(news(&seen[0])), typed.line().await.map(|line| news(&one(&line))));
     assert!(seen.iter().any(|message| message["caughtUp"] == true), "{seen:?}");
 }
@@ -354,14 +355,16 @@ async fn keys(grpcurl: &Grpcurl, cli: &Cli) {
     assert_eq!(range, cli.json(&["kv", "get", "a"]).await);
     let txn = json!({"success": [{"range": {"key": "YQ=="}}]});
     let ran = grpcurl.call(&format!("{service}/Txn"), txn.clone()).await;
-    let typed = cli.run_with(&["-o", "json", "kv", "txn"], &txn.to_string()).await;
+    let typed = cli
+        .run_with(&["-o", "proto-json", "kv", "txn", "--format", "proto-json"], &txn.to_string())
+        .await;
     assert_eq!(ran, one(&typed.stdout));
     let revision = put["revision"].as_str().and_then(|text| text.parse::<u64>().ok());
     let revision = revision.expect("a number as text");
     let watch = json!({"key": "YQ==", "startRevision": revision});
     let (_, seen) = grpcurl.caught_up(&format!("{service}/Watch"), watch).await;
     let from = revision.to_string();
-    let mut typed = cli.start(&["-o", "json", "kv", "watch", "a", "--from", &from]);
+    let mut typed = cli.start(&["-o", "proto-json", "kv", "watch", "a", "--from", &from]);
     assert_eq!(Some(news(&seen[0])), typed.line().await.map(|line| news(&one(&line))));
     let compact = json!({"revision": revision});
     let compacted = grpcurl.call(&format!("{service}/Compact"), compact).await;
@@ -443,7 +446,7 @@ async fn operation(grpcurl: &Grpcurl, cli: &Cli, target: u64) {
     });
     let moved = moved.await;
     assert_eq!(moved["leaderId"], target.to_string());
-    let typed = cli.ok_at_last(&["-o", "json", "cluster", "transfer"]).await;
+    let typed = cli.ok_at_last(&["-o", "proto-json", "cluster", "transfer"]).await;
     assert_eq!(form(&moved), form(&one(&typed)));
 }
 

@@ -253,7 +253,7 @@ async fn on_the_command_line() {
     let flags = ["events", "limits", "orders", "--max-count", "3", "--max-age", "30d"];
     let text = cli.ok(&flags).await;
     assert!(text.contains("count 3") && text.contains("age "), "{text}");
-    let json = cli.json(&["events", "limits", "orders", "--max-bytes", "1MiB", "-o", "json"]).await;
+    let json = cli.json(&["events", "limits", "orders", "--max-bytes", "1MiB"]).await;
     let stream = &json["stream"];
     assert_eq!((&stream["firstVersion"], &stream["version"]), (&"4".into(), &"6".into()), "{json}");
     assert_eq!(stream["limits"]["maxAge"], "2592000s");

@@ -268,7 +268,7 @@ async fn a_decimal_keeps_38_digits_from_the_event_to_the_command_line() {
     let add = |append: Append, data: String| append.event("E", data);
     client.events().append(events.into_iter().fold(Append::to("d"), add)).await.unwrap();
     client.sql("CREATE SOURCE d (x DECIMAL(38, 18)) FROM STREAM 'd'").await.unwrap();
-    for format in [&[][..], &["-o", "table"], &["-o", "json"]] {
+    for format in [&[][..], &["-o", "table"], &["-o", "json"], &["-o", "csv"]] {
         let printed =
             cli.run(&[&["sql", "-e", "SELECT SUM(x) FROM d"], format].concat()).await.stdout;
         assert!(printed.contains("99999999999999999999.999999999999999999"), "{printed}");

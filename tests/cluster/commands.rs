@@ -77,10 +77,7 @@ async fn a_key_is_printed_raw_and_an_absent_one_is_an_exit_code() {
     printed(&cluster, &["kv", "put", "a", "1"]).await;
     assert_eq!(printed(&cluster, &["kv", "get", "a"]).await, "1", "not a byte more");
     let json = printed_json(&cluster, &["-o", "json", "kv", "get", "a"]).await;
-    assert_eq!(
-        (&json["kvs"][0]["key"], &json["kvs"][0]["value"]),
-        (&json!("YQ=="), &json!("MQ=="))
-    );
+    assert_eq!((&json["kvs"][0]["key"], &json["kvs"][0]["value"]), (&json!("a"), &json!("1")));
 
     let absent = run(&cluster, &["kv", "get", "x"]).await;
     assert_eq!(absent.status.code(), Some(69));
@@ -106,7 +103,7 @@ async fn a_lock_is_held_while_its_command_runs() {
     assert!(described(&cluster, "demo").await.holder.is_none(), "it is released at the end");
 
     let grant = printed_json(&cluster, &["-o", "json", "lock", "acquire", "demo"]).await;
-    let next: u64 = grant["fencingToken"].as_str().expect("a string").parse().expect("a token");
+    let next = grant["fencingToken"].as_u64().expect("a number");
     assert!(next > token);
     assert_eq!((&grant["name"], &grant["ttl"]), (&json!("demo"), &json!("30s")));
 
@@ -164,7 +161,7 @@ async fn a_service_is_registered_and_found() {
     assert_eq!(during["instances"][0]["address"], json!("a:1"));
     assert_eq!(
         printed_json(&cluster, &["-o", "json", "service", "resolve", "api"]).await["instances"],
-        Value::Null
+        json!([])
     );
 }
 
@@ -214,7 +211,7 @@ async fn status_is_one_answer_for_the_whole_cluster() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.wait_for_leader().await;
     let status = printed_json(&cluster, &["status", "-o", "json"]).await;
-    assert_eq!(status["leaderId"], json!(leader.to_string()));
+    assert_eq!(status["leaderId"], json!(leader));
     assert_eq!(status["nodes"].as_array().map(Vec::len), Some(3));
     let table = printed(&cluster, &["status"]).await;
     assert_eq!(table.matches("leader").count(), 1, "{table}");

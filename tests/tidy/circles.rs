@@ -9,7 +9,7 @@ use super::{Source, code_of, words};
 
 /// The number of files in each crate's largest cycle; crates without a cycle are not listed. The
 /// numbers may only shrink.
-pub(crate) const LARGEST: &[(&str, usize)] = &[("crates/libs/client/src", 2), ("src", 4)];
+pub(crate) const LARGEST: &[(&str, usize)] = &[("crates/libs/client/src", 2), ("src", 2)];
 
 /// All violations, one per line.
 pub(crate) fn check(sources: &[Source], largest: &[(&str, usize)]) -> Vec<String> {

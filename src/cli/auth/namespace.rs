@@ -7,7 +7,7 @@ use crate::cli::{
     auth::common::{all_pages, not_found},
     output::{
         show::Shown,
-        table::{Table, optional},
+        table::{Table, is_exact, optional},
     },
     program::{context::Context, flags::Prefix},
 };

@@ -139,10 +139,10 @@ pub(super) fn print(
     let (id, expires) = (created.token_id, time(created.expire_time.as_ref()));
     let json = json!({"token": token.expose(), "tokenId": id.to_string(), "expireTime": expires});
     if context.show.is_json() {
- return context.show.json(&json);
- }
-            say(&format!("created token {id} of user {user}; it expires at {expires}"));
-            context.show.line(token.expose())
+        return context.show.json(&json);
+    }
+    say(&format!("created token {id} of user {user}; it expires at {expires}"));
+    context.show.line(token.expose())
 }
 
 fn table(users: &[pb::User]) -> Table {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::{Map, Value, json};
 
 use crate::cli::{
-    Error, OutputFormat,
+    Error,
     bench::drive::Measured,
     output::{
         show::{Show, Shown},
@@ -74,12 +74,9 @@ impl Report {
         connections: usize,
         show: Show,
     ) -> Result<(), Error> {
-        match show.format {
-            OutputFormat::Table => show.shown(&self.people(bench, clients, connections)),
-            OutputFormat::Json => {
-                show.line(&format!("{:#}", self.json(bench, clients, connections)))
-            }
-            OutputFormat::Jsonl => show.line(&self.json(bench, clients, connections).to_string()),
+        match show.is_json() {
+            true => show.json(&self.json(bench, clients, connections)),
+            false => show.shown(&self.people(bench, clients, connections)),
         }
     }
 

@@ -7,7 +7,7 @@ use crate::cli::{
     cluster::{members::MembersCommand, snapshot::SnapshotCommand, status},
     config,
     output::{
-        json,
+        show::Shown,
         table::{self, Cell, Paint, Table},
     },
     program::context::Context,

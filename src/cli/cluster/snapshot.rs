@@ -8,7 +8,7 @@ use crate::cli::{
     Error,
     output::{
         show::{self, Progress, Shown},
-        table::Table,
+        table::{Table, is_exact},
     },
     program::{
         context::Context,

@@ -1,7 +1,7 @@
-//! Reads JSON lines and forms the batches that `events append` and `events import` send.
+//! Reads lines and forms the batches that `events append` and `events import` send.
 //!
-//! A batch stays within the limits of one append. It ends earlier only if a pipe pauses. A batch
-//! with a malformed line is never returned, and each error names the lines that were appended.
+//! A batch stays within the limits of one append. It ends earlier only if a pipe pauses. A
+//! malformed line ends the input, and each error names the lines that were appended.
 
 use std::{collections::BTreeSet, io};
 
@@ -44,6 +44,10 @@ pub(crate) struct Batch(Vec<(u64, Event)>);
 impl Batch {
     pub(crate) fn len(&self) -> u64 {
         self.0.len() as u64
+    }
+
+    pub(crate) fn last(&self) -> &Event {
+        &self.0[self.0.len() - 1].1
     }
 
     pub(crate) fn events(&self) -> Vec<Event> {
@@ -132,7 +136,33 @@ impl Filling {
     }
 }
 
-/// The batches of an input. `P` parses a line; each event must name its stream.
+/// Turns lines into events, each of which names its stream.
+pub(crate) trait Parser {
+    /// Whether all events before a malformed line are appended, or only the earlier batches.
+    const CONTINUES_AT_ERROR: bool = false;
+
+    /// Takes a line with its end, which only the last one lacks. Returns the event that it completes.
+    fn line(&mut self, line: &str) -> Result<Option<Event>, String>;
+
+    /// Whether the next line continues the last one.
+    fn is_within_row(&self) -> bool {
+        false
+    }
+}
+
+impl<F: Fn(&str) -> Result<Event, String>> Parser for F {
+    fn line(&mut self, line: &str) -> Result<Option<Event>, String> {
+        content(line).map(&*self).transpose()
+    }
+}
+
+/// A line of JSON without the space around it; `None` if it is blank.
+pub(crate) fn content(line: &str) -> Option<&str> {
+    // Files that were joined have the mark in the middle.
+    Some(line.trim_start_matches(BYTE_ORDER_MARK).trim()).filter(|text| !text.is_empty())
+}
+
+/// The batches of an input.
 #[derive(Debug)]
 pub(crate) struct Batches<P> {
     input: BufReader<File>,
@@ -142,15 +172,21 @@ pub(crate) struct Batches<P> {
     size: Option<u64>,
     /// Whether a pause of the input ends a batch.
     ends_at_pause: bool,
+    is_conditional: bool,
     is_at_end: bool,
+    /// The error that follows the last batch.
+    error: Option<Error>,
     /// The part of the next line that has arrived.
     line: Vec<u8>,
     lines_read: u64,
+    /// The line in which the current event begins.
+    first_line: u64,
+    has_events: bool,
     bytes_read: u64,
     filling: Filling,
 }
 
-impl<P: Fn(&str) -> Result<Event, String>> Batches<P> {
+impl<P: Parser> Batches<P> {
     /// With `is_conditional`, a batch waits for the end of a pipe too: the lines depend on one
     /// decision, and must not be separated by chance.
     pub(crate) fn open(input: &Input, is_conditional: bool, parse: P) -> Result<Self, Error> {
@@ -163,9 +199,13 @@ impl<P: Fn(&str) -> Result<Event, String>> Batches<P> {
             parse,
             size: found.is_file().then_some(found.len()),
             ends_at_pause: !found.is_file() && !is_conditional,
+            is_conditional,
             is_at_end: false,
+            error: None,
             line: Vec::new(),
             lines_read: 0,
+            first_line: 1,
+            has_events: false,
             bytes_read: 0,
             filling: Filling::default(),
         })
@@ -176,8 +216,12 @@ impl<P: Fn(&str) -> Result<Event, String>> Batches<P> {
         self.size.and_then(|size| (self.bytes_read.min(size) * 100).checked_div(size))
     }
 
-    /// The next batch; `None` at the end of the input. Call it after the last one was appended.
+    /// The next batch; `None` at the end of the input. An error presumes that the earlier
+    /// batches were appended.
     pub(crate) async fn next(&mut self) -> Result<Option<Batch>, Error> {
+        if let Some(error) = self.error.take() {
+            return Err(error);
+        }
         let mut since = Instant::now();
         while !self.is_at_end && self.filling.events.len() < EVENTS_MAX {
             let is_empty = self.filling.events.is_empty();
@@ -189,22 +233,40 @@ impl<P: Fn(&str) -> Result<Event, String>> Batches<P> {
                 read
             };
             self.lines_read += 1;
+            if !self.parse.is_within_row() {
+                self.first_line = self.lines_read;
+            }
             let read = read.map_err(|error| format!("cannot read {}: {error}", self.name));
-            let event = read.and_then(|()| self.parse_line()).map_err(|why| {
-                let first = self.filling.events.first().map_or(self.lines_read, |(line, _)| *line);
-                Error::with_hint(format!("line {}: {why}", self.lines_read), appended_before(first))
-            })?;
-            let Some(event) = event else { continue };
+            let event = match read.and_then(|()| self.parse_line()) {
+                Ok(Some(event)) => event,
+                Ok(None) => continue,
+                Err(why) => return self.end_at_error(&why),
+            };
+            self.has_events = true;
             if is_empty {
                 since = Instant::now();
             }
             let full = if self.filling.fits(&event) { None } else { self.filling.take() };
-            self.filling.push(self.lines_read, event);
+            self.filling.push(self.first_line, event);
             if full.is_some() {
                 return Ok(full);
             }
         }
         Ok(self.filling.take())
+    }
+
+    /// The events before a malformed line if they are appended, else its error.
+    fn end_at_error(&mut self, why: &str) -> Result<Option<Batch>, Error> {
+        let is_appended = P::CONTINUES_AT_ERROR && !self.is_conditional;
+        let good = if is_appended { self.filling.take() } else { None };
+        let first = self.filling.events.first().map_or(self.first_line, |(line, _)| *line);
+        let hint = appended_before(if self.has_events { first } else { 1 });
+        let error = Error::with_hint(format!("line {}: {why}", self.first_line), hint);
+        if good.is_none() {
+            return Err(error);
+        }
+        self.error = Some(error);
+        Ok(good)
     }
 
     /// Completes `line`. Cancel-safe: what has arrived stays there.
@@ -215,17 +277,14 @@ impl<P: Fn(&str) -> Result<Event, String>> Batches<P> {
         Ok(())
     }
 
-    /// Consumes `line`; `None` if it is blank.
+    /// Consumes `line`; `None` if it completes no event.
     fn parse_line(&mut self) -> Result<Option<Event>, String> {
         let line = std::mem::take(&mut self.line);
         self.bytes_read += line.len() as u64;
         if line.len() > LINE_BYTES_MAX {
             return Err(format!("it has more than {LINE_BYTES_MAX} bytes"));
         }
-        let text = std::str::from_utf8(&line).map_err(|_| "it is not UTF-8")?;
-        // Files that were joined have the mark in the middle.
-        let text = text.trim_start_matches(BYTE_ORDER_MARK).trim();
-        (!text.is_empty()).then(|| (self.parse)(text)).transpose()
+        self.parse.line(std::str::from_utf8(&line).map_err(|_| "it is not UTF-8")?)
     }
 }
 

@@ -25,8 +25,8 @@ use crate::cli::{
     program::{context::Context, flags::Prefix},
 };
 use quorate_proto::event::v1::{
-    DescribeStreamRequest, ExpectedState, ListStreamsRequest, ListStreamsResponse, ReadRequest,
-    RecordedEvent, Stream, SubscribeRequest, append_request::Expected,
+    DescribeStreamRequest, ListStreamsRequest, ListStreamsResponse, ReadRequest, RecordedEvent,
+    Stream, SubscribeRequest,
 };
 
 /// `quorate events`.
@@ -152,10 +152,6 @@ pub struct StreamsArgs {
     #[arg(long)]
     stale: bool,
 }
-
-/// The state that an append requires; `None` accepts any.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Expect(pub(crate) Option<Expected>);
 
 impl EventsCommand {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Error> {
@@ -285,32 +281,4 @@ pub(crate) fn table(streams: &[Stream]) -> Table {
         ]);
     }
     table
-}
-
-pub(crate) fn parse_expect(text: &str) -> Result<Expect, String> {
-    let state = |state: ExpectedState| Some(Expected::ExpectedState(state.into()));
-    Ok(Expect(match text {
-        "any" => None,
-        "exists" => state(ExpectedState::Exists),
-        "no-stream" => state(ExpectedState::NoStream),
-        number => {
-            Some(Expected::ExpectedVersion(number.parse().map_err(|_| {
-                format!("`{number}` is neither any, exists, no-stream nor a version")
-            })?))
-        }
-    }))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn expectations_are_words_or_numbers() {
-        assert_eq!(parse_expect("any"), Ok(Expect(None)));
-        assert_eq!(parse_expect("7"), Ok(Expect(Some(Expected::ExpectedVersion(7)))));
-        let none = Expected::ExpectedState(ExpectedState::NoStream.into());
-        assert_eq!(parse_expect("no-stream"), Ok(Expect(Some(none))));
-        assert!(parse_expect("none").is_err());
-    }
 }

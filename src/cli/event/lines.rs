@@ -83,6 +83,9 @@ struct HeaderLine {
     value: Binary,
 }
 
+/// The advice for a line that is no event.
+const ROWS: &str = "load CSV or plain JSON rows with `events append STREAM --type TYPE FILE`";
+
 /// Each line of output begins with this.
 pub(crate) const BEGIN: &str = "{\"stream\":";
 
@@ -105,13 +108,18 @@ impl<'a> Line<'a> {
     fn parse(text: &'a str) -> Result<Self, String> {
         // Serde would also take a list for the fields in their order.
         if !text.starts_with('{') {
-            return Err(r#"expected a JSON object such as {"type":"T","data":1}"#.to_owned());
+            return Err(format!(
+                r#"expected a JSON object such as {{"type":"T","data":1}}; {ROWS}"#
+            ));
         }
         serde_json::from_str(text).map_err(|error| {
             let why = error.to_string().replace(" at line 1 column ", " at column ");
-            match why.starts_with("unknown field `time`") {
-                true => "unknown field `time`; put when it happened into `event_time`".to_owned(),
-                false => why,
+            if why.starts_with("unknown field `time`") {
+                format!("unknown field `time`; put when it happened into `event_time`; {ROWS}")
+            } else if error.is_data() {
+                format!("{why}; {ROWS}")
+            } else {
+                why
             }
         })
     }
@@ -237,13 +245,13 @@ fn payload_fields(bytes: &[u8]) -> Vec<(&'static str, String)> {
 }
 
 /// Bytes as a string if they are UTF-8, else as base64.
-fn binary(bytes: &[u8]) -> serde_json::Value {
+pub(crate) fn binary(bytes: &[u8]) -> serde_json::Value {
     std::str::from_utf8(bytes)
         .map_or_else(|_| json!({ "base64": BASE64.encode(bytes) }), Into::into)
 }
 
 /// JSON without white space between its tokens.
-fn compact(json: &str) -> String {
+pub(crate) fn compact(json: &str) -> String {
     let mut out = String::with_capacity(json.len());
     let (mut in_string, mut escaped) = (false, false);
     for c in json.chars() {

@@ -13,7 +13,7 @@ mod rows;
 mod sender;
 pub(crate) mod start;
 
-pub(crate) use command::EventsCommand;
-pub(crate) use command::{Expect, parse_expect, table};
+pub(crate) use append::{Expect, parse_expect};
+pub(crate) use command::{EventsCommand, table};
 pub(crate) use filter::FilterArgs;
 pub(crate) use sender::range;

@@ -106,8 +106,8 @@ impl CheckArgs {
         };
         let shown = match show.format {
             OutputFormat::Json => show.line(&json(self.files.len() == 1)),
-            OutputFormat::Jsonl => show.line(&json(false)),
-            OutputFormat::Table => self.print(&judged, show),
+            OutputFormat::Jsonl | OutputFormat::ProtoJson => show.line(&json(false)),
+            OutputFormat::Table | OutputFormat::Csv => self.print(&judged, show),
         };
         shown.or_else(Error::unless_closed)?;
         Ok(match report.verdict {

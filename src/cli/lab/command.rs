@@ -8,9 +8,12 @@ use tonic::Code;
 
 use crate::{
     cli::{
-        Error, OutputFormat,
+        Error,
         lab::experiment::ExperimentCommand,
-        output::{json, show::say, table::Table},
+        output::{
+            show::{Shown, say},
+            table::Table,
+        },
         program::context::Context,
     },
     server::parse_duration,
@@ -287,13 +290,13 @@ async fn links(context: &Context) -> Result<(), Error> {
             }
         }
     }
-    if context.show.format == OutputFormat::Table {
-        context.show.shown(&faults_table(&answers).into())?;
-        context.show.shown(&counts_table(&answers).into())?;
-    } else {
+    if context.show.is_json() {
         for answer in &answers {
-            context.show.line(&json::line(answer)?)?;
+            context.show.message(answer, |_| Shown::Lines(Vec::new()))?;
         }
+    } else {
+        context.show.built(|| faults_table(&answers).into())?;
+        context.show.built(|| counts_table(&answers).into())?;
     }
     match silent {
         Some(node) => Err(Error::failed(format!("node {node} did not answer"))),

@@ -111,11 +111,8 @@ impl RunArgs {
         }
         let mut value = texts(experiment);
         value["runs"] = json!(runs);
-        let shown = match show.format {
-            OutputFormat::Table => self.print(experiment, &runs, show),
-            OutputFormat::Json => show.line(&format!("{value:#}")),
-            OutputFormat::Jsonl => show.line(&value.to_string()),
-        };
+        let shown =
+            if show.is_json() { show.json(&value) } else { self.print(experiment, &runs, show) };
         shown.or_else(Error::unless_closed)?;
         let held: Vec<_> = runs.iter().map(|run| run.verdict.held).collect();
         let problem = match held[..] {
@@ -210,8 +207,10 @@ fn list(show: Show) -> Result<(), Error> {
     let mut all = catalogue().iter().map(texts);
     match show.format {
         OutputFormat::Json => show.line(&format!("{:#}", all.collect::<serde_json::Value>())),
-        OutputFormat::Jsonl => all.try_for_each(|one| show.line(&one.to_string())),
-        OutputFormat::Table => {
+        OutputFormat::Jsonl | OutputFormat::ProtoJson => {
+            all.try_for_each(|one| show.line(&one.to_string()))
+        }
+        OutputFormat::Table | OutputFormat::Csv => {
             let mut table = Table::new(&["#", "NAME", "TITLE"]);
             for (at, Experiment { name, title, .. }) in catalogue().iter().enumerate() {
                 table.row([(at + 1).into(), name.into(), title.into()]);

@@ -20,28 +20,26 @@ pub(crate) fn line<M: Name + Default>(message: &M) -> Result<String, Error> {
     serde_json::to_string(&dynamic(message)).map_err(no_form::<M>)
 }
 
-/// The canonical JSON, indented.
-pub(crate) fn pretty<M: Name + Default>(message: &M) -> Result<String, Error> {
-    serde_json::to_string_pretty(&dynamic(message)).map_err(no_form::<M>)
-}
-
 /// Times after the year 9999 have no JSON form; Quorate servers never send them.
 #[expect(clippy::needless_pass_by_value, reason = "it is what `map_err` hands over")]
-fn no_form<M: Name + Default>(error: serde_json::Error) -> Error {
+pub(super) fn no_form<M: Name + Default>(error: serde_json::Error) -> Error {
     Error::failed(format!("cannot convert the server's {} to JSON: {error}", M::NAME))
 }
 
 /// Parses the canonical JSON of a message.
 pub(crate) fn parse<M: Name + Default>(text: &str) -> Result<M, Error> {
-    let mut input = serde_json::Deserializer::from_str(text);
-    let wrong = |error: &dyn std::fmt::Display| {
-        Error::failed(format!("the input is not the JSON of a {}: {error}", M::NAME))
-    };
-    check_unique_keys(text).map_err(|error| wrong(&error))?;
-    let message = DynamicMessage::deserialize(descriptor::<M>(), &mut input)
-        .map_err(|error| wrong(&error))?;
-    input.end().map_err(|error| wrong(&error))?;
-    message.transcode_to().map_err(|error| wrong(&error))
+    let json =
+        check_unique_keys(text).and_then(|()| serde_json::from_str::<serde_json::Value>(text));
+    json.and_then(|json| convert(&json)).map_err(|error| not_a::<M>(&error))
+}
+
+/// The message with this canonical JSON.
+pub(super) fn convert<M: Name + Default>(json: &serde_json::Value) -> serde_json::Result<M> {
+    DynamicMessage::deserialize(descriptor::<M>(), json)?.transcode_to().map_err(de::Error::custom)
+}
+
+pub(super) fn not_a<M: Name>(error: &serde_json::Error) -> Error {
+    Error::failed(format!("the input is not the JSON of a {}: {error}", M::NAME))
 }
 
 /// Fails if an object has a key twice. Parsers of maps would keep only the last value.
@@ -89,13 +87,13 @@ impl<'de> Visitor<'de> for UniqueKeys {
     }
 }
 
-fn dynamic<M: Name + Default>(message: &M) -> DynamicMessage {
+pub(super) fn dynamic<M: Name + Default>(message: &M) -> DynamicMessage {
     let bytes = message.encode_to_vec();
     DynamicMessage::decode(descriptor::<M>(), bytes.as_slice())
         .expect("a message of ours fits its own descriptor")
 }
 
-fn descriptor<M: Name + Default>() -> MessageDescriptor {
+pub(super) fn descriptor<M: Name + Default>() -> MessageDescriptor {
     POOL.get_message_by_name(&M::full_name()).expect("the descriptors have all messages")
 }
 
@@ -146,10 +144,8 @@ mod tests {
         let beyond = prost_types::Timestamp { seconds: i64::MAX, nanos: 0 };
         let event = event::v1::RecordedEvent { record_time: Some(beyond), ..Default::default() };
         let response = event::v1::ReadResponse { events: vec![event] };
-        for shown in [line(&response), pretty(&response)] {
-            let error = shown.expect_err("the year is far beyond 9999").to_string();
-            assert!(error.contains("ReadResponse"), "{error}");
-        }
+        let error = line(&response).expect_err("the year is far beyond 9999").to_string();
+        assert!(error.contains("ReadResponse"), "{error}");
     }
 
     #[test]

@@ -2,15 +2,25 @@
 //!
 //! Every write is checked, so that a closed reader ends the command without a panic.
 
-use std::io::{self, IsTerminal as _, Write as _};
+use std::{
+    io::{self, IsTerminal as _, Write as _},
+    sync::Mutex,
+};
 
 use prost::Name;
+use serde::Serialize;
 
 use crate::cli::{
     Error, OutputFormat,
-    output::{json, table::Table},
+    output::{
+        csv, json, plain,
+        table::{Table, exactly},
+    },
     program::file,
 };
+
+/// The last header of CSV. The messages of a stream share one.
+static CSV_HEADER: Mutex<String> = Mutex::new(String::new());
 
 /// The output format and the capabilities of standard output.
 #[derive(Clone, Copy, Debug)]
@@ -36,26 +46,73 @@ impl Show {
         people: impl FnOnce(&M) -> Shown,
     ) -> Result<(), Error> {
         match self.format {
-            OutputFormat::Json => self.line(&json::pretty(answer)?),
-            OutputFormat::Jsonl => self.line(&json::line(answer)?),
+            OutputFormat::Json => self.line(&plain::text(answer, true)?),
+            OutputFormat::Jsonl => self.line(&plain::text(answer, false)?),
+            OutputFormat::ProtoJson => self.line(&json::line(answer)?),
             OutputFormat::Table => self.shown(&people(answer)),
+            OutputFormat::Csv => match exactly(|| people(answer)) {
+                Shown::Lines(lines) if !lines.is_empty() => self.line(&lines.join("\n")),
+                shown => {
+                    csv::records(answer).map_or_else(|| self.shown(&shown), |rows| self.csv(rows))
+                }
+            },
         }
     }
 
     /// Prints one message of a stream: as one line of JSON, or in the form that `people` returns.
+    /// A batch of events has one line for each event.
     pub(crate) fn message<M: Name + Default>(
         &self,
         message: &M,
         people: impl FnOnce(&M) -> Shown,
     ) -> Result<(), Error> {
         match self.format {
-            OutputFormat::Json | OutputFormat::Jsonl => self.line(&json::line(message)?),
+            OutputFormat::Json | OutputFormat::Jsonl => {
+                match plain::event_lines(message).or_else(|| plain::delivery_lines(message)) {
+                    Some(lines) => self.shown(&Shown::Lines(lines)),
+                    None => self.line(&plain::text(message, false)?),
+                }
+            }
+            OutputFormat::ProtoJson => self.line(&json::line(message)?),
             OutputFormat::Table => self.shown(&people(message)),
+            OutputFormat::Csv => match csv::records(message) {
+                Some(rows) => self.csv(rows),
+                None => self.built(|| people(message)),
+            },
         }
+    }
+
+    /// Whether the format is a form of JSON.
+    pub(crate) const fn is_json(&self) -> bool {
+        !matches!(self.format, OutputFormat::Table | OutputFormat::Csv)
+    }
+
+    /// Prints JSON that is no message of the API.
+    pub(crate) fn json(&self, value: &impl Serialize) -> Result<(), Error> {
+        let text = match self.format {
+            OutputFormat::Json => serde_json::to_string_pretty(value),
+            _ => serde_json::to_string(value),
+        };
+        self.line(&text.expect("it is plain data"))
+    }
+
+    /// Prints the form that `people` returns; for CSV, with exact values.
+    pub(crate) fn built(&self, people: impl FnOnce() -> Shown) -> Result<(), Error> {
+        self.shown(&if self.format == OutputFormat::Csv { exactly(people) } else { people() })
+    }
+
+    fn csv(&self, (header, mut rows): csv::Rows) -> Result<(), Error> {
+        let mut last = CSV_HEADER.lock().expect("no thread panics with it");
+        if *last != header {
+            last.clone_from(&header);
+            rows.insert(0, header);
+        }
+        self.shown(&Shown::Lines(rows))
     }
 
     pub(crate) fn shown(&self, shown: &Shown) -> Result<(), Error> {
         match shown {
+            Shown::Table(table) if self.format == OutputFormat::Csv => self.csv(csv::table(table)),
             Shown::Table(table) => self.bytes(table.render(self.colour).as_bytes()),
             Shown::Lines(lines) if lines.is_empty() => Ok(()),
             Shown::Lines(lines) => self.line(&lines.join("\n")),
@@ -134,12 +191,22 @@ impl Progress {
 
     /// Shows the same as a bar.
     pub(crate) fn bar(&mut self, stage: &str, done: u64, total: u64) {
-        const WIDTH: usize = 30;
-        self.show(done, || {
-            let filled = "#".repeat((done.min(total) * WIDTH as u64 / total.max(1)) as usize);
-            format!("{stage:<9} [{filled:.<WIDTH$}] {done} of {total}")
+        self.show(done, || format!("{stage:<9} {} {done} of {total}", bar(done, total)));
+    }
+
+    /// Shows a count, with a bar if its share of the whole is known.
+    pub(crate) fn share(&mut self, done: u64, noun: &str, percent: Option<u64>) {
+        self.show(done, || match percent {
+            Some(percent) => format!("{} {percent} %, {done} {noun}", bar(percent, 100)),
+            None => format!("{done} {noun}"),
         });
     }
+}
+
+fn bar(done: u64, total: u64) -> String {
+    const WIDTH: usize = 30;
+    let filled = "#".repeat((done.min(total) * WIDTH as u64 / total.max(1)) as usize);
+    format!("[{filled:.<WIDTH$}]")
 }
 
 impl Drop for Progress {

@@ -6,6 +6,29 @@ use std::fmt::Write as _;
 
 use prost_types::{Duration, Timestamp};
 
+thread_local! {
+    /// Whether the functions of this file format for programs; see [`exactly`].
+    static IS_EXACT: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
+}
+
+/// Builds a table for CSV: text is not escaped, durations and sizes are not rounded, and an absent
+/// value is empty. So each command describes its table once.
+pub(super) fn exactly<T>(build: impl FnOnce() -> T) -> T {
+    IS_EXACT.set(true);
+    let built = build();
+    IS_EXACT.set(false);
+    built
+}
+
+/// Whether a value must not be rounded.
+pub(crate) fn is_exact() -> bool {
+    IS_EXACT.get()
+}
+
+fn absent() -> String {
+    if is_exact() { String::new() } else { "-".to_owned() }
+}
+
 /// The colour of a cell on a terminal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Paint {
@@ -47,6 +70,12 @@ impl Table {
     pub(crate) fn row<const N: usize>(&mut self, cells: [Cell; N]) {
         assert_eq!(N, self.header.len(), "a row has a cell under each header");
         self.rows.push(cells.into());
+    }
+
+    /// The names of the columns, and the text of each row's cells.
+    pub(super) fn texts(&self) -> (&[&'static str], Vec<Vec<&str>>) {
+        let rows = self.rows.iter().map(|row| row.iter().map(|cell| cell.text.as_str()).collect());
+        (self.header.as_slice(), rows.collect())
     }
 
     /// The table as text, with a line end after each row and no trailing spaces.
@@ -101,6 +130,9 @@ pub(crate) fn text(bytes: &[u8]) -> String {
 
 /// Text with control characters escaped, so that a value cannot break a row.
 pub(crate) fn printable(text: &str) -> String {
+    if is_exact() {
+        return text.to_owned();
+    }
     let escape = |c: char| if c.is_control() { c.escape_default().to_string() } else { c.into() };
     text.chars().map(escape).collect()
 }
@@ -108,7 +140,7 @@ pub(crate) fn printable(text: &str) -> String {
 /// A duration such as `250ms`, `4.2s`, `2m30s` or `1h5m`; `-` for `None`.
 pub(crate) fn duration(duration: Option<&Duration>) -> String {
     let Some(span) = duration.and_then(|d| std::time::Duration::try_from(*d).ok()) else {
-        return "-".to_owned();
+        return absent();
     };
     span_text(span)
 }
@@ -116,6 +148,10 @@ pub(crate) fn duration(duration: Option<&Duration>) -> String {
 /// As [`duration`].
 pub(crate) fn span_text(span: std::time::Duration) -> String {
     let seconds = span.as_secs();
+    if is_exact() {
+        let decimal = format!("{seconds}.{:09}", span.subsec_nanos());
+        return format!("{}s", decimal.trim_end_matches('0').trim_end_matches('.'));
+    }
     if seconds == 0 && span.subsec_millis() > 0 {
         return format!("{}ms", span.subsec_millis());
     }
@@ -134,12 +170,12 @@ pub(crate) fn span_text(span: std::time::Duration) -> String {
 
 /// A time in UTC; `-` for `None`.
 pub(crate) fn time(time: Option<&Timestamp>) -> String {
-    time.map_or_else(|| "-".to_owned(), ToString::to_string)
+    time.map_or_else(absent, ToString::to_string)
 }
 
 /// An id; `-` for 0, which means none.
 pub(crate) fn id(id: u64) -> String {
-    if id == 0 { "-".to_owned() } else { id.to_string() }
+    if id == 0 { absent() } else { id.to_string() }
 }
 
 /// The id of a lease as etcdctl prints it.
@@ -149,7 +185,7 @@ pub(crate) fn lease_id(id: i64) -> String {
 
 /// Text; `-` if it is empty.
 pub(crate) fn optional(text: &str) -> String {
-    if text.is_empty() { "-".to_owned() } else { printable(text) }
+    if text.is_empty() { absent() } else { printable(text) }
 }
 
 #[cfg(test)]
@@ -190,5 +226,13 @@ mod tests {
             ["0s", "250ms", "4.2s", "30s", "119.9s", "2m30s", "1h5m"]
         );
         assert_eq!(duration(None), "-");
+    }
+
+    #[test]
+    fn nothing_is_rounded_or_escaped_for_csv() {
+        let of = |millis| span_text(std::time::Duration::from_millis(millis));
+        let cells = exactly(|| [of(4_250), of(150_000), of(0), text(b"a\nb"), id(0)]);
+        assert_eq!(cells, ["4.25s", "150s", "0s", "a\nb", ""]);
+        assert_eq!(id(0), "-");
     }
 }

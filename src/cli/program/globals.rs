@@ -39,7 +39,7 @@ pub struct Globals {
     #[arg(long, global = true, env = "QUORATE_RECONNECT_TIMEOUT", hide_env_values = true)]
     #[arg(value_name = "forever|D", value_parser = parse_limit)]
     pub reconnect_timeout: Option<Duration>,
-    /// Output format: table, json or jsonl; streams print one line per message [default: table]
+    /// Output format: table, json, jsonl, csv or proto-json [default: table]
     #[arg(short, long, global = true, env = "QUORATE_OUTPUT", hide_env_values = true)]
     #[arg(value_name = "FORMAT", hide_possible_values = true)]
     pub output: Option<OutputFormat>,
@@ -61,13 +61,17 @@ pub(crate) fn parse_limit(text: &str) -> Result<Duration, String> {
 
 /// The output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum, serde::Deserialize)]
-#[serde(rename_all = "lowercase")]
+#[serde(rename_all = "kebab-case")]
 pub enum OutputFormat {
     /// Aligned columns
     #[default]
     Table,
-    /// Canonical JSON of the response, indented; streams print one line per message
+    /// JSON for jq, indented; streams print one line per message
     Json,
-    /// Canonical JSON of the response on one line
+    /// The same JSON on one line
     Jsonl,
+    /// The rows of a table with exact values, under a header line
+    Csv,
+    /// The canonical proto3 JSON of each response on one line, as grpcurl has it
+    ProtoJson,
 }

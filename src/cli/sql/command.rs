@@ -23,7 +23,7 @@ const SCRIPT_BYTES_MAX: u64 = 64 << 20;
 /// Flags of `sql`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  quorate sql\n  quorate sql report.sql\n  quorate sql -e \"CREATE SOURCE clicks (page STRING) FROM STREAM 'clicks'\"\n  quorate sql -e 'SELECT page, COUNT(*) AS n FROM clicks GROUP BY page EMIT CHANGES'\n\nA terminal gets a table, a pipe one JSON object per row; -o table also gives a pipe a table.\nA script stops at its first error."
+    after_help = "Examples:\n  quorate sql\n  quorate sql report.sql\n  quorate sql -e \"CREATE SOURCE clicks (page STRING) FROM STREAM 'clicks'\"\n  quorate sql -e 'SELECT page, COUNT(*) AS n FROM clicks GROUP BY page EMIT CHANGES'\n\nA terminal gets a table, a pipe one JSON object per row; -o table also gives a pipe a table,\nand -o csv prints CSV.\nA script stops at its first error."
 )]
 pub struct SqlArgs {
     /// Statements, separated by semicolons; - is standard input [default: a shell on a terminal,
@@ -43,7 +43,9 @@ pub struct SqlArgs {
 impl SqlArgs {
     pub(crate) async fn run(self, context: &Context, globals: &Globals) -> Result<u8, Error> {
         let style = match context.show.format {
-            OutputFormat::Json | OutputFormat::Jsonl => Style::Messages,
+            OutputFormat::Json | OutputFormat::Jsonl => Style::Lines,
+            OutputFormat::Csv => Style::Csv,
+            OutputFormat::ProtoJson => Style::Messages,
             OutputFormat::Table if context.show.terminal || globals.output.is_some() => {
                 Style::Table
             }

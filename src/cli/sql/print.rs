@@ -9,7 +9,7 @@ use crate::cli::{
     Error,
     event::lines,
     output::{
-        json,
+        csv, json,
         show::{Show, say},
         table::printable,
     },
@@ -31,6 +31,8 @@ pub(super) enum Style {
     Table,
     /// One JSON object for each row.
     Lines,
+    /// A header, and one line for each row.
+    Csv,
     /// The canonical JSON of each response.
     Messages,
 }
@@ -54,7 +56,9 @@ pub(super) struct Printer {
 }
 
 impl Printer {
-    pub(super) fn new(show: Show, style: Style) -> Self {
+    pub(super) fn new(mut show: Show, style: Style) -> Self {
+        // Only a table has a frame.
+        show.terminal &= style == Style::Table;
         Self {
             show,
             style,
@@ -78,6 +82,9 @@ impl Printer {
         }
         match part {
             Part::Message(message) => say(&printable(&message)),
+            Part::Text(text) if self.show.is_json() => {
+                self.show.line(&serde_json::json!({ "text": text }).to_string())?;
+            }
             Part::Text(text) => {
                 for line in text.lines() {
                     self.show
@@ -85,6 +92,11 @@ impl Printer {
                 }
             }
             Part::Header(header) => {
+                if self.style == Style::Csv {
+                    let names = header.columns.iter().map(|column| csv::cell(&column.name));
+                    let op = if header.updating { "op," } else { "" };
+                    self.show.line(&format!("{op}{}", names.collect::<Vec<_>>().join(",")))?;
+                }
                 self.grid = Grid::new(header.columns.clone());
                 self.live = (header.updating && self.show.terminal).then(LiveRows::default);
                 self.header = Some(header);
@@ -120,7 +132,7 @@ impl Printer {
         }
         self.pending_bytes += rows.iter().map(|row| row.json.len()).sum::<usize>();
         self.pending.extend(rows);
-        if self.style == Style::Lines || self.pending_bytes >= PENDING_BYTES_MAX {
+        if self.style != Style::Table || self.pending_bytes >= PENDING_BYTES_MAX {
             self.flush()?;
         }
         Ok(())
@@ -139,6 +151,12 @@ impl Printer {
             lines.extend(rows.into_iter().map(|row| match updating {
                 true => format!(r#"{{"op":"{}","row":{}}}"#, symbol(&row), row.json),
                 false => row.json,
+            }));
+        } else if self.style == Style::Csv {
+            let columns = self.header.as_ref().map_or(&[][..], |header| &header.columns[..]);
+            lines.extend(rows.iter().map(|row| {
+                let cells = csv::from_json(&row.json, columns.iter().map(|it| it.name.as_str()));
+                if updating { format!("{},{cells}", symbol(row)) } else { cells }
             }));
         } else {
             let cells: Vec<_> = rows.iter().map(|row| self.grid.cells(&row.json)).collect();

@@ -32,8 +32,8 @@ async fn keys() {
     let listed = cli.json(&["kv", "list", "--prefix", "a"]).await;
     assert_eq!(listed["kvs"][0]["value"], "MQ==");
 
-    let txn = r#"{"compare":[{"key":"YQ==","operator":"OPERATOR_EQUAL","version":"1"}],
-        "success":[{"put":{"key":"YQ==","value":"Mg=="}}]}"#;
+    let txn = r#"{"compare":[{"key":"a","operator":"OPERATOR_EQUAL","version":1}],
+        "success":[{"put":{"key":"a","value":"2"}}]}"#;
     let first = cli.run_with(&["kv", "txn"], txn).await;
     assert!(first.code == 0 && first.stdout.starts_with("ran success, "), "{first:?}");
     let second = cli.run_with(&["kv", "txn"], txn).await;
@@ -71,7 +71,7 @@ async fn a_list_at_a_revision_reads_every_page_at_that_revision() {
     let (old, new) = ("o".repeat(1 << 20), "new");
     let mut revision = serde_json::Value::Null;
     for key in ["a", "b", "c", "d"] {
-        let put = cli.run_with(&["-o", "json", "kv", "put", key, "-"], &old).await;
+        let put = cli.run_with(&["-o", "proto-json", "kv", "put", key, "-"], &old).await;
         assert_eq!(put.code, 0, "{put:?}");
         let answer: serde_json::Value = serde_json::from_str(&put.stdout).expect("it is JSON");
         revision = answer["revision"].clone();

@@ -116,14 +116,18 @@ async fn an_append_is_atomic_up_to_the_limits_and_reports_where_it_stopped() {
             "1 to 256 bytes\nhint: all lines before line 1001 were appended",
         ),
         ("quorate events append some < in", 67, "error: line 1201: `type` is empty"),
-        (r#"lines 250 ',"stream":"s&"' | quorate events append"#, 0, "s250: version 1"),
-        ("lines 1001 | quorate events append chain --expect 0", 0, "chain: version 1001,"),
+        (
+            r#"lines 250 ',"stream":"s&"' | quorate events append"#,
+            0,
+            "250 events in more than 10 streams",
+        ),
+        ("lines 1001 | quorate events append chain --expect 0", 0, "chain: versions 1 to 1001,"),
         // The second line waits until the first one was appended.
         (
             "(lines 1; until quorate events read live &> /dev/null; do :; done; lines 1) |
               quorate events append live",
             0,
-            "live: version 2,",
+            "live: versions 1 to 2,",
         ),
         (
             "lines 2500 > in; (exec > >(:); wait $!; quorate events append unread < in)

@@ -4,6 +4,7 @@ pub(crate) mod commands;
 pub(crate) mod elections;
 pub(crate) mod files;
 pub(crate) mod guides;
+pub(crate) mod loading;
 pub(crate) mod locks;
 pub(crate) mod permissions;
 pub(crate) mod pipes;

@@ -12,7 +12,7 @@ use crate::{ports::free_base_port, shell::Shell};
 const CASES: &[(&[&str], &str, &str)] = &[
     (
         &["kv txn file"],
-        r#"echo '{"success":[{"put":{"key":"aw==","value":"c2F2ZWQ="}}]}' | marked | quorate kv txn -"#,
+        r#"echo '{"success":[{"put":{"key":"k","value":"saved"}}]}' | marked | quorate kv txn -"#,
         "ran success",
     ),
     (
@@ -36,8 +36,8 @@ const CASES: &[(&[&str], &str, &str)] = &[
     ),
     (&["sql file"], "echo 'SELECT 7 AS n' | marked | quorate sql -", r#"{"n":7}"#),
     (
-        &["events export file", "events import file"],
-        r#"echo '{"type":"T"}' | marked | quorate events append a
+        &["events append file", "events export file", "events import file"],
+        r#"echo '{"type":"T"}' | marked | quorate events append a -
         quorate events export /dev/stdout | cmp - <(quorate events read)
         quorate events export >(cat > copy); wait $!; test -s copy
         quorate events export - a | sed 's/"a"/"b"/' | marked | quorate events import -"#,

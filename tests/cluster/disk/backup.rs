@@ -55,14 +55,15 @@ fn text(output: &Output) -> String {
 async fn save(cluster: &Cluster, id: u64, file: &Path) -> Value {
     let file = file.to_str().expect("text");
     let saved =
-        quorate(&cluster.endpoint(id), &["-o", "json", "cluster", "snapshot", "save", file]).await;
+        quorate(&cluster.endpoint(id), &["-o", "proto-json", "cluster", "snapshot", "save", file])
+            .await;
     assert!(saved.status.success(), "{}", text(&saved));
     serde_json::from_slice(&saved.stdout).expect("JSON")
 }
 
 async fn verify(file: &Path) -> Output {
     let file = file.to_str().expect("text");
-    quorate("127.0.0.1:1", &["-o", "json", "cluster", "snapshot", "verify", file]).await
+    quorate("127.0.0.1:1", &["-o", "proto-json", "cluster", "snapshot", "verify", file]).await
 }
 
 async fn token(client: &Client, name: &str) -> u64 {

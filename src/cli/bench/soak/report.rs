@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use crate::cli::{
-    Error, OutputFormat,
+    Error,
     bench::{
         report::micros,
         soak::{
@@ -93,11 +93,7 @@ impl Report {
     }
 
     pub(super) fn print(&self, show: Show) -> Result<(), Error> {
-        match show.format {
-            OutputFormat::Table => self.people(show),
-            OutputFormat::Json => show.line(&format!("{:#}", self.json())),
-            OutputFormat::Jsonl => show.line(&self.json().to_string()),
-        }
+        if show.is_json() { show.json(&self.json()) } else { self.people(show) }
     }
 
     fn people(&self, show: Show) -> Result<(), Error> {

@@ -6,7 +6,7 @@ use tonic::Code;
 use uuid::Uuid;
 
 use crate::cli::{
-    Error, OutputFormat,
+    Error,
     kv::{
         batches::delete_in_batches,
         import::{
@@ -169,21 +169,20 @@ fn report(context: &Context, plan: &Plan, outcome: &Outcome) -> Result<(), Error
         "leases": plan.leases.len(),
         "skippedKeys": plan.skipped_keys,
         "endedLeaseIds": ended,
-        "etcdRevision": plan.revision.to_string(),
+        "etcdRevision": plan.revision,
         "etcdChanged": *etcd_revision > plan.revision,
-        "revision": revision.value().to_string(),
+        "revision": revision.value(),
     });
-    context.show.line(&match context.show.format {
-        OutputFormat::Json => format!("{json:#}"),
-        OutputFormat::Jsonl => json.to_string(),
-        OutputFormat::Table => format!(
-            "imported and verified {} and {} of etcd's revision {}; the revision is now {}",
-            counted(plan.keys, "key"),
-            counted(plan.leases.len() as u64, "lease"),
-            plan.revision,
-            revision.value()
-        ),
-    })
+    if context.show.is_json() {
+        return context.show.json(&json);
+    }
+    context.show.line(&format!(
+        "imported and verified {} and {} of etcd's revision {}; the revision is now {}",
+        counted(plan.keys, "key"),
+        counted(plan.leases.len() as u64, "lease"),
+        plan.revision,
+        revision.value()
+    ))
 }
 
 fn leases_named(first: i64, count: usize) -> String {

@@ -1,0 +1,236 @@
+//! Appends the batches of an input in order, while a task parses the next ones.
+//!
+//! Every event has an id, so a batch is sent again after an outage and is appended once. Only one
+//! batch is in flight, which keeps the order of the input.
+
+use tokio::{
+    sync::mpsc,
+    time::{Duration, Instant, sleep_until},
+};
+use tonic::Code;
+
+use crate::cli::{
+    Error, OutputFormat,
+    event::batches::{Batch, Batches, Parser, is_too_large},
+    output::{
+        show::{Progress, Shown},
+        table::printable,
+    },
+    program::context::Context,
+};
+use quorate_client::Reason;
+use quorate_proto::event::v1::{
+    AppendRequest, AppendResponse, AppendedStream, append_request::Expected,
+};
+
+/// How many parsed batches wait for their turn.
+const BATCHES_AHEAD: usize = 2;
+
+/// After how many events the progress is updated.
+const PROGRESS_EVENTS: u64 = 1_000;
+
+/// The pause before a batch is sent again.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// The most streams that a summary names.
+const STREAMS_NAMED_MAX: usize = 10;
+
+/// What happens to events whose ids exist.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Existing {
+    /// A batch is atomic: it is refused if only some of its events exist.
+    WholeBatches,
+    /// Each one is passed over.
+    Any,
+    /// The same, and an id depends on all earlier events: if it exists, so do they.
+    Prefix,
+}
+
+/// What was appended.
+#[derive(Debug, Default)]
+pub(crate) struct Summary {
+    pub(crate) appended: u64,
+    pub(crate) existing: u64,
+    /// The first and last version in each stream; `None` if there are too many streams.
+    pub(crate) streams: Option<Vec<AppendedStream>>,
+    pub(crate) positions: Option<(u64, u64)>,
+}
+
+impl Summary {
+    fn include(&mut self, answer: &AppendResponse) {
+        let (first, _) = self.positions.unwrap_or((answer.first_position, 0));
+        self.positions = Some((first, answer.last_position));
+        let Some(streams) = &mut self.streams else { return };
+        let only = [AppendedStream {
+            stream: answer.stream.clone(),
+            first_version: answer.first_version,
+            last_version: answer.last_version,
+        }];
+        for run in if answer.streams.is_empty() { &only[..] } else { &answer.streams[..] } {
+            match streams.iter_mut().find(|known| known.stream == run.stream) {
+                Some(known) => known.last_version = run.last_version,
+                None => streams.push(run.clone()),
+            }
+        }
+        if streams.len() > STREAMS_NAMED_MAX {
+            self.streams = None;
+        }
+    }
+
+    /// The versions and positions as text; `None` without any.
+    pub(crate) fn places(&self) -> Option<String> {
+        let (first, last) = self.positions?;
+        let versions = |run: &AppendedStream| {
+            let versions = range("version", run.first_version, run.last_version);
+            format!("{}: {versions}", printable(&run.stream))
+        };
+        let streams = match &self.streams {
+            Some(streams) => streams.iter().map(versions).collect::<Vec<_>>().join("; "),
+            None => {
+                let count = self.appended + self.existing;
+                format!("{count} events in more than {STREAMS_NAMED_MAX} streams")
+            }
+        };
+        Some(format!("{streams}, {}", range("position", first, last)))
+    }
+}
+
+pub(crate) fn range(what: &str, first: u64, last: u64) -> String {
+    if first == last { format!("{what} {first}") } else { format!("{what}s {first} to {last}") }
+}
+
+/// Appends all events. `request` has the stream and the conditions of the first batch.
+pub(crate) async fn send<P: Parser + Send + 'static>(
+    context: &Context,
+    mut batches: Batches<P>,
+    request: AppendRequest,
+    existing: Existing,
+) -> Result<Summary, Error> {
+    let (parsed, mut waiting) = mpsc::channel(BATCHES_AHEAD);
+    let parser = tokio::spawn(async move {
+        while let Some(batch) = batches.next().await? {
+            let percent = batches.percent();
+            if parsed.send((batch, percent)).await.is_err() {
+                break;
+            }
+        }
+        Ok::<_, Error>(())
+    });
+    let summary = Summary { streams: Some(Vec::new()), ..Default::default() };
+    let mut sender = Sender { context, request, existing, summary };
+    let mut progress = Progress::every(PROGRESS_EVENTS);
+    while let Some((batch, percent)) = waiting.recv().await {
+        sender.batch(batch).await?;
+        progress.share(sender.summary.appended + sender.summary.existing, "events", percent);
+    }
+    parser.await.map_err(|error| Error::failed(error.to_string()))??;
+    Ok(sender.summary)
+}
+
+struct Sender<'a> {
+    context: &'a Context,
+    /// The next request, without its events.
+    request: AppendRequest,
+    existing: Existing,
+    summary: Summary,
+}
+
+impl Sender<'_> {
+    async fn batch(&mut self, batch: Batch) -> Result<(), Error> {
+        let is_resuming = self.summary.existing > 0 && self.summary.appended == 0;
+        if is_resuming && let Some(version) = self.existing_version(&batch).await {
+            self.summary.existing += batch.len();
+            self.require(version);
+            return Ok(());
+        }
+        let mut stack = vec![batch];
+        while let Some(batch) = stack.pop() {
+            match self.append(&batch).await {
+                Ok((answer, was_in_doubt)) => {
+                    let is_new = !answer.duplicate || (was_in_doubt && !is_resuming);
+                    self.record(&answer, batch.len(), is_new)?;
+                }
+                Err(error) if self.may_split(&error) => batch.split(error, &mut stack)?,
+                Err(error) => return Err(batch.failed(error)),
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether halves may succeed: some events exist, or one is in the batch twice.
+    fn may_split(&self, error: &quorate_client::Error) -> bool {
+        let has_known =
+            matches!(error.reason(), Some(Reason::EventIdExists | Reason::InvalidArgument));
+        is_too_large(error) || (has_known && self.existing != Existing::WholeBatches)
+    }
+
+    /// The version of the batch's last event, if that proves that the whole batch exists. No stream
+    /// has the expected version, so nothing is appended; but ids are checked before conditions.
+    async fn existing_version(&self, batch: &Batch) -> Option<u64> {
+        if self.existing != Existing::Prefix || self.request.condition.is_some() {
+            return None;
+        }
+        let probe = AppendRequest {
+            stream: self.request.stream.clone(),
+            events: vec![batch.last().clone()],
+            expected: Some(Expected::ExpectedVersion(u64::MAX)),
+            ..Default::default()
+        };
+        let error = self.context.client.events().append(probe).await.err()?;
+        let version = error.fact("version")?.parse().ok();
+        version.filter(|_| error.reason() == Some(Reason::EventIdExists))
+    }
+
+    /// Also returns whether an earlier attempt may have appended the batch. Once the cluster has
+    /// answered, an outage may last as long as that of a stream.
+    async fn append(&self, batch: &Batch) -> Result<(AppendResponse, bool), quorate_client::Error> {
+        let (client, start) = (&self.context.client, Instant::now());
+        let has_begun = self.summary.appended + self.summary.existing > 0;
+        let mut is_in_doubt = false;
+        loop {
+            let mut request = AppendRequest { events: batch.events(), ..self.request.clone() };
+            if !request.stream.is_empty() {
+                request.events.iter_mut().for_each(|event| event.stream.clear());
+            }
+            let error = match client.events().append(request).await {
+                Ok(answer) => return Ok((answer, is_in_doubt)),
+                Err(error) => error,
+            };
+            is_in_doubt |= error.outcome_unknown();
+            let is_transient = error.outcome_unknown()
+                || matches!(error.code(), Code::Unavailable | Code::DeadlineExceeded)
+                || matches!(error.reason(), Some(Reason::Overloaded | Reason::RateLimited));
+            if !(has_begun && is_transient && start.elapsed() < client.patience()) {
+                return Err(error);
+            }
+            sleep_until(Instant::now() + RETRY_PAUSE).await;
+        }
+    }
+
+    fn record(&mut self, answer: &AppendResponse, count: u64, is_new: bool) -> Result<(), Error> {
+        match is_new {
+            true => self.summary.appended += count,
+            false => self.summary.existing += count,
+        }
+        if is_new || self.existing == Existing::WholeBatches {
+            self.summary.include(answer);
+        }
+        self.require(answer.last_version);
+        if let Some(condition) = &mut self.request.condition {
+            condition.after = answer.last_position;
+        }
+        if self.context.show.format != OutputFormat::ProtoJson {
+            return Ok(());
+        }
+        // The rest of the input is appended even if the reader of the output has left.
+        self.context
+            .show
+            .message(answer, |_| Shown::Lines(Vec::new()))
+            .or_else(Error::unless_closed)
+    }
+
+    /// After `--expect`, the next batch requires that no other writer came in between.
+    fn require(&mut self, version: u64) {
+        self.request.expected = self.request.expected.map(|_| Expected::ExpectedVersion(version));
+    }
+}
