@@ -1,4 +1,4 @@
-//! `quorate web`: the read-only page of a running cluster.
+//! `quorate web`: the page of a running cluster.
 
 use std::{net::SocketAddr, path::PathBuf};
 
@@ -42,6 +42,10 @@ pub struct WebArgs {
     /// characters; - reads standard input
     #[arg(long, env = "QUORATE_WEB_LOGIN_FILE", value_name = "FILE")]
     login_file: Option<Input>,
+    /// Let viewers publish documents, set maintenance and replay parked events even if the cluster
+    /// does not enforce permissions; without users, nothing is audited
+    #[arg(long, env = "QUORATE_WEB_ALLOW_CHANGES")]
+    allow_changes: bool,
 }
 
 impl WebArgs {
@@ -63,7 +67,8 @@ impl WebArgs {
         let client = context.following(&context.endpoints)?;
         let mut signals = Signals::listen()?;
         context.show.line(&format!("Web page: {}", listener.url()))?;
-        let server = listener.serve(Site { client, lab: None, simulator: None });
+        let site = Site { client, lab: None, allow_changes: self.allow_changes, simulator: None };
+        let server = listener.serve(site);
         signals.next().await;
         server.stop().await;
         Ok(())

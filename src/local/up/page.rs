@@ -68,7 +68,8 @@ pub(super) fn serve(
     let (sender, orders) = mpsc::channel(ORDERS_MAX);
     let lab =
         options.lab.map(|lab| Lab { processes: Some(Arc::new(Orders(sender))), rate: lab.rate });
-    (listener.serve(Site { client, lab, simulator: Some(options.program.clone()) }), orders)
+    let simulator = Some(options.program.clone());
+    (listener.serve(Site { client, allow_changes: lab.is_some(), lab, simulator }), orders)
 }
 
 async fn open(url: String) {

@@ -86,6 +86,8 @@ fn services(page: &Visit) {
     page.sees(LIST, "web 1 critical 1 passing 2");
     page.follow("data/services/web");
     assert!(page.sees(DETAIL, "127.0.0.1:2").contains("critical"));
+    page.sees(".permit", "this cluster has no users");
+    assert!(page.texts("[data-change]").is_empty());
 }
 
 fn streams(page: &Visit) {
@@ -109,7 +111,7 @@ fn sql(page: &mut Visit) {
     for (statement, place, words) in [
         // A JavaScript number cannot hold this sum.
         ("SELECT SUM(n) + 10000000000000000 FROM orders", "td", "10000000000000351"),
-        ("SELECT COUNT(*) FROM orders EMIT CHANGES", ".warn", "The query was stopped"),
+        ("SELECT COUNT(*) FROM orders EMIT CHANGES", ".good", "Live"),
         ("SELECT m FROM orders", ".bad", "unknown column"),
         ("DROP SOURCE orders", ".bad", "only reads"),
     ] {

@@ -5,6 +5,7 @@
 mod cluster;
 mod data;
 mod experiments;
+mod operations;
 mod simulator;
 mod stage;
 mod visit;

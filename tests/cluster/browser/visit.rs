@@ -80,18 +80,22 @@ impl Visit {
         self.children.push(child.expect("it starts"));
     }
 
-    /// Runs a command of the program, which must succeed.
-    pub(super) fn cli(&self, line: &str, input: impl AsRef<[u8]>) {
+    /// Runs a command of the program, which must succeed, and returns its output.
+    pub(super) fn cli(&self, line: &str, input: impl AsRef<[u8]>) -> String {
         let mut command = self.command(&format!("--timeout 60s {line}"));
-        let mut child = command.stderr(Stdio::piped()).spawn().expect("it starts");
+        let mut child =
+            command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it starts");
         child.stdin.take().expect("piped").write_all(input.as_ref()).expect("it reads");
         let output = child.wait_with_output().expect("it ends");
         assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
     fn command(&self, line: &str) -> Command {
         let mut command = Command::new(PROGRAM);
+        let token = self.dir().join("quorate-data/admin.token");
         command
+            .envs(token.exists().then_some(("QUORATE_TOKEN_FILE", token)))
             .args(line.split(' '))
             .env("QUORATE_ENDPOINTS", format!("127.0.0.1:{}", self.port + 1))
             .env("TMPDIR", self.dir())

@@ -24,6 +24,7 @@ const FAULT_ROUTES: [&str; 5] = [
     "POST /api/load",
 ];
 const SQL: &str = "POST /api/rpc/quorate.sql.v1.SqlService/Execute";
+const PUBLISH: &str = "POST /api/changes/quorate.config.v1.ConfigService/Publish";
 const RANGE: &str = "POST /api/rpc/quorate.kv.v1.KvService/Range";
 
 async fn one_node(more: &[&str]) -> (Page, Up) {
@@ -56,7 +57,7 @@ async fn every_asset_is_served_and_other_sites_get_nothing() {
 
     let others =
         ["GET /", "GET /x", "GET /api/events", "POST /api/sim/run", "OPTIONS /api/load", SQL];
-    for route in FAULT_ROUTES.into_iter().chain(others) {
+    for route in FAULT_ROUTES.into_iter().chain(others).chain([PUBLISH, "POST /api/sql"]) {
         for headers in [
             "Accept: */*",
             "Host: evil.example\r\nOrigin: http://evil.example",
@@ -80,9 +81,31 @@ async fn every_asset_is_served_and_other_sites_get_nothing() {
     for form in ["Host: localhost", "Host: localhost\r\nContent-Type: text/plain;application/json"]
     {
         assert_eq!(page.ask("POST /api/load", form, r#"{"rate":1}"#).await.status, 415);
+        assert_eq!(page.ask(PUBLISH, form, "{}").await.status, 415);
     }
+    a_laboratory_allows_only_the_changes_of_the_page(page).await;
     assert_eq!(page.call("GET /api/load", Value::Null, 200).await["rate"], 0);
     up.end(Signal::INT).await;
+}
+
+async fn a_laboratory_allows_only_the_changes_of_the_page(page: Page) {
+    let first = json!({"name": "a", "format": "FORMAT_TEXT", "author": "x", "expectedVersion": 0});
+    page.call(PUBLISH, first.clone(), 200).await;
+    assert!(page.call(PUBLISH, first, 409).await["outcome_unknown"].is_null());
+    let get = "POST /api/rpc/quorate.config.v1.ConfigService/Get";
+    assert_eq!(page.call(get, json!({"name": "a"}), 200).await["document"]["author"], "web page");
+    let set_state = "discovery.v1.DiscoveryService/SetInstanceState";
+    for (method, body, words) in [
+        ("config.v1.ConfigService/Publish", json!({}), "expectedVersion"),
+        ("config.v1.ConfigService/Rollback", json!({}), "expectedVersion"),
+        ("group.v1.GroupService/SettleParked", json!({"action": 2}), "only replays"),
+        (set_state, json!({"state": 2}), "only sets and ends"),
+        (set_state, json!({"state": 3, "registrationId": 1}), "not for operators"),
+    ] {
+        let answer = page.call(&format!("POST /api/changes/quorate.{method}"), body, 400).await;
+        assert!(answer.to_string().contains(words), "{answer}");
+    }
+    page.call("POST /api/changes/quorate.config.v1.ConfigService/Delete", json!({}), 404).await;
 }
 
 #[tokio::test]
@@ -97,7 +120,12 @@ async fn without_a_lab_the_page_reads_and_changes_nothing() {
     client.kv().set("a", "b").await.unwrap();
     client.sql("CREATE SOURCE s (n INT) FROM STREAM 's'").await.unwrap();
 
-    let reads = ["Status", "List", "Resolve", "Read", "Range", "Describe", "Execute"];
+    let first = json!({"name": "a", "format": "FORMAT_TEXT", "expectedVersion": 0});
+    assert!(page.call(PUBLISH, first, 403).await.to_string().contains("--allow-changes"));
+    page.call("POST /api/sql", json!({"sql": "DROP SOURCE s"}), 403).await;
+
+    let reads = "Status List Resolve Read Range Describe Execute Get History Can";
+    let reads: Vec<_> = reads.split(' ').collect();
     let pool = prost_reflect::DescriptorPool::decode(quorate_proto::DESCRIPTORS).unwrap();
     for service in pool.services() {
         for method in service.methods().filter(|it| !reads.iter().any(|r| it.name().starts_with(r)))

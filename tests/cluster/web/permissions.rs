@@ -77,7 +77,9 @@ async fn a_viewer_has_the_rights_of_its_own_token_only() {
     let kill = json!({"kind": "kill", "node": 1, "for_ms": 600_000});
     let (unknown, foreign_key, load) =
         (Token::generate(), json!({"key": "Yg=="}), json!({"rate": 50}));
+    let document = json!({"name": "a", "format": "FORMAT_TEXT", "expectedVersion": 0});
     for (route, body) in [
+        ("POST /api/changes/quorate.config.v1.ConfigService/Publish", &document),
         (EVENTS, &Value::Null),
         (RANGE, &foreign_key),
         ("POST /api/faults", &kill),

@@ -1,5 +1,6 @@
 // Calls to the page's server (docs/laboratory/api.md). Paths begin with `/api/`. A failed call throws an
-// Error with a sentence for the reader and the HTTP `status`. `signal` is an optional AbortSignal.
+// Error with a sentence for the reader and the HTTP `status`; `certain` is whether the server has reported
+// that the call had no effect. `signal` is an optional AbortSignal.
 
 import { askForToken, token } from './token.js';
 
@@ -13,7 +14,9 @@ async function send(method, path, body, signal) {
   if (response.ok) return response;
   const answer = await response.json().catch(() => null);
   if (answer?.needs_token) askForToken(answer.error);
-  throw Object.assign(new Error(answer?.error ?? `The server answered with status ${response.status}.`), { status: response.status });
+  // An answer of another form comes from a proxy, which may have forwarded the call.
+  const facts = { status: response.status, needsToken: answer?.needs_token, certain: typeof answer?.error === 'string' && !answer.outcome_unknown };
+  throw Object.assign(new Error(answer?.error ?? `The server answered with status ${response.status}.`), facts);
 }
 
 const request = async (...call) => (await send(...call)).text();
@@ -52,8 +55,42 @@ const RETRY_MS = 4000;
 /** The wait after a denial. Each attempt is a line in the nodes' logs. */
 const DENIED_MS = 30_000;
 
-/** The server sends several batches a second. After this long without one, the connection is dead. */
+/** The server sends a message at least every five seconds. After this long without one, the connection is dead. */
 const SILENCE_MS = 20_000;
+
+/** The JSON of each server-sent event. EventSource cannot send the token in a header. */
+async function* messages(method, path, body, signal) {
+  const silence = new AbortController();
+  const watch = () => setTimeout(() => silence.abort(new Error('The server of this page does not answer.')), SILENCE_MS);
+  const either = AbortSignal.any([signal, silence.signal]);
+  let timer = watch();
+  try {
+    const reader = (await send(method, path, body, either)).body.pipeThrough(new TextDecoderStream()).getReader();
+    const broken = () => ({ done: true });
+    for (let rest = '', part; !(part = await reader.read().catch(broken)).done; ) {
+      const complete = (rest + part.value).split('\n\n');
+      rest = complete.pop();
+      clearTimeout(timer);
+      timer = watch();
+      for (const message of complete) {
+        either.throwIfAborted();
+        yield JSON.parse(message.slice('data: '.length));
+      }
+    }
+  } finally {
+    clearTimeout(timer);
+  }
+}
+
+/** Sends JSON, and yields the parts of the answer. It throws unless they are complete. */
+export async function* stream(path, body, signal) {
+  for await (const part of messages('POST', path, body, signal)) {
+    if (part.error) throw new Error(part.error);
+    if (part.end) return;
+    yield part;
+  }
+  throw new Error('The connection to the server of this page was lost.');
+}
 
 /**
  * Follows the live cluster: calls `receive(events)` for each batch, and `lost(denial)` whenever the
@@ -63,41 +100,27 @@ const SILENCE_MS = 20_000;
 export function follow(receive, lost) {
   let connection, timer, stopped;
   let failures = 0;
-  const after = (ms, action) => {
-    clearTimeout(timer);
-    timer = setTimeout(action, ms);
-  };
-  const abort = () => connection.abort();
-  // EventSource cannot send the token in a header.
   const read = async () => {
-    const response = await send('GET', '/api/events', undefined, connection.signal);
-    const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
-    for (let rest = '', part; !(part = await reader.read()).done && !stopped; ) {
-      const messages = (rest + part.value).split('\n\n');
-      rest = messages.pop();
+    for await (const events of messages('GET', '/api/events', undefined, connection.signal)) {
       failures = 0;
-      after(SILENCE_MS, abort);
-      for (const message of messages) {
-        try {
-          receive(JSON.parse(message.slice('data: '.length)));
-        } catch (error) {
-          reportError(error);
-        }
+      try {
+        receive(events);
+      } catch (error) {
+        reportError(error);
       }
     }
   };
   const connect = async () => {
     connection = new AbortController();
-    after(SILENCE_MS, abort);
     const denial = await read().catch((error) => (error.status === 403 ? error : undefined));
     if (stopped) return;
-    after(denial ? DENIED_MS : Math.min(RETRY_MS, 250 * 2 ** failures++), connect);
+    timer = setTimeout(connect, denial ? DENIED_MS : Math.min(RETRY_MS, 250 * 2 ** failures++));
     lost(denial);
   };
   connect();
   return () => {
     stopped = true;
     clearTimeout(timer);
-    abort();
+    connection.abort();
   };
 }

@@ -1,15 +1,17 @@
 // What the Data tab reads, and the rows that it makes of the responses.
 //
 // A source has `columns` and `read(call, subject, cursor)`. The subject is the filter of a list, or
-// the name of the opened item as bytes. It returns `{rows, next, note}`, where `next` is the cursor
-// of the next page. A row with a `name` can be opened. Proto3 JSON omits zeros and empty lists.
+// the name of the opened item as bytes. It returns `{rows, next, note, summary}`, where `next` is the
+// cursor of the next page. A row with a `name` can be opened. Proto3 JSON omits zeros and empty lists.
 
+import { changeButton, confirmChange } from './change.js';
+import { documents } from './documents.js';
 import { h } from './dom.js';
-import { decode, encode, preview, printable, size, time, typed, value, word } from './values.js';
+import { groups } from './groups.js';
+import { PAGE, aside, link, named, numeric, slice } from './listing.js';
+import { members, queries, sessions } from './operations.js';
+import { decode, preview, printable, size, time, typed, value, word } from './values.js';
 import { badge, count } from './widgets.js';
-
-/** The rows of a page. */
-export const PAGE = 25;
 
 /** The rows of a page for which each row needs a call. */
 const SHORT_PAGE = 10;
@@ -18,12 +20,10 @@ const SHORT_PAGE = 10;
 const COUNTED_INSTANCES = 200;
 
 const RANGE = 'kv.v1.KvService/Range';
+const ELECTION = 'election/';
 const RESOLVE = 'discovery.v1.DiscoveryService/Resolve';
 
-const numeric = (title) => ({ title, numeric: true });
-const named = (name, ...cells) => ({ name: encode(name), cells });
 const pairs = (map = {}) => Object.entries(map).map((pair) => pair.join('=')).sort();
-const aside = (...parts) => h('small', {}, parts.flat().filter(Boolean).join(' · '));
 
 /** The first key after all keys with this prefix; a zero byte means that there is none. */
 function prefixEnd(prefix) {
@@ -75,9 +75,6 @@ const mode = (party) => (party.permits ? `1 of ${count(party.permits, 'permit')}
 /** A holder or a waiter. */
 const claim = (party) => [owner(party), aside(mode(party), party.ttl && `TTL ${party.ttl}`, party.sessionId > 0 && `session ${party.sessionId}`, party.value)];
 
-/** A page of a list that the node returns as a whole. */
-const slice = (all, from = 0, length = PAGE) => ({ rows: all.slice(from, from + length), next: from + length < all.length && from + length });
-
 const locks = {
   title: 'Locks',
   empty: ['No lock is held. Run this in two terminals to see a queue:', 'quorate lock acquire demo -- sleep 60'],
@@ -95,17 +92,36 @@ const locks = {
     hint: 'Choose a lock to see its holders and its queue.',
     empty: ['This lock is free.'],
     columns: ['State', 'Owner', numeric('Token'), 'Since'],
-    async read(call, name, cursor) {
+    async read(call, name, cursor, [holds, holding, waiting] = ['holds', 'holder', 'waiter']) {
       const { lock = {} } = await call('lock.v1.LockService/Describe', { name: decode(name) });
       const { holder = [], otherHolders = [], delayed = [], waiters = [], waiterCount } = lock;
       const holders = [holder, otherHolders].flat();
       const rows = [
-        ...holders.map((one) => [badge('holds', 'good'), claim(one), one.fencingToken, time(one.acquireTime)]),
+        ...holders.map((one) => [badge(holds, 'good'), claim(one), one.fencingToken, time(one.acquireTime)]),
         ...delayed.map((one) => [badge('lock delay', 'warn'), [owner(one), h('small', {}, 'until ', time(one.endTime))], h('s', {}, one.fencingToken), null]),
         ...waiters.map((one) => [badge(`waits #${one.position}`), claim(one), null, time(one.enqueueTime)]),
       ].map((cells, id) => ({ id, cells }));
-      return { ...slice(rows, cursor), note: `${count(holders.length, 'holder')}, ${count(waiterCount, 'waiter')}` };
+      return { ...slice(rows, cursor), note: `${count(holders.length, holding)}, ${count(waiterCount, waiting)}` };
     },
+  },
+};
+
+const elections = {
+  title: 'Elections',
+  empty: ['No election has a leader or a candidate. Run this in two terminals:', 'quorate elect scheduler --value here -- sleep 60'],
+  columns: ['Election', 'Leader', 'Value', numeric('Token'), numeric('Waiting')],
+  async read(call, prefix, pageToken) {
+    const { locks = [], nextPageToken } = await call('lock.v1.LockService/List', { prefix: ELECTION + prefix, pageToken, pageSize: PAGE });
+    const rows = locks.map(({ name, holder, waiterCount = 0 }) =>
+      named(name.slice(ELECTION.length), holder ? owner(holder) : badge('no leader', 'warn'), holder?.value, holder?.fencingToken, waiterCount));
+    return { rows, next: nextPageToken };
+  },
+  detail: {
+    title: 'Leader and candidates of',
+    hint: 'Choose an election to see its leader and its candidates.',
+    empty: ['This election has no leader and no candidates.'],
+    columns: locks.detail.columns,
+    read: (call, name, cursor) => locks.detail.read(call, ELECTION + name, cursor, ['leads', 'leader', 'candidate']),
   },
 };
 
@@ -119,6 +135,24 @@ async function health(call, service) {
     return length > 0 && [badge(`${length} ${state}`, tone), ' '];
   });
   return [badges, aside(nextPageToken && `of the first ${instances.length}`)];
+}
+
+/** The button that sets or ends the maintenance of an instance. Only the nodes change their own. */
+function maintenanceButton({ service, instanceId, address }, ends) {
+  if (service === 'quorate') return null;
+  const verb = ends ? 'End maintenance' : 'Set maintenance';
+  const effect = ends ? 'gets calls again while it is healthy.' : 'gets no calls until the maintenance ends, even if it registers again or no other instance is left.';
+  const ask = () => confirmChange({
+    title: `${verb} of ${address}?`,
+    content: h('p', {}, 'The instance ', h('b', {}, instanceId), ' of ', h('b', {}, service), ` ${effect}`),
+    verb,
+    kind: 'service',
+    name: service,
+    method: 'discovery.v1.DiscoveryService/SetInstanceState',
+    request: () => ({ service, instanceId, state: `INSTANCE_STATE_${ends ? 'SERVING' : 'MAINTENANCE'}` }),
+    done: () => (ends ? 'The maintenance has ended.' : 'The instance is in maintenance.'),
+  });
+  return h('div', { class: 'actions' }, changeButton(ends ? 'resume' : 'maintain', `${verb}…`, `of ${address}`, ask));
 }
 
 const services = {
@@ -138,17 +172,39 @@ const services = {
     title: 'Instances of',
     hint: 'Choose a service to see its instances.',
     empty: ['This service has no instances.'],
-    columns: ['Instance', 'Health', numeric('Weight'), 'Since'],
+    columns: ['Instance', 'Health', numeric('Weight'), 'Since', { title: 'Actions', change: true }],
     async read(call, name, pageToken) {
       const { instances = [], nextPageToken } = await call(RESOLVE, { service: decode(name), pageToken, pageSize: PAGE });
       const rows = instances.map(({ instanceId: id, zone, version, ttl, probe, ...one }) => {
         const facts = aside(`id ${id}`, zone && `zone ${zone}`, version && `version ${version}`, parseFloat(ttl) && `TTL ${ttl}`, pairs(one.metadata));
         const checks = aside(one.healthDetail, probe && `${word(probe.kind)} probe every ${probe.interval}`);
         const state = word(one.health);
-        return { id, cells: [[h('span', { class: 'mono' }, one.address), facts], [badge(state, TONES[state]), checks], one.weight, time(one.registerTime)] };
+        return { id, cells: [[h('span', { class: 'mono' }, one.address), facts], [badge(state, TONES[state]), checks], one.weight, time(one.registerTime), maintenanceButton({ instanceId: id, ...one }, word(one.state) === 'maintenance')] };
       });
       return { rows, next: nextPageToken };
     },
+  },
+};
+
+/** An operator's maintenance outlasts its instance, so it has a list of its own. */
+const maintenance = {
+  title: 'Maintenance',
+  filter: false,
+  empty: ['No operator has put an instance into maintenance.'],
+  columns: ['Service', 'Instance', 'State', 'Since', { title: 'Actions', change: true }],
+  async read(call, _, pageToken) {
+    const { entries = [], nextPageToken } = await call('discovery.v1.DiscoveryService/ListMaintenance', { pageToken, pageSize: PAGE });
+    const rows = entries.map((one) => ({
+      id: JSON.stringify([one.service, one.instanceId]),
+      cells: [
+        link('services', one.service),
+        [h('span', { class: 'mono' }, one.address), aside(`id ${one.instanceId}`)],
+        one.registered ? badge('registered') : badge('not registered', 'warn'),
+        time(one.startTime),
+        maintenanceButton(one, true),
+      ],
+    }));
+    return { rows, next: nextPageToken };
   },
 };
 
@@ -189,4 +245,4 @@ const streams = {
 };
 
 /** The lists, by their names in the address. */
-export const VIEWS = { keys, locks, services, streams };
+export const VIEWS = { keys, locks, elections, sessions, services, maintenance, documents, streams, groups, queries, members };

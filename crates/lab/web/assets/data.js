@@ -1,6 +1,7 @@
-// <q-data>: keys, locks, services, streams and SQL, at `#data/VIEW/NAME`. It never writes, and it
-// reads only while it is visible.
+// <q-data>: what the cluster stores, at `#data/VIEW/NAME`. It reads only while it is visible, and
+// writes only through change.js.
 
+import { permitFailed, readPermit } from './change.js';
 import { VIEWS } from './data-views.js';
 import { fill, h, set } from './dom.js';
 import { Listing } from './listing.js';
@@ -11,6 +12,9 @@ import { Pane, button, nothing } from './widgets.js';
 /** How long after the last keystroke a filter applies, in milliseconds. */
 const TYPING_MS = 200;
 
+/** How often the viewer's rights are asked for again while they are unknown, in milliseconds. */
+const PERMIT_MS = 5000;
+
 /** A list with a filter, beside the details of the opened item. */
 function listView(name) {
   const source = VIEWS[name];
@@ -20,7 +24,9 @@ function listView(name) {
     clearTimeout(timer);
     timer = setTimeout(() => items.filter(target.value), TYPING_MS);
   };
-  items.heading.after(h('input', { type: 'search', placeholder: 'Filter by prefix', 'aria-label': `Filter ${name} by prefix`, spellcheck: 'false', oninput }));
+  if (source.action) items.heading.after(source.action());
+  if (source.filter !== false) items.heading.after(h('input', { type: 'search', placeholder: 'Filter by prefix', 'aria-label': `Filter ${name} by prefix`, spellcheck: 'false', oninput }));
+  if (!source.detail) return { element: set(items.element, { 'data-part': 'list' }), open: () => [items] };
   const side = h('div', { 'data-part': 'detail' });
   const close = () => {
     (items.mark() ?? items.heading).focus();
@@ -47,20 +53,26 @@ function listView(name) {
 customElements.define('q-data', class extends Pane {
   #views = new Map();
   #visible = [];
+  #current;
   #timer;
 
   build() {
     const titles = Object.entries({ ...VIEWS, sql: { title: 'SQL' } });
+    this.permit = h('p', { class: 'permit muted' });
     this.links = titles.map(([name, { title }]) => h('a', { href: `#data/${name}` }, title));
     this.automatic = h('input', { type: 'checkbox', name: 'automatic', checked: true });
     this.body = h('div');
     fill(this,
       h('h2', { class: 'sr-only' }, 'Data'),
-      h('div', { class: 'row' },
-        h('nav', { class: 'data-kinds', 'aria-label': 'Kinds of data' }, this.links),
+      h('nav', { class: 'data-kinds', 'aria-label': 'Kinds of data' }, this.links),
+      h('div', { class: 'row data-tools' },
+        this.permit,
         h('label', { class: 'row muted' }, this.automatic, 'Refresh automatically'),
-        button('refresh', 'Refresh', () => this.#refresh())),
+        button('refresh', 'Refresh', () => this.#refresh(), 'small')),
       this.body);
+    addEventListener('data-changed', () => this.#refresh());
+    document.addEventListener('visibilitychange', () => this.#current?.follow?.(!document.hidden));
+    setInterval(() => this.#current && !document.hidden && permitFailed() && readPermit(this.permit), PERMIT_MS);
   }
 
   show(name, ...item) {
@@ -68,9 +80,10 @@ customElements.define('q-data', class extends Pane {
     if (name !== 'sql' && !Object.hasOwn(VIEWS, name)) name = 'keys';
     for (const link of this.links) set(link, { 'aria-current': link.hash === `#data/${name}` ? 'page' : null });
     if (!this.#views.has(name)) this.#views.set(name, name === 'sql' ? sqlView() : listView(name));
-    const view = this.#views.get(name);
+    const view = (this.#current = this.#views.get(name));
     if (!view.element.isConnected) fill(this.body, view.element);
     this.#visible = view.open(fromAddress(item.join('/')));
+    view.follow?.(true);
     this.#refresh();
     this.#timer = setInterval(() => {
       if (this.automatic.checked && !document.hidden) this.#visible.forEach((listing) => listing.tick());
@@ -79,10 +92,14 @@ customElements.define('q-data', class extends Pane {
 
   hide() {
     clearInterval(this.#timer);
+    this.#current?.follow?.(false);
+    this.#current = null;
     this.#visible.forEach((listing) => listing.stop());
   }
 
   #refresh() {
+    if (!this.#current) return;
+    readPermit(this.permit);
     this.#visible.forEach((listing) => listing.refresh());
   }
 });

@@ -48,10 +48,10 @@ button.onclick = open;
 
 let asked = false;
 
-/** Asks for a token after the cluster has refused a call. It opens the dialog only once. */
-export function askForToken(reason) {
+/** Asks for a token after the cluster has refused a call. It opens the dialog only once, unless `again`. */
+export function askForToken(reason, again) {
   button.hidden = false;
   if (token()) text(problem, reason).hidden = false;
-  if (!asked && !dialog.open) open();
+  if ((again || !asked) && !dialog.open) open();
   asked = true;
 }

@@ -60,6 +60,9 @@ export function time(stamp) {
 /** The word for the value of an enum: `passing` for `HEALTH_PASSING`. */
 export const word = (name = 'unknown') => String(name).split('_').pop().toLowerCase();
 
+/** The same for several words, after `skipped` words of the prefix: `catching up` for `MEMBER_STATE_CATCHING_UP`. */
+export const words = (name, skipped) => String(name ?? '').split('_').slice(skipped).join(' ').toLowerCase() || 'unknown';
+
 /** The beginning of a value that is given in base64. */
 export function preview(base64 = '') {
   const bytes = atob(base64);

@@ -1,6 +1,6 @@
 // What the Data, Experiments and Simulator tabs have in common.
 
-import { fill, h, list, set } from './dom.js';
+import { fill, h, list, set, text } from './dom.js';
 
 /**
  * A tab. `build()` runs once. `show(...parts)` runs whenever the address becomes `#NAME/PARTS`,
@@ -21,7 +21,8 @@ export class Pane extends HTMLElement {
 
 /** A button. `name` identifies it for tests. It does nothing while `enable` has turned it off. */
 export function button(name, label, action, style) {
-  const onclick = () => element.ariaDisabled !== 'true' && action();
+  // `data-once` ignores the second click of a double click, which may have been meant for another button.
+  const onclick = ({ detail }) => void (element.ariaDisabled !== 'true' && !(detail > 1 && 'once' in element.dataset) && action());
   const element = h('button', { type: 'button', class: style, 'data-action': name, onclick }, label);
   return element;
 }
@@ -82,13 +83,13 @@ export function statusLine() {
 
 /**
  * A table. `draw(columns, rows)` changes only the cells that differ. A column is a title, or
- * `{title, numeric}`; a row is `{id, cells}`.
+ * `{title, numeric, change}`, where `change` marks one that has only buttons of changes; a row is `{id, cells}`.
  */
 export function table(label) {
   const [head, body] = [h('tr'), h('tbody')];
   const attributes = { class: 'scroll records', role: 'group', 'aria-label': label, tabindex: 0, hidden: true };
   const element = h('div', attributes, h('table', {}, h('thead', {}, head), body));
-  const style = (column) => (column.numeric ? 'num' : null);
+  const style = (column) => (column.numeric ? 'num' : column.change ? 'changes' : null);
   element.draw = (columns, rows) => {
     element.hidden = rows.length === 0;
     refill(head, columns.map((column) => h('th', { scope: 'col', class: style(column) }, column.title ?? column)));
@@ -96,4 +97,29 @@ export function table(label) {
     list(body, rows, (row) => row.id, create, (tr, row) => row.cells.forEach((cell, at) => refill(tr.cells[at], cell)));
   };
   return element;
+}
+
+/** A table with `length` rows on a page. `draw(columns, items, cells)` calls `cells(item)` for those that are shown. */
+export function pagedTable(label, length) {
+  const rows = table(label);
+  let [page, last] = [0, []];
+  const turn = (by) => () => {
+    page += by;
+    draw(...last);
+    rows.scrollTop = 0;
+  };
+  const [back, forth] = [button('previous', 'Previous', turn(-1), 'small'), button('next', 'Next', turn(1), 'small')];
+  const number = h('span', { class: 'muted' });
+  const pager = h('div', { class: 'row pager', hidden: true }, back, number, forth);
+  function draw(columns, items, cells) {
+    last = [columns, items, cells];
+    const pages = Math.max(1, Math.ceil(items.length / length));
+    page = Math.min(page, pages - 1);
+    rows.draw(columns, items.slice(page * length, (page + 1) * length).map((item, id) => ({ id, cells: cells(item) })));
+    pager.hidden = pages === 1;
+    enable(back, page > 0);
+    enable(forth, page < pages - 1);
+    text(number, `Page ${page + 1} of ${pages}`);
+  }
+  return Object.assign(h('div', {}, rows, pager), { draw });
 }

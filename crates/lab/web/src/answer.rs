@@ -31,11 +31,12 @@ pub(crate) struct Failure {
     status: StatusCode,
     why: String,
     needs_token: bool,
+    outcome_unknown: bool,
 }
 
 impl Failure {
     pub(crate) fn new(status: StatusCode, why: impl Display) -> Self {
-        Self { status, why: why.to_string(), needs_token: false }
+        Self { status, why: why.to_string(), needs_token: false, outcome_unknown: false }
     }
 
     /// The viewer has no valid token. The status is not 401, after which browsers forget the login.
@@ -50,15 +51,27 @@ impl Failure {
     pub(crate) fn internal(why: impl Display) -> Self {
         Self::new(StatusCode::INTERNAL_SERVER_ERROR, why)
     }
-}
 
-impl IntoResponse for Failure {
-    fn into_response(self) -> Response {
+    /// Sets whether a change may have taken effect nevertheless.
+    pub(crate) fn with_unknown_outcome(self, outcome_unknown: bool) -> Self {
+        Self { outcome_unknown, ..self }
+    }
+
+    pub(crate) fn to_json(&self) -> String {
         let mut body = serde_json::json!({ "error": self.why });
         if self.needs_token {
             body["needs_token"] = true.into();
         }
-        (self.status, [(CONTENT_TYPE, JSON)], body.to_string()).into_response()
+        if self.outcome_unknown {
+            body["outcome_unknown"] = true.into();
+        }
+        body.to_string()
+    }
+}
+
+impl IntoResponse for Failure {
+    fn into_response(self) -> Response {
+        (self.status, [(CONTENT_TYPE, JSON)], self.to_json()).into_response()
     }
 }
 

@@ -93,6 +93,8 @@ pub(crate) async fn call(
             let request = SetInstanceStateRequest { operator: true, ..parse(body)? };
             let states = [InstanceState::Maintenance, InstanceState::Serving];
             require(states.contains(&request.state()), "the page only sets and ends maintenance")?;
+            // With the id, the call would count as the instance's own, which is not audited.
+            require(request.registration_id == 0, "`registrationId` is not for operators")?;
             print(&client.discovery().set_instance_state(request).await?)
         }
         "group.v1.GroupService/SettleParked" => {

@@ -6,7 +6,7 @@
 use std::{sync::LazyLock, time::Duration};
 
 use axum::http::StatusCode;
-use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use prost::Name;
 use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor};
 use serde_json::Value;
@@ -14,8 +14,9 @@ use tokio::time::{Instant, timeout_at};
 use tonic::Code;
 
 use crate::answer::Failure;
-use quorate_client::{Client, Error};
+use quorate_client::{Client, Error, SqlResult};
 use quorate_proto::{
+    config::v1::GetRequest,
     event::v1::ReadRequest,
     kv::v1::RangeRequest,
     sql::v1::{ExecuteRequest, ExecuteResponse},
@@ -36,7 +37,19 @@ static POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
 /// Calls a method such as `quorate.kv.v1.KvService/Range`.
 pub(crate) async fn call(client: &Client, method: &str, body: Value) -> Result<Vec<u8>, Failure> {
     match method.strip_prefix("quorate.").unwrap_or_default() {
+        "auth.v1.AuthService/Can" => print(&client.auth().can(parse(body)?).await?),
+        "cluster.v1.ClusterService/ListMembers" => {
+            print(&client.cluster().members(parse(body)?).await?)
+        }
         "cluster.v1.ClusterService/Status" => print(&client.cluster().status(parse(body)?).await?),
+        "config.v1.ConfigService/Get" => {
+            print(&client.configs().get(parse::<GetRequest>(body)?).await?)
+        }
+        "config.v1.ConfigService/History" => print(&client.configs().history(parse(body)?).await?),
+        "config.v1.ConfigService/List" => print(&client.configs().list(parse(body)?).await?),
+        "discovery.v1.DiscoveryService/ListMaintenance" => {
+            print(&client.discovery().list_maintenance(parse(body)?).await?)
+        }
         "discovery.v1.DiscoveryService/ListServices" => {
             print(&client.discovery().list_services(parse(body)?).await?)
         }
@@ -49,9 +62,17 @@ pub(crate) async fn call(client: &Client, method: &str, body: Value) -> Result<V
         "event.v1.EventService/Read" => {
             collect(client.events().read(parse::<ReadRequest>(body)?), FINITE_LIMIT).await
         }
+        "group.v1.GroupService/List" => print(&client.groups().list(parse(body)?).await?),
+        "group.v1.GroupService/ListParked" => {
+            print(&client.groups().list_parked(parse(body)?).await?)
+        }
         "kv.v1.KvService/Range" => print(&client.kv().range(parse::<RangeRequest>(body)?).await?),
         "lock.v1.LockService/Describe" => print(&client.locks().describe(parse(body)?).await?),
         "lock.v1.LockService/List" => print(&client.locks().list(parse(body)?).await?),
+        "session.v1.SessionService/Describe" => {
+            print(&client.sessions().describe(parse(body)?).await?)
+        }
+        "session.v1.SessionService/List" => print(&client.sessions().list(parse(body)?).await?),
         "sql.v1.SqlService/Execute" => query(client, parse(body)?).await,
         "sql.v1.SqlService/ListDefinitions" => print(&client.sql_definitions(parse(body)?).await?),
         "sql.v1.SqlService/ListQueries" => print(&client.sql_queries(parse(body)?).await?),
@@ -59,15 +80,35 @@ pub(crate) async fn call(client: &Client, method: &str, body: Value) -> Result<V
     }
 }
 
-async fn query(client: &Client, request: ExecuteRequest) -> Result<Vec<u8>, Failure> {
+async fn start(client: &Client, request: ExecuteRequest) -> Result<SqlResult, Failure> {
     // The parser may need most of a thread's stack.
     let sql = request.sql.clone();
     let parsed = quorate_runtime::blocking(move || quorate_sql::is_read_only(&sql)).await;
     if !parsed.map_err(Failure::internal)?.map_err(Failure::invalid)? {
-        let why = "the page only reads; run this statement with `quorate sql`";
+        let why = "SQL in the page only reads; run this statement with `quorate sql`";
         return Err(Failure::new(StatusCode::FORBIDDEN, why));
     }
-    let result = client.sql_with(request).await?;
+    Ok(client.sql_with(request).await?)
+}
+
+/// The whole result of a statement that reads, as JSON: its parts, an error if it fails, and
+/// `{"end": true}`. It reads no faster than the browser does.
+pub(crate) async fn follow(
+    client: &Client,
+    body: Value,
+) -> Result<impl Stream<Item = String> + Send + use<>, Failure> {
+    let parts = start(client, parse(body)?).await?.map(|part| {
+        let response = part.map(|part| ExecuteResponse { part: Some(part) });
+        match response.map_err(Failure::from).and_then(|response| print(&response)) {
+            Ok(json) => String::from_utf8(json).expect("JSON is UTF-8"),
+            Err(failure) => failure.to_json(),
+        }
+    });
+    Ok(parts.chain(stream::iter([r#"{"end":true}"#.to_owned()])))
+}
+
+async fn query(client: &Client, request: ExecuteRequest) -> Result<Vec<u8>, Failure> {
+    let result = start(client, request).await?;
     let continuous = result.header().is_some_and(|header| header.continuous);
     let limit = if continuous { CONTINUOUS_LIMIT } else { FINITE_LIMIT };
     collect(result.map_ok(|part| ExecuteResponse { part: Some(part) }), limit).await
@@ -99,13 +140,13 @@ async fn collect<M: Name>(
     Ok([head.as_bytes(), &messages.join(&b','), b"]}"].concat())
 }
 
-fn parse<M: Name + Default>(body: Value) -> Result<M, Failure> {
+pub(crate) fn parse<M: Name + Default>(body: Value) -> Result<M, Failure> {
     let message = DynamicMessage::deserialize(descriptor::<M>(), body)
         .map_err(|why| Failure::invalid(format!("invalid {}: {why}", M::NAME)))?;
     message.transcode_to().map_err(Failure::invalid)
 }
 
-fn print<M: Name>(message: &M) -> Result<Vec<u8>, Failure> {
+pub(crate) fn print<M: Name>(message: &M) -> Result<Vec<u8>, Failure> {
     let message = DynamicMessage::decode(descriptor::<M>(), message.encode_to_vec().as_slice());
     serde_json::to_vec(&message.map_err(Failure::internal)?).map_err(Failure::internal)
 }
@@ -120,7 +161,10 @@ impl From<Error> for Failure {
             Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => {
                 StatusCode::BAD_REQUEST
             }
-            Code::Unauthenticated => return Self::needs_token(error.message()),
+            Code::Unauthenticated if !error.outcome_unknown() => {
+                return Self::needs_token(error.message());
+            }
+            Code::Aborted => StatusCode::CONFLICT,
             Code::PermissionDenied => StatusCode::FORBIDDEN,
             Code::NotFound => StatusCode::NOT_FOUND,
             Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
@@ -129,15 +173,21 @@ impl From<Error> for Failure {
             Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
             _ => StatusCode::BAD_GATEWAY,
         };
-        Self::new(status, error.message())
+        Self::new(status, error.message()).with_unknown_outcome(error.outcome_unknown())
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use futures_util::stream;
-
     use super::*;
+
+    #[test]
+    fn a_timeout_of_a_change_is_reported_as_unknown_and_a_refusal_is_not() {
+        for (code, unknown) in [(Code::DeadlineExceeded, true), (Code::Aborted, false)] {
+            let failure = Failure::from(Error::from(tonic::Status::new(code, "why")));
+            assert_eq!(failure.to_json().contains(r#""outcome_unknown":true"#), unknown);
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_stream_is_truncated_by_count_size_and_time() {

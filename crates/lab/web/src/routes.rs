@@ -1,16 +1,16 @@
 //! The routes of the HTTP API. Those that a site does not offer do not exist.
 
-use std::{convert::Infallible, path::PathBuf, sync::Arc, time::Duration};
+use std::{convert::Infallible, ops::Deref, path::PathBuf, sync::Arc, time::Duration};
 
 use axum::{
     Router,
     body::Body,
-    extract::State,
+    extract::{FromRequest as _, Request, State},
     http::{Method, StatusCode, Uri, header::CONTENT_TYPE},
-    response::IntoResponse as _,
+    response::{IntoResponse as _, Response},
     routing::{delete, get, post},
 };
-use futures_util::stream;
+use futures_util::{Stream, stream};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio_stream::StreamExt as _;
@@ -18,7 +18,9 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
     answer::{Answer, Failure, JSON, Json, Slots, holding, reply},
-    assets, gateway,
+    assets,
+    changes::{self, Permit},
+    gateway,
     job::{Job, PlanText},
     jobs::Jobs,
     live::{self, FaultRequest, Lab, Live},
@@ -32,8 +34,13 @@ const STREAMS_MAX: usize = 32;
 const READS_MAX: usize = 16;
 const CHANGES_MAX: usize = 16;
 
-/// The maximum size of a request with a plan.
+/// The maximum numbers of followed queries, and of changes of data.
+const QUERIES_MAX: usize = 8;
+const WRITES_MAX: usize = 8;
+
+/// The maximum size of a request with a plan, and of one with a document.
 const PLAN_BYTES_MAX: usize = 2 << 20;
+const WRITE_BYTES_MAX: usize = 2 << 20;
 
 /// How often an idle stream of events shows that it is alive.
 const HEARTBEAT: Duration = Duration::from_secs(5);
@@ -44,8 +51,11 @@ pub struct Site {
     /// The cluster to show. Its credential gives viewers no rights; a laboratory needs that of an
     /// administrator.
     pub client: Client,
-    /// Allows faults and the workload. Without it the page cannot change the cluster.
+    /// Allows faults and the workload.
     pub lab: Option<Lab>,
+    /// Lets viewers change documents, maintenance and parked events even if the cluster does not
+    /// enforce permissions.
+    pub allow_changes: bool,
     /// Offers the simulator and the experiments, which run in this program; see [`crate::job`].
     pub simulator: Option<PathBuf>,
 }
@@ -55,15 +65,18 @@ struct Cluster {
     /// Samples with the server's credential in a laboratory, and otherwise without any.
     live: Live,
     is_lab: bool,
+    allow_changes: bool,
     checks: Checks,
     streams: Slots,
     reads: Slots,
     changes: Slots,
+    queries: Slots,
+    writes: Slots,
 }
 
 impl Site {
     pub(crate) fn start(self) -> (Router, Live) {
-        let Self { client, lab, simulator } = self;
+        let Self { client, lab, allow_changes, simulator } = self;
         let info = json!({
             "version": env!("CARGO_PKG_VERSION"),
             "faults": lab.is_some(),
@@ -72,7 +85,10 @@ impl Site {
         let mut routes = Router::new()
             .route("/api/info", get(move || async move { reply(&info) }))
             .route("/api/events", get(events))
-            .route("/api/rpc/{*method}", post(rpc));
+            .route("/api/rpc/{*method}", post(rpc))
+            .route("/api/sql", post(sql))
+            .route("/api/changes", get(permit))
+            .route("/api/changes/{*method}", post(write));
         if lab.is_some() {
             routes = routes
                 .route("/api/faults", post(inject).delete(end_all))
@@ -97,9 +113,12 @@ impl Site {
             client,
             live: live.clone(),
             is_lab,
+            allow_changes,
             streams: Slots::new(STREAMS_MAX, "streams of events"),
             reads: Slots::new(READS_MAX, "reads"),
             changes: Slots::new(CHANGES_MAX, "changes of faults"),
+            queries: Slots::new(QUERIES_MAX, "queries"),
+            writes: Slots::new(WRITES_MAX, "changes"),
         });
         if is_lab {
             // An open laboratory must work even if its nodes are dead before the first request.
@@ -136,11 +155,41 @@ async fn events(State(cluster): State<Arc<Cluster>>, viewer: Viewer) -> Answer {
     let reader = (live.subscribe(), live, slot);
     let batches = stream::unfold(reader, async |mut reader| Some((reader.0.next().await?, reader)));
     let batches = futures_util::StreamExt::take_until(batches, AbortOnDropHandle::new(denied));
+    Ok(server_sent(batches))
+}
+
+/// Server-sent events, with `[]` as the heartbeat.
+fn server_sent<T: Deref<Target = str> + Send + 'static>(
+    batches: impl Stream<Item = T> + Send + 'static,
+) -> Response {
     let beats = tokio::time::interval_at(tokio::time::Instant::now() + HEARTBEAT, HEARTBEAT);
     let messages = batches.timeout_repeating(beats).map(|batch| {
         Ok::<_, Infallible>(format!("data: {}\n\n", batch.as_deref().unwrap_or("[]")))
     });
-    Ok(([(CONTENT_TYPE, "text/event-stream")], Body::from_stream(messages)).into_response())
+    ([(CONTENT_TYPE, "text/event-stream")], Body::from_stream(messages)).into_response()
+}
+
+async fn sql(cluster: State<Arc<Cluster>>, viewer: Viewer, Json(body): Json<Value>) -> Answer {
+    let slot = cluster.queries.take()?;
+    let parts = gateway::follow(&viewer.client(&cluster.client), body).await?;
+    Ok(server_sent(parts.map(move |part| {
+        let _held = &slot;
+        part
+    })))
+}
+
+async fn permit(cluster: State<Arc<Cluster>>, viewer: Viewer) -> Answer {
+    let _slot = cluster.reads.take()?;
+    reply(&Permit::of(&viewer.client(&cluster.client), cluster.allow_changes, true).await?)
+}
+
+async fn write(cluster: State<Arc<Cluster>>, viewer: Viewer, uri: Uri, request: Request) -> Answer {
+    // The slot comes first, so that it bounds the large bodies too.
+    let slot = cluster.writes.take()?;
+    let Json(body) = Json::<Value, WRITE_BYTES_MAX>::from_request(request, &()).await?;
+    let client = viewer.client(&cluster.client);
+    let permit = Permit::of(&client, cluster.allow_changes, false).await?;
+    Ok(holding(slot, JSON, changes::call(&client, permit, tail(&uri), body).await?))
 }
 
 async fn rpc(
