@@ -63,10 +63,8 @@ spec:
             - node
             # The root of a volume may contain lost+found.
             - --data-dir=/var/lib/quorate/data
-            # After the first start, exchange the next three arguments for
-            #   --join=quorate-1.$(DOMAIN):7411,quorate-2.$(DOMAIN):7411,quorate-3.$(DOMAIN):7411
-            # A pod whose volume is lost then returns after `quorate cluster replace ID`.
-            - --id=$(INDEX)
+            # The first three pods found the cluster, and later ones join it. A pod whose volume
+            # is lost returns after `quorate cluster replace ID`.
             - --bootstrap
             - --initial-cluster=1=quorate-1.$(DOMAIN):7411,2=quorate-2.$(DOMAIN):7411,3=quorate-3.$(DOMAIN):7411
             - --advertise=quorate-$(INDEX).$(DOMAIN):7401

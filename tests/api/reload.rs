@@ -64,7 +64,7 @@ async fn a_node_applies_its_changed_file_and_names_what_needs_a_restart() {
     for row in [
         "id 1 flag restart",
         "zone a variable QUORATE_ZONE reload",
-        "weight 7 file node.conf reload",
+        &format!("weight 7 file {} reload", at("node.conf").canonicalize().unwrap().display()),
         "heartbeat_interval 50ms default restart",
         "calls_max 4096 default restart (pending: 99)",
     ] {
@@ -74,6 +74,9 @@ async fn a_node_applies_its_changed_file_and_names_what_needs_a_restart() {
             shown.stdout
         );
     }
+    let status = cli.run(&["status"]).await;
+    assert!(status.stdout.contains("leader, settings invalid"), "{}", status.stdout);
+    assert!(status.stderr.contains("would not start again"), "{}", status.stderr);
     let page = metrics(addresses.admin).await;
     assert!(
         page.contains("\nquorate_settings_rejected 1\n")

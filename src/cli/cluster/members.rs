@@ -112,7 +112,7 @@ impl MembersCommand {
         let mut list = cluster.members(ListMembersRequest { stale }).await?;
         let joins = matches!(self, Self::Add { .. } | Self::Replace { .. });
         let model =
-            if joins { context.client.config().effective().await?.settings } else { vec![] };
+            if joins { context.client.configs().effective().await?.settings } else { vec![] };
         match self {
             Self::Members { wait, .. } => {
                 if wait {

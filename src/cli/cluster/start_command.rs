@@ -82,7 +82,9 @@ fn settings(new: &Member, list: &ListMembersResponse, model: &[Setting]) -> Valu
     // The model's address of an optional listener, on the new host. One host cannot share a port.
     let moved = |listen: &str, distances: u16| match split(of_model(listen)) {
         ("", _) => None,
-        _ if shares_host => Some(format!("{host}:{}", port.saturating_add(distances * PORT_DISTANCE))),
+        _ if shares_host => {
+            Some(format!("{host}:{}", port.saturating_add(distances * PORT_DISTANCE)))
+        }
         (_, port) => Some(format!("{host}:{port}")),
     };
     for (listen, advertise, address) in [

@@ -8,4 +8,4 @@ mod read;
 mod register;
 mod values;
 
-pub use command::ServiceCommand;
+pub(crate) use command::ServiceCommand;

@@ -85,7 +85,7 @@ pub struct RegisterArgs {
     drain: Option<Duration>,
     /// Exit with this code if quorate itself fails, to distinguish it from the exit codes of CMD
     #[arg(short = 'E', long, value_name = "CODE")]
-    error_exit_code: Option<u8>,
+    pub(super) error_exit_code: Option<u8>,
     /// Command to run while the instance is registered
     #[arg(last = true, value_name = "CMD")]
     command: Vec<OsString>,

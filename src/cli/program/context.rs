@@ -216,7 +216,7 @@ impl File {
         let text = fs::read_to_string(path).map_err(|error| printed(&error))?;
         let tables: Tables = toml::from_str(&text).map_err(|error| printed(&error.message()))?;
         let mut file = tables.client;
-        let File { tls_ca, tls_client_cert, tls_client_key, token_file, .. } = &mut file;
+        let Self { tls_ca, tls_client_cert, tls_client_key, token_file, .. } = &mut file;
         for named in [tls_ca, tls_client_cert, tls_client_key, token_file].into_iter().flatten() {
             // A token in place of its file stays recognisable, so that no error prints it.
             if named.to_string_lossy().parse::<Token>().is_err() {

@@ -26,7 +26,7 @@ async fn an_emptied_directory_is_refused_also_with_bootstrap() {
     wipe(cluster.data_dir(2));
     let words = refused(&cluster, 2, cluster.data_dir(2), &["--bootstrap"]).await;
     assert!(words.contains("disk"), "{words}");
-    assert!(words.contains("node 2"), "{words}");
+    assert!(words.contains("`quorate cluster replace 2`"), "{words}");
     // The other nodes never accepted it as a member.
     cluster.client().kv().set("a", "2").await.expect("two of three continue");
 }

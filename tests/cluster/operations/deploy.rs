@@ -19,7 +19,7 @@ const MANIFEST: &str = include_str!("../../../deploy/kubernetes/quorate.yaml");
 const CERTIFICATES: &str = include_str!("../../../deploy/kubernetes/certificates.sh");
 const UNIT: &str = include_str!("../../../deploy/systemd/quorate.service");
 
-fn installed(tool: &str) -> bool {
+pub(crate) fn installed(tool: &str) -> bool {
     let path = env::var_os("PATH").unwrap_or_default();
     let found = env::split_paths(&path).any(|folder| folder.join(tool).exists());
     if !found {

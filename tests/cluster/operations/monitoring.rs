@@ -148,12 +148,12 @@ async fn run_the_runbook(cluster: &Cluster, dir: &Path) {
             script.push(command);
         }
     }
-    let bin = Path::new(PROGRAM).parent().unwrap().display();
+    let bin = Path::new(PROGRAM).parent().expect("the test can run").display();
     let mut shell = Command::new("sh");
     shell
         .args(["-exc", &script.join("\n")])
         .env_clear()
-        .env("PATH", format!("{bin}:{}", env::var("PATH").unwrap()))
+        .env("PATH", format!("{bin}:{}", env::var("PATH").expect("the test can run")))
         .env("QUORATE_ENDPOINTS", cluster.endpoints().join(","))
         .env("QUORATE_TLS_CA", cluster.ca_file())
         .env("QUORATE_TOKEN_FILE", cluster.token_file())
@@ -176,10 +176,13 @@ fn selectors(query: &str) -> impl Iterator<Item = &str> {
     let starts = query.match_indices("quorate_").chain(query.match_indices("process_"));
     starts.map(move |(start, _)| {
         let rest = &query[start..];
-        let name = rest.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').next().unwrap();
+        let name = rest
+            .split(|c: char| !c.is_ascii_alphanumeric() && c != '_')
+            .next()
+            .expect("the test can run");
         let labels = &rest[name.len()..];
         if labels.starts_with('{') && !labels.starts_with("{code=") {
-            &rest[..=rest.find('}').unwrap()]
+            &rest[..=rest.find('}').expect("the test can run")]
         } else {
             name
         }
@@ -207,22 +210,22 @@ impl Prometheus {
             .replace("15s", "1s")
             .replace("# authorization:", "authorization:")
             .replace("#   credentials_file: /etc/prometheus/", "  credentials_file: ");
-        fs::copy(cluster.token_file(), dir.join("quorate.token")).unwrap();
+        fs::copy(cluster.token_file(), dir.join("quorate.token")).expect("the test can run");
         for id in cluster.ids() {
             let address = format!("\"{}\"", cluster.admin_address(id));
             config = config.replace(&format!("\"127.0.0.1:742{id}\""), &address);
         }
-        fs::write(dir.join("prometheus.yml"), config).unwrap();
-        fs::write(dir.join("alerts.yml"), ALERTS).unwrap();
+        fs::write(dir.join("prometheus.yml"), config).expect("the test can run");
+        fs::write(dir.join("alerts.yml"), ALERTS).expect("the test can run");
         let process = Command::new("prometheus")
             .args(["--config.file=prometheus.yml", "--storage.tsdb.path=data"])
             .arg("--web.listen-address=127.0.0.1:0")
             .current_dir(dir)
             .stdin(Stdio::null())
-            .stderr(File::create(dir.join("log")).unwrap())
+            .stderr(File::create(dir.join("log")).expect("the test can run"))
             .kill_on_drop(true)
             .spawn()
-            .unwrap();
+            .expect("the test can run");
         let address = eventually("Prometheus to log its address", async || {
             let log = fs::read_to_string(dir.join("log")).ok()?;
             let (line, _) = log.split_once("\"Listening on\"")?.1.split_once('\n')?;
@@ -251,6 +254,8 @@ impl Prometheus {
     fn values(&self, query: &str) -> Vec<f64> {
         let escaped = Vec::from_iter(query.bytes().map(|byte| format!("%{byte:02X}"))).concat();
         let data = self.get(&format!("query?query={escaped}")).expect("Prometheus answers");
-        items(&data["result"]).map(|series| text(&series["value"][1]).parse().unwrap()).collect()
+        items(&data["result"])
+            .map(|series| text(&series["value"][1]).parse().expect("the test can run"))
+            .collect()
     }
 }

@@ -5,7 +5,10 @@ use std::{env, fs, path::Path, process::Stdio};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::{process::Command, time::timeout};
 
-use crate::{LIMIT, PROGRAM, operations::{deploy::installed, up::free_base_port}};
+use crate::{
+    LIMIT, PROGRAM,
+    operations::{deploy::installed, up::free_base_port},
+};
 
 const PAGE: &str = include_str!("../../../docs/operations/cluster.md");
 const DEPLOY: &str = include_str!("../../../docs/operations/deploy.md");
@@ -61,12 +64,12 @@ quorate kv get greeting
 
 /// Runs a script in an empty folder, which must succeed, and returns its output and its errors.
 async fn run(script: &str, base: u16) -> [String; 2] {
-    let dir = tempfile::tempdir().unwrap();
-    let bin = Path::new(PROGRAM).parent().unwrap().display();
+    let dir = tempfile::tempdir().expect("the shell can run");
+    let bin = Path::new(PROGRAM).parent().expect("the shell can run").display();
     let mut shell = Command::new("bash")
         .args(["-exc", &format!("exec > out 2> err\n{script}")])
         .env_clear()
-        .env("PATH", format!("{bin}:{}", env::var("PATH").unwrap()))
+        .env("PATH", format!("{bin}:{}", env::var("PATH").expect("the shell can run")))
         .env("QUORATE_BASE_PORT", base.to_string())
         .env("QUORATE_TIMEOUT", "30s")
         .current_dir(&dir)
@@ -74,14 +77,15 @@ async fn run(script: &str, base: u16) -> [String; 2] {
         .stderr(Stdio::null())
         .process_group(0)
         .spawn()
-        .unwrap();
-    let group = Pid::from_raw(shell.id().unwrap().cast_signed()).unwrap();
+        .expect("the shell can run");
+    let group = Pid::from_raw(shell.id().expect("the shell can run").cast_signed())
+        .expect("the shell can run");
     let ended = timeout(4 * LIMIT, shell.wait()).await;
     let _gone = kill_process_group(group, Signal::KILL);
     let [out, err, bench, nodes] = ["out", "err", "bench.log", "nodes.log"]
         .map(|name| fs::read_to_string(dir.path().join(name)).unwrap_or_default());
     println!("{nodes}\n{err}\n{bench}\n{out}");
-    assert!(ended.expect("the session ends").unwrap().success());
+    assert!(ended.expect("the session ends").expect("the shell can run").success());
     [out, err]
 }
 

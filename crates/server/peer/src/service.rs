@@ -13,11 +13,12 @@ use tonic::{Request, Response, Status, Streaming};
 use tracing::{debug, warn};
 
 use quorate_proto::raft::v1::{
-    AppendEntriesRequest, AppendEntriesResponse, CheckFounderRequest, CheckFounderResponse, ForwardRequest, ForwardResponse, HandshakeRequest,
-    HandshakeResponse, Identity, InstallSnapshotRequest, InstallSnapshotResponse, JoinRequest,
-    JoinResponse, NodeStatusRequest, NodeStatusResponse, RequestVoteRequest, RequestVoteResponse,
-    ScrubStepRequest, ScrubStepResponse, ServeReadRequest, ServeReadResponse,
-    SummarizeStateRequest, SummarizeStateResponse, TimeoutNowRequest, TimeoutNowResponse,
+    AppendEntriesRequest, AppendEntriesResponse, CheckFounderRequest, CheckFounderResponse,
+    ForwardRequest, ForwardResponse, HandshakeRequest, HandshakeResponse, Identity,
+    InstallSnapshotRequest, InstallSnapshotResponse, JoinRequest, JoinResponse, NodeStatusRequest,
+    NodeStatusResponse, RequestVoteRequest, RequestVoteResponse, ScrubStepRequest,
+    ScrubStepResponse, ServeReadRequest, ServeReadResponse, SummarizeStateRequest,
+    SummarizeStateResponse, TimeoutNowRequest, TimeoutNowResponse,
     raft_service_server::RaftService,
 };
 use quorate_proto::status::from_refusal;

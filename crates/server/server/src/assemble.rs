@@ -12,7 +12,7 @@ use crate::{
     Addresses, Boxed, Error, ValidConfig, admin, auth,
     discovery::{DnsSockets, ProbeTargets, probe_share},
     health::NodeHealth,
-    join::{advertised, join},
+    join::{self, advertised, join},
     listeners,
     queries::Persistent,
     registration::Registration,
@@ -29,7 +29,7 @@ use quorate_proto::{auth::v1::Secret, discovery::v1::RegisterRequest};
 use quorate_replica::{Directory, Handle, NodeOptions, Peer, Running, Tuning};
 use quorate_resilience::layers::scope;
 use quorate_runtime::{Dedicated, tcp::TcpListener};
-use quorate_storage::{Bootstrap, DataDir};
+use quorate_storage::DataDir;
 use quorate_types::Duration;
 
 /// A running node. Dropping it without [`Server::stop`] ends it like a crash.
@@ -62,7 +62,7 @@ pub struct Server {
 
 /// The certificates of the listeners; plaintext if `None`.
 #[derive(Clone, Debug)]
-struct Certificates {
+pub(crate) struct Certificates {
     client: Option<Arc<Tls>>,
     peer: Option<Arc<Tls>>,
     admin: Option<Arc<Tls>>,
@@ -116,12 +116,7 @@ impl Server {
         let first_secret = auth::read_first_token(&config.given.admin_token_file)?;
         // Lock the directory before binding ports: if a node is started twice, that error is more
         // specific.
-        let bootstrap = match (config.given.bootstrap, config.join.is_empty()) {
-            (true, _) => Bootstrap::Yes,
-            (false, false) => Bootstrap::Join,
-            (false, true) => Bootstrap::No,
-        };
-        let data = DataDir::open(&config.given.data_dir, config.id, bootstrap)?;
+        let data = join::open(&mut config, certificates.peer.as_ref()).await?;
         let consensus = Dedicated::start("consensus").map_err(|why| Error::Io {
             what: "cannot start the thread for consensus".to_owned(),
             why,
@@ -131,6 +126,10 @@ impl Server {
             join(&config, &data, bound.addresses, certificates.peer.as_ref()).await?;
         }
         config.id = data.identity().node_id;
+        if config.given.bootstrap && !config.initial_cluster.contains_key(&config.id) {
+            // It may list the predecessor at this node's address.
+            config.initial_cluster.clear();
+        }
         let spans = Spans::open(&config.given.otlp_endpoint, config.id)
             .map_err(|why| Error::Start(format!("--otlp-endpoint: {why}")))?;
         let addresses = bound.addresses;
@@ -346,7 +345,7 @@ impl Server {
 }
 
 impl Certificates {
-    fn read(config: &ValidConfig) -> Result<Self, Error> {
+    pub(crate) fn read(config: &ValidConfig) -> Result<Self, Error> {
         let mut hosts = dialled_hosts(config.advertise.as_deref(), config.listen);
         if let Some(etcd) = &config.etcd {
             hosts.extend(dialled_hosts(Some(&etcd.address(0)), etcd.listen));

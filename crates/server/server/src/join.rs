@@ -20,7 +20,9 @@ use quorate_peer::{connect, text};
 use quorate_proto::{
     cluster::v1::{ListMembersRequest, MemberState, cluster_service_client::ClusterServiceClient},
     command::v1::Reason,
-    raft::v1::{CheckFounderRequest, JoinRequest, JoinResponse, raft_service_client::RaftServiceClient},
+    raft::v1::{
+        CheckFounderRequest, JoinRequest, JoinResponse, raft_service_client::RaftServiceClient,
+    },
     status::reason,
 };
 use quorate_storage::{Bootstrap, DataDir, Identity};

@@ -323,6 +323,7 @@ const fn alarm_text(alarm: Alarm) -> &'static str {
         Alarm::IndexFull => "the index of keys is full",
         Alarm::LogTimeAhead => "log time is ahead of the clocks",
         Alarm::StateDiffers => "the state differs from that of other members",
+        Alarm::SettingsInvalid => "the settings file is invalid",
         Alarm::Unspecified => "unknown",
     }
 }

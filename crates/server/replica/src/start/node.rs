@@ -206,6 +206,7 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
         sync_began_ns: AtomicU64::new(0),
         last_sync_ns: AtomicU64::new(0),
         log_time_ahead: AtomicBool::new(false),
+        settings_invalid: AtomicBool::new(false),
         confirmations: Confirmations::default(),
         installing: tokio::sync::Mutex::default(),
         status: Mutex::new(no_status()),

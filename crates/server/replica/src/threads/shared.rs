@@ -141,6 +141,7 @@ pub(crate) struct Shared {
     pub(crate) min_free_disk: AtomicU64,
     /// Whether log time is ahead of the clocks, as this node sees it while it leads.
     pub(crate) log_time_ahead: AtomicBool,
+    pub(crate) settings_invalid: AtomicBool,
     pub(crate) confirmations: Confirmations,
     /// Held while a received snapshot becomes the state.
     pub(crate) installing: tokio::sync::Mutex<()>,
@@ -221,7 +222,9 @@ impl Shared {
         let ahead = self.log_time_ahead.load(Ordering::Relaxed).then_some(Alarm::LogTimeAhead);
         let differs = self.scrub.difference.load().is_some().then_some(Alarm::StateDiffers);
         let full = self.index.is_reached().then_some(Alarm::IndexFull);
-        short.into_iter().chain(full).chain(ahead).chain(differs)
+        let invalid = self.settings_invalid.load(Ordering::Relaxed);
+        let invalid = invalid.then_some(Alarm::SettingsInvalid);
+        [short, full, ahead, differs, invalid].into_iter().flatten()
     }
 
     /// Why this node cannot serve or vote, to follow its name.

@@ -78,7 +78,7 @@ impl Config {
         }
         self.check_times()?;
         self.check_registration()?;
-        check_collector(&self.otlp_endpoint)?;
+        check_collector(&self.otlp_endpoint, cfg!(feature = "otel"))?;
         let limits = self.limits()?;
         let sql = self.sql_limits()?;
         let (tls, peer_tls) = (self.tls()?, self.peer_tls()?);
@@ -322,12 +322,12 @@ impl Config {
 }
 
 /// Checks the address of the collector.
-fn check_collector(endpoint: &str) -> Result<(), ConfigError> {
+fn check_collector(endpoint: &str, has_otel: bool) -> Result<(), ConfigError> {
     let setting = "--otlp-endpoint";
     if endpoint.is_empty() {
         return Ok(());
     }
-    if !cfg!(feature = "otel") {
+    if !has_otel {
         let why = "this program was built without OpenTelemetry; build it with \
                    `cargo build --release --features otel`";
         return refuse(setting, why);

@@ -122,14 +122,13 @@ fn the_members_must_fit() {
 fn spans_go_to_a_collector_only_where_the_program_can_send_them() {
     let why = refusal(|c| c.otlp_endpoint = "collector:4317".into());
     assert!(why.starts_with("--otlp-endpoint"), "{why}");
-    if cfg!(feature = "otel") {
-        assert!(why.contains("is not http://HOST:PORT"), "{why}");
-        assert!(refusal(|c| c.otlp_endpoint = "https://h:4317".into()).contains("http://"));
-        let fit = Config { otlp_endpoint: "http://127.0.0.1:4317".into(), ..good() };
-        assert!(fit.validate().is_ok());
-    } else {
-        assert!(why.contains("--features otel"), "{why}");
-    }
+    let fit = Config { otlp_endpoint: "http://127.0.0.1:4317".into(), ..good() };
+    assert_eq!(fit.validate().is_ok(), cfg!(feature = "otel"));
+    let why = |endpoint, has_otel| check_collector(endpoint, has_otel).unwrap_err().to_string();
+    assert!(why("collector:4317", true).contains("is not http://HOST:PORT"));
+    assert!(why("https://h:4317", true).contains("http://"));
+    assert!(why("http://h:4317", false).contains("--features otel"));
+    assert!(check_collector("http://h:4317", true).is_ok());
 }
 
 #[test]
@@ -161,7 +160,8 @@ fn a_node_that_joins_needs_no_id_but_an_address_for_its_peers() {
 
 #[test]
 fn one_file_serves_founders_and_later_members() {
-    let text = "data_dir = 'd'\nbootstrap = true\njoin = ['c:3']\ninitial_cluster = ['1=a:1', '2=b:2']";
+    let text =
+        "data_dir = 'd'\nbootstrap = true\njoin = ['c:3']\ninitial_cluster = ['1=a:1', '2=b:2']";
     let valid = |id, peer_advertise: &str, restore: &str| {
         let file = crate::Settings::from_toml(text).expect("valid").over_defaults();
         let (peer_advertise, restore) = (peer_advertise.into(), restore.into());
