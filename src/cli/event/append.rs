@@ -104,7 +104,7 @@ pub(super) async fn append(context: &Context, args: AppendArgs) -> Result<(), Er
         let summary = send(context, batches, request, Existing::WholeBatches).await?;
         return print(context, &summary, &of_events(&summary));
     };
-    let existing = if rows.has_id_column() { Existing::Any } else { Existing::Prefix };
+    let existing = if rows.has_id_column() { Existing::Rows } else { Existing::Prefix };
     let batches = Batches::open(&file, is_conditional, rows).map_err(unreadable)?;
     let summary = send(context, batches, request, existing)
         .await
@@ -123,9 +123,14 @@ fn advised(error: Error, existing: Existing) -> Error {
     let is_conflict = error.exit_code() == refused(Code::AlreadyExists);
     error.hinting(match existing {
         Existing::Prefix if is_conflict => {
-            "the row was loaded with other flags or headers; use those, or another --load-name"
+            "an earlier load stored the row differently; use its flags and headers, start over \
+             after `quorate events delete STREAM --all`, or pass another --load-name to append \
+             all rows again"
         }
-        _ if is_conflict => "an earlier row has the same id",
+        _ if is_conflict => {
+            "another row has the same id, or an earlier load had other flags; to start over, run \
+             `quorate events delete STREAM --all`"
+        }
         _ => "remove the cause and repeat the command, which continues without duplicates",
     })
 }

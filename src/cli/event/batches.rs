@@ -15,6 +15,7 @@ use tonic::Code;
 
 use crate::cli::{
     Error,
+    output::show::say,
     program::file::{BYTE_ORDER_MARK, Input},
 };
 use quorate_client::Reason;
@@ -44,6 +45,11 @@ pub(crate) struct Batch(Vec<(u64, Event)>);
 impl Batch {
     pub(crate) fn len(&self) -> u64 {
         self.0.len() as u64
+    }
+
+    /// The events with their lines.
+    pub(crate) fn lines(&self) -> &[(u64, Event)] {
+        &self.0
     }
 
     pub(crate) fn last(&self) -> &Event {
@@ -86,11 +92,14 @@ impl Batch {
 
     /// The first line that no append accepts, and the reason. The server names no event.
     fn invalid(&self) -> Option<(u64, String)> {
-        self.0.iter().find_map(|(line, event)| {
-            let request = AppendRequest { events: vec![event.clone()], ..Default::default() };
-            Some((*line, validate(&Op::Append(request)).err()?.message))
-        })
+        self.0.iter().find_map(|(line, event)| Some((*line, check(event.clone()).err()?)))
     }
+}
+
+/// Fails if no append accepts the event, which names its stream.
+pub(crate) fn check(event: Event) -> Result<(), String> {
+    let request = AppendRequest { events: vec![event], ..Default::default() };
+    validate(&Op::Append(request)).map_err(|refusal| refusal.message)
 }
 
 /// Whether smaller batches may succeed, because a node has a lower limit than the default.
@@ -146,6 +155,11 @@ pub(crate) trait Parser {
 
     /// Whether the next line continues the last one.
     fn is_within_row(&self) -> bool {
+        false
+    }
+
+    /// Whether a row that was cut off can look complete, so that only its line end proves it.
+    fn needs_line_end(&self) -> bool {
         false
     }
 }
@@ -284,7 +298,15 @@ impl<P: Parser> Batches<P> {
         if line.len() > LINE_BYTES_MAX {
             return Err(format!("it has more than {LINE_BYTES_MAX} bytes"));
         }
-        self.parse.line(std::str::from_utf8(&line).map_err(|_| "it is not UTF-8")?)
+        let event = self.parse.line(std::str::from_utf8(&line).map_err(|_| "it is not UTF-8")?)?;
+        if event.is_some() && self.is_at_end && self.parse.needs_line_end() {
+            let doubt = "the last row has no line end, so it may be cut off";
+            if self.size.is_none() {
+                return Err(format!("{doubt}; if it is complete, add one, as `| awk 1` does"));
+            }
+            say(&format!("warning: line {}: {doubt}; loading it as it is", self.first_line));
+        }
+        Ok(event)
     }
 }
 

@@ -231,16 +231,40 @@ pub(crate) fn render(event: &RecordedEvent) -> String {
     format!("{{{}}}", fields.join(","))
 }
 
+/// The JSON in a text, if each parser can read it within a larger document. jq gives up on the whole
+/// document if it is nested too deeply or has half of a surrogate pair.
+pub(crate) fn nestable(text: &str) -> Option<&RawValue> {
+    const DEPTH_MAX: usize = 100;
+    let json = serde_json::from_str::<&RawValue>(text).ok()?;
+    let (mut depth, mut in_string, mut escaped) = (0, false, false);
+    for byte in text.bytes() {
+        match byte {
+            _ if escaped => escaped = false,
+            b'\\' => escaped = true,
+            b'"' => in_string = !in_string,
+            _ if in_string => {}
+            b'[' | b'{' if depth == DEPTH_MAX => return None,
+            b'[' | b'{' => depth += 1,
+            b']' | b'}' => depth -= 1,
+            _ => {}
+        }
+    }
+    let has_surrogates = text.contains("\\ud") || text.contains("\\uD");
+    (!has_surrogates || serde_json::from_str::<serde_json::Value>(text).is_ok()).then_some(json)
+}
+
 /// The fields for a payload, with their JSON.
 fn payload_fields(bytes: &[u8]) -> Vec<(&'static str, String)> {
     let Ok(text) = std::str::from_utf8(bytes) else {
         return vec![("data_base64", json!(BASE64.encode(bytes)).to_string())];
     };
     let exact = || ("data_text", json!(text).to_string());
-    match serde_json::from_str::<&RawValue>(text).map(RawValue::get) {
-        Ok(json) if json == text && !text.contains(['\n', '\r']) => vec![("data", text.to_owned())],
-        Ok(json) => vec![("data", compact(json)), exact()],
-        Err(_) => vec![exact()],
+    match nestable(text).map(RawValue::get) {
+        Some(json) if json == text && !text.contains(['\n', '\r']) => {
+            vec![("data", text.to_owned())]
+        }
+        Some(json) => vec![("data", compact(json)), exact()],
+        None => vec![exact()],
     }
 }
 
@@ -311,6 +335,7 @@ mod tests {
             (b"\xff\xfe", r#""data_base64":"//4=""#),
             (b"", r#""data_text":"""#),
             (b"null", r#""data":null"#),
+            (br#"["\ud800"]"#, r#""data_text":"[\"\\ud800\"]""#),
             (br#"{"base64":"AA=="}"#, r#""data":{"base64":"AA=="}"#),
             (br#"{"a": 1}"#, r#""data":{"a": 1}"#),
             (b"[\n 1]", r#""data":[1],"data_text":"[\n 1]""#),

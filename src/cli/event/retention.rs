@@ -3,6 +3,7 @@
 //! The server validates the values, not this file.
 
 use clap::Args;
+use tonic::Code;
 
 use crate::{
     cli::{
@@ -22,23 +23,29 @@ use quorate_proto::event::v1::{
 /// A limit that no stream reaches, and that overrides the limits of a prefix like any other.
 const KEEP_ALL_COUNT: u64 = u64::MAX;
 
+/// How that limit is shown.
+const KEEP_ALL: &str = "keep all";
+
 /// Flags of `events limits`.
 #[derive(Debug, Args)]
 pub struct LimitsArgs {
     #[command(flatten)]
     of: NameOrPrefix,
-    /// Maximum age of events: 90s, 12h, 30d; none for no limit
+    /// Maximum age of events: 90s, 12h, 30d; none removes the limit
     #[arg(long, value_name = "DURATION|none", value_parser = parse_age)]
     max_age: Option<prost_types::Duration>,
-    /// Maximum number of events; none for no limit
+    /// Maximum number of events; none removes the limit
     #[arg(long, value_name = "N|none", value_parser = parse_number)]
     max_count: Option<u64>,
-    /// Maximum total size of events: 65536, 64KiB, 10GiB; none for no limit
+    /// Maximum total size of events: 65536, 64KiB, 10GiB; none removes the limit
     #[arg(long, value_name = "BYTES|none", value_parser = parse_bytes_or_none)]
     max_bytes: Option<u64>,
     /// Keep all events, although a shorter prefix has limits; --max-count none ends this
     #[arg(long, conflicts_with_all = ["max_age", "max_count", "max_bytes"])]
     keep_all: bool,
+    /// Confirm that the limits of a shorter prefix apply once the last limit is removed
+    #[arg(long, conflicts_with = "keep_all")]
+    inherit: bool,
 }
 
 /// Flags of `events trim`.
@@ -68,7 +75,7 @@ pub struct DeleteArgs {
 }
 
 pub(crate) async fn limits(context: &Context, args: LimitsArgs) -> Result<(), Error> {
-    let LimitsArgs { of, max_age, max_count, max_bytes, keep_all } = args;
+    let LimitsArgs { of, max_age, max_count, max_bytes, keep_all, inherit } = args;
     let limits = if keep_all {
         let max_age = Some(prost_types::Duration::default());
         StreamLimits { max_age, max_count: Some(KEEP_ALL_COUNT), max_bytes: Some(0) }
@@ -76,10 +83,59 @@ pub(crate) async fn limits(context: &Context, args: LimitsArgs) -> Result<(), Er
         StreamLimits { max_age, max_count, max_bytes }
     };
     let limits = (limits != StreamLimits::default()).then_some(limits);
-    match of.split()? {
-        (stream, false) => stream_limits(context, stream, limits).await,
-        (prefix, true) => prefix_limits(context, prefix, limits).await,
+    let (name, is_prefix) = of.split()?;
+    if let Some(change) = limits.filter(|_| !inherit) {
+        refuse_inheriting(context, &name, is_prefix, change).await?;
     }
+    match is_prefix {
+        false => stream_limits(context, name, limits).await,
+        true => prefix_limits(context, name, limits).await,
+    }
+}
+
+/// Fails if the change removes the last limit, so that those of a shorter prefix would delete events.
+async fn refuse_inheriting(
+    context: &Context,
+    name: &str,
+    is_prefix: bool,
+    change: StreamLimits,
+) -> Result<(), Error> {
+    let is_empty_after = |own: StreamLimits| {
+        change.max_age.or(own.max_age).unwrap_or_default() == prost_types::Duration::default()
+            && change.max_count.or(own.max_count).unwrap_or(0) == 0
+            && change.max_bytes.or(own.max_bytes).unwrap_or(0) == 0
+    };
+    // No rule applies to a reserved stream.
+    if !is_empty_after(StreamLimits::default()) || name.starts_with('$') {
+        return Ok(());
+    }
+    let events = context.client.events();
+    let rules = events.list_prefix_limits(ListPrefixLimitsRequest::default()).await?.rules;
+    let is_own = |rule: &PrefixLimits| is_prefix && rule.prefix == name;
+    let next = rules
+        .iter()
+        .filter(|rule| rule.limits.is_some() && name.starts_with(&rule.prefix) && !is_own(rule))
+        .max_by_key(|rule| rule.prefix.len());
+    let Some(next) = next.filter(|rule| words(rule.limits) != [KEEP_ALL]) else { return Ok(()) };
+    let own = if is_prefix {
+        rules.iter().find(|rule| is_own(rule)).and_then(|rule| rule.limits)
+    } else {
+        let request = DescribeStreamRequest { stream: name.to_owned(), stale: false };
+        let stream = match events.describe_stream(request).await {
+            Err(error) if error.code() == Code::NotFound => None,
+            answer => answer?.stream,
+        };
+        stream.filter(|stream| stream.limits_prefix.is_none()).and_then(|stream| stream.limits)
+    };
+    if !own.is_some_and(is_empty_after) {
+        return Ok(());
+    }
+    Err(Error::Usage(format!(
+        "without its last limit, {name:?} follows the prefix {:?} ({}), which may delete events at \
+         once; pass only --keep-all to keep them, or add --inherit to confirm",
+        next.prefix,
+        words(next.limits).join(", ")
+    )))
 }
 
 async fn stream_limits(
@@ -181,7 +237,7 @@ fn words(limits: Option<StreamLimits>) -> Vec<String> {
     let count = max_count.filter(|count| *count != KEEP_ALL_COUNT).map(|it| format!("count {it}"));
     let bytes = max_bytes.map(|bytes| format!("bytes {bytes}"));
     let words: Vec<String> = [age, count, bytes].into_iter().flatten().collect();
-    if words.is_empty() && max_count.is_some() { vec!["keep all".to_owned()] } else { words }
+    if words.is_empty() && max_count.is_some() { vec![KEEP_ALL.to_owned()] } else { words }
 }
 
 fn parse_age(text: &str) -> Result<prost_types::Duration, String> {

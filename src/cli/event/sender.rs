@@ -13,14 +13,15 @@ use crate::cli::{
     Error, OutputFormat,
     event::batches::{Batch, Batches, Parser, is_too_large},
     output::{
-        show::{Progress, Shown},
+        show::{Progress, Shown, say},
         table::printable,
     },
-    program::context::Context,
+    program::{context::Context, error::refused},
 };
 use quorate_client::Reason;
 use quorate_proto::event::v1::{
-    AppendRequest, AppendResponse, AppendedStream, append_request::Expected,
+    AppendRequest, AppendResponse, AppendedStream, Event, ExpectedState, ReadRequest,
+    RecordedEvent, append_request::Expected,
 };
 
 /// How many parsed batches wait for their turn.
@@ -42,7 +43,9 @@ pub(crate) enum Existing {
     WholeBatches,
     /// Each one is passed over.
     Any,
-    /// The same, and an id depends on all earlier events: if it exists, so do they.
+    /// The same if it has the same event time, and also if an expected version includes it.
+    Rows,
+    /// Each one with the same event time is passed over. An id depends on all earlier events.
     Prefix,
 }
 
@@ -117,7 +120,7 @@ pub(crate) async fn send<P: Parser + Send + 'static>(
         Ok::<_, Error>(())
     });
     let summary = Summary { streams: Some(Vec::new()), ..Default::default() };
-    let mut sender = Sender { context, request, existing, summary };
+    let mut sender = Sender { context, request, existing, summary, version: 0, has_warned: false };
     let mut progress = Progress::every(PROGRESS_EVENTS);
     while let Some((batch, percent)) = waiting.recv().await {
         sender.batch(batch).await?;
@@ -133,6 +136,10 @@ struct Sender<'a> {
     request: AppendRequest,
     existing: Existing,
     summary: Summary,
+    /// The highest version of the events so far.
+    version: u64,
+    /// Whether it has said that it cannot compare event times.
+    has_warned: bool,
 }
 
 impl Sender<'_> {
@@ -145,8 +152,18 @@ impl Sender<'_> {
         }
         let mut stack = vec![batch];
         while let Some(batch) = stack.pop() {
-            match self.append(&batch).await {
+            self.refuse_cut_row(&batch).await?;
+            let mut result = self.append(&batch, self.request.expected).await;
+            if result.as_ref().is_err_and(|error| self.is_repeated_row(error)) {
+                // The stream exists, so this only compares.
+                let never = Expected::ExpectedState(ExpectedState::NoStream.into());
+                result = self.append(&batch, Some(never)).await;
+            }
+            match result {
                 Ok((answer, was_in_doubt)) => {
+                    if answer.duplicate {
+                        self.compare_times(&batch, answer.first_version).await?;
+                    }
                     let is_new = !answer.duplicate || (was_in_doubt && !is_resuming);
                     self.record(&answer, batch.len(), is_new)?;
                 }
@@ -157,6 +174,70 @@ impl Sender<'_> {
         Ok(())
     }
 
+    /// Whether a row exists at or before the expected version, which the server takes for no retry.
+    fn is_repeated_row(&self, error: &quorate_client::Error) -> bool {
+        let Some(Expected::ExpectedVersion(expected)) = self.request.expected else { return false };
+        self.existing == Existing::Rows && version_of_id(error).is_some_and(|at| at <= expected)
+    }
+
+    /// Up to `limit` events of the stream.
+    async fn stored(
+        &self,
+        from: u64,
+        limit: u64,
+    ) -> Result<Vec<RecordedEvent>, quorate_client::Error> {
+        let stream = self.request.stream.clone();
+        let request = ReadRequest { stream, from, limit, ..Default::default() };
+        let mut read = self.context.client.events().read(request);
+        let mut events = Vec::new();
+        while let Some(page) = read.next().await? {
+            events.extend(page.events);
+        }
+        Ok(events)
+    }
+
+    /// Fails if rows that exist from this version on have other times. The server compares the rest.
+    async fn compare_times(&mut self, batch: &Batch, first: u64) -> Result<(), Error> {
+        if !matches!(self.existing, Existing::Rows | Existing::Prefix) {
+            return Ok(());
+        }
+        let stored = match self.stored(first, batch.len()).await {
+            Ok(stored) => stored,
+            Err(error) if matches!(error.code(), Code::PermissionDenied | Code::OutOfRange) => {
+                if !std::mem::replace(&mut self.has_warned, true) {
+                    say(&format!("warning: cannot compare the times of existing rows: {error}"));
+                }
+                return Ok(());
+            }
+            Err(error) => return Err(batch.failed(error)),
+        };
+        let mut pairs = batch.lines().iter().zip(&stored);
+        let Some(((line, new), old)) =
+            pairs.find(|((_, new), old)| new.event_time != old.event_time)
+        else {
+            return Ok(());
+        };
+        let [old, new] = [old.event_time, new.event_time]
+            .map(|time| time.map_or_else(|| "none".to_owned(), |time| time.to_string()));
+        Err(conflict(*line, &format!("the row exists with the event time {old}, not {new}")))
+    }
+
+    /// Fails if an earlier load has ended with only the beginning of the batch's first row.
+    async fn refuse_cut_row(&self, batch: &Batch) -> Result<(), Error> {
+        if self.existing != Existing::Prefix || self.version == 0 || self.summary.appended > 0 {
+            return Ok(());
+        }
+        let (line, new) = &batch.lines()[0];
+        let next = self.stored(self.version + 1, 1).await.unwrap_or_default();
+        match next.first().filter(|old| is_cut(old, new)) {
+            Some(old) => {
+                let why = format!("version {} has only the beginning of this row", old.version);
+                Err(conflict(*line, &why))
+            }
+            None => Ok(()),
+        }
+    }
+
     /// Whether halves may succeed: some events exist, or one is in the batch twice.
     fn may_split(&self, error: &quorate_client::Error) -> bool {
         let has_known =
@@ -164,8 +245,8 @@ impl Sender<'_> {
         is_too_large(error) || (has_known && self.existing != Existing::WholeBatches)
     }
 
-    /// The version of the batch's last event, if that proves that the whole batch exists. No stream
-    /// has the expected version, so nothing is appended; but ids are checked before conditions.
+    /// The version of the batch's last event, if the whole batch is stored as it is. No stream has
+    /// the expected version, so nothing is appended; but ids are checked before conditions.
     async fn existing_version(&self, batch: &Batch) -> Option<u64> {
         if self.existing != Existing::Prefix || self.request.condition.is_some() {
             return None;
@@ -177,18 +258,29 @@ impl Sender<'_> {
             ..Default::default()
         };
         let error = self.context.client.events().append(probe).await.err()?;
-        let version = error.fact("version")?.parse().ok();
-        version.filter(|_| error.reason() == Some(Reason::EventIdExists))
+        let version = version_of_id(&error)?;
+        let stored = self.stored(version.checked_sub(batch.len())? + 1, batch.len()).await.ok()?;
+        let is_same = stored.len() == batch.lines().len()
+            && batch.lines().iter().zip(&stored).all(|((_, new), old)| {
+                (&new.id, &new.r#type, &new.data, &new.key, new.event_time)
+                    == (&old.id, &old.r#type, &old.data, &old.key, old.event_time)
+            });
+        is_same.then_some(version)
     }
 
     /// Also returns whether an earlier attempt may have appended the batch. Once the cluster has
     /// answered, an outage may last as long as that of a stream.
-    async fn append(&self, batch: &Batch) -> Result<(AppendResponse, bool), quorate_client::Error> {
+    async fn append(
+        &self,
+        batch: &Batch,
+        expected: Option<Expected>,
+    ) -> Result<(AppendResponse, bool), quorate_client::Error> {
         let (client, start) = (&self.context.client, Instant::now());
         let has_begun = self.summary.appended + self.summary.existing > 0;
         let mut is_in_doubt = false;
         loop {
-            let mut request = AppendRequest { events: batch.events(), ..self.request.clone() };
+            let mut request =
+                AppendRequest { events: batch.events(), expected, ..self.request.clone() };
             if !request.stream.is_empty() {
                 request.events.iter_mut().for_each(|event| event.stream.clear());
             }
@@ -217,7 +309,7 @@ impl Sender<'_> {
         }
         self.require(answer.last_version);
         if let Some(condition) = &mut self.request.condition {
-            condition.after = answer.last_position;
+            condition.after = condition.after.max(answer.last_position);
         }
         if self.context.show.format != OutputFormat::ProtoJson {
             return Ok(());
@@ -231,6 +323,32 @@ impl Sender<'_> {
 
     /// After `--expect`, the next batch requires that no other writer came in between.
     fn require(&mut self, version: u64) {
-        self.request.expected = self.request.expected.map(|_| Expected::ExpectedVersion(version));
+        self.version = self.version.max(version);
+        self.request.expected = self.request.expected.map(|expected| match expected {
+            Expected::ExpectedVersion(known) => Expected::ExpectedVersion(known.max(version)),
+            Expected::ExpectedState(_) => Expected::ExpectedVersion(version),
+        });
     }
+}
+
+/// The version of the event whose id made an append fail.
+fn version_of_id(error: &quorate_client::Error) -> Option<u64> {
+    let version = error.fact("version")?.parse().ok();
+    version.filter(|_| error.reason() == Some(Reason::EventIdExists))
+}
+
+/// The error for a row that is stored differently.
+fn conflict(line: u64, why: &str) -> Error {
+    Error::failed(format!("line {line}: {why}")).exiting_with(Some(refused(Code::AlreadyExists)))
+}
+
+/// Whether `old` is the row `new` without the end of its last cell, which can change its JSON type.
+fn is_cut(old: &RecordedEvent, new: &Event) -> bool {
+    let [short, long] = [&old.data, &new.data]
+        .map(|data| String::from_utf8_lossy(data.as_deref().unwrap_or_default()).replace('"', ""));
+    let begin = short.strip_suffix("null}").or_else(|| short.strip_suffix('}'));
+    old.id != new.id
+        && old.r#type == new.r#type
+        && short != long
+        && begin.is_some_and(|begin| long.starts_with(begin))
 }

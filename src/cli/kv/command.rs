@@ -73,7 +73,7 @@ pub enum KvCommand {
     Rename(RenameArgs),
     /// Write the keys of a file with one JSON object per line
     #[command(
-        after_help = "Example:\n  echo '{\"key\":\"a\",\"value\":\"1\"}' | quorate kv load\n\nA value that is no string is stored as its JSON text. For binary data, use \"keyBase64\" and\n\"valueBase64\". The keys are written in order, but not in one step; an error says how many\nwere written. Existing keys are overwritten, so the command can be repeated."
+        after_help = "Example:\n  echo '{\"key\":\"a\",\"value\":\"1\"}' | quorate kv load\n  quorate kv list -o jsonl > keys.jsonl; quorate kv load keys.jsonl\n\nA value that is no string is stored as its JSON text. For binary data, use \"keyBase64\" and\n\"valueBase64\". The keys are written in order, but not in one step; an error says how many\nwere written. Existing keys are overwritten, so the command can be repeated."
     )]
     Load(LoadArgs),
     /// List the writes and deletions of a key that the cluster still keeps, newest first
@@ -376,7 +376,24 @@ async fn list(context: &Context, args: ListArgs) -> Result<(), Error> {
         }
     }
     let all = all.expect("at least one page was read");
-    context.show.answer(&all, |all| keys_table(&all.kvs, args.keys_only).into())
+    let show = &context.show;
+    match (show.format, args.keys_only) {
+        (OutputFormat::Jsonl, false) => {
+            all.kvs.iter().try_for_each(|kv| show.line(&plain::text(kv, false)?))
+        }
+        (OutputFormat::Jsonl, true) => {
+            all.kvs.iter().try_for_each(|kv| show.json(&without_values(kv)?))
+        }
+        (OutputFormat::Json, true) => show.json(&without_values(&all)?),
+        _ => show.answer(&all, |all| keys_table(&all.kvs, args.keys_only).into()),
+    }
+}
+
+/// The plain JSON of a key or a list whose values were not read, and must not look empty.
+fn without_values<M: prost::Name + Default>(message: &M) -> Result<serde_json::Value, Error> {
+    // Within a string, these quotes would be escaped.
+    let json = plain::text(message, false)?.replace(r#""value":"","#, "");
+    Ok(serde_json::from_str(&json).expect("only a field was removed"))
 }
 
 fn count_of(page: &RangeResponse) -> u64 {

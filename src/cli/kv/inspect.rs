@@ -66,6 +66,11 @@ pub(super) async fn describe(context: &Context, args: DescribeArgs) -> Result<()
     };
     let DescribeResponse { session, time_left, .. } =
         binding(context, kv.session_id, stale).await?;
+    let is_hidden = kv.session_id != 0 && session.is_none();
+    let span = |span: Option<&prost_types::Duration>| match is_hidden {
+        true => "unknown (its session is another user's, or has just ended)".to_owned(),
+        false => duration(span),
+    };
     let ttl = session.and_then(|session| session.ttl);
     let lease = (kv.lease_id != 0).then(|| lease_id(kv.lease_id));
     if context.show.is_json() {
@@ -77,6 +82,7 @@ pub(super) async fn describe(context: &Context, args: DescribeArgs) -> Result<()
             "modRevision": kv.mod_revision,
             "sessionId": kv.session_id,
             "leaseId": lease,
+            "expires": kv.session_id != 0,
             "ttl": ttl.map(|span| span.to_string()),
             "timeLeft": time_left.map(|span| span.to_string()),
         });
@@ -91,8 +97,8 @@ pub(super) async fn describe(context: &Context, args: DescribeArgs) -> Result<()
             ("modified", kv.mod_revision.to_string()),
             ("session", id(kv.session_id)),
             ("lease", lease.unwrap_or_default()),
-            ("ttl", duration(ttl.as_ref())),
-            ("time left", duration(time_left.as_ref())),
+            ("ttl", span(ttl.as_ref())),
+            ("time left", span(time_left.as_ref())),
         ])
     })
 }

@@ -1,7 +1,10 @@
 //! `quorate kv load`: writes the keys of a file through one stream of puts, in constant memory.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use clap::Args;
+use serde::de::IgnoredAny;
 use tokio::{
     fs::File,
     io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader},
@@ -80,12 +83,17 @@ async fn send_lines(mut input: BufReader<File>, puts: &PutStream) -> Result<(), 
     }
 }
 
-/// The key and the value of a line, which has the form of a key in `kv list -o json`. They are
+/// The key and the value of a line, which has the form of one of `kv list -o jsonl`. They are
 /// validated here, because the server names no line.
 fn parse(text: &str) -> Result<(Bytes, Bytes), String> {
     let line = plain::parse::<KeyValue>(text).map_err(|error| error.to_string())?;
     if line.session_id != 0 || line.lease_id != 0 {
         return Err("a loaded key has no session or TTL; remove `sessionId` and `leaseId`".into());
+    }
+    let fields: BTreeMap<String, Option<IgnoredAny>> =
+        serde_json::from_str(text).map_err(|error| error.to_string())?;
+    if !fields.iter().any(|(name, value)| name.starts_with("value") && value.is_some()) {
+        return Err(r#"the value is missing or null; for an empty one, write "value":"""#.into());
     }
     let put = PutRequest { key: line.key.clone(), value: line.value.clone(), ..Default::default() };
     validate(&Op::Put(put)).map_err(|refusal| refusal.message)?;
@@ -109,7 +117,9 @@ mod tests {
         for line in [
             r#"{"key":"k","value":"1","ttl":5}"#,
             r#"{"key":"","value":"1"}"#,
-            r#"{"key":"k","leaseId":7}"#,
+            r#"{"key":"k","value":"1","leaseId":7}"#,
+            r#"{"key":"k"}"#,
+            r#"{"key":"k","value":null}"#,
             "k=1",
         ] {
             assert!(parse(line).is_err(), "{line}");

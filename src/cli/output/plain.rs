@@ -94,8 +94,9 @@ fn bytes_field<M: SerializeMap>(fields: &mut M, name: &str, bytes: &[u8]) -> Res
         return fields.serialize_entry(&format!("{name}Base64"), &BASE64.encode(bytes));
     };
     let is_nested = name == "value" && text.trim_start().starts_with(['{', '[']);
-    let Some(nested) = is_nested.then(|| serde_json::from_str::<&RawValue>(text).ok()).flatten()
-    else {
+    // `parse` must be able to read it back.
+    let is_nested = is_nested && json::check_unique_keys(text).is_ok();
+    let Some(nested) = is_nested.then(|| lines::nestable(text)).flatten() else {
         return fields.serialize_entry(name, text);
     };
     if nested.get() == text && !text.contains(['\n', '\r']) {
@@ -212,17 +213,23 @@ mod tests {
 
     #[test]
     fn a_value_is_text_or_nested_json_or_base64_and_keeps_its_bytes() {
+        let deep = format!("{}{}", "[".repeat(101), "]".repeat(101));
+        let kv = KeyValue { value: deep.clone().into(), ..Default::default() };
+        assert!(text(&kv, false).unwrap().contains(&format!(r#""value":"{deep}","#)));
         for (value, shown) in [
             (&b"YQ=="[..], r#""value":"YQ==","#),
             (b"1", r#""value":"1","#),
             (b"[oops", r#""value":"[oops","#),
             (br#"{"n": 1.10}"#, r#""value":{"n": 1.10},"#),
             (b"[\n1]\n", r#""value":[1],"valueText":"[\n1]\n","#),
+            (br#"["\ud800"]"#, r#""value":"[\"\\ud800\"]","#),
+            (br#"{"a":1,"a":2}"#, r#""value":"{\"a\":1,\"a\":2}","#),
             (b"\xff", r#""valueBase64":"/w==","#),
         ] {
             let kv = KeyValue { key: "[1]".into(), value: value.into(), ..Default::default() };
             let line = text(&kv, false).unwrap();
             assert!(line.starts_with(&format!(r#"{{"key":"[1]",{shown}"create"#)), "{line}");
+            assert_eq!(parse::<KeyValue>(&line).unwrap(), kv);
         }
     }
 

@@ -36,6 +36,8 @@ async fn a_load_has_each_row_once_after_a_kill_of_the_command_and_of_the_leader(
     assert!(job.output().starts_with("n: appended 2001 rows, 1499 existed"), "{}", job.output());
 
     shell.expect(&format!("{LOAD} n.csv --expect 0"), 0, "appended 0 rows, 3500 existed").await;
+    // Only one row in the middle of a later batch differs.
+    shell.expect(&format!("{LOAD} n.csv --null 1700"), 70, "line 1701: ").await;
     let numbers = r"quorate events read n -o csv | cut -d, -f7 | tr -dc '0-9\n'";
     shell.ok(&format!("{numbers} | cmp - <(echo; seq 3500)")).await;
 }
@@ -53,6 +55,18 @@ const STEPS: &[(&str, i32, &str)] = &[
     ("load t.csv", 1, "error: line 4: expected 3 cells"),
     ("grep -v ^c t.csv > new; mv new t.csv; load t.csv", 0, "appended 1 row, 2 existed already"),
     ("load t.csv --column-type km=string", 70, "--load-name"),
+    ("load t.csv --time-format %Y-%m-%d --null NA", 0, "appended 0 rows, 3 existed"),
+    ("quorate events append t --type T --key-column id t.csv", 70, "line 2: the row exists with"),
+    (r"printf 'a,b\n1,x\n2,y' | tee c.csv | add - --format csv", 1, "line 3: the last row has no"),
+    ("add c.csv", 0, "appended 2 rows"),
+    ("echo es >> c.csv; add c.csv", 70, "line 3: version 3 has only the beginning"),
+    (
+        "quorate events limits c --max-age 1d; quorate events limits --prefix c --max-count 1
+        quorate events limits c --max-age none",
+        2,
+        "--keep-all",
+    ),
+    ("quorate events limits c --max-age none --inherit", 0, "(prefix c)"),
     (
         r#"quorate sql -e "CREATE SOURCE t (id STRING, km DOUBLE) FROM STREAM 't'"
         quorate sql -o csv -e 'SELECT * FROM t'"#,
@@ -68,10 +82,15 @@ const STEPS: &[(&str, i32, &str)] = &[
     ("quorate events streams -o csv", 0, "stream,version,"),
     ("cp t.csv u.csv; load u.csv -o jsonl", 0, r#""appended":3,"existing":0"#),
     (
-        r#"printf '{"id":1}\n{"id":2}\n{"id":1}\n' > a.jsonl
-        quorate events append ids --type T --id-column id a.jsonl"#,
+        r#"printf '{"id":%s}\n' 1 2 1 4 > a.jsonl
+        quorate events append ids --type T --id-column id a.jsonl --expect no-stream"#,
         0,
-        "appended 2 rows, 1 existed already\n",
+        "appended 3 rows, 1 existed already\n",
+    ),
+    (
+        "quorate events append ids --type T --id-column id a.jsonl --time-column id --time-format unix",
+        70,
+        "line 1: the row exists with the event time none",
     ),
     (
         r#"printf '{"id":3}\n{"id":2,"x":1}\n' > b.jsonl
@@ -87,14 +106,21 @@ const STEPS: &[(&str, i32, &str)] = &[
     ),
     (r"printf 'a\nb' | quorate kv put k -; quorate kv list -o csv", 0, "base64\nk,\"a\nb\",1,"),
     ("quorate kv get k -o proto-json", 0, r#""key":"aw==""#),
+    (
+        r#"quorate kv put x '{"n": [1.10, 12345678901234567890]}'
+        quorate kv list -o jsonl | quorate kv load; quorate kv get x"#,
+        0,
+        r#"{"n": [1.10, 12345678901234567890]}"#,
+    ),
+    ("quorate kv list --keys-only -o jsonl | quorate kv load", 2, "line 1: the value is missing"),
 ];
 
 #[tokio::test]
 async fn rows_are_loaded_around_errors_and_printed_for_programs() {
     let cluster = Cluster::start(1).await;
     let shell = Shell::new(&cluster.endpoints());
-    let load =
-        r#"load() { quorate events append t --type T --time-column at --key-column id "$@"; }"#;
+    let load = r#"load() { quorate events append t --type T --time-column at --key-column id "$@"; }
+        add() { quorate events append c --type T "$@"; }"#;
     for (script, code, text) in STEPS {
         shell.expect(&format!("{load}\n{script}"), *code, text).await;
     }

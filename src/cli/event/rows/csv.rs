@@ -19,18 +19,21 @@ pub(super) struct Splitter {
     /// How much input the row and its last cell have taken, in bytes.
     row_read: usize,
     cell_read: usize,
+    /// Whether a cell can be quoted, and whether the last one is.
+    has_quotes: bool,
     is_quoted: bool,
 }
 
 impl Splitter {
-    pub(super) fn new(delimiter: u8) -> Self {
+    pub(super) fn new(delimiter: u8, has_quotes: bool) -> Self {
         Self {
-            reader: ReaderBuilder::new().delimiter(delimiter).build(),
+            reader: ReaderBuilder::new().delimiter(delimiter).quoting(has_quotes).build(),
             bytes: vec![0; DATA_BYTES_MAX + 2],
             length: 0,
             ends: Vec::new(),
             row_read: 0,
             cell_read: 0,
+            has_quotes,
             is_quoted: false,
         }
     }
@@ -74,7 +77,7 @@ impl Splitter {
     fn read(&mut self, mut input: &[u8]) -> Result<bool, String> {
         while let Some(first) = input.first() {
             if self.cell_read == 0 {
-                self.is_quoted = *first == b'"';
+                self.is_quoted = self.has_quotes && *first == b'"';
             }
             let (result, read, written) =
                 self.reader.read_field(input, &mut self.bytes[self.length..]);

@@ -2,7 +2,7 @@
 //!
 //! Without an id column, the id is a hash of the load's name and of all rows up to this one. So a
 //! repeated load is recognized row by row, while equal rows in other places or files are new. The
-//! flags are not hashed: with other flags the server finds other content, and refuses the row.
+//! flags are not hashed: with other flags the stored row has other content, and is refused.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::cli::{
     event::{
-        batches::{Parser, content},
+        batches::{Parser, check, content},
         rows::{
             cells::{CellType, Columns, excerpt},
             csv::Splitter,
@@ -52,6 +52,9 @@ pub(crate) struct RowsArgs {
     /// CSV: the character between cells, or tab [default: a comma; tab for .tsv]
     #[arg(long, value_name = "CHAR", requires = "kind", value_parser = parse_delimiter)]
     delimiter: Option<u8>,
+    /// CSV: whether quotes enclose cells, or are text [default: true; false between tabs]
+    #[arg(long, value_name = "true|false", requires = "kind", hide_possible_values = true)]
+    quotes: Option<bool>,
     /// CSV: the names of the columns, for a file without a header
     #[arg(long, value_name = "NAME,...", requires = "kind", value_delimiter = ',')]
     columns: Vec<String>,
@@ -117,17 +120,22 @@ impl Rows {
             (None, _) => return Err(format!("pass --format csv or --format jsonl for {file}")),
         };
         let has_csv_flags = args.delimiter.is_some()
+            || args.quotes.is_some()
             || args.null.is_some()
             || !(args.columns.is_empty() && args.column_type.is_empty());
         if format == Format::Jsonl && has_csv_flags {
-            return Err("--delimiter, --columns, --column-type and --null are only for CSV".into());
+            return Err(
+                "--delimiter, --quotes, --columns, --column-type and --null are only for CSV"
+                    .into(),
+            );
         }
         let delimiter = args.delimiter.unwrap_or(if extension == "tsv" { b'\t' } else { b',' });
+        let has_quotes = args.quotes.unwrap_or(delimiter != b'\t');
         let names = Vec::from_iter(args.columns.iter().map(String::as_str));
         let columns = (!names.is_empty()).then(|| args.header(&names)).transpose()?;
         let file_name = file.path().file_name().unwrap_or_default().as_encoded_bytes();
         Ok(Some(Self {
-            splitter: (format == Format::Csv).then(|| Splitter::new(delimiter)),
+            splitter: (format == Format::Csv).then(|| Splitter::new(delimiter, has_quotes)),
             columns,
             template: Event { stream: stream.to_owned(), r#type: kind, ..Default::default() },
             hash: xxh3_128(args.load_name.as_ref().map_or(file_name, String::as_bytes)),
@@ -166,7 +174,14 @@ impl Parser for Rows {
             (line.as_bytes().to_vec(), args.event(*hash, |name| field(&fields, name))?)
         };
         let (stream, r#type) = (template.stream.clone(), template.r#type.clone());
-        Ok(Some(Event { stream, r#type, data: Some(data.into()), ..event }))
+        let event = Event { stream, r#type, data: Some(data.into()), ..event };
+        // The server would refuse the good rows of its batch too.
+        check(event.clone())?;
+        Ok(Some(event))
+    }
+
+    fn needs_line_end(&self) -> bool {
+        self.splitter.is_some()
     }
 
     fn is_within_row(&self) -> bool {
@@ -202,7 +217,7 @@ impl RowsArgs {
             self.time_format.as_ref().unwrap_or(&TimeFormat::Iso).parse(time.trim()).ok_or_else(
                 || {
                     let expected = match self.time_format {
-                        Some(_) => "in the --time-format",
+                        Some(_) => "of the years 1 to 9999 in the --time-format",
                         None => "such as 2026-01-31T09:00:00Z; pass its --time-format",
                     };
                     format!("{:?} is not a time {expected}", excerpt(&time))

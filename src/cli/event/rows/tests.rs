@@ -50,6 +50,9 @@ async fn each_cell_keeps_its_text_in_json() {
     }
     let excel = "\u{feff}\"\", b ,c\r\n\r\n\"x,\"\"y\"\"\r\n\r\nz\",\"\",5\" disk\r\n";
     assert_eq!(data("", excel).await, r#"{"column1":"x,\"y\"\r\n\r\nz","b":null,"c":"5\" disk"}"#);
+    let stray = "a\tb\n1\t\"x\n2\ty\"\n";
+    assert_eq!(data("--delimiter tab", stray).await, r#"{"a":1,"b":"\"x"} {"a":2,"b":"y\""}"#);
+    assert_eq!(data("--delimiter tab --quotes true", stray).await, r#"{"a":1,"b":"x\n2\ty"}"#);
     let flags = "--delimiter ; --columns s,n,b,j --null NA --column-type s=string \
                  --column-type n=number --column-type b=boolean --column-type j=json";
     assert_eq!(
@@ -61,6 +64,7 @@ async fn each_cell_keeps_its_text_in_json() {
 #[tokio::test]
 async fn a_bad_row_names_its_first_line_and_follows_all_good_rows() {
     let endless = format!("1,\"{}", format!("{:99}\n", "").repeat(11_000));
+    let long_key = format!("{:1025},x\n", 1);
     for (flags, bad, why) in [
         ("", &b"1\n"[..], "expected 2 cells, but found 1"),
         ("", b"1,\"\n\",3\n", "expected 2 cells, but found 3"),
@@ -74,6 +78,8 @@ async fn a_bad_row_names_its_first_line_and_follows_all_good_rows() {
         ("--column-type a=number", b"-,x\n", "not a number"),
         ("--id-column a", b",x\n", "is missing"),
         ("--time-column a --time-format unix", b"today,x\n", "not a time"),
+        ("--time-column a --time-format unix", b"1700000000000,x\n", "years 1 to 9999"),
+        ("--key-column a", long_key.as_bytes(), "`key`"),
     ] {
         let (events, error) =
             load("a.csv", flags, [&b"a,b\n1,\"x\ny\"\n\n"[..], bad].concat()).await;

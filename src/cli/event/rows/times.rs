@@ -5,6 +5,9 @@ use prost_types::Timestamp;
 /// The fields of a pattern.
 const FIELDS: &str = "YmdHIMSpz";
 
+/// The years 1 to 9999, in seconds since 1970.
+const SECONDS: std::ops::RangeInclusive<i64> = -62_135_596_800..=253_402_300_799;
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) enum TimeFormat {
     #[default]
@@ -39,11 +42,12 @@ impl TimeFormat {
     }
 
     pub(super) fn parse(&self, text: &str) -> Option<Timestamp> {
-        match self {
+        let time: Option<Timestamp> = match self {
             Self::Iso => text.parse().or_else(|_| format!("{text}:00").parse()).ok(),
             Self::Unix(digits) => unix(text, *digits),
             Self::Pattern(pattern) => iso(text, pattern)?.parse().ok(),
-        }
+        };
+        time.filter(|time| SECONDS.contains(&time.seconds))
     }
 }
 
