@@ -64,6 +64,24 @@ tests:
           - { value: 1, labels: '{alertname="QuorateNodeDown", cluster="a", instance="n2"}' }
           - { value: 1, labels: '{alertname="QuorateNodeDown", cluster="a", instance="n3"}' }
 
+  - name: a leader that is not scraped pages only once its followers have lost it
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 0x12 }
+      - { series: 'up{job="quorate", cluster="a", instance="n2"}', values: 1x12 }
+      - { series: 'quorate_raft_role{job="quorate", cluster="a", instance="n2", role="leader"}', values: 0x12 }
+      - { series: 'quorate_health_check_state{job="quorate", cluster="a", instance="n2", check="leader", state="passing"}', values: 1x9 0x2 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 9m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateNodeDown", cluster="a", instance="n1"}' }
+      - expr: *firing
+        eval_time: 11m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateNodeDown", cluster="a", instance="n1"}' }
+          - { value: 1, labels: '{alertname="QuorateNoLeader", cluster="a"}' }
+
   - name: jobs distinguish clusters that have no cluster label
     interval: 1m
     input_series:
@@ -420,6 +438,20 @@ tests:
         eval_time: 35m
         exp_samples:
           - { value: 1, labels: '{alertname="QuorateGroupLagging", cluster="a", group="mail"}' }
+
+  - name: a group with a small lag is stalled, unlike a slow one and an idle one
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 1x60 }
+      - { series: 'quorate_group_lag{job="quorate", cluster="a", instance="n1", group="mail"}', values: 3x30 4x29 }
+      - { series: 'quorate_group_lag{job="quorate", cluster="a", instance="n1", group="slow"}', values: 3x30 2x29 }
+      - { series: 'quorate_group_lag{job="quorate", cluster="a", instance="n1", group="idle"}', values: 0x60 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 59m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 60m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateGroupStalled", cluster="a", group="mail"}' }
 
   - name: a group has parked events, unlike one that only a stale node reports
     interval: 1m

@@ -15,9 +15,12 @@ groups:
           summary: 'No node of {{ or $labels.cluster $labels.job }} answers scrapes.'
           runbook_url: docs/operations/runbook.md#quorateclusterdown
 
-      # Without any node that answers, there is no series and QuorateClusterDown fires.
+      # Without any node that answers, there is no series and QuorateClusterDown fires. If only the
+      # leader's scrape fails, its followers still know it, and QuorateNodeDown fires.
       - alert: QuorateNoLeader
-        expr: max by (job, cluster) (quorate_raft_role{role="leader"}) == 0
+        expr: |
+          max by (job, cluster) (quorate_raft_role{role="leader"}) == 0
+          unless on (job, cluster) quorate_health_check_state{check="leader", state="passing"} == 1
         for: 1m
         labels: { severity: critical }
         annotations:
@@ -245,6 +248,17 @@ groups:
         annotations:
           summary: 'Consumer group {{ $labels.group }} is {{ $value | humanize }} events behind.'
           runbook_url: docs/operations/runbook.md#quorategrouplagging
+
+      # `resets` counts how often the lag has fallen.
+      - alert: QuorateGroupStalled
+        expr: |
+          min by (job, cluster, group) (quorate_group_lag) > 0
+          unless on (job, cluster, group) resets(quorate_group_lag[5m]) > 0
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: 'The lag of consumer group {{ $labels.group }} has not fallen for an hour.'
+          runbook_url: docs/operations/runbook.md#quorategroupstalled
 
       - alert: QuorateGroupParkedEvents
         expr: min by (job, cluster, group) (quorate_group_parked) > 0

@@ -172,14 +172,12 @@ impl LockCommand {
     pub(crate) async fn run(self, context: &Context) -> Result<u8, Error> {
         match self {
             Self::Acquire(AcquireArgs { name, shared, permits, once_per, hold }) => {
-                if let Some(period) = once_per
-                    && !hold.claim(context, &name, period).await?
-                {
-                    return Ok(0);
-                }
                 let permits = permits.unwrap_or(0);
                 let request = AcquireRequest { name, shared, permits, ..Default::default() };
-                return hold.hold(context, request).await;
+                return match once_per {
+                    Some(period) => hold.hold_once(context, request, period).await,
+                    None => hold.hold(context, request).await,
+                };
             }
             Self::Break(args) => break_lock(context, args).await?,
             Self::Renew(args) => renew(context, args).await?,
@@ -193,12 +191,24 @@ impl LockCommand {
 }
 
 impl HoldArgs {
-    /// Whether this host runs the current schedule. One that lacks the command leaves it to others.
-    async fn claim(&self, context: &Context, name: &str, period: Duration) -> Result<bool, Error> {
+    /// Runs the command if this host wins the schedule. One that cannot start it leaves it to others.
+    async fn hold_once(
+        self,
+        context: &Context,
+        request: AcquireRequest,
+        period: Duration,
+    ) -> Result<u8, Error> {
         check_program(&self.command[0])?;
         let owner = self.owner.clone().unwrap_or_else(whoami);
-        let has_won = once::claim(context, name, period, &owner).await;
-        has_won.map_err(|error| error.exiting_with(self.error_exit_code))
+        let code = self.error_exit_code;
+        let won = once::claim(context, &request.name, period, &owner).await;
+        let Some(claim) = won.map_err(|error| error.exiting_with(code))? else { return Ok(0) };
+        let mut may_have_run = false;
+        let ended = acquire(context, request, self, &mut may_have_run).await;
+        if !may_have_run {
+            claim.give_back(&context.client.kv()).await;
+        }
+        ended.map_err(|error| error.exiting_with(code))
     }
 
     /// Completes a request with these flags, acquires the lock, and runs the command if there is one.
@@ -208,11 +218,16 @@ impl HoldArgs {
         request: AcquireRequest,
     ) -> Result<u8, Error> {
         let code = self.error_exit_code;
-        acquire(context, request, self).await.map_err(|error| error.exiting_with(code))
+        acquire(context, request, self, &mut false).await.map_err(|error| error.exiting_with(code))
     }
 }
 
-async fn acquire(context: &Context, request: AcquireRequest, args: HoldArgs) -> Result<u8, Error> {
+async fn acquire(
+    context: &Context,
+    request: AcquireRequest,
+    args: HoldArgs,
+    may_have_run: &mut bool,
+) -> Result<u8, Error> {
     let HoldArgs { ttl, wait, lock_delay, owner, command, error_exit_code: _ } = args;
     let request = AcquireRequest {
         ttl: Some(to_proto(ttl, "--ttl")?),
@@ -231,7 +246,7 @@ async fn acquire(context: &Context, request: AcquireRequest, args: HoldArgs) -> 
     let watchdog = Watchdog::start(Setup::default())?;
     let guard = granted(&locks, &request, locks.acquire_guard(request.clone())).await?;
     let has_delay = lock_delay.is_some_and(|delay| !delay.is_zero());
-    run_while_held(guard, ttl, has_delay, watchdog, &command).await
+    run_while_held(guard, ttl, has_delay, watchdog, &command, may_have_run).await
 }
 
 /// Waits for the grant, and shows the position in the queue at a terminal if that takes long.
@@ -273,6 +288,7 @@ async fn run_while_held(
     has_delay: bool,
     watchdog: Watchdog,
     command: &[OsString],
+    may_have_run: &mut bool,
 ) -> Result<u8, Error> {
     let environment = [
         ("QUORATE_LOCK_NAME", guard.name().to_owned()),
@@ -280,8 +296,10 @@ async fn run_while_held(
     ];
     let lock = Some(&guard);
     let job = Job { command, environment: &environment, grace: grace(ttl), end: None, lock };
-    let status = match watchdog.run(job).await {
-        Ok(Ending::Ended(status)) => Ok(status),
+    let ending = watchdog.run(job).await;
+    *may_have_run = !matches!(ending, Ok(Ending::NotStarted(_)));
+    let status = match ending {
+        Ok(Ending::Ended(status) | Ending::NotStarted(status)) => Ok(status),
         Ok(Ending::Stopped) => {
             let (command, name) = (command[0].to_string_lossy(), guard.name());
             let what = format!("stopped {command:?} because lock {name:?} was lost");

@@ -76,13 +76,17 @@ pub(crate) struct Setup {
     /// process, and the command cannot read the terminal.
     pub(crate) own_group: bool,
     pub(crate) may_restart: bool,
+    /// Stops the processes that outlive it, instead of waiting for them. Its own status counts.
+    pub(crate) stops_leftovers: bool,
 }
 
 /// The end of all processes of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ending {
-    /// It ended without being stopped, or could not start.
+    /// It ended without being stopped.
     Ended(Status),
+    /// It could not start; the status is that of a shell.
+    NotStarted(Status),
     /// It was stopped because of its lock, its deadline or an order.
     Stopped,
 }
@@ -97,6 +101,7 @@ pub(crate) struct Watchdog {
     blocked: SigSet,
     shares_group: bool,
     may_restart: bool,
+    stops_leftovers: bool,
     /// For stopping the command if the watchdog dies.
     tree: Tree,
 }
@@ -145,8 +150,16 @@ impl Watchdog {
             group: (!shares_group).then_some(Pid::from_raw(0)),
         }
         .start()?;
-        let may_restart = setup.may_restart;
-        Ok(Self { pid, socket, input: input.as_raw_fd(), blocked, shares_group, may_restart, tree })
+        Ok(Self {
+            pid,
+            socket,
+            input: input.as_raw_fd(),
+            blocked,
+            shares_group,
+            may_restart: setup.may_restart,
+            stops_leftovers: setup.stops_leftovers,
+            tree,
+        })
     }
 
     /// Runs a command until all of its processes have ended. They have also ended after an error.
@@ -163,7 +176,7 @@ impl Watchdog {
         director: impl AsyncFnOnce(Orders) -> Infallible,
     ) -> Result<Ending, Error> {
         let grace = job.grace;
-        let (orders, given) = Orders::new(grace);
+        let (orders, given) = Orders::new();
         let followed = tokio::select! {
             followed = self.follow(&job, given) => followed,
             never = director(orders) => match never {},
@@ -216,7 +229,7 @@ impl Watchdog {
                 }
                 _ = ticks.tick(), if held.is_some() => {
                     let end = held.expect("the branch is enabled").valid_until();
-                    Order::Deadline(deadline(end, grace))
+                    Order::end_by(end, grace)
                 }
                 Some(order) = given.recv() => order,
             };
@@ -241,6 +254,7 @@ impl Watchdog {
             blocked: self.blocked.iter().map(|signal| signal as i32).collect(),
             shares_group: self.shares_group,
             may_restart: self.may_restart,
+            stops_leftovers: self.stops_leftovers,
             grace: job.grace,
             deadline: end.map(|end| deadline(end, job.grace)),
         }
@@ -253,7 +267,8 @@ impl Watchdog {
                 self.tree.started(Pid::from_raw(command), Pid::from_raw(group));
             }
             Report::Lingering => {
-                let text = format!("{name:?} has ended; waiting for the processes that it started");
+                let action = if self.stops_leftovers { "stopping" } else { "waiting for" };
+                let text = format!("{name:?} has ended; {action} the processes that it started");
                 // A full pipe must not delay the deadlines.
                 spawn_blocking(move || say(&text));
             }
@@ -261,7 +276,7 @@ impl Watchdog {
             Report::NotStarted { errno } => {
                 say(&format!("error: cannot run {name}: {}", io::Error::from_raw_os_error(errno)));
                 let code = if errno == Errno::ENOENT as i32 { NOT_FOUND } else { NOT_RUN };
-                return Some(Ending::Ended(Status::Exited(code)));
+                return Some(Ending::NotStarted(Status::Exited(code)));
             }
             Report::Ended(status) => return Some(Ending::Ended(status)),
             Report::Stopped => return Some(Ending::Stopped),

@@ -21,6 +21,8 @@ pub(super) struct Start {
     pub(super) shares_group: bool,
     /// Whether [`Order::Restart`] may follow, so that `input` is needed again.
     pub(super) may_restart: bool,
+    /// Whether the processes that outlive CMD are stopped.
+    pub(super) stops_leftovers: bool,
     /// The time between SIGTERM and SIGKILL.
     pub(super) grace: Duration,
     /// When to stop CMD, as a time of [`now`].
@@ -30,8 +32,11 @@ pub(super) struct Start {
 /// The later messages of `quorate`.
 #[derive(Debug, Deserialize, Serialize)]
 pub(super) enum Order {
-    /// Replaces [`Start::deadline`].
-    Deadline(Duration),
+    /// Replaces [`Start::deadline`] and [`Start::grace`].
+    Deadline {
+        at: Duration,
+        grace: Duration,
+    },
     /// `quorate` received this signal.
     Forward(i32),
     /// Sends this signal to CMD's first process only.
@@ -69,6 +74,13 @@ pub(crate) enum Status {
 /// The time on a clock that both processes share.
 pub(super) fn now() -> Duration {
     clock_gettime(ClockId::Monotonic).try_into().expect("the monotonic clock is not negative")
+}
+
+impl Order {
+    /// The order that has ended CMD at `end`.
+    pub(super) fn end_by(end: Instant, grace: Duration) -> Self {
+        Self::Deadline { at: deadline(end, grace), grace }
+    }
 }
 
 /// When to stop CMD so that SIGKILL has ended it at `end`, as a time of [`now`].

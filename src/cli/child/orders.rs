@@ -8,10 +8,7 @@ use tokio::{
     time::Instant,
 };
 
-use super::{
-    messages::{Order, deadline},
-    signals::Signals,
-};
+use super::{messages::Order, signals::Signals};
 use quorate_types::Duration;
 
 /// The most orders that wait to be sent to the watchdog.
@@ -21,13 +18,12 @@ const ORDERS_MAX: usize = 16;
 #[derive(Debug)]
 pub(crate) struct Orders {
     sender: Sender<Order>,
-    grace: Duration,
 }
 
 impl Orders {
-    pub(super) fn new(grace: Duration) -> (Self, Receiver<Order>) {
+    pub(super) fn new() -> (Self, Receiver<Order>) {
         let (sender, receiver) = channel(ORDERS_MAX);
-        (Self { sender, grace }, receiver)
+        (Self { sender }, receiver)
     }
 
     /// Forwards a signal that this process has received to CMD's process group.
@@ -57,9 +53,9 @@ impl Orders {
         self.send(Order::Notify(signal as i32)).await;
     }
 
-    /// Moves the time at which CMD must have ended.
-    pub(crate) async fn end_by(&self, end: Instant) {
-        self.send(Order::Deadline(deadline(end, self.grace))).await;
+    /// Moves the time at which CMD must have ended, and sets the time between SIGTERM and SIGKILL.
+    pub(crate) async fn end_by(&self, end: Instant, grace: Duration) {
+        self.send(Order::end_by(end, grace)).await;
     }
 
     /// Stops CMD and starts it again. Needs `Setup::may_restart`.

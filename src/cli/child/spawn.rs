@@ -3,9 +3,10 @@
 use std::{
     env,
     ffi::{CString, OsStr, OsString},
-    io,
+    fs::File,
+    io::{self, Read as _},
     os::{fd::RawFd, unix::ffi::OsStrExt as _},
-    path::PathBuf,
+    path::{Path, PathBuf},
 };
 
 use nix::{
@@ -23,6 +24,9 @@ pub(crate) const NOT_FOUND: u8 = 127;
 
 /// The exit code of a command that could not be run.
 pub(crate) const NOT_RUN: u8 = 126;
+
+/// How much of a script Linux reads to find its interpreter.
+const SHEBANG_BYTES_MAX: u64 = 256;
 
 /// A process to start. It inherits this process's output, environment and ignored signals.
 #[derive(Debug)]
@@ -85,8 +89,8 @@ impl Spawn<'_> {
     }
 }
 
-/// Fails with the exit code of a shell if `program` is no executable file. Call it before taking
-/// work that another host could do.
+/// Fails with the exit code of a shell if `program` is no executable file, or lacks its interpreter.
+/// Call it before taking work that another host could do.
 pub(crate) fn check_program(program: &OsStr) -> Result<(), Error> {
     let mut files = if program.as_bytes().contains(&b'/') {
         vec![PathBuf::from(program)]
@@ -95,14 +99,27 @@ pub(crate) fn check_program(program: &OsStr) -> Result<(), Error> {
         env::split_paths(&folders).map(|folder| folder.join(program)).collect()
     };
     files.retain(|file| file.exists());
-    if files.iter().any(|file| file.is_file() && access(file, Access::EXEC_OK).is_ok()) {
-        return Ok(());
-    }
-    let (why, code) = match files.is_empty() {
-        true => ("it was not found", NOT_FOUND),
-        false => ("it is not executable", NOT_RUN),
+    let (mut why, mut code) = match files.is_empty() {
+        true => ("it was not found".to_owned(), NOT_FOUND),
+        false => ("it is not executable".to_owned(), NOT_RUN),
     };
+    files.retain(|file| file.is_file() && access(file, Access::EXEC_OK).is_ok());
+    for file in &files {
+        let Some(missing) = interpreter(file).filter(|it| !Path::new(it).exists()) else {
+            return Ok(());
+        };
+        (why, code) = (format!("its interpreter {missing:?} was not found"), NOT_FOUND);
+    }
     Err(Error::failed(format!("cannot run {}: {why}", program.display())).exiting_with(Some(code)))
+}
+
+/// The program after `#!`. As for the kernel, a carriage return is part of its name.
+fn interpreter(script: &Path) -> Option<String> {
+    let mut head = Vec::new();
+    File::open(script).ok()?.take(SHEBANG_BYTES_MAX).read_to_end(&mut head).ok()?;
+    let end = head.iter().position(|&byte| byte == b'\n')?;
+    let line = str::from_utf8(&head[..end]).ok()?.strip_prefix("#!")?;
+    line.split([' ', '\t']).find(|word| !word.is_empty()).map(str::to_owned)
 }
 
 fn c_string(text: &OsStr) -> Result<CString, Errno> {

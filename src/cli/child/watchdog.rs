@@ -164,7 +164,9 @@ impl Watch {
             let mut must_restart = false;
             for event in first.into_iter().chain(events.try_iter().take(EVENTS_MAX)) {
                 match event {
-                    Event::Order(Order::Deadline(at)) => self.start.deadline = Some(at),
+                    Event::Order(Order::Deadline { at, grace }) => {
+                        (self.start.deadline, self.start.grace) = (Some(at), grace);
+                    }
                     Event::Order(Order::Forward(signal)) => self.forward(signal),
                     Event::Order(Order::Notify(signal)) => {
                         if let Ok(signal) = Signal::try_from(signal) {
@@ -179,9 +181,11 @@ impl Watch {
             if self.tree.has_ended() {
                 return Report::Ended(self.tree.status.expect("CMD is a child of this process"));
             }
-            if must_stop || self.is_overdue() {
+            // Only a status from before the SIGTERM is CMD's own.
+            let own = self.tree.status.filter(|_| self.start.stops_leftovers);
+            if must_stop || self.is_overdue() || (own.is_some() && is_reported) {
                 self.tree.stop(self.start.grace);
-                return Report::Stopped;
+                return own.map_or(Report::Stopped, Report::Ended);
             }
             if must_restart {
                 if let Err(error) = self.restart() {

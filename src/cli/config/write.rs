@@ -4,6 +4,7 @@
 //! removes the file or stops the command.
 
 use std::{
+    cell::RefCell,
     convert::Infallible,
     ffi::OsString,
     fs, io,
@@ -79,7 +80,8 @@ impl WriteArgs {
     async fn keep(&self, context: &Context, name: String) -> Result<u8, Error> {
         let path = self.write.clone();
         let path = path.ok_or_else(|| Error::Usage("CMD needs --write FILE".to_owned()))?;
-        let mirror = Mirror { configs: context.client.configs(), name, path };
+        let seen = RefCell::new(fs::metadata(&path).ok());
+        let mirror = Mirror { configs: context.client.configs(), name, path, seen };
         let first = mirror.start().await?;
         let changed = Notify::new();
         let following = mirror.follow(first, &changed);
@@ -104,7 +106,7 @@ impl WriteArgs {
         };
         tokio::select! {
             ending = watchdog.direct(job, director) => match ending? {
-                Ending::Ended(status) => Ok(status.propagate()),
+                Ending::Ended(status) | Ending::NotStarted(status) => Ok(status.propagate()),
                 Ending::Stopped => unreachable!("it has no deadline, and no order stops it"),
             },
             never = following => match never {},
@@ -129,6 +131,8 @@ struct Mirror {
     configs: Configs,
     name: String,
     path: PathBuf,
+    /// The file as it was last seen, for the mode and owner of one that was deleted.
+    seen: RefCell<Option<fs::Metadata>>,
 }
 
 impl Mirror {
@@ -224,11 +228,17 @@ impl Mirror {
     /// Returns whether the file had another content.
     async fn write(&self, document: &Document) -> Result<bool, String> {
         let (path, content) = (self.path.clone(), document.content.clone());
-        let written = blocking(move || update(&path, content.as_bytes())).await;
+        let seen = self.seen.borrow().clone();
+        let written = blocking(move || {
+            update(&path, content.as_bytes(), seen.as_ref())
+                .map(|is_written| (is_written, fs::metadata(&path).ok().or(seen)))
+        })
+        .await;
         let (name, path) = (&self.name, self.path.display());
-        let is_written = written
+        let (is_written, seen) = written
             .map_err(|error| error.to_string())?
             .map_err(|error| format!("cannot write {path}: {error}"))?;
+        self.seen.replace(seen);
         if is_written {
             say(&format!("wrote version {} of {name:?} to {path}", document.version));
         }
@@ -237,14 +247,14 @@ impl Mirror {
 }
 
 /// Replaces the file behind all symbolic links, unless it has this content.
-fn update(path: &Path, content: &[u8]) -> io::Result<bool> {
+fn update(path: &Path, content: &[u8], seen: Option<&fs::Metadata>) -> io::Result<bool> {
     let path = Output::from(path).target();
     let may_be_equal = |old: fs::Metadata| old.is_file() && old.len() == content.len() as u64;
     if fs::metadata(&path).is_ok_and(may_be_equal) && fs::read(&path).is_ok_and(|it| it == content)
     {
         return Ok(false);
     }
-    replace_file(&path, content, Permissions::Kept).map(|()| true)
+    replace_file(&path, content, Permissions::Kept(seen)).map(|()| true)
 }
 
 /// A failure that is printed once, however often it repeats.

@@ -169,7 +169,7 @@ async fn run_while_registered(
     let ending = watchdog.direct(job, director).await;
     release_registration(registration).await;
     match ending? {
-        Ending::Ended(status) => Ok(status.propagate()),
+        Ending::Ended(status) | Ending::NotStarted(status) => Ok(status.propagate()),
         Ending::Stopped => unreachable!("it has no deadline, and no order stops it"),
     }
 }

@@ -10,10 +10,10 @@ use tokio::time::{Instant, sleep_until};
 use uuid::Uuid;
 
 use crate::{
-    cli::{Error, program::context::Context},
+    cli::{Error, output::show::say, program::context::Context},
     server::parse_duration,
 };
-use quorate_client::{Condition, Kv, Put, Revision, Txn};
+use quorate_client::{Condition, Delete, Kv, Put, Revision, Txn};
 use quorate_runtime::Clock;
 use quorate_types::{Duration, LogTime};
 
@@ -31,25 +31,26 @@ pub(super) fn parse_period(text: &str) -> Result<Duration, String> {
     Ok(period)
 }
 
-/// Returns whether this process runs the current schedule of the lock `name`.
+/// Returns the claim if this process runs the current schedule of the lock `name`.
 pub(super) async fn claim(
     context: &Context,
     name: &str,
     period: Duration,
     owner: &str,
-) -> Result<bool, Error> {
+) -> Result<Option<Claim>, Error> {
     let start = Clock::start().wall();
-    let claim = Claim {
+    let mut claim = Claim {
         // With the lock's name in front, it is in the lock's namespace.
         key: format!("{name}/last-run"),
         value: format!("{} {owner} {}", start.to_timestamp(), Uuid::new_v4()),
+        replaced: None,
         start,
         period,
     };
     let (kv, began) = (context.client.kv(), Instant::now());
     loop {
         match claim.attempt(&kv).await {
-            Ok(Some(has_won)) => return Ok(has_won),
+            Ok(Some(has_won)) => return Ok(has_won.then_some(claim)),
             Ok(None) => {}
             Err(Error::Call(error))
                 if (error.is_outage() || error.outcome_unknown())
@@ -62,19 +63,34 @@ pub(super) async fn claim(
     }
 }
 
-struct Claim {
+pub(super) struct Claim {
     key: String,
     /// Unique, so that a write with an unknown outcome is recognized.
     value: String,
+    /// The value of the key before this claim.
+    replaced: Option<Vec<u8>>,
     start: LogTime,
     period: Duration,
 }
 
 impl Claim {
+    /// Leaves the schedule to another host, unless a later one has been claimed.
+    pub(super) async fn give_back(self, kv: &Kv) {
+        let ours = Txn::new().when(Condition::value(self.key.clone(), self.value));
+        let undo = match self.replaced {
+            Some(replaced) => ours.then(Put::new(self.key, replaced)),
+            None => ours.then(Delete::key(self.key)),
+        };
+        if let Err(error) = kv.txn(undo).await {
+            say(&format!("warning: other hosts may skip this schedule: {error}"));
+        }
+    }
+
     /// Whether it has won; `None` if the key changed meanwhile.
-    async fn attempt(&self, kv: &Kv) -> Result<Option<bool>, Error> {
+    async fn attempt(&mut self, kv: &Kv) -> Result<Option<bool>, Error> {
         let key = || self.key.clone();
-        let unchanged = match kv.get(key()).await? {
+        let last = kv.get(key()).await?;
+        let unchanged = match &last {
             None => Condition::missing(key()),
             Some(last) if last.value == self.value.as_bytes() => return Ok(Some(true)),
             Some(last) if !self.is_due(&String::from_utf8_lossy(&last.value))? => {
@@ -82,6 +98,7 @@ impl Claim {
             }
             Some(last) => Condition::unchanged_since(key(), Revision::new(last.mod_revision)),
         };
+        self.replaced = last.map(|last| last.value.to_vec());
         let replace = Txn::new().when(unchanged).then(Put::new(key(), self.value.clone()));
         Ok(kv.txn(replace).await?.succeeded.then_some(true))
     }
@@ -113,6 +130,7 @@ mod tests {
         let claim = Claim {
             key: "job/last-run".to_owned(),
             value: String::new(),
+            replaced: None,
             start: LogTime::from_timestamp("2026-03-01T12:00:00Z".parse().expect("a time")),
             period: Duration::from_secs(3_600),
         };

@@ -92,7 +92,7 @@ pub enum Command {
     /// Open the laboratory in a browser, run experiments, inject faults
     #[cfg(feature = "lab")]
     Lab(LabArgs),
-    /// Serve the read-only web page of a running cluster
+    /// Serve the web page of a running cluster
     #[cfg(feature = "lab")]
     Web(web::WebArgs),
     /// Run one simulation for the web page

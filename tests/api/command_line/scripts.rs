@@ -35,6 +35,11 @@ quorate events groups parked codes >parked
 grep -q '"exit code 3: \.\.\..*2000"' parked
 grep -q '"exit code 65: poison"' parked
 grep -qx poison log
+queue leftover 2 --max-attempts 1
+quorate events consume leftover --limit 1 -- sh -c 'sleep 600 & echo $! >pid'
+gone "$(cat pid)"
+quorate events consume leftover --limit 1 --time-limit 900ms -- sh -c 'sleep 600 &'
+[ -z "$(quorate events groups parked leftover)" ]
 "#;
 
 const A_BROKEN_COMMAND_SPARES_THE_OTHER_EVENTS: &str = r#"
@@ -59,6 +64,14 @@ await '[ -e outlasted ]'
 kill -STOP $first
 wait $second
 [ -e alone ]
+"#;
+
+/// The first extension comes after 5s, and the first grace period is the whole new timeout.
+const A_RUN_SURVIVES_A_SHORTER_TIMEOUT: &str = r#"
+queue shorter 1 --ack-timeout 15s
+quorate events consume shorter --limit 1 -- \
+    sh -c 'quorate events groups update shorter --ack-timeout 3s; sleep 6; touch survived'
+[ -e survived ]
 "#;
 
 const A_LOST_DELIVERY_STOPS_ITS_COMMAND: &str = r#"
@@ -129,10 +142,13 @@ exits 99 $away absent -E 99 -- true
 
 const A_CHANGE_RESTARTS_THE_COMMAND: &str = r#"
 publish restart one
+touch file; chmod 604 file
 quorate config watch restart --write file --restart -- sh -c 'echo $$ >$(cat file); exec sleep 600' &
 await '[ -s one ]'
+rm file
 publish restart two
 await '[ -s two ]'
+[ "$(stat -c %a file)" = 604 ]
 gone "$(cat one)"
 kill -9 $!
 await "gone $(cat two)"
@@ -142,11 +158,18 @@ const A_SCHEDULE_RUNS_ONCE: &str = r#"
 cron='quorate lock acquire cron --once-per 1h --ttl 5s --'
 an_hour_passes() { quorate kv put cron/last-run "$(date -u -d '-1 hour' +%FT%TZ)"; }
 exits 127 $cron ./absent
+printf '#!/bin/sh\r\n' >crlf; echo '#!./crlf' >nested; chmod +x crlf nested
+exits 127 $cron ./crlf 2>log
+grep -q interpreter log
+exits 127 $cron ./nested
 for host in 1 2 3; do $cron echo ran >>out 2>&1 & hosts="$hosts $!"; done
 for host in $hosts; do wait "$host"; done
 $cron echo ran >>out 2>&1
 [ "$(cat out)" = ran ]
 an_hour_passes
+last=$(quorate kv get cron/last-run)
+exits 127 $cron ./nested
+[ "$(quorate kv get cron/last-run)" = "$last" ]
 $cron sh -c 'echo $$ >pid; exec sleep 600' &
 winner=$!
 await '[ -s pid ]'
@@ -187,6 +210,7 @@ async fn a_program_without_a_client_consumes_reloads_drains_and_runs_once_per_sc
     let cluster = Cluster::processes(PROGRAM, 1).await;
     let cases = [
         A_LONG_RUN_KEEPS_ITS_EVENT_UNTIL_QUORATE_IS_SUSPENDED,
+        A_RUN_SURVIVES_A_SHORTER_TIMEOUT,
         A_SCHEDULE_RUNS_ONCE,
         A_FILE_FOLLOWS_ITS_DOCUMENT,
         A_CHANGE_RESTARTS_THE_COMMAND,

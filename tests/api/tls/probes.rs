@@ -6,6 +6,7 @@ use quorate::{
     pb::discovery::v1::{Health, ResolveRequest, WatchRequest},
     testing::Cluster,
 };
+use rcgen::{BasicConstraints, CertificateParams, IsCa};
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader},
     net::{TcpListener, TcpStream},
@@ -21,7 +22,7 @@ use tokio_rustls::{
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Status, service::interceptor::InterceptedService};
 
-use super::pki::{Pair, Pki};
+use super::pki::{self, Pair, Pki};
 use crate::{PROGRAM, cli::Cli, eventually};
 
 const SECRET: &str = "open-sesame";
@@ -101,6 +102,15 @@ async fn probes_verify_certificates_and_send_headers_that_no_reader_sees() {
     fs::write(&file, format!("X-Key: {SECRET}\n\nHost: shop.example\n")).expect("written");
     let ca = format!("--probe-tls-ca {}", ours.ca());
     let headers = format!("--probe-header @{}", file.display());
+    // As `openssl req -x509` does, these mark a server's certificate as that of a CA.
+    let as_ca = |it: &mut CertificateParams| it.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let own = theirs.sign_with("own", as_ca);
+    let old = theirs.sign_with("own-old", |params| {
+        as_ca(params);
+        pki::expired(params);
+    });
+    let (marked, marked_old) = (with_tls(&own, &plain).await, with_tls(&old, &plain).await);
+    let given = |pair: &Pair| format!("tcp --probe-tls-ca {}", pair.cert());
     // The reason is empty for a probe that passes.
     let cases = [
         (&plain, format!("http {headers}"), ""),
@@ -113,13 +123,18 @@ async fn probes_verify_certificates_and_send_headers_that_no_reader_sees() {
         (&good, format!("tcp {ca} --probe-tls-server-name other"), "is for another name"),
         (&expired, format!("https {ca} {headers}"), "has expired"),
         (&foreign, format!("https {ca} {headers}"), "not signed by a trusted CA"),
+        (&marked, given(&own), ""),
+        (&good, given(&pair), ""),
+        (&marked, format!("{} --probe-tls-server-name other", given(&own)), "is for another name"),
+        (&marked_old, given(&old), "has expired"),
+        (&marked, given(&old), "not valid for a server"),
     ];
     let cluster = Cluster::processes(PROGRAM, 1).await;
     let (cli, discovery) = (Cli::of(&cluster), cluster.client().discovery());
     let register = |id: usize, address: &str, probe: &str| {
         let flags = "--probe-interval 100ms --probe-timeout 10s";
         format!(
-            "service register web --instance-id {id} --address {address} {flags} --probe {probe}"
+            "service register web --instance-id {id:02} --address {address} {flags} --probe {probe}"
         )
     };
     for (id, (address, probe, _)) in cases.iter().enumerate() {

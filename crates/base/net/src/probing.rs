@@ -9,9 +9,15 @@ use std::{
 };
 
 use rustls::{
-    ClientConfig, DigitallySignedStruct, Error as RustlsError, RootCertStore, SignatureScheme,
-    client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+    CertificateError, ClientConfig, DigitallySignedStruct, Error as RustlsError, RootCertStore,
+    SignatureScheme,
+    client::{
+        WebPkiServerVerifier,
+        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+        verify_server_name,
+    },
     pki_types::{CertificateDer, ServerName, UnixTime},
+    server::ParsedCertificate,
 };
 
 use crate::{
@@ -45,7 +51,7 @@ static SYSTEM: LazyLock<Result<Arc<RootCertStore>, Error>> = LazyLock::new(|| {
 pub enum ProbeTrust<'a> {
     /// Those of the CAs in the file that `SSL_CERT_FILE` names, or else of the system's CAs.
     System,
-    /// Those of these CAs, in PEM.
+    /// Those of these CAs, in PEM, and these certificates themselves.
     Cas(&'a str),
     /// All.
     Any,
@@ -61,12 +67,75 @@ pub fn probe_config(trust: ProbeTrust<'_>) -> Result<Arc<ClientConfig>, Error> {
         ProbeTrust::Cas(pem) => roots(pem.as_bytes(), Origin::Given("CA"))?,
         ProbeTrust::Any => Arc::new(RootCertStore::empty()),
     };
-    let mut config =
-        client_config_of(roots, None).map_err(|error| Error::Unfit(error.to_string()))?;
-    if matches!(trust, ProbeTrust::Any) {
-        Arc::make_mut(&mut config).dangerous().set_certificate_verifier(Arc::new(AcceptAny));
-    }
+    let mut config = client_config_of(Arc::clone(&roots), None)
+        .map_err(|error| Error::Unfit(error.to_string()))?;
+    let verifier: Arc<dyn ServerCertVerifier> = match trust {
+        ProbeTrust::System => return Ok(config),
+        ProbeTrust::Cas(pem) => Arc::new(AcceptGiven {
+            given: certificates(pem.as_bytes(), Origin::Given("CA"))?,
+            usual: WebPkiServerVerifier::builder_with_provider(roots, provider())
+                .build()
+                .map_err(|error| Error::Unfit(error.to_string()))?,
+        }),
+        ProbeTrust::Any => Arc::new(AcceptAny),
+    };
+    Arc::make_mut(&mut config).dangerous().set_certificate_verifier(verifier);
     Ok(config)
+}
+
+/// Also accepts the given certificates themselves: `openssl req -x509` marks a server's as a CA.
+#[derive(Debug)]
+struct AcceptGiven {
+    given: Vec<CertificateDer<'static>>,
+    usual: Arc<WebPkiServerVerifier>,
+}
+
+impl ServerCertVerifier for AcceptGiven {
+    fn verify_server_cert(
+        &self,
+        cert: &CertificateDer<'_>,
+        chain: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, RustlsError> {
+        let verdict = self.usual.verify_server_cert(cert, chain, name, ocsp, now);
+        // The library finds these flaws after it has checked the dates, and before the name.
+        let lacks_only_issuer = match &verdict {
+            Err(RustlsError::InvalidCertificate(CertificateError::UnknownIssuer)) => true,
+            Err(RustlsError::InvalidCertificate(CertificateError::Other(flaw))) => {
+                flaw.to_string() == "CaUsedAsEndEntity"
+            }
+            _ => false,
+        };
+        if !lacks_only_issuer || self.given.iter().all(|given| given[..] != cert[..]) {
+            return verdict;
+        }
+        verify_server_name(&ParsedCertificate::try_from(cert)?, name)?;
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, RustlsError> {
+        self.usual.verify_tls12_signature(message, cert, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, RustlsError> {
+        self.usual.verify_tls13_signature(message, cert, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.usual.supported_verify_schemes()
+    }
 }
 
 /// Checks no signature either: that proves nothing without a trusted certificate, and would refuse

@@ -10,19 +10,19 @@ use std::{
 };
 
 /// Who may use the new file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Permissions {
+#[derive(Clone, Copy, Debug)]
+pub enum Permissions<'a> {
     /// Only the user of this process.
     Private,
-    /// It has the mode, owner and group of the old file; without one, the umask applies.
-    Kept,
+    /// It has the mode, owner and group of the old file, or else these; without either, the umask applies.
+    Kept(Option<&'a Metadata>),
 }
 
 /// Writes a temporary file beside `path`, syncs it, and renames it. Does not follow a symbolic link.
 ///
 /// # Errors
 /// If `path` is no regular file, its owner cannot be kept, or a write fails.
-pub fn replace_file(path: &Path, content: &[u8], permissions: Permissions) -> io::Result<()> {
+pub fn replace_file(path: &Path, content: &[u8], permissions: Permissions<'_>) -> io::Result<()> {
     let old = match fs::metadata(path) {
         Ok(old) if old.is_file() => Some(old),
         Ok(_) => return Err(io::Error::other("it is no regular file")),
@@ -32,12 +32,19 @@ pub fn replace_file(path: &Path, content: &[u8], permissions: Permissions) -> io
     let folder = path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."));
     // A pattern such as `conf.d/*` does not match this name.
     let fresh = folder.join(format!(".quorate-{:016x}.tmp", RandomState::new().hash_one(path)));
+    let like = match permissions {
+        Permissions::Private => None,
+        Permissions::Kept(former) => old.or_else(|| former.cloned()),
+    };
     let mut options = OpenOptions::new();
     #[cfg(unix)]
-    options.mode(if old.is_none() && permissions == Permissions::Kept { 0o666 } else { 0o600 });
+    options.mode(if matches!((permissions, &like), (Permissions::Kept(_), None)) {
+        0o666
+    } else {
+        0o600
+    });
     let file = options.write(true).create_new(true).open(&fresh)?;
-    let old = old.filter(|_| permissions == Permissions::Kept);
-    if let Err(error) = fill(file, content, old).and_then(|()| fs::rename(&fresh, path)) {
+    if let Err(error) = fill(file, content, like).and_then(|()| fs::rename(&fresh, path)) {
         let _ = fs::remove_file(&fresh);
         return Err(error);
     }

@@ -224,7 +224,13 @@ impl Handler {
         let failed = |error: io::Error| Error::failed(format!("cannot prepare CMD: {error}"));
         let (tail, errors) = Tail::start().map_err(failed)?;
         let input = Some(payload(event).map_err(failed)?);
-        let setup = Setup { input, errors: Some(errors), own_group: true, may_restart: false };
+        let setup = Setup {
+            input,
+            errors: Some(errors),
+            own_group: true,
+            may_restart: false,
+            stops_leftovers: true,
+        };
         let job = Job {
             command: &self.command,
             environment,
@@ -247,7 +253,7 @@ impl Handler {
             pending::<Infallible>().await
         };
         let ending = match Watchdog::start(setup)?.direct(job, director).await? {
-            Ending::Ended(status) => Ok(status),
+            Ending::Ended(status) | Ending::NotStarted(status) => Ok(status),
             Ending::Stopped => Err(stop.get().copied().unwrap_or(Stop::Unconfirmed)),
         };
         Ok((ending, tail.finish().await))
@@ -263,7 +269,8 @@ impl Handler {
             let client = self.client.with_timeout(self.client.timeout().min(within / 2));
             match self.extend(&client, id).await {
                 Ok(Some(lease)) => {
-                    orders.end_by(lease.since + lease.ack_timeout).await;
+                    // The group's timeout may have been updated.
+                    orders.end_by(lease.since + lease.ack_timeout, grace(lease.ack_timeout)).await;
                     (next, within) = (due(lease), lease.ack_timeout);
                 }
                 Err(error) if is_transient(&error) => next = Instant::now() + RETRY_INTERVAL,

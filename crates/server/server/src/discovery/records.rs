@@ -30,6 +30,8 @@ const TTL_SECONDS: u32 = 5;
 const UDP_BYTES_MAX: u16 = 1_232;
 /// The most records in an answer. So many of the longest SRV records fit into a TCP message.
 const RECORDS_MAX: usize = 200;
+/// The most aliases in an answer. It ends a loop.
+const ALIASES_MAX: usize = 8;
 
 /// Finds the instances of a service by the prefix of its namespace and its name in lower case;
 /// `None` if the state cannot be read.
@@ -110,6 +112,29 @@ fn answer(
     {
         return ResponseCode::Refused;
     }
+    response.metadata.authoritative = true;
+    // An alias in the domain is followed, and its target decides the code (RFC 1034 §4.3.2, 6604).
+    let mut question = question.clone();
+    for _ in 0..=ALIASES_MAX {
+        let (code, alias) = add_records(services, domain, &question, response, rng);
+        match alias.filter(|alias| kind != RecordType::CNAME && domain.zone_of(alias)) {
+            Some(alias) => question = Query::query(alias, kind),
+            None => return code,
+        }
+    }
+    response.answers.clear();
+    ResponseCode::ServFail
+}
+
+/// Adds the records of one name. Also returns the target if the name is an alias.
+fn add_records(
+    services: Services<'_>,
+    domain: &Name,
+    question: &Query,
+    response: &mut Message,
+    rng: &mut Rng,
+) -> (ResponseCode, Option<Name>) {
+    let kind = question.query_type();
     let (code, mut found) = match look_up(services, domain, question) {
         Ok(found) => (ResponseCode::NoError, found),
         Err(code) => (code, Vec::new()),
@@ -118,9 +143,12 @@ fn answer(
         kind == RecordType::ANY || [kind, RecordType::CNAME].contains(&data.record_type())
     });
     let record = |name: &Name, data| Record::from_rdata(name.clone(), TTL_SECONDS, data);
+    if found.is_empty() {
+        response.authorities.push(record(domain, soa(domain)));
+    }
     while !found.is_empty() && response.answers.len() < RECORDS_MAX {
         let data = found.swap_remove(rng.below(found.len() as u64) as usize);
-        let is_alias = data.record_type() == RecordType::CNAME;
+        let alias = if let RData::CNAME(CNAME(alias)) = &data { Some(alias.clone()) } else { None };
         if let RData::SRV(SRV { target, .. }) | RData::NS(NS(target)) = &data
             && let Some(ip) = ip_of(target, domain)
         {
@@ -128,15 +156,11 @@ fn answer(
         }
         add_once(&mut response.answers, record(question.name(), data));
         // A name has at most one alias (RFC 2181 §10.1).
-        if is_alias {
-            break;
+        if alias.is_some() {
+            return (code, alias);
         }
     }
-    if response.answers.is_empty() {
-        response.authorities.push(record(domain, soa(domain)));
-    }
-    response.metadata.authoritative = true;
-    code
+    (code, None)
 }
 
 /// Instances may share a host, but a set of records has no duplicates (RFC 2181 §5).
@@ -299,6 +323,43 @@ mod tests {
                 assert_eq!(response.metadata.checking_disabled, flag, "{name}");
                 assert_eq!(response.edns.unwrap().flags().dnssec_ok, flag, "{name}");
             }
+        }
+    }
+
+    #[test]
+    fn an_alias_in_the_domain_is_followed_and_a_loop_ends() {
+        use {RecordType as Type, ResponseCode as Code};
+        let mut h = Harness::new();
+        for (service, address) in [
+            ("web", "10.0.0.1:80"),
+            ("alias", "web.service.q:80"),
+            ("far", "alias.service.q:80"),
+            ("out", "host.example:80"),
+            ("broken", "absent.service.q:80"),
+            ("ping", "pong.service.q:80"),
+            ("pong", "ping.service.q:80"),
+        ] {
+            let (service, address) = (service.into(), address.into());
+            h.apply(Op::Register(RegisterRequest { service, address, ..Default::default() }));
+        }
+        let domain = Name::from_ascii("q.").unwrap();
+        let listings = crate::discovery::listing::Listings::default();
+        let services = |_: &str, name: &str| listings.get(&h.view(), name);
+        for (service, kind, code, expected) in [
+            ("far", Type::A, Code::NoError, "CNAME CNAME A"),
+            ("far", Type::CNAME, Code::NoError, "CNAME"),
+            ("alias", Type::AAAA, Code::NoError, "CNAME SOA"),
+            ("out", Type::A, Code::NoError, "CNAME"),
+            ("broken", Type::A, Code::NXDomain, "CNAME SOA"),
+            ("ping", Type::A, Code::ServFail, ""),
+        ] {
+            let name = Name::from_ascii(format!("{service}.service.q.")).unwrap();
+            let question = Query::query(name, kind);
+            let mut response = Message::response(1, OpCode::Query);
+            let got = answer(&services, &domain, &question, &mut response, &mut Rng::new(1));
+            let records = response.answers.iter().chain(&response.authorities);
+            let types: Vec<_> = records.map(|it| it.record_type().to_string()).collect();
+            assert_eq!((got, types.join(" ").as_str()), (code, expected), "{service} {kind}");
         }
     }
 
