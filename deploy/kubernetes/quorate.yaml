@@ -63,8 +63,8 @@ spec:
             - node
             # The root of a volume may contain lost+found.
             - --data-dir=/var/lib/quorate/data
-            # The first three pods found the cluster, and later ones join it. A pod whose volume
-            # is lost returns after `quorate cluster replace ID`.
+            # Only the first start needs --bootstrap. A pod whose volume is lost returns after
+            # `quorate cluster replace ID`.
             - --bootstrap
             - --initial-cluster=1=quorate-1.$(DOMAIN):7411,2=quorate-2.$(DOMAIN):7411,3=quorate-3.$(DOMAIN):7411
             - --advertise=quorate-$(INDEX).$(DOMAIN):7401

@@ -51,6 +51,9 @@ async fn a_node_applies_its_changed_file_and_names_what_needs_a_restart() {
     let _open = stub.watch(all.clone()).await.unwrap();
     assert_eq!(stub.watch(all).await.unwrap_err().code(), tonic::Code::ResourceExhausted);
 
+    write("admin_token_file = 'gone'");
+    logged("gone is missing").await;
+
     // An invalid file changes nothing, not even its valid settings.
     write("weight = 8\nheartbeat_interval = '1ms'");
     kill_process(Pid::from_raw(node.id().unwrap().cast_signed()).unwrap(), Signal::HUP).unwrap();

@@ -243,10 +243,6 @@ fn how_to_start(
     model: &[Setting],
 ) -> Shown {
     let new = new.cloned().unwrap_or_default();
-    let hint = match new.replaces {
-        0 => String::new(),
-        old => format!(" and the settings of node {old}, or else with this command"),
-    };
-    say(&format!("{}; start it with an empty directory{hint}:", sentence(&new)));
+    say(&format!("{}; start it with an empty directory:", sentence(&new)));
     start_command(context, &new, list, model).into()
 }

@@ -41,6 +41,7 @@ pub(super) fn start_command(
     }
     let flags = values.iter().map(|(name, value)| match (name.replace('_', "-"), &**value) {
         (flag, "true") => format!("--{flag}"),
+        (flag, "") => format!("--{flag}="),
         (flag, value) => format!("--{flag} {}", shell_word(value)),
     });
     let program = std::env::args().next().unwrap_or_else(|| "quorate".to_owned());
@@ -114,6 +115,10 @@ fn settings(new: &Member, list: &ListMembersResponse, model: &[Setting]) -> Valu
     let peers = voters.map(|it| &*it.peer_address).filter(|it| !it.is_empty());
     set(&mut values, "join", Vec::from_iter(peers).join(","));
 
+    if file.is_some() && !of_model("zone").is_empty() {
+        set(&mut values, "zone", String::new());
+    }
+
     for Setting { name, value, source, .. } in model {
         let is_flag = source == "flag" || source.starts_with("variable ");
         let is_own = OWN.contains(&&**name) || values.iter().any(|(known, _)| known == name);
@@ -156,12 +161,14 @@ mod tests {
             ("data_dir", "/data/quorate", "file /etc/q.toml"),
             ("etcd_listen", "0.0.0.0:2379", "variable QUORATE_ETCD_LISTEN"),
             ("tls_cert", "node.pem", "flag"),
+            ("zone", "a", "file /etc/q.toml"),
         ];
         assert_eq!(
             printed("db3:7411", &model),
             "config=/etc/q.toml id=4 data_dir=/data/quorate listen=10.0.0.3:80 \
              peer_listen=0.0.0.0:7411 peer_advertise=db3:7411 etcd_listen=0.0.0.0:2379 \
-             etcd_advertise=db3:2379 admin_listen=127.0.0.1:7421 join=db1:7411 tls_cert=node.pem"
+             etcd_advertise=db3:2379 admin_listen=127.0.0.1:7421 join=db1:7411 zone= \
+             tls_cert=node.pem"
         );
         let local = printed("127.0.0.1:7414", &model);
         for part in ["data_dir=/data/node-4", "listen=127.0.0.1:7404", ":7434", ":7424"] {

@@ -38,10 +38,13 @@ fn names(setting: &Arg) -> String {
     format!("`--{flag}`<br>`{}`<br>`{key}`", variable.to_string_lossy())
 }
 
-/// The settings among a command's own flags. `--config` names the file and cannot be in it.
+/// The settings among a command's own flags. `--config` names the file and cannot be in it, and `--check`
+/// starts no node.
 fn settings(command: &Command) -> impl Iterator<Item = &Arg> {
     let flags = command.get_arguments();
-    flags.filter(|flag| !flag.is_hide_set() && flag.get_id().as_str() != "config")
+    flags.filter(|flag| {
+        !flag.is_hide_set() && !["config", "check"].contains(&flag.get_id().as_str())
+    })
 }
 
 /// Compares a section with the command whose settings it lists.

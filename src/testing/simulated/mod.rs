@@ -158,7 +158,14 @@ where
 /// Runs a node until it is stopped. A crash drops this future.
 async fn serve(id: u64, config: ValidConfig, world: World) -> turmoil::Result {
     world.0.gone.borrow_mut().remove(&id);
-    let mut server = Server::start(config).await.map_err(|error| format!("node {id}: {error}"))?;
+    let mut server = match Server::start(config).await {
+        Err(error @ crate::server::Error::Refused(_)) => {
+            world.note(format!("node {id} ended: {error}"));
+            world.0.gone.borrow_mut().insert(id);
+            return Ok(());
+        }
+        started => started.map_err(|error| format!("node {id}: {error}"))?,
+    };
     tokio::select! {
         biased;
         () = world.0.stops[&id].notified() => {

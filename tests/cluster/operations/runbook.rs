@@ -19,11 +19,11 @@ start() { quorate node --config $1.toml "${@:2}" 2>> nodes.log & }
 stop() { pid=$(cat data-$1/lock); kill -9 $pid; wait $pid || true; }
 ready() { until quorate status > /dev/null 2>&1; do sleep 0.2; done; }
 export QUORATE_TOKEN_FILE=admin.token QUORATE_CONFIG=client.toml
-quorate node --config 1.toml --check
+quorate node --config 1.toml --bootstrap --check
 [ ! -e data-1 ]
 sed 's/node-1-key/node-2-key/' 1.toml > wrong.toml
 quorate node --config wrong.toml --check || echo "checked: $?"
-start 1; start 2; start 3
+for n in 1 2 3; do start $n --bootstrap; done
 until quorate user create operator --role admin --dns operator; do sleep 0.2; done
 unset QUORATE_TOKEN_FILE
 ready
@@ -32,6 +32,7 @@ quorate cluster snapshot save backup.qrb
 
 # A lost disk. The refused start leaves nothing that has to be removed.
 stop 3; rm -r data-3
+quorate node --config 3.toml --bootstrap 2>&1 || echo "refused: $?"
 quorate node --config 3.toml 2>&1 || echo "refused: $?"
 quorate cluster replace 3
 start 3
@@ -39,9 +40,14 @@ quorate cluster members --wait
 stop 3; start 3; ready
 quorate node --config 3.toml --check
 
-# A lost disk while the others are down.
+# The founder of another cluster, with a mistyped address, stays outside.
+other=127.0.0.1:$((QUORATE_BASE_PORT + 15))
+quorate node --config 1.toml --bootstrap --data-dir other --peer-listen $other \
+  --initial-cluster 1=$other,2=127.0.0.1:$((QUORATE_BASE_PORT + 12)) 2>&1 || true
+
+# A lost disk while the others are down, and a start that should not have had the flag.
 stop 1; stop 2; stop 3; rm -r data-2
-start 2; lost=$!
+start 2 --bootstrap; lost=$!
 until [ -e data-2/addresses ]; do sleep 0.1; done
 start 1; start 3
 wait $lost || true
@@ -126,7 +132,8 @@ async fn one_settings_file_serves_the_first_start_restarts_replacements_and_a_re
     let base = free_base_port();
     let mut script = block("sh", "openssl req").replace("10.0.0.$n", "127.0.0.1");
     script += &format!("cat > client.toml << END\n{}END\n", block("toml", "[client]"));
-    let (_, common) = block("toml", "bootstrap").split_once("\n\n").expect("it has two parts");
+    let (_, common) =
+        block("toml", "initial_cluster").split_once("\n\n").expect("it has two parts");
     for n in 1..=3 {
         let own = block("toml", &format!("\nlisten = \"10.0.0.{n}")).split("\n\n").next();
         let common = common
@@ -149,7 +156,9 @@ async fn one_settings_file_serves_the_first_start_restarts_replacements_and_a_re
         "checked: 2",
         "run `quorate cluster replace 3`",
         "refused: 1",
+        "is empty",
         "continues as node 4",
+        "correct --initial-cluster",
         "\n5   voter",
         "\n6   learner",
         "a cluster is running at",

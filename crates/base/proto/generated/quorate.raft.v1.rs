@@ -744,12 +744,15 @@ impl ::prost::Name for JoinResponse {
 /// Names a founder and its disk.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CheckFounderRequest {
-    /// The founder's id.
+    /// The founder's id; 0 if the node is none.
     #[prost(uint64, tag = "1")]
     pub node_id: u64,
     /// The UUID of its data directory; empty if it has none yet.
     #[prost(string, tag = "2")]
     pub incarnation: ::prost::alloc::string::String,
+    /// Its address for peers.
+    #[prost(string, tag = "3")]
+    pub peer_address: ::prost::alloc::string::String,
 }
 impl ::prost::Name for CheckFounderRequest {
     const NAME: &'static str = "CheckFounderRequest";
@@ -767,6 +770,12 @@ pub struct CheckFounderResponse {
     /// Whether the cluster exists, and the id belongs to another disk or was removed.
     #[prost(bool, tag = "1")]
     pub taken: bool,
+    /// The id that is reserved for the address, or that the disk has joined with; 0 if there is none.
+    #[prost(uint64, tag = "2")]
+    pub reserved_id: u64,
+    /// The id of a member with that address; 0 if there is none.
+    #[prost(uint64, tag = "3")]
+    pub member_id: u64,
 }
 impl ::prost::Name for CheckFounderResponse {
     const NAME: &'static str = "CheckFounderResponse";
@@ -1402,7 +1411,8 @@ pub mod raft_service_client {
                 .insert(GrpcMethod::new("quorate.raft.v1.RaftService", "Join"));
             self.inner.unary(req, path, codec).await
         }
-        /// Asks whether a node may still found the cluster under an id. Changes nothing and needs no leader.
+        /// Asks whether a node may still found the cluster, or is expected to join it. Changes nothing and
+        /// needs no leader.
         pub async fn check_founder(
             &mut self,
             request: impl tonic::IntoRequest<super::CheckFounderRequest>,
@@ -1618,7 +1628,8 @@ pub mod raft_service_server {
             &self,
             request: tonic::Request<super::JoinRequest>,
         ) -> std::result::Result<tonic::Response<super::JoinResponse>, tonic::Status>;
-        /// Asks whether a node may still found the cluster under an id. Changes nothing and needs no leader.
+        /// Asks whether a node may still found the cluster, or is expected to join it. Changes nothing and
+        /// needs no leader.
         async fn check_founder(
             &self,
             request: tonic::Request<super::CheckFounderRequest>,

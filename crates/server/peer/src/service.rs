@@ -24,7 +24,7 @@ use quorate_proto::raft::v1::{
 use quorate_proto::status::from_refusal;
 use quorate_raft::Message;
 use quorate_replica::wire::raft as wire;
-use quorate_types::{Duration, Incarnation, NodeId};
+use quorate_types::{Duration, NodeId};
 
 use crate::{
     batch::Batches,
@@ -169,10 +169,7 @@ impl RaftService for PeerService {
         &self,
         request: Request<CheckFounderRequest>,
     ) -> Result<Response<CheckFounderResponse>, Status> {
-        let CheckFounderRequest { node_id, incarnation } = request.into_inner();
-        let disk = Incarnation::parse(&incarnation);
-        let taken = self.shared.directory.is_taken(NodeId::new(node_id), disk);
-        Ok(Response::new(CheckFounderResponse { taken }))
+        Ok(Response::new(self.shared.directory.check_founder(request.get_ref())))
     }
 
     async fn summarize_state(

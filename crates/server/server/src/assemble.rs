@@ -126,10 +126,9 @@ impl Server {
             join(&config, &data, bound.addresses, certificates.peer.as_ref()).await?;
         }
         config.id = data.identity().node_id;
-        if config.given.bootstrap && !config.initial_cluster.contains_key(&config.id) {
-            // It may list the predecessor at this node's address.
-            config.initial_cluster.clear();
-        }
+        // The list may have a predecessor at this node's address.
+        let own = advertised(&config, bound.addresses).1;
+        config.initial_cluster.retain(|id, address| *id == config.id || *address != own);
         let spans = Spans::open(&config.given.otlp_endpoint, config.id)
             .map_err(|why| Error::Start(format!("--otlp-endpoint: {why}")))?;
         let addresses = bound.addresses;

@@ -1,7 +1,8 @@
 //! How an empty data directory gets its id: by founding a cluster, or by joining one.
 //!
-//! A founder first asks the other nodes whether its id is taken, so that the same settings serve
-//! after a lost disk. That is a convenience: safety rests on the handshake (rule 20).
+//! A node with a list of founders first asks them, so that the same settings serve after a lost disk.
+//! Without `--join`, it takes only an id that an operator has reserved for its address: a mistyped
+//! address must not add a voter to another cluster. Safety rests on the handshake (rule 20).
 //!
 //! In a join, the disk's incarnation is durable before the request, and the answer before the node sends a Raft
 //! message. After a crash in between, the same request gets the same id.
@@ -21,7 +22,8 @@ use quorate_proto::{
     cluster::v1::{ListMembersRequest, MemberState, cluster_service_client::ClusterServiceClient},
     command::v1::Reason,
     raft::v1::{
-        CheckFounderRequest, JoinRequest, JoinResponse, raft_service_client::RaftServiceClient,
+        CheckFounderRequest, CheckFounderResponse, JoinRequest, JoinResponse,
+        raft_service_client::RaftServiceClient,
     },
     status::reason,
 };
@@ -31,8 +33,8 @@ use quorate_types::{ClusterId, Duration, NodeId};
 /// The time limit for one address.
 const ATTEMPT: Duration = Duration::from_secs(5);
 
-/// How long a founder waits for objections.
-const OBJECTION_WAIT: Duration = Duration::from_secs(2);
+/// How long a node waits for the answers of the founders.
+const FOUNDERS_WAIT: Duration = Duration::from_secs(2);
 
 /// The pause after all addresses were tried.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
@@ -60,11 +62,11 @@ pub(crate) fn advertised(config: &ValidConfig, bound: Addresses) -> (String, Str
     )
 }
 
-/// The id that the data directory must have; 0 for any. A founder's id stays in the settings when
+/// The id that the data directory must have; 0 for any. A founder's id may stay in the settings when
 /// its successor has joined.
 pub(crate) fn expected_id(config: &ValidConfig) -> NodeId {
-    let succeeds = config.founds && DataDir::has_joined(&config.given.data_dir);
-    if succeeds { NodeId::ZERO } else { config.id }
+    let is_listed = config.initial_cluster.contains_key(&config.id);
+    if is_listed && DataDir::has_joined(&config.given.data_dir) { NodeId::ZERO } else { config.id }
 }
 
 /// Opens the data directory. If its id is then 0, the node has to [`join`].
@@ -73,61 +75,81 @@ pub(crate) async fn open(
     tls: Option<&Arc<Tls>>,
 ) -> Result<DataDir, Error> {
     let path = config.given.data_dir.clone();
-    let disk = Identity::read(&path)?;
-    let may_found = config.founds && disk.is_none_or(|disk| disk.cluster_id.is_none());
-    let objector = if may_found { objector(config, disk, tls).await } else { None };
-    if let Some(member) = &objector {
-        if config.restore.is_some() {
+    let disk = DataDir::inspect(&path)?;
+    let has_id = disk.is_some_and(|disk| !disk.node_id.is_zero());
+    let is_new = disk.is_none_or(|disk| disk.cluster_id.is_none());
+    let is_foreign = has_id && disk.is_some_and(|disk| disk.node_id != config.id);
+    let asks = is_new && (config.founds || config.join.is_empty());
+    let answer = match asks && (config.id.is_zero() || !is_foreign) {
+        true => ask_founders(config, disk, tls).await,
+        false => None,
+    };
+    config.id = expected_id(config);
+    let bootstrap = match answer {
+        Some((member, _)) if config.restore.is_some() => {
             return Err(Error::Start(format!(
-                "a cluster is running at {member}: stop it and restore again, or remove --restore \
-                 to join it"
+                "a cluster is running at {member}: stop it and restore again, or remove --restore"
             )));
         }
-        tracing::info!(member, "the cluster exists, so this node joins it");
-        if disk.is_some_and(|disk| !disk.node_id.is_zero()) {
-            DataDir::discard_founding(&path)?;
+        // A disk with an id is discarded only if the cluster has another one in its place.
+        Some((member, answer)) if answer.reserved_id != 0 && (answer.taken || !has_id) => {
+            if has_id {
+                DataDir::discard_founding(&path)?;
+            }
+            config.id = NodeId::new(answer.reserved_id);
+            config.join.push(member);
+            config.join.extend(config.initial_cluster.values().cloned());
+            Bootstrap::Join
         }
-    }
-    let founds = may_found && objector.is_none();
-    if !founds {
-        config.id = if objector.is_some() { NodeId::ZERO } else { expected_id(config) };
-    }
-    let bootstrap = match (founds, config.join.is_empty()) {
-        (true, _) => Bootstrap::Yes,
-        (false, false) => Bootstrap::Join,
-        (false, true) => Bootstrap::No,
+        Some((member, answer)) if answer.taken && config.founds => {
+            let (node, next) = (
+                config.id,
+                match answer.member_id {
+                    0 => "run `quorate cluster add` with its peer address".to_owned(),
+                    id => format!("run `quorate cluster replace {id}`"),
+                },
+            );
+            return Err(Error::Refused(format!(
+                "the cluster at {member} has had another disk as node {node}; if this node belongs \
+                 there, {next} and start it again; otherwise correct --initial-cluster"
+            )));
+        }
+        _ if config.founds => Bootstrap::Yes,
+        _ if config.join.is_empty() => Bootstrap::No,
+        _ => Bootstrap::Join,
     };
     Ok(DataDir::open(&path, config.id, bootstrap)?)
 }
 
-/// The address of a member that knows another disk under this founder's id, if one answers.
-async fn objector(
+/// The address and answer of a member that has reserved an id for this node, or else of one that
+/// knows another disk under its id.
+async fn ask_founders(
     config: &ValidConfig,
     disk: Option<Identity>,
     tls: Option<&Arc<Tls>>,
-) -> Option<String> {
-    // The directory of another node is refused later, and stays as it is.
-    if disk.is_some_and(|disk| ![NodeId::ZERO, config.id].contains(&disk.node_id)) {
-        return None;
-    }
-    let incarnation = disk.map(|disk| disk.incarnation.to_string()).unwrap_or_default();
-    let request = CheckFounderRequest { node_id: config.id.value(), incarnation };
-    let own = [config.peer_advertise.as_ref(), config.initial_cluster.get(&config.id)];
+) -> Option<(String, CheckFounderResponse)> {
+    let own = config.peer_advertise.clone().unwrap_or_else(|| config.peer_listen.to_string());
+    let listed = config.initial_cluster.iter().find(|(_, address)| **address == own);
+    let ids = [disk.map(|disk| disk.node_id), Some(config.id), listed.map(|(id, _)| *id)];
+    let node = ids.into_iter().flatten().find(|id| !id.is_zero());
+    let request = CheckFounderRequest {
+        node_id: node.map_or(0, NodeId::value),
+        incarnation: disk.map(|disk| disk.incarnation.to_string()).unwrap_or_default(),
+        peer_address: own.clone(),
+    };
+    let others = config.initial_cluster.values().chain(&config.join).filter(|it| **it != own);
     let mut asked = JoinSet::new();
-    for address in BTreeSet::from_iter(config.join.iter().filter(|it| !own.contains(&Some(it)))) {
+    for address in BTreeSet::from_iter(others) {
         let (address, request, tls) = (address.clone(), request.clone(), tls.cloned());
-        asked.spawn(timeout(OBJECTION_WAIT, async move {
+        asked.spawn(timeout(FOUNDERS_WAIT, async move {
             let channel = connect(&address, tls.as_ref()).await.ok()?;
             let answer = RaftServiceClient::new(channel).check_founder(request).await.ok()?;
-            answer.into_inner().taken.then_some(address)
+            Some((address, answer.into_inner()))
         }));
     }
-    while let Some(answer) = asked.join_next().await {
-        if let Ok(Ok(Some(address))) = answer {
-            return Some(address);
-        }
-    }
-    None
+    let answers = asked.join_all().await.into_iter().flatten().flatten();
+    let answers = answers.filter(|(_, answer)| answer.taken || answer.reserved_id != 0);
+    answers.max_by_key(|(_, answer)| (answer.reserved_id, answer.member_id))
 }
 
 /// Asks the members in turn until the cluster accepts or refuses, and records the answer.

@@ -10,7 +10,7 @@ use crate::{
     signals::{Request, Signals, Stop},
     supervisor, telemetry,
 };
-use quorate_storage::{self as storage, Identity};
+use quorate_storage::{self as storage, DataDir};
 
 /// Runs a node until it is stopped, removed from its cluster, or fails.
 /// SIGTERM and SIGINT drain it; a second one ends the
@@ -24,7 +24,7 @@ pub fn run(sources: Sources) -> Pin<Box<dyn Future<Output = Result<(), Error>>>>
 }
 
 /// Checks what a start checks, as far as that changes nothing: the settings, the certificates, the
-/// first token, and the owner and format of the data directory. Binds no port and takes no lock, so
+/// first token, and the owner, format and parts of the data directory. Binds no port and takes no lock, so
 /// the node may be running. Returns what the next start would do, as text.
 ///
 /// # Errors
@@ -36,21 +36,27 @@ pub fn check(sources: &Sources) -> Result<String, Error> {
     Certificates::read(&config)?;
     auth::read_first_token(&config.given.admin_token_file)?;
     let (path, wanted) = (&config.given.data_dir, join::expected_id(&config));
-    let found = Identity::read(path)?.map(|disk| disk.node_id).filter(|id| !id.is_zero());
+    DataDir::check_usable(path)?;
+    let found = DataDir::inspect(path)?.map(|disk| disk.node_id).filter(|id| !id.is_zero());
     Ok(match (found, &config.restore) {
-        (Some(found), _) if found == wanted || wanted.is_zero() => {
-            format!("continues as node {found}")
-        }
-        (Some(found), _) => {
+        (Some(found), _) if found != wanted && !wanted.is_zero() => {
             return Err(storage::Error::OtherNode { path: path.clone(), found, wanted }.into());
+        }
+        (Some(found), None) => format!("continues as node {found}"),
+        (Some(found), Some(_)) => {
+            let why =
+                format!("--restore needs an empty directory, and node {found} has data there");
+            return Err(Error::Start(why));
         }
         (None, Some(file)) => {
             let unusable = |why| Error::Start(format!("--restore: {why}"));
             storage::backup::digest_of(file).map_err(unusable)?;
             format!("restores {} as node {wanted} of a new cluster", file.display())
         }
-        (None, None) if config.founds => {
-            format!("founds the cluster as node {wanted}, or joins it if that id is taken")
+        (None, None) if config.founds => format!("founds the cluster as node {wanted}"),
+        (None, None) if config.join.is_empty() && !config.initial_cluster.is_empty() => {
+            "needs --bootstrap, or an id that `quorate cluster add` or `replace` has reserved"
+                .into()
         }
         (None, None) if config.join.is_empty() => {
             return Err(storage::Error::Empty { path: path.clone() }.into());

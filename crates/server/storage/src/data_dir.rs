@@ -19,7 +19,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
 };
 
-use rustix::fs::{FlockOperation, flock};
+use rustix::fs::{Access, FlockOperation, access, flock};
 
 use crate::{
     ChunkFile, Disks, Error, Identity, LOST_MEMBER, RecoveredLog, Step, Wal, WalOptions,
@@ -150,6 +150,34 @@ impl DataDir {
         let this = Inner { path: path.into(), identity: identity.into(), disks, lock };
         this.remove_leftovers().map_err(|error| Error::io("clean", shown(), error))?;
         Ok(Self { inner: Arc::new(this) })
+    }
+
+    /// Reads the identity of a directory without a lock or a change; `None` if it is empty or absent.
+    ///
+    /// # Errors
+    /// If the identity is damaged, of another format, or missing beside a log or state.
+    pub fn inspect(path: &Path) -> Result<Option<Identity>, Error> {
+        let identity = Identity::read(path)?;
+        if identity.is_none() {
+            check_empty(path)?;
+        }
+        Ok(identity)
+    }
+
+    /// Checks, without a change, that this process could write to a directory or create it, and
+    /// that its log exists if it had one.
+    ///
+    /// # Errors
+    /// If not.
+    pub fn check_usable(path: &Path) -> Result<(), Error> {
+        let failed = |error| Error::io("write to", path.display().to_string(), error);
+        let absolute = std::path::absolute(path).map_err(failed)?;
+        let nearest = absolute.ancestors().find(|it| it.exists()).unwrap_or(&absolute);
+        access(nearest.join("."), Access::WRITE_OK).map_err(|error| failed(error.into()))?;
+        if Identity::read(path)?.is_some_and(|it| it.log_begun) && !has_files(path, WAL_DIRECTORY) {
+            return Err(Error::Missing { what: format!("the log in {}", path.display()) });
+        }
+        Ok(())
     }
 
     /// Empties the directory of a founder that its cluster has refused, so that it can join. The
@@ -488,14 +516,19 @@ fn salt() -> u32 {
     ((seed >> 32) as u32 ^ seed as u32).max(1)
 }
 
+fn has_files(path: &Path, part: &str) -> bool {
+    fs::read_dir(path.join(part)).is_ok_and(|mut files| files.next().is_some())
+}
+
+fn check_empty(path: &Path) -> Result<(), Error> {
+    let parts = [(WAL_DIRECTORY, "a log"), (STATE_DIRECTORY, "state")];
+    let full = parts.into_iter().find(|(part, _)| has_files(path, part));
+    full.map_or(Ok(()), |(_, found)| Err(Error::NoIdentity { path: path.into(), found }))
+}
+
 /// Initialises an empty directory for a node.
 fn begin(path: &Path, node_id: NodeId, bootstrap: Bootstrap) -> Result<Identity, Error> {
-    for (part, found) in [(WAL_DIRECTORY, "a log"), (STATE_DIRECTORY, "state")] {
-        let full = fs::read_dir(path.join(part)).is_ok_and(|mut files| files.next().is_some());
-        if full {
-            return Err(Error::NoIdentity { path: path.into(), found });
-        }
-    }
+    check_empty(path)?;
     if bootstrap == Bootstrap::No {
         return Err(Error::Empty { path: path.into() });
     }

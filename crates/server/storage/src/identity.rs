@@ -15,8 +15,8 @@ use crate::{
 use quorate_types::{ClusterId, Incarnation, NodeId};
 
 pub(crate) const IDENTITY_FILE: &str = "identity";
-/// The format of the whole directory. Formats up to 4 are from before the first release.
-const FORMAT_VERSION: u64 = 7;
+/// The format of the whole directory. Earlier formats are from before the first release.
+const FORMAT_VERSION: u64 = 8;
 
 /// The owner of a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

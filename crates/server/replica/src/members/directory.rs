@@ -15,7 +15,11 @@ use arc_swap::ArcSwap;
 use tokio::sync::watch;
 
 use crate::members::founding::names;
-use quorate_proto::{cluster::v1::MemberState, command::v1::RegisterMember, raft::v1::Identity};
+use quorate_proto::{
+    cluster::v1::MemberState,
+    command::v1::RegisterMember,
+    raft::v1::{CheckFounderRequest, CheckFounderResponse, Identity},
+};
 use quorate_state_machine::Roster;
 use quorate_storage::{Disks, LOST_MEMBER};
 use quorate_types::{ClusterId, Incarnation, NodeId, Planted, planted};
@@ -422,12 +426,25 @@ impl Directory {
         }
     }
 
-    /// Whether the cluster exists, and would refuse this disk under the id of `node`.
+    /// What this node knows about a node that has no place in a cluster yet.
     #[must_use]
-    pub fn is_taken(&self, node: NodeId, disk: Option<Incarnation>) -> bool {
+    pub fn check_founder(&self, request: &CheckFounderRequest) -> CheckFounderResponse {
+        let (node, disk) = (NodeId::new(request.node_id), Incarnation::parse(&request.incarnation));
         let known = self.peers.load().get(&node).and_then(|peer| peer.incarnation);
         let is_other = known.is_some() && known != disk;
-        self.cluster_id().is_some() && (is_other || self.is_removed(node))
+        let roster = self.roster();
+        let there = || roster.members().filter(|it| it.peer_address == request.peer_address);
+        let reserved = there().find(|it| {
+            let has_joined = it.node_id != request.node_id
+                && disk.is_some()
+                && Incarnation::parse(&it.incarnation) == disk;
+            has_joined || it.state() == MemberState::Reserved
+        });
+        CheckFounderResponse {
+            taken: self.cluster_id().is_some() && (is_other || self.is_removed(node)),
+            reserved_id: reserved.map_or(0, |it| it.node_id),
+            member_id: there().last().map_or(0, |it| it.node_id),
+        }
     }
 
     /// The logs of nodes that were founded with different voters have the same index and term for

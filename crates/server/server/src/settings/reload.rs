@@ -2,12 +2,17 @@
 //!
 //! A file counts only if all its settings are valid; otherwise none of its changes apply.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use serde_json::Value;
 use tokio::task::JoinSet;
 
 use crate::{
     Config, ConfigError, Server, Sources,
-    settings::sources::{File, table},
+    settings::{
+        error::refuse,
+        sources::{File, table},
+    },
     telemetry,
 };
 use quorate_config::{Observer, Snapshot};
@@ -43,9 +48,14 @@ pub(crate) struct Reloader {
 impl Reloader {
     /// Starts to follow the sources, and returns the configuration to start the node with.
     pub(crate) async fn start(sources: &Sources) -> Result<(Self, Config), ConfigError> {
-        let layers = sources.layers()?.validate(|file| {
+        // The start itself reports more about these files.
+        let is_reload = AtomicBool::new(false);
+        let layers = sources.layers()?.validate(move |file| {
             let config = file.node.clone().over_defaults();
             telemetry::filter(&config.log_level)?;
+            if is_reload.swap(true, Ordering::Relaxed) {
+                check_files(&config)?;
+            }
             config.validate().map(drop)
         });
         let config = layers.start().await?;
@@ -106,6 +116,22 @@ impl Reloader {
         let settings = self.in_use.clone();
         server.api.report_settings(EffectiveResponse { node_id: 0, settings, error });
     }
+}
+
+/// Checks that the files exist without which the node would not start again.
+fn check_files(config: &Config) -> Result<(), ConfigError> {
+    let files = [
+        ("--admin-token-file", &config.admin_token_file),
+        ("--tls-cert", &config.tls_cert),
+        ("--tls-key", &config.tls_key),
+        ("--tls-client-ca", &config.tls_client_ca),
+        ("--peer-tls-cert", &config.peer_tls_cert),
+        ("--peer-tls-key", &config.peer_tls_key),
+        ("--peer-tls-ca", &config.peer_tls_ca),
+    ];
+    let missing = files.iter().find(|(_, file)| !file.as_os_str().is_empty() && !file.exists());
+    missing
+        .map_or(Ok(()), |(setting, file)| refuse(setting, format!("{} is missing", file.display())))
 }
 
 /// All settings, always in the same order.

@@ -86,12 +86,12 @@ settings! {
     ///
     /// At most 100 bytes.
     dns_domain: String = "quorate", value("NAME");
-    /// Create a new cluster if the data directory is empty, or join it if it exists already.
+    /// Create a new cluster if the data directory is empty; pass it at the first start only.
     bootstrap: bool, switch();
     /// The founding members and their peer addresses; the same on each of them.
     ///
     /// A node with an empty data directory creates the cluster with them. Later the list is
-    /// optional and only gives addresses.
+    /// optional: it gives addresses, and lets a node with an empty directory find its cluster.
     #[serde(deserialize_with = "list_text")]
     initial_cluster: String, value("ID=HOST:PORT,...");
     /// Join the cluster of these members (peer addresses) if the data directory is empty.

@@ -28,7 +28,6 @@ pub struct ValidConfig {
     pub(crate) initial_cluster: BTreeMap<NodeId, String>,
     /// Whether the node founds the cluster if its directory is empty and no member objects.
     pub(crate) founds: bool,
-    /// The peer addresses at which it looks for its cluster.
     pub(crate) join: Vec<String>,
     pub(crate) restore: Option<PathBuf>,
     pub(crate) limits: Limits,
@@ -101,10 +100,14 @@ impl Config {
         let own = peer_advertise.clone().unwrap_or_else(|| peer_listen.to_string());
         let (id, founds) = self.founder(&initial_cluster, &own)?;
         let peer_advertise = peer_advertise.or_else(|| initial_cluster.get(&id).cloned());
-        let mut join = self.join_addresses()?;
-        if self.bootstrap || founds {
-            join.extend(initial_cluster.values().cloned());
-        }
+        let join = self.join_addresses()?;
+        check_distinct(&[
+            ("--listen", Some(listen)),
+            ("--peer-listen", Some(peer_listen)),
+            ("--admin-listen", Some(admin_listen)),
+            ("--etcd-listen", etcd.as_ref().map(|etcd| etcd.listen)),
+            ("--dns-listen", discovery.dns_listen),
+        ])?;
         if peer_advertise.is_none() && peer_listen.ip().is_unspecified() {
             return refuse(
                 "--peer-advertise",
@@ -321,6 +324,25 @@ impl Config {
     }
 }
 
+/// Checks that no two listeners need the same port.
+fn check_distinct(listeners: &[(&'static str, Option<SocketAddr>)]) -> Result<(), ConfigError> {
+    let fixed = listeners.iter().filter_map(|(setting, address)| Some((*setting, (*address)?)));
+    let fixed = Vec::from_iter(fixed.filter(|(_, address)| address.port() != 0));
+    for (count, (setting, address)) in fixed.iter().enumerate() {
+        let collides = |(_, other): &&(&str, SocketAddr)| {
+            let is_any = address.ip().is_unspecified() || other.ip().is_unspecified();
+            other == address
+                || (is_any
+                    && other.port() == address.port()
+                    && other.is_ipv4() == address.is_ipv4())
+        };
+        if let Some((other, _)) = fixed[..count].iter().find(collides) {
+            return refuse(setting, format!("{address} is also the address of {other}"));
+        }
+    }
+    Ok(())
+}
+
 /// Checks the address of the collector.
 fn check_collector(endpoint: &str, has_otel: bool) -> Result<(), ConfigError> {
     let setting = "--otlp-endpoint";
@@ -344,7 +366,7 @@ fn advertised(setting: &'static str, text: &str) -> Result<Option<String>, Confi
     if text.is_empty() {
         return Ok(None);
     }
-    let parts = text.rsplit_once(':').filter(|(host, _)| !host.is_empty());
+    let parts = text.rsplit_once(':').filter(|(host, _)| !host.is_empty() && !host.contains('/'));
     let Some(port) = parts.and_then(|(_, port)| port.parse::<u16>().ok()) else {
         return refuse(setting, format!("`{text}` is not HOST:PORT"));
     };

@@ -22,7 +22,7 @@ use quorate_types::{Planted, Revision, planted};
 const MAGIC: &[u8; 8] = b"QRSNAP\r\n";
 
 /// The version of the format.
-const VERSION: u32 = 3;
+const VERSION: u32 = 4;
 
 /// The largest chunk, in bytes.
 pub(crate) const CHUNK_BYTES_MAX: usize = 256 << 10;

@@ -29,6 +29,8 @@ fn a_good_configuration_passes() {
 
 #[test]
 fn what_is_missing_is_named() {
+    assert!(refusal(|c| c.admin_listen.clone_from(&c.listen)).ends_with("address of --listen"));
+    assert!(refusal(|c| c.initial_cluster = "1=http://a:1".into()).ends_with("is not HOST:PORT"));
     assert!(refusal(|c| c.data_dir = PathBuf::new()).starts_with("--data-dir"));
     assert!(refusal(|c| c.initial_cluster = String::new()).starts_with("--bootstrap"));
     let why = refusal(|c| (c.initial_cluster, c.restore) = (String::new(), "backup".into()));
@@ -166,9 +168,9 @@ fn one_file_serves_founders_and_later_members() {
         let file = crate::Settings::from_toml(text).expect("valid").over_defaults();
         let (peer_advertise, restore) = (peer_advertise.into(), restore.into());
         let valid = Config { id, peer_advertise, restore, ..file }.validate();
-        valid.map(|it| (it.id.value(), it.founds, it.join.join(","))).map_err(|it| it.to_string())
+        valid.map(|it| (it.id.value(), it.founds)).map_err(|it| it.to_string())
     };
-    let found = |id, founds| Ok((id, founds, "c:3,a:1,b:2".to_owned()));
+    let found = |id, founds| Ok((id, founds));
     assert_eq!(valid(0, "b:2", ""), found(2, true));
     assert_eq!(valid(0, "b:2", "backup"), found(2, true));
     assert_eq!(valid(0, "d:4", ""), found(0, false));

@@ -432,7 +432,7 @@ fn a_bad_probe_is_refused_with_its_field() {
         ("headers", headers(&[("a", "secret"), ("A", "secret")])),
         ("headers", headers(&[("Transfer-Encoding", "chunked")])),
         ("headers", headers(&[("a", "secret".repeat(2_000).as_str())])),
-        ("headers", Probe { kind: Probe::tcp().kind, ..headers(&[("a", "secret")]) }),
+        ("headers", Probe { headers: headers(&[("a", "secret")]).headers, ..Probe::tcp() }),
         ("tls_skip_verify", Probe { tls_skip_verify: true, ..Probe::tcp() }),
         ("tls_ca", Probe { tls_skip_verify: true, tls_ca: "pem".into(), ..tls() }),
         ("tls_ca", Probe { tls_ca: "-----BEGIN PRIVATE KEY-----".into(), ..tls() }),

@@ -86,7 +86,7 @@ fn another_format_is_named() {
     let mut bytes = chunks(&small().store).concat();
     bytes[11] = 9;
     let error = load(&bytes, usize::MAX).unwrap_err();
-    assert_eq!(error.to_string(), "the snapshot has format 9, this program knows format 3");
+    assert_eq!(error.to_string(), "the snapshot has format 9, this program knows format 4");
     let error = load(b"GIF89a, certainly not a snapshot", usize::MAX).unwrap_err();
     assert!(error.to_string().contains("does not start like a snapshot"));
 }
