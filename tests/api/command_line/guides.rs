@@ -48,7 +48,7 @@ const NOT_TYPED: &[(&str, &str)] = &[
     ),
     ("docs/guides/auth.md", "starts its own cluster; `permissions.rs` types it"),
     ("docs/guides/etcd.md", "needs etcd, Kubernetes and Patroni"),
-    ("docs/guides/python.md", "installs packages"),
+    ("docs/guides/python.md", "installs packages; `.ci/python` runs its examples"),
     ("docs/operations/security.md", "needs a cluster with TLS"),
     ("docs/operations/permissions.md", "would lock the other pages out"),
 ];

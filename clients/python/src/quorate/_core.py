@@ -1,0 +1,306 @@
+"""Calls and streams over all nodes: deadlines, request ids, retries and resumption.
+
+A call is in doubt once one of its attempts may have taken effect. A change that is in doubt ends with
+a refusal only if that refusal also holds for the earlier attempts. The rules are those of the Rust
+client (crates/libs/client/src/call/outcome.rs).
+"""
+
+import asyncio
+import functools
+import math
+import random
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
+from dataclasses import dataclass, field
+from typing import Any, Literal, TypeVar
+
+from google.protobuf.message import Message
+
+from ._nodes import Node, Nodes
+from ._runner import Runner, log, spawn
+from ._settings import Settings
+from ._status import Code, is_fault, is_transient, settles_earlier_attempts
+from ._values import RequestIds, duration, now, seconds
+from .errors import Compacted, OutcomeUnknown, QuorateError, Unavailable
+
+R = TypeVar("R", bound=Message)
+
+# A read changes nothing. A write takes effect at most once, even if it is sent several times.
+Effect = Literal["read", "write", "once"]
+
+_READS = ("Can", "Describe", "Effective", "Get", "List", "Observe", "StateHash", "Status")
+_RENEWALS = ("Extend", "KeepAlive", "Renew")
+_IDS_MAX = 4
+# Another node is asked too if there is no response in this share of the remaining time.
+_SILENT_SHARE = 1 / 4
+_SILENT_SECONDS_MAX = 2
+# A waiting call that was cut or refused only after this time was established, and begins a new outage.
+_CUT_AFTER_SECONDS = 1
+_REFUSED_AFTER_SECONDS = 10
+
+
+def method_of(request: Message) -> tuple[str, Effect, Any]:
+    """The path, the effect and the descriptor of the method that takes this request."""
+    return _method(request.DESCRIPTOR)
+
+
+@functools.cache
+def _method(descriptor: Any) -> tuple[str, Effect, Any]:
+    for service in descriptor.file.services_by_name.values():
+        for method in service.methods:
+            if method.input_type.full_name == descriptor.full_name:
+                effect: Effect = "once"
+                if "request_id" in descriptor.fields_by_name or method.name in _RENEWALS:
+                    effect = "write"
+                elif "stale" in descriptor.fields_by_name or method.name.startswith(_READS):
+                    effect = "read"
+                return f"/{service.full_name}/{method.name}", effect, method
+    raise TypeError(f"{descriptor.full_name} is no request")
+
+
+def backoff(failures: int) -> float:
+    """The pause after so many failures, in seconds: exponential with jitter, up to half a second."""
+    return min(0.01 * 2.0 ** min(failures, 10), 0.5) * random.uniform(0.5, 1)
+
+
+@dataclass(frozen=True)
+class Core:
+    """What the handles of a client share. `dataclasses.replace` gives a view with another timeout."""
+
+    runner: Runner
+    nodes: Nodes
+    timeout: float
+    reconnect_timeout: float
+    ids: RequestIds = field(default_factory=RequestIds)
+
+    @staticmethod
+    def of(settings: Settings) -> "Core":
+        nodes = Nodes(settings)
+        return Core(Runner(nodes.close), nodes, settings.timeout, settings.reconnect_timeout)
+
+    async def call(self, request: Message, response: type[R]) -> R:
+        """Sends a request until it is answered. A change without an id gets one, in `request` itself."""
+        fields: Any = request
+        draws = getattr(request, "request_id", None) == ""
+        wait_ends = _wait_ends(fields)
+        deadline = max(wait_ends, now()) + self.timeout
+        for drawn in range(1, _IDS_MAX + 1):
+            if draws:
+                fields.request_id = self.ids.draw()
+            try:
+                return response.FromString(await _Call(self, request, wait_ends, deadline).run())
+            except QuorateError as error:
+                if not draws or drawn == _IDS_MAX or not self.may_draw_again(error):
+                    raise
+        raise AssertionError("the last round returns or raises")
+
+    def may_draw_again(self, error: QuorateError) -> bool:
+        """Whether the grant of an earlier attempt has ended, or only the time in the id was too old."""
+        if time := error.metadata.get("cluster_time_ms"):
+            self.ids.correct(int(time))
+        return error.reason in ("GRANT_ENDED", "REQUEST_FORGOTTEN")
+
+    async def stream(
+        self,
+        request: Message,
+        response: type[R],
+        *,
+        ends: bool = False,
+        resumes: bool = True,
+        has_snapshot: bool = False,
+    ) -> AsyncGenerator[tuple[R, bool]]:
+        """Yields each response, and whether it is the first of its connection.
+
+        After an interruption `request` is sent again, so the caller keeps its position in it. A stream
+        that `has_snapshot` also starts again if its reader has fallen behind the stored history. Unless
+        it `resumes`, it is retried only until its first response.
+        """
+        path = method_of(request)[0]
+        patience, failures, faults = self.timeout, 0, 0
+        outage_began: float | None = None
+        while True:
+            node, began, is_first = None, now(), True
+            try:
+                left = (outage_began or began) + patience - began
+                node = await self.pick_within(left, to_leader=False)
+                async with aclosing(node.stream(path, request.SerializeToString())) as responses:
+                    async for encoded in responses:
+                        patience, outage_began = self.reconnect_timeout, None
+                        if not is_first:
+                            failures = faults = 0
+                        yield response.FromString(encoded), is_first
+                        is_first = False
+                if ends or not resumes:
+                    return
+                raise Unavailable("the stream ended", code=Code.UNAVAILABLE)
+            except QuorateError as error:
+                if not is_transient(error) and not (has_snapshot and isinstance(error, Compacted)):
+                    raise
+                if node:
+                    self.nodes.failed(node, error)
+                if not resumes and not is_first:
+                    message = f"the stream was interrupted, and cannot be resumed: {error}"
+                    raise Unavailable(message, code=error.code, reason=error.reason) from None
+                if outage_began is None:
+                    outage_began = now() if node else began
+                    log.info("stream interrupted method=%s error=%s", path, error)
+                failures, faults = failures + 1, faults + is_fault(error)
+                pause = backoff(failures)
+                if now() + pause >= outage_began + patience or faults > len(self.nodes.all):
+                    raise unchanged(error) from None
+            await asyncio.sleep(pause)
+
+    async def pick_within(self, limit: float, *, to_leader: bool) -> Node:
+        picking = spawn(self.nodes.pick(to_leader=to_leader))
+        try:
+            await asyncio.wait([picking], timeout=None if limit == math.inf else limit)
+            if not picking.done():
+                raise self.nodes.unreachable()
+            return picking.result()
+        finally:
+            picking.cancel()
+
+
+def _wait_ends(request: Any) -> float:
+    """Until when the request may wait at its node."""
+    if not hasattr(request, "wait"):
+        return -math.inf
+    if request.HasField("wait"):
+        return now() + seconds(request.wait)
+    return -math.inf if request.DESCRIPTOR.name == "FetchRequest" else math.inf
+
+
+def unchanged(error: QuorateError) -> QuorateError:
+    """The error for a call that is known to have changed nothing."""
+    if isinstance(error, OutcomeUnknown):
+        return Unavailable(str(error), code=error.code, reason=error.reason, metadata=error.metadata)
+    return error
+
+
+def unknown(cause: QuorateError, request: Message) -> OutcomeUnknown:
+    """The error for a change that is in doubt."""
+    error = OutcomeUnknown(f"the outcome is unknown: {cause}", reason="OUTCOME_UNKNOWN", metadata=cause.metadata)
+    error.request_id = getattr(request, "request_id", "")
+    return error
+
+
+class _Call:
+    """The attempts of one call with one request id."""
+
+    def __init__(self, core: Core, request: Message, wait_ends: float, deadline: float) -> None:
+        self._core = core
+        self._request: Any = request
+        self._path, self._effect, _ = method_of(request)
+        self._wait_ends = wait_ends
+        self._deadline = deadline
+        # A call without a deadline gives up if an outage lasts until this time.
+        self._gives_up_at = deadline if deadline < math.inf else now() + core.timeout
+        # The node of each attempt in flight and the time of sending; None while it looks for a node.
+        self._flying: dict[asyncio.Task[bytes], tuple[Node, float] | None] = {}
+        self._in_doubt = False
+        self._last: QuorateError | None = None
+        self._failures = 0
+        self._faults = 0
+
+    async def run(self) -> bytes:
+        try:
+            return await self._run()
+        except asyncio.CancelledError:
+            if self._core.runner.is_closed and self._may_have_changed():
+                raise unknown(QuorateError("the client was closed"), self._request) from None
+            raise
+        finally:
+            for task in self._flying:
+                task.cancel()
+
+    async def _run(self) -> bytes:
+        next_attempt = now()
+        while True:
+            if now() >= next_attempt:
+                next_attempt = self._launch()
+            is_waiting = self._deadline == math.inf and any(self._flying.values())
+            # Timers do not advance while the machine is suspended, so none is longer than a second.
+            wake_at = min(next_attempt, math.inf if is_waiting else self._gives_up_at)
+            pause = None if wake_at == math.inf else max(min(wake_at - now(), 1), 0)
+            if self._flying:
+                await asyncio.wait(self._flying, timeout=pause, return_when=asyncio.FIRST_COMPLETED)
+            else:
+                await asyncio.sleep(pause or 0)
+            done = [task for task in self._flying if task.done()]
+            for task in sorted(done, key=lambda task: task.exception() is not None):
+                sent = self._flying.pop(task)
+                try:
+                    return task.result()
+                except QuorateError as error:
+                    next_attempt = self._failed(error, sent)
+            if now() >= self._gives_up_at and not (self._deadline == math.inf and any(self._flying.values())):
+                raise self._expired()
+
+    def _launch(self) -> float:
+        """Starts an attempt if a node is free for it. Returns when to start the next one."""
+        nodes = self._core.nodes
+        if all(self._flying.values()) and len(self._flying) < max(len(nodes.all), 1):
+            self._flying[spawn(self._attempt())] = None
+        if self._effect == "once" or self._wait_ends > now():
+            return math.inf
+        silence = min((self._deadline - now()) * _SILENT_SHARE, _SILENT_SECONDS_MAX)
+        return now() + max(silence, 0.05)
+
+    async def _attempt(self) -> bytes:
+        nodes, task = self._core.nodes, asyncio.current_task()
+        assert task
+        silent = [sent[0] for sent in self._flying.values() if sent]
+        node = await nodes.pick(to_leader=True, busy=silent)
+        for other in silent:
+            nodes.avoid(other)
+        if math.isfinite(self._wait_ends):
+            self._request.wait.CopyFrom(duration(max(self._wait_ends - now(), 0)))
+        self._flying[task] = (node, now())
+        left = None if self._deadline == math.inf else self._deadline - now()
+        return await node.unary(self._path, self._request.SerializeToString(), left)
+
+    def _may_have_changed(self) -> bool:
+        return self._effect != "read" and (self._in_doubt or any(self._flying.values()))
+
+    def _failed(self, error: QuorateError, sent: tuple[Node, float] | None) -> float:
+        """Returns when to try again, or raises the error of the call."""
+        self._in_doubt |= isinstance(error, OutcomeUnknown)
+        if not is_transient(error):
+            if self._may_have_changed() and not settles_earlier_attempts(error):
+                raise unknown(error, self._request) from error
+            raise error
+        # A node's reason explains more than an unreachable node or the deadline does.
+        has_reason = error.reason not in ("", "DEADLINE_EXCEEDED")
+        if has_reason or not (self._last and self._last.reason):
+            self._last = error
+        lasted = now() - sent[1] if sent else 0
+        if sent:
+            self._core.nodes.failed(sent[0], error)
+        was_cut = isinstance(error, OutcomeUnknown) or error.reason == "DRAINING"
+        if self._deadline == math.inf and lasted >= (_CUT_AFTER_SECONDS if was_cut else _REFUSED_AFTER_SECONDS):
+            self._gives_up_at = now() + max(self._core.reconnect_timeout, self._core.timeout)
+            self._failures = 0
+        elif self._deadline == math.inf and sent and not self._failures:
+            self._gives_up_at = max(self._gives_up_at, now() + self._core.timeout)
+        self._failures += 1
+        self._faults = self._faults + 1 if is_fault(error) else 0
+        node_count = len(self._core.nodes.all)
+        pause = backoff(self._failures)
+        # The pause that one node asks for does not apply to the others.
+        if error.reason == "RATE_LIMITED" or self._failures % node_count == 0:
+            pause = max(pause, error.retry_after)
+        # If the deadline interrupted another attempt, a certain refusal would become an unknown outcome.
+        margin = 0 if self._in_doubt else min(2 * lasted + 0.05, self._core.timeout / 8)
+        is_late = now() + pause + margin >= self._gives_up_at
+        if is_late and any(self._flying.values()):
+            return math.inf
+        if is_late or self._faults >= node_count or (self._effect == "once" and self._in_doubt):
+            raise self._expired() from None
+        return now() + pause
+
+    def _expired(self) -> QuorateError:
+        cause = self._last
+        if cause is None and any(self._flying.values()):
+            cause = Unavailable(f"no response within {self._core.timeout:g} s", code=Code.DEADLINE_EXCEEDED)
+        cause = cause or self._core.nodes.unreachable()
+        return unknown(cause, self._request) if self._may_have_changed() else unchanged(cause)

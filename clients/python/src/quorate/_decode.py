@@ -1,0 +1,112 @@
+"""Parses a document and converts it to a Python type. A value of the wrong type is an error, never coerced."""
+
+import dataclasses
+import enum
+import json
+import types
+import typing
+from collections.abc import Callable, Mapping, Sequence
+from datetime import date, datetime, timedelta
+from decimal import Decimal
+from pathlib import Path
+from typing import Any
+
+from ._settings import parse_toml
+from ._values import parse_seconds
+
+_FROM_TEXT: dict[object, Callable[[str], object]] = {
+    Path: Path,
+    Decimal: Decimal,
+    date: date.fromisoformat,
+    datetime: lambda text: datetime.fromisoformat(text.replace("Z", "+00:00")),
+    timedelta: lambda text: timedelta(seconds=parse_seconds(text)),
+}
+_COLLECTIONS: dict[object, type] = {list: list, Sequence: list, set: set, frozenset: frozenset, tuple: tuple}
+
+
+def parse(content: str, format: str) -> Any:
+    if format == "yaml":
+        try:
+            from ruamel.yaml import YAML
+        except ImportError:
+            raise ValueError("a document in YAML needs the package ruamel.yaml") from None
+        return YAML(typ="safe", pure=True).load(content)
+    return json.loads(content) if format == "json" else parse_toml(content) if format == "toml" else content
+
+
+def convert(value: Any, kind: Any, path: str = "") -> Any:
+    """Raises `ValueError` with the path of the first field that does not fit."""
+    origin, arguments = typing.get_origin(kind) or kind, typing.get_args(kind)
+    if kind is Any or kind is object:
+        return value
+    if hasattr(kind, "__supertype__"):
+        return convert(value, kind.__supertype__, path)
+    if hasattr(kind, "model_validate"):
+        return kind.model_validate(value)
+    if origin in (typing.Union, types.UnionType):
+        failures = []
+        for option in arguments:
+            try:
+                return convert(value, option, path)
+            except ValueError as error:
+                failures.append(error)
+        raise failures[0]
+    if origin is typing.Literal:
+        if any(value == option and type(value) is type(option) for option in arguments):
+            return value
+    elif dataclasses.is_dataclass(origin):
+        if isinstance(value, dict):
+            return _dataclass(value, origin, path)
+    elif origin in (dict, Mapping):
+        if isinstance(value, dict):
+            keys, values = arguments or (Any, Any)
+            return {convert(k, keys, path): convert(v, values, _at(path, k)) for k, v in value.items()}
+    elif origin in _COLLECTIONS:
+        if isinstance(value, list):
+            is_fixed = origin is tuple and arguments and arguments[-1] is not ...
+            kinds = arguments if is_fixed else [arguments[0] if arguments else Any] * len(value)
+            if len(kinds) == len(value):
+                return _COLLECTIONS[origin](convert(it, kinds[n], _at(path, n)) for n, it in enumerate(value))
+    elif type(value) is kind:
+        return value
+    elif kind is float and type(value) is int:
+        return float(value)
+    elif kind is Decimal and type(value) in (int, float):
+        return Decimal(str(value))
+    elif isinstance(kind, enum.EnumMeta) or (kind in _FROM_TEXT and isinstance(value, str)):
+        try:
+            return _FROM_TEXT.get(kind, kind)(value)
+        except (ValueError, ArithmeticError) as error:
+            raise ValueError(f"{path or 'the document'}: {error}") from None
+    expected = kind if arguments else getattr(kind, "__name__", kind)
+    raise ValueError(f"{path or 'the document'}: expected {expected}, but got {type(value).__name__}")
+
+
+def _at(path: str, name: object) -> str:
+    return f"{path}.{name}" if path else str(name)
+
+
+def _dataclass(table: dict[str, Any], kind: Any, path: str) -> Any:
+    hints, values = typing.get_type_hints(kind), {}
+    for field in (field for field in dataclasses.fields(kind) if field.init):
+        value, hint, at = table.get(field.name), hints[field.name], _at(path, field.name)
+        has_factory = field.default_factory is not dataclasses.MISSING
+        has_default = has_factory or field.default is not dataclasses.MISSING
+        if value is None and has_default:
+            continue
+        if value is None and type(None) not in typing.get_args(hint) and hint is not Any:
+            raise ValueError(f"{at}: it is missing")
+        factory: Any = field.default_factory
+        values[field.name] = _merged(factory() if has_factory else field.default, value, hint, at)
+    return kind(**values)
+
+
+def _merged(default: Any, value: Any, hint: Any, path: str) -> Any:
+    """A table changes only the fields of its default that it names."""
+    if not (isinstance(value, dict) and dataclasses.is_dataclass(default)):
+        return convert(value, hint, path)
+    current: Any = default
+    hints = typing.get_type_hints(type(current))
+    named = [it.name for it in dataclasses.fields(current) if it.init and value.get(it.name) is not None]
+    changes = {it: _merged(getattr(current, it), value[it], hints[it], _at(path, it)) for it in named}
+    return dataclasses.replace(current, **changes)

@@ -1,0 +1,262 @@
+"""Gives one implementation two interfaces: blocking, and asyncio.
+
+Every handle is generic over its flavor. `@operation` turns a coroutine into a method that blocks or is
+awaited, and the type checker knows which.
+"""
+
+import asyncio
+import functools
+import weakref
+from collections import deque
+from collections.abc import AsyncGenerator, Callable, Iterable
+from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, overload
+
+from ._core import Core
+from ._runner import Work
+from ._values import Seconds, seconds
+from .errors import ClientClosed
+
+
+class Blocking:
+    """The flavor of the handles of `quorate.Client`, as in `Lock[Blocking]`."""
+
+
+class Async:
+    """The flavor of the handles of `quorate.aio.Client`, as in `Lock[Async]`."""
+
+
+F = TypeVar("F", bound=Blocking | Async)
+H = TypeVar("H", bound="Scope[Any]")
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+class Handle(Generic[F]):
+    """An object that belongs to a client."""
+
+    def __init__(self, parent: "Handle[F]") -> None:
+        self._core: Core = parent._core
+        self._is_async: bool = parent._is_async
+
+    def _expect(self, *, is_async: bool) -> None:
+        if is_async != self._is_async:
+            use = "`async with` and `async for`" if self._is_async else "`with` and `for`, or quorate.aio"
+            raise TypeError(f"use {use} for this {type(self).__name__}")
+
+
+class operation(Generic[P, T]):
+    """A method whose body runs on the background thread."""
+
+    def __init__(self, body: Callable[Concatenate[Any, P], Work[T]]) -> None:
+        self._body = body
+
+    @overload
+    def __get__(self, handle: None, owner: type) -> Callable[Concatenate[Any, P], Work[T]]: ...
+    @overload
+    def __get__(self, handle: Handle[Blocking], owner: type) -> Callable[P, T]: ...
+    @overload
+    def __get__(self, handle: Handle[Async], owner: type) -> Callable[P, Work[T]]: ...
+    def __get__(self, handle: Handle[Any] | None, owner: type) -> Any:
+        body: Any = self._body
+        if handle is None:
+            return body
+        bound, runner = body.__get__(handle), handle._core.runner
+
+        def blocking(*args: Any, **kwargs: Any) -> Any:
+            return runner.block(lambda: bound(*args, **kwargs))
+
+        async def awaited(*args: Any, **kwargs: Any) -> Any:
+            return await runner.wait(lambda: bound(*args, **kwargs))
+
+        return functools.wraps(bound)(awaited if handle._is_async else blocking)
+
+
+class Scope(Handle[F]):
+    """A handle that is open during a `with` block. It is used once.
+
+    If opening is interrupted at any point, even after it has succeeded, the handle is closed again.
+    """
+
+    _is_used = False
+
+    async def _open(self) -> None:
+        raise NotImplementedError
+
+    async def _close(self) -> None:
+        """Never fails, and may be called at any time and repeatedly."""
+        raise NotImplementedError
+
+    def _begin(self, *, is_async: bool) -> None:
+        self._expect(is_async=is_async)
+        if self._is_used:
+            raise RuntimeError(f"this {type(self).__name__} was used already; get a new one from the client")
+        self._is_used = True
+
+    def _abandon(self) -> None:
+        runner = self._core.runner
+        runner.soon(lambda: runner.finish(self._close()))
+
+    def __enter__(self: H) -> H:
+        self._begin(is_async=False)
+        try:
+            self._core.runner.block(self._open)
+        except BaseException:
+            self._abandon()
+            raise
+        return self
+
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        if self._core.runner.is_connected:
+            self._core.runner.block(self._close, closes=True)
+
+    async def __aenter__(self: H) -> H:
+        self._begin(is_async=True)
+        try:
+            await self._core.runner.wait(self._open)
+        except BaseException:
+            self._abandon()
+            raise
+        return self
+
+    async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        if self._core.runner.is_connected:
+            await self._core.runner.wait(self._close, closes=True)
+
+    @overload
+    def start(self: "Scope[Blocking]") -> None: ...
+    @overload
+    def start(self: "Scope[Async]") -> Work[None]: ...
+    def start(self) -> Any:
+        """Does what the start of a `with` block does."""
+
+        async def awaited() -> None:
+            await Scope.__aenter__(self)
+
+        if self._is_async:
+            return awaited()
+        self.__enter__()
+        return None
+
+    @overload
+    def close(self: "Scope[Blocking]") -> None: ...
+    @overload
+    def close(self: "Scope[Async]") -> Work[None]: ...
+    def close(self) -> Any:
+        """Does what the end of a `with` block does."""
+        return self.__aexit__(None, None, None) if self._is_async else self.__exit__(None, None, None)
+
+
+class _Source(Generic[T]):
+    """Reads one batch ahead of a stream's reader, and only when it is asked to."""
+
+    def __init__(self, core: Core, batches: AsyncGenerator[Iterable[T]]) -> None:
+        self.items: deque[T] = deque()
+        self.is_ended = False
+        self.error: Exception | None = None
+        self._runner = core.runner
+        self._batches = batches
+        self._pulling: asyncio.Task[None] | None = None
+
+    async def pull(self) -> None:
+        # A task of its own, so that a reader that is cancelled loses nothing.
+        if self._pulling is None or self._pulling.done():
+            self._pulling = self._runner.background(self._pull())
+        await asyncio.wait([self._pulling])
+
+    async def _pull(self) -> None:
+        try:
+            self.items.extend(await anext(self._batches))
+        except StopAsyncIteration:
+            self.is_ended = True
+        except Exception as error:
+            self.error = error
+        except asyncio.CancelledError:
+            if not self.is_ended:
+                self.error = ClientClosed("the client was closed")
+            raise
+
+    async def fill(self, timeout: float | None) -> None:
+        async def until_ready() -> None:
+            while not (self.items or self.is_ended or self.error):
+                await self.pull()
+
+        try:
+            await asyncio.wait_for(until_ready(), timeout)
+        except asyncio.TimeoutError:
+            raise TimeoutError(f"nothing arrived within {timeout} s") from None
+
+    async def close(self) -> None:
+        self.is_ended, self.error = True, None
+        if self._pulling and self._pulling.cancel():
+            await asyncio.wait([self._pulling])
+        self.items.clear()
+        await self._batches.aclose()
+
+    def close_soon(self) -> None:
+        self._runner.soon(lambda: self._runner.finish(self.close()))
+
+
+class Stream(Scope[F], Generic[F, T]):
+    """An iterator over results from the cluster, for one reader. It keeps one response in memory.
+
+    It ends with `close`, with its `with` block, or when it is dropped. After an error it raises that
+    error again. A read that times out or is cancelled loses nothing.
+    """
+
+    def __init__(self, parent: Handle[F], batches: AsyncGenerator[Iterable[T]]) -> None:
+        super().__init__(parent)
+        self._source = _Source(self._core, batches)
+        weakref.finalize(self, self._source.close_soon).atexit = False
+
+    async def _opened(self: H) -> H:
+        """Waits for the first response, so that the call fails and not the first iteration."""
+        assert isinstance(self, Stream)
+        await self._source.pull()
+        if self._source.error:
+            raise self._source.error
+        return self
+
+    async def _open(self) -> None:
+        pass
+
+    async def _close(self) -> None:
+        await self._source.close()
+
+    def _take(self, end: type[Exception]) -> T:
+        try:
+            return self._source.items.popleft()
+        except IndexError:
+            raise self._source.error or end from None
+
+    def _next(self, timeout: float | None) -> T:
+        self._expect(is_async=False)
+        if not (self._source.items or self._source.is_ended):
+            self._core.runner.block(lambda: self._source.fill(timeout))
+        return self._take(StopIteration)
+
+    async def _anext(self, timeout: float | None) -> T:
+        self._expect(is_async=True)
+        if not (self._source.items or self._source.is_ended):
+            await self._core.runner.wait(lambda: self._source.fill(timeout))
+        return self._take(StopAsyncIteration)
+
+    @overload
+    def next(self: "Stream[Blocking, T]", timeout: Seconds) -> T: ...
+    @overload
+    def next(self: "Stream[Async, T]", timeout: Seconds) -> Work[T]: ...
+    def next(self, timeout: Seconds) -> Any:
+        """The next item. Raises `TimeoutError` if none arrives in time; the stream then continues."""
+        limit = max(seconds(timeout), 0.001)
+        return self._anext(limit) if self._is_async else self._next(limit)
+
+    def __iter__(self) -> "Stream[F, T]":
+        return self
+
+    def __next__(self) -> T:
+        return self._next(None)
+
+    def __aiter__(self) -> "Stream[F, T]":
+        return self
+
+    async def __anext__(self) -> T:
+        return await self._anext(None)

@@ -1,0 +1,276 @@
+"""What the cluster grants for a time: it is renewed in the background, and released at the end.
+
+A confirmation counts from when its request was sent, while the cluster counts from the arrival. So this
+side stops claiming a lock before the cluster grants it to another client. Whether a lock is held depends
+only on the clock, not on whether the background thread has run. A lost lock stays lost.
+"""
+
+import asyncio
+import contextlib
+import math
+import os
+import random
+import threading
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Any, TypeVar
+
+from ._core import Core
+from ._flavor import F, Handle, Scope, operation
+from ._runner import log, process
+from ._status import DENIALS
+from ._values import Seconds, now, seconds
+from .errors import FailedPrecondition, LockLost, NotFound, QuorateError, Refused, Unavailable
+
+L = TypeVar("L", bound="Lease[Any]")
+
+# The clocks of client and node may differ in speed by a twentieth.
+_CLAIMED_SHARE = 0.95
+_ATTEMPT_SECONDS_MIN = 0.25
+
+
+async def sleep_until(moment: float) -> None:
+    # Timers do not advance while the machine is suspended.
+    while (left := moment - now()) > 0:
+        await asyncio.sleep(min(left, 1))
+
+
+class Grant(Scope[F]):
+    """Subclasses set `_request`, and implement the three calls."""
+
+    _request: Any
+
+    def __init__(self, parent: Handle[F], label: str) -> None:
+        super().__init__(parent)
+        self._label = label
+        self._ttl = 0.0
+        self._is_granted = False
+        self._is_in_doubt = False
+        self._tasks: list[asyncio.Task[Any]] = []
+        self._closing: asyncio.Task[None] | None = None
+        self._thread = threading.current_thread()
+
+    async def _acquire(self) -> float:
+        """Sends `_request`, and returns the TTL in seconds."""
+        raise NotImplementedError
+
+    async def _renew(self, core: Core) -> float:
+        raise NotImplementedError
+
+    async def _release(self) -> None:
+        raise NotImplementedError
+
+    async def _granted(self, sent: float) -> float:
+        """Returns the time from which the TTL counts."""
+        return sent
+
+    def _confirmed(self, sent: float) -> None:
+        pass
+
+    def _failed(self, error: QuorateError) -> None:
+        log.warning("renewal failed for %s: %s", self._label, error)
+
+    def _begin(self, *, is_async: bool) -> None:
+        super()._begin(is_async=is_async)
+        self._thread = threading.current_thread()
+
+    async def _open(self) -> None:
+        task = asyncio.current_task()
+        assert task
+        self._tasks.append(task)
+        self._core.runner.cleanups.add(self._close)
+        sent, self._is_in_doubt = now(), True
+        try:
+            self._ttl = await self._acquire()
+        except (Refused, Unavailable):
+            self._is_in_doubt = False
+            raise
+        self._is_granted = True
+        sent = await self._granted(sent)
+        self._tasks.append(self._core.runner.background(self._keep(sent)))
+
+    async def _keep(self, sent: float) -> None:
+        # Clients that started together do not renew together.
+        due = sent + self._ttl * random.uniform(1 / 4, 1 / 3)
+        while True:
+            await sleep_until(due)
+            sent = now()
+            limit = min(max(self._ttl / 3, _ATTEMPT_SECONDS_MIN), self._core.timeout)
+            try:
+                self._ttl = await self._renew(replace(self._core, timeout=limit))
+            except QuorateError as error:
+                if self._core.runner.is_closed:
+                    return
+                due = sent + min(max(self._ttl / 10, 0.05), 5) * random.uniform(0.5, 1)
+                self._failed(error)
+            else:
+                due = sent + max(self._ttl * random.uniform(1 / 4, 1 / 3), 0.05)
+                self._confirmed(sent)
+
+    async def _close(self) -> None:
+        self._closing = self._closing or self._core.runner.finish(self._end())
+        await asyncio.shield(self._closing)
+
+    async def _end(self) -> None:
+        self._core.runner.cleanups.discard(self._close)
+        for task in self._tasks:
+            task.cancel()
+        if self._tasks:
+            await asyncio.wait(self._tasks)
+        # A daemon thread continues its work until the process is gone.
+        if process.is_exiting and self._thread.daemon and self._thread.is_alive():
+            return
+        try:
+            if self._is_in_doubt and not self._is_granted and self._request.request_id:
+                # The grant may have crossed the cancellation. The same id gets it again, or ends the wait.
+                if hasattr(self._request, "wait"):
+                    self._request.wait.FromSeconds(0)
+                await self._acquire()
+            elif not self._is_granted:
+                return
+            await self._release()
+        except (FailedPrecondition, NotFound) as error:
+            self._was_gone(error)
+        except QuorateError as error:
+            log.warning("release failed for %s, which expires after its TTL: %s", self._label, error)
+
+    def _was_gone(self, error: QuorateError) -> None:
+        pass
+
+
+class Lease(Grant[F]):
+    """A grant that guards work, so that its loss is reported."""
+
+    def __init__(self, parent: Handle[F], label: str, on_lost: Callable[[], object] | None, cancel: bool) -> None:
+        super().__init__(parent, label)
+        self._on_lost = on_lost
+        self._cancels = cancel
+        self._pid = os.getpid()
+        self._mutex = threading.RLock()
+        self._valid_until = -math.inf
+        self._is_claimed = False
+        self._loss = ""
+        self._last_failure = ""
+        self._over = asyncio.Event()
+        self._body: asyncio.Task[Any] | None = None
+        self._has_cancelled = False
+
+    @property
+    def remaining(self) -> float:
+        """For how many seconds it is certainly held, even if no further renewal succeeds."""
+        if os.getpid() != self._pid:
+            return 0
+        with self._mutex:
+            left = self._valid_until - now()
+            if self._is_claimed and left <= 0:
+                self._lose(f"it was not renewed in time{self._last_failure}")
+            return left if self._is_claimed else 0
+
+    @property
+    def held(self) -> bool:
+        """Whether it is held now, by the local deadline. Once false, it stays false."""
+        return self.remaining > 0
+
+    def check(self) -> None:
+        """Raises `LockLost` unless it is held now."""
+        if not self.held:
+            raise LockLost(f"{self._label} is lost: {self._loss}" if self._loss else f"{self._label} is not held")
+
+    @operation
+    async def wait_lost(self, timeout: Seconds | None = None) -> bool:
+        """Waits until it is no longer held. Returns false if it is still held after `timeout` seconds."""
+        if self.held:
+            with contextlib.suppress(asyncio.TimeoutError):
+                await asyncio.wait_for(self._over.wait(), None if timeout is None else seconds(timeout))
+        return not self.held
+
+    def _lose(self, why: str) -> None:
+        with self._mutex:
+            if self._is_claimed:
+                self._is_claimed, self._loss = False, why
+                self._core.runner.soon(self._ended)
+
+    def _ended(self) -> None:
+        self._over.set()
+        for task in self._tasks[1:]:
+            task.cancel()
+        if not self._loss or process.is_exiting:
+            return
+        log.warning("%s is lost: %s", self._label, self._loss)
+        if body := self._body:
+            with contextlib.suppress(RuntimeError):  # The user's loop may be closed.
+                body.get_loop().call_soon_threadsafe(self._cancel_body)
+        if self._on_lost:
+            threading.Thread(target=self._on_lost, name="quorate-on-lost", daemon=True).start()
+
+    def _cancel_body(self) -> None:
+        # This runs on the user's loop, so the task is either inside the block or has reset `_body`.
+        if self._body:
+            self._has_cancelled = self._body.cancel()
+
+    async def _granted(self, sent: float) -> float:
+        # After a wait in the queue the time of the grant is unknown, and only a renewal determines it.
+        share = 1 / 3
+        while now() - sent >= self._ttl * share:
+            sent, share = now(), _CLAIMED_SHARE
+            self._ttl = await self._renew(self._core)
+        self._pid = os.getpid()
+        self._valid_until, self._is_claimed = sent + self._ttl * _CLAIMED_SHARE, True
+        self._tasks.append(self._core.runner.background(self._watch_deadline()))
+        return sent
+
+    async def _watch_deadline(self) -> None:
+        while self.held:
+            await sleep_until(self._valid_until)
+
+    def _confirmed(self, sent: float) -> None:
+        with self._mutex:
+            # A late confirmation changes nothing, because a caller may have seen the loss.
+            if self.held:
+                self._valid_until = max(self._valid_until, sent + self._ttl * _CLAIMED_SHARE)
+                self._last_failure = ""
+
+    def _failed(self, error: QuorateError) -> None:
+        self._last_failure = f": {error}"
+        if isinstance(error, (FailedPrecondition, NotFound, *DENIALS)):
+            self._lose(str(error))
+
+    def _was_gone(self, error: QuorateError) -> None:
+        if self._is_granted:
+            self._loss = self._loss or str(error)
+
+    async def _close(self) -> None:
+        self._lose("the client was closed" if self._core.runner.is_closed else "")
+        await super()._close()
+
+    def _stop_claiming(self) -> None:
+        if self.held:
+            self._lose("")
+
+    def _report(self, error: BaseException | None) -> None:
+        if self._loss and error is None and os.getpid() == self._pid:
+            self.check()
+
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        self._stop_claiming()
+        super().__exit__(kind, error, trace)
+        self._report(error)
+
+    async def __aenter__(self: L) -> L:
+        await Scope.__aenter__(self)
+        if self._cancels:
+            self._body = asyncio.current_task()
+            if not self.held:
+                await self.__aexit__(None, None, None)
+        return self
+
+    async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        body, self._body = self._body, None
+        self._stop_claiming()
+        if body and self._has_cancelled:
+            # As in `asyncio.timeout`: a cancellation from elsewhere is still propagated.
+            others = body.uncancel() if hasattr(body, "uncancel") else 0
+            if isinstance(error, asyncio.CancelledError) and not others:
+                error = None
+        await super().__aexit__(kind, error, trace)
+        self._report(error)

@@ -1,0 +1,189 @@
+"""The connections to the nodes: single attempts, and the choice of a node for them.
+
+A node gets requests only after it has answered a probe. So a request is never in doubt merely because
+a connection could not be made, and a frozen node is avoided until it answers again.
+"""
+
+import asyncio
+import contextlib
+import math
+import queue
+import random
+import threading
+from collections.abc import AsyncGenerator, Callable, Collection
+from typing import Any
+
+import grpc
+
+from ._runner import process, resolver, spawn
+from ._settings import Settings
+from ._status import Code, from_rpc
+from ._values import now
+from .errors import QuorateError, Unauthenticated, Unavailable
+
+_NODES_MAX = 64
+_PROBE_PAUSE_SECONDS = 0.5
+_EXIT_ATTEMPT_SECONDS = 0.5
+_OPTIONS = [
+    # Only keepalives detect a frozen node behind a stream or a waiting call.
+    ("grpc.keepalive_time_ms", 2000),
+    ("grpc.keepalive_timeout_ms", 2000),
+    ("grpc.http2.ping_timeout_ms", 2000),
+    ("grpc.http2.max_pings_without_data", 0),
+    ("grpc.initial_reconnect_backoff_ms", 100),
+    ("grpc.max_reconnect_backoff_ms", 1000),
+    ("grpc.dns_min_time_between_resolutions_ms", 1000),
+    ("grpc.max_receive_message_length", 64 << 20),
+    ("grpc.use_local_subchannel_pool", 1),
+    ("grpc.enable_http_proxy", 0),
+    ("grpc.service_config_disable_resolution", 1),
+]
+
+
+def open_channel(settings: Settings, address: str) -> grpc.Channel:
+    if settings.tls:
+        return grpc.secure_channel(f"dns:///{address}", settings.tls, _OPTIONS)
+    return grpc.insecure_channel(f"dns:///{address}", _OPTIONS)
+
+
+class Node:
+    def __init__(self, address: str, nodes: "Nodes") -> None:
+        self.address = address
+        self.is_ready = False
+        # Spreads the streams of many clients over the nodes, until this one fails.
+        self.failed_at = -1 - random.random()
+        self.error = "no response"
+        self.probe: asyncio.Task[None] | None = None
+        self._probed_at = -math.inf
+        self._nodes = nodes
+        self.channel = open_channel(nodes.settings, address)
+
+    def metadata(self) -> tuple[tuple[str, str], ...]:
+        token = self._nodes.settings.token
+        return (("authorization", token.header()),) if token else ()
+
+    def _failed(self, failure: grpc.RpcError, sent: tuple[tuple[str, str], ...]) -> QuorateError:
+        error, token = from_rpc(failure), self._nodes.settings.token
+        if isinstance(error, Unauthenticated) and token and token.header(max_age=0) != sent[0][1]:
+            return Unavailable("the token was replaced", code=error.code, reason=error.reason)
+        if not error.reason and error.code in (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED):
+            self.is_ready = False
+            self.error = str(error)
+        return error
+
+    async def unary(self, path: str, request: bytes, timeout: float | None) -> bytes:
+        method: Any = self.channel.unary_unary(path)
+        metadata = self.metadata()
+        try:
+            if process.is_exiting:
+                # A future needs a new thread, which Python 3.12 refuses at exit.
+                return bytes(method(request, _EXIT_ATTEMPT_SECONDS, metadata))
+            call = method.future(request, timeout, metadata)
+            future: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
+            call.add_done_callback(lambda done: resolver(future)(done.result))
+            try:
+                response = await future
+            finally:
+                call.cancel()
+        except grpc.RpcError as failure:
+            raise self._failed(failure, metadata) from None
+        self._nodes.leader = dict(call.initial_metadata() or ()).get("quorate-leader", self._nodes.leader)
+        return response
+
+    async def stream(self, path: str, request: bytes) -> AsyncGenerator[bytes]:
+        """Reads a response only on demand, so that flow control holds back what a slow reader has left."""
+        metadata = self.metadata()
+        method: Any = self.channel.unary_stream(path)
+        call = method(request, metadata=metadata)
+        demands: queue.SimpleQueue[Callable[[Callable[[], bytes | None]], None] | None] = queue.SimpleQueue()
+
+        def read() -> None:
+            while resolve := demands.get():
+                resolve(lambda: next(call, None))
+
+        try:
+            threading.Thread(target=read, name="quorate-stream", daemon=True).start()
+            while True:
+                future: asyncio.Future[bytes | None] = asyncio.get_running_loop().create_future()
+                demands.put(resolver(future))
+                if (response := await future) is None:
+                    return
+                yield response
+        except grpc.RpcError as failure:
+            raise self._failed(failure, metadata) from None
+        finally:
+            call.cancel()
+            demands.put(None)
+
+    def start_probe(self, pause: float) -> None:
+        if not self.is_ready and not self.probe and now() - self._probed_at >= pause:
+            self.probe = spawn(self._probe())
+
+    async def _probe(self) -> None:
+        try:
+            await self.unary("/grpc.health.v1.Health/Check", b"", self._nodes.settings.timeout)
+            self.is_ready = True
+        except QuorateError as error:
+            self.is_ready = bool(error.reason) or error.code not in (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED)
+        finally:
+            self.probe = None
+            self._probed_at = now()
+
+
+class Nodes:
+    """The configured nodes, and leaders that refusals have named."""
+
+    def __init__(self, settings: Settings) -> None:
+        self.settings = settings
+        self.leader = ""
+        self.all: dict[str, Node] = {}
+        self._is_closed = False
+
+    async def pick(self, *, to_leader: bool, busy: Collection[Node] = ()) -> Node:
+        """The leader, or else the node whose last failure is the oldest. Any node answers any request."""
+        if self._is_closed:
+            raise asyncio.CancelledError
+        if not self.all:
+            self.all = {address: Node(address, self) for address in self.settings.endpoints}
+        nodes = [node for node in self.all.values() if node not in busy]
+        pause = _PROBE_PAUSE_SECONDS if any(node.is_ready for node in nodes) else 0
+        for node in nodes:
+            node.start_probe(pause)
+        while not (ready := [node for node in nodes if node.is_ready]):
+            probes = [node.probe for node in nodes if node.probe]
+            if not probes:
+                raise self.unreachable()
+            await asyncio.wait(probes, timeout=_PROBE_PAUSE_SECONDS, return_when=asyncio.FIRST_COMPLETED)
+            # While a frozen node delays its probe, another one may come back.
+            if any(node.probe for node in nodes):
+                for node in nodes:
+                    node.start_probe(_PROBE_PAUSE_SECONDS)
+        return min(ready, key=lambda node: (to_leader and node.address != self.leader, node.failed_at))
+
+    def unreachable(self) -> Unavailable:
+        causes = "; ".join(f"{it.address}: {it.error}" for it in self.all.values() if not it.is_ready)
+        return Unavailable(f"no node responds ({causes})", code=Code.UNAVAILABLE)
+
+    def avoid(self, node: Node) -> None:
+        node.failed_at = now()
+        if self.leader == node.address:
+            self.leader = ""
+
+    def failed(self, node: Node, error: QuorateError) -> None:
+        """Directs the next attempt after a transient error."""
+        # Each node has its own rate, so asking the next one would evade the quota.
+        if error.reason != "RATE_LIMITED":
+            self.avoid(node)
+        if leader := error.metadata.get("leader_address"):
+            self.leader = leader
+            if leader not in self.all and len(self.all) < _NODES_MAX:
+                with contextlib.suppress(ValueError):
+                    self.settings.check(leader)
+                    self.all[leader] = Node(leader, self)
+
+    def close(self) -> None:
+        self._is_closed = True
+        for node in self.all.values():
+            if node.probe:
+                node.probe.cancel()
+            node.channel.close()

@@ -1,0 +1,202 @@
+"""The background thread on which all coroutines of the package run, and the ways to wait for them.
+
+Renewals therefore continue while the user's thread or event loop is busy. The thread starts with the
+first call, so that a process can fork before that.
+"""
+
+import asyncio
+import atexit
+import concurrent.futures
+import contextlib
+import logging
+import os
+import threading
+import weakref
+from collections.abc import Callable, Coroutine
+from typing import Any, TypeVar
+
+from .errors import ClientClosed
+
+T = TypeVar("T")
+Work = Coroutine[Any, Any, T]
+
+log = logging.getLogger("quorate")
+
+_EXIT_SECONDS = 2
+_THREAD_NAME = "quorate-client-loop"
+
+
+class _Process:
+    def __init__(self) -> None:
+        self.mutex = threading.RLock()
+        self.loop: asyncio.AbstractEventLoop | None = None
+        self.runners: weakref.WeakSet[Runner] = weakref.WeakSet()
+        # The loop itself refers to its tasks only weakly.
+        self.tasks: set[asyncio.Task[Any]] = set()
+        self.is_exiting = False
+        self.is_unsafe_fork = False
+
+
+process = _Process()
+# A child must not finalize the loop and the connections that it shares with its parent.
+_inherited: list[object] = []
+
+
+def spawn(work: Work[T]) -> asyncio.Task[T]:
+    """Starts a task that continues even if no caller waits for it."""
+    task = asyncio.create_task(work)
+    process.tasks.add(task)
+    task.add_done_callback(process.tasks.discard)
+    task.add_done_callback(lambda done: done.cancelled() or done.exception())
+    return task
+
+
+def resolver(future: asyncio.Future[T]) -> Callable[[Callable[[], T]], None]:
+    """A function with which another thread completes the future with the result of a computation."""
+
+    def complete(setter: Callable[[Any], None], value: object) -> None:
+        if not future.done():
+            setter(value)
+
+    def resolve(compute: Callable[[], T]) -> None:
+        try:
+            future.get_loop().call_soon_threadsafe(complete, future.set_result, compute())
+        except Exception as error:
+            future.get_loop().call_soon_threadsafe(complete, future.set_exception, error)
+
+    return resolve
+
+
+async def in_thread(compute: Callable[[], T]) -> T:
+    """Runs blocking code. `asyncio.to_thread` would fail once the main thread has returned."""
+    future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
+    threading.Thread(target=resolver(future), args=(compute,), name="quorate-work", daemon=True).start()
+    return await future
+
+
+class Runner:
+    """Runs the coroutines of one client, and ends them when it is closed."""
+
+    def __init__(self, disconnect: Callable[[], None]) -> None:
+        self.is_closed = False
+        # What to release before the connections are closed.
+        self.cleanups: set[Callable[[], Work[None]]] = set()
+        self._disconnect = disconnect
+        self._tasks: set[asyncio.Task[Any]] = set()
+        self._finishing: set[asyncio.Task[Any]] = set()
+        self._closing: asyncio.Task[None] | None = None
+        self._loop: asyncio.AbstractEventLoop | None = None
+
+    def _started(self) -> asyncio.AbstractEventLoop:
+        if process.is_unsafe_fork:
+            raise RuntimeError(
+                "gRPC does not work in a process that was forked while a client was connected; make the "
+                "first call after the fork, or use multiprocessing's start method 'spawn' or 'forkserver'"
+            )
+        with process.mutex:
+            if process.loop is None:
+                loop = asyncio.SelectorEventLoop()
+                threading.Thread(target=loop.run_forever, name=_THREAD_NAME, daemon=True).start()
+                process.loop = loop
+            if not self.is_closed:
+                process.runners.add(self)
+            self._loop = process.loop
+            return process.loop
+
+    def submit(self, start: Callable[[], Work[T]], *, closes: bool = False) -> concurrent.futures.Future[T]:
+        async def run() -> T:
+            if closes:
+                return await asyncio.shield(self.finish(start()))
+            if self.is_closed:
+                raise ClientClosed("the client is closed")
+            task = asyncio.current_task()
+            assert task
+            self._adopt(task, self._tasks)
+            try:
+                return await start()
+            except asyncio.CancelledError:
+                if self.is_closed:
+                    raise ClientClosed("the client was closed") from None
+                raise
+
+        loop = self._started()
+        return asyncio.run_coroutine_threadsafe(run(), loop)
+
+    def block(self, start: Callable[[], Work[T]], *, closes: bool = False) -> T:
+        """Waits in the caller's thread. Ctrl-C cancels the work, unless it `closes` something."""
+        if threading.current_thread().name == _THREAD_NAME:
+            raise RuntimeError("a log handler or finalizer on the client's own thread cannot wait for a call")
+        future = self.submit(start, closes=closes)
+        try:
+            return future.result()
+        finally:
+            future.cancel()
+
+    async def wait(self, start: Callable[[], Work[T]], *, closes: bool = False) -> T:
+        """Waits in the caller's event loop. Cancelling cancels the work, unless it `closes` something."""
+        return await asyncio.wrap_future(self.submit(start, closes=closes))
+
+    def soon(self, action: Callable[[], object]) -> None:
+        """Runs a function on the loop. It takes no lock, so finalizers and signal handlers may call it."""
+        if self._loop is not None and self._loop is process.loop:
+            self._loop.call_soon_threadsafe(action)
+
+    def background(self, work: Work[T]) -> asyncio.Task[T]:
+        """Starts a task that is cancelled when the client is closed."""
+        return self._adopt(spawn(work), self._tasks)
+
+    def finish(self, work: Work[T]) -> asyncio.Task[T]:
+        """Starts a task for which closing the client waits."""
+        return self._adopt(spawn(work), self._finishing)
+
+    @staticmethod
+    def _adopt(task: asyncio.Task[T], tasks: set[asyncio.Task[Any]]) -> asyncio.Task[T]:
+        tasks.add(task)
+        task.add_done_callback(tasks.discard)
+        return task
+
+    @property
+    def is_connected(self) -> bool:
+        """Whether this process, and not its parent, has something to close."""
+        return self in process.runners
+
+    def close(self) -> concurrent.futures.Future[None]:
+        self.is_closed = True
+        if not self.is_connected or self._loop is None:
+            done: concurrent.futures.Future[None] = concurrent.futures.Future()
+            done.set_result(None)
+            return done
+
+        async def once() -> None:
+            self._closing = self._closing or spawn(self._close())
+            await asyncio.shield(self._closing)
+
+        return asyncio.run_coroutine_threadsafe(once(), self._loop)
+
+    async def _close(self) -> None:
+        for cleanup in list(self.cleanups):
+            self.finish(cleanup())
+        for task in self._tasks:
+            task.cancel()
+        while self._tasks or self._finishing:
+            await asyncio.wait(self._tasks | self._finishing)
+        self._disconnect()
+        with process.mutex:
+            process.runners.discard(self)
+
+
+def _at_exit() -> None:
+    process.is_exiting = True
+    with contextlib.suppress(KeyboardInterrupt):
+        concurrent.futures.wait([runner.close() for runner in list(process.runners)], _EXIT_SECONDS)
+
+
+def _after_fork() -> None:
+    is_unsafe = process.is_unsafe_fork or bool(process.runners)
+    _inherited.append((dict(vars(process)), list(process.runners)))
+    vars(process).update(vars(_Process()), is_unsafe_fork=is_unsafe)
+
+
+atexit.register(_at_exit)
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_after_fork)

@@ -1,0 +1,106 @@
+"""Turns a gRPC status into an exception, and decides what it means for earlier and later attempts."""
+
+from typing import Any
+
+import grpc
+from google.protobuf.duration_pb2 import Duration
+from google.protobuf.empty_pb2 import Empty
+from google.protobuf.unknown_fields import UnknownFieldSet
+
+from . import errors
+from .errors import OutcomeUnknown, QuorateError, Unavailable
+
+Code = grpc.StatusCode
+
+_BY_REASON: dict[str, type[QuorateError]] = {
+    "COMPACTED": errors.Compacted,
+    "CONFIG_NOT_FOUND": errors.ConfigNotFound,
+    "GROUP_NOT_FOUND": errors.GroupNotFound,
+    "INVALID_CONFIG": errors.InvalidConfig,
+    "INVALID_SQL": errors.InvalidSql,
+    "LOCK_HELD": errors.LockHeld,
+    "QUERY_FAILED": errors.QueryFailed,
+    "RESULT_NOT_KEPT": errors.ResultNotKept,
+    "STREAM_NOT_FOUND": errors.StreamNotFound,
+    "TOO_LARGE": errors.TooLarge,
+    "TRIMMED": errors.Trimmed,
+    "WRONG_CONFIG_VERSION": errors.WrongConfigVersion,
+    "WRONG_EXPECTED_VERSION": errors.WrongExpectedVersion,
+    "WRONG_FENCING_TOKEN": errors.WrongFencingToken,
+    "WRONG_IDENTITY": errors.WrongIdentity,
+}
+_BY_CODE: dict[grpc.StatusCode, type[QuorateError]] = {
+    Code.ABORTED: errors.Aborted,
+    Code.ALREADY_EXISTS: errors.AlreadyExists,
+    Code.FAILED_PRECONDITION: errors.FailedPrecondition,
+    Code.INVALID_ARGUMENT: errors.InvalidArgument,
+    Code.NOT_FOUND: errors.NotFound,
+    Code.OUT_OF_RANGE: errors.OutOfRange,
+    Code.PERMISSION_DENIED: errors.PermissionDenied,
+    Code.RESOURCE_EXHAUSTED: errors.ResourceExhausted,
+    Code.UNAUTHENTICATED: errors.Unauthenticated,
+    Code.UNIMPLEMENTED: errors.Refused,
+}
+# After these refusals, an earlier attempt may have taken effect, or may still do so.
+_UNSETTLED = {
+    "FUTURE_REVISION",
+    "KEY_NOT_FOUND",
+    "LEASE_EXISTS",
+    "REQUEST_FORGOTTEN",
+    "SEQUENCE_FORGOTTEN",
+    "SESSION_EXPIRED",
+    "STREAM_NOT_FOUND",
+}
+DENIALS = (errors.Unauthenticated, errors.PermissionDenied)
+
+
+def _fields(message: bytes, number: int) -> list[Any]:
+    """Reads a field without its schema, which saves the dependency on Google's common protos."""
+    fields: Any = UnknownFieldSet(Empty.FromString(message))
+    return [field.data for field in fields if field.field_number == number]
+
+
+def _text(message: bytes, number: int) -> str:
+    return b"".join(_fields(message, number)).decode()
+
+
+def from_rpc(failure: Any) -> QuorateError:
+    """The exception for a failed gRPC call."""
+    code, message = failure.code(), failure.details() or failure.code().name
+    reason, metadata, retry_after = "", {}, 0.0
+    status = dict(failure.trailing_metadata() or ()).get("grpc-status-details-bin", b"")
+    for detail in _fields(status, 3):
+        kind, body = _text(detail, 1), b"".join(_fields(detail, 2))
+        if kind.endswith("/google.rpc.ErrorInfo"):
+            reason = _text(body, 1)
+            metadata = {_text(entry, 1): _text(entry, 2) for entry in _fields(body, 3)}
+        elif kind.endswith("/google.rpc.RetryInfo"):
+            retry_after = Duration.FromString(b"".join(_fields(body, 1))).ToNanoseconds() / 1e9
+    error = _BY_REASON.get(reason) or _BY_CODE.get(code, OutcomeUnknown)
+    # gRPC has no other sign that a request never left: a broken connection has the same code.
+    if code == Code.UNAVAILABLE and (reason or message.startswith("failed to connect to all addresses")):
+        error = Unavailable
+    return error(message, code=code, reason=reason, metadata=metadata, retry_after=retry_after)
+
+
+def is_transient(error: QuorateError) -> bool:
+    """Whether another attempt may succeed."""
+    return isinstance(error, Unavailable | OutcomeUnknown) or error.reason in ("OVERLOADED", "RATE_LIMITED")
+
+
+def is_fault(error: QuorateError) -> bool:
+    """Whether the node has failed in a way that waiting does not fix, as with an unreadable disk."""
+    return not error.reason and error.code in (Code.INTERNAL, Code.UNKNOWN, Code.DATA_LOSS)
+
+
+def settles_earlier_attempts(error: QuorateError) -> bool:
+    """Whether an earlier attempt that is still in flight would certainly be refused too."""
+    facts = error.metadata
+    if error.reason == "SESSION_NOT_FOUND":
+        return "lease_id" not in facts
+    if error.reason == "WRONG_EXPECTED_VERSION":
+        # An old version never becomes current again, but a stream may be created or deleted.
+        expected, actual = facts.get("expected", ""), facts.get("actual_version", "")
+        return expected.isdigit() and actual.isdigit() and int(expected) < int(actual)
+    # Permissions and quotas are checked before the request id is.
+    return error.reason not in _UNSETTLED and not isinstance(error, (errors.ResourceExhausted, *DENIALS))

@@ -1,0 +1,100 @@
+"""Converts arguments for requests, and provides the clock and the request ids."""
+
+import math
+import os
+import re
+import socket
+import sys
+import time
+import uuid
+from datetime import datetime, timedelta
+
+from google.protobuf.duration_pb2 import Duration
+from google.protobuf.timestamp_pb2 import Timestamp
+
+Seconds = float | timedelta
+Data = str | bytes
+
+_UNITS = {"ms": 0.001, "s": 1, "m": 60, "h": 3600, "d": 86400}
+# Never change it: the same text must give the same id in every version.
+_ID_NAMESPACE = uuid.UUID("5d0f4c0e-6b0b-4f0a-9a55-71756f726174")
+
+
+def now() -> float:
+    """Monotonic seconds. Unlike `time.monotonic`, they include the time that the machine was suspended."""
+    if sys.platform == "linux":
+        return time.clock_gettime(time.CLOCK_BOOTTIME)
+    elif sys.platform == "darwin":  # noqa: RET505 (mypy needs the branches)
+        return time.clock_gettime(time.CLOCK_MONOTONIC)
+    else:
+        return time.monotonic()
+
+
+def seconds(span: Seconds | Duration) -> float:
+    if isinstance(span, Duration):
+        return span.ToNanoseconds() / 1e9
+    number = span.total_seconds() if isinstance(span, timedelta) else span
+    if not number >= 0:
+        raise ValueError(f"a duration must not be negative: {span!r}")
+    return number
+
+
+def parse_seconds(text: str) -> float:
+    match = re.fullmatch(r"(\d+(?:\.\d+)?) ?(ms|s|m|h|d)", text.strip())
+    if not match:
+        raise ValueError(f"{text!r} is no duration; write it like 250ms, 1.5s, 2m or 1h")
+    return float(match[1]) * _UNITS[match[2]]
+
+
+def duration(span: Seconds | None) -> Duration | None:
+    if span is None:
+        return None
+    if seconds(span) == math.inf:
+        raise ValueError("a duration must be finite")
+    whole, nanos = divmod(round(seconds(span) * 1e9), 10**9)
+    return Duration(seconds=whole, nanos=nanos)
+
+
+def timestamp(moment: datetime | None) -> Timestamp | None:
+    if moment is None:
+        return None
+    if moment.utcoffset() is None:
+        raise ValueError(f"{moment} has no time zone; add one, such as tzinfo=timezone.utc")
+    result = Timestamp()
+    result.FromDatetime(moment)
+    return result
+
+
+def encode(data: Data) -> bytes:
+    if not isinstance(data, str | bytes | bytearray | memoryview):
+        raise TypeError(f"expected str or bytes, not {type(data).__name__}")
+    return data.encode() if isinstance(data, str) else bytes(data)
+
+
+def process_name() -> str:
+    return f"{socket.gethostname()[:200]} pid {os.getpid()}"
+
+
+def as_uuid(name: str | uuid.UUID | None) -> str:
+    """A UUID as it is, and for any other text always the same UUID. Empty for none."""
+    if not name:
+        return ""
+    if re.fullmatch(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}", str(name)):
+        return str(name)
+    return str(uuid.uuid5(_ID_NAMESPACE, str(name)))
+
+
+class RequestIds:
+    """Generates UUIDv7s (RFC 9562), so that the cluster recognises a request that it has forgotten."""
+
+    def __init__(self) -> None:
+        self._cluster_offset = -math.inf
+
+    def draw(self) -> str:
+        millis = int(max(time.time(), now() + self._cluster_offset) * 1000)
+        bits = millis << 80 | int.from_bytes(os.urandom(10), "big")
+        return str(uuid.UUID(int=bits & ~(0xF << 76 | 0x3 << 62) | 0x7 << 76 | 0x2 << 62))
+
+    def correct(self, cluster_time_ms: int) -> None:
+        """Follows the cluster's clock from now on, if that of this machine is behind."""
+        self._cluster_offset = max(self._cluster_offset, cluster_time_ms / 1000 - now())

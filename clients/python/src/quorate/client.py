@@ -1,0 +1,327 @@
+"""The client: the entry to all features, for both flavors."""
+
+import asyncio
+import copy
+import dataclasses
+import math
+from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
+from contextlib import aclosing
+from typing import Any, ClassVar, TypeVar, overload
+
+import grpc
+from google.protobuf import message_factory
+from google.protobuf.message import Message
+
+from . import pb
+from ._core import Core, method_of
+from ._flavor import Async, Blocking, F, Handle, Stream, T, operation
+from ._nodes import open_channel
+from ._runner import Work
+from ._settings import File, resolve
+from ._values import Seconds, duration, process_name, seconds
+from .config import Config, Configs
+from .discovery import Probe, Registration, Services
+from .event import Events
+from .group import Groups
+from .kv import Kv
+from .lock import Elections, Leadership, Lock, Session
+from .sql import Result
+
+C = TypeVar("C", bound="BaseClient[Any]")
+
+
+class BaseClient(Handle[F]):
+    """A client of one cluster. Threads, tasks and event loops can share it. It connects at the first call.
+
+    An argument that is None comes from the same variable, settings file or `./quorate-data` as for the
+    command line, unless `use_environment` is false. A wrong setting raises `ValueError` or `OSError`.
+
+    Args:
+        endpoints: The nodes as `HOST:PORT`, in a list or separated by commas.
+        timeout: The limit of each call with its retries, in seconds; default 5. Waits are added to it.
+        reconnect_timeout: How long streams, consumers and waits for a lock outlast an outage; default no limit.
+        tls_ca: A PEM file with the CAs to trust. It turns TLS on.
+        tls_client_cert: A PEM file with the client's certificate, for nodes that require one.
+        tls_client_key: A PEM file with its private key.
+        token: A token; empty for none. It needs TLS, except on loopback.
+        token_file: A file with the token, which is read again when it changes.
+    """
+
+    _AWAITS: ClassVar[bool]
+
+    def __init__(
+        self,
+        endpoints: str | Sequence[str] | None = None,
+        *,
+        timeout: Seconds | None = None,
+        reconnect_timeout: Seconds | None = None,
+        tls_ca: File | None = None,
+        tls_client_cert: File | None = None,
+        tls_client_key: File | None = None,
+        token: str | None = None,
+        token_file: File | None = None,
+        use_environment: bool = True,
+    ) -> None:
+        given = {
+            "endpoints": endpoints,
+            "timeout": timeout,
+            "reconnect_timeout": reconnect_timeout,
+            "tls_ca": tls_ca,
+            "tls_client_cert": tls_client_cert,
+            "tls_client_key": tls_client_key,
+            "token": token,
+            "token_file": token_file,
+        }
+        self._core = Core.of(resolve(given, use_environment))
+        self._is_async = self._AWAITS
+
+    @property
+    def kv(self) -> Kv[F]:
+        """Keys, transactions and watches."""
+        return Kv(self)
+
+    @property
+    def events(self) -> Events[F]:
+        """Event streams."""
+        return Events(self)
+
+    @property
+    def groups(self) -> Groups[F]:
+        """Consumer groups and their consumers."""
+        return Groups(self)
+
+    @property
+    def configs(self) -> Configs[F]:
+        """Configuration documents."""
+        return Configs(self)
+
+    @property
+    def services(self) -> Services[F]:
+        """The instances of services."""
+        return Services(self)
+
+    @property
+    def elections(self) -> Elections[F]:
+        """The leaders of elections."""
+        return Elections(self)
+
+    def lock(
+        self,
+        name: str,
+        *,
+        ttl: Seconds = 30,
+        wait: Seconds | None = None,
+        shared: bool = False,
+        permits: int | None = None,
+        lock_delay: Seconds | None = None,
+        owner: str | None = None,
+        value: str = "",
+        on_lost: Callable[[], object] | None = None,
+        cancel: bool = True,
+    ) -> Lock[F]:
+        """A lock for a `with` block, which acquires, renews and releases it. It is not reentrant.
+
+        Entering raises `LockHeld` after `wait`. Leaving raises `LockLost` if it was lost meanwhile.
+
+        Args:
+            name: 1 to 512 bytes.
+            ttl: It expires this many seconds after its last renewal; 1 s to 24 h.
+            wait: How long to wait in the queue; 0 tries once, and None has no limit.
+            shared: Holds it together with other shared holders.
+            permits: Takes one permit of a semaphore with this many; 1 to 1,000.
+            lock_delay: If it expires, it keeps others out for this much longer; at most 60 s.
+            owner: A label for operators; by default the host and the process id.
+            value: A text that the holder publishes.
+            on_lost: Called in a new thread if it is lost.
+            cancel: Whether a loss cancels the body of an `async with` block.
+        """
+        if permits == 0:
+            raise ValueError("permits must be at least 1")
+        request = pb.lock.AcquireRequest(
+            name=name,
+            shared=shared,
+            permits=permits or 0,
+            value=value,
+            **_terms(ttl, wait, lock_delay, owner),
+        )
+        return Lock(self, request, on_lost, cancel)
+
+    def leadership(
+        self,
+        name: str,
+        value: str = "",
+        *,
+        ttl: Seconds = 30,
+        wait: Seconds | None = None,
+        lock_delay: Seconds | None = None,
+        owner: str | None = None,
+        on_lost: Callable[[], object] | None = None,
+        cancel: bool = True,
+    ) -> Leadership[F]:
+        """A `with` block that begins when this process leads the election, and resigns at its end.
+
+        Observers see `value`, such as an address. Everything else is as for `lock`.
+        """
+        request = pb.election.CampaignRequest(name=name, value=value, **_terms(ttl, wait, lock_delay, owner))
+        return Leadership(self, request, on_lost, cancel)
+
+    def session(
+        self,
+        *,
+        ttl: Seconds = 30,
+        owner: str | None = None,
+        on_lost: Callable[[], object] | None = None,
+        cancel: bool = True,
+    ) -> Session[F]:
+        """A session for a `with` block. Keys that are written with it end with it. Otherwise as `lock`."""
+        request = pb.session.OpenSessionRequest(ttl=_ttl(ttl), owner=process_name() if owner is None else owner)
+        return Session(self, request, on_lost, cancel)
+
+    def registration(
+        self,
+        service: str,
+        address: str,
+        *,
+        ttl: Seconds = 10,
+        instance_id: str = "",
+        zone: str = "",
+        weight: int = 1,
+        version: str = "",
+        metadata: Mapping[str, str] | None = None,
+        probe: Probe | None = None,
+        deregister_critical_after: Seconds | None = None,
+    ) -> Registration[F]:
+        """Keeps an instance at `host:port` registered during a `with` block.
+
+        If the process dies, the instance expires after `ttl` seconds (1 s to 24 h). It replaces an instance
+        with the same `instance_id`. With a `probe`, it is critical until it has passed it.
+        """
+        request = pb.discovery.RegisterRequest(
+            service=service,
+            address=address,
+            ttl=_ttl(ttl),
+            instance_id=instance_id,
+            zone=zone,
+            weight=weight,
+            version=version,
+            metadata=metadata,
+            probe=probe._encoded() if probe else None,
+            deregister_critical_after=duration(deregister_critical_after),
+        )
+        return Registration(self, request)
+
+    def config(
+        self,
+        name: str,
+        into: type[T],
+        *,
+        optional: bool = False,
+        validate: Callable[[T], object] | None = None,
+        local_copy: File | None = None,
+    ) -> Config[F, T]:
+        """A value that follows a document during a `with` block.
+
+        Entering raises `ConfigNotFound`, `InvalidConfig` or `Unavailable`. Later, the last valid value
+        stays through bad versions and outages.
+
+        Args:
+            name: The document.
+            into: A dataclass, a model of Pydantic, `dict`, or `str` for a plain text.
+            optional: Uses the defaults of `into` while the document does not exist.
+            validate: Rejects a value by raising an exception or returning False.
+            local_copy: A file for the last valid document, to start from if the cluster does not respond.
+        """
+        return Config(self, name, into, optional=optional, validate=validate, local_copy=local_copy)
+
+    @operation
+    async def sql(self, statement: str) -> Result[F]:
+        """Runs one statement, and returns an iterator over its rows.
+
+        Raises `InvalidSql`. The iterator raises `QueryFailed`, or `Unavailable` if the query's node fails.
+        """
+        return await Result(self, statement)._opened()
+
+    @operation
+    async def call(self, request: Message) -> Any:
+        """Sends any request of `quorate.pb` with one response, with the client's retries and request ids."""
+        return await self._core.call(copy.deepcopy(request), _response(request, is_stream=False))
+
+    @operation
+    async def stream(self, request: Message) -> Stream[F, Any]:
+        """Sends any request of `quorate.pb` with a stream of responses. The stream is not resumed."""
+
+        async def batches() -> AsyncGenerator[list[Message]]:
+            responses = self._core.stream(request, _response(request, is_stream=True), resumes=False)
+            async with aclosing(responses):
+                async for response, _ in responses:
+                    yield [response]
+
+        return await Stream(self, batches())._opened()
+
+    @operation
+    async def channel(self) -> tuple[grpc.Channel, tuple[tuple[str, str], ...]]:
+        """A new channel to one node for the stubs of `quorate.generated`, and the metadata for its calls.
+
+        It has TLS and keepalives, but no retries. The caller closes it.
+        """
+        node = await self._core.pick_within(self._core.timeout, to_leader=True)
+        return open_channel(self._core.nodes.settings, node.address), node.metadata()
+
+    def with_timeout(self: C, timeout: Seconds) -> C:
+        """The same client with another limit for its calls, in seconds. Closing one closes both."""
+        if not 0 < seconds(timeout) < math.inf:
+            raise ValueError("timeout must be positive and finite")
+        view = copy.copy(self)
+        view._core = dataclasses.replace(self._core, timeout=seconds(timeout))
+        return view
+
+    @overload
+    def close(self: "BaseClient[Blocking]") -> None: ...
+    @overload
+    def close(self: "BaseClient[Async]") -> Work[None]: ...
+    def close(self) -> Any:
+        """Releases locks and registrations, ends streams and calls with `ClientClosed`, and disconnects."""
+        return self.__aexit__() if self._is_async else self.__exit__()
+
+    def __enter__(self: C) -> C:
+        self._expect(is_async=False)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._core.runner.close().result()
+
+    async def __aenter__(self: C) -> C:
+        self._expect(is_async=True)
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await asyncio.shield(asyncio.wrap_future(self._core.runner.close()))
+
+
+class Client(BaseClient[Blocking]):
+    """The client whose methods block. `BaseClient` describes its arguments."""
+
+    _AWAITS = False
+
+
+def _ttl(ttl: Seconds) -> Any:
+    # To the cluster, an instance with a TTL of 0 never expires.
+    if seconds(ttl) < 1:
+        raise ValueError(f"ttl must be at least 1 s, not {ttl}")
+    return duration(ttl)
+
+
+def _terms(ttl: Seconds, wait: Seconds | None, lock_delay: Seconds | None, owner: str | None) -> dict[str, Any]:
+    return {
+        "ttl": _ttl(ttl),
+        "wait": None if wait == math.inf else duration(wait),
+        "lock_delay": duration(lock_delay),
+        "owner": process_name() if owner is None else owner,
+    }
+
+
+def _response(request: Message, *, is_stream: bool) -> type[Message]:
+    method = method_of(request)[2]
+    if method.server_streaming != is_stream:
+        raise TypeError(f"use client.{'call' if is_stream else 'stream'} for {method.name}")
+    return message_factory.GetMessageClass(method.output_type)

@@ -1,0 +1,209 @@
+"""Service discovery: registering an instance, and finding the instances of a service."""
+
+import asyncio
+from collections.abc import AsyncGenerator, Collection, Mapping
+from contextlib import aclosing
+from dataclasses import KW_ONLY, dataclass, field
+from typing import Any, Literal
+
+from . import pb
+from ._core import Core
+from ._flavor import F, Handle, Stream, operation
+from ._lease import Grant
+from ._runner import log
+from ._values import Seconds, duration, now, seconds
+from .errors import InvalidArgument, NotFound, QuorateError
+
+Health = Literal["passing", "warning", "critical", "maintenance", "draining"]
+
+_USABLE: tuple[Health, ...] = ("passing", "warning")
+
+
+@dataclass(frozen=True)
+class Probe:
+    """How the nodes check an instance. The fields and defaults are those of `pb.discovery.Probe`.
+
+    Times are in seconds. `tls_ca` is the text of a PEM file.
+    """
+
+    kind: Literal["tcp", "http", "grpc"]
+    _: KW_ONLY
+    http_path: str = ""
+    grpc_service: str = ""
+    address: str = ""
+    interval: Seconds | None = None
+    timeout: Seconds | None = None
+    failure_threshold: int = 0
+    success_threshold: int = 0
+    tls: bool = False
+    tls_server_name: str = ""
+    tls_skip_verify: bool = False
+    tls_ca: str = field(default="", repr=False)
+    headers: Mapping[str, str] = field(default_factory=dict, repr=False)
+
+    def _encoded(self) -> pb.discovery.Probe:
+        times = {"interval": duration(self.interval), "timeout": duration(self.timeout)}
+        fields: dict[str, Any] = {**vars(self), **times, "kind": f"KIND_{self.kind.upper()}"}
+        return pb.discovery.Probe(**fields)
+
+
+@dataclass(frozen=True)
+class Instance:
+    """An instance of a service. `address` is `host:port`."""
+
+    id: str
+    address: str
+    health: Health
+    zone: str
+    weight: int
+    version: str
+    metadata: Mapping[str, str]
+
+
+def _instance(it: pb.discovery.Instance) -> Instance:
+    health: Any = pb.discovery.Health.Name(it.health).removeprefix("HEALTH_").lower()
+    return Instance(it.instance_id, it.address, health, it.zone, it.weight, it.version, dict(it.metadata))
+
+
+def _health(name: Health) -> "pb.discovery.Health.ValueType":
+    return pb.discovery.Health.Value(f"HEALTH_{name.upper()}")
+
+
+class Registration(Grant[F]):
+    """An instance that is renewed, and registered again if it has expired. See `Client.registration`.
+
+    `error` is why the last renewal failed, or None. If another process has registered the same id, its
+    reason is `INSTANCE_REPLACED`, and this one stays out until the other one has left.
+    """
+
+    def __init__(self, parent: Handle[F], request: pb.discovery.RegisterRequest) -> None:
+        super().__init__(parent, f"the instance of {request.service!r}")
+        self.error: QuorateError | None = None
+        self._request = request
+        self._ids: dict[str, Any] = {}
+        self._valid_until = 0.0
+        # Keeps a repeated registration from overwriting a newer state.
+        self._changing = asyncio.Lock()
+
+    @property
+    def instance_id(self) -> str:
+        """The instance's id, which the cluster chooses if none was given."""
+        return str(self._identity()["instance_id"])
+
+    @property
+    def registered(self) -> bool:
+        """Whether the cluster has confirmed the instance within its TTL."""
+        return not self._closing and now() < self._valid_until
+
+    @operation
+    async def set_state(self, state: Literal["serving", "draining", "maintenance"]) -> None:
+        """Sets whether the instance gets new calls. An operator's maintenance takes precedence."""
+        value = pb.discovery.InstanceState.Value(f"INSTANCE_STATE_{state.upper()}")
+        async with self._changing:
+            self._request.state = value
+            request = pb.discovery.SetInstanceStateRequest(**self._identity(), state=value)
+            await self._core.call(request, pb.discovery.SetInstanceStateResponse)
+
+    @operation
+    async def set_health(self, health: Literal["passing", "warning", "critical"], detail: str = "") -> None:
+        """Reports the health of an instance without a probe. `detail` has at most 256 bytes."""
+        request = pb.discovery.SetInstanceHealthRequest(**self._identity(), health=_health(health), detail=detail)
+        async with self._changing:
+            before, self._request.health = self._request.health, request.health
+            try:
+                await self._core.call(request, pb.discovery.SetInstanceHealthResponse)
+            except InvalidArgument:
+                self._request.health = before
+                raise
+
+    def _identity(self) -> dict[str, Any]:
+        if not self._ids:
+            raise RuntimeError(f"{self._label} is not registered; use it in a `with` block")
+        return self._ids
+
+    async def _acquire(self) -> float:
+        done = await self._core.call(self._request, pb.discovery.RegisterResponse)
+        self._request.instance_id, self._request.registration_id = done.instance_id, done.registration_id
+        self._ids = {name: getattr(self._request, name) for name in ("service", "instance_id", "registration_id")}
+        return seconds(done.ttl)
+
+    async def _renew(self, core: Core) -> float:
+        try:
+            return seconds((await core.call(pb.discovery.RenewRequest(**self._ids), pb.discovery.RenewResponse)).ttl)
+        except NotFound:
+            self._valid_until = 0
+        async with self._changing:
+            log.warning("registering %s again", self._label)
+            self._request.request_id = ""
+            return seconds((await core.call(self._request, pb.discovery.RegisterResponse)).ttl)
+
+    async def _release(self) -> None:
+        await self._core.call(pb.discovery.DeregisterRequest(**self._ids), pb.discovery.DeregisterResponse)
+
+    async def _granted(self, sent: float) -> float:
+        self._confirmed(sent)
+        return sent
+
+    def _confirmed(self, sent: float) -> None:
+        self._valid_until, self.error = sent + self._ttl, None
+
+    def _failed(self, error: QuorateError) -> None:
+        if self.error is None or self.error.reason != error.reason:
+            super()._failed(error)
+        if error.reason == "INSTANCE_REPLACED":
+            self._valid_until = 0
+        self.error = error
+
+
+class Services(Handle[F]):
+    """`client.services`: finds instances. By default only those that should get calls, ordered by id."""
+
+    @operation
+    async def resolve(
+        self,
+        service: str,
+        *,
+        health: Collection[Health] = _USABLE,
+        zone: str = "",
+        version: str = "",
+        metadata: Mapping[str, str] | None = None,
+    ) -> list[Instance]:
+        """The instances that match all arguments. An empty `health` is any; `version` may end with `*`."""
+        request = pb.discovery.ResolveRequest(
+            service=service, health=map(_health, health), zone=zone, version=version, metadata=metadata
+        )
+        found: list[Instance] = []
+        while True:
+            page = await self._core.call(request, pb.discovery.ResolveResponse)
+            found += map(_instance, page.instances)
+            if not page.next_page_token:
+                return found
+            request.page_token = page.next_page_token
+
+    @operation
+    async def watch(self, service: str, *, health: Collection[Health] = _USABLE) -> Stream[F, list[Instance]]:
+        """The current instances, and all of them again after each change. It resumes after interruptions."""
+        if not service:
+            raise ValueError("the name of the service is empty")
+        wanted = {_health(name) for name in health}
+
+        async def batches() -> AsyncGenerator[list[list[Instance]]]:
+            known: dict[str, Instance] = {}
+            last, is_complete = None, False
+            request = pb.discovery.WatchRequest(service=service)
+            responses = self._core.stream(request, pb.discovery.WatchResponse, has_snapshot=True)
+            async with aclosing(responses):
+                async for response, is_first in responses:
+                    if is_first:
+                        known, is_complete = {}, False
+                    for event in response.events:
+                        it = event.instance
+                        known.pop(it.instance_id, None)
+                        if event.kind == event.KIND_REGISTERED and (not wanted or it.health in wanted):
+                            known[it.instance_id] = _instance(it)
+                    is_complete |= response.caught_up
+                    if is_complete and known != last:
+                        last = dict(known)
+                        yield [[known[name] for name in sorted(known)]]
+
+        return await Stream(self, batches())._opened()

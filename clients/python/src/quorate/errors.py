@@ -1,0 +1,150 @@
+"""The exceptions of the client. docs/reference/errors.md lists the reasons and their metadata.
+
+A failed change raises `Refused` or `Unavailable` only if it has not taken effect and never will.
+Otherwise it raises `OutcomeUnknown`.
+"""
+
+from collections.abc import Mapping
+
+import grpc
+
+
+class QuorateError(Exception):
+    """The base of all errors of calls.
+
+    `reason` is the node's reason, such as `LOCK_HELD`, or empty. `metadata` has its facts.
+    `retry_after` is the pause that the node asks for, in seconds.
+    """
+
+    def __init__(
+        self,
+        message: str = "",
+        *,
+        code: grpc.StatusCode = grpc.StatusCode.UNKNOWN,
+        reason: str = "",
+        metadata: Mapping[str, str] | None = None,
+        retry_after: float = 0,
+    ) -> None:
+        super().__init__(message)
+        self.code = code
+        self.reason = reason
+        self.metadata = dict(metadata or {})
+        self.retry_after = retry_after
+
+
+class OutcomeUnknown(QuorateError):
+    """The change may or may not take effect. Repeat it with this `request_id`, or read the state."""
+
+    request_id: str = ""
+
+
+class ResultNotKept(QuorateError):
+    """The change took effect, but its response was lost. Do not repeat it."""
+
+
+class Unavailable(QuorateError):
+    """No node served the call in time. Nothing was changed."""
+
+
+class ClientClosed(QuorateError):
+    """The client was closed."""
+
+
+class LockLost(QuorateError):
+    """A lock, leadership or session is no longer held. Stop the work that it guards."""
+
+
+class Refused(QuorateError):
+    """The cluster refused the request. Nothing was changed."""
+
+
+class InvalidArgument(Refused):
+    """A field is missing, malformed or out of range."""
+
+
+class NotFound(Refused):
+    """The object does not exist."""
+
+
+class AlreadyExists(Refused):
+    """The name or id is in use."""
+
+
+class FailedPrecondition(Refused):
+    """The state of the cluster does not allow the request."""
+
+
+class Aborted(Refused):
+    """A concurrent change came first. Read again, and decide again."""
+
+
+class OutOfRange(Refused):
+    """The revision, version or position is no longer kept, or does not exist yet."""
+
+
+class ResourceExhausted(Refused):
+    """A quota or disk is full, or the cluster stayed overloaded until the timeout."""
+
+
+class Unauthenticated(Refused):
+    """The credential is missing or not valid."""
+
+
+class PermissionDenied(Refused):
+    """The user lacks a grant."""
+
+
+class TooLarge(InvalidArgument):
+    """The request, its work or its result exceeds a limit. Split it."""
+
+
+class InvalidConfig(InvalidArgument):
+    """The document does not parse, or does not fit its schema, type or rules."""
+
+
+class InvalidSql(InvalidArgument):
+    """The statement is wrong at `line` and `column` of `metadata`."""
+
+
+class ConfigNotFound(NotFound):
+    """The document or version does not exist."""
+
+
+class GroupNotFound(NotFound):
+    """The consumer group does not exist."""
+
+
+class StreamNotFound(NotFound):
+    """The stream has no events yet, or was deleted."""
+
+
+class LockHeld(FailedPrecondition):
+    """Another client held the lock until `wait` ended."""
+
+
+class WrongFencingToken(FailedPrecondition, LockLost):
+    """The lock is not held with this token."""
+
+
+class WrongIdentity(FailedPrecondition):
+    """The subscription began at another cluster, for example before a restore."""
+
+
+class QueryFailed(FailedPrecondition):
+    """An event does not fit its source, or an expression has no value."""
+
+
+class WrongExpectedVersion(Aborted):
+    """The stream is at `actual_version` of `metadata`."""
+
+
+class WrongConfigVersion(Aborted):
+    """The document is at `version` of `metadata`."""
+
+
+class Compacted(OutOfRange):
+    """The revision is no longer kept. Read the current state, and watch from there."""
+
+
+class Trimmed(OutOfRange):
+    """The events before `first_version` of `metadata` were removed."""

@@ -1,0 +1,300 @@
+"""Event streams: appends, reads, subscriptions and retention."""
+
+import json
+import uuid
+from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
+from contextlib import aclosing
+from dataclasses import KW_ONLY, dataclass, field
+from datetime import datetime, timezone
+from typing import Any, Literal
+
+from google.protobuf.timestamp_pb2 import Timestamp
+
+from . import pb
+from ._flavor import F, Handle, Stream, operation
+from ._values import Data, Seconds, as_uuid, duration, encode, timestamp
+from .errors import StreamNotFound, Trimmed
+from .lock import Fence
+
+# A version of one stream or a position of all streams, where 0 is the first retained event; or the time
+# from which on events were recorded; or the end.
+Start = int | datetime | Literal["end"]
+
+
+@dataclass(frozen=True)
+class Event:
+    """An event to append. `data` is stored as JSON, unless it is bytes or None; at most 1 MiB.
+
+    `id` may be any text. If a stream has events with these ids already, they are not appended again.
+    `stream` overrides the stream of the append. `event_time` needs a time zone.
+    """
+
+    type: str
+    data: Any = None
+    _: KW_ONLY
+    id: str | uuid.UUID | None = None
+    key: Data = b""
+    tags: Sequence[str] = ()
+    metadata: Mapping[str, str] = field(default_factory=dict)
+    headers: Sequence[tuple[str, Data]] = ()
+    content_type: str = ""
+    event_time: datetime | None = None
+    stream: str = ""
+
+
+@dataclass(frozen=True)
+class RecordedEvent:
+    """An event in a stream. `version` is its number there, `position` that in all streams; both from 1."""
+
+    stream: str
+    version: int
+    position: int
+    id: str
+    type: str
+    data: bytes | None
+    key: bytes
+    tags: Sequence[str]
+    metadata: Mapping[str, str]
+    headers: Sequence[tuple[str, bytes]]
+    content_type: str
+    record_time: datetime
+    event_time: datetime | None
+
+    def json(self) -> Any:
+        """Parses the data; None if there is none."""
+        return None if self.data is None else json.loads(self.data)
+
+
+@dataclass(frozen=True)
+class Filter:
+    """Selects the events with this prefix of their stream, one of these types, and all of these tags."""
+
+    _: KW_ONLY
+    stream_prefix: str = ""
+    types: Sequence[str] = ()
+    tags: Sequence[str] = ()
+
+
+def _texts(texts: Sequence[str]) -> Sequence[str]:
+    # Protobuf would take each character of a string as an item.
+    return [texts] if isinstance(texts, str) else texts
+
+
+def _filters(filters: Iterable[Filter]) -> list[pb.event.EventFilter]:
+    return [
+        pb.event.EventFilter(stream_prefix=it.stream_prefix, types=_texts(it.types), tags=_texts(it.tags))
+        for it in filters
+    ]
+
+
+def _start(start: Start) -> dict[str, Any]:
+    """The fields of a request. One of them is `from`, which cannot be written as a keyword argument."""
+    if isinstance(start, datetime):
+        return {"from_time": timestamp(start)}
+    return {"from_end": True} if start == "end" else {"from": start}
+
+
+def _time(moment: Timestamp) -> datetime:
+    return moment.ToDatetime(timezone.utc)
+
+
+def _encoded(event: Event) -> pb.event.Event:
+    data, content_type = event.data, event.content_type
+    if isinstance(data, bytes | bytearray | memoryview):
+        data = bytes(data)
+    elif data is not None:
+        data = json.dumps(data, separators=(",", ":"), ensure_ascii=False, allow_nan=False).encode()
+        content_type = content_type or "application/json"
+    return pb.event.Event(
+        id=as_uuid(event.id),
+        type=event.type,
+        data=data,
+        key=encode(event.key),
+        tags=_texts(event.tags),
+        metadata=event.metadata,
+        headers=[pb.event.Header(name=name, value=encode(value)) for name, value in event.headers],
+        content_type=content_type,
+        event_time=timestamp(event.event_time),
+        stream=event.stream,
+    )
+
+
+def _recorded(event: pb.event.RecordedEvent) -> RecordedEvent:
+    return RecordedEvent(
+        stream=event.stream,
+        version=event.version,
+        position=event.position,
+        id=event.id,
+        type=event.type,
+        data=event.data if event.HasField("data") else None,
+        key=event.key,
+        tags=list(event.tags),
+        metadata=dict(event.metadata),
+        headers=[(header.name, header.value) for header in event.headers],
+        content_type=event.content_type,
+        record_time=_time(event.record_time),
+        event_time=_time(event.event_time) if event.HasField("event_time") else None,
+    )
+
+
+def _resume_at(request: pb.event.ReadRequest | pb.event.SubscribeRequest, number: int) -> None:
+    request.ClearField("from_time")
+    setattr(request, "from", number)
+
+
+class Events(Handle[F]):
+    """`client.events`. Where a stream's name is optional, the empty name means all streams in their order."""
+
+    @operation
+    async def append(
+        self,
+        stream: str,
+        *events: Event,
+        expected_version: int | Literal["exists"] | None = None,
+        none_match: Iterable[Filter] = (),
+        after: int = 0,
+        lock: Fence[Any] | None = None,
+        request_id: str | None = None,
+    ) -> pb.event.AppendResponse:
+        """Appends 1 to 1,000 events with at most 4 MiB, atomically.
+
+        Raises `WrongExpectedVersion` unless the stream's last version is `expected_version`, which is 0
+        for a new stream; and `Aborted` if an event after the position `after` matches one of `none_match`.
+        """
+        request = pb.event.AppendRequest(
+            stream=stream,
+            events=map(_encoded, events),
+            require_lock=lock.proof if lock else None,
+            request_id=as_uuid(request_id),
+        )
+        if expected_version == "exists":
+            request.expected_state = pb.event.EXPECTED_STATE_EXISTS
+        elif expected_version is not None:
+            request.expected_version = expected_version
+        if (filters := _filters(none_match)) or after:
+            request.condition.CopyFrom(pb.event.AppendCondition(none_match=filters, after=after))
+        return await self._core.call(request, pb.event.AppendResponse)
+
+    @operation
+    async def read(
+        self,
+        stream: str = "",
+        *,
+        start: int | datetime = 0,
+        limit: int | None = None,
+        backwards: bool = False,
+        filters: Iterable[Filter] = (),
+    ) -> Stream[F, RecordedEvent]:
+        """The events that match one of `filters`, from a version, position or time to the current end.
+
+        Raises `StreamNotFound` if the stream has no events, and `Trimmed` if `start` was removed.
+        """
+        if limit is not None and limit < 1:
+            raise ValueError(f"limit must be at least 1, not {limit}")
+        request = pb.event.ReadRequest(
+            stream=stream, limit=limit or 0, backwards=backwards, filters=_filters(filters), **_start(start)
+        )
+
+        async def batches() -> AsyncGenerator[Iterable[RecordedEvent]]:
+            has_begun = False
+            try:
+                async with aclosing(self._core.stream(request, pb.event.ReadResponse, ends=True)) as responses:
+                    async for response, _ in responses:
+                        events = response.events
+                        yield map(_recorded, events)
+                        if not events:
+                            continue
+                        last = events[-1].version if stream else events[-1].position
+                        # In the request, 0 would mean another start, or no limit.
+                        if (backwards and last == 1) or 0 < request.limit <= len(events):
+                            return
+                        has_begun = True
+                        _resume_at(request, last - 1 if backwards else last + 1)
+                        request.limit = max(request.limit - len(events), 0)
+            except Trimmed:
+                if not (backwards and has_begun):
+                    raise
+
+        return await Stream(self, batches())._opened()
+
+    @operation
+    async def subscribe(
+        self, stream: str = "", *, start: Start = 0, filters: Iterable[Filter] = (), cluster_id: str = ""
+    ) -> Stream[F, RecordedEvent]:
+        """The events that match one of `filters`: the retained ones from `start` on, then new ones.
+
+        It resumes after interruptions, and neither repeats nor omits an event. It raises `Trimmed` if events
+        were removed before it delivered them, and `WrongIdentity` if the cluster is not the one with
+        `cluster_id`, or was restored from a backup meanwhile.
+        """
+        # The end is fixed first, or each reconnection would start at a later one.
+        first = await self._end_of(stream) + 1 if start == "end" else start
+        request = pb.event.SubscribeRequest(
+            stream=stream, filters=_filters(filters), cluster_id=cluster_id, **_start(first)
+        )
+
+        async def batches() -> AsyncGenerator[Iterable[RecordedEvent]]:
+            async with aclosing(self._core.stream(request, pb.event.SubscribeResponse)) as responses:
+                async for response, _ in responses:
+                    request.cluster_id = response.cluster_id or request.cluster_id
+                    passed = response.version if stream else response.position
+                    if response.events:
+                        last = response.events[-1]
+                        passed = max(passed, last.version if stream else last.position)
+                    # A reader at the end of a stream has a position in it, even without events.
+                    if passed or (response.caught_up and stream):
+                        _resume_at(request, max(getattr(request, "from"), passed + 1))
+                    yield map(_recorded, response.events)
+
+        return await Stream(self, batches())._opened()
+
+    async def _end_of(self, stream: str) -> int:
+        if not stream:
+            request = pb.event.ListStreamsRequest(page_size=1)
+            return (await self._core.call(request, pb.event.ListStreamsResponse)).last_position
+        try:
+            return (await self._describe(stream)).version
+        except StreamNotFound:
+            return 0
+
+    @operation
+    async def describe(self, stream: str) -> pb.event.Stream:
+        """The stream's last version, size and limits. Raises `StreamNotFound` if it never existed."""
+        return await self._describe(stream)
+
+    async def _describe(self, stream: str) -> pb.event.Stream:
+        request = pb.event.DescribeStreamRequest(stream=stream)
+        return (await self._core.call(request, pb.event.DescribeStreamResponse)).stream
+
+    @operation
+    async def set_limits(
+        self,
+        stream: str,
+        *,
+        prefix: bool = False,
+        max_age: Seconds | None = None,
+        max_count: int | None = None,
+        max_bytes: int | None = None,
+    ) -> None:
+        """Sets what a stream retains, or each stream with this prefix. None keeps a limit, and 0 removes it."""
+        limits = pb.event.StreamLimits(max_age=duration(max_age), max_count=max_count, max_bytes=max_bytes)
+        if prefix:
+            rule = pb.event.SetPrefixLimitsRequest(prefix=stream, limits=limits)
+            await self._core.call(rule, pb.event.SetPrefixLimitsResponse)
+        else:
+            request = pb.event.SetStreamLimitsRequest(stream=stream, limits=limits)
+            await self._core.call(request, pb.event.SetStreamLimitsResponse)
+
+    @operation
+    async def prefix_limits(self, prefix: str = "") -> Sequence[pb.event.PrefixLimits]:
+        """The limits of the prefixes that start with this one."""
+        request = pb.event.ListPrefixLimitsRequest(prefix=prefix)
+        return list((await self._core.call(request, pb.event.ListPrefixLimitsResponse)).rules)
+
+    @operation
+    async def delete(self, stream: str, *, expected_version: int | None = None) -> int:
+        """Deletes a stream, and returns the number of its events. Raises `StreamNotFound` without one."""
+        request = pb.event.DeleteStreamRequest(stream=stream)
+        if expected_version is not None:
+            request.expected_version = expected_version
+        return (await self._core.call(request, pb.event.DeleteStreamResponse)).deleted_count

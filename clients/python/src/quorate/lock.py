@@ -1,0 +1,174 @@
+"""Locks, elections and sessions."""
+
+from collections.abc import AsyncGenerator, Callable
+from contextlib import aclosing
+from dataclasses import dataclass
+
+from . import pb
+from ._core import Core
+from ._flavor import F, Handle, Scope, Stream, operation
+from ._lease import Lease
+from ._status import Code
+from ._values import seconds
+from .errors import LockLost, NotFound
+
+
+class Fence(Lease[F]):
+    """A lock or a leadership. Pass it as `lock=` to a write, which then fails unless it is still held."""
+
+    _proof: pb.kv.HeldLock | None = None
+
+    @property
+    def proof(self) -> pb.kv.HeldLock:
+        """The lock's name and token, for `require_lock` of a raw request."""
+        if self._proof is None:
+            raise LockLost(f"{self._label} was not acquired; use it in a `with` block")
+        return self._proof
+
+    @property
+    def fencing_token(self) -> int:
+        """Larger than the tokens of all earlier holders. Pass it to the resource that the lock protects."""
+        return self.proof.fencing_token
+
+
+class Lock(Fence[F]):
+    """A lock that is renewed while it is held. See `Client.lock`."""
+
+    acquire = Scope.start
+    release = Scope.close
+
+    def __init__(
+        self,
+        parent: Handle[F],
+        request: pb.lock.AcquireRequest,
+        on_lost: Callable[[], object] | None,
+        cancel: bool,
+    ) -> None:
+        super().__init__(parent, f"lock {request.name!r}", on_lost, cancel)
+        self.name = request.name
+        self._request = request
+
+    async def _acquire(self) -> float:
+        grant = await self._core.call(self._request, pb.lock.AcquireResponse)
+        self._proof = pb.kv.HeldLock(name=self.name, fencing_token=grant.fencing_token)
+        return seconds(grant.ttl)
+
+    async def _renew(self, core: Core) -> float:
+        request = pb.lock.RenewRequest(name=self.name, fencing_token=self.fencing_token)
+        return seconds((await core.call(request, pb.lock.RenewResponse)).ttl)
+
+    async def _release(self) -> None:
+        request = pb.lock.ReleaseRequest(name=self.name, fencing_token=self.fencing_token)
+        await self._core.call(request, pb.lock.ReleaseResponse)
+
+
+class Leadership(Fence[F]):
+    """The leadership in an election. See `Client.leadership`."""
+
+    def __init__(
+        self,
+        parent: Handle[F],
+        request: pb.election.CampaignRequest,
+        on_lost: Callable[[], object] | None,
+        cancel: bool,
+    ) -> None:
+        super().__init__(parent, f"the leadership of {request.name!r}", on_lost, cancel)
+        self.name = request.name
+        self._request = request
+
+    @operation
+    async def proclaim(self, value: str) -> None:
+        """Changes the value that observers see; at most 1,024 bytes. Raises `LockLost` if it is lost."""
+        request = pb.election.ProclaimRequest(name=self.name, fencing_token=self.fencing_token, value=value)
+        await self._core.call(request, pb.election.ProclaimResponse)
+
+    async def _acquire(self) -> float:
+        grant = await self._core.call(self._request, pb.election.CampaignResponse)
+        self._proof = pb.kv.HeldLock(name=grant.lock, fencing_token=grant.fencing_token)
+        return seconds(grant.ttl)
+
+    async def _renew(self, core: Core) -> float:
+        request = pb.election.RenewRequest(name=self.name, fencing_token=self.fencing_token)
+        return seconds((await core.call(request, pb.election.RenewResponse)).ttl)
+
+    async def _release(self) -> None:
+        request = pb.election.ResignRequest(name=self.name, fencing_token=self.fencing_token)
+        await self._core.call(request, pb.election.ResignResponse)
+
+
+class Session(Lease[F]):
+    """A session, whose keys are deleted when it ends. See `Client.session`."""
+
+    _id = 0
+
+    def __init__(
+        self,
+        parent: Handle[F],
+        request: pb.session.OpenSessionRequest,
+        on_lost: Callable[[], object] | None,
+        cancel: bool,
+    ) -> None:
+        super().__init__(parent, "the session", on_lost, cancel)
+        self._request = request
+
+    @property
+    def id(self) -> int:
+        """The session's id, for raw requests."""
+        if not self._id:
+            raise LockLost("the session was not opened; use it in a `with` block")
+        return self._id
+
+    async def _acquire(self) -> float:
+        opened = await self._core.call(self._request, pb.session.OpenSessionResponse)
+        self._id = opened.session_id
+        return seconds(opened.ttl)
+
+    async def _renew(self, core: Core) -> float:
+        # On the wire, a stream with one message in each direction is a unary call.
+        renewed = await core.call(pb.session.KeepAliveRequest(session_id=self.id), pb.session.KeepAliveResponse)
+        if renewed.expired:
+            raise NotFound(f"session {self.id} has ended", code=Code.NOT_FOUND, reason="SESSION_NOT_FOUND")
+        return seconds(renewed.ttl)
+
+    async def _release(self) -> None:
+        await self._core.call(pb.session.CloseSessionRequest(session_id=self.id), pb.session.CloseSessionResponse)
+
+
+@dataclass(frozen=True)
+class Leader:
+    """The leader of an election, with the value that it has published."""
+
+    value: str
+    fencing_token: int
+    owner: str
+
+
+def _leader(state: pb.election.LeaderResponse | pb.election.ObserveResponse) -> Leader | None:
+    leader = state.leader
+    return Leader(leader.value, leader.fencing_token, leader.owner) if state.HasField("leader") else None
+
+
+class Elections(Handle[F]):
+    """`client.elections`: finds leaders. `Client.leadership` enters an election."""
+
+    @operation
+    async def leader(self, name: str) -> Leader | None:
+        """The current leader, if there is one."""
+        return _leader(await self._core.call(pb.election.LeaderRequest(name=name), pb.election.LeaderResponse))
+
+    @operation
+    async def observe(self, name: str) -> Stream[F, Leader | None]:
+        """The current leader, then each change. After an interruption it continues with the newest one."""
+
+        async def batches() -> AsyncGenerator[list[Leader | None]]:
+            last: list[Leader | None] = []
+            revision = 0
+            request = pb.election.ObserveRequest(name=name)
+            responses = self._core.stream(request, pb.election.ObserveResponse, has_snapshot=True)
+            async with aclosing(responses):
+                async for state, _ in responses:
+                    if state.revision >= revision and [_leader(state)] != last:
+                        revision, last = state.revision, [_leader(state)]
+                        yield last
+
+        return await Stream(self, batches())._opened()

@@ -1,0 +1,69 @@
+"""What a call reports after a sequence of failures that real nodes produce too rarely."""
+
+import time
+import uuid
+from collections.abc import Callable
+from typing import Any
+
+import grpc
+import pytest
+
+import quorate
+from quorate import _nodes, errors
+
+BROKEN = errors.OutcomeUnknown("the connection broke", code=grpc.StatusCode.UNAVAILABLE)
+NO_QUORUM = errors.Unavailable(reason="NO_QUORUM")
+NO_SPACE = errors.ResourceExhausted(reason="NO_SPACE")
+FORGOTTEN = errors.FailedPrecondition(reason="REQUEST_FORGOTTEN")
+Script = Callable[..., list[str]]
+
+
+@pytest.fixture
+def script(monkeypatch: pytest.MonkeyPatch) -> Script:
+    """Makes puts fail with these errors, of which the last one repeats; None succeeds. Returns their ids."""
+
+    def install(*failures: Exception | None) -> list[str]:
+        ids: list[str] = []
+
+        async def unary(_: Any, path: str, request: bytes, timeout: float) -> bytes:
+            if path.endswith("/Put"):
+                ids.append(quorate.pb.kv.PutRequest.FromString(request).request_id)
+                if failure := failures[min(len(ids), len(failures)) - 1]:
+                    raise failure
+            return b""
+
+        monkeypatch.setattr(_nodes.Node, "unary", unary)
+        return ids
+
+    return install
+
+
+@pytest.mark.parametrize(
+    ("failures", "expected"),
+    [
+        ([NO_QUORUM], errors.Unavailable),
+        ([BROKEN, NO_QUORUM], errors.OutcomeUnknown),
+        ([NO_QUORUM, NO_SPACE], errors.ResourceExhausted),
+        ([BROKEN, NO_SPACE], errors.OutcomeUnknown),
+        ([BROKEN, FORGOTTEN], errors.OutcomeUnknown),
+        ([BROKEN, errors.PermissionDenied(reason="PERMISSION_DENIED")], errors.OutcomeUnknown),
+        ([BROKEN, errors.WrongFencingToken(reason="WRONG_FENCING_TOKEN")], errors.WrongFencingToken),
+        ([BROKEN, errors.ResultNotKept(reason="RESULT_NOT_KEPT")], errors.ResultNotKept),
+    ],
+)
+def test_a_change_is_reported_as_refused_only_if_no_attempt_can_have_taken_effect(
+    script: Script, failures: list[Exception], expected: type[Exception]
+) -> None:
+    ids = script(*failures)
+    timeout = 1 if failures[-1] is NO_QUORUM else 60
+    with quorate.Client("a:1", timeout=timeout, use_environment=False) as client, pytest.raises(expected):
+        client.kv.put("k", "v")
+    assert len(set(ids)) == 1
+
+
+def test_a_clock_that_is_behind_is_corrected_and_the_request_gets_a_new_id(script: Script) -> None:
+    ahead = int(time.time() + 3600) * 1000
+    ids = script(errors.FailedPrecondition(reason="REQUEST_FORGOTTEN", metadata={"cluster_time_ms": str(ahead)}), None)
+    with quorate.Client("a:1", timeout=60, use_environment=False) as client:
+        client.kv.put("k", "v")
+    assert uuid.UUID(ids[0]).int >> 80 < ahead - 1 <= uuid.UUID(ids[1]).int >> 80
