@@ -90,6 +90,10 @@ def test_a_config_starts_from_its_local_copy_and_then_catches_up(
     with cluster.client(endpoints=proxy.address, timeout=1) as far:
         with pytest.raises(quorate.Unavailable, match="local copy"):
             far.config("another", Shop, local_copy=copy).start()
+        for text in (copy.read_text().replace(": 5", ": 7"), "[" * 100_000):
+            (damaged := tmp_path / "damaged.json").write_text(text)
+            with pytest.raises(quorate.Unavailable, match="local copy"):
+                far.with_timeout(0.05).config("copied", Shop, local_copy=damaged).start()
         with far.config("copied", Shop, local_copy=copy) as config:
             assert (config.value.workers, config.uses_local_copy) == (5, True)
             proxy.passing.set()

@@ -216,3 +216,25 @@ def test_a_continuous_query_reports_its_changes_and_fails_instead_of_repeating_r
         proxy.cut()
         with pytest.raises(quorate.Unavailable, match="interrupted"):
             rows.next(60)
+
+
+def test_an_event_goes_to_the_stream_of_the_append_or_is_refused(client: quorate.Client) -> None:
+    client.events.append("origin", [Event("T", {"d": Decimal("2.50"), "t": NOON}, id="copied")])
+    client.events.append("dead", client.events.subscribe("origin", start="start").next("1m"))
+    assert [it.json() for it in client.events.read("dead")] == [{"d": "2.50", "t": NOON.isoformat()}]
+    with pytest.raises(ValueError, match="several streams"):
+        client.events.append("dead", Event("T", stream="origin"))
+    client.events.append("", Event("T", stream="dead"), Event("T", stream="origin"), expected_version=1)
+    assert [client.events.describe(it).version for it in ("dead", "origin")] == [2, 2]
+    with pytest.raises(ValueError, match="datetime"):
+        client.events.subscribe("dead", start="first")  # type: ignore[arg-type]
+
+
+def test_a_change_that_is_repeated_with_its_request_id_takes_effect_once(client: quorate.Client) -> None:
+    fill(client, "again", 1)
+    for _ in range(2):
+        assert client.configs.publish("again", {"n": 1}, expected_version=0, request_id="publish") == 1
+        client.sql("CREATE SOURCE again (n INT) FROM STREAM 'again'", request_id="create")
+        client.groups.seek("again", "start", request_id="seek")
+        client.groups.delete("again", request_id="delete the group")
+        assert client.events.delete("again", request_id="delete the stream") == 1

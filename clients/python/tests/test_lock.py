@@ -3,12 +3,14 @@
 import asyncio
 import signal
 import threading
+from typing import Any
 
 import pytest
 from conftest import Proxy, Python, line
 
 import quorate
 from quorate import _lease, pb
+from quorate._core import Core
 from quorate._values import now
 from quorate.testing import Cluster, eventually
 
@@ -184,3 +186,45 @@ def test_an_observer_sees_each_leader_and_value(client: quorate.Client) -> None:
             assert leaders.next(60) == client.elections.leader("boss") is not None
             client.kv.put("boss", "x", lock=leadership)
         assert leaders.next(60) is None
+
+
+def test_a_signal_handler_closes_the_client_inside_a_check_or_a_log_call(python: Python) -> None:
+    script = """
+import logging, quorate, signal
+class Interrupted(logging.Handler):
+    def emit(self, record):
+        if record.msg == "mine":
+            quorate._lease.now = interrupted
+            print(lock.held)
+def interrupted():
+    quorate._lease.now = quorate._values.now
+    signal.raise_signal(signal.SIGTERM)
+    return quorate._values.now()
+logging.root.addHandler(Interrupted())
+client = quorate.Client()
+signal.signal(signal.SIGTERM, lambda *_: client.close())
+lock = client.lock("signalled", ttl=3600)
+lock.acquire()
+logging.warning("mine")
+"""
+    assert python("-c", script).communicate(timeout=90)[0] == "False\n"
+
+
+def test_a_waiter_outlasts_an_outage_at_its_grant_and_queues_again_if_that_has_ended(
+    client: quorate.Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    renew, tokens = quorate.Lock._renew, []
+
+    async def after_an_outage(lock: quorate.Lock[Any], core: Core) -> float:
+        tokens.append(lock.fencing_token)
+        if len(tokens) == 1:
+            await lock._release()
+            raise quorate.Unavailable(reason="NO_QUORUM")
+        return await renew(lock, core)
+
+    # The first reading makes the wait seem long, so that the grant needs a confirmation.
+    readings = [now() - 3600]
+    monkeypatch.setattr(_lease, "now", lambda: readings.pop() if readings else now())
+    monkeypatch.setattr(quorate.Lock, "_renew", after_an_outage)
+    with client.lock("requeued", ttl="10m", wait="5m") as lock:
+        assert lock.held and lock.fencing_token > tokens[0] == tokens[1]

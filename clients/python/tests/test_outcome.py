@@ -4,17 +4,25 @@ import time
 import uuid
 from collections.abc import Callable
 from typing import Any
+from unittest.mock import Mock
 
 import grpc
 import pytest
 
 import quorate
-from quorate import _nodes, errors
+from quorate import _nodes, _status, errors
 
 BROKEN = errors.OutcomeUnknown("the connection broke", code=grpc.StatusCode.UNAVAILABLE)
 NO_QUORUM = errors.Unavailable(reason="NO_QUORUM")
 NO_SPACE = errors.ResourceExhausted(reason="NO_SPACE")
 FORGOTTEN = errors.FailedPrecondition(reason="REQUEST_FORGOTTEN")
+
+
+def conflict(expected: int) -> Exception:
+    facts = {"expected": str(expected), "actual_version": "2"}
+    return errors.WrongExpectedVersion(reason="WRONG_EXPECTED_VERSION", metadata=facts)
+
+
 Script = Callable[..., list[str]]
 
 
@@ -45,6 +53,12 @@ def script(monkeypatch: pytest.MonkeyPatch) -> Script:
         ([BROKEN, NO_QUORUM], errors.OutcomeUnknown),
         ([NO_QUORUM, NO_SPACE], errors.ResourceExhausted),
         ([BROKEN, NO_SPACE], errors.OutcomeUnknown),
+        ([BROKEN, conflict(0)], errors.OutcomeUnknown),
+        ([BROKEN, conflict(1)], errors.WrongExpectedVersion),
+        ([BROKEN, errors.ConfigNotFound(reason="CONFIG_NOT_FOUND")], errors.OutcomeUnknown),
+        ([BROKEN, errors.InvalidSql(reason="INVALID_SQL")], errors.OutcomeUnknown),
+        ([BROKEN, errors.TooLarge(reason="TOO_LARGE", metadata={"exceeded": "work"})], errors.OutcomeUnknown),
+        ([BROKEN, errors.TooLarge(reason="TOO_LARGE")], errors.TooLarge),
         ([BROKEN, FORGOTTEN], errors.OutcomeUnknown),
         ([BROKEN, errors.PermissionDenied(reason="PERMISSION_DENIED")], errors.OutcomeUnknown),
         ([BROKEN, errors.WrongFencingToken(reason="WRONG_FENCING_TOKEN")], errors.WrongFencingToken),
@@ -67,3 +81,9 @@ def test_a_clock_that_is_behind_is_corrected_and_the_request_gets_a_new_id(scrip
     with quorate.Client("a:1", timeout=60, use_environment=False) as client:
         client.kv.put("k", "v")
     assert uuid.UUID(ids[0]).int >> 80 < ahead - 1 <= uuid.UUID(ids[1]).int >> 80
+
+
+def test_a_rejected_client_certificate_is_named() -> None:
+    failure = Mock(code=lambda: grpc.StatusCode.UNAVAILABLE, trailing_metadata=tuple)
+    failure.details.return_value = "Unwrap failed (TSI_DATA_CORRUPTED)"
+    assert "client certificate" in str(_status.from_rpc(failure))

@@ -82,7 +82,7 @@ class Core:
         """Sends a request until it is answered. A change without an id gets one, in `request` itself."""
         fields: Any = request
         draws = getattr(request, "request_id", None) == ""
-        wait_ends = _wait_ends(fields)
+        wait_ends = end_of_wait(fields)
         deadline = max(wait_ends, now()) + self.timeout
         for drawn in range(1, _IDS_MAX + 1):
             if draws:
@@ -161,7 +161,7 @@ class Core:
             picking.cancel()
 
 
-def _wait_ends(request: Any) -> float:
+def end_of_wait(request: Any) -> float:
     """Until when the request may wait at its node."""
     if not hasattr(request, "wait"):
         return -math.inf

@@ -3,6 +3,8 @@
 A confirmation counts from when its request was sent, while the cluster counts from the arrival. So this
 side stops claiming a lock before the cluster grants it to another client. Whether a lock is held depends
 only on the clock, not on whether the background thread has run. A lost lock stays lost.
+
+No mutex guards this state: a signal handler may wait for the background thread at any point of `held`.
 """
 
 import asyncio
@@ -15,11 +17,11 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, TypeVar
 
-from ._core import Core
+from ._core import Core, end_of_wait
 from ._flavor import F, Handle, Scope, operation
 from ._runner import log, process
-from ._status import DENIALS
-from ._values import Seconds, now, seconds
+from ._status import DENIALS, is_fault, is_transient
+from ._values import Seconds, duration, now, seconds
 from .errors import FailedPrecondition, LockLost, NotFound, QuorateError, Refused, Unavailable
 
 L = TypeVar("L", bound="Lease[Any]")
@@ -27,6 +29,7 @@ L = TypeVar("L", bound="Lease[Any]")
 # The clocks of client and node may differ in speed by a twentieth.
 _CLAIMED_SHARE = 0.95
 _ATTEMPT_SECONDS_MIN = 0.25
+_PAUSE_SECONDS = 0.25
 
 
 async def sleep_until(moment: float) -> None:
@@ -46,6 +49,7 @@ class Grant(Scope[F]):
         self._ttl = 0.0
         self._is_granted = False
         self._is_in_doubt = False
+        self._wait_ends = -math.inf
         self._tasks: list[asyncio.Task[Any]] = []
         self._closing: asyncio.Task[None] | None = None
         self._thread = threading.current_thread()
@@ -79,14 +83,26 @@ class Grant(Scope[F]):
         assert task
         self._tasks.append(task)
         self._core.runner.cleanups.add(self._close)
-        sent, self._is_in_doubt = now(), True
-        try:
-            self._ttl = await self._acquire()
-        except (Refused, Unavailable):
-            self._is_in_doubt = False
-            raise
-        self._is_granted = True
-        sent = await self._granted(sent)
+        self._wait_ends, is_last = end_of_wait(self._request), False
+        while True:
+            sent, self._is_in_doubt = now(), True
+            try:
+                self._ttl = await self._acquire()
+            except (Refused, Unavailable):
+                self._is_in_doubt = False
+                raise
+            self._is_granted = True
+            try:
+                sent = await self._granted(sent)
+                break
+            except (FailedPrecondition, NotFound):
+                if is_last:
+                    raise
+            # The grant has ended before its first use, so queue again for the rest of the wait.
+            self._is_granted, self._request.request_id = False, ""
+            is_last = now() >= self._wait_ends
+            if math.isfinite(self._wait_ends):
+                self._request.wait.CopyFrom(duration(max(self._wait_ends - now(), 0)))
         self._tasks.append(self._core.runner.background(self._keep(sent)))
 
     async def _keep(self, sent: float) -> None:
@@ -146,7 +162,6 @@ class Lease(Grant[F]):
         self._on_lost = on_lost
         self._cancels = cancel
         self._pid = os.getpid()
-        self._mutex = threading.RLock()
         self._valid_until = -math.inf
         self._is_claimed = False
         self._loss = ""
@@ -160,11 +175,12 @@ class Lease(Grant[F]):
         """For how many seconds it is certainly held, even if no further renewal succeeds."""
         if os.getpid() != self._pid:
             return 0
-        with self._mutex:
-            left = self._valid_until - now()
-            if self._is_claimed and left <= 0:
-                self._lose(f"it was not renewed in time{self._last_failure}")
-            return left if self._is_claimed else 0
+        # The clock is read first, so that a pause in between cannot outdate a deadline that was extended.
+        is_claimed, moment = self._is_claimed, now()
+        left = self._valid_until - moment
+        if is_claimed and left <= 0:
+            self._lose(f"it was not renewed in time{self._last_failure}")
+        return max(left, 0) if self._is_claimed else 0
 
     @property
     def held(self) -> bool:
@@ -185,12 +201,14 @@ class Lease(Grant[F]):
         return not self.held
 
     def _lose(self, why: str) -> None:
-        with self._mutex:
-            if self._is_claimed:
-                self._is_claimed, self._loss = False, why
-                self._core.runner.soon(self._ended)
+        if self._is_claimed:
+            self._loss = self._loss or why
+            self._is_claimed = False
+            self._core.runner.soon(self._ended)
 
     def _ended(self) -> None:
+        if self._over.is_set():
+            return
         self._over.set()
         for task in self._tasks[1:]:
             task.cancel()
@@ -210,10 +228,18 @@ class Lease(Grant[F]):
 
     async def _granted(self, sent: float) -> float:
         # After a wait in the queue the time of the grant is unknown, and only a renewal determines it.
-        share = 1 / 3
-        while now() - sent >= self._ttl * share:
-            sent, share = now(), _CLAIMED_SHARE
-            self._ttl = await self._renew(self._core)
+        is_confirmed, outage_began = now() - sent < self._ttl / 3, math.inf
+        while not is_confirmed:
+            sent = now()
+            try:
+                self._ttl = await self._renew(self._core)
+                is_confirmed, outage_began = now() - sent < self._ttl * _CLAIMED_SHARE, math.inf
+            except QuorateError as error:
+                outage_began = min(outage_began, sent)
+                is_late = now() >= min(self._wait_ends, outage_began + self._core.reconnect_timeout)
+                if is_late or not is_transient(error) or is_fault(error) or self._core.runner.is_closed:
+                    raise
+                await asyncio.sleep(_PAUSE_SECONDS)
         self._pid = os.getpid()
         self._valid_until, self._is_claimed = sent + self._ttl * _CLAIMED_SHARE, True
         self._tasks.append(self._core.runner.background(self._watch_deadline()))
@@ -224,11 +250,10 @@ class Lease(Grant[F]):
             await sleep_until(self._valid_until)
 
     def _confirmed(self, sent: float) -> None:
-        with self._mutex:
-            # A late confirmation changes nothing, because a caller may have seen the loss.
-            if self.held:
-                self._valid_until = max(self._valid_until, sent + self._ttl * _CLAIMED_SHARE)
-                self._last_failure = ""
+        # A late confirmation changes nothing, because a caller may have seen the loss.
+        if self.held:
+            self._valid_until = max(self._valid_until, sent + self._ttl * _CLAIMED_SHARE)
+            self._last_failure = ""
 
     def _failed(self, error: QuorateError) -> None:
         self._last_failure = f": {error}"

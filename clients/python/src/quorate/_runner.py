@@ -2,6 +2,9 @@
 
 Renewals therefore continue while the user's thread or event loop is busy. The thread starts with the
 first call, so that a process can fork before that.
+
+A signal handler may wait for this thread while the code that it has interrupted holds a mutex. So this
+thread avoids the mutexes of callers, including those in log handlers and in `concurrent.futures`.
 """
 
 import asyncio
@@ -10,6 +13,7 @@ import concurrent.futures
 import contextlib
 import logging
 import os
+import queue
 import threading
 import weakref
 from collections.abc import Callable, Coroutine
@@ -23,6 +27,7 @@ Work = Coroutine[Any, Any, T]
 log = logging.getLogger("quorate")
 
 _EXIT_SECONDS = 2
+_RECORDS_MAX = 10_000
 _THREAD_NAME = "quorate-client-loop"
 
 
@@ -33,6 +38,7 @@ class _Process:
         self.runners: weakref.WeakSet[Runner] = weakref.WeakSet()
         # The loop itself refers to its tasks only weakly.
         self.tasks: set[asyncio.Task[Any]] = set()
+        self.records: queue.SimpleQueue[logging.LogRecord] = queue.SimpleQueue()
         self.is_exiting = False
         self.is_unsafe_fork = False
 
@@ -40,6 +46,38 @@ class _Process:
 process = _Process()
 # A child must not finalize the loop and the connections that it shares with its parent.
 _inherited: list[object] = []
+
+
+def _logs_here(record: logging.LogRecord) -> bool:
+    """Passes the records of the loop to another thread, and drops them if its handlers are stuck."""
+    if process.is_exiting or threading.current_thread().name != _THREAD_NAME:
+        return True
+    if process.records.qsize() < _RECORDS_MAX:
+        process.records.put(record)
+    return False
+
+
+def _write_log(*, waits: bool) -> None:
+    with contextlib.suppress(queue.Empty):
+        while True:
+            log.handle(process.records.get(waits))
+
+
+def _block(loop: asyncio.AbstractEventLoop, start: Callable[[], Work[T]]) -> T:
+    done: queue.SimpleQueue[asyncio.Task[T]] = queue.SimpleQueue()
+    tasks: list[asyncio.Task[T]] = []
+
+    def begin() -> None:
+        tasks.append(spawn(start()))
+        tasks[0].add_done_callback(done.put)
+
+    try:
+        loop.call_soon_threadsafe(begin)
+        task = done.get()
+    except BaseException:
+        loop.call_soon_threadsafe(lambda: tasks and tasks[0].cancel())
+        raise
+    return task.result()
 
 
 def spawn(work: Work[T]) -> asyncio.Task[T]:
@@ -98,43 +136,37 @@ class Runner:
                 loop = asyncio.SelectorEventLoop()
                 threading.Thread(target=loop.run_forever, name=_THREAD_NAME, daemon=True).start()
                 process.loop = loop
+                threading.Thread(target=lambda: _write_log(waits=True), name="quorate-log", daemon=True).start()
             if not self.is_closed:
                 process.runners.add(self)
             self._loop = process.loop
             return process.loop
 
-    def submit(self, start: Callable[[], Work[T]], *, closes: bool = False) -> concurrent.futures.Future[T]:
-        async def run() -> T:
-            if closes:
-                return await asyncio.shield(self.finish(start()))
+    async def _run(self, start: Callable[[], Work[T]], closes: bool) -> T:
+        if closes:
+            return await asyncio.shield(self.finish(start()))
+        if self.is_closed:
+            raise ClientClosed("the client is closed")
+        task = asyncio.current_task()
+        assert task
+        self._adopt(task, self._tasks)
+        try:
+            return await start()
+        except asyncio.CancelledError:
             if self.is_closed:
-                raise ClientClosed("the client is closed")
-            task = asyncio.current_task()
-            assert task
-            self._adopt(task, self._tasks)
-            try:
-                return await start()
-            except asyncio.CancelledError:
-                if self.is_closed:
-                    raise ClientClosed("the client was closed") from None
-                raise
-
-        loop = self._started()
-        return asyncio.run_coroutine_threadsafe(run(), loop)
+                raise ClientClosed("the client was closed") from None
+            raise
 
     def block(self, start: Callable[[], Work[T]], *, closes: bool = False) -> T:
         """Waits in the caller's thread. Ctrl-C cancels the work, unless it `closes` something."""
         if threading.current_thread().name == _THREAD_NAME:
-            raise RuntimeError("a log handler or finalizer on the client's own thread cannot wait for a call")
-        future = self.submit(start, closes=closes)
-        try:
-            return future.result()
-        finally:
-            future.cancel()
+            raise RuntimeError("a finalizer on the client's own thread cannot wait for a call")
+        return _block(self._started(), lambda: self._run(start, closes))
 
     async def wait(self, start: Callable[[], Work[T]], *, closes: bool = False) -> T:
         """Waits in the caller's event loop. Cancelling cancels the work, unless it `closes` something."""
-        return await asyncio.wrap_future(self.submit(start, closes=closes))
+        loop = self._started()
+        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self._run(start, closes), loop))
 
     def soon(self, action: Callable[[], object]) -> None:
         """Runs a function on the loop. It takes no lock, so finalizers and signal handlers may call it."""
@@ -166,12 +198,16 @@ class Runner:
             done: concurrent.futures.Future[None] = concurrent.futures.Future()
             done.set_result(None)
             return done
+        return asyncio.run_coroutine_threadsafe(self._close_once(), self._loop)
 
-        async def once() -> None:
-            self._closing = self._closing or spawn(self._close())
-            await asyncio.shield(self._closing)
+    def close_and_wait(self) -> None:
+        self.is_closed = True
+        if self.is_connected and self._loop is not None:
+            _block(self._loop, self._close_once)
 
-        return asyncio.run_coroutine_threadsafe(once(), self._loop)
+    async def _close_once(self) -> None:
+        self._closing = self._closing or spawn(self._close())
+        await asyncio.shield(self._closing)
 
     async def _close(self) -> None:
         for cleanup in list(self.cleanups):
@@ -181,13 +217,13 @@ class Runner:
         while self._tasks or self._finishing:
             await asyncio.wait(self._tasks | self._finishing)
         self._disconnect()
-        with process.mutex:
-            process.runners.discard(self)
+        process.runners.discard(self)
 
 
 def _at_exit() -> None:
     process.is_exiting = True
     with contextlib.suppress(KeyboardInterrupt):
+        _write_log(waits=False)
         concurrent.futures.wait([runner.close() for runner in list(process.runners)], _EXIT_SECONDS)
 
 
@@ -197,6 +233,7 @@ def _after_fork() -> None:
     vars(process).update(vars(_Process()), is_unsafe_fork=is_unsafe)
 
 
+log.addFilter(_logs_here)
 atexit.register(_at_exit)
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_after_fork)

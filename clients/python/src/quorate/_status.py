@@ -41,16 +41,21 @@ _BY_CODE: dict[grpc.StatusCode, type[QuorateError]] = {
     Code.UNAUTHENTICATED: errors.Unauthenticated,
     Code.UNIMPLEMENTED: errors.Refused,
 }
-# After these refusals, an earlier attempt may have taken effect, or may still do so.
-_UNSETTLED = {
-    "FUTURE_REVISION",
-    "KEY_NOT_FOUND",
-    "LEASE_EXISTS",
-    "REQUEST_FORGOTTEN",
-    "SEQUENCE_FORGOTTEN",
-    "SESSION_EXPIRED",
-    "STREAM_NOT_FOUND",
+# These refusals never reverse, or the cluster remembers them under the request id.
+_FINAL = {
+    "COMPACTED",
+    "GRANT_ENDED",
+    "INVALID_ARGUMENT",
+    "PUT_STREAM_GAP",
+    "REQUEST_ID_REUSED",
+    "RESULT_NOT_KEPT",
+    "TRIMMED",
+    "WAIT_CANCELLED",
+    "WRONG_FENCING_TOKEN",
+    "WRONG_IDENTITY",
 }
+# After these, a late grant or registration is never renewed, so it expires.
+_EXPIRING = {"INSTANCE_REPLACED", "LOCK_HELD", "PERMITS_DIFFER"}
 DENIALS = (errors.Unauthenticated, errors.PermissionDenied)
 
 
@@ -80,6 +85,9 @@ def from_rpc(failure: Any) -> QuorateError:
     # gRPC has no other sign that a request never left: a broken connection has the same code.
     if code == Code.UNAVAILABLE and (reason or message.startswith("failed to connect to all addresses")):
         error = Unavailable
+    # With TLS 1.3, a node rejects a certificate after the handshake, and gRPC hides its alert.
+    if not reason and "TSI_DATA_CORRUPTED" in message:
+        message += "; the node may require a client certificate that it trusts: check tls_client_cert"
     return error(message, code=code, reason=reason, metadata=metadata, retry_after=retry_after)
 
 
@@ -96,11 +104,18 @@ def is_fault(error: QuorateError) -> bool:
 def settles_earlier_attempts(error: QuorateError) -> bool:
     """Whether an earlier attempt that is still in flight would certainly be refused too."""
     facts = error.metadata
+    if error.reason == "TOO_LARGE":
+        # The work of a request depends on the state, but its own size does not.
+        return "exceeded" not in facts and "lease_id" not in facts
     if error.reason == "SESSION_NOT_FOUND":
+        # Unlike the id of a session, that of a lease may be used again.
         return "lease_id" not in facts
     if error.reason == "WRONG_EXPECTED_VERSION":
-        # An old version never becomes current again, but a stream may be created or deleted.
+        # An old version never becomes current again, but a deleted stream matches 0.
         expected, actual = facts.get("expected", ""), facts.get("actual_version", "")
-        return expected.isdigit() and actual.isdigit() and int(expected) < int(actual)
+        return expected.isdigit() and actual.isdigit() and 0 < int(expected) < int(actual)
+    if error.reason:
+        # What is missing may be created, and what exists may be deleted.
+        return error.reason in _FINAL or error.reason in _EXPIRING
     # Permissions and quotas are checked before the request id is.
-    return error.reason not in _UNSETTLED and not isinstance(error, (errors.ResourceExhausted, *DENIALS))
+    return not isinstance(error, (errors.ResourceExhausted, *DENIALS))

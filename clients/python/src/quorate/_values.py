@@ -12,7 +12,7 @@ from datetime import datetime, timedelta
 from google.protobuf.duration_pb2 import Duration
 from google.protobuf.timestamp_pb2 import Timestamp
 
-Seconds = float | timedelta
+Seconds = float | timedelta | str
 Data = str | bytes
 
 _UNITS = {"ms": 0.001, "s": 1, "m": 60, "h": 3600, "d": 86400}
@@ -33,7 +33,11 @@ def now() -> float:
 def seconds(span: Seconds | Duration) -> float:
     if isinstance(span, Duration):
         return span.ToNanoseconds() / 1e9
-    number = span.total_seconds() if isinstance(span, timedelta) else span
+    if isinstance(span, str):
+        return parse_seconds(span)
+    if not isinstance(span, timedelta) and not hasattr(span, "__float__"):
+        raise TypeError(f'a duration is a number of seconds, a timedelta or a text such as "10s", not {span!r}')
+    number = span.total_seconds() if isinstance(span, timedelta) else float(span)
     if not number >= 0:
         raise ValueError(f"a duration must not be negative: {span!r}")
     return number

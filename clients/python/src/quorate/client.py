@@ -18,7 +18,7 @@ from ._flavor import Async, Blocking, F, Handle, Stream, T, operation
 from ._nodes import open_channel
 from ._runner import Work
 from ._settings import File, resolve
-from ._values import Seconds, duration, process_name, seconds
+from ._values import Seconds, as_uuid, duration, process_name, seconds
 from .config import Config, Configs
 from .discovery import Probe, Registration, Services
 from .event import Events
@@ -234,12 +234,12 @@ class BaseClient(Handle[F]):
         return Config(self, name, into, optional=optional, validate=validate, local_copy=local_copy)
 
     @operation
-    async def sql(self, statement: str) -> Result[F]:
+    async def sql(self, statement: str, *, request_id: str | None = None) -> Result[F]:
         """Runs one statement, and returns an iterator over its rows.
 
         Raises `InvalidSql`. The iterator raises `QueryFailed`, or `Unavailable` if the query's node fails.
         """
-        return await Result(self, statement)._opened()
+        return await Result(self, statement, as_uuid(request_id))._opened()
 
     @operation
     async def call(self, request: Message) -> Any:
@@ -288,7 +288,7 @@ class BaseClient(Handle[F]):
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._core.runner.close().result()
+        self._core.runner.close_and_wait()
 
     async def __aenter__(self: C) -> C:
         self._expect(is_async=True)

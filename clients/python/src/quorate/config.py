@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import dataclasses
+import hashlib
 import json
 import os
 import tempfile
@@ -19,6 +20,7 @@ from ._flavor import F, Handle, Scope, Stream, T, operation
 from ._runner import in_thread, log
 from ._settings import File
 from ._status import Code, is_transient
+from ._values import as_uuid
 from .errors import ConfigNotFound, InvalidConfig, QuorateError, Unavailable
 
 Format = Literal["json", "toml", "yaml", "text"]
@@ -79,6 +81,7 @@ class Configs(Handle[F]):
         expected_version: int | None = None,
         author: str = "",
         comment: str = "",
+        request_id: str | None = None,
     ) -> int:
         """Stores a text of at most 512 KiB, or a mapping as JSON, and returns the document's version.
 
@@ -95,6 +98,7 @@ class Configs(Handle[F]):
             expected_version=expected_version,
             author=author,
             comment=comment,
+            request_id=as_uuid(request_id),
         )
         return (await self._core.call(request, pb.config.PublishResponse)).version
 
@@ -105,15 +109,21 @@ class Configs(Handle[F]):
         return _document((await self._core.call(request, pb.config.GetResponse)).document)
 
     @operation
-    async def rollback(self, name: str, version: int, *, author: str = "", comment: str = "") -> int:
+    async def rollback(
+        self, name: str, version: int, *, author: str = "", comment: str = "", request_id: str | None = None
+    ) -> int:
         """Publishes the content of an earlier version again, and returns the new version."""
-        request = pb.config.RollbackRequest(name=name, version=version, author=author, comment=comment)
+        request = pb.config.RollbackRequest(
+            name=name, version=version, author=author, comment=comment, request_id=as_uuid(request_id)
+        )
         return (await self._core.call(request, pb.config.RollbackResponse)).version
 
     @operation
-    async def delete(self, name: str) -> None:
+    async def delete(self, name: str, *, request_id: str | None = None) -> None:
         """Deletes a document with its history. Raises `ConfigNotFound`."""
-        await self._core.call(pb.config.DeleteRequest(name=name), pb.config.DeleteResponse)
+        await self._core.call(
+            pb.config.DeleteRequest(name=name, request_id=as_uuid(request_id)), pb.config.DeleteResponse
+        )
 
     @operation
     async def watch(self, name: str) -> Stream[F, Document | None]:
@@ -230,7 +240,7 @@ class Config(Scope[F], Generic[F, T]):
                 raise
             try:
                 self._current = await in_thread(self._load)
-            except (OSError, ValueError, TypeError, KeyError, QuorateError) as unusable:
+            except (OSError, ValueError, TypeError, KeyError, RecursionError, QuorateError) as unusable:
                 message = f"{error}; and the local copy {self._copy} cannot be used: {unusable}"
                 raise Unavailable(message, code=error.code, reason=error.reason) from unusable
             self.error, self.uses_local_copy = error, True
@@ -267,15 +277,18 @@ class Config(Scope[F], Generic[F, T]):
 
     def _load(self) -> tuple[T, Document | None]:
         assert self._copy
-        saved = json.loads(self._copy.read_bytes())["documents"][self.name]
-        document = convert(saved, Document | None)
+        saved = json.loads(self._copy.read_bytes())
+        if saved["sha256"] != _checksum(saved["documents"]):
+            raise ValueError("its checksum does not match, so it was changed or damaged")
+        document = convert(saved["documents"][self.name], Document | None)
         return self._decode(document), document
 
     def _save_soon(self, document: Document | None) -> None:
         async def save(earlier: asyncio.Task[None] | None, file: Path) -> None:
             if earlier:
                 await asyncio.wait([earlier])
-            text = json.dumps({"documents": {self.name: document and dataclasses.asdict(document)}})
+            documents = {self.name: document and dataclasses.asdict(document)}
+            text = json.dumps({"documents": documents, "sha256": _checksum(documents)})
             has_failed = False
             while self._saving is asyncio.current_task():
                 try:
@@ -291,6 +304,10 @@ class Config(Scope[F], Generic[F, T]):
 
         if self._copy:
             self._saving = self._core.runner.finish(save(self._saving, self._copy))
+
+
+def _checksum(documents: object) -> str:
+    return hashlib.sha256(json.dumps(documents, sort_keys=True).encode()).hexdigest()
 
 
 def _replace(file: Path, text: str) -> None:

@@ -1,7 +1,7 @@
 """The exceptions of the client. docs/reference/errors.md lists the reasons and their metadata.
 
 A failed change raises `Refused` or `Unavailable` only if it has not taken effect and never will.
-Otherwise it raises `OutcomeUnknown`.
+Otherwise it raises `OutcomeUnknown`. The exception is a late grant or registration, which expires.
 """
 
 from collections.abc import Mapping

@@ -5,7 +5,8 @@ import uuid
 from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
 from contextlib import aclosing
 from dataclasses import KW_ONLY, dataclass, field
-from datetime import datetime, timezone
+from datetime import date, datetime, timedelta, timezone
+from decimal import Decimal
 from typing import Any, Literal
 
 from google.protobuf.timestamp_pb2 import Timestamp
@@ -17,16 +18,17 @@ from .errors import StreamNotFound, Trimmed
 from .lock import Fence
 
 # A version of one stream or a position of all streams, where 0 is the first retained event; or the time
-# from which on events were recorded; or the end.
-Start = int | datetime | Literal["end"]
+# from which on events were recorded; or the start or the end.
+Start = int | datetime | Literal["start", "end"]
 
 
 @dataclass(frozen=True)
 class Event:
     """An event to append. `data` is stored as JSON, unless it is bytes or None; at most 1 MiB.
 
+    A `Decimal`, date, `datetime` or UUID in it becomes text, and a `timedelta` milliseconds, as in SQL.
     `id` may be any text. If a stream has events with these ids already, they are not appended again.
-    `stream` overrides the stream of the append. `event_time` needs a time zone.
+    `stream` is for an append to several streams. `event_time` needs a time zone.
     """
 
     type: str
@@ -91,19 +93,41 @@ def _start(start: Start) -> dict[str, Any]:
     """The fields of a request. One of them is `from`, which cannot be written as a keyword argument."""
     if isinstance(start, datetime):
         return {"from_time": timestamp(start)}
-    return {"from_end": True} if start == "end" else {"from": start}
+    if start in ("start", "end"):
+        return {"from_end": True} if start == "end" else {}
+    if not isinstance(start, int) or start < 0:
+        raise ValueError(f'start is a version or position, a datetime, "start" or "end", not {start!r}')
+    return {"from": start}
 
 
 def _time(moment: Timestamp) -> datetime:
     return moment.ToDatetime(timezone.utc)
 
 
-def _encoded(event: Event) -> pb.event.Event:
+def _as_json(value: object) -> object:
+    if isinstance(value, date):
+        return value.isoformat()
+    if isinstance(value, timedelta):
+        millis, rest = divmod(value, timedelta(milliseconds=1))
+        return value / timedelta(milliseconds=1) if rest else millis
+    if isinstance(value, Decimal | uuid.UUID):
+        return format(value, "f" if isinstance(value, Decimal) else "")
+    raise TypeError(f"the data of an event must be bytes or fit JSON, but it has a {type(value).__name__}")
+
+
+def _encoded(event: Event | RecordedEvent, stream: str) -> pb.event.Event:
+    if not isinstance(event, Event | RecordedEvent):
+        raise TypeError(f"expected an Event or a list of them, not {type(event).__name__}")
+    own = event.stream if isinstance(event, Event) else ""
+    if not (stream or own):
+        raise ValueError("the append needs a stream, unless each event is an Event with its own")
+    if stream and own and own != stream:
+        raise ValueError(f'an event names the stream {own!r}, not {stream!r}; for several streams, append to ""')
     data, content_type = event.data, event.content_type
     if isinstance(data, bytes | bytearray | memoryview):
         data = bytes(data)
     elif data is not None:
-        data = json.dumps(data, separators=(",", ":"), ensure_ascii=False, allow_nan=False).encode()
+        data = json.dumps(data, separators=(",", ":"), ensure_ascii=False, allow_nan=False, default=_as_json).encode()
         content_type = content_type or "application/json"
     return pb.event.Event(
         id=as_uuid(event.id),
@@ -115,7 +139,7 @@ def _encoded(event: Event) -> pb.event.Event:
         headers=[pb.event.Header(name=name, value=encode(value)) for name, value in event.headers],
         content_type=content_type,
         event_time=timestamp(event.event_time),
-        stream=event.stream,
+        stream=own,
     )
 
 
@@ -149,7 +173,7 @@ class Events(Handle[F]):
     async def append(
         self,
         stream: str,
-        *events: Event,
+        *events: Event | RecordedEvent | Sequence[Event | RecordedEvent],
         expected_version: int | Literal["exists"] | None = None,
         none_match: Iterable[Filter] = (),
         after: int = 0,
@@ -158,12 +182,16 @@ class Events(Handle[F]):
     ) -> pb.event.AppendResponse:
         """Appends 1 to 1,000 events with at most 4 MiB, atomically.
 
+        A recorded event is copied to `stream`, with its id. To append to several streams, pass an empty
+        `stream`, and name one in each event; `expected_version` then is that of the first event's stream.
+
         Raises `WrongExpectedVersion` unless the stream's last version is `expected_version`, which is 0
         for a new stream; and `Aborted` if an event after the position `after` matches one of `none_match`.
         """
+        encoded = [_encoded(it, stream) for item in events for it in (item if isinstance(item, Sequence) else [item])]
         request = pb.event.AppendRequest(
-            stream=stream,
-            events=map(_encoded, events),
+            stream=stream or (encoded[0].stream if encoded else ""),
+            events=encoded,
             require_lock=lock.proof if lock else None,
             request_id=as_uuid(request_id),
         )
@@ -180,7 +208,7 @@ class Events(Handle[F]):
         self,
         stream: str = "",
         *,
-        start: int | datetime = 0,
+        start: int | datetime | Literal["start"] = 0,
         limit: int | None = None,
         backwards: bool = False,
         filters: Iterable[Filter] = (),
@@ -191,6 +219,8 @@ class Events(Handle[F]):
         """
         if limit is not None and limit < 1:
             raise ValueError(f"limit must be at least 1, not {limit}")
+        if isinstance(start, str) and (backwards or start != "start"):
+            raise ValueError('start is a version, a position or a datetime; or "start", unless it reads backwards')
         request = pb.event.ReadRequest(
             stream=stream, limit=limit or 0, backwards=backwards, filters=_filters(filters), **_start(start)
         )
@@ -275,14 +305,15 @@ class Events(Handle[F]):
         max_age: Seconds | None = None,
         max_count: int | None = None,
         max_bytes: int | None = None,
+        request_id: str | None = None,
     ) -> None:
         """Sets what a stream retains, or each stream with this prefix. None keeps a limit, and 0 removes it."""
         limits = pb.event.StreamLimits(max_age=duration(max_age), max_count=max_count, max_bytes=max_bytes)
         if prefix:
-            rule = pb.event.SetPrefixLimitsRequest(prefix=stream, limits=limits)
+            rule = pb.event.SetPrefixLimitsRequest(prefix=stream, limits=limits, request_id=as_uuid(request_id))
             await self._core.call(rule, pb.event.SetPrefixLimitsResponse)
         else:
-            request = pb.event.SetStreamLimitsRequest(stream=stream, limits=limits)
+            request = pb.event.SetStreamLimitsRequest(stream=stream, limits=limits, request_id=as_uuid(request_id))
             await self._core.call(request, pb.event.SetStreamLimitsResponse)
 
     @operation
@@ -292,9 +323,9 @@ class Events(Handle[F]):
         return list((await self._core.call(request, pb.event.ListPrefixLimitsResponse)).rules)
 
     @operation
-    async def delete(self, stream: str, *, expected_version: int | None = None) -> int:
+    async def delete(self, stream: str, *, expected_version: int | None = None, request_id: str | None = None) -> int:
         """Deletes a stream, and returns the number of its events. Raises `StreamNotFound` without one."""
-        request = pb.event.DeleteStreamRequest(stream=stream)
+        request = pb.event.DeleteStreamRequest(stream=stream, request_id=as_uuid(request_id))
         if expected_version is not None:
             request.expected_version = expected_version
         return (await self._core.call(request, pb.event.DeleteStreamResponse)).deleted_count

@@ -14,7 +14,7 @@ from . import pb
 from ._flavor import Async, Blocking, F, Handle, Stream, operation
 from ._runner import Work, log
 from ._status import is_fault, is_transient
-from ._values import Seconds, duration, now, process_name, seconds
+from ._values import Seconds, as_uuid, duration, now, process_name, seconds
 from .errors import ClientClosed, LockLost, QuorateError
 from .event import Filter, RecordedEvent, Start, _filters, _recorded, _start, _time
 
@@ -108,7 +108,8 @@ class Consumer(Handle[F]):
 
         An event is acknowledged when the handler returns, and extended while it runs. After an exception
         it is delivered again, after 1, 2, 4 and at most 60 s, until it is parked. The handler can also
-        raise `Retry`, `Park` or `Skip`. `LockLost`, Ctrl-C and cancellation end the consumer.
+        raise `Retry`, `Park` or `Skip`. `LockLost`, Ctrl-C and cancellation end the consumer;
+        they count as a failed attempt, so they park an event that has had its last one.
 
         Raises `GroupNotFound` without such a group, and `Unavailable` if no node responds at the start, or
         later within the client's `reconnect_timeout`.
@@ -288,6 +289,7 @@ class Groups(Handle[F]):
         strategy: Strategy = "round-robin",
         ack_timeout: Seconds = 30,
         max_attempts: int = 10,
+        request_id: str | None = None,
     ) -> bool:
         """Creates a group on one stream or on all. Returns false if it exists with these settings.
 
@@ -301,7 +303,7 @@ class Groups(Handle[F]):
             ack_timeout=duration(ack_timeout),
             max_attempts=max_attempts,
         )
-        request = pb.group.CreateRequest(group=settings, **_start(start))
+        request = pb.group.CreateRequest(group=settings, request_id=as_uuid(request_id), **_start(start))
         return (await self._core.call(request, pb.group.CreateResponse)).created
 
     @operation
@@ -311,23 +313,36 @@ class Groups(Handle[F]):
 
     @operation
     async def update(
-        self, group: str, *, ack_timeout: Seconds | None = None, max_attempts: int | None = None
+        self,
+        group: str,
+        *,
+        ack_timeout: Seconds | None = None,
+        max_attempts: int | None = None,
+        request_id: str | None = None,
     ) -> pb.group.Group:
         """Changes the given settings, and returns all. The group keeps its position."""
         if max_attempts == 0:
             raise ValueError("max_attempts must be at least 1")
-        request = pb.group.UpdateRequest(group=group, ack_timeout=duration(ack_timeout), max_attempts=max_attempts or 0)
+        request = pb.group.UpdateRequest(
+            group=group,
+            ack_timeout=duration(ack_timeout),
+            max_attempts=max_attempts or 0,
+            request_id=as_uuid(request_id),
+        )
         return (await self._core.call(request, pb.group.UpdateResponse)).group
 
     @operation
-    async def seek(self, group: str, start: Start) -> pb.group.SeekResponse:
+    async def seek(self, group: str, start: Start, *, request_id: str | None = None) -> pb.group.SeekResponse:
         """Moves the group backwards or forwards. It forgets its open and parked events."""
-        return await self._core.call(pb.group.SeekRequest(group=group, **_start(start)), pb.group.SeekResponse)
+        request = pb.group.SeekRequest(group=group, request_id=as_uuid(request_id), **_start(start))
+        return await self._core.call(request, pb.group.SeekResponse)
 
     @operation
-    async def delete(self, group: str) -> None:
+    async def delete(self, group: str, *, request_id: str | None = None) -> None:
         """Deletes the group. The events stay in their streams."""
-        await self._core.call(pb.group.DeleteRequest(group=group), pb.group.DeleteResponse)
+        await self._core.call(
+            pb.group.DeleteRequest(group=group, request_id=as_uuid(request_id)), pb.group.DeleteResponse
+        )
 
     @operation
     async def parked(self, group: str) -> Stream[F, Delivery]:
@@ -345,17 +360,19 @@ class Groups(Handle[F]):
         return await Stream(self, pages())._opened()
 
     @operation
-    async def replay(self, group: str, positions: Iterable[int]) -> int:
+    async def replay(self, group: str, positions: Iterable[int], *, request_id: str | None = None) -> int:
         """Delivers up to 1,000 parked events again, with all attempts. Returns how many were parked."""
-        return await self._settle_parked(group, positions, pb.group.PARKED_ACTION_REPLAY)
+        return await self._settle_parked(group, positions, pb.group.PARKED_ACTION_REPLAY, request_id)
 
     @operation
-    async def drop(self, group: str, positions: Iterable[int]) -> int:
+    async def drop(self, group: str, positions: Iterable[int], *, request_id: str | None = None) -> int:
         """Forgets up to 1,000 parked events. Returns how many were parked."""
-        return await self._settle_parked(group, positions, pb.group.PARKED_ACTION_DROP)
+        return await self._settle_parked(group, positions, pb.group.PARKED_ACTION_DROP, request_id)
 
-    async def _settle_parked(self, group: str, positions: Iterable[int], action: Any) -> int:
-        request = pb.group.SettleParkedRequest(group=group, positions=positions, action=action)
+    async def _settle_parked(self, group: str, positions: Iterable[int], action: Any, request_id: str | None) -> int:
+        request = pb.group.SettleParkedRequest(
+            group=group, positions=positions, action=action, request_id=as_uuid(request_id)
+        )
         # To the cluster, no position means the first 1,000.
         if not request.positions:
             return 0

@@ -62,9 +62,9 @@ def _converter(text: str) -> tuple[_Convert, str]:
 class Result(Stream[F, Row]):
     """The rows of a statement. See `Client.sql`."""
 
-    def __init__(self, parent: Handle[F], statement: str) -> None:
+    def __init__(self, parent: Handle[F], statement: str, request_id: str) -> None:
         # The generator must not refer to this object, or dropping the object would not end the query.
-        self._state = _Query(parent._core, statement)
+        self._state = _Query(parent._core, statement, request_id)
         super().__init__(parent, self._state.batches())
 
     @property
@@ -84,12 +84,12 @@ class Result(Stream[F, Row]):
 
 
 class _Query:
-    def __init__(self, core: Core, statement: str) -> None:
+    def __init__(self, core: Core, statement: str, request_id: str) -> None:
         self.columns: dict[str, str] = {}
         self.text = ""
         self.progress = pb.sql.Progress()
         self._core = core
-        self._request = pb.sql.ExecuteRequest(sql=statement)
+        self._request = pb.sql.ExecuteRequest(sql=statement, request_id=request_id)
 
     async def batches(self) -> AsyncGenerator[Iterable[Row]]:
         if _CHANGING.match(self._request.sql):
@@ -97,7 +97,7 @@ class _Query:
             self.text = (await self._core.call(self._request, pb.sql.ExecuteResponse)).message
             return
         # With an id, a retry is safe even for a change that the pattern has missed.
-        self._request.request_id = self._core.ids.draw()
+        self._request.request_id = self._request.request_id or self._core.ids.draw()
         converters: dict[str, _Convert] = {}
         async with aclosing(self._core.stream(self._request, pb.sql.ExecuteResponse, resumes=False)) as parts:
             async for part, _ in parts:
