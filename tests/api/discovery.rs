@@ -286,7 +286,8 @@ async fn commands_set_the_health_and_resolve_by_it() {
     run("deregister web a").await;
     let held = run("list --maintenance").await;
     assert!(held.lines().any(|row| row.starts_with("web") && row.contains(" no ")), "{held}");
-    run("register web --address h:1 --instance-id a").await;
+    let again = cli.run(&words("service register web --address h:1 --instance-id a")).await;
+    assert!(again.stderr.starts_with("a is in maintenance until"), "{again:?}");
     assert!(run("drain web a").await.starts_with("a is in maintenance"));
     run("deregister web a").await;
     assert!(run("resume web a").await.contains("no longer in maintenance"));

@@ -1,5 +1,7 @@
 //! Tests of the DNS interface with the real dig.
 
+use std::net::SocketAddr;
+
 use quorate::{
     pb::discovery::v1::{Health, InstanceState, RegisterRequest},
     server::Addresses,
@@ -60,6 +62,8 @@ async fn dig_finds_the_healthy_instances_over_udp_and_tcp() {
         RegisterRequest { service: "db".into(), ..web("two.example:1") },
     ];
     let Some(cluster) = node(instances).await else { return };
+    let SocketAddr::V4(own) = cluster.peer_address(1) else { panic!("tests use IPv4") };
+    let name_server = format!("{:08x}.addr.q.test.", own.ip().to_bits());
     let srv = "1 1 81 0a000001.addr.q.test.\n\
                1 1 82 fd000000000000000000000000000001.addr.q.test.\n\
                1 1 83 host.example.\n\
@@ -72,7 +76,7 @@ async fn dig_finds_the_healthy_instances_over_udp_and_tcp() {
         ("shop.service.q.test A", "10.0.0.7"),
         ("eu.SHOP.service.q.test A", "10.0.0.7"),
         ("_db._tcp.service.q.test A", ""),
-        ("q.test NS", "7f000001.addr.q.test."),
+        ("q.test NS", &name_server),
         ("web.service.q.test SRV", srv),
         ("_web._tcp.service.q.test SRV", srv),
         ("0a000002.addr.q.test A", "10.0.0.2"),
@@ -92,7 +96,7 @@ async fn dig_finds_the_healthy_instances_over_udp_and_tcp() {
         ("+noquestion +nocmd sHoP.sErViCe.q.TeSt A", "NOERROR", "sHoP.sErViCe.q.TeSt."),
         ("db.service.q.test A", "ANSWER: 1,", "CNAME"),
         ("db.service.q.test SRV", "ANSWER: 2,", "two.example."),
-        ("q.test NS", "ADDITIONAL: 2", "7f000001.addr.q.test."),
+        ("q.test NS", "ADDITIONAL: 2", &name_server),
         ("q.test SOA", "ANSWER: 1,", "hostmaster.q.test."),
         ("+dnssec q.test ANY", "ANSWER: 2,", "flags: do;"),
         ("sho.service.q.test A", "NXDOMAIN", "SOA"),

@@ -49,13 +49,21 @@ const NOT_TYPED: &[(&str, &str)] = &[
     ("docs/guides/auth.md", "starts its own cluster; `permissions.rs` types it"),
     ("docs/guides/etcd.md", "needs etcd, Kubernetes and Patroni"),
     ("docs/guides/python.md", "installs packages; `.ci/python` runs its examples"),
+    ("docs/operations/runbook.md", "needs the faults that its alerts report"),
     ("docs/operations/security.md", "needs a cluster with TLS"),
     ("docs/operations/permissions.md", "would lock the other pages out"),
 ];
 
 /// Commands that are skipped: they need cargo, start another cluster, or have made-up values.
-const SKIPPED: &[&str] =
-    &["cargo ", "quorate up", "quorate lab", "quorate node", "/backups/", "--fencing-token 42"];
+const SKIPPED: &[&str] = &[
+    "cargo ",
+    "quorate up",
+    "quorate lab",
+    "quorate node",
+    "prometheus --",
+    "/backups/",
+    "--fencing-token 42",
+];
 
 /// Programs of the reader, and what stands in for them. An endless one reports its start.
 const STAND_INS: &[(&str, &str)] = &[

@@ -34,6 +34,11 @@ const CASES: &[(&[&str], &str, &str)] = &[
         echo '{"n":3}' | quorate config diff c --file -"#,
         "-{\"n\":2}\n+{\"n\":3}",
     ),
+    (
+        &["service register probe_tls_ca"],
+        "echo none | quorate service register w --address h:1 --probe https --probe-tls-ca - 2>&1 || true",
+        "certificate",
+    ),
     (&["sql file"], "echo 'SELECT 7 AS n' | marked | quorate sql -", r#"{"n":7}"#),
     (
         &["events append file", "events export file", "events import file"],

@@ -160,25 +160,33 @@ impl Error {
     /// have none. Not if the node did not check for them, or if its answer may no longer be true
     /// when a delayed attempt arrives.
     pub(crate) fn settles_earlier_attempts(&self) -> bool {
+        let number = |fact| self.fact(fact).and_then(|text| text.parse::<u64>().ok());
         match self.reason() {
             Some(
-                Reason::SessionExpired
-                | Reason::SequenceForgotten
-                | Reason::RequestForgotten
-                | Reason::StreamNotFound
-                | Reason::KeyNotFound
-                | Reason::LeaseExists
-                | Reason::FutureRevision,
-            ) => false,
+                Reason::InvalidArgument
+                | Reason::RequestIdReused
+                | Reason::ResultNotKept
+                | Reason::Compacted
+                | Reason::Trimmed
+                | Reason::WrongFencingToken
+                | Reason::WrongIdentity
+                | Reason::GrantEnded
+                | Reason::WaitCancelled
+                | Reason::PutStreamGap,
+            ) => true,
+            // A late grant or registration is never renewed, so it expires.
+            Some(Reason::LockHeld | Reason::PermitsDiffer | Reason::InstanceReplaced) => true,
+            // The work of a request depends on the state, but its own size does not.
+            Some(Reason::TooLarge) => self.fact("exceeded").or(self.fact("lease_id")).is_none(),
             // Unlike the id of a session, that of a lease may be used again.
             Some(Reason::SessionNotFound) => self.fact("lease_id").is_none(),
-            // An old version never becomes current again, but a stream may be created or deleted.
-            Some(Reason::WrongExpectedVersion) => {
-                let number = |fact| self.fact(fact).and_then(|text| text.parse::<u64>().ok());
-                number("expected").is_some_and(|expected| Some(expected) < number("actual_version"))
-            }
-            // Permissions are checked before the request id is.
-            _ => self.code != Code::ResourceExhausted && !self.is_denied(),
+            // An old version never becomes current again, but a deleted stream matches 0.
+            Some(Reason::WrongExpectedVersion) => number("expected")
+                .is_some_and(|expected| expected > 0 && Some(expected) < number("actual_version")),
+            // What is missing may be created, and what exists may be deleted. Permissions and
+            // quotas are checked before the request id is.
+            Some(_) => false,
+            None => self.code != Code::ResourceExhausted && !self.is_denied(),
         }
     }
 

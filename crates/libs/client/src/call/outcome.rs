@@ -81,6 +81,13 @@ mod tests {
         let held = refused(Reason::LockHeld);
         let forgotten = refused(Reason::RequestForgotten);
         let full = refused(Reason::NoSpace);
+        let absent = refused(Reason::ConfigNotFound);
+        let conflict = |expected: u64| {
+            let wrong =
+                refusal(Reason::WrongExpectedVersion, "a sentence").with("actual_version", 2);
+            Error::from(from_refusal(wrong.with("expected", expected)))
+        };
+        let (outdated, exists) = (conflict(1), conflict(0));
         let done = refused(Reason::ResultNotKept);
         let stranger = refused(Reason::Unauthenticated);
         let denied = refused(Reason::PermissionDenied);
@@ -104,6 +111,9 @@ mod tests {
             (Failed, &held, [Fail, Fail, Fail, Fail, Fail]),
             (Failed, &done, [Fail, Fail, Fail, Fail, Fail]),
             (Failed, &forgotten, [Fail, Fail, Fail, Unknown, Fail]),
+            (Failed, &absent, [Fail, Fail, Fail, Unknown, Fail]),
+            (Failed, &outdated, [Fail, Fail, Fail, Fail, Fail]),
+            (Failed, &exists, [Fail, Fail, Fail, Unknown, Fail]),
             (Failed, &full, [Fail, Fail, Fail, Unknown, Fail]),
             (Failed, &stranger, [Fail, Fail, Fail, Unknown, Fail]),
             (Failed, &denied, [Fail, Fail, Fail, Unknown, Fail]),
