@@ -57,9 +57,9 @@ pub enum GroupsCommand {
         after_help = "Examples:\n  quorate events groups seek billing --from 2h\n  quorate events groups seek billing --from end\n\nThe group forgets its open and parked events, and delivers every event from the new start on.\nConsumers can keep running; what they have fetched before can no longer be settled."
     )]
     Seek(SeekArgs),
-    /// Delete a group and its parked events
+    /// Delete a group
     #[command(after_help = "Example:\n  quorate events groups delete billing")]
-    Delete(NameArgs),
+    Delete(DeleteArgs),
     /// Print the parked events of a group, with their attempts and the reasons of their failures
     #[command(after_help = "Example:\n  quorate events groups parked billing")]
     Parked(NameArgs),
@@ -69,6 +69,16 @@ pub enum GroupsCommand {
     /// Drop parked events
     #[command(after_help = "Example:\n  quorate events groups drop billing 1042")]
     Drop(ParkedArgs),
+}
+
+/// Flags of `events groups delete`.
+#[derive(Debug, Args)]
+pub struct DeleteArgs {
+    /// The group's name
+    group: String,
+    /// Delete it even if it has parked events
+    #[arg(long)]
+    drop_parked: bool,
 }
 
 /// The name of a group.
@@ -161,7 +171,10 @@ impl GroupsCommand {
             Self::Update(args) => update(context, args).await,
             Self::Seek(args) => seek(context, args).await,
             Self::Create(args) => create(context, args).await,
-            Self::Delete(NameArgs { group }) => {
+            Self::Delete(DeleteArgs { group, drop_parked }) => {
+                if !drop_parked {
+                    refuse_parked(context, &group, "a deletion drops them").await?;
+                }
                 let request = DeleteRequest { group, ..Default::default() };
                 let answer = context.client.groups().delete(request).await?;
                 context.show.answer(&answer, |_| "deleted".to_owned().into())
@@ -315,21 +328,24 @@ async fn update(context: &Context, args: UpdateArgs) -> Result<(), Error> {
     })
 }
 
+async fn refuse_parked(context: &Context, group: &str, why: &str) -> Result<(), Error> {
+    let request = DescribeRequest { group: group.to_owned(), stale: false };
+    let (answer, name) = (context.client.groups().describe(request).await?, printable(group));
+    match answer.progress.map_or(0, |progress| progress.parked_count) {
+        0 => Ok(()),
+        count => Err(Error::with_hint(
+            format!("{name} has parked events ({count}); {why}"),
+            format!("see them with `quorate events groups parked {name}`, or add --drop-parked"),
+        )),
+    }
+}
+
 async fn seek(context: &Context, args: SeekArgs) -> Result<(), Error> {
     let SeekArgs { group, from: start, drop_parked } = args;
     let (groups, name) = (context.client.groups(), printable(&group));
     // From the start, all parked events are delivered again.
     if !drop_parked && start != Start::default() {
-        let answer =
-            groups.describe(DescribeRequest { group: group.clone(), stale: false }).await?;
-        if let count @ 1.. = answer.progress.map_or(0, |progress| progress.parked_count) {
-            return Err(Error::with_hint(
-                format!("{name} has parked events ({count}); a seek drops those before its start"),
-                format!(
-                    "see them with `quorate events groups parked {name}`, or add --drop-parked"
-                ),
-            ));
-        }
+        refuse_parked(context, &group, "a seek drops those before its start").await?;
     }
     let Start { from, from_end, from_time } = start;
     let request = SeekRequest { group, from, from_end, from_time, request_id: String::new() };

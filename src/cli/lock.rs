@@ -523,8 +523,9 @@ fn change(event: &LockEvent) -> String {
 /// The default label of the holder.
 fn whoami() -> String {
     let user = std::env::var("USER").or_else(|_| std::env::var("LOGNAME"));
-    let process = std::process::id();
-    user.map_or_else(|_| format!("pid {process}"), |user| format!("{user}, pid {process}"))
+    let user = user.map(|user| user + "@").unwrap_or_default();
+    let system = rustix::system::uname();
+    format!("{user}{}, pid {}", system.nodename().to_string_lossy(), std::process::id())
 }
 
 fn parse_wait(text: &str) -> Result<Wait, String> {

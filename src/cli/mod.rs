@@ -4,6 +4,9 @@
 //! gRPC code. Commands use only [`quorate_client`] to talk to a cluster; `node` and `up` call the
 //! server and the lab, and `kv import` reads from etcd. No command implements cluster logic.
 
+// These macros panic if the stream is closed, which changes the exit code.
+#![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
+
 mod auth;
 mod bench;
 mod child;

@@ -8,7 +8,8 @@ use clap::Args;
 
 use crate::{
     cli::{
-        Error,
+        Error, OutputFormat,
+        output::show::Show,
         program::file::{Input, backup_to_restore},
     },
     server::{self, Settings, Sources},
@@ -42,8 +43,8 @@ impl NodeArgs {
         };
         if self.check {
             let next = server::check(&sources).map_err(|error| Error::Usage(error.to_string()))?;
-            println!("the settings are valid; the next start {next}");
-            return Ok(());
+            let line = format!("the settings are valid; the next start {next}");
+            return Show::new(OutputFormat::Table).line(&line).or_else(Error::unless_closed);
         }
         server::run(sources).await.map_err(|error| match error.is_usage() {
             true => Error::Usage(error.to_string()),

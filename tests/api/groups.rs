@@ -127,6 +127,8 @@ async fn groups_are_managed_and_consumed_from_the_command_line() {
     assert!(parked.contains(r#""attempt":1,"reason":"no address""#), "{parked}");
     let kept = cli.fails(&["events", "groups", "seek", "mail", "--from", "end"], 1).await;
     assert!(kept.contains("has parked events (1)"), "{kept}");
+    let kept = cli.fails(&["events", "groups", "delete", "mail"], 1).await;
+    assert!(kept.contains("has parked events (1)"), "{kept}");
     let list = cli.ok(&["events", "groups", "list"]).await;
     assert!(list.contains("mail") && list.contains("round-robin"), "{list}");
     let replayed = cli.ok(&["events", "groups", "replay", "mail"]).await;

@@ -11,6 +11,7 @@ use std::{
     fs::File,
     future::pending,
     io::{self, IsTerminal as _},
+    net::SocketAddr,
     os::fd::OwnedFd,
 };
 
@@ -94,6 +95,12 @@ pub struct RegisterArgs {
 pub(super) async fn register(context: &Context, args: RegisterArgs) -> Result<u8, Error> {
     let lasting = (!args.command.is_empty()).then_some(TTL_WITH_COMMAND);
     let ttl = args.ttl.or(lasting);
+    if args.address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_unspecified()) {
+        say(&format!(
+            "note: other hosts cannot call {}; register this host's address",
+            args.address
+        ));
+    }
     let request = RegisterRequest {
         service: args.name,
         instance_id: args.instance_id,

@@ -123,9 +123,9 @@ fn advised(error: Error, existing: Existing) -> Error {
     let is_conflict = error.exit_code() == refused(Code::AlreadyExists);
     error.hinting(match existing {
         Existing::Prefix if is_conflict => {
-            "an earlier load stored the row differently; use its flags and headers, start over \
-             after `quorate events delete STREAM --all`, or pass another --load-name to append \
-             all rows again"
+            "an earlier load stored the row with other flags or headers; to change them, run \
+             `quorate events delete STREAM --all` and load again; another --load-name appends all \
+             rows a second time"
         }
         _ if is_conflict => {
             "another row has the same id, or an earlier load had other flags; to start over, run \

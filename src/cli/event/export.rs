@@ -15,7 +15,7 @@ use clap::Args;
 use serde::{Deserialize, Serialize, de::IgnoredAny};
 
 use crate::cli::{
-    Error,
+    Error, OutputFormat,
     event::{FilterArgs, lines, range},
     output::show::{Progress, say},
     program::{context::Context, file::Output},
@@ -119,6 +119,14 @@ struct Export {
 pub(crate) async fn export(context: &Context, args: ExportArgs) -> Result<(), Error> {
     let ExportArgs { file: output, stream, filter, allow_gaps } = args;
     let events = context.client.events();
+    let is_named_csv = output.path().extension().is_some_and(|it| it.eq_ignore_ascii_case("csv"));
+    if is_named_csv || context.show.format == OutputFormat::Csv {
+        let what = "an export has JSON lines; for CSV, use `quorate -o csv sql`";
+        return Err(Error::Usage(what.to_owned()));
+    }
+    if stream.is_empty() && !output.is_stdout() && !output.path().exists() {
+        refuse_stream_as_file(&events, &output.path().to_string_lossy()).await?;
+    }
     let kept = if stream.is_empty() {
         let request = ListStreamsRequest { page_size: 1, ..Default::default() };
         1..events.list_streams(request).await?.last_position + 1
@@ -138,6 +146,19 @@ pub(crate) async fn export(context: &Context, args: ExportArgs) -> Result<(), Er
     let deleted = if deleted > 0 { format!("; {deleted} had been deleted") } else { String::new() };
     say(&format!("exported {exported} events to {output}{deleted}"));
     Ok(())
+}
+
+/// In other commands, the stream comes first.
+async fn refuse_stream_as_file(events: &Events, name: &str) -> Result<(), Error> {
+    let request = DescribeStreamRequest { stream: name.to_owned(), stale: false };
+    let found = events.describe_stream(request).await.ok().and_then(|found| found.stream);
+    match found.is_some_and(|stream| stream.version > 0) {
+        true => Err(Error::Usage(format!(
+            "{name:?} is a stream, but the file comes first: `events export FILE {name}`; to export \
+             all streams to a file of that name, write ./{name}"
+        ))),
+        false => Ok(()),
+    }
 }
 
 impl Export {

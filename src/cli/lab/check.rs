@@ -10,7 +10,7 @@ use crate::{
     cli::{
         Error, Globals, OutputFormat,
         output::{
-            show::{Show, Shown},
+            show::{Show, Shown, say},
             table::{Cell, Paint, Table, printable},
         },
         program::file::{self, Input, Output},
@@ -149,7 +149,7 @@ impl CheckArgs {
         match output.write(picture(history, report, &title)) {
             Ok(()) => Ok(Some(output.to_string())),
             Err(error) if self.html.is_none() => {
-                eprintln!("note: {error}; choose another file with --html");
+                say(&format!("note: {error}; choose another file with --html"));
                 Ok(None)
             }
             Err(error) => Err(error),

@@ -1,6 +1,9 @@
 //! Errors of commands: one line for the user, a hint, and the exit code.
 
-use std::{io, path::PathBuf};
+use std::{
+    io::{self, Write as _},
+    path::PathBuf,
+};
 
 use tonic::Code;
 
@@ -139,10 +142,9 @@ impl Error {
         if matches!(self, Self::OutputClosed) {
             return;
         }
-        eprintln!("error: {self}");
-        if let Some(hint) = self.hint() {
-            eprintln!("hint: {hint}");
-        }
+        let hint = self.hint().map(|hint| format!("hint: {hint}\n")).unwrap_or_default();
+        // A closed standard error must not change the exit code.
+        let _ = write!(io::stderr(), "error: {self}\n{hint}");
     }
 }
 

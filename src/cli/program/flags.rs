@@ -2,6 +2,8 @@
 //!
 //! Each also accepts its older spelling, which the help does not show.
 
+use std::env;
+
 use clap::Args;
 
 use crate::cli::Error;
@@ -56,7 +58,7 @@ pub(crate) struct Fence {
     /// Change nothing unless this lock is held with --fencing-token
     #[arg(long, value_name = "NAME")]
     require_lock: Option<String>,
-    /// The fencing token of --require-lock
+    /// The fencing token of --require-lock [default: that of the `lock acquire` around this command]
     #[arg(long, value_name = "N", requires = "require_lock")]
     fencing_token: Option<u64>,
 }
@@ -65,7 +67,11 @@ impl Fence {
     pub(crate) fn lock(&self) -> Result<Option<HeldLock>, Error> {
         let Some(text) = self.require_lock.as_deref() else { return Ok(None) };
         let joined = || text.rsplit_once(':').and_then(|(name, n)| Some((name, n.parse().ok()?)));
-        let both = self.fencing_token.map(|token| (text, token)).or_else(joined);
+        let inherited = || {
+            env::var("QUORATE_LOCK_NAME").ok().filter(|name| name == text)?;
+            env::var("QUORATE_FENCING_TOKEN").ok()?.parse().ok()
+        };
+        let both = self.fencing_token.or_else(inherited).map(|token| (text, token)).or_else(joined);
         let missing = || Error::Usage(format!("--require-lock {text:?} needs --fencing-token N"));
         let (name, fencing_token) = both.ok_or_else(missing)?;
         Ok(Some(HeldLock { name: name.to_owned(), fencing_token }))

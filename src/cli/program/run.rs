@@ -11,7 +11,7 @@ use crate::{
     cli::{
         Cli, Command, Error, OutputFormat,
         child::watchdog,
-        output::show::Show,
+        output::show::{Show, say},
         program::{context::Context, file},
     },
     server::{ConfigError, LogFormat, telemetry},
@@ -20,6 +20,16 @@ use crate::{
 /// The log level of commands other than `node`, unless `QUORATE_LOG_LEVEL` is set. Commands print
 /// their errors themselves.
 const LOG_LEVEL_DEFAULT: &str = "error";
+
+/// Words that people try as commands, and what does their work.
+const ELSEWHERE: [(&[&str], &str); 3] = [
+    (
+        &["restore"],
+        "start new nodes with `quorate node --restore FILE` or `quorate up --restore FILE`",
+    ),
+    (&["group", "groups"], "consumer groups are in `quorate events groups`"),
+    (&["campaign"], "campaign with `quorate elect NAME -- CMD`"),
+];
 
 /// The whole program: parses the command line, sets up logging, and runs the command.
 ///
@@ -41,7 +51,7 @@ pub fn main() -> ExitCode {
     let runtime = match runtime(&cli.command).enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
-            eprintln!("error: cannot start: {error}");
+            say(&format!("error: cannot start: {error}"));
             return ExitCode::FAILURE;
         }
     };
@@ -78,7 +88,7 @@ pub(crate) fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Cli
         }
         _ => {
             for line in summary(&error.to_string()) {
-                eprintln!("{line}");
+                say(&line);
             }
             ExitCode::from(2)
         }
@@ -235,9 +245,9 @@ fn summary(rendered: &str) -> Vec<String> {
 
 /// The next step after the mistakes for which clap has no tip, or a misleading one.
 fn own_hint(rendered: &str) -> Option<String> {
-    if rendered.starts_with("error: unrecognized subcommand 'restore'") {
-        let hint =
-            "start new nodes with `quorate node --restore FILE` or `quorate up --restore FILE`";
+    if let Some(rest) = rendered.strip_prefix("error: unrecognized subcommand '") {
+        let word = rest.split_once('\'')?.0;
+        let hint = ELSEWHERE.iter().find(|(words, _)| words.contains(&word))?.1;
         return Some(hint.to_owned());
     }
     let (word, _) = rendered.strip_prefix("error: unexpected argument '")?.split_once('\'')?;
@@ -291,6 +301,8 @@ mod tests {
             ("quorate kv get a --colour", "Usage: quorate kv get"),
             ("quorate kv put a b --tll 5s", "'--ttl'"),
             ("quorate backup restore file", "quorate node --restore"),
+            ("quorate groups list", "quorate events groups"),
+            ("quorate election campaign e", "quorate elect NAME"),
         ] {
             assert!(refused(line)[1].contains(hint), "{line}: {:?}", refused(line));
         }

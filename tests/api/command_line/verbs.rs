@@ -112,6 +112,14 @@ const KEYS: Cases = &[
 
 const NOUNS: Cases = &[
     (r#"echo '{"type":"T"}' | quorate events append s"#, 0, ""),
+    ("quorate events export s", 2, "the file comes first"),
+    ("quorate events export s.csv s", 2, "has JSON lines"),
+    ("printf 'km\n1\nNA\n' > m.csv; quorate events append m --type T m.csv", 0, "\"km\" mixes text"),
+    ("quorate kv get missing 2> /dev/full", 69, ""),
+    ("quorate kv gett 2> /dev/full", 2, ""),
+    ("quorate lock acquire l -- quorate kv put fenced 1 --require-lock l", 0, "revision"),
+    ("quorate lock acquire l -- quorate kv put fenced 1 --require-lock other", 2, "needs --fencing"),
+    ("quorate service register any --address 0.0.0.0:1", 0, "other hosts cannot call"),
     ("quorate events delete s", 2, "add --all"),
     ("quorate events delete s --expect exists", 2, "add --all"),
     ("quorate events describe s", 0, "events 1\n"),

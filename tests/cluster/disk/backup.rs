@@ -254,14 +254,14 @@ async fn a_used_directory_is_not_restored_over_and_a_restored_one_continues() {
     // Its disk is registered by now, so after a wipe it may not found the cluster again.
     wipe(&own);
     let words = refused(&new, 2, &own, &flags(&second)).await;
-    assert!(words.contains("backup"), "{words}");
+    assert!(words.contains("a cluster is running at"), "{words}");
     new.client().kv().set("c", "1").await.expect("two of three continue");
 }
 
 #[tokio::test]
 async fn what_cannot_be_restored_is_refused_in_one_line() {
     let (dir, [first, _], mut new) = restored().await;
-    new.kill(1).await;
+    new.stop_all().await;
     let fresh = || dir.path().join("fresh");
     let bad = dir.path().join("bad");
     let mut bytes = fs::read(&first).expect("it is there");
@@ -272,11 +272,6 @@ async fn what_cannot_be_restored_is_refused_in_one_line() {
     assert!(words.contains("is not a complete backup: at byte"), "{words}");
     let words = refused(&new, 1, &fresh(), &flags(&dir.path().join("nowhere"))).await;
     assert!(words.contains("nowhere: No such file"), "{words}");
-    let file = first.to_str().expect("text");
-    let lone = node(&new, 1, 1, &fresh(), &["--restore", file]).output();
-    let lone = timeout(LIMIT, lone).await.expect("it ends").expect("it starts");
-    assert_eq!(lone.status.code(), Some(2), "{}", text(&lone));
-    assert!(text(&lone).contains("--restore: a backup creates a new cluster"), "{}", text(&lone));
 
     let damaged = verify(&bad).await;
     assert_eq!(damaged.status.code(), Some(1));

@@ -62,14 +62,12 @@ async fn a_founder_with_another_list_is_refused_by_the_others() {
         let mut node = node_among(&cluster, listed, id, id, dir, &["--bootstrap"]);
         node.stderr(Stdio::null()).spawn().expect("it starts")
     };
-    let _others = [1, 2].map(|id| start(id, &[1, 2, 3], cluster.data_dir(id)));
-    let (_, words) = refusal(&cluster, 3, &[1, 3], &["--bootstrap"]).await;
-    assert!(words.contains("was founded with --initial-cluster of nodes 1, 3"), "{words}");
-    assert!(words.contains("nodes 1, 2, 3"), "{words}");
-    wipe(cluster.data_dir(3));
-    let _three = start(3, &[1, 2, 3], cluster.data_dir(3));
+    let _others = [1, 2].map(|id| start(id, &[1, 2], cluster.data_dir(id)));
+    let (_, words) = refusal(&cluster, 3, &[1, 2, 3], &["--bootstrap"]).await;
+    assert!(words.contains("was founded with --initial-cluster of nodes 1, 2, 3"), "{words}");
+    assert!(words.contains("with nodes 1, 2:"), "{words}");
     let client = quorate::client::Client::builder().endpoints(cluster.endpoints()).timeout(LIMIT);
-    client.build().unwrap().kv().set("a", "2").await.expect("the right list founds the cluster");
+    client.build().unwrap().kv().set("a", "2").await.expect("the others continue");
 }
 
 #[tokio::test]

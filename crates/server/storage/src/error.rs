@@ -8,9 +8,9 @@ use std::{io, path::PathBuf};
 use quorate_types::NodeId;
 
 /// Advice for a member whose data is missing or corrupt.
-pub const LOST_MEMBER: &str = "run `quorate cluster replace ID` once, then start the node with an \
-     empty directory, never with a copy; without a majority, restore a backup \
-     (docs/operations/cluster.md)";
+pub const LOST_MEMBER: &str = "never start a node on a copy of a member's directory; run \
+     `quorate cluster replace ID` once, then start it with an empty one; without a majority, \
+     restore a backup (docs/operations/cluster.md)";
 
 /// An error of this crate. None may be retried: the node stops.
 #[derive(Debug, thiserror::Error)]

@@ -8,7 +8,10 @@ use std::collections::BTreeSet;
 use clap::ValueEnum;
 use serde_json::value::RawValue;
 
-use crate::cli::{event::lines::compact, output::plain::EXACT_MAX};
+use crate::cli::{
+    event::lines::compact,
+    output::{plain::EXACT_MAX, show::say},
+};
 
 /// The JSON type of a column's cells.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -25,6 +28,28 @@ struct Column {
     /// The name as JSON, with its colon.
     key: String,
     forced: Option<CellType>,
+    /// The first cell that became a string by itself.
+    first_string: Option<String>,
+    /// Whether a cell became a number or a boolean by itself.
+    has_other: bool,
+}
+
+impl Column {
+    /// Records what a cell became. Says once if the column has strings and other values.
+    fn observe(&mut self, cell: &str, is_string: bool) {
+        let was_mixed = self.has_other && self.first_string.is_some();
+        self.has_other |= !is_string;
+        if is_string {
+            self.first_string.get_or_insert_with(|| excerpt(cell));
+        }
+        if let Some(text) = self.first_string.as_ref().filter(|_| self.has_other && !was_mixed) {
+            say(&format!(
+                "note: column {:?} mixes text such as {text:?} with numbers or booleans; see \
+                 --null and --column-type",
+                excerpt(&self.name)
+            ));
+        }
+    }
 }
 
 /// The header of a file.
@@ -47,7 +72,13 @@ impl Columns {
                 ));
             }
             let key = format!("{}:", serde_json::Value::from(name.as_str()));
-            columns.0.push(Column { name, key, forced: None });
+            columns.0.push(Column {
+                name,
+                key,
+                forced: None,
+                first_string: None,
+                has_other: false,
+            });
         }
         if let [only] = names
             && only.contains([',', ';', '\t', '|'])
@@ -72,7 +103,7 @@ impl Columns {
     }
 
     /// The JSON of a row. `null` is another text for a missing value.
-    pub(super) fn object(&self, cells: &[&str], null: Option<&str>) -> Result<Vec<u8>, String> {
+    pub(super) fn object(&mut self, cells: &[&str], null: Option<&str>) -> Result<Vec<u8>, String> {
         if cells.len() != self.0.len() {
             return Err(format!("expected {} cells, but found {}", self.0.len(), cells.len()));
         }
@@ -81,7 +112,7 @@ impl Columns {
             return Err("the row repeats the header; load joined files one by one".to_owned());
         }
         let mut out = Vec::with_capacity(256);
-        for (column, &cell) in self.0.iter().zip(cells) {
+        for (column, &cell) in self.0.iter_mut().zip(cells) {
             out.push(if out.is_empty() { b'{' } else { b',' });
             out.extend_from_slice(column.key.as_bytes());
             let is_string = column.forced == Some(CellType::String);
@@ -93,8 +124,10 @@ impl Columns {
                 })?;
                 out.extend_from_slice(json.as_bytes());
             } else if !is_string && (matches!(cell, "true" | "false") || is_plain_number(cell)) {
+                column.observe(cell, false);
                 out.extend_from_slice(cell.as_bytes());
             } else {
+                column.observe(cell, true);
                 serde_json::to_writer(&mut out, cell).expect("a vector takes a string");
             }
         }

@@ -155,7 +155,7 @@ impl Parser for Rows {
         let Self { args, splitter, columns, template, hash } = self;
         let (data, event) = if let Some(splitter) = splitter {
             let Some(cells) = splitter.line(line)? else { return Ok(None) };
-            let Some(header) = columns.as_ref() else {
+            let Some(header) = columns.as_mut() else {
                 *columns = Some(args.header(&cells)?);
                 return Ok(None);
             };

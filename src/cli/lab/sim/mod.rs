@@ -17,6 +17,7 @@ use clap::{
 
 use crate::cli::{
     Error,
+    output::show,
     program::file::{self, Input, Output},
 };
 use quorate_sim::{
@@ -192,7 +193,7 @@ impl SimArgs {
         });
         let found = sweep.state.into_inner().unwrap_or_else(PoisonError::into_inner);
         if std::io::stderr().is_terminal() {
-            eprintln!();
+            show::say("");
         }
         print_counts(&found.counts)?;
         for &seed in &found.failed {
@@ -235,18 +236,18 @@ impl Sweep {
         state.counts.add(&report.counts);
         if let Some(broken) = &report.broken {
             state.failed.push(seed);
-            eprintln!("seed {seed}: {broken}");
+            show::say(&format!("seed {seed}: {broken}"));
             if state.failed.len() >= FAILURES_MAX {
                 self.over.store(true, Ordering::Relaxed);
             }
         }
         if std::io::stderr().is_terminal() && state.done.is_multiple_of(50) {
             let rate = state.done as f64 / began.elapsed().as_secs_f64().max(0.001);
-            eprint!(
-                "\r{} of {seeds} seeds, {rate:.1}/s, {} failed ",
+            show::say_over(&format!(
+                "{} of {seeds} seeds, {rate:.1}/s, {} failed",
                 state.done,
                 state.failed.len()
-            );
+            ));
         }
     }
 }
@@ -270,7 +271,7 @@ impl ShrinkArgs {
         let mut on_progress = |progress: Progress| {
             if terminal && progress.runs.is_multiple_of(10) {
                 let Progress { runs, faults, intents } = progress;
-                eprint!("\r{runs} runs: {faults} faults, {intents} intents left   ");
+                show::say_over(&format!("{runs} runs: {faults} faults, {intents} intents left"));
             }
             true
         };
@@ -278,7 +279,7 @@ impl ShrinkArgs {
         let smaller = shrink(&plan, &broken.rule, self.runs, &mut on_progress);
         SIMULATES.set(false);
         if terminal {
-            eprintln!();
+            show::say("");
         }
         write_plan(&smaller, &out)?;
         say(format_args!(

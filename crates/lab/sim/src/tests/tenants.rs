@@ -45,7 +45,7 @@ const COMMANDS: &str = "SetAuthMode CreateUser UpdateUser DeleteUser CreateToken
     RecordCall Put PutBatch DeleteRange Txn Acquire Release BreakLock Proclaim Register Deregister \
     SetInstanceState SetInstanceHealth Append SetStreamLimits TrimStream DeleteStream CreateGroup \
     DeleteGroup Fetch Settle PublishConfig RollbackConfig DeleteConfig CreateDefinition \
-    DropDefinition PauseQuery ResumeQuery";
+    DropDefinition PauseQuery ResumeQuery UpdateGroup SeekGroup SetPrefixLimits";
 
 const OTHERS: [&str; 9] = [
     "InitAuth ok",
