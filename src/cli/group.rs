@@ -114,12 +114,12 @@ pub struct CreateArgs {
     /// 2026-03-01T09:00:00Z, 2026-03-01 (UTC) or 15m (ago)
     #[arg(long, default_value = "start", value_name = "start|end|N|TIME", value_parser = parse_from)]
     from: Start,
-    /// Time for a consumer to settle an event, before another one gets it
-    #[arg(long, default_value = "30s", value_name = "DURATION", value_parser = parse_timeout)]
-    ack_timeout: prost_types::Duration,
-    /// Number of deliveries after which an event is parked
-    #[arg(long, default_value_t = 10, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
-    max_attempts: u32,
+    /// Time for a consumer to settle an event, before another one gets it [default: 30s]
+    #[arg(long, value_name = "DURATION", value_parser = parse_timeout)]
+    ack_timeout: Option<prost_types::Duration>,
+    /// Number of deliveries after which an event is parked [default: 10]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    max_attempts: Option<u32>,
 }
 
 /// Flags of `events groups update`.
@@ -255,8 +255,8 @@ async fn create(context: &Context, args: CreateArgs) -> Result<(), Error> {
         stream: args.stream,
         filters: args.filter.into_filters(),
         strategy: strategy.into(),
-        ack_timeout: Some(args.ack_timeout),
-        max_attempts: args.max_attempts,
+        ack_timeout: args.ack_timeout,
+        max_attempts: args.max_attempts.unwrap_or_default(),
     };
     let request =
         CreateRequest { group: Some(group), from, from_end, from_time, request_id: String::new() };

@@ -21,7 +21,7 @@ use tokio::{
 use crate::{
     cli::{
         Error,
-        child::{Ending, Job, Orders, Setup, Signals, Watchdog},
+        child::{Ending, Job, Orders, Setup, Signals, Status, Watchdog},
         output::show::say,
         program::{
             context::Context,
@@ -106,7 +106,13 @@ impl WriteArgs {
         };
         tokio::select! {
             ending = watchdog.direct(job, director) => match ending? {
-                Ending::Ended(status) | Ending::NotStarted(status) => Ok(status.propagate()),
+                Ending::Ended(status) | Ending::NotStarted(status) => {
+                    let signal = self.signal.unwrap_or(Signal::SIGHUP);
+                    if status == Status::Killed(signal as u8) && !self.restart {
+                        say(&format!("note: CMD died of {signal}; if it cannot reload, pass --restart"));
+                    }
+                    Ok(status.propagate())
+                }
                 Ending::Stopped => unreachable!("it has no deadline, and no order stops it"),
             },
             never = following => match never {},

@@ -2,7 +2,7 @@
 //!
 //! It prints one summary at the end. An error names its line and the lines that were appended.
 
-use std::io::IsTerminal as _;
+use std::{io::IsTerminal as _, path::Path};
 
 use clap::Args;
 use serde_json::json;
@@ -82,6 +82,11 @@ pub(crate) struct Expect(pub(crate) Option<Expected>);
 pub(super) async fn append(context: &Context, args: AppendArgs) -> Result<(), Error> {
     let require_lock = args.fence.lock()?;
     let AppendArgs { stream, file, expect: Expect(expected), .. } = args;
+    if file.is_stdin() && is_file_of_rows(Path::new(&stream)) {
+        return Err(Error::Usage(format!(
+            "{stream:?} is a file, but the stream comes first: events append STREAM {stream}"
+        )));
+    }
     let none = EventFilter { types: args.unless_type, tags: args.unless_tag, ..Default::default() };
     let condition = (none != EventFilter::default())
         .then(|| AppendCondition { none_match: vec![none], after: args.after });
@@ -117,6 +122,12 @@ pub(super) async fn append(context: &Context, args: AppendArgs) -> Result<(), Er
         line.push_str(" (from a load of the same name; see --load-name)");
     }
     print(context, &summary, &line)
+}
+
+/// A stream may have the name of any other file.
+fn is_file_of_rows(path: &Path) -> bool {
+    let extension = path.extension().unwrap_or_default().to_ascii_lowercase();
+    ["csv", "tsv", "json", "jsonl", "ndjson"].iter().any(|it| extension == *it) && path.is_file()
 }
 
 fn advised(error: Error, existing: Existing) -> Error {

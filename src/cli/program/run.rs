@@ -22,13 +22,14 @@ use crate::{
 const LOG_LEVEL_DEFAULT: &str = "error";
 
 /// Words that people try as commands, and what does their work.
-const ELSEWHERE: [(&[&str], &str); 3] = [
+const ELSEWHERE: [(&[&str], &str); 4] = [
     (
         &["restore"],
         "start new nodes with `quorate node --restore FILE` or `quorate up --restore FILE`",
     ),
     (&["group", "groups"], "consumer groups are in `quorate events groups`"),
     (&["campaign"], "campaign with `quorate elect NAME -- CMD`"),
+    (&["cron"], "let cron run `quorate lock acquire NAME --once-per PERIOD -- CMD` on each host"),
 ];
 
 /// The whole program: parses the command line, sets up logging, and runs the command.
@@ -250,6 +251,9 @@ fn own_hint(rendered: &str) -> Option<String> {
         let hint = ELSEWHERE.iter().find(|(words, _)| words.contains(&word))?.1;
         return Some(hint.to_owned());
     }
+    if rendered.contains("required arguments") && rendered.contains("--leader|--observe") {
+        return Some("campaign with `-- CMD`; `quorate election` has the other verbs".to_owned());
+    }
     let (word, _) = rendered.strip_prefix("error: unexpected argument '")?.split_once('\'')?;
     (!word.starts_with('-') && rendered.contains("-- <CMD>"))
         .then(|| format!("put `--` before the command to run: -- {word}"))
@@ -303,6 +307,7 @@ mod tests {
             ("quorate backup restore file", "quorate node --restore"),
             ("quorate groups list", "quorate events groups"),
             ("quorate election campaign e", "quorate elect NAME"),
+            ("quorate elect list", "`quorate election`"),
         ] {
             assert!(refused(line)[1].contains(hint), "{line}: {:?}", refused(line));
         }

@@ -15,7 +15,7 @@ async fn an_emptied_directory_is_refused() {
     wipe(cluster.data_dir(2));
     let words = refused(&cluster, 2, cluster.data_dir(2), &[]).await;
     assert!(words.contains("is empty"), "{words}");
-    assert!(words.contains("must not vote under its old id"), "{words}");
+    assert!(words.contains("`quorate cluster replace 2`"), "{words}");
 }
 
 #[tokio::test]

@@ -141,7 +141,10 @@ async fn prometheus_fills_the_dashboard_and_alerts_only_once_the_cluster_is_down
 
 /// Runs each command of the runbook once, as printed. One of them saves a backup.
 async fn run_the_runbook(cluster: &Cluster, dir: &Path) {
-    let mut script = vec!["quorate events groups create billing", "quorate namespace create shop"];
+    let mut script = vec![
+        "quorate events groups create billing --stream orders",
+        "quorate namespace create shop",
+    ];
     let blocks = RUNBOOK.split("```sh\n").skip(1).filter_map(|block| block.split("```").next());
     for command in blocks {
         if !script.contains(&command) {

@@ -28,12 +28,13 @@ until quorate user create operator --role admin --dns operator; do sleep 0.2; do
 unset QUORATE_TOKEN_FILE
 ready
 quorate kv put greeting hello
-quorate cluster snapshot save backup.qrb
+quorate backup save backup.qrb
 
 # A lost disk. The refused start leaves nothing that has to be removed.
 stop 3; rm -r data-3
 quorate node --config 3.toml --bootstrap 2>&1 || echo "refused: $?"
 quorate node --config 3.toml 2>&1 || echo "refused: $?"
+quorate node --config 3.toml --check 2>&1 || echo "checked: $?"
 quorate cluster replace 3
 start 3
 quorate cluster members --wait
@@ -56,7 +57,8 @@ start 2
 quorate cluster members --wait
 
 # The printed command, and a restore.
-eval "$(quorate cluster add 127.0.0.1:$((QUORATE_BASE_PORT + 14)) --learner)" 2>> nodes.log &
+printed=$(quorate cluster add 127.0.0.1:$((QUORATE_BASE_PORT + 14)) --learner)
+eval "$printed" 2>> nodes.log &
 quorate cluster members --wait
 stop 1; rm -r data-1
 quorate node --config 1.toml --restore backup.qrb 2>&1 || true
@@ -65,6 +67,7 @@ for n in 1 2 3; do start $n --restore backup.qrb; done
 ready
 stop 1; start 1; ready
 quorate cluster members
+quorate node --config 2.toml --restore backup.qrb --check
 quorate kv get greeting
 "#;
 
@@ -156,13 +159,17 @@ async fn one_settings_file_serves_the_first_start_restarts_replacements_and_a_re
         "checked: 2",
         "run `quorate cluster replace 3`",
         "refused: 1",
-        "is empty",
+        "run `quorate cluster replace 3`",
+        "refused: 1",
+        "data-3 is empty",
+        "checked: 2",
         "continues as node 4",
         "correct --initial-cluster",
         "\n5   voter",
         "\n6   learner",
         "a cluster is running at",
         "\n3   voter",
+        "continues as node 2",
         "hello",
     ] {
         rest = rest.split_once(expected).expect(expected).1;

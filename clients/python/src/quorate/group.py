@@ -287,13 +287,14 @@ class Groups(Handle[F]):
         filters: Iterable[Filter] = (),
         start: Start = 0,
         strategy: Strategy = "round-robin",
-        ack_timeout: Seconds = 30,
-        max_attempts: int = 10,
+        ack_timeout: Seconds | None = None,
+        max_attempts: int | None = None,
         request_id: str | None = None,
     ) -> bool:
         """Creates a group on one stream or on all. Returns false if it exists with these settings.
 
-        Raises `AlreadyExists` if it has other settings.
+        Raises `AlreadyExists` if it has other settings. An omitted `ack_timeout` or `max_attempts` matches
+        any; a new group then gets 30 seconds and 10 attempts.
         """
         settings = pb.group.Group(
             name=group,

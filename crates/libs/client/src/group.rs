@@ -59,7 +59,7 @@ impl Groups {
     }
 
     /// Creates a group. If it exists with the same settings, it keeps its position, and the
-    /// response's `created` is false.
+    /// response's `created` is false. An omitted `ack_timeout` or `max_attempts` matches any.
     ///
     /// Not cancel-safe: if dropped, the change may or may not take effect, but never twice.
     ///

@@ -101,17 +101,16 @@ pub(crate) async fn open(
             config.join.extend(config.initial_cluster.values().cloned());
             Bootstrap::Join
         }
-        Some((member, answer)) if answer.taken && config.founds => {
-            let (node, next) = (
-                config.id,
-                match answer.member_id {
-                    0 => "run `quorate cluster add` with its peer address".to_owned(),
-                    id => format!("run `quorate cluster replace {id}`"),
-                },
-            );
+        Some((member, answer)) if answer.taken => {
+            let next = match answer.member_id {
+                0 => "run `quorate cluster add` with its peer address".to_owned(),
+                id => format!("run `quorate cluster replace {id}`"),
+            };
             return Err(Error::Refused(format!(
-                "the cluster at {member} has had another disk as node {node}; if this node belongs \
-                 there, {next} and start it again; otherwise correct --initial-cluster"
+                "the data directory {} is empty or new, and the cluster at {member} knows another \
+                 disk for this node: mount that; if it is lost, {next} and start again; if this \
+                 node belongs elsewhere, correct --initial-cluster",
+                path.display()
             )));
         }
         _ if config.founds => Bootstrap::Yes,

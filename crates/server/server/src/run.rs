@@ -43,10 +43,9 @@ pub fn check(sources: &Sources) -> Result<String, Error> {
             return Err(storage::Error::OtherNode { path: path.clone(), found, wanted }.into());
         }
         (Some(found), None) => format!("continues as node {found}"),
-        (Some(found), Some(_)) => {
-            let why =
-                format!("--restore needs an empty directory, and node {found} has data there");
-            return Err(Error::Start(why));
+        // The state has the backup's digest, and a running node holds it.
+        (Some(found), Some(file)) => {
+            format!("continues as node {found}, if that was restored from {}", file.display())
         }
         (None, Some(file)) => {
             let unusable = |why| Error::Start(format!("--restore: {why}"));
@@ -55,8 +54,11 @@ pub fn check(sources: &Sources) -> Result<String, Error> {
         }
         (None, None) if config.founds => format!("founds the cluster as node {wanted}"),
         (None, None) if config.join.is_empty() && !config.initial_cluster.is_empty() => {
-            "needs --bootstrap, or an id that `quorate cluster add` or `replace` has reserved"
-                .into()
+            return Err(Error::Start(format!(
+                "the data directory {} is empty: mount its disk, or pass --bootstrap for a new \
+                 cluster; a new member starts after `quorate cluster add` or `replace`",
+                path.display()
+            )));
         }
         (None, None) if config.join.is_empty() => {
             return Err(storage::Error::Empty { path: path.clone() }.into());

@@ -76,15 +76,23 @@ impl Command for CreateRequest {
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
-        let settings = match effective(self.group.as_ref().expect("it was checked")) {
+        let mut settings = match effective(self.group.as_ref().expect("it was checked")) {
             Ok(settings) => settings,
             Err(refusal) => return Ok(Err(refusal)),
         };
         if let Some(group) = Group::load(buffer, &settings.name)? {
-            if group.row.settings == settings {
+            // A worker that creates its group at each start must survive an operator's update.
+            let (given, old) = (self.group.as_ref().expect("it was checked"), &group.row.settings);
+            if given.ack_timeout.is_none() {
+                settings.ack_timeout = old.ack_timeout;
+            }
+            if given.max_attempts == 0 {
+                settings.max_attempts = old.max_attempts;
+            }
+            if *old == settings {
                 return done(CreateResponse { group: Some(settings), created: false });
             }
-            return Ok(Err(exists(&group.row.settings, &settings)));
+            return Ok(Err(exists(old, &settings)));
         }
         if buffer.counters.groups >= GROUPS_MAX as u64 {
             return Ok(Err(too_many("the list of groups", GROUPS_MAX, GROUPS_MAX)));
