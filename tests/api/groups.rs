@@ -160,7 +160,7 @@ async fn change_and_move_a_group(cluster: &Cluster) {
     assert!(created.code == 0 && created.stderr.contains("does not exist yet"), "{created:?}");
     let updated = cli.ok(&["events", "groups", "update", "jobs", "--max-attempts", "4"]).await;
     assert_eq!(updated, "jobs: ack timeout 30s, max attempts 4\n");
-    let other = cli.run(&create).await;
+    let other = cli.run(&[&create[..], &["--max-attempts", "10"]].concat()).await;
     assert!(other.code != 0 && other.stderr.contains("max_attempts is 4"), "{other:?}");
 
     client.events().append(Append::to("job-1").event("T", "1")).await.expect("appended");
