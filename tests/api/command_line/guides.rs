@@ -61,6 +61,7 @@ const SKIPPED: &[&str] = &[
     "quorate lab",
     "quorate node",
     "prometheus --",
+    "promtool ",
     "/backups/",
     "--fencing-token 42",
 ];

@@ -45,9 +45,10 @@ const COMMANDS: &str = "SetAuthMode CreateUser UpdateUser DeleteUser CreateToken
     RecordCall Put PutBatch DeleteRange Txn Acquire Release BreakLock Proclaim Register Deregister \
     SetInstanceState SetInstanceHealth Append SetStreamLimits TrimStream DeleteStream CreateGroup \
     DeleteGroup Fetch Settle PublishConfig RollbackConfig DeleteConfig CreateDefinition \
-    DropDefinition PauseQuery ResumeQuery UpdateGroup SeekGroup SetPrefixLimits";
+    DropDefinition PauseQuery ResumeQuery SeekGroup SetPrefixLimits";
 
-const OTHERS: [&str; 9] = [
+const OTHERS: [&str; 10] = [
+    "UpdateGroup PermissionDenied",
     "InitAuth ok",
     "OpenSession ok",
     "CloseSession ok",
