@@ -302,7 +302,7 @@ class Groups(Handle[F]):
             filters=_filters(filters),
             strategy=pb.group.Strategy.Value("STRATEGY_" + strategy.upper().replace("-", "_")),
             ack_timeout=duration(ack_timeout),
-            max_attempts=max_attempts,
+            max_attempts=max_attempts or 0,
         )
         request = pb.group.CreateRequest(group=settings, request_id=as_uuid(request_id), **_start(start))
         return (await self._core.call(request, pb.group.CreateResponse)).created
