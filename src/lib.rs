@@ -15,8 +15,10 @@ pub use quorate_eventsourcing as eventsourcing;
 pub use quorate_health as health;
 pub use quorate_proto as pb;
 pub use quorate_resilience::{self as resilience, layers};
+pub use quorate_saga as saga;
 pub use quorate_server as server;
 pub use quorate_sql as sql;
+pub use quorate_transaction as transaction;
 
 /// Runs the examples of the README as tests.
 #[cfg(doctest)]
@@ -58,8 +60,16 @@ pub struct Election;
 pub struct Locks;
 
 #[cfg(doctest)]
+#[doc = include_str!("../docs/guides/saga.md")]
+pub struct Saga;
+
+#[cfg(doctest)]
 #[doc = include_str!("../docs/guides/sql.md")]
 pub struct Sql;
+
+#[cfg(doctest)]
+#[doc = include_str!("../docs/guides/transaction.md")]
+pub struct Transactions;
 
 #[cfg(doctest)]
 #[doc = include_str!("../docs/guides/health.md")]

@@ -504,3 +504,43 @@ tests:
         eval_time: 20m
         exp_samples:
           - { value: 1, labels: '{alertname="QuorateNamespaceNearQuota", cluster="a", namespace="shop", resource="keys"}' }
+
+  - name: a branch stays in doubt; the old state of a node that is cut off does not count
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 1x90 }
+      - { series: 'quorate_transaction_oldest_in_doubt_seconds{job="quorate", cluster="a", instance="n1"}', values: 0+60x9 0x9 }
+      - { series: 'quorate_transaction_oldest_in_doubt_seconds{job="quorate", cluster="a", instance="n2"}', values: 0+60x19 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 5m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 6m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateBranchInDoubt", cluster="a"}' }
+      - { expr: *firing, eval_time: 10m, exp_samples: [] }
+
+  - name: the resolver of a database stops
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 1x90 }
+      - { series: 'quorate_transaction_oldest_scan_seconds{job="quorate", cluster="a", instance="n1"}', values: 30x9 90+60x20 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 15m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 16m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateResolverMissing", cluster="a"}' }
+
+  - name: a saga is stuck, and two runners report it
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 1x90 }
+      - { series: 'quorate_saga_stuck{job="sagas", cluster="a", instance="r1", queue="orders"}', values: 0x4 1x20 }
+      - { series: 'quorate_saga_stuck{job="sagas", cluster="a", instance="r2", queue="orders"}', values: 0x4 1x20 }
+      - { series: 'quorate_saga_stuck{job="sagas", cluster="a", instance="r3", queue="trips"}', values: 0x25 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 9m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateSagaStuck", cluster="a", queue="orders"}' }

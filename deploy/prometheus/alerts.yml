@@ -292,3 +292,30 @@ groups:
         annotations:
           summary: 'Namespace {{ or $labels.exported_namespace $labels.namespace }} uses {{ $value | humanizePercentage }} of its quota of {{ $labels.resource }}.'
           runbook_url: docs/operations/runbook.md#quoratenamespacenearquota
+
+      # A resolver ends the branch of a crashed or hanging client within a minute.
+      - alert: QuorateBranchInDoubt
+        expr: min by (job, cluster) (quorate_transaction_oldest_in_doubt_seconds) > 120
+        for: 3m
+        labels: { severity: critical }
+        annotations:
+          summary: 'A branch of a transaction in {{ or $labels.cluster $labels.job }} has been in doubt for {{ $value | humanizeDuration }}.'
+          runbook_url: docs/operations/runbook.md#quoratebranchindoubt
+
+      # A resolver reports every 30 seconds.
+      - alert: QuorateResolverMissing
+        expr: min by (job, cluster) (quorate_transaction_oldest_scan_seconds) > 120
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: 'No resolver has scanned a database of {{ or $labels.cluster $labels.job }} for {{ $value | humanizeDuration }}.'
+          runbook_url: docs/operations/runbook.md#quorateresolvermissing
+
+      # Each runner reports its whole queue; prometheus.yml shows how to scrape them.
+      - alert: QuorateSagaStuck
+        expr: max by (job, cluster, queue) (quorate_saga_stuck) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: 'Queue {{ $labels.queue }} has {{ $value }} stuck sagas.'
+          runbook_url: docs/operations/runbook.md#quoratesagastuck

@@ -44,3 +44,6 @@ scrape_configs:
     #     target_label: cluster
     #   - source_labels: [__meta_kubernetes_pod_name]
     #     target_label: instance
+
+  # For `quorate saga run --metrics-listen`. Runners are no nodes, so this name lacks "quorate".
+  # - { job_name: sagas, static_configs: [{ targets: ["127.0.0.1:7461"], labels: { cluster: main } }] }

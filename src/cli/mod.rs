@@ -25,10 +25,12 @@ mod lock;
 mod node;
 mod output;
 mod program;
+mod saga;
 mod session;
 mod sql;
 #[cfg(test)]
 mod tests;
+mod transaction;
 mod up;
 
 pub use program::args::{Cli, Command};

@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// The services that clients find on a node.
-const CLIENT_SERVICES: [&str; 11] = [
+const CLIENT_SERVICES: [&str; 12] = [
     "quorate.auth.v1.AuthService",
     "quorate.cluster.v1.ClusterService",
     "quorate.config.v1.ConfigService",
@@ -26,6 +26,7 @@ const CLIENT_SERVICES: [&str; 11] = [
     "quorate.lock.v1.LockService",
     "quorate.session.v1.SessionService",
     "quorate.sql.v1.SqlService",
+    "quorate.transaction.v1.TransactionService",
 ];
 
 /// grpcurl, from the search path or from where `go install` puts it.
@@ -145,6 +146,7 @@ async fn every_service_speaks_to_grpcurl_as_the_command_line_prints() {
     keys(&grpcurl, &cli).await;
     put_stream(&grpcurl, &cli).await;
     sessions(&grpcurl).await;
+    transactions(&grpcurl, &cli).await;
     sql(&grpcurl, &cli).await;
     operation(&grpcurl, &cli, follower).await;
     members(&grpcurl, &cli).await;
@@ -418,6 +420,30 @@ async fn sessions(grpcurl: &Grpcurl) {
     assert!(sessions.contains(&session), "{listed}");
     let closed = grpcurl.call(&format!("{service}/CloseSession"), named).await;
     assert!(closed["revision"].is_string(), "{closed}");
+}
+
+async fn transactions(grpcurl: &Grpcurl, cli: &Cli) {
+    let call = async |method: &str, request: Value| {
+        grpcurl.call(&format!("quorate.transaction.v1.TransactionService/{method}"), request).await
+    };
+    let resource = json!({"name": "orders", "resourceId": Uuid::new_v4().to_string()});
+    assert_eq!(call("RegisterResource", json!({"resource": resource})).await["created"], true);
+    let session: u64 =
+        cli.ok(&["session", "open", "--ttl", "1h"]).await.trim().parse().expect("id");
+    let status = grpcurl.call("quorate.cluster.v1.ClusterService/Status", json!({})).await;
+    let cluster = status["clusterId"].as_str().expect("a UUID").replace('-', "");
+    let id = format!("{cluster}-{session:x}-1");
+    let request = json!({
+        "transactionId": id, "branches": [{"resource": resource, "number": 1}],
+        "keys": {"success": [{"put": {"key": "dA==", "value": "MQ=="}}]},
+    });
+    assert_eq!(call("Commit", request).await["transaction"]["state"], "STATE_COMMITTED");
+    assert_eq!(cli.ok(&["kv", "get", "t"]).await, "1");
+    let described = call("Describe", json!({"transactionId": id})).await;
+    assert_eq!(described, cli.json(&["transactions", "describe", &id]).await);
+    let listed = call("List", json!({})).await;
+    assert_eq!(listed["branches"][0]["branch"]["transactionId"], id);
+    assert_eq!(form(&listed), form(&cli.json(&["transactions", "list"]).await));
 }
 
 async fn operation(grpcurl: &Grpcurl, cli: &Cli, target: u64) {

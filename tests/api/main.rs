@@ -22,11 +22,13 @@ mod ports;
 mod raw_grpc;
 mod reload;
 mod retention;
+mod sagas;
 mod shell;
 #[path = "../cluster/skip.rs"]
 mod skip;
 mod sql;
 mod tls;
+mod transactions;
 
 use std::time::Duration;
 

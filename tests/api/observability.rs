@@ -83,8 +83,8 @@ fn the_dashboard_can_be_imported() {
     let rows: Vec<_> = panels.iter().filter(|panel| panel["type"] == "row").collect();
     let titles: Vec<_> = rows.iter().map(|row| row["title"].as_str().expect("a title")).collect();
     assert_eq!(
-        titles,
-        ["Overview", "Traffic", "Stages of a write", "Raft", "Storage", "Streams", "Process"]
+        titles.join(", "),
+        "Overview, Traffic, Stages of a write, Raft, Storage, Streams, Transactions, Process"
     );
     let ids: BTreeSet<_> = panels.iter().map(|panel| panel["id"].as_u64()).collect();
     assert_eq!(ids.len(), panels.len(), "each panel has an id of its own");

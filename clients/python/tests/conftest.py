@@ -1,4 +1,4 @@
-"""One cluster for all tests, and a proxy that loses responses."""
+"""One cluster and two databases for all tests, and a proxy that loses responses."""
 
 import contextlib
 import os
@@ -9,6 +9,7 @@ import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
+import databases
 import pytest
 
 import quorate
@@ -21,6 +22,27 @@ Python = Callable[..., "subprocess.Popen[str]"]
 def cluster() -> Iterator[Cluster]:
     with Cluster() as cluster:
         yield cluster
+
+
+@pytest.fixture(scope="session")
+def orders(cluster: Cluster) -> Iterator[databases.Database]:
+    """A resource in PostgreSQL."""
+    with databases.postgres() as server:
+        yield _resource(cluster, server, "orders")
+
+
+@pytest.fixture(scope="session")
+def stock(cluster: Cluster) -> Iterator[databases.Database]:
+    """A resource in MariaDB."""
+    with databases.mariadb() as server:
+        yield _resource(cluster, server, "stock")
+
+
+def _resource(cluster: Cluster, server: databases.Database, name: str) -> databases.Database:
+    database = server.create(name)
+    with cluster.client() as client, database.connect() as connection:
+        client.transactions.init(connection, name)
+    return database
 
 
 @pytest.fixture

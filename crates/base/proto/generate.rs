@@ -8,7 +8,7 @@ use std::{error::Error, fmt::Write as _, fs, path::Path};
 use prost::Message as _;
 use prost_types::FileDescriptorSet;
 
-const AREAS: [&str; 14] = [
+const AREAS: [&str; 16] = [
     "auth",
     "cluster",
     "command",
@@ -21,8 +21,10 @@ const AREAS: [&str; 14] = [
     "lab",
     "lock",
     "raft",
+    "saga",
     "session",
     "sql",
+    "transaction",
 ];
 
 /// These import the rest of `proto/etcd`.
@@ -71,6 +73,11 @@ fn generate(descriptors: FileDescriptorSet, folder: &Path) -> Result<(), Box<dyn
     fs::write(folder.join("descriptors.bin"), descriptors.encode_to_vec())?;
     let mut config = tonic_prost_build::Config::new();
     config.enable_type_names();
+    // Otherwise these would make every command twice as large.
+    for message in ["WriteRequest", "CommitRequest"] {
+        config.boxed(format!(".quorate.transaction.v1.{message}.keys"));
+        config.boxed(format!(".quorate.transaction.v1.{message}.events"));
+    }
     tonic_prost_build::configure()
         .bytes(".")
         .btree_map(".")

@@ -9,7 +9,7 @@ use crate::cli::{
     cluster::{self, snapshot, status},
     config, discovery, election, event, kv, lock, node,
     program::completions,
-    session, sql, up,
+    saga, session, sql, transaction, up,
 };
 
 /// A coordination and event-streaming server on one Raft log, and its command line.
@@ -65,6 +65,14 @@ pub enum Command {
     Events(event::EventsCommand),
     /// Query event streams with SQL, in a shell or from a file
     Sql(sql::SqlArgs),
+    /// Commit across databases, keys and events; see and resolve what is in doubt
+    #[command(subcommand)]
+    Transactions(transaction::TransactionsCommand),
+    /// Run steps in several services, and compensate them if one fails
+    Saga(saga::SagaArgs),
+    /// Relay the rows of a database's outbox table into streams
+    #[command(after_help = transaction::OUTBOX_HELP)]
+    Outbox(transaction::DatabaseArgs),
     /// Add, remove and replace members; compare their states; show their settings
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),

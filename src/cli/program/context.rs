@@ -71,6 +71,8 @@ struct Tables {
     client: File,
     /// The settings of nodes, ignored here.
     node: IgnoredAny,
+    /// The databases of `quorate-db`, ignored here.
+    database: IgnoredAny,
 }
 
 /// The settings of client commands, from the table `client` of the `--config` file.

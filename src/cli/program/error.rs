@@ -232,6 +232,12 @@ fn hint_of(error: &client::Error) -> Option<String> {
         (Some(Reason::InstanceNotFound), _) => {
             "`quorate service resolve NAME` lists the existing instances"
         }
+        (Some(Reason::ResourceNotFound), _) => {
+            "`quorate transactions resources` lists the registered databases"
+        }
+        (Some(Reason::ResourceInUse), _) => {
+            "run `quorate transactions resolve`; only if the database is lost, add --force"
+        }
         (Some(Reason::ResultNotKept), _) => "the change took effect; read the current state",
         (Some(Reason::Overloaded), _) => "retry with fewer concurrent calls",
         (Some(Reason::Draining), _) => {

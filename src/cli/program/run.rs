@@ -18,8 +18,8 @@ use crate::{
 };
 
 /// The log level of commands other than `node`, unless `QUORATE_LOG_LEVEL` is set. Commands print
-/// their errors themselves.
-const LOG_LEVEL_DEFAULT: &str = "error";
+/// their errors themselves; a runner of sagas logs what it continues after.
+const LOG_LEVEL_DEFAULT: &str = "error,quorate_saga=warn";
 
 /// Words that people try as commands, and what does their work.
 const ELSEWHERE: [(&[&str], &str); 4] = [
@@ -164,6 +164,9 @@ async fn carry_out(cli: Cli, found_ca: &OnceCell<PathBuf>) -> Result<u8, Error> 
         Command::Session(command) => command.run(&context()?).await?,
         Command::Events(command) => command.run(&context()?).await?,
         Command::Sql(args) => return args.run(&context()?, &globals).await,
+        Command::Transactions(command) => command.run(&globals, context).await?,
+        Command::Saga(args) => args.run(&context()?).await?,
+        Command::Outbox(args) => return Err(args.exec("outbox", &globals)),
         Command::Cluster(command) => command.run(&context()?).await?,
         Command::Backup(command) => command.run(&context()?).await?,
         Command::Auth(command) => return command.run(&globals, context).await,

@@ -314,7 +314,9 @@ async fn every_command_explains_itself() {
         let names: Vec<_> = names.filter(|name| !["help", ""].contains(name)).collect();
         if names.is_empty() || command.is_empty() {
             leaves += 1;
-            let shown = help.contains("\n  quorate ") || help.contains("| quorate ");
+            // The last is the form of `quorate-db`, which answers for its commands if installed.
+            let forms = ["\n  quorate ", "| quorate ", "Example: quorate "];
+            let shown = forms.iter().any(|form| help.contains(form));
             assert!(shown, "{args:?} has no example:\n{help}");
         }
         let below = names.into_iter().map(|name| [command.clone(), vec![name.into()]].concat());

@@ -34,6 +34,7 @@ const PAGES: &[&str] = &[
     "docs/guides/discovery.md",
     "docs/operations/observability.md",
     "docs/guides/scripts.md",
+    "docs/guides/transaction.md",
 ];
 
 /// The other pages for users that have commands, with the reason.
@@ -47,6 +48,8 @@ const NOT_TYPED: &[(&str, &str)] = &[
         "starts its own nodes; tests/cluster/operations/runbook.rs types it",
     ),
     ("docs/guides/auth.md", "starts its own cluster; `permissions.rs` types it"),
+    ("docs/guides/saga.md", "needs participants; tests/api/sagas.rs runs these commands"),
+    ("docs/guides/outbox.md", "needs a database; tests/databases/ runs these commands"),
     ("docs/guides/etcd.md", "needs etcd, Kubernetes and Patroni"),
     ("docs/guides/python.md", "installs packages; `.ci/python` runs its examples"),
     ("docs/operations/runbook.md", "needs the faults that its alerts report"),
@@ -54,7 +57,8 @@ const NOT_TYPED: &[(&str, &str)] = &[
     ("docs/operations/permissions.md", "would lock the other pages out"),
 ];
 
-/// Commands that are skipped: they need cargo, start another cluster, or have made-up values.
+/// Commands that are skipped: they need cargo or a database, start another cluster, or have
+/// made-up values.
 const SKIPPED: &[&str] = &[
     "cargo ",
     "quorate up",
@@ -64,6 +68,9 @@ const SKIPPED: &[&str] = &[
     "promtool ",
     "/backups/",
     "--fencing-token 42",
+    "--config databases.toml",
+    "transactions describe ID",
+    "transactions abort ID",
 ];
 
 /// Programs of the reader, and what stands in for them. An endless one reports its start.

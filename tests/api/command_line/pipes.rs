@@ -39,6 +39,11 @@ const CASES: &[(&[&str], &str, &str)] = &[
         "echo none | quorate service register w --address h:1 --probe https --probe-tls-ca - 2>&1 || true",
         "certificate",
     ),
+    (
+        &["saga start file"],
+        r#"echo '{"steps":[{"name":"a","action":"http://h"}]}' | marked | quorate saga start - --id s"#,
+        "saga s started",
+    ),
     (&["sql file"], "echo 'SELECT 7 AS n' | marked | quorate sql -", r#"{"n":7}"#),
     (
         &["events append file", "events export file", "events import file"],

@@ -1,11 +1,20 @@
-//! An operator's work in the Data tab: documents, groups, maintenance, the other views, and charts.
+//! An operator's work in the Data tab: documents, groups, maintenance, transactions, the other
+//! views, and charts.
 //!
 //! The page's server has the token of `admin`, and the operator is `ada`.
 
 use std::fs;
 
+use quorate::{
+    client::Client,
+    pb::{
+        cluster::v1::StatusRequest,
+        transaction::v1::{BranchId, RegisterResourceRequest, ReportRequest, Resource},
+    },
+};
+
 use super::visit::{ENTER, ESCAPE, Visit};
-use crate::operations::up::free_base_port;
+use crate::{LIMIT, operations::up::free_base_port};
 
 const LIST: &str = "[data-part=list] tbody tr";
 const DETAIL: &str = "[data-part=detail] tbody tr";
@@ -30,6 +39,7 @@ fn an_operator_sees_everything_and_changes_only_after_a_confirmation_under_the_o
     the_audit_log_has_each_change_once(&page);
     elections_sessions_and_members(&mut page);
     a_chart_follows_retractions_and_is_bounded(&page);
+    only_an_undecided_transaction_can_be_aborted(&page);
     a_reader_is_refused(&page);
     without_enforced_grants_changes_need_the_flag(&mut page);
     page.end();
@@ -239,6 +249,42 @@ fn a_chart_follows_retractions_and_is_bounded(page: &Visit) {
     assert!(page.attribute(".chart g[data-series] path", "d").matches('L').count() < 4 * 60);
     execute(page, "SELECT ts, city, n FROM sales");
     page.sees("[data-part=sql] .warn", "too large for the page");
+}
+
+/// Reports a branch of the session and one of another cluster, as a resolver would. Returns the id
+/// of the first.
+async fn report_branches(page: &Visit, session: u64) -> String {
+    let token = page.dir().join("quorate-data/admin.token");
+    let builder = Client::builder().endpoints([page.endpoint()]).timeout(LIMIT);
+    let client = builder.token_file(token).build().expect("a client");
+    let status = client.cluster().status(StatusRequest::default()).await.expect("a status");
+    let ids = [status.cluster_id.replace('-', ""), "f".repeat(32)];
+    let ids = ids.map(|cluster| format!("{cluster}-{session:x}-1"));
+    let resource = Some(Resource { name: "stock".to_owned(), resource_id: status.cluster_id });
+    let request = RegisterResourceRequest { resource: resource.clone() };
+    client.transactions().register_resource(request).await.expect("registered");
+    let branches = ids.clone().map(|transaction_id| BranchId { transaction_id, number: 1 }).into();
+    let request = ReportRequest { resource, branches, omitted_count: 0 };
+    client.transactions().report(request).await.expect("reported");
+    ids[0].clone()
+}
+
+fn only_an_undecided_transaction_can_be_aborted(page: &Visit) {
+    page.follow("data/transactions");
+    page.sees(".empty", "No database is registered");
+    let session = page.cli("session open --ttl 1h", "").trim().parse().expect("an id");
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let id = runtime.expect("a runtime").block_on(report_branches(page, session));
+    assert!(page.sees(LIST, "stock 0 2").ends_with("s ago"));
+    page.follow("data/transactions/stock");
+    assert!(page.sees(DETAIL, "undecided").contains(&id));
+    page.sees(DETAIL, "unknown");
+    assert_eq!(page.texts("[data-action=abort]").len(), 1);
+    page.is_accessible();
+    page.click("[data-action=abort]");
+    confirm(page, "The transaction is aborted");
+    page.sees(DETAIL, "waits for its rollback");
+    assert!(page.cli(&format!("transactions describe {id}"), "").contains("on the web page"));
 }
 
 fn a_reader_is_refused(page: &Visit) {

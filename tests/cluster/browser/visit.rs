@@ -97,12 +97,17 @@ impl Visit {
         command
             .envs(token.exists().then_some(("QUORATE_TOKEN_FILE", token)))
             .args(line.split(' '))
-            .env("QUORATE_ENDPOINTS", format!("127.0.0.1:{}", self.port + 1))
+            .env("QUORATE_ENDPOINTS", self.endpoint())
             .env("TMPDIR", self.dir())
             .current_dir(self.dir())
             .stdin(Stdio::piped())
             .stdout(Stdio::null());
         command
+    }
+
+    /// The client address of the first node.
+    pub(super) fn endpoint(&self) -> String {
+        format!("127.0.0.1:{}", self.port + 1)
     }
 
     /// A directory for the test's files.

@@ -72,7 +72,8 @@ async fn prometheus_fills_the_dashboard_and_alerts_only_once_the_cluster_is_down
     let dir = tempfile::tempdir().unwrap();
     let mut cluster =
         Cluster::builder(3).program(PROGRAM).tls().auth().settings(CALM).start().await;
-    let prometheus = Prometheus::start(&cluster, dir.path()).await;
+    let (_runner, runner_address) = saga_runner(&cluster, dir.path()).await;
+    let prometheus = Prometheus::start(&cluster, &runner_address, dir.path()).await;
 
     let client = cluster.client();
     client.kv().set("a", "1").await.expect("written");
@@ -137,6 +138,28 @@ async fn prometheus_fills_the_dashboard_and_alerts_only_once_the_cluster_is_down
         (all.len() == 1 && down.len() == 1).then_some(())
     })
     .await;
+}
+
+/// Starts a runner of sagas, and returns the address of its metrics.
+async fn saga_runner(cluster: &Cluster, dir: &Path) -> (Child, String) {
+    let process = Command::new(PROGRAM)
+        .args(["saga", "run", "--allow", "http://127.0.0.1:1", "--metrics-listen", "127.0.0.1:0"])
+        .env_clear()
+        .env("QUORATE_ENDPOINTS", cluster.endpoints().join(","))
+        .env("QUORATE_TLS_CA", cluster.ca_file())
+        .env("QUORATE_TOKEN_FILE", cluster.token_file())
+        .env("QUORATE_TIMEOUT", "30s")
+        .stdin(Stdio::null())
+        .stderr(File::create(dir.join("runner")).expect("the test can run"))
+        .kill_on_drop(true)
+        .spawn()
+        .expect("the test can run");
+    let address = eventually("the runner to print its address", async || {
+        let log = fs::read_to_string(dir.join("runner")).ok()?;
+        Some(log.split_once("metrics at http://")?.1.split_once('/')?.0.to_owned())
+    })
+    .await;
+    (process, address)
 }
 
 /// Runs each command of the runbook once, as printed. One of them saves a backup.
@@ -207,10 +230,12 @@ struct Prometheus {
 }
 
 impl Prometheus {
-    async fn start(cluster: &Cluster, dir: &Path) -> Self {
+    async fn start(cluster: &Cluster, runner_address: &str, dir: &Path) -> Self {
         // The timeout of a scrape is at most its interval.
         let mut config = CONFIG
             .replace("15s", "1s")
+            .replace("# - { job_name: sagas", "- { job_name: sagas")
+            .replace("127.0.0.1:7461", runner_address)
             .replace("# authorization:", "authorization:")
             .replace("#   credentials_file: /etc/prometheus/", "  credentials_file: ");
         fs::copy(cluster.token_file(), dir.join("quorate.token")).expect("the test can run");

@@ -81,7 +81,7 @@ pub(super) fn attacks(request: &DynamicMessage, victim: &Guesses) -> Vec<Attack>
 fn victims_name(class: &str) -> Option<String> {
     match class {
         "key" | "stream" | "group" | "lock" | "election" | "service" | "document" | "user"
-        | "role" | "queue" => Some(format!("vault/{class}")),
+        | "role" | "queue" | "resource" => Some(format!("vault/{class}")),
         "range-end" => Some("vault0".to_owned()),
         "namespace" => Some("vault".to_owned()),
         "identity" => Some("spiffe://vault/user".to_owned()),
@@ -143,6 +143,14 @@ fn choices(class: &str, field: &FieldDescriptor, old: &Value, victim: &Guesses) 
             value: Value::I64(victim["lease"].parse().expect("a number")),
             twin: Some(Value::I64(UNUSED_ID.cast_signed())),
         }],
+        "transaction" => {
+            let (cluster, _) = victim["txn"].split_once('-').expect("it has a session");
+            let of = |number: u8| Choice {
+                value: text(&format!("{}-{number}", victim["txn"])),
+                twin: Some(text(&format!("{cluster}-{UNUSED_ID:x}-{number}"))),
+            };
+            (1..=3).map(of).collect()
+        }
         "fencing-token" => vec![guessed("fence"), guessed("term")],
         "registration" => vec![guessed("registration")],
         "token-id" => vec![guessed("token")],

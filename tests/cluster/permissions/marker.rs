@@ -20,7 +20,7 @@ use super::{
 use crate::{LIMIT, eventually};
 
 /// Reads that return all that the victim has. Each of them finds the marker.
-const STATE: [(&str, &str); 16] = [
+const STATE: [(&str, &str); 18] = [
     ("kv/Range", "key:'vault/' range_end:'vault0'"),
     ("session/List", ""),
     ("lock/List", "prefix:'vault/'"),
@@ -35,6 +35,8 @@ const STATE: [(&str, &str); 16] = [
     ("config/History", "name:'vault/document'"),
     ("sql/ListDefinitions", ""),
     ("sql/ListQueries", ""),
+    ("transaction/List", ""),
+    ("transaction/ListResources", ""),
     ("auth/ListUsers", ""),
     ("auth/ListRoles", ""),
 ];
@@ -113,6 +115,11 @@ impl Pass {
             let (name, pointer) = capture.split_once('=').expect(capture);
             let value = answer.messages[0].pointer(pointer).expect(capture);
             self.variables.insert(name.to_owned(), value.to_string());
+            if name == "cluster" {
+                let cluster = value.as_str().expect("it is text").replace('-', "");
+                let session: u64 = self.variables["session"].parse().expect("a number");
+                self.variables.insert("txn".to_owned(), format!("{cluster}-{session:x}"));
+            }
         }
         answer
     }
@@ -187,7 +194,9 @@ async fn state(vault: &Caller) -> Vec<Value> {
         assert!(answer.wire.contains(MARKER), "{rpc} {request}: {answer:?}");
         for mut message in answer.messages {
             let fields = message.as_object_mut().expect("a message");
-            fields.retain(|name, _| !["revision", "last_position"].contains(&name.as_str()));
+            fields.retain(|name, _| {
+                !["revision", "last_position", "read_time"].contains(&name.as_str())
+            });
             for query in
                 fields.get_mut("queries").and_then(Value::as_array_mut).into_iter().flatten()
             {

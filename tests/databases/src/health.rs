@@ -1,5 +1,5 @@
-//! The health checks against real databases. `redis-server` and `mariadbd` must be on the search
-//! path; the tests start them on Unix sockets.
+//! The health checks against real databases. The tests start `redis-server`, which must be on the
+//! search path, and MariaDB.
 
 use std::{
     fs,
@@ -74,15 +74,13 @@ async fn the_redis_check_follows_an_outage_and_needs_the_password() {
 
 #[tokio::test]
 async fn the_mysql_check_follows_an_outage_of_mariadb() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().display();
-    let mut command = Command::new("mariadbd");
-    command
-        .args(["--no-defaults", "--user=root", "--skip-networking", "--skip-grant-tables"])
-        .args(["--skip-innodb", "--default-storage-engine=memory"])
-        .args([format!("--datadir={path}"), format!("--socket={path}/socket")]);
-    let pool = MySqlPool::connect_lazy(&format!("mysql://root@localhost?socket={path}/socket"));
-    outage(Sql::new(pool.unwrap()), &mut command).await;
+    let mut server = shop::servers::Server::mysql().await.unwrap();
+    let health = follow(Sql::new(MySqlPool::connect_lazy(&server.url("")).unwrap()));
+    reaches(&health, State::Passing).await;
+    server.kill().unwrap();
+    reaches(&health, State::Failing).await;
+    server.restart().await.unwrap();
+    reaches(&health, State::Passing).await;
 }
 
 #[tokio::test]

@@ -28,8 +28,9 @@ R = TypeVar("R", bound=Message)
 # A read changes nothing. A write takes effect at most once, even if it is sent several times.
 Effect = Literal["read", "write", "once"]
 
-_READS = ("Can", "Describe", "Effective", "Get", "List", "Observe", "StateHash", "Status")
-_RENEWALS = ("Extend", "KeepAlive", "Renew")
+_READS = ("Can", "Describe", "Effective", "Get", "List", "Observe", "Resolve", "StateHash", "Status")
+# These have no request id, because a repetition does no harm.
+_REPEATABLE = ("Abort", "Commit", "Extend", "Finish", "KeepAlive", "RegisterResource", "Renew", "Report")
 _IDS_MAX = 4
 # Another node is asked too if there is no response in this share of the remaining time.
 _SILENT_SHARE = 1 / 4
@@ -50,7 +51,7 @@ def _method(descriptor: Any) -> tuple[str, Effect, Any]:
         for method in service.methods:
             if method.input_type.full_name == descriptor.full_name:
                 effect: Effect = "once"
-                if "request_id" in descriptor.fields_by_name or method.name in _RENEWALS:
+                if "request_id" in descriptor.fields_by_name or method.name in _REPEATABLE:
                     effect = "write"
                 elif "stale" in descriptor.fields_by_name or method.name.startswith(_READS):
                     effect = "read"

@@ -20,14 +20,18 @@ _BY_REASON: dict[str, type[QuorateError]] = {
     "INVALID_SQL": errors.InvalidSql,
     "LOCK_HELD": errors.LockHeld,
     "QUERY_FAILED": errors.QueryFailed,
+    "RESOURCE_IN_USE": errors.ResourceInUse,
+    "RESOURCE_NOT_FOUND": errors.ResourceNotFound,
     "RESULT_NOT_KEPT": errors.ResultNotKept,
     "STREAM_NOT_FOUND": errors.StreamNotFound,
     "TOO_LARGE": errors.TooLarge,
+    "TRANSACTION_NOT_FOUND": errors.TransactionNotFound,
     "TRIMMED": errors.Trimmed,
     "WRONG_CONFIG_VERSION": errors.WrongConfigVersion,
     "WRONG_EXPECTED_VERSION": errors.WrongExpectedVersion,
     "WRONG_FENCING_TOKEN": errors.WrongFencingToken,
     "WRONG_IDENTITY": errors.WrongIdentity,
+    "WRONG_RESOURCE": errors.WrongResource,
 }
 _BY_CODE: dict[grpc.StatusCode, type[QuorateError]] = {
     Code.ABORTED: errors.Aborted,

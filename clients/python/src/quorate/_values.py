@@ -75,6 +75,14 @@ def encode(data: Data) -> bytes:
     return data.encode() if isinstance(data, str) else bytes(data)
 
 
+def saga_name(what: str, name: str) -> str:
+    """Checks the name of a queue, a saga or a step. Only a queue has slashes, so that keys are unambiguous."""
+    others = "_.:/-" if what == "queue" else "_.:-"
+    if not re.fullmatch(f"[A-Za-z0-9{others}]{{1,128}}", name):
+        raise ValueError(f"the {what} {name!r} is not valid; use 1 to 128 letters, digits and `{others}`")
+    return name
+
+
 def process_name() -> str:
     return f"{socket.gethostname()[:200]} pid {os.getpid()}"
 

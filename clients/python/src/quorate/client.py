@@ -25,7 +25,9 @@ from .event import Events
 from .group import Groups
 from .kv import Kv
 from .lock import Elections, Leadership, Lock, Session
+from .saga import Sagas
 from .sql import Result
+from .transaction import Coordinator, Observer, Transaction, Transactions
 
 C = TypeVar("C", bound="BaseClient[Any]")
 
@@ -74,6 +76,7 @@ class BaseClient(Handle[F]):
         }
         self._core = Core.of(resolve(given, use_environment))
         self._is_async = self._AWAITS
+        self._coordinator = Coordinator(self)
 
     @property
     def kv(self) -> Kv[F]:
@@ -104,6 +107,27 @@ class BaseClient(Handle[F]):
     def elections(self) -> Elections[F]:
         """The leaders of elections."""
         return Elections(self)
+
+    @property
+    def transactions(self) -> Transactions[F]:
+        """Atomic writes of keys and events, and the resources and outcomes of two-phase commits."""
+        return Transactions(self)
+
+    def sagas(self, queue: str = "sagas") -> Sagas[F]:
+        """The sagas of a queue, which `quorate saga run` carries out."""
+        return Sagas(self, queue)
+
+    def transaction(self, *, ttl: Seconds = 10, observer: Observer | None = None) -> Transaction[F]:
+        """A two-phase commit over databases, keys and events, for a `with` block. The end of the block commits.
+
+        An exception in the block rolls it back. Leaving raises `TransactionAborted` or `TransactionUnknown`.
+
+        Args:
+            ttl: That of the session, which transactions with the same `ttl` share. If the process dies, its
+                undecided transactions are aborted after this many seconds; 1 s to 24 h.
+            observer: Called at each `Step` of the commit with the transaction's id, for tracing and tests of faults.
+        """
+        return Transaction(self, self._coordinator, seconds(_ttl(ttl)), observer)
 
     def lock(
         self,

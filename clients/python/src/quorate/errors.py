@@ -38,6 +38,12 @@ class OutcomeUnknown(QuorateError):
     request_id: str = ""
 
 
+class TransactionUnknown(OutcomeUnknown):
+    """The transaction may have committed. A resolver completes it; `transactions.abort` returns its outcome."""
+
+    transaction_id: str = ""
+
+
 class ResultNotKept(QuorateError):
     """The change took effect, but its response was lost. Do not repeat it."""
 
@@ -56,6 +62,17 @@ class LockLost(QuorateError):
 
 class Refused(QuorateError):
     """The cluster refused the request. Nothing was changed."""
+
+
+class TransactionAborted(Refused):
+    """The transaction is aborted everywhere. To try again, begin a new one.
+
+    `cause` is `BRANCH_FAILED`, `COMPARISON_FAILED`, `SESSION_ENDED`, `REQUESTED`, `TOO_MANY_UNFINISHED`,
+    `FORGOTTEN`, or the reason of a refusal. An error of a driver, if known, is in `__cause__`.
+    """
+
+    transaction_id: str = ""
+    cause: str = ""
 
 
 class InvalidArgument(Refused):
@@ -114,6 +131,18 @@ class GroupNotFound(NotFound):
     """The consumer group does not exist."""
 
 
+class ResourceNotFound(NotFound):
+    """The database is not set up or not registered. Run `quorate transactions init`."""
+
+
+class SagaNotFound(NotFound):
+    """The saga was never started, or it has ended and its events are no longer kept."""
+
+
+class TransactionNotFound(NotFound):
+    """The transaction does not exist for this user."""
+
+
 class StreamNotFound(NotFound):
     """The stream has no events yet, or was deleted."""
 
@@ -128,6 +157,18 @@ class WrongFencingToken(FailedPrecondition, LockLost):
 
 class WrongIdentity(FailedPrecondition):
     """The subscription began at another cluster, for example before a restore."""
+
+
+class WrongResource(FailedPrecondition):
+    """The database is not the one that is registered under its name, or it cannot prepare transactions."""
+
+
+class ResourceInUse(FailedPrecondition):
+    """The database has unfinished branches."""
+
+
+class StepRefused(FailedPrecondition):
+    """The barrier refuses this call of a saga. Roll back, and answer with HTTP 409 or gRPC's ABORTED."""
 
 
 class QueryFailed(FailedPrecondition):

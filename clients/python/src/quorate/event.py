@@ -115,6 +115,10 @@ def _as_json(value: object) -> object:
     raise TypeError(f"the data of an event must be bytes or fit JSON, but it has a {type(value).__name__}")
 
 
+def _json(value: object) -> bytes:
+    return json.dumps(value, separators=(",", ":"), ensure_ascii=False, allow_nan=False, default=_as_json).encode()
+
+
 def _encoded(event: Event | RecordedEvent, stream: str) -> pb.event.Event:
     if not isinstance(event, Event | RecordedEvent):
         raise TypeError(f"expected an Event or a list of them, not {type(event).__name__}")
@@ -127,7 +131,7 @@ def _encoded(event: Event | RecordedEvent, stream: str) -> pb.event.Event:
     if isinstance(data, bytes | bytearray | memoryview):
         data = bytes(data)
     elif data is not None:
-        data = json.dumps(data, separators=(",", ":"), ensure_ascii=False, allow_nan=False, default=_as_json).encode()
+        data = _json(data)
         content_type = content_type or "application/json"
     return pb.event.Event(
         id=as_uuid(event.id),
@@ -141,6 +145,29 @@ def _encoded(event: Event | RecordedEvent, stream: str) -> pb.event.Event:
         event_time=timestamp(event.event_time),
         stream=own,
     )
+
+
+def _append(
+    stream: str,
+    events: Iterable[Event | RecordedEvent | Sequence[Event | RecordedEvent]],
+    expected_version: int | Literal["exists"] | None = None,
+    none_match: Iterable[Filter] = (),
+    after: int = 0,
+    lock: Fence[Any] | None = None,
+) -> pb.event.AppendRequest:
+    encoded = [_encoded(it, stream) for item in events for it in (item if isinstance(item, Sequence) else [item])]
+    request = pb.event.AppendRequest(
+        stream=stream or (encoded[0].stream if encoded else ""),
+        events=encoded,
+        require_lock=lock.proof if lock else None,
+    )
+    if expected_version == "exists":
+        request.expected_state = pb.event.EXPECTED_STATE_EXISTS
+    elif expected_version is not None:
+        request.expected_version = expected_version
+    if (filters := _filters(none_match)) or after:
+        request.condition.CopyFrom(pb.event.AppendCondition(none_match=filters, after=after))
+    return request
 
 
 def _recorded(event: pb.event.RecordedEvent) -> RecordedEvent:
@@ -188,19 +215,8 @@ class Events(Handle[F]):
         Raises `WrongExpectedVersion` unless the stream's last version is `expected_version`, which is 0
         for a new stream; and `Aborted` if an event after the position `after` matches one of `none_match`.
         """
-        encoded = [_encoded(it, stream) for item in events for it in (item if isinstance(item, Sequence) else [item])]
-        request = pb.event.AppendRequest(
-            stream=stream or (encoded[0].stream if encoded else ""),
-            events=encoded,
-            require_lock=lock.proof if lock else None,
-            request_id=as_uuid(request_id),
-        )
-        if expected_version == "exists":
-            request.expected_state = pb.event.EXPECTED_STATE_EXISTS
-        elif expected_version is not None:
-            request.expected_version = expected_version
-        if (filters := _filters(none_match)) or after:
-            request.condition.CopyFrom(pb.event.AppendCondition(none_match=filters, after=after))
+        request = _append(stream, events, expected_version, none_match, after, lock)
+        request.request_id = as_uuid(request_id)
         return await self._core.call(request, pb.event.AppendResponse)
 
     @operation

@@ -10,8 +10,10 @@ from .generated import group_pb2 as group
 from .generated import kv_pb2 as kv
 from .generated import lab_pb2 as lab
 from .generated import lock_pb2 as lock
+from .generated import saga_pb2 as saga
 from .generated import session_pb2 as session
 from .generated import sql_pb2 as sql
+from .generated import transaction_pb2 as transaction
 
 __all__ = [
     "auth",
@@ -24,6 +26,8 @@ __all__ = [
     "kv",
     "lab",
     "lock",
+    "saga",
     "session",
     "sql",
+    "transaction",
 ]

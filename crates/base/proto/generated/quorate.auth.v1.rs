@@ -1017,6 +1017,8 @@ pub enum Kind {
     /// The cluster. Its names are `status` (read), and `compaction`, `leadership` and `probes` (write).
     /// `admin` needs a prefix: the empty one, or that of a namespace.
     Cluster = 8,
+    /// Databases that take part in transactions.
+    Resource = 9,
 }
 impl Kind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1034,6 +1036,7 @@ impl Kind {
             Self::Document => "KIND_DOCUMENT",
             Self::Sql => "KIND_SQL",
             Self::Cluster => "KIND_CLUSTER",
+            Self::Resource => "KIND_RESOURCE",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1048,6 +1051,7 @@ impl Kind {
             "KIND_DOCUMENT" => Some(Self::Document),
             "KIND_SQL" => Some(Self::Sql),
             "KIND_CLUSTER" => Some(Self::Cluster),
+            "KIND_RESOURCE" => Some(Self::Resource),
             _ => None,
         }
     }

@@ -15,7 +15,7 @@ pub struct Command {
     /// The operation.
     #[prost(
         oneof = "command::Op",
-        tags = "10, 11, 12, 200, 13, 27, 28, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 30, 31, 32, 33, 34, 60, 61, 35, 36, 37, 38, 39, 47, 44, 45, 46, 50, 51, 52, 40, 41, 2046, 42, 43, 70, 71, 72, 73, 74, 75, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102, 110, 111"
+        tags = "10, 11, 12, 200, 13, 27, 28, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 30, 31, 32, 33, 34, 60, 61, 35, 36, 37, 38, 39, 47, 44, 45, 46, 50, 51, 52, 40, 41, 2046, 42, 43, 70, 71, 72, 73, 74, 75, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102, 110, 111, 120, 121, 122, 123, 124, 125, 126"
     )]
     pub op: ::core::option::Option<command::Op>,
 }
@@ -240,6 +240,27 @@ pub mod command {
         /// Records an administrative call that has no command of its own.
         #[prost(message, tag = "111")]
         RecordCall(super::RecordCall),
+        /// Writes keys and appends events.
+        #[prost(message, tag = "120")]
+        Write(super::super::super::transaction::v1::WriteRequest),
+        /// Commits a transaction over databases.
+        #[prost(message, tag = "121")]
+        CommitTransaction(super::super::super::transaction::v1::CommitRequest),
+        /// Aborts one.
+        #[prost(message, tag = "122")]
+        AbortTransaction(super::super::super::transaction::v1::AbortRequest),
+        /// Records that branches are no longer prepared.
+        #[prost(message, tag = "123")]
+        FinishBranches(super::super::super::transaction::v1::FinishRequest),
+        /// Records a resolver's scan.
+        #[prost(message, tag = "124")]
+        ReportScan(super::super::super::transaction::v1::ReportRequest),
+        /// Registers a database.
+        #[prost(message, tag = "125")]
+        RegisterResource(super::super::super::transaction::v1::RegisterResourceRequest),
+        /// Deletes a database's registration.
+        #[prost(message, tag = "126")]
+        DeleteResource(super::super::super::transaction::v1::DeleteResourceRequest),
     }
 }
 impl ::prost::Name for Command {
@@ -912,7 +933,7 @@ pub struct LimitedDeletion {
     #[prost(uint64, tag = "3")]
     pub bytes_max: u64,
     /// The client's request.
-    #[prost(oneof = "limited_deletion::Request", tags = "1, 2")]
+    #[prost(oneof = "limited_deletion::Request", tags = "1, 2, 4, 5")]
     pub request: ::core::option::Option<limited_deletion::Request>,
 }
 /// Nested message and enum types in `LimitedDeletion`.
@@ -926,6 +947,12 @@ pub mod limited_deletion {
         /// Runs a transaction.
         #[prost(message, tag = "2")]
         Txn(super::super::super::kv::v1::TxnRequest),
+        /// Writes keys and appends events.
+        #[prost(message, tag = "4")]
+        Write(super::super::super::transaction::v1::WriteRequest),
+        /// Commits a transaction over databases.
+        #[prost(message, tag = "5")]
+        CommitTransaction(super::super::super::transaction::v1::CommitRequest),
     }
 }
 impl ::prost::Name for LimitedDeletion {
@@ -1039,7 +1066,7 @@ pub struct Outcome {
     /// The result.
     #[prost(
         oneof = "outcome::Result",
-        tags = "1, 10, 11, 12, 13, 27, 28, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 32, 33, 34, 60, 50, 51, 52, 35, 36, 37, 38, 39, 47, 44, 45, 46, 42, 43, 70, 80, 81, 82, 83, 84, 85, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102"
+        tags = "1, 10, 11, 12, 13, 27, 28, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 32, 33, 34, 60, 50, 51, 52, 35, 36, 37, 38, 39, 47, 44, 45, 46, 42, 43, 70, 80, 81, 82, 83, 84, 85, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102, 120, 121, 122, 123, 124, 125, 126"
     )]
     pub result: ::core::option::Option<outcome::Result>,
 }
@@ -1213,6 +1240,27 @@ pub mod outcome {
         /// Of DeleteNamespace.
         #[prost(message, tag = "102")]
         DeleteNamespace(super::super::super::auth::v1::DeleteNamespaceResponse),
+        /// Of keys and events that were written together.
+        #[prost(message, tag = "120")]
+        Write(super::super::super::transaction::v1::WriteResponse),
+        /// Of the commit of a transaction.
+        #[prost(message, tag = "121")]
+        CommitTransaction(super::super::super::transaction::v1::CommitResponse),
+        /// Of its abort.
+        #[prost(message, tag = "122")]
+        AbortTransaction(super::super::super::transaction::v1::AbortResponse),
+        /// Of finished branches.
+        #[prost(message, tag = "123")]
+        FinishBranches(super::super::super::transaction::v1::FinishResponse),
+        /// Of a reported scan.
+        #[prost(message, tag = "124")]
+        ReportScan(super::super::super::transaction::v1::ReportResponse),
+        /// Of a registered database.
+        #[prost(message, tag = "125")]
+        RegisterResource(super::super::super::transaction::v1::RegisterResourceResponse),
+        /// Of a deleted registration.
+        #[prost(message, tag = "126")]
+        DeleteResource(super::super::super::transaction::v1::DeleteResourceResponse),
     }
 }
 impl ::prost::Name for Outcome {
@@ -1372,6 +1420,14 @@ pub enum Reason {
     AuthObjectInUse = 97,
     /// No administrator with a valid credential would remain: FAILED_PRECONDITION.
     LastAdministrator = 98,
+    /// The transaction does not exist for this caller: NOT_FOUND.
+    TransactionNotFound = 120,
+    /// No database is registered under this name: NOT_FOUND.
+    ResourceNotFound = 121,
+    /// The name is registered for another database: FAILED_PRECONDITION.
+    WrongResource = 122,
+    /// The database has unfinished branches: FAILED_PRECONDITION.
+    ResourceInUse = 123,
 }
 impl Reason {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1445,6 +1501,10 @@ impl Reason {
             Self::AuthObjectExists => "REASON_AUTH_OBJECT_EXISTS",
             Self::AuthObjectInUse => "REASON_AUTH_OBJECT_IN_USE",
             Self::LastAdministrator => "REASON_LAST_ADMINISTRATOR",
+            Self::TransactionNotFound => "REASON_TRANSACTION_NOT_FOUND",
+            Self::ResourceNotFound => "REASON_RESOURCE_NOT_FOUND",
+            Self::WrongResource => "REASON_WRONG_RESOURCE",
+            Self::ResourceInUse => "REASON_RESOURCE_IN_USE",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1515,6 +1575,10 @@ impl Reason {
             "REASON_AUTH_OBJECT_EXISTS" => Some(Self::AuthObjectExists),
             "REASON_AUTH_OBJECT_IN_USE" => Some(Self::AuthObjectInUse),
             "REASON_LAST_ADMINISTRATOR" => Some(Self::LastAdministrator),
+            "REASON_TRANSACTION_NOT_FOUND" => Some(Self::TransactionNotFound),
+            "REASON_RESOURCE_NOT_FOUND" => Some(Self::ResourceNotFound),
+            "REASON_WRONG_RESOURCE" => Some(Self::WrongResource),
+            "REASON_RESOURCE_IN_USE" => Some(Self::ResourceInUse),
             _ => None,
         }
     }

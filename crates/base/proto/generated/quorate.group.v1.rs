@@ -848,7 +848,8 @@ pub mod group_service_client {
             self
         }
         /// Creates a group. If it exists with the same settings, nothing changes, not even its position,
-        /// and `created` is false. ALREADY_EXISTS if it has other settings, which the error names;
+        /// and `created` is false; an omitted `ack_timeout` or `max_attempts` matches any.
+        /// ALREADY_EXISTS if it has other settings, which the error names;
         /// OUT_OF_RANGE if `from` is after the next event or is a version that was removed, or if
         /// `from_time` is in the future.
         pub async fn create(
@@ -1126,7 +1127,8 @@ pub mod group_service_server {
     #[async_trait]
     pub trait GroupService: std::marker::Send + std::marker::Sync + 'static {
         /// Creates a group. If it exists with the same settings, nothing changes, not even its position,
-        /// and `created` is false. ALREADY_EXISTS if it has other settings, which the error names;
+        /// and `created` is false; an omitted `ack_timeout` or `max_attempts` matches any.
+        /// ALREADY_EXISTS if it has other settings, which the error names;
         /// OUT_OF_RANGE if `from` is after the next event or is a version that was removed, or if
         /// `from_time` is in the future.
         async fn create(

@@ -616,3 +616,69 @@ impl Unary for crate::sql::v1::ListQueriesRequest {
         service: "quorate.sql.v1.SqlService", name: "ListQueries", path: "/quorate.sql.v1.SqlService/ListQueries",
     };
 }
+impl Unary for crate::transaction::v1::WriteRequest {
+    type Response = crate::transaction::v1::WriteResponse;
+    const METHOD: Method = Method {
+        service: "quorate.transaction.v1.TransactionService", name: "Write", path: "/quorate.transaction.v1.TransactionService/Write",
+    };
+}
+impl Unary for crate::transaction::v1::CommitRequest {
+    type Response = crate::transaction::v1::CommitResponse;
+    const METHOD: Method = Method {
+        service: "quorate.transaction.v1.TransactionService", name: "Commit", path: "/quorate.transaction.v1.TransactionService/Commit",
+    };
+}
+impl Unary for crate::transaction::v1::AbortRequest {
+    type Response = crate::transaction::v1::AbortResponse;
+    const METHOD: Method = Method {
+        service: "quorate.transaction.v1.TransactionService", name: "Abort", path: "/quorate.transaction.v1.TransactionService/Abort",
+    };
+}
+impl Unary for crate::transaction::v1::ResolveRequest {
+    type Response = crate::transaction::v1::ResolveResponse;
+    const METHOD: Method = Method {
+        service: "quorate.transaction.v1.TransactionService", name: "Resolve", path: "/quorate.transaction.v1.TransactionService/Resolve",
+    };
+}
+impl Unary for crate::transaction::v1::FinishRequest {
+    type Response = crate::transaction::v1::FinishResponse;
+    const METHOD: Method = Method {
+        service: "quorate.transaction.v1.TransactionService", name: "Finish", path: "/quorate.transaction.v1.TransactionService/Finish",
+    };
+}
+impl Unary for crate::transaction::v1::ReportRequest {
+    type Response = crate::transaction::v1::ReportResponse;
+    const METHOD: Method = Method {
+        service: "quorate.transaction.v1.TransactionService", name: "Report", path: "/quorate.transaction.v1.TransactionService/Report",
+    };
+}
+impl Unary for crate::transaction::v1::ListRequest {
+    type Response = crate::transaction::v1::ListResponse;
+    const METHOD: Method = Method {
+        service: "quorate.transaction.v1.TransactionService", name: "List", path: "/quorate.transaction.v1.TransactionService/List",
+    };
+}
+impl Unary for crate::transaction::v1::DescribeRequest {
+    type Response = crate::transaction::v1::DescribeResponse;
+    const METHOD: Method = Method {
+        service: "quorate.transaction.v1.TransactionService", name: "Describe", path: "/quorate.transaction.v1.TransactionService/Describe",
+    };
+}
+impl Unary for crate::transaction::v1::RegisterResourceRequest {
+    type Response = crate::transaction::v1::RegisterResourceResponse;
+    const METHOD: Method = Method {
+        service: "quorate.transaction.v1.TransactionService", name: "RegisterResource", path: "/quorate.transaction.v1.TransactionService/RegisterResource",
+    };
+}
+impl Unary for crate::transaction::v1::DeleteResourceRequest {
+    type Response = crate::transaction::v1::DeleteResourceResponse;
+    const METHOD: Method = Method {
+        service: "quorate.transaction.v1.TransactionService", name: "DeleteResource", path: "/quorate.transaction.v1.TransactionService/DeleteResource",
+    };
+}
+impl Unary for crate::transaction::v1::ListResourcesRequest {
+    type Response = crate::transaction::v1::ListResourcesResponse;
+    const METHOD: Method = Method {
+        service: "quorate.transaction.v1.TransactionService", name: "ListResources", path: "/quorate.transaction.v1.TransactionService/ListResources",
+    };
+}

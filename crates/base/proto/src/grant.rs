@@ -8,7 +8,7 @@ use crate::auth::v1::{Access, Grant, Kind, Mode};
 
 impl Kind {
     /// All kinds that a grant can have.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Key,
         Self::Stream,
         Self::Group,
@@ -17,6 +17,7 @@ impl Kind {
         Self::Document,
         Self::Sql,
         Self::Cluster,
+        Self::Resource,
     ];
 
     /// Its word on the command line.
@@ -32,6 +33,7 @@ impl Kind {
             Self::Document => "document",
             Self::Sql => "sql",
             Self::Cluster => "cluster",
+            Self::Resource => "resource",
         }
     }
 }

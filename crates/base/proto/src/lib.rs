@@ -69,8 +69,10 @@ area!(kv);
 area!(lab);
 area!(lock);
 area!(raft);
+area!(saga);
 area!(session);
 area!(sql);
+area!(transaction);
 
 /// All encoded descriptors, for reflection and for the canonical JSON form.
 pub const DESCRIPTORS: &[u8] = include_bytes!("../generated/descriptors.bin");

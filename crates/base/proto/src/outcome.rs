@@ -29,6 +29,7 @@ use crate::{
     lock::v1::{AcquireResponse, BreakResponse, ReleaseResponse},
     raft::v1 as raft,
     session::v1::{CloseSessionResponse, OpenSessionResponse},
+    transaction::v1 as transaction,
 };
 
 /// A refusal with a human-readable message.
@@ -171,4 +172,11 @@ outcomes! {
     auth::CreateNamespaceResponse => CreateNamespace,
     auth::UpdateNamespaceResponse => UpdateNamespace,
     auth::DeleteNamespaceResponse => DeleteNamespace,
+    transaction::WriteResponse => Write,
+    transaction::CommitResponse => CommitTransaction,
+    transaction::AbortResponse => AbortTransaction,
+    transaction::FinishResponse => FinishBranches,
+    transaction::ReportResponse => ReportScan,
+    transaction::RegisterResourceResponse => RegisterResource,
+    transaction::DeleteResourceResponse => DeleteResource,
 }

@@ -43,6 +43,8 @@ pub const fn code(reason: Reason) -> Code {
         | Reason::MemberNotFound
         | Reason::StreamNotFound
         | Reason::AuthObjectNotFound
+        | Reason::TransactionNotFound
+        | Reason::ResourceNotFound
         | Reason::GroupNotFound => Code::NotFound,
         Reason::LockHeld
         | Reason::PermitsDiffer
@@ -64,6 +66,8 @@ pub const fn code(reason: Reason) -> Code {
         | Reason::AuthNotInitialized
         | Reason::AuthObjectInUse
         | Reason::LastAdministrator
+        | Reason::WrongResource
+        | Reason::ResourceInUse
         | Reason::ClocksDiffer => Code::FailedPrecondition,
         Reason::WaitCancelled => Code::Cancelled,
         Reason::WrongExpectedVersion
@@ -196,7 +200,7 @@ mod tests {
 
     /// The reasons that clients see.
     fn reasons() -> impl Iterator<Item = Reason> {
-        let all = (1..100).filter_map(|number| Reason::try_from(number).ok());
+        let all = (1..200).filter_map(|number| Reason::try_from(number).ok());
         all.filter(|reason| *reason != Reason::Internal)
     }
 

@@ -1,6 +1,22 @@
-//! The operations of nested transactions.
+//! The transactions of keys in commands, and the operations of nested ones.
 
-use crate::kv::v1::{TxnRequest, request_op::Request};
+use crate::{
+    command::v1::command::Op,
+    kv::v1::{TxnRequest, request_op::Request},
+};
+
+impl Op {
+    /// The transaction of keys that a client's command contains, so that limits apply to all alike.
+    #[must_use]
+    pub fn txn(&self) -> Option<&TxnRequest> {
+        match self {
+            Self::Txn(txn) => Some(txn),
+            Self::Write(write) => write.keys.as_deref(),
+            Self::CommitTransaction(commit) => commit.keys.as_deref(),
+            _ => None,
+        }
+    }
+}
 
 impl TxnRequest {
     /// The ranges, puts and deletions of both branches and of all nested transactions, in no

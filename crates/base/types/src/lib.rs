@@ -9,6 +9,7 @@ mod range;
 mod rng;
 mod size;
 mod time;
+mod transaction;
 
 pub use ids::{
     ClusterId, FencingToken, Incarnation, LogIndex, NodeId, Position, Revision, SessionId, Term,
@@ -18,3 +19,4 @@ pub use range::KeyRange;
 pub use rng::Rng;
 pub use size::parse_bytes;
 pub use time::{Duration, Instant, LogTime};
+pub use transaction::{InvalidTransactionId, TransactionId};

@@ -65,6 +65,26 @@ pub enum Planted {
     RetryAppliedTwice,
     /// A request that was forgotten is executed again, although its UUIDv7 shows its age.
     ForgottenRequestRunsAgain,
+    /// A transaction commits although its session has ended (rule T1).
+    CommitWithoutSession,
+    /// A resolver finishes a branch for which the database answers "unknown XID" (rule T4).
+    UnknownXidFinishes,
+    /// A commit whose comparison fails is refused, and no abort is stored; the client rolls back (rule T2).
+    FailedConditionRefused,
+    /// A resolver's verdicts come from the state of a node that is behind (rule T2).
+    StaleResolve,
+    /// A resolver finishes branches by a scan that began before it read their decisions (rule T4).
+    ScanBeforeRead,
+    /// A branch of a committed transaction is committed although the decision does not list it (rule T2).
+    UnlistedBranchCommitted,
+    /// The cluster in a transaction's id is ignored, so an id from before a restore counts as aborted (rule T6).
+    ClusterIdIgnored,
+    /// A committed transaction counts as aborted once its decision is dropped (rule T1).
+    ForgottenCommitRolledBack,
+    /// A barrier stores no row for a compensation that precedes its action (rule G2).
+    EmptyCompensationForgotten,
+    /// A saga's runner does not compensate the step whose outcome is unknown (rule G1).
+    UnknownStepNotCompensated,
     /// The condition of an append considers only the last event.
     ConditionSeesLastEvent,
     /// Of an append to several streams, only the events of the first one are recorded.
@@ -281,14 +301,14 @@ const SHIPPED: &[(&str, Planted)] = &[
     ("vote-not-persisted", Planted::VoteNotPersisted),
 ];
 
-/// The same as a set of bits, so that the compiler removes the code of all other bugs.
-const SHIPPED_BITS: u128 = {
-    let (mut bits, mut at) = (0, 0);
+/// The same as a table, so that the compiler removes the code of all other bugs.
+const IS_SHIPPED: &[bool; 256] = &{
+    let (mut table, mut at) = ([false; 256], 0);
     while at < SHIPPED.len() {
-        bits |= 1 << SHIPPED[at].1 as u32;
+        table[SHIPPED[at].1 as usize] = true;
         at += 1;
     }
-    bits
+    table
 };
 
 impl Planted {
@@ -313,7 +333,7 @@ std::thread_local! {
 /// Whether a bug is injected into this thread.
 #[inline]
 pub fn planted(bug: Planted) -> bool {
-    let compiled = cfg!(feature = "simulated") || SHIPPED_BITS & (1 << bug as u32) != 0;
+    let compiled = cfg!(feature = "simulated") || IS_SHIPPED[bug as usize];
     compiled && BUG.get() == Some(bug)
 }
 

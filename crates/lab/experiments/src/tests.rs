@@ -47,7 +47,7 @@ fn problems(experiment: &Experiment, variant: Variant) -> Vec<String> {
 
 #[test]
 fn every_bug_fails_its_check_and_every_fix_passes_it() {
-    assert!(catalogue().len() >= 25);
+    assert!(catalogue().len() >= 27);
     let mut found = Vec::new();
     for experiment in catalogue() {
         let name = &experiment.name;

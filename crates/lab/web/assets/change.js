@@ -57,7 +57,8 @@ export function modal(style) {
 /**
  * Asks for the confirmation of a change in `dialog`, and makes it. `change` has:
  * `title`, `content` and `verb` for the question; `kind` and `name` of the grant; `method` and `request()`;
- * `done(response)`, which describes the result; and optionally `back(error)`, which returns to a draft.
+ * `done(response)`, which describes the result; and optionally `back(error)`, which returns to a draft,
+ * `access` if the grant is not `write`, and `idempotent` if the request has no id because it needs none.
  */
 export function confirmChange(change, dialog = modal()) {
   const { status } = dialog;
@@ -70,7 +71,7 @@ export function confirmChange(change, dialog = modal()) {
     dialog.element.oncancel = on ? (event) => event.preventDefault() : null;
   };
   const send = async () => {
-    const request = pending ?? { ...change.request(), requestId: crypto.randomUUID() };
+    const request = pending ?? { ...change.request(), requestId: change.idempotent ? undefined : crypto.randomUUID() };
     busy(true);
     status.say('Sending…');
     let result;
@@ -103,8 +104,9 @@ export function confirmChange(change, dialog = modal()) {
   const note = h('span', { class: 'muted grow' }, record);
   dialog.show(change.title, change.content, [note, cancel, back, submit]);
   if (!permit.enforced) return;
-  const wanted = { kind: `KIND_${change.kind.toUpperCase()}`, access: 'ACCESS_WRITE', name: btoa(encode(change.name)) };
-  const warn = ({ allowed }) => allowed || fill(note, badge('No grant', 'warn'), ` ${permit.user} lacks write on the ${change.kind} ${change.name}.`);
+  const { access = 'write' } = change;
+  const wanted = { kind: `KIND_${change.kind.toUpperCase()}`, access: `ACCESS_${access.toUpperCase()}`, name: btoa(encode(change.name)) };
+  const warn = ({ allowed }) => allowed || fill(note, badge('No grant', 'warn'), ` ${permit.user} lacks ${access} on the ${change.kind} ${change.name}.`);
   // This is only advice; the nodes judge the change itself.
   rpc('quorate.auth.v1.AuthService/Can', { wanted, stale: true }).then(warn, () => {});
 }

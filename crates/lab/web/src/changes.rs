@@ -1,4 +1,5 @@
-//! The changes that a viewer may make: documents, maintenance, and the replay of parked events.
+//! The changes that a viewer may make: documents, maintenance, the replay of parked events, and
+//! the abort of a transaction.
 //!
 //! Each is one call with the viewer's own token, so the nodes judge it and audit it under that name.
 //! If the nodes enforce no grants, changes are refused unless the operator has allowed them.
@@ -101,6 +102,9 @@ pub(crate) async fn call(
             let request: SettleParkedRequest = parse(body)?;
             require(request.action() == ParkedAction::Replay, "the page only replays events")?;
             print(&client.groups().settle_parked(request).await?)
+        }
+        "transaction.v1.TransactionService/Abort" => {
+            print(&client.transactions().abort(parse(body)?).await?)
         }
         _ => Err(Failure::new(StatusCode::NOT_FOUND, format!("the page cannot call {method:?}"))),
     }

@@ -76,6 +76,12 @@ pub(crate) async fn call(client: &Client, method: &str, body: Value) -> Result<V
         "sql.v1.SqlService/Execute" => query(client, parse(body)?).await,
         "sql.v1.SqlService/ListDefinitions" => print(&client.sql_definitions(parse(body)?).await?),
         "sql.v1.SqlService/ListQueries" => print(&client.sql_queries(parse(body)?).await?),
+        "transaction.v1.TransactionService/List" => {
+            print(&client.transactions().list(parse(body)?).await?)
+        }
+        "transaction.v1.TransactionService/ListResources" => {
+            print(&client.transactions().list_resources(parse(body)?).await?)
+        }
         _ => Err(Failure::new(StatusCode::NOT_FOUND, format!("the page cannot call {method:?}"))),
     }
 }

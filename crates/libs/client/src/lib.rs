@@ -57,6 +57,7 @@ mod sql;
 #[cfg(test)]
 mod tests;
 mod tls;
+mod transaction;
 
 pub use auth::Auth;
 pub use builder::ClientBuilder;
@@ -84,6 +85,7 @@ pub use session::Sessions;
 pub use session::guard::{SessionGuard, SessionRequest};
 pub use sql::{SqlResult, SqlRow};
 pub use tls::Tls;
+pub use transaction::{Transactions, Write};
 
 pub use quorate_balance as balance;
 pub use quorate_net::Token;

@@ -85,6 +85,13 @@ changes! {
     auth::CreateNamespaceRequest => CreateNamespace,
     auth::UpdateNamespaceRequest => UpdateNamespace,
     auth::DeleteNamespaceRequest => DeleteNamespace,
+    transaction::WriteRequest => Write,
+    transaction::CommitRequest => CommitTransaction,
+    transaction::AbortRequest => AbortTransaction,
+    transaction::FinishRequest => FinishBranches,
+    transaction::ReportRequest => ReportScan,
+    transaction::RegisterResourceRequest => RegisterResource,
+    transaction::DeleteResourceRequest => DeleteResource,
 }
 
 /// The response to a request whose command has returned this.

@@ -41,7 +41,8 @@ impl Kind {
 pub enum Class {
     /// Renewals of sessions, held locks and instances, and leadership transfers.
     Sessions,
-    /// Acquiring, registering, opening and their counterparts, and the cluster's status.
+    /// Acquiring, registering, opening and their counterparts, the cluster's status, and aborting and
+    /// resolving transactions.
     Locks,
     /// Keys and events, and the start of streams.
     Keys,

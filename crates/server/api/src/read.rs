@@ -47,11 +47,21 @@ pub trait Listed {
     fn is_stale(&self) -> bool;
 }
 
+/// A request has the field `stale`, unless its row says that it is always linearizable.
+macro_rules! is_stale {
+    ($request:expr) => {
+        $request.stale
+    };
+    ($request:expr, linearizable) => {
+        false
+    };
+}
+
 macro_rules! reads {
-    ($($area:ident::$request:ident,)*) => {
+    ($($area:ident::$request:ident $(: $always:tt)?,)*) => {
         $(impl Listed for quorate_proto::$area::v1::$request {
             fn is_stale(&self) -> bool {
-                self.stale
+                is_stale!(self $(, $always)?)
             }
         })*
 
@@ -94,6 +104,10 @@ reads! {
     session::ListRequest,
     sql::ListDefinitionsRequest,
     sql::ListQueriesRequest,
+    transaction::DescribeRequest,
+    transaction::ListRequest,
+    transaction::ListResourcesRequest,
+    transaction::ResolveRequest: linearizable,
 }
 
 /// Any read that another node forwards.

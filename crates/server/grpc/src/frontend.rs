@@ -33,6 +33,7 @@ use quorate_proto::{
     lock::v1::lock_service_server::LockServiceServer,
     session::v1::session_service_server::SessionServiceServer,
     sql::v1::sql_service_server::SqlServiceServer,
+    transaction::v1::transaction_service_server::TransactionServiceServer,
 };
 use quorate_types::Duration;
 
@@ -142,6 +143,7 @@ fn services(api: &Arc<Api>) -> Services {
         .with(server!(DiscoveryServiceServer))
         .with(server!(EventServiceServer))
         .with(server!(GroupServiceServer))
+        .with(server!(TransactionServiceServer))
         .with(server!(ConfigServiceServer))
         .with(server!(SqlServiceServer))
         .with(server!(ClusterServiceServer))

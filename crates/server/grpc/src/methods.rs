@@ -128,6 +128,19 @@ pub(crate) static METHODS: &[Operation] = &[
     change_stream("/quorate.sql.v1.SqlService/Execute", Class::Lists, OfRequest),
     read("/quorate.sql.v1.SqlService/ListDefinitions", Class::Lists, OfRequest),
     read("/quorate.sql.v1.SqlService/ListQueries", Class::Lists, OfRequest),
+    change("/quorate.transaction.v1.TransactionService/Write", Class::Keys, OfRequest),
+    change("/quorate.transaction.v1.TransactionService/Commit", Class::Keys, OfRequest),
+    // These four release locks in databases, so they are shed after new work.
+    change("/quorate.transaction.v1.TransactionService/Abort", Class::Locks, OfRequest),
+    read("/quorate.transaction.v1.TransactionService/Resolve", Class::Locks, OfRequest),
+    change("/quorate.transaction.v1.TransactionService/Finish", Class::Locks, OfRequest),
+    change("/quorate.transaction.v1.TransactionService/Report", Class::Locks, OfRequest),
+    // Each round of a resolver begins with it.
+    read("/quorate.transaction.v1.TransactionService/List", Class::Keys, OfRequest),
+    read("/quorate.transaction.v1.TransactionService/Describe", Class::Keys, OfRequest),
+    change("/quorate.transaction.v1.TransactionService/RegisterResource", Class::Keys, OfRequest),
+    change("/quorate.transaction.v1.TransactionService/DeleteResource", Class::Keys, OfRequest),
+    read("/quorate.transaction.v1.TransactionService/ListResources", Class::Lists, OfRequest),
     exempt("/quorate.lab.v1.LabService/AddLinkFault", Administrator),
     exempt("/quorate.lab.v1.LabService/ListLinkFaults", Administrator),
     exempt("/quorate.lab.v1.LabService/ClearLinkFaults", Administrator),
@@ -220,7 +233,7 @@ mod tests {
     #[test]
     fn the_services_are_listed_once() {
         let services: Vec<&str> = services().collect();
-        assert_eq!(services.len(), 11, "{services:?}");
+        assert_eq!(services.len(), 12, "{services:?}");
         assert!(services.is_sorted());
     }
 }

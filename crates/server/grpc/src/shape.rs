@@ -36,9 +36,9 @@ const UNSCANNED_BYTES_MAX: usize = 4 << 10;
 /// request, also its drop.
 const DEPTH_MAX: usize = 96;
 
-/// Ends the path of each RPC whose request is recursive. Two bytes make a level, so even a small
-/// one is scanned.
-const RECURSIVE: &str = "/Txn";
+/// The ends of the paths of the RPCs whose requests are recursive. Two bytes make a level, so even a
+/// small one is scanned.
+const RECURSIVE: [&str; 3] = ["/Txn", "TransactionService/Write", "TransactionService/Commit"];
 
 /// The most fields in a request, at all depths, also unknown and repeated ones.
 const FIELDS_MAX: usize = 1 << 20;
@@ -114,9 +114,12 @@ impl Scanner {
     }
 
     fn needs_walk(&self, length: usize) -> bool {
-        length > UNSCANNED_BYTES_MAX
-            || (length >= 2 * DEPTH_MAX && self.uri.path().ends_with(RECURSIVE))
+        length > UNSCANNED_BYTES_MAX || (length >= 2 * DEPTH_MAX && is_recursive(self.uri.path()))
     }
+}
+
+fn is_recursive(path: &str) -> bool {
+    RECURSIVE.iter().any(|end| path.ends_with(end))
 }
 
 /// Wraps a request, so that its body fails at a message that must not be decoded.

@@ -24,6 +24,7 @@ mod snapshots;
 mod sql;
 mod stages;
 mod stored_log;
+mod transaction;
 
 pub use auth::{GroupCounts, Named};
 pub use methods::MethodMetrics;

@@ -35,6 +35,7 @@ use crate::{
     sql::Sql,
     stages::{Staged, WalBatches},
     stored_log::StoredLog,
+    transaction::Transactions,
 };
 use quorate_raft::{CampaignReason, RoleKind};
 use quorate_types::{Position, Revision};
@@ -91,6 +92,7 @@ pub(super) struct Inner {
     pub(super) levels: Levels,
     pub(super) clocks: Clocks,
     pub(super) cluster: Cluster,
+    pub(super) transactions: Transactions,
     pub(super) connections: Connections,
     pub(super) settings: Settings,
     pub(super) overload: Overload,
@@ -202,6 +204,7 @@ impl Metrics {
             levels: Levels::default(),
             clocks: Clocks::default(),
             cluster: Cluster::default(),
+            transactions: Transactions::default(),
             connections: Connections::default(),
             settings: Settings::default(),
             overload: Overload::default(),
@@ -229,6 +232,7 @@ impl Metrics {
         inner.levels.register(&mut inner.registry);
         inner.clocks.register(&mut inner.registry);
         inner.cluster.register(&mut inner.registry);
+        inner.transactions.register(&mut inner.registry);
         inner.settings.register(&mut inner.registry);
         inner.connections.register(&mut inner.registry);
         inner.overload.register(&mut inner.registry);

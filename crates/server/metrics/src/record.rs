@@ -1,5 +1,7 @@
 //! The functions that update the metrics of a node.
 
+use std::sync::atomic::Ordering;
+
 use quorate_net::Meter;
 
 use crate::{
@@ -33,6 +35,22 @@ impl Metrics {
         self.inner.cluster.keys.set(clamp(keys));
         self.inner.cluster.sessions.set(clamp(sessions));
         self.inner.cluster.locks.set(clamp(locks));
+    }
+
+    /// Sets how many commits and aborts of transactions the state has ever stored.
+    pub fn set_decisions(&self, commits: u64, aborts: u64) {
+        for (state, count) in [("committed", commits), ("aborted", aborts)] {
+            let counter = self.inner.transactions.decisions.get_or_create(&[("state", state)]);
+            // Concurrent scrapes must not set it back.
+            counter.inner().fetch_max(count, Ordering::Relaxed);
+        }
+    }
+
+    /// Sets the number of branches in doubt, the age of the oldest, and that of the oldest last scan.
+    pub fn set_in_doubt(&self, branches: u64, oldest: Duration, oldest_scan: Duration) {
+        self.inner.transactions.in_doubt.set(clamp(branches));
+        self.inner.transactions.oldest_in_doubt.set(oldest.as_secs_f64());
+        self.inner.transactions.oldest_scan.set(oldest_scan.as_secs_f64());
     }
 
     /// Sets the size of the state, and the largest size that a successor could receive, in bytes.

@@ -65,7 +65,7 @@ async fn call(
                 return Err("it does not start an election".to_owned());
             }
         }
-        _ => debug_assert!(false, "only votes and orders to campaign are calls"),
+        _ => unreachable!("only votes and orders to campaign are calls"),
     }
     Ok(())
 }

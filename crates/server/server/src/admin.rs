@@ -196,10 +196,17 @@ async fn metrics(
     let principal = has_credential.then(|| Principal::of(authorization, &caller));
     // The view comes first, so that the rights are not older than the names.
     let view = health.handle.view();
+    let now = health.handle.wall();
     let measure = move || {
         // A state that cannot be read also fails below, which is logged.
         if let Ok(counts) = view.counts() {
             api.metrics().set_counts(counts.keys, counts.sessions, counts.locks);
+        }
+        if let Ok(it) = view.transaction_counts() {
+            let [oldest, scan] =
+                [it.oldest_in_doubt, it.oldest_scan].map(|at| now.since(at.unwrap_or(now)));
+            api.metrics().set_decisions(it.commits, it.aborts);
+            api.metrics().set_in_doubt(it.in_doubt, oldest, scan);
         }
         let check = |principal| api.check(&principal, &Vec::<Wanted<'_>>::new(), "metrics");
         Ok::<_, Refusal>(named(&view, principal.map(check).transpose()?))

@@ -207,6 +207,16 @@ fn read_everything(view: &View, rng: &mut Rng) -> Result<(), StoreError> {
         view.definitions(&prost::Message::decode(definitions.as_slice()).expect("well formed"))?;
     let queries = fuzz::message("quorate.sql.v1.ListQueriesRequest", rng);
     let _ = view.queries(&prost::Message::decode(queries.as_slice()).expect("well formed"))?;
+    let branches = fuzz::message("quorate.transaction.v1.ListRequest", rng);
+    let _ =
+        view.transaction_list(&prost::Message::decode(branches.as_slice()).expect("well formed"))?;
+    let resources = fuzz::message("quorate.transaction.v1.ListResourcesRequest", rng);
+    let _ =
+        view.resource_list(&prost::Message::decode(resources.as_slice()).expect("well formed"))?;
+    let verdicts = fuzz::message("quorate.transaction.v1.ResolveRequest", rng);
+    let _ = view
+        .transaction_verdicts(&prost::Message::decode(verdicts.as_slice()).expect("well formed"))?;
+    view.transaction_counts()?;
     view.query_share(NodeId::new(1), SessionId::new(rng.below(9)))?;
     let stream = fuzz::text(rng);
     let _ = view.describe_stream(&DescribeStreamRequest { stream, ..Default::default() })?;

@@ -23,6 +23,7 @@ mod snapshot;
 mod sql;
 #[cfg(any(test, feature = "simulated"))]
 pub mod testing;
+mod transaction;
 
 pub use apply::applied::Applied;
 pub use apply::command::{
@@ -72,3 +73,4 @@ pub use sql::{
     Assignment, OFFER_TTL, QueryRow, REASON_BYTES_MAX, SQL_BYTES_MAX, Share, definition_not_found,
     kind_name,
 };
+pub use transaction::TransactionCounts;

@@ -75,6 +75,8 @@ class _KindEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeW
     """The cluster. Its names are `status` (read), and `compaction`, `leadership` and `probes` (write).
     `admin` needs a prefix: the empty one, or that of a namespace.
     """
+    KIND_RESOURCE: _Kind.ValueType  # 9
+    """Databases that take part in transactions."""
 
 class Kind(_Kind, metaclass=_KindEnumTypeWrapper):
     """What a name belongs to."""
@@ -99,6 +101,8 @@ KIND_CLUSTER: Kind.ValueType  # 8
 """The cluster. Its names are `status` (read), and `compaction`, `leadership` and `probes` (write).
 `admin` needs a prefix: the empty one, or that of a namespace.
 """
+KIND_RESOURCE: Kind.ValueType  # 9
+"""Databases that take part in transactions."""
 global___Kind = Kind
 
 class _Access:

@@ -104,7 +104,8 @@ class GroupServiceServicer(object):
 
     def Create(self, request, context):
         """Creates a group. If it exists with the same settings, nothing changes, not even its position,
-        and `created` is false. ALREADY_EXISTS if it has other settings, which the error names;
+        and `created` is false; an omitted `ack_timeout` or `max_attempts` matches any.
+        ALREADY_EXISTS if it has other settings, which the error names;
         OUT_OF_RANGE if `from` is after the next event or is a version that was removed, or if
         `from_time` is in the future.
         """

@@ -32,7 +32,8 @@ class GroupServiceStub:
         quorate.generated.group_pb2.CreateResponse,
     ]
     """Creates a group. If it exists with the same settings, nothing changes, not even its position,
-    and `created` is false. ALREADY_EXISTS if it has other settings, which the error names;
+    and `created` is false; an omitted `ack_timeout` or `max_attempts` matches any.
+    ALREADY_EXISTS if it has other settings, which the error names;
     OUT_OF_RANGE if `from` is after the next event or is a version that was removed, or if
     `from_time` is in the future.
     """
@@ -121,7 +122,8 @@ class GroupServiceAsyncStub:
         quorate.generated.group_pb2.CreateResponse,
     ]
     """Creates a group. If it exists with the same settings, nothing changes, not even its position,
-    and `created` is false. ALREADY_EXISTS if it has other settings, which the error names;
+    and `created` is false; an omitted `ack_timeout` or `max_attempts` matches any.
+    ALREADY_EXISTS if it has other settings, which the error names;
     OUT_OF_RANGE if `from` is after the next event or is a version that was removed, or if
     `from_time` is in the future.
     """
@@ -212,7 +214,8 @@ class GroupServiceServicer(metaclass=abc.ABCMeta):
         context: _ServicerContext,
     ) -> typing.Union[quorate.generated.group_pb2.CreateResponse, collections.abc.Awaitable[quorate.generated.group_pb2.CreateResponse]]:
         """Creates a group. If it exists with the same settings, nothing changes, not even its position,
-        and `created` is false. ALREADY_EXISTS if it has other settings, which the error names;
+        and `created` is false; an omitted `ack_timeout` or `max_attempts` matches any.
+        ALREADY_EXISTS if it has other settings, which the error names;
         OUT_OF_RANGE if `from` is after the next event or is a version that was removed, or if
         `from_time` is in the future.
         """

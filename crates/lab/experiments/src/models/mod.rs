@@ -5,9 +5,11 @@
 
 mod catch_up;
 mod cluster;
+mod commit;
 mod discovery;
 mod locks;
 mod parameters;
+mod saga;
 mod service;
 mod subscriber;
 #[cfg(test)]
@@ -25,8 +27,10 @@ use quorate_timeline::Event;
 pub(crate) enum Model {
     CatchUp(catch_up::CatchUp),
     Cluster(cluster::Cluster),
+    Commit(commit::Commit),
     Discovery(discovery::Discovery),
     Locks(locks::Locks),
+    Saga(saga::Saga),
     Subscriber(subscriber::Subscriber),
     Traffic(traffic::Traffic),
     Watch(watch::Watch),
@@ -39,8 +43,10 @@ impl Model {
         match name {
             "catch_up" => read(parameters).map(Self::CatchUp),
             "cluster" => read(parameters).and_then(cluster::Cluster::validated).map(Self::Cluster),
+            "commit" => read(parameters).map(Self::Commit),
             "discovery" => read(parameters).map(Self::Discovery),
             "locks" => read(parameters).map(Self::Locks),
+            "saga" => read(parameters).map(Self::Saga),
             "subscriber" => read(parameters).map(Self::Subscriber),
             "traffic" => read(parameters).and_then(traffic::Traffic::validated).map(Self::Traffic),
             "watch" => read(parameters).map(Self::Watch),
@@ -54,8 +60,10 @@ impl Model {
         match self {
             Self::CatchUp(model) => model.run(),
             Self::Cluster(model) => model.run(),
+            Self::Commit(model) => model.run(),
             Self::Discovery(model) => model.run(),
             Self::Locks(model) => model.run(),
+            Self::Saga(model) => model.run(),
             Self::Subscriber(model) => model.run(),
             Self::Traffic(model) => model.run(),
             Self::Watch(model) => model.run(),

@@ -35,6 +35,8 @@ fn the_answers_to_the_questions_are_what_the_runs_show() {
         ("watch-gap", "get bob"),
         ("late-events", "returned 30, but the shops sold for 100"),
         ("retry-storm", "; 0 of the"),
+        ("lost-coordinator", "waited 8500 ms"),
+        ("overtaken-action", "left 1 item reserved"),
     ] {
         let found = verdict(name, Bug, "", "");
         assert!(found.contains(expected), "{name}: {found}");
@@ -62,6 +64,8 @@ fn each_suggested_change_has_the_effect_that_its_explanation_claims() {
         ("stale-load", Bug, "report_every_ms", "500", "0", "held:"),
         ("retry-storm", Bug, "calls_per_second", "120", "40", "held:"),
         ("deadline-propagation", Fixed, "calls_per_second", "35", "100", "held:"),
+        ("lost-coordinator", Bug, "guess_after_ms", "0", "2000", "held:"),
+        ("overtaken-action", Bug, "action_ms", "1500", "1020", "held:"),
     ] {
         let [old, new] = [old, new].map(|value| format!("{parameter} = {value}"));
         let found = verdict(name, variant, &old, &new);
@@ -71,6 +75,16 @@ fn each_suggested_change_has_the_effect_that_its_explanation_claims() {
         }
     }
     assert!(wrong.is_empty(), "{wrong:?}");
+}
+
+#[test]
+fn a_guess_tears_a_commit_that_a_resolver_completes() {
+    let late = "dies_after = \"first_commit\"\nreplicated";
+    let found = verdict("lost-coordinator", Fixed, "replicated = true", &format!("{late} = true"));
+    assert!(found.starts_with("held: Both branches are committed"), "{found}");
+    let guess = format!("guess_after_ms = 2000\n{late} = false");
+    let found = verdict("lost-coordinator", Bug, "replicated = false", &guess);
+    assert!(found.contains("is committed in orders, but rolled back in stock"), "{found}");
 }
 
 /// The model and the parameters of each fixed variant.

@@ -20,6 +20,7 @@ mod raft;
 mod revisions;
 mod state;
 mod tenants;
+mod transactions;
 
 pub(crate) use deletions::check_deletions;
 pub(crate) use documents::check_documents;
@@ -32,6 +33,7 @@ pub(crate) use probes::Probed;
 pub(crate) use raft::Grown;
 pub(crate) use revisions::check_revisions;
 pub(crate) use tenants::{Tenants, Token};
+pub(crate) use transactions::{Ledger, MODELLED, Stage, Xid, resource_of};
 
 use core::fmt;
 use std::collections::BTreeMap;
@@ -82,6 +84,8 @@ pub(crate) struct Checks {
     pub(crate) tenants: Option<Box<Tenants>>,
     /// Set in plans with leases.
     pub(crate) leases: Option<Box<Leases>>,
+    /// Set in plans with transactions.
+    pub(crate) ledger: Option<Box<Ledger>>,
     /// The position of each tag that only one event may have.
     once: BTreeMap<String, u64>,
     times: log_time::LogTimes,

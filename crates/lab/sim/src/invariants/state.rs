@@ -40,6 +40,9 @@ impl Checks {
                 tenants.check_view(node, view, TOKENS_PER_CHECK)?;
             }
         }
+        if let Some(ledger) = &self.ledger {
+            ledger.outcomes.check("decision-of-the-model", node, applied)?;
+        }
         let Some(leases) = &self.leases else { return Ok(()) };
         leases.outcomes.check("keys-of-the-model", node, applied)
     }

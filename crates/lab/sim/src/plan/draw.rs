@@ -44,6 +44,11 @@ pub(crate) const DELETION_LIMITS_PERIOD: u64 = 5_000;
 pub(crate) const TENANTS_FROM: u64 = 1_100;
 /// The same for every thirteenth plan and leases, unless it has tenants or limits deletions.
 pub(crate) const LEASES_FROM: u64 = 1_200;
+/// From this seed on, every ninth plan has transactions and sagas, unless it has tenants or leases
+/// or limits deletions.
+pub(crate) const TRANSACTIONS_FROM: u64 = 100_000;
+/// The number of other intents in such a plan.
+const INTENTS_BESIDE_TRANSACTIONS: usize = 40;
 const OF_OLDER_TESTS: core::ops::Range<u64> = 2_000..16_000;
 /// The start of the faults: the cluster exists by then.
 const FAULTS_FROM_MS: u64 = 1_500;
@@ -58,7 +63,13 @@ pub fn draw(seed: u64) -> Plan {
     if seed >= MEMBERS_FROM && matches!(seed % 5, 0 | 3) {
         (settings.founders, settings.nodes) = (settings.nodes, super::file::NODES_MAX);
     }
-    if settings.tenants || settings.leases {
+    let is_modelled = settings.tenants || settings.leases;
+    // A saga ends with a deletion, which a nearly full disk may refuse until an operator compacts.
+    settings.transactions = seed >= TRANSACTIONS_FROM
+        && seed % 9 == TRANSACTIONS_FROM % 9
+        && seed % DELETION_LIMITS_PERIOD < DELETION_LIMITS_FROM
+        && !is_modelled;
+    if is_modelled || settings.transactions {
         (settings.probes, settings.queries, settings.upgrades) = (false, false, false);
         // Both kinds of snapshot are frequent.
         (settings.deltas, settings.retained_log_bytes) = (!seed.is_multiple_of(3), 1_000);
@@ -133,8 +144,10 @@ pub fn draw(seed: u64) -> Plan {
     if settings.queries {
         settings.owner_kills = seed % 3;
     }
-    settings.groups =
-        seed >= GROUPS_FROM && seed % 8 == 6 && !settings.queries && !settings.tenants;
+    if settings.transactions {
+        intents.truncate(INTENTS_BESIDE_TRANSACTIONS);
+    }
+    settings.groups = seed >= GROUPS_FROM && seed % 8 == 6 && settings.records_events();
     if !settings.records_events() {
         settings.readers = 0;
         intents.retain(|Planned { intent, .. }| {
@@ -214,6 +227,7 @@ fn settings(seed: u64, rng: &mut Rng) -> Settings {
             && !seed.is_multiple_of(11)
             && seed % DELETION_LIMITS_PERIOD < DELETION_LIMITS_FROM
             && !OF_OLDER_TESTS.contains(&seed),
+        transactions: false,
         owner_kills: 0,
         near_leader: rng.below(2) == 0,
         remembered_requests: 0,

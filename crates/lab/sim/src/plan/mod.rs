@@ -17,7 +17,9 @@ use serde::{Deserialize, Serialize};
 #[cfg(test)]
 pub(crate) use contenders::CONTENDERS_FROM;
 pub use draw::draw;
-pub(crate) use draw::{DELETION_LIMITS_FROM, DELETION_LIMITS_PERIOD, LEASES_FROM};
+pub(crate) use draw::{
+    DELETION_LIMITS_FROM, DELETION_LIMITS_PERIOD, LEASES_FROM, TRANSACTIONS_FROM,
+};
 #[cfg(test)]
 pub(crate) use draw::{
     DELTAS_FROM, DOCUMENTS_FROM, GROUPS_FROM, HOVERING_FROM, MEMBERS_FROM, PROBES_FROM,
@@ -29,6 +31,7 @@ pub(crate) use file::SPAN_MS_MAX;
 
 use crate::workload::Planned;
 use quorate_state_machine::{Limits, MachineConfig};
+use quorate_types::Duration;
 
 /// The version of the format of plans.
 pub const VERSION: u32 = 1;
@@ -119,6 +122,10 @@ pub struct Settings {
     /// `tenants` or `upgrades`, the default `command_keys`, and remembers all requests.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub leases: bool,
+    /// Whether transactions over databases and sagas run. Such a plan has the limits of `groups`, and
+    /// no `tenants`, `leases` or `upgrades`.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub transactions: bool,
     /// How often at most the owner of a query loses power, in addition to the faults.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub owner_kills: u64,
@@ -143,7 +150,7 @@ impl Settings {
 
     /// Whether the history has all events.
     pub(crate) const fn records_events(&self) -> bool {
-        !self.queries && !self.groups && !self.tenants
+        !self.queries && !self.groups && !self.tenants && !self.transactions
     }
 
     /// Whether tenants also use leases, nest transactions and skip revisions.
@@ -151,8 +158,18 @@ impl Settings {
         self.tenants && self.seed >= LEASES_FROM
     }
 
+    /// Whether tenants also have resources and transactions.
+    pub(crate) const fn tenants_have_resources(&self) -> bool {
+        self.tenants && self.seed >= TRANSACTIONS_FROM
+    }
+
     /// The configuration of the nodes' state machines.
     pub(crate) fn machine(&self) -> MachineConfig {
+        let mut config = MachineConfig::default();
+        if self.transactions {
+            // Decisions are dropped while their late requests and unlisted branches still exist.
+            (config.kept_decisions, config.decision_window) = (12, Duration::from_secs(3));
+        }
         MachineConfig {
             retained_revisions: self.retained_revisions,
             limits: Limits {
@@ -161,10 +178,10 @@ impl Settings {
                 ..Limits::default()
             },
             remembered_requests: match self.remembered_requests {
-                0 => MachineConfig::default().remembered_requests,
+                0 => config.remembered_requests,
                 few => few,
             },
-            ..MachineConfig::default()
+            ..config
         }
     }
 }

@@ -6,3 +6,4 @@ mod leases;
 mod planted;
 mod scenes;
 mod tenants;
+mod transactions;

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, ops::Range};
 
 use super::planted::finds_among;
 use crate::{
-    plan::{LEASES_FROM, TENANTS_FROM, draw},
+    plan::{LEASES_FROM, TENANTS_FROM, TRANSACTIONS_FROM, draw},
     run,
 };
 use quorate_types::Planted;
@@ -87,6 +87,14 @@ fn tenants_hold_if_nothing_is_planted_and_reach_every_command_and_denial() {
 fn tenants_with_leases_hold_and_reach_their_commands_and_denials() {
     let others = [" LeaseExists", "CloseSession SessionNotFound", "Put KeyNotFound"];
     hold_and_reach(LEASES_FROM + 22..LEASES_FROM + SWEEP, "SetRetention SkipRevisions", &others);
+}
+
+#[test]
+fn tenants_with_resources_hold_and_reach_their_commands_and_denials() {
+    let commands = "Write CommitTransaction AbortTransaction FinishBranches ReportScan \
+        RegisterResource DeleteResource";
+    let others = ["CommitTransaction TransactionNotFound", " ResourceNotFound"];
+    hold_and_reach(TRANSACTIONS_FROM..TRANSACTIONS_FROM + 33, commands, &others);
 }
 
 #[test]

@@ -48,7 +48,8 @@ impl World {
                 if waited > LATE {
                     self.clients.hurry();
                 }
-                let done = self.clients.all_done() && self.analyst.is_none();
+                let done =
+                    self.clients.all_done() && self.analyst.is_none() && self.application.is_none();
                 if done && self.leader().is_some() && self.members_are_settled() {
                     self.begin_audit();
                     self.phase = Phase::Audit { since: self.now };

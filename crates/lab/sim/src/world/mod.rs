@@ -63,6 +63,7 @@ impl World {
                 kills_left: plan.settings.owner_kills,
                 events_at_kill: 0,
             }),
+            application: None,
             found: None,
             counts: Counts::default(),
             at_once: 0,
@@ -106,6 +107,9 @@ impl World {
         if world.plan.settings.leases {
             world.checks.leases = Some(Box::new(Leases::new(world.plan.settings.machine())));
             world.leases_due(Box::new(LeaseCalls { rng: rng.stream("leases"), sent: Vec::new() }));
+        }
+        if world.plan.settings.transactions {
+            world.begin_transactions(rng.stream("transactions"));
         }
         if world.analyst.is_some() {
             world.after(Duration::ZERO, WorldEvent::QueriesDue);
@@ -165,6 +169,7 @@ impl World {
             WorldEvent::GroupsDue(rng) => self.groups_due(rng),
             WorldEvent::TenantsDue(calls) => self.tenants_due(calls),
             WorldEvent::LeasesDue(calls) => self.leases_due(calls),
+            WorldEvent::Application(due) => self.application_due(*due)?,
             WorldEvent::InstanceDue(rng) => self.instance_due(rng),
             WorldEvent::OperatorDue(operator) => self.operator_due(operator)?,
             WorldEvent::QueriesDue => self.queries_due()?,
@@ -188,7 +193,10 @@ impl World {
     }
 
     /// The clients' history, the counts and the trace.
-    pub(crate) fn into_parts(self) -> (Recorder, Counts, Vec<String>) {
+    pub(crate) fn into_parts(mut self) -> (Recorder, Counts, Vec<String>) {
+        if let Some(ledger) = &self.checks.ledger {
+            self.counts.add(&ledger.counts);
+        }
         (self.recorder, self.counts, self.trace.unwrap_or_default())
     }
 

@@ -118,7 +118,7 @@ pub(super) struct Process {
     pub(super) pending: BTreeMap<u64, Attempt>,
     /// The queries for the live end, and their readers.
     pub(super) asking: BTreeMap<u64, usize>,
-    /// The open calls of tenants, which take their grants.
+    /// The open calls of tenants and of the application, which take their grants.
     pub(super) of_tenants: BTreeSet<u64>,
     pub(super) sequence: u64,
     /// The calls that were completed from the log, each once.

@@ -23,6 +23,7 @@ use super::{
         owners::Analyst,
         promises::Promises,
         streams::Readers,
+        transactions::{application::Application, messages::Due as ApplicationDue},
     },
 };
 
@@ -71,6 +72,8 @@ pub(super) enum WorldEvent {
     TenantsDue(Box<TenantCalls>),
     /// A user of leases sends a command.
     LeasesDue(Box<LeaseCalls>),
+    /// Something happens in the application with transactions and sagas.
+    Application(Box<ApplicationDue>),
     /// The persistent queries and their user take a turn.
     QueriesDue,
     /// The operator looks at the members, and may change them.
@@ -154,6 +157,8 @@ pub(crate) struct World {
     pub(super) promises: Promises,
     /// Set until the persistent queries have processed all input after the faults.
     pub(super) analyst: Option<Analyst>,
+    /// Set until its transactions and sagas are resolved after the faults.
+    pub(super) application: Option<Box<Application>>,
     /// A violation that was found while processing a response.
     pub(super) found: Option<Broken>,
     pub(super) counts: Counts,

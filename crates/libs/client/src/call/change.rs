@@ -7,7 +7,7 @@ use crate::{
     call::{Limit, Wait, router::Effect},
 };
 use quorate_proto::{
-    Unary, auth, cluster, config, discovery, election, event, group, kv, lock, session,
+    Unary, auth, cluster, config, discovery, election, event, group, kv, lock, session, transaction,
 };
 use quorate_types::Duration;
 
@@ -117,6 +117,8 @@ identified!(
     group::v1::SettleParkedRequest,
     session::v1::OpenSessionRequest,
     session::v1::CloseSessionRequest,
+    transaction::v1::WriteRequest,
+    transaction::v1::DeleteResourceRequest,
 );
 
 #[cfg(test)]

@@ -17,3 +17,4 @@ mod lock;
 mod put_stream;
 pub(crate) mod range_stream;
 mod session;
+mod transaction;

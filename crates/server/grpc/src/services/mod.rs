@@ -12,6 +12,7 @@ mod lock;
 pub(crate) mod reflection;
 mod session;
 mod sql;
+mod transaction;
 mod translate;
 
 pub(crate) use translate::Translator;

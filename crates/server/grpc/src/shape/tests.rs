@@ -137,7 +137,7 @@ fn only_transactions_are_recursive() {
     }
     let schema = NATIVE_PROTOS.schema();
     for (path, request) in &schema.requests {
-        assert_eq!(recurs(schema, *request), path.ends_with(RECURSIVE), "{path}");
+        assert_eq!(recurs(schema, *request), is_recursive(path), "{path}");
     }
 }
 

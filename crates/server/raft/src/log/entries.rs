@@ -118,7 +118,7 @@ impl Log {
         bytes_max: usize,
         entries_max: usize,
     ) -> Vec<Entry> {
-        debug_assert!(from > self.start.index);
+        assert!(from > self.start.index);
         let mut bytes = 0;
         let available = usize::try_from(through.next().since(from)).unwrap_or(usize::MAX);
         let mut slice = Vec::with_capacity(available.min(entries_max).min(256));

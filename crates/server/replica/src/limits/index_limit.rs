@@ -10,7 +10,7 @@ use bytes::Bytes;
 use crate::threads::shared::Shared;
 use quorate_proto::{
     command::v1::{Reason, Refusal, command::Op},
-    kv::v1::{RangeRequest, request_op::Request},
+    kv::v1::{RangeRequest, TxnRequest, request_op::Request},
     refusal,
 };
 
@@ -60,10 +60,8 @@ fn written_keys(op: &Op) -> Vec<&Bytes> {
     match op {
         Op::Put(put) => vec![&put.key],
         Op::PutBatch(batch) => batch.puts.iter().map(|put| &put.key).collect(),
-        Op::Txn(txn) => txn
-            .leaves()
+        _ => (op.txn().into_iter().flat_map(TxnRequest::leaves))
             .filter_map(|leaf| if let Request::Put(put) = leaf { Some(&put.key) } else { None })
             .collect(),
-        _ => Vec::new(),
     }
 }

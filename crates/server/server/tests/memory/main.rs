@@ -90,6 +90,8 @@ impl Node {
             sessions.iter().map(|session| session.session.value()).max().unwrap_or_default();
         let json = case.json.replace('#', &number.to_string());
         let json = json.replace("$cluster", &cluster.to_string());
+        let json =
+            json.replace("$transaction", &format!("{}-{session:x}", cluster.uuid().simple()));
         let json: Value = serde_json::from_str(&json.replace("$session", &session.to_string()))
             .expect(&case.json);
         match rpc.area() {

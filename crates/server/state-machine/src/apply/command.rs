@@ -180,6 +180,13 @@ pub(crate) fn of(op: &Op) -> &dyn Command {
         Op::DeleteNamespace(command) => command,
         Op::RecoverAdmin(command) => command,
         Op::RecordCall(command) => command,
+        Op::Write(command) => command,
+        Op::CommitTransaction(command) => command,
+        Op::AbortTransaction(command) => command,
+        Op::FinishBranches(command) => command,
+        Op::ReportScan(command) => command,
+        Op::RegisterResource(command) => command,
+        Op::DeleteResource(command) => command,
     }
 }
 

@@ -30,7 +30,7 @@ use crate::{
     },
     session::ending,
     snapshot::restore,
-    sql,
+    sql, transaction,
 };
 use quorate_proto::command::v1::{self, Origin, Outcome, command::Op};
 use quorate_raft::{Entry, Payload};
@@ -215,6 +215,7 @@ fn apply_entry(
     kv::retention::keep_scheduling(buffer);
     group::sweep(buffer)?;
     group::keep_counting(buffer);
+    transaction::drop_excess(buffer)?;
     usage::settle(buffer)?;
     usage::keep_counting(buffer)?;
     timers::keep_working(buffer);
@@ -251,6 +252,8 @@ fn fire_timers(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
             timers::QUERY_SWEEP => sql::sweep(buffer, &key, deadline)?,
             timers::HISTORY => history::compact(buffer, &key, deadline)?,
             timers::RETENTION => kv::retention::fall_due(buffer, &key, deadline)?,
+            timers::DECISIONS => transaction::drop_old(buffer, deadline)?,
+            timers::DECISION_HISTORY => transaction::age_history(buffer, &key, deadline)?,
             timers::WORK => {
                 buffer.clear_timer(deadline, timers::WORK, &[]);
                 (buffer.counters.work_due_ms, buffer.timed) = (0, true);

@@ -10,6 +10,17 @@ use quorate_types::SessionId;
 /// The result of a command or read: a response or a refusal, unless the store fails.
 pub type Decision<T> = Result<Result<T, Refusal>, StoreError>;
 
+/// Returns the refusal of a step, or continues with its value.
+macro_rules! or_refuse {
+    ($step:expr) => {
+        match $step {
+            Ok(value) => value,
+            Err(refusal) => return Ok(Err(refusal)),
+        }
+    };
+}
+pub(crate) use or_refuse;
+
 /// The refusal for a malformed request.
 pub(crate) fn invalid(message: impl Into<String>) -> Refusal {
     refusal(Reason::InvalidArgument, message)

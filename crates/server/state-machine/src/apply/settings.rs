@@ -2,9 +2,14 @@
 //! simulator change them: every real node uses the defaults, which belong to a feature level.
 
 use crate::apply::level::FEATURE_LEVEL;
+use quorate_types::Duration;
 
 const RETAINED_REVISIONS: u64 = 100_000;
 const REMEMBERED_REQUESTS: u64 = 500_000;
+const KEPT_DECISIONS: u64 = 500_000;
+const DECISION_WINDOW: Duration = Duration::from_secs(3_600);
+const HISTORY_WINDOW: Duration = Duration::from_secs(7 * 24 * 3_600);
+const UNFINISHED_MAX: u32 = 10_000;
 const LIMITS: Limits = Limits { keys: 20_000, bytes: 4 << 20, released: 512 };
 
 /// The settings of the state machine.
@@ -17,6 +22,15 @@ pub struct MachineConfig {
     pub limits: Limits,
     /// How many requests with a UUID are remembered at most.
     pub remembered_requests: u64,
+    /// How many finished decisions of transactions are kept at most.
+    pub kept_decisions: u64,
+    /// How long a finished decision is kept, in log time.
+    pub decision_window: Duration,
+    /// How long the numbers of a session's dropped commits are kept at least, in log time, after
+    /// the session has ended and the last one was added. They are kept twice as long at most.
+    pub history_window: Duration,
+    /// The most unfinished branches of one resource.
+    pub unfinished_max: u32,
     /// The highest feature level that the machine follows.
     pub supported_level: u32,
 }
@@ -27,6 +41,10 @@ impl Default for MachineConfig {
             retained_revisions: RETAINED_REVISIONS,
             limits: LIMITS,
             remembered_requests: REMEMBERED_REQUESTS,
+            kept_decisions: KEPT_DECISIONS,
+            decision_window: DECISION_WINDOW,
+            history_window: HISTORY_WINDOW,
+            unfinished_max: UNFINISHED_MAX,
             supported_level: FEATURE_LEVEL,
         }
     }

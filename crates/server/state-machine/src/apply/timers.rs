@@ -33,9 +33,13 @@ pub(crate) const HISTORY: u8 = 10;
 pub(crate) const RETENTION: u8 = 11;
 /// The next step over the streams of a prefix whose limits have changed; the key is the prefix.
 pub(crate) const PREFIX_PASS: u8 = 16;
+/// The age of the oldest finished decision of a transaction; there is no key.
+pub(crate) const DECISIONS: u8 = 17;
+/// The next check of whether a session's dropped decisions still matter; the key is that of their row.
+pub(crate) const DECISION_HISTORY: u8 = 18;
 
 /// The interval between entries that do leftover work, in log time.
-const WORK_INTERVAL: Duration = Duration::from_millis(10);
+pub(crate) const WORK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Runs after each entry: while there is leftover work, a timer makes sure that another entry
 /// comes.

@@ -14,17 +14,6 @@ use quorate_proto::{
 /// The longest name of a user or role, without its namespace, in bytes.
 const NAME_BYTES_MAX: usize = 128;
 
-/// Returns the refusal of a step, or continues with its value.
-macro_rules! or_refuse {
-    ($step:expr) => {
-        match $step {
-            Ok(value) => value,
-            Err(refusal) => return Ok(Err(refusal)),
-        }
-    };
-}
-pub(super) use or_refuse;
-
 /// The outcome of a change of permissions. Rights that were read before it are outdated.
 pub(super) fn changed(
     buffer: &mut WriteBuffer<'_>,

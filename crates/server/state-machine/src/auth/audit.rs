@@ -14,6 +14,7 @@ use crate::{
     event, lock,
     rows::write_buffer::WriteBuffer,
     session::{self, ending},
+    transaction,
 };
 use quorate_proto::{
     AUDIT_STREAM, NODE_SERVICE,
@@ -28,6 +29,7 @@ use quorate_proto::{
         DeleteRangeRequest, DeleteRangeResponse, TxnRequest, TxnResponse, request_op::Request,
         response_op::Response, retention::Limit,
     },
+    transaction::v1::{CommitRequest, WriteResponse},
 };
 use quorate_store::StoreError;
 use quorate_types::{Planted, planted};
@@ -78,11 +80,17 @@ pub(crate) fn append(buffer: &mut WriteBuffer<'_>, record: Record) -> Result<(),
     event::append_own(buffer, AUDIT_STREAM, &event)
 }
 
-/// The record of a command with which an administrator is about to end something of another user.
+/// The record of a command with which an administrator, or that of a resource, is about to end
+/// something of another user.
 pub(crate) fn intervention(
     buffer: &WriteBuffer<'_>,
     op: &Op,
 ) -> Result<Option<Record>, StoreError> {
+    if let Op::AbortTransaction(it) = op {
+        let record =
+            || Record::new("AbortTransaction", &it.transaction_id, shown(it.reason.as_bytes()));
+        return Ok(transaction::is_intervention(buffer, it)?.then(record));
+    }
     let Some(rights) = buffer.rights.as_ref().filter(|it| it.is_administrator()) else {
         return Ok(None);
     };
@@ -107,9 +115,10 @@ pub fn is_audited_removal(op: &Op) -> bool {
     let is_range = |it: &DeleteRangeRequest| !it.range_end.is_empty();
     match op {
         Op::DeleteRange(it) => is_range(it),
-        Op::Txn(it) => it.leaves().any(|op| matches!(op, Request::DeleteRange(it) if is_range(it))),
         Op::TrimStream(_) | Op::DeleteStream(_) | Op::SettleParked(_) | Op::DeleteConfig(_) => true,
-        _ => false,
+        _ => op.txn().is_some_and(|txn| {
+            txn.leaves().any(|op| matches!(op, Request::DeleteRange(it) if is_range(it)))
+        }),
     }
 }
 
@@ -122,9 +131,15 @@ pub(crate) fn records(buffer: &WriteBuffer<'_>, op: &Op, outcome: &Outcome) -> V
     match op {
         Op::DeleteRange(it) => deletions(Some(it), None, answer),
         Op::Txn(it) => deletions(None, Some(it), answer),
+        Op::Write(it) => deletions(None, it.keys.as_deref(), answer),
+        Op::CommitTransaction(it) => committed(buffer, it),
         Op::LimitedDeletion(it) => match &it.request {
             Some(limited_deletion::Request::DeleteRange(it)) => deletions(Some(it), None, answer),
             Some(limited_deletion::Request::Txn(it)) => deletions(None, Some(it), answer),
+            Some(limited_deletion::Request::Write(it)) => {
+                deletions(None, it.keys.as_deref(), answer)
+            }
+            Some(limited_deletion::Request::CommitTransaction(it)) => committed(buffer, it),
             None => Vec::new(),
         },
         Op::Compact(it) => {
@@ -191,6 +206,17 @@ pub(crate) fn records(buffer: &WriteBuffer<'_>, op: &Op, outcome: &Outcome) -> V
             Answer::CatalogChanged(drop) if drop.changed => of("DropDefinition", &it.name, &""),
             _ => Vec::new(),
         },
+        Op::RegisterResource(it) => match (&it.resource, answer) {
+            (Some(it), Answer::RegisterResource(new)) if new.created => {
+                of("RegisterResource", &it.name, &it.resource_id)
+            }
+            _ => Vec::new(),
+        },
+        Op::DeleteResource(it) => {
+            let count =
+                if let Answer::DeleteResource(done) = answer { done.abandoned_count } else { 0 };
+            of("DeleteResource", &it.name, &format_args!("{count} branches abandoned"))
+        }
 
         Op::AddMember(it) => of("AddMember", &member(answer), &it.peer_address),
         Op::RemoveMember(it) => of("RemoveMember", &it.node_id, &""),
@@ -250,6 +276,9 @@ pub(crate) fn records(buffer: &WriteBuffer<'_>, op: &Op, outcome: &Outcome) -> V
         | Op::Fetch(_)
         | Op::Settle(_)
         | Op::Extend(_)
+        | Op::AbortTransaction(_)
+        | Op::FinishBranches(_)
+        | Op::ReportScan(_)
         | Op::CreateDefinition(_)
         | Op::PauseQuery(_)
         | Op::ResumeQuery(_)
@@ -297,7 +326,19 @@ fn deletions(
         (Some(request), _, Answer::DeleteRange(done)) => records.extend(deleted(request, done)),
         _ if planted(Planted::DeletionNotAudited) => {}
         (_, Some(txn), Answer::Txn(done)) => add_deletions(txn, done, &mut records),
+        (_, Some(txn), Answer::Write(WriteResponse { keys: Some(done), .. })) => {
+            add_deletions(txn, done, &mut records);
+        }
         _ => {}
+    }
+    records
+}
+
+/// The same for the commit of a transaction. Only its first attempt has changed keys.
+fn committed(buffer: &WriteBuffer<'_>, commit: &CommitRequest) -> Vec<Record> {
+    let mut records = Vec::new();
+    if let (Some(txn), Some(done)) = (&commit.keys, &buffer.committed_keys) {
+        add_deletions(txn, done, &mut records);
     }
     records
 }

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use crate::{
     apply::{
         command::{Command, client_request},
-        outcome::Decision,
+        outcome::{Decision, or_refuse},
     },
     auth::{
-        admin::{changed, check_count, check_namespace, exists, not_found, or_refuse},
+        admin::{changed, check_count, check_namespace, exists, not_found},
         roles,
         rows::{NamespaceRow, namespace_key, role_key},
         usage,
@@ -131,6 +131,7 @@ impl Command for DeleteNamespaceRequest {
             ),
             (has(Table::PrefixRule)?, "limits for prefixes of streams: remove them first"),
             (has(Table::Group)?, "consumer groups: delete them first"),
+            (has(Table::Resource)?, "resources: delete them first"),
             (has(Table::Definition)?, "sources, views or queries: drop them first"),
             (has(Table::UserName)?, "users: delete them first"),
             (row.usage.sessions > 0, "sessions: close them, or wait until they expire"),

@@ -6,16 +6,19 @@
 
 use std::borrow::Cow;
 
-use crate::auth::{
-    names::Names,
-    requirement::{Require, Requirement, Requires, Wanted, cluster as names},
+use crate::{
+    auth::{
+        names::Names,
+        requirement::{Require, Requirement, Requires, Wanted, cluster as names},
+    },
+    kv::txn::only_reads,
 };
 use quorate_proto::{
     AUDIT_STREAM, NODE_SERVICE,
     auth::v1::{
         self as auth,
         Access::{self, Admin, Read, Write},
-        Kind::{self, Cluster, Document, Group, Key, Lock, Service, Sql, Stream},
+        Kind::{self, Cluster, Document, Group, Key, Lock, Resource, Service, Sql, Stream},
     },
     cluster::v1 as cluster,
     command::v1::{self as command, command::Op, limited_deletion, record_call},
@@ -29,8 +32,9 @@ use quorate_proto::{
     lock::v1 as lock,
     session::v1 as session,
     sql::v1 as sql,
+    transaction::v1 as transaction,
 };
-use quorate_types::{Planted, planted};
+use quorate_types::{Planted, TransactionId, planted};
 
 const ADMINISTRATOR: Requirement<'static> = Requirement::Grant(Wanted::ADMINISTRATOR);
 
@@ -84,6 +88,15 @@ fn resolved<'a>(service: &'a str, require: Require<'_, 'a>) {
     }
 }
 
+/// A missing resource is refused later, as malformed.
+fn database(access: Access, resource: Option<&transaction::Resource>) -> Requirement<'_> {
+    on(access, Resource, resource.map_or("", |it| it.name.as_str()))
+}
+
+fn own_transaction<'a>(transaction_id: &str, require: Require<'_, 'a>) {
+    bound(transaction_id.parse::<TransactionId>().map_or(0, |id| id.session.value()), require);
+}
+
 fn delegated<'a>(grants: &'a [auth::Grant], require: Require<'_, 'a>) {
     grants.iter().for_each(|grant| require(Requirement::Grant(Wanted::of(grant))));
 }
@@ -105,6 +118,8 @@ impl Requires for Op {
             Self::LimitedDeletion(it) => match &it.request {
                 Some(limited_deletion::Request::DeleteRange(it)) => it.requires(require),
                 Some(limited_deletion::Request::Txn(it)) => it.requires(require),
+                Some(limited_deletion::Request::Write(it)) => it.requires(require),
+                Some(limited_deletion::Request::CommitTransaction(it)) => it.requires(require),
                 None => require(Requirement::Node),
             },
             Self::PutBatch(it) => it.puts.requires(require),
@@ -184,6 +199,20 @@ impl Requires for Op {
                 require(on(Write, Sql, &it.name));
                 require(Requirement::QueryStreams(&it.name));
             }
+
+            Self::Write(it) => it.requires(require),
+            Self::CommitTransaction(it) => it.requires(require),
+            Self::AbortTransaction(it) if it.resource.is_empty() => {
+                own_transaction(&it.transaction_id, require);
+            }
+            Self::AbortTransaction(it) => require(on(Admin, Resource, &it.resource)),
+            // Without `admin`, the command ignores the branches of other users.
+            Self::FinishBranches(it) => {
+                it.resources.iter().for_each(|it| require(database(Write, it.resource.as_ref())));
+            }
+            Self::ReportScan(it) => require(database(Admin, it.resource.as_ref())),
+            Self::RegisterResource(it) => require(database(Admin, it.resource.as_ref())),
+            Self::DeleteResource(it) => require(on(Admin, Resource, &it.name)),
 
             Self::AddMember(_)
             | Self::RemoveMember(_)
@@ -321,6 +350,20 @@ requirements! {
         condition.iter().for_each(|condition| events("", &condition.none_match, require));
         require_lock.iter().for_each(|lock| lock.requires(require));
     };
+    transaction::WriteRequest => |Self { keys, events, request_id: _ }, require| {
+        keys.iter().for_each(|keys| keys.requires(require));
+        events.iter().for_each(|events| events.requires(require));
+    };
+    transaction::CommitRequest => |Self { transaction_id, branches, keys, events }, require| {
+        branches.iter().for_each(|it| require(database(Write, it.resource.as_ref())));
+        keys.iter().for_each(|keys| keys.requires(require));
+        events.iter().for_each(|events| events.requires(require));
+        // It stores a decision even if it writes nothing else, so it must count towards a rate.
+        if branches.is_empty() && events.is_none() && keys.as_deref().is_none_or(only_reads) {
+            require(Requirement::AnyWrite);
+        }
+        own_transaction(transaction_id, require);
+    };
     group::Group => |it, require| events(&it.stream, &it.filters, require);
     command::QueryStreams => |Self { inputs, input_prefixes, output, late }, require| {
         inputs.iter().for_each(|stream| require(on(Read, Stream, stream)));
@@ -357,6 +400,13 @@ requirements! {
     lock::WatchRequest => |it, require| require(watched(Lock, &it.name, it.prefix));
     session::DescribeRequest => |it, require| bound(it.session_id, require);
     session::KeepAliveRequest => |it, require| bound(it.session_id, require);
+    transaction::ListRequest => |it, require| if !it.resource.is_empty() {
+        require(on(Read, Resource, &it.resource));
+    };
+    // Without branches, it is a client's check of its database.
+    transaction::ResolveRequest => |Self { resource, branches }, require| {
+        require(database(if branches.is_empty() { Write } else { Admin }, resource.as_ref()));
+    };
 }
 
 fn observed(election: &str) -> Requirement<'static> {
@@ -381,6 +431,8 @@ requirements! {
     session::ListRequest => |_, _| {};
     sql::ListDefinitionsRequest => |_, _| {};
     sql::ListQueriesRequest => |_, _| {};
+    transaction::DescribeRequest => |_, _| {};
+    transaction::ListResourcesRequest => |_, _| {};
     // The statement has further requirements, once it is parsed.
     sql::ExecuteRequest => |_, _| {};
 }

@@ -63,7 +63,7 @@ pub struct Rights {
     pub(crate) time_offset: Duration,
     pub(crate) home: Option<Home>,
     /// For each kind, what may be read, written and administered.
-    sets: [[NameSet; 3]; 8],
+    sets: [[NameSet; 3]; Kind::ALL.len()],
     is_administrator: bool,
 }
 

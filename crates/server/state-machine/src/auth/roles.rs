@@ -5,12 +5,12 @@ use prost::Message as _;
 use crate::{
     apply::{
         command::{Command, client_request},
-        outcome::{Decision, invalid},
+        outcome::{Decision, invalid, or_refuse},
     },
     auth::{
         admin::{
             admit_to_namespace, changed, check_count, check_name, check_namespace, exists,
-            not_found, or_refuse,
+            not_found,
         },
         requirement::cluster,
         rows::{ADMIN, UserRow, load_role, members_key, role_key},

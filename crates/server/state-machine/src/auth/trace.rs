@@ -173,6 +173,10 @@ layouts! {
     GroupDetail | GroupSweep | GroupInput => Layout::Internal,
     Query | QueryRoster | QueryTrimmed | QueryState | QueryOutput => Layout::Internal,
     QueryInput | QueryPrefixes => Layout::Internal,
+    Decision | FinishedDecision | DecisionHistory => Layout::Internal,
+    Resource => Layout::Listed(Kind::Resource),
+    ResourceReport => Layout::Raw(Kind::Resource),
+    UnfinishedBranch => Layout::Escaped(Kind::Resource),
 }
 
 fn object((key, value, mut how): Used) -> Result<Option<(Object, Use)>, StoreError> {

@@ -8,12 +8,10 @@ use bytes::Bytes;
 use crate::{
     apply::{
         command::{CHECKED, Command, Properties, client_request, done},
-        outcome::{Decision, invalid},
+        outcome::{Decision, invalid, or_refuse},
     },
     auth::{
-        admin::{
-            admit_to_namespace, changed, check_count, check_name, exists, not_found, or_refuse,
-        },
+        admin::{admit_to_namespace, changed, check_count, check_name, exists, not_found},
         audit::NODE,
         rights::ANONYMOUS,
         roles,

@@ -28,7 +28,7 @@ use quorate_proto::{
     },
     refusal,
 };
-use quorate_store::StoreError;
+use quorate_store::{Reader, StoreError};
 use quorate_types::{ClusterId, Incarnation, KeyRange, NodeId, Revision, SessionId};
 
 pub(crate) fn id_key() -> Key {
@@ -182,6 +182,12 @@ fn save(buffer: &mut WriteBuffer<'_>, member: &RegisterMember) -> Result<(), Sto
     Ok(())
 }
 
+/// The cluster's id; `None` before the founding.
+pub(crate) fn id(reader: &dyn Reader) -> Result<Option<ClusterId>, StoreError> {
+    let Some(id) = reader.get(&id_key())? else { return Ok(None) };
+    Ok(ClusterId::parse(&write_buffer::text(&id)?))
+}
+
 /// A number that differs from cluster to cluster; 0 before the founding.
 pub(crate) fn salt(buffer: &WriteBuffer<'_>) -> Result<u64, StoreError> {
     Ok(buffer.get(&id_key())?.map_or(0, |id| xxh3_64(&id)))
@@ -193,8 +199,7 @@ impl View {
     /// # Errors
     /// If the store cannot be read.
     pub fn cluster_id(&self) -> Result<Option<ClusterId>, StoreError> {
-        let Some(id) = self.reader().get(&id_key())? else { return Ok(None) };
-        Ok(ClusterId::parse(&write_buffer::text(&id)?))
+        id(self.reader().as_ref())
     }
 
     /// The digest of the backup that the cluster was founded from; `None` if it was founded empty.

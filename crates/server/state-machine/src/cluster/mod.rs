@@ -5,4 +5,4 @@ mod identity;
 pub(crate) mod members;
 pub(crate) mod roster;
 
-pub(crate) use identity::{disown, id_key, salt};
+pub(crate) use identity::{disown, id, id_key, salt};

@@ -12,7 +12,7 @@ use uuid::Uuid;
 
 use crate::{
     apply::{
-        command::{Command, client_request, done},
+        command::{Command, client_request},
         outcome::{Decision, invalid},
     },
     cluster,
@@ -106,44 +106,52 @@ impl Command for AppendRequest {
     }
 
     fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
-        let mut targets = Vec::with_capacity(1);
-        for name in streams(self) {
-            let row = buffer.load::<StreamRow>(&stream_key(name))?.unwrap_or_default();
-            targets.push(Target { name, first: row.version + 1, row, count: 0 });
-        }
-        match answer_known(buffer, self, &targets)? {
-            Ok(None) => {}
-            Ok(Some(answer)) => return done(answer),
-            Err(refusal) => return Ok(Err(refusal)),
-        }
-        if let Err(refusal) = check_lock(buffer, self.require_lock.as_ref())? {
-            return Ok(Err(refusal));
-        }
-        let known = |name: &str| targets.iter().find(|target| target.name == name);
-        let known = |name: &str| known(name).map(|target| &target.row);
-        if let Err(refusal) = conditions::hold(buffer, self, known)? {
-            return Ok(Err(refusal));
-        }
-        let first_position = buffer.head.position.next().value();
-        let salt = cluster::salt(buffer)?;
-        for (n, event) in (0_u64..).zip(&self.events) {
-            if planted(Planted::SecondStreamLost) && !event.stream.is_empty() {
-                continue;
-            }
-            let id = Uuid::try_parse(&event.id).unwrap_or_else(|_| choose_id(buffer, salt, n));
-            let name = stream_of(self, event);
-            let target = targets.iter_mut().find(|target| target.name == name);
-            record(buffer, target.expect("each event's stream was loaded"), id, event);
-        }
-        let last_position = buffer.head.position.value();
-        let runs = targets.iter().map(|target| (target.name, target.first, target.row.version));
-        let response = respond(runs, first_position, last_position, false);
-        let streams = targets.len();
-        for Target { name, row, count, .. } in targets {
-            retention::appended(buffer, name, row, count, streams)?;
-        }
-        done(response)
+        Ok(append(buffer, self)?.map(|response| Some(response.into())))
     }
+}
+
+/// Carries out a checked request, for its command or as a part of a transaction.
+pub(crate) fn append(
+    buffer: &mut WriteBuffer<'_>,
+    request: &AppendRequest,
+) -> Decision<AppendResponse> {
+    let mut targets = Vec::with_capacity(1);
+    for name in streams(request) {
+        let row = buffer.load::<StreamRow>(&stream_key(name))?.unwrap_or_default();
+        targets.push(Target { name, first: row.version + 1, row, count: 0 });
+    }
+    match answer_known(buffer, request, &targets)? {
+        Ok(None) => {}
+        Ok(Some(answer)) => return Ok(Ok(answer)),
+        Err(refusal) => return Ok(Err(refusal)),
+    }
+    if let Err(refusal) = check_lock(buffer, request.require_lock.as_ref())? {
+        return Ok(Err(refusal));
+    }
+    let known = |name: &str| targets.iter().find(|target| target.name == name);
+    let known = |name: &str| known(name).map(|target| &target.row);
+    if let Err(refusal) = conditions::hold(buffer, request, known)? {
+        return Ok(Err(refusal));
+    }
+    let first_position = buffer.head.position.next().value();
+    let salt = cluster::salt(buffer)?;
+    for (n, event) in (0_u64..).zip(&request.events) {
+        if planted(Planted::SecondStreamLost) && !event.stream.is_empty() {
+            continue;
+        }
+        let id = Uuid::try_parse(&event.id).unwrap_or_else(|_| choose_id(buffer, salt, n));
+        let name = stream_of(request, event);
+        let target = targets.iter_mut().find(|target| target.name == name);
+        record(buffer, target.expect("each event's stream was loaded"), id, event);
+    }
+    let last_position = buffer.head.position.value();
+    let runs = targets.iter().map(|target| (target.name, target.first, target.row.version));
+    let response = respond(runs, first_position, last_position, false);
+    let streams = targets.len();
+    for Target { name, row, count, .. } in targets {
+        retention::appended(buffer, name, row, count, streams)?;
+    }
+    Ok(Ok(response))
 }
 
 /// Appends an event of the state machine itself, which no command has.

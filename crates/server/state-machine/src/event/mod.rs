@@ -12,5 +12,5 @@ pub(crate) mod retention;
 pub(crate) mod start;
 pub(crate) mod stream;
 
-pub(crate) use append::append_own;
 pub use append::{APPEND_BYTES_MAX, APPEND_TAGS_MAX, DATA_BYTES_MAX, EVENTS_MAX, STREAMS_MAX};
+pub(crate) use append::{append, append_own};

@@ -26,9 +26,12 @@ use quorate_types::{Planted, planted};
 #[must_use]
 pub fn limit_deletion(op: Op, bytes_max: u64) -> Option<Op> {
     let deletes = |leaf: &request_op::Request| matches!(leaf, request_op::Request::DeleteRange(_));
+    let has_deletion = op.txn().is_some_and(|txn| txn.leaves().any(deletes));
     let request = match op {
         Op::DeleteRange(request) => Request::DeleteRange(request),
-        Op::Txn(txn) if txn.leaves().any(deletes) => Request::Txn(txn),
+        Op::Txn(txn) if has_deletion => Request::Txn(txn),
+        Op::Write(write) if has_deletion => Request::Write(write),
+        Op::CommitTransaction(commit) if has_deletion => Request::CommitTransaction(commit),
         _ => return None,
     };
     Some(Op::LimitedDeletion(LimitedDeletion { request: Some(request), bytes_max }))
@@ -38,6 +41,8 @@ fn inner(deletion: &LimitedDeletion) -> Option<&dyn Command> {
     Some(match deletion.request.as_ref()? {
         Request::DeleteRange(request) => request,
         Request::Txn(request) => request,
+        Request::Write(request) => request,
+        Request::CommitTransaction(request) => request,
     })
 }
 

@@ -180,7 +180,7 @@ impl Writes<'_> {
 }
 
 /// Executes a transaction. Stops when the budget is exceeded; the command is then rejected.
-fn txn(buffer: &mut WriteBuffer<'_>, request: &TxnRequest) -> Decision<TxnResponse> {
+pub(crate) fn txn(buffer: &mut WriteBuffer<'_>, request: &TxnRequest) -> Decision<TxnResponse> {
     let mut results = Vec::new();
     choose(buffer, request, &mut results)?;
     let before = buffer.head.kv_revision();

@@ -147,6 +147,26 @@ impl Counts {
     }
 }
 
+/// The decisions of transactions (`transaction/retention.rs`).
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub(crate) struct Decisions {
+    /// The number of the oldest finished one that is kept.
+    #[prost(uint64, tag = "1")]
+    pub(crate) first: u64,
+    /// The number for the next finished one.
+    #[prost(uint64, tag = "2")]
+    pub(crate) next: u64,
+    /// Whether the timer for the oldest is set.
+    #[prost(bool, tag = "3")]
+    pub(crate) is_timed: bool,
+    /// How many commits were ever stored.
+    #[prost(uint64, tag = "4")]
+    pub(crate) commits: u64,
+    /// How many aborts were ever stored.
+    #[prost(uint64, tag = "5")]
+    pub(crate) aborts: u64,
+}
+
 /// Internal counters, replicated like everything else.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Counters {
@@ -213,6 +233,8 @@ pub(crate) struct Counters {
     pub(crate) aged_window: u64,
     /// The numbers of keys, sessions and locks.
     pub(crate) counts: Counts,
+    /// The decisions of transactions.
+    pub(crate) decisions: Decisions,
 }
 
 /// The encoded row.
@@ -312,6 +334,8 @@ struct HeadRow {
     aged_window: u64,
     #[prost(message, required, tag = "80")]
     counts: Counts,
+    #[prost(message, optional, tag = "81")]
+    decisions: Option<Decisions>,
 }
 
 /// The one field of the row that every call needs.
@@ -407,6 +431,7 @@ pub(crate) fn decode(row: &[u8]) -> Result<(Head, Counters), StoreError> {
         request_turn: row.request_turn,
         aged_window: row.aged_window,
         counts: row.counts,
+        decisions: row.decisions.unwrap_or_default(),
     };
     Ok((head, counters))
 }
@@ -462,6 +487,7 @@ pub(crate) fn encode(head: &Head, counters: &Counters) -> Bytes {
         request_turn: counters.request_turn,
         aged_window: counters.aged_window,
         counts: counters.counts,
+        decisions: Some(counters.decisions).filter(|it| *it != Decisions::default()),
         time_offset_ms: duration::millis(head.time_offset),
     };
     row.encode_to_vec().into()
@@ -521,6 +547,7 @@ mod tests {
             request_turn: 27,
             aged_window: 28,
             counts: Counts { keys: 29, sessions: 30, locks: 31 },
+            decisions: Decisions { first: 32, next: 33, is_timed: true, commits: 34, aborts: 35 },
         };
         assert_eq!(decode(&encode(&head, &counters)).unwrap(), (head, counters));
         let error = decode(&HeadRow { format: 99, ..HeadRow::default() }.encode_to_vec());

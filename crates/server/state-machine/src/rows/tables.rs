@@ -136,6 +136,18 @@ pub(crate) enum Table {
     QueryInput = 0xa6,
     /// One row while there are queries: the lengths of the prefixes that they read.
     QueryPrefixes = 0xa7,
+    /// `cluster, session, number` -> the decision of a transaction (`transaction/rows.rs`).
+    Decision = 0xb0,
+    /// `number` -> a finished decision, in the order of dropping (`transaction/retention.rs`).
+    FinishedDecision = 0xb1,
+    /// `cluster, session` -> the numbers of its dropped decisions.
+    DecisionHistory = 0xb2,
+    /// `name` -> a database that takes part in transactions.
+    Resource = 0xb3,
+    /// `name` -> the last report of its resolvers.
+    ResourceReport = 0xb4,
+    /// `name(resource), cluster, session, number, branch` -> when an unfinished branch was committed.
+    UnfinishedBranch = 0xb5,
 }
 
 /// A key that is being built.

@@ -27,7 +27,10 @@ use crate::{
         tables::{Fields, Key, Table},
     },
 };
-use quorate_proto::command::v1::{Origin, Outcome};
+use quorate_proto::{
+    command::v1::{Origin, Outcome},
+    kv::v1::TxnResponse,
+};
 use quorate_raft::Entry;
 use quorate_store::{
     Reader, Rows, StoreError,
@@ -71,6 +74,9 @@ pub(crate) struct WriteBuffer<'a> {
     pub(crate) rights: Option<Arc<Rights>>,
     /// The changes of usage that are not written yet, by namespace (`auth/usage.rs`).
     pub(crate) growth: BTreeMap<Vec<u8>, Growth>,
+    /// What the unit's commit of a transaction did to keys. Its outcome omits that, but the audit
+    /// log needs it.
+    pub(crate) committed_keys: Option<TxnResponse>,
     /// How many changes there were before the entry.
     changes_before: usize,
     store: &'a dyn Reader,
@@ -145,6 +151,7 @@ impl<'a> WriteBuffer<'a> {
             weight: 0,
             rights: None,
             growth: BTreeMap::new(),
+            committed_keys: None,
             changes_before: 0,
             now: head.time,
             index: head.index,
@@ -186,6 +193,7 @@ impl<'a> WriteBuffer<'a> {
     /// Starts a unit of work, whose changes are atomic and share a revision.
     pub(crate) fn begin(&mut self) {
         self.budget = Budget::new(self.config.limits);
+        self.committed_keys = None;
         self.overlay.mark();
         self.unit.effects = self.effects();
         let (unit, head) = (&mut self.unit, &self.head);

@@ -7,10 +7,14 @@ use quorate_proto::{
 };
 
 /// The number of events of a command that took effect. `intervenes` is whether an administrator ends
-/// a session or a grant of another user.
+/// a session or a grant of another user, or anyone its transaction.
 pub(super) fn events_of(op: &Op, done: &Done, intervenes: bool) -> usize {
     usize::from(match (op, done) {
         (Op::Txn(txn), Done::Txn(done)) => return deletions(txn, done),
+        (Op::Write(it), Done::Write(done)) => {
+            return it.keys.iter().zip(&done.keys).map(|(txn, done)| deletions(txn, done)).sum();
+        }
+        (_, Done::RegisterResource(done)) => done.created,
         (Op::DeleteRange(it), Done::DeleteRange(done)) => {
             !it.range_end.is_empty() && done.deleted > 0
         }
@@ -20,7 +24,7 @@ pub(super) fn events_of(op: &Op, done: &Done, intervenes: bool) -> usize {
         (_, Done::RollbackConfig(done)) => !done.unchanged,
         (Op::SetInstanceState(it), _) => it.registration_id == 0 && it.service != NODE_SERVICE,
         (Op::DropDefinition(_), Done::CatalogChanged(done)) => done.changed,
-        (Op::CloseSession(_) | Op::Release(_), _) => intervenes,
+        (Op::CloseSession(_) | Op::Release(_) | Op::AbortTransaction(_), _) => intervenes,
         _ => matches!(
             op,
             Op::Compact(_)
@@ -34,6 +38,7 @@ pub(super) fn events_of(op: &Op, done: &Done, intervenes: bool) -> usize {
                 | Op::SeekGroup(_)
                 | Op::DeleteGroup(_)
                 | Op::DeleteConfig(_)
+                | Op::DeleteResource(_)
                 | Op::AddMember(_)
                 | Op::RemoveMember(_)
                 | Op::ReplaceMember(_)

@@ -10,7 +10,7 @@ use quorate_proto::{
     group::v1::Group,
 };
 use quorate_state_machine::View;
-use quorate_types::{Duration, LogTime};
+use quorate_types::{Duration, LogTime, TransactionId};
 
 pub(super) const READABLE: &str = "memory is readable";
 const DAY: Duration = Duration::from_secs(86_400);
@@ -47,6 +47,8 @@ pub(crate) struct Objects {
     pub(crate) sessions: BTreeMap<u64, Session>,
     pub(super) groups: BTreeMap<String, Group>,
     pub(super) queries: BTreeMap<String, QueryStreams>,
+    /// The user of each stored decision. None is old enough to be dropped.
+    pub(super) decisions: BTreeMap<TransactionId, u64>,
 }
 
 #[derive(Debug)]
@@ -55,6 +57,15 @@ pub(crate) struct Session {
     pub(super) namespace: Option<String>,
     /// 0 unless it is a lease.
     pub(super) lease_id: i64,
+}
+
+/// The transaction that a command decides.
+pub(super) fn transaction(op: &Op) -> Option<TransactionId> {
+    match op {
+        Op::CommitTransaction(it) => it.transaction_id.parse().ok(),
+        Op::AbortTransaction(it) => it.transaction_id.parse().ok(),
+        _ => None,
+    }
 }
 
 pub(super) fn everything() -> Grant {
@@ -214,8 +225,16 @@ impl Objects {
         visible.min_by_key(|(_, it)| (it.user != user, it.user)).map(|(session, _)| *session)
     }
 
+    /// The user of a transaction, while it has a decision or its session.
+    pub(super) fn user_of(&self, id: TransactionId) -> Option<u64> {
+        let session = self.sessions.get(&id.session.value());
+        self.decisions.get(&id).copied().or(session.map(|it| it.user))
+    }
+
     /// Follows a command that took effect.
     pub(super) fn follow(&mut self, op: &Op) {
+        let decided = transaction(op).and_then(|id| Some((id, self.user_of(id)?)));
+        self.decisions.extend(decided);
         match op {
             Op::CreateGroup(it) => {
                 self.groups.extend(it.group.clone().map(|group| (group.name.clone(), group)));

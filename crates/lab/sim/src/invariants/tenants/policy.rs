@@ -9,7 +9,7 @@ use quorate_proto::{
     auth::v1::{
         Access::{self, Admin, Read, Write},
         Grant,
-        Kind::{self, Cluster, Document, Group, Key, Lock, Service, Sql, Stream},
+        Kind::{self, Cluster, Document, Group, Key, Lock, Resource, Service, Sql, Stream},
         Mode,
     },
     command::v1::{Actor, QueryStreams, Reason, command::Op, limited_deletion, record_call::Call},
@@ -17,6 +17,7 @@ use quorate_proto::{
     kv::v1::{
         DeleteRangeRequest, HeldLock, PutRequest, TxnRequest, compare::Target, request_op::Request,
     },
+    transaction::v1 as transaction,
 };
 use quorate_state_machine::{RequestId, View, properties};
 use quorate_types::LogTime;
@@ -37,6 +38,8 @@ pub(super) fn unlimited(op: Op) -> Op {
     match limited.request.expect("the leader has wrapped a request") {
         limited_deletion::Request::DeleteRange(it) => Op::DeleteRange(it),
         limited_deletion::Request::Txn(it) => Op::Txn(it),
+        limited_deletion::Request::Write(it) => Op::Write(it),
+        limited_deletion::Request::CommitTransaction(it) => Op::CommitTransaction(it),
     }
 }
 
@@ -86,6 +89,7 @@ pub(super) fn denial(
     }
     let mut needs = Needs::default();
     needs.of_data(op, objects);
+    needs.of_transactions(op);
     needs.of_permissions(op, permissions);
     match permissions.mode {
         None if needs.is_managed => return Some(Reason::AuthNotInitialized),
@@ -252,6 +256,35 @@ impl Needs {
                 self.on(Write, Sql, &it.name);
                 self.query(objects.queries.get(&it.name));
             }
+            _ => {}
+        }
+    }
+
+    fn resource(&mut self, access: Access, resource: Option<&transaction::Resource>) {
+        resource.into_iter().for_each(|it| self.on(access, Resource, &it.name));
+    }
+
+    /// Each commit of the workload has a branch.
+    fn of_transactions(&mut self, op: &Op) {
+        match op {
+            Op::Write(it) => {
+                it.keys.iter().for_each(|keys| self.txn(keys));
+                it.events.iter().for_each(|events| self.append(events));
+            }
+            Op::CommitTransaction(it) => {
+                it.branches.iter().for_each(|it| self.resource(Write, it.resource.as_ref()));
+                it.keys.iter().for_each(|keys| self.txn(keys));
+                it.events.iter().for_each(|events| self.append(events));
+            }
+            Op::AbortTransaction(it) if !it.resource.is_empty() => {
+                self.on(Admin, Resource, &it.resource);
+            }
+            Op::FinishBranches(it) => {
+                it.resources.iter().for_each(|it| self.resource(Write, it.resource.as_ref()));
+            }
+            Op::ReportScan(it) => self.resource(Admin, it.resource.as_ref()),
+            Op::RegisterResource(it) => self.resource(Admin, it.resource.as_ref()),
+            Op::DeleteResource(it) => self.on(Admin, Resource, &it.name),
             _ => {}
         }
     }

@@ -3,7 +3,7 @@
 
 use prost::Message as _;
 
-use super::model::{Objects, READABLE};
+use super::model::{Objects, READABLE, transaction};
 use quorate_proto::{
     auth::v1::{Access, Kind, Usage},
     command::v1::command::Op,
@@ -35,6 +35,10 @@ pub(super) fn uncovered(op: &Op, used: Vec<(Object, Use)>, view: &View) -> Optio
         Requirement::AnyMode | Requirement::Node => is_managed = true,
         _ => {}
     });
+    // The administrator of a resource aborts the transactions of other users' sessions.
+    if let Op::AbortTransaction(_) = op {
+        sessions.extend(transaction(op).map(|id| id.session.value()));
+    }
     // A session takes with it what its user has bound to it.
     if let Op::CloseSession(it) = op {
         // The trace has no caller, so its lease may be any user's.

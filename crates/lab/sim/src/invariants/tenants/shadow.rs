@@ -14,7 +14,7 @@ use prost::Message as _;
 
 use super::{
     audit,
-    model::{Objects, Permissions, READABLE, Session, Token},
+    model::{Objects, Permissions, READABLE, Session, Token, transaction},
     policy, rows,
 };
 use crate::invariants::{Broken, outcomes::Outcomes};
@@ -156,6 +156,10 @@ fn only_deletes(op: &Op) -> bool {
                 | Op::DeleteGroup(_)
                 | Op::DeleteConfig(_)
                 | Op::DropDefinition(_)
+                | Op::AbortTransaction(_)
+                | Op::FinishBranches(_)
+                | Op::ReportScan(_)
+                | Op::DeleteResource(_)
         );
     };
     !txn.leaves().any(|leaf| matches!(leaf, Request::Put(_)))
@@ -202,6 +206,7 @@ impl Tenants {
             if let Some(case) = &case {
                 self.check_verdict(case, done, &before, &applied)?;
                 self.check_sessions(case, done)?;
+                self.check_transaction(case, done)?;
                 lines.extend(describe(case, done));
             }
             self.follow_effects(case.as_ref().and_then(|case| case.actor), &applied);
@@ -260,6 +265,10 @@ impl Tenants {
         };
         case.intervenes = self.permissions.is_administrator(actor)
             && owner.is_some_and(|user| user != actor.user_id);
+        if let Some(id) = transaction(&case.op) {
+            case.intervenes = !self.objects.decisions.contains_key(&id)
+                && self.objects.user_of(id).is_some_and(|user| user != actor.user_id);
+        }
         Ok(Some(case))
     }
 
@@ -332,6 +341,20 @@ impl Tenants {
         let holds = match reason(done) {
             None => is_usable,
             Some(Reason::SessionNotFound | Reason::SessionExpired) => !is_usable,
+            Some(_) => true,
+        };
+        case.require(holds, "session-of-its-user", || format!("led to {done:?}"))
+    }
+
+    /// Checks that a tenant decides only its own transactions, unless it aborts for a resource.
+    fn check_transaction(&self, case: &Case, done: Option<&Done>) -> Result<(), Broken> {
+        let Some(id) = transaction(&case.op) else { return Ok(()) };
+        let users = self.restricted(case).zip(self.objects.user_of(id));
+        let is_foreign = users.is_some_and(|(caller, user)| caller.user_id != user);
+        let has_resource = matches!(&case.op, Op::AbortTransaction(it) if !it.resource.is_empty());
+        let holds = match reason(done) {
+            None => !is_foreign || has_resource,
+            Some(Reason::TransactionNotFound) => is_foreign,
             Some(_) => true,
         };
         case.require(holds, "session-of-its-user", || format!("led to {done:?}"))

@@ -57,7 +57,11 @@ impl World {
     }
 
     /// Opens a call without a client, which is abandoned after a while.
-    fn ask(&mut self, node: usize, kind: impl FnOnce(Origin) -> CallKind) -> Option<u64> {
+    pub(super) fn ask(
+        &mut self,
+        node: usize,
+        kind: impl FnOnce(Origin) -> CallKind,
+    ) -> Option<u64> {
         let shown = self.nodes[node].clock.monotonic(self.now);
         let process = self.nodes[node].process.as_deref_mut()?;
         process.sequence += 1;

@@ -304,7 +304,10 @@ impl World {
             self.live_end_found(reader, sequence, index);
             return true;
         }
-        let Some(at) = process.pending.remove(&sequence) else { return false };
+        let Some(at) = process.pending.remove(&sequence) else {
+            self.application_replied(node, sequence, reply);
+            return false;
+        };
         match reply {
             Reply::Refused(refusal) => self.refused(at, &refusal),
             Reply::ReadIndex(index) => {
@@ -388,7 +391,9 @@ impl World {
     /// Handles a proposal that was applied at the node that received it.
     pub(in crate::world) fn settled(&mut self, node: usize, sequence: u64, outcome: Applied) {
         let Some(process) = self.nodes[node].process.as_deref_mut() else { return };
-        let Some(at) = process.pending.remove(&sequence) else { return };
+        let Some(at) = process.pending.remove(&sequence) else {
+            return self.application_settled(node, sequence, outcome);
+        };
         if self.confirms(node, at, &outcome) {
             return;
         }

@@ -1,4 +1,5 @@
-//! The simulated users of the cluster: clients, watchers, consumers, queries, leases, tenants and an operator.
+//! The simulated users of the cluster: clients, watchers, consumers, queries, leases, tenants,
+//! transactions, sagas and an operator.
 
 pub(in crate::world) mod actors;
 pub(in crate::world) mod answers;
@@ -16,3 +17,4 @@ pub(in crate::world) mod readers;
 pub(in crate::world) mod requests;
 pub(in crate::world) mod streams;
 pub(in crate::world) mod tenants;
+pub(in crate::world) mod transactions;

@@ -48,8 +48,9 @@ macro_rules! with {
     }};
 }
 
-// It comes after the macro, which it uses.
+// They come after the macro, which they use.
 mod keys;
+mod transactions;
 
 impl World {
     pub(in crate::world) fn tenants_due(&mut self, mut calls: Box<TenantCalls>) {
@@ -60,7 +61,9 @@ impl World {
         let TenantCalls { rng, sent } = &mut *calls;
         let number = sent.len() as u64 + 1;
         let has_leases = self.plan.settings.tenants_have_leases();
-        let mut draw = Draw { model, rng, number, actor: Actor::default(), home: "a", has_leases };
+        let (actor, has_resources) =
+            (Actor::default(), self.plan.settings.tenants_have_resources());
+        let mut draw = Draw { model, rng, number, actor, home: "a", has_leases, has_resources };
         let (actor, op) = draw.command(sent, &self.checks.groups.deliveries());
         sent.push((actor, op.clone()));
         self.propose_as(rng.below(self.plan.settings.nodes) as usize, actor, op);
@@ -79,6 +82,8 @@ struct Draw<'a> {
     home: &'static str,
     /// Whether leases, nested transactions and changes of the history are drawn.
     has_leases: bool,
+    /// Whether resources, transactions and atomic writes are drawn.
+    has_resources: bool,
 }
 
 impl Draw<'_> {
@@ -125,6 +130,7 @@ impl Draw<'_> {
             }
             2 | 3 => (administrator.or(Some(self.actor)), self.administration()),
             4 => (Some(self.actor), self.administration()),
+            _ if self.has_resources && self.one_in(3) => (Some(self.actor), self.transactions()),
             5..10 => (Some(self.actor), self.keys()),
             10..14 => (Some(self.actor), self.coordination()),
             14..18 => (Some(self.actor), self.events(given)),
@@ -208,7 +214,9 @@ impl Draw<'_> {
     }
 
     fn grant(&mut self) -> Grant {
-        let (access, kind) = (self.pick(&Access::ALL), self.pick(&Kind::ALL));
+        let mut kinds = Kind::ALL.to_vec();
+        kinds.retain(|kind| self.has_resources || *kind != Kind::Resource);
+        let (access, kind) = (self.pick(&Access::ALL), self.pick(&kinds));
         match self.rng.below(8) {
             _ if kind == Kind::Cluster => Grant::exact(
                 Access::Write,

@@ -22,7 +22,7 @@ impl Draw<'_> {
         KeyRange::prefix(self.prefix().as_bytes()).into_wire()
     }
 
-    fn put(&mut self) -> kv::PutRequest {
+    pub(super) fn put(&mut self) -> kv::PutRequest {
         let put = kv::PutRequest {
             key: self.name().into(),
             value: self.value(),
@@ -87,7 +87,7 @@ impl Draw<'_> {
         }
     }
 
-    fn txn(&mut self) -> kv::TxnRequest {
+    pub(super) fn txn(&mut self) -> kv::TxnRequest {
         let ((key, range_end), target) = match self.fence() {
             Some(lock) => (Default::default(), Target::HeldLock(lock)),
             None if self.one_in(2) => (self.range(), Target::Version(0)),

@@ -1,0 +1,227 @@
+//! Tests of the definitions, the targets, the machine and the barrier's decision.
+
+use quorate_proto::{
+    kv::v1::{KeyValue, compare, request_op},
+    transaction::v1::WriteRequest,
+};
+use quorate_types::{Duration, LogTime};
+
+use super::{
+    Decision, Definition, Input, Machine, Mark, Operation, Outcome, Output, Queue, Saga, State,
+    Step, Target, decide,
+};
+
+/// One saga's key and stream, and the calls that its runners have made.
+#[derive(Default)]
+struct World {
+    stored: Option<KeyValue>,
+    revision: u64,
+    now: LogTime,
+    events: Vec<String>,
+    calls: Vec<String>,
+}
+
+impl World {
+    fn start(definition: &Definition) -> Self {
+        let mut world = Self::default();
+        world.write(Queue::default().start("s", definition).expect("it is valid"));
+        world
+    }
+
+    fn write(&mut self, write: WriteRequest) -> Input {
+        let keys = write.keys.expect("each write has keys");
+        if let Some(compare::Target::ModRevision(expected)) = keys.compare[0].target
+            && self.stored.as_ref().map(|it| it.mod_revision) != Some(expected)
+        {
+            return Input::NotWritten;
+        }
+        self.revision += 1;
+        self.stored = match keys.success[0].request.clone() {
+            Some(request_op::Request::Put(put)) => Some(KeyValue {
+                value: put.value,
+                mod_revision: self.revision,
+                ..Default::default()
+            }),
+            _ => None,
+        };
+        self.events.extend(write.events.into_iter().flat_map(|it| it.events).map(|it| it.r#type));
+        Input::Written(self.revision)
+    }
+
+    /// Runs the saga with a new machine after each wait. Calls other than `failing` succeed.
+    fn run(&mut self, failing: &[(&str, Outcome)]) -> Option<State> {
+        let (mut runner, mut input) = (machine(), Input::Read(self.stored.clone()));
+        loop {
+            input = match runner.step(self.now, input) {
+                Output::Call(request) => {
+                    let call = format!("{} {}", request.call.operation, request.call.step);
+                    let failure = failing.iter().find(|(name, _)| *name == call);
+                    self.calls.push(call);
+                    Input::Called(failure.map_or(Outcome::Succeeded, |(_, it)| it.clone()))
+                }
+                Output::Write(write) => self.write(write),
+                Output::Wait(until) => {
+                    (self.now, runner) = (until, machine());
+                    Input::Read(self.stored.clone())
+                }
+                Output::Done(state) => return state,
+                Output::Malformed(invalid) => panic!("{invalid}"),
+            };
+        }
+    }
+}
+
+fn target(url: &str) -> Target {
+    url.parse().expect("it is valid")
+}
+
+fn machine() -> Machine {
+    Machine::new(Queue::default(), "s".to_owned(), vec![target("http://p")].into())
+}
+
+/// The steps `a`, `b` and `c`; `b` has only an action.
+fn three_steps() -> Definition {
+    let step = |name| Step::new(name, "http://p/do").timeout(Duration::from_secs(1));
+    let full = |name| step(name).compensation("http://p/undo").confirm("http://p/confirm");
+    Definition::new([full("a"), step("b"), full("c")]).attempts(2)
+}
+
+fn refused() -> Outcome {
+    Outcome::Refused("no".to_owned())
+}
+
+#[test]
+fn confirmations_follow_all_actions_and_the_end_deletes_the_key() {
+    let mut world = World::start(&three_steps());
+    assert_eq!(world.run(&[]), Some(State::Completed));
+    assert_eq!(world.calls, ["action a", "action b", "action c", "confirm a", "confirm c"]);
+    assert_eq!(world.events[4..], ["StepConfirmed", "StepConfirmed", "SagaCompleted"]);
+    assert_eq!((world.run(&[]), world.calls.len()), (None, 5));
+}
+
+#[test]
+fn a_refused_or_unknown_step_is_compensated_before_the_earlier_ones() {
+    // Attempts at 0, 100, 300 and 700 ms fit into the time limit.
+    for (outcome, attempts, millis) in
+        [(refused(), 1, 0), (Outcome::Unknown(String::new()), 4, 1_000)]
+    {
+        let mut world = World::start(&three_steps());
+        assert_eq!(world.run(&[("action c", outcome)]), Some(State::Compensated));
+        assert_eq!(world.calls[2 + attempts..], ["compensate c", "compensate a"]);
+        assert_eq!(world.now.as_millis(), millis);
+    }
+}
+
+#[test]
+fn a_stuck_saga_continues_where_it_was_and_only_after_a_retry() {
+    let compensation = [("action b", refused()), ("compensate a", refused())];
+    let confirmation = [("confirm c", refused())];
+    for (failing, call, end) in [
+        (&compensation[..], "compensate a", State::Compensated),
+        (&confirmation[..], "confirm c", State::Completed),
+    ] {
+        let mut world = World::start(&three_steps());
+        assert_eq!(world.run(failing), Some(State::Stuck));
+        assert_eq!(world.calls.iter().filter(|it| *it == call).count(), 2);
+        world.calls.clear();
+        assert_eq!(world.run(&[]), None);
+        world.write(Queue::default().retry("s", world.stored.as_ref().unwrap()).unwrap());
+        assert_eq!(world.run(&[]), Some(end));
+        assert_eq!(world.calls, [call]);
+    }
+}
+
+#[test]
+fn a_stale_runner_changes_nothing_and_calls_no_further_step() {
+    let mut world = World::start(&three_steps());
+    let mut stale = machine();
+    assert!(matches!(stale.step(world.now, Input::Read(world.stored.clone())), Output::Call(_)));
+    world.run(&[("action a", refused()), ("compensate a", refused())]);
+    let Output::Write(write) = stale.step(world.now, Input::Called(Outcome::Succeeded)) else {
+        panic!("a success is stored");
+    };
+    let input = world.write(write);
+    assert!(matches!(stale.step(world.now, input), Output::Wait(_)));
+}
+
+#[test]
+fn the_largest_saga_with_the_longest_errors_fits_into_64_kib() {
+    let mut definition = three_steps();
+    definition.steps[0] = definition.steps[0].clone().payload("x".repeat(60_900).into());
+    let long = Outcome::Refused("\"\u{1}".repeat(9_000));
+    let mut world = World::start(&definition);
+    world.run(&[("action a", long.clone()), ("compensate a", long)]);
+    let value = world.stored.unwrap().value;
+    assert!(value.len() <= 64 * 1024 && Saga::from_json(&value).unwrap().error.ends_with("..."));
+}
+
+#[test]
+fn only_urls_below_an_allowed_one_are_covered() {
+    let allowed = target("http://Bank/api/");
+    for url in ["http://bank:80/api", "http://bank/api/pay", "http://bank/api?x=%2F"] {
+        assert!(allowed.covers(&target(url)), "{url}");
+    }
+    for url in
+        ["http://bank/api2", "https://bank:80/api", "http://bank:81/api", "http://bank.x/api"]
+    {
+        assert!(!allowed.covers(&target(url)), "{url}");
+    }
+    let paths = ["/..", "/../x", "/%2e%2e/x", "/..;/x", "//x", "/\\..", "/x#y", "/ x"];
+    for url in paths.map(|path| format!("http://bank/api{path}")) {
+        assert!(url.parse::<Target>().is_err(), "{url}");
+    }
+    for url in ["bank", "ftp://bank", "http://", "http://bank:", "http://::1", "http://bank:1@x"] {
+        assert!(url.parse::<Target>().is_err(), "{url}");
+    }
+    assert!(target("grpc://[::1]:80").covers(&target("grpc://[0::1]/a.B/C")));
+}
+
+#[test]
+fn what_is_wrong_in_a_definition_is_named() {
+    for (steps, text) in [
+        ("", "0 steps"),
+        (r#"{"name":"a b","action":"http://p"}"#, "\"a b\""),
+        (r#"{"name":"a","action":"http://p","undo":"http://p"}"#, "undo"),
+        (r#"{"name":"a","action":"http://p","timeout_ms":0}"#, "timeout_ms"),
+        (r#"{"name":"a","action":"http://p","confirm":"grpc://p/M"}"#, "METHOD"),
+        (r#"{"name":"a","action":"http://p"},{"name":"a","action":"http://p"}"#, "two steps"),
+    ] {
+        let error = Definition::from_json(format!("{{\"steps\":[{steps}]}}").as_bytes());
+        assert!(error.unwrap_err().to_string().contains(text), "{steps}");
+    }
+    let large = Step::new("a", "http://p").payload("x".repeat(62_000).into());
+    assert!(Queue::default().start("s", &Definition::new([large])).is_err());
+    assert!(Queue::default().start("a/b", &three_steps()).is_err());
+}
+
+#[test]
+fn a_payload_is_not_rounded_and_its_layout_does_not_count() {
+    let with = |payload: &str| {
+        let json =
+            format!(r#"{{"steps":[{{"name":"a","action":"http://p","payload":{payload}}}]}}"#);
+        Definition::from_json(json.as_bytes()).unwrap()
+    };
+    let exact = "12345678901234567890.10";
+    let stored = World::start(&with(exact)).stored.unwrap();
+    assert_eq!(Saga::from_json(&stored.value).unwrap().due_step().payload_json(), exact);
+    assert_eq!(with(r#"{"a":1,"b":2}"#), with(r#"{"b": 2, "a": 1}"#));
+    assert_ne!(with("1"), with("2"));
+}
+
+#[test]
+fn in_any_order_of_calls_the_barrier_runs_each_once_and_no_action_after_a_compensation() {
+    use Operation::{Action, Compensate, Confirm};
+    for order in 0..3_usize.pow(5) {
+        let (mut mark, mut ran, mut is_compensated) = (Mark::New, Vec::new(), false);
+        for place in 0..5 {
+            let operation = [Action, Compensate, Confirm][order / 3_usize.pow(place) % 3];
+            let decision;
+            (decision, mark) = decide(mark, operation);
+            ran.extend((decision == Decision::Run).then_some(operation));
+            is_compensated |= operation == Compensate && decision != Decision::Refuse;
+            assert!(operation != Action || (decision == Decision::Refuse) == is_compensated);
+        }
+        assert!(matches!(ran[..], [] | [Action] | [Action, Compensate | Confirm]), "{ran:?}");
+        assert_eq!(ran == [Action], mark == Mark::Done);
+    }
+}

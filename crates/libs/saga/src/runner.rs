@@ -1,0 +1,478 @@
+//! Runs the sagas of a queue: it fetches wake-ups from the consumer group, and does for each what
+//! its [`Machine`] asks. It makes no decision about a saga itself.
+//!
+//! A saga that has to wait is handed back to the group, so it uses no slot here. One participant
+//! gets at most half of the slots, so that one that hangs does not stall the others.
+
+use std::{
+    collections::BTreeMap,
+    fmt,
+    panic::{AssertUnwindSafe, resume_unwind},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use futures_util::{FutureExt as _, future::BoxFuture};
+use quorate_client::{Client, Reason};
+use quorate_net::{ProbeTrust, probe_config};
+use quorate_proto::{
+    event::v1::RecordedEvent,
+    group::v1::{Action, Delivery, ExtendRequest, Extension, Group, SettleRequest, Settlement},
+};
+use quorate_runtime::Clock;
+use tokio::{
+    sync::{Semaphore, SemaphorePermit},
+    task::JoinSet,
+    time::{Instant, MissedTickBehavior, interval, sleep_until, timeout},
+};
+use tokio_rustls::rustls::ClientConfig;
+
+use crate::{
+    protocol::{Input, Invalid, Machine, Outcome, Output, Queue, Request, Scheme, State, Target},
+    sagas::Error,
+    transport::{Participant, Remote},
+};
+
+/// The most sagas that a runner works on at once: one request extends or settles them all.
+const CONCURRENCY_MAX: usize = 1_000;
+/// The pause after a call to the cluster has failed.
+const PAUSE: Duration = Duration::from_secs(1);
+/// How long a saga waits for a permit to call its participant.
+const PERMIT_WAIT: Duration = Duration::from_secs(1);
+/// For how long it is handed back after that, and further sagas do not wait for this participant.
+const BUSY_PAUSE: Duration = Duration::from_secs(5);
+
+type ClusterResult<T> = Result<T, quorate_client::Error>;
+
+/// What a runner has done since its start. An end whose write had an unknown outcome is not counted.
+#[derive(Debug, Default)]
+pub struct Counts {
+    completed: AtomicU64,
+    compensated: AtomicU64,
+    malformed: AtomicU64,
+}
+
+impl Counts {
+    /// The sagas that it has completed.
+    pub fn completed(&self) -> u64 {
+        self.completed.load(Relaxed)
+    }
+
+    /// The sagas that it has compensated.
+    pub fn compensated(&self) -> u64 {
+        self.compensated.load(Relaxed)
+    }
+
+    /// The wake-ups that it has logged and skipped, because they or their keys were malformed.
+    pub fn malformed(&self) -> u64 {
+        self.malformed.load(Relaxed)
+    }
+}
+
+/// Runs the sagas of a queue. Any number of runners can share one; give them the same targets.
+#[must_use]
+pub struct Runner {
+    client: Client,
+    queue: Queue,
+    allowed: Vec<Target>,
+    local: BTreeMap<String, Arc<dyn Participant>>,
+    tls: Option<Arc<ClientConfig>>,
+    concurrency: usize,
+    ack_timeout: Duration,
+    counts: Arc<Counts>,
+}
+
+impl fmt::Debug for Runner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Runner").field("queue", &self.queue).finish_non_exhaustive()
+    }
+}
+
+impl Runner {
+    /// A runner that allows no target yet.
+    pub fn new(client: &Client, queue: Queue) -> Self {
+        Self {
+            client: client.clone(),
+            queue,
+            allowed: Vec::new(),
+            local: BTreeMap::new(),
+            tls: None,
+            concurrency: 256,
+            ack_timeout: Duration::from_secs(10),
+            counts: Arc::default(),
+        }
+    }
+
+    /// Allows the URLs that this one [covers](Target::covers). A saga with any other URL is stuck
+    /// before this runner makes a call for it.
+    pub fn allow(mut self, prefix: Target) -> Self {
+        self.allowed.push(prefix);
+        self
+    }
+
+    /// Allows the URLs `local://NAME/...`, and carries them out in this process. The name is a host
+    /// name.
+    pub fn local(mut self, name: &str, participant: impl Participant) -> Self {
+        self.local.insert(name.to_ascii_lowercase(), Arc::new(participant));
+        self
+    }
+
+    /// The CAs and the client certificate for `https` and `grpcs`. Default: the CAs in the file that
+    /// `SSL_CERT_FILE` names, or else the system's.
+    pub fn tls(mut self, config: Arc<ClientConfig>) -> Self {
+        self.tls = Some(config);
+        self
+    }
+
+    /// How many sagas it works on at once; 1 to 1,000, default 256. Half as many calls may be in
+    /// flight to one host and port.
+    pub const fn concurrency(mut self, sagas: usize) -> Self {
+        self.concurrency = sagas;
+        self
+    }
+
+    /// After how long the sagas of a dead runner go to another one; 1 s to 24 h, default 10 s. It
+    /// applies only if this runner creates the queue's consumer group.
+    pub const fn ack_timeout(mut self, timeout: Duration) -> Self {
+        self.ack_timeout = timeout;
+        self
+    }
+
+    /// Its counters, which change while it runs.
+    #[must_use]
+    pub fn counts(&self) -> Arc<Counts> {
+        Arc::clone(&self.counts)
+    }
+
+    /// Runs sagas until `stop` completes. Then it finishes the calls in flight, stores their
+    /// outcomes, and hands its sagas back. It waits while the cluster cannot be reached.
+    ///
+    /// Cancel-safe: another runner continues after the ack timeout, and repeats the last calls.
+    ///
+    /// # Errors
+    /// If a setting is not valid; if a call to the cluster is denied; if the queue's consumer group
+    /// is deleted, or exists with other settings.
+    pub async fn run(self, stop: impl Future<Output = ()> + Send + 'static) -> Result<(), Error> {
+        self.serve(Box::pin(stop)).await
+    }
+
+    async fn serve(self, mut stop: BoxFuture<'static, ()>) -> Result<(), Error> {
+        let shared = Arc::new(self.share()?);
+        let ack_timeout = tokio::select! {
+            created = self.create_group() => created?,
+            () = &mut stop => return Ok(()),
+        };
+        Ok(consume(shared, self.concurrency, ack_timeout, stop).await?)
+    }
+
+    fn share(&self) -> Result<Shared, Invalid> {
+        let sagas = self.concurrency;
+        if !(1..=CONCURRENCY_MAX).contains(&sagas) {
+            return Err(Invalid(format!("the concurrency is {sagas}; use 1 to {CONCURRENCY_MAX}")));
+        }
+        let limit = self.ack_timeout;
+        if !(Duration::from_secs(1)..=Duration::from_secs(86_400)).contains(&limit) {
+            return Err(Invalid(format!("the ack timeout is {limit:?}; use 1s to 24h")));
+        }
+        let mut allowed = self.allowed.clone();
+        for name in self.local.keys() {
+            allowed.push(format!("local://{name}").parse()?);
+        }
+        let mut routes: Vec<Route> = Vec::new();
+        for origin in &allowed {
+            if !routes.iter().any(|route| route.origin.has_origin_of(origin)) {
+                routes.push(Route {
+                    origin: origin.clone(),
+                    participant: self.participant(origin)?,
+                    permits: Semaphore::new(sagas.div_ceil(2)),
+                    busy_until: Mutex::new(Instant::now()),
+                });
+            }
+        }
+        Ok(Shared {
+            client: self.client.clone(),
+            queue: self.queue.clone(),
+            allowed: allowed.into(),
+            routes,
+            clock: Clock::start(),
+            is_stopping: AtomicBool::new(false),
+            counts: self.counts(),
+        })
+    }
+
+    fn participant(&self, origin: &Target) -> Result<Arc<dyn Participant>, Invalid> {
+        let invalid = |why: String| Invalid(format!("cannot call {origin}: {why}"));
+        if origin.scheme() == Scheme::Local {
+            let found = self.local.get(origin.host()).cloned();
+            return found.ok_or_else(|| invalid("this program has no such participant".to_owned()));
+        }
+        let config = || self.tls.clone().map_or_else(|| probe_config(ProbeTrust::System), Ok);
+        let tls = origin.scheme().has_tls().then(config).transpose();
+        let tls = tls.map_err(|error| invalid(error.to_string()))?;
+        Ok(Arc::new(Remote::new(origin.scheme(), tls.as_deref())))
+    }
+
+    /// Returns the group's ack timeout.
+    async fn create_group(&self) -> ClusterResult<Duration> {
+        let mut ack_timeout = self.ack_timeout.try_into().ok();
+        loop {
+            let group = Group { ack_timeout, ..self.queue.group() };
+            match self.client.groups().create(group).await {
+                Ok(response) => {
+                    let actual = response.group.and_then(|group| group.ack_timeout);
+                    return Ok(actual.and_then(|it| it.try_into().ok()).unwrap_or(PAUSE));
+                }
+                // An existing group keeps its timeout.
+                Err(it) if it.reason() == Some(Reason::GroupExists) && ack_timeout.is_some() => {
+                    ack_timeout = None;
+                }
+                Err(error) => pause_after(error).await?,
+            }
+        }
+    }
+}
+
+/// Returns the error if waiting does not help.
+async fn pause_after(error: quorate_client::Error) -> ClusterResult<()> {
+    let lasting = [Reason::GroupNotFound, Reason::GroupExists, Reason::InvalidArgument];
+    if error.is_denied() || error.reason().is_some_and(|reason| lasting.contains(&reason)) {
+        return Err(error);
+    }
+    tracing::warn!(%error, "saga runner interrupted");
+    sleep_until(Instant::now() + PAUSE).await;
+    Ok(())
+}
+
+/// Fetches, extends and settles deliveries, with at most one request of each kind in flight. What
+/// becomes due in the meantime goes into the next one.
+async fn consume(
+    shared: Arc<Shared>,
+    concurrency: usize,
+    ack_timeout: Duration,
+    mut stop: BoxFuture<'static, ()>,
+) -> ClusterResult<()> {
+    let name = quorate_runtime::random().to_string();
+    // The positions of the events in work, with the ids of their newest deliveries.
+    let mut held: BTreeMap<u64, u64> = BTreeMap::new();
+    let mut settlements = Vec::new();
+    let mut sagas: JoinSet<ClusterResult<Settlement>> = JoinSet::new();
+    let (mut fetching, mut settling, mut extending) = (None, None, None);
+    let mut ticks = interval(ack_timeout / 3);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        if settling.is_none() && !settlements.is_empty() {
+            settling = Some(shared.settle(std::mem::take(&mut settlements)).boxed());
+        }
+        let is_stopping = shared.is_stopping.load(Relaxed);
+        if is_stopping && held.is_empty() && settling.is_none() {
+            return Ok(());
+        }
+        let free = concurrency - held.len() - settlements.len();
+        if fetching.is_none() && free > 0 && !is_stopping {
+            fetching = Some(shared.fetch(&name, free).boxed());
+        }
+        tokio::select! {
+            () = &mut stop, if !is_stopping => {
+                shared.is_stopping.store(true, Relaxed);
+                fetching = None;
+            }
+            deliveries = finish(&mut fetching) => {
+                for Delivery { event, delivery_id, .. } in deliveries? {
+                    let event = event.unwrap_or_default();
+                    if held.insert(event.position, delivery_id).is_none() {
+                        sagas.spawn(Arc::clone(&shared).handle(event));
+                    }
+                }
+            }
+            Some(ended) = sagas.join_next() => {
+                let mut settlement = match ended {
+                    Ok(settlement) => settlement?,
+                    Err(error) if error.is_panic() => resume_unwind(error.into_panic()),
+                    // The runtime shuts down.
+                    Err(_) => return Ok(()),
+                };
+                settlement.delivery_id = held.remove(&settlement.position).expect("it was held");
+                settlements.push(settlement);
+            }
+            _ = ticks.tick(), if extending.is_none() && !held.is_empty() => {
+                extending = Some(shared.extend(held.clone()).boxed());
+            }
+            () = finish(&mut settling) => {}
+            () = finish(&mut extending) => {}
+        }
+    }
+}
+
+/// Waits for the request in flight, if there is one. Cancel-safe.
+async fn finish<T>(request: &mut Option<BoxFuture<'_, T>>) -> T {
+    let Some(future) = request else { return std::future::pending().await };
+    let result = future.await;
+    *request = None;
+    result
+}
+
+/// A host and port, or a participant in this process.
+struct Route {
+    origin: Target,
+    participant: Arc<dyn Participant>,
+    /// One for each call in flight.
+    permits: Semaphore,
+    busy_until: Mutex<Instant>,
+}
+
+impl Route {
+    /// Makes a call; `None` if the participant has too many in flight.
+    async fn call(&self, request: Request) -> Option<Outcome> {
+        let _permit = self.admit().await?;
+        let limit = request.timeout;
+        let call = AssertUnwindSafe(async { self.participant.call(request).await });
+        Some(match timeout(limit, call.catch_unwind()).await {
+            Ok(Ok(outcome)) => outcome,
+            Ok(Err(_)) => Outcome::Unknown("the participant panicked".to_owned()),
+            Err(_) => Outcome::Unknown(format!("no response within {limit:?}")),
+        })
+    }
+
+    async fn admit(&self) -> Option<SemaphorePermit<'_>> {
+        const LOCKED: &str = "no thread panics with it";
+        let busy_until = *self.busy_until.lock().expect(LOCKED);
+        if Instant::now() < busy_until {
+            return self.permits.try_acquire().ok();
+        }
+        let permit = timeout(PERMIT_WAIT, self.permits.acquire()).await;
+        if permit.is_err() {
+            *self.busy_until.lock().expect(LOCKED) = Instant::now() + BUSY_PAUSE;
+        }
+        permit.ok()?.ok()
+    }
+}
+
+/// What the tasks of a runner share.
+struct Shared {
+    client: Client,
+    queue: Queue,
+    allowed: Arc<[Target]>,
+    routes: Vec<Route>,
+    clock: Clock,
+    is_stopping: AtomicBool,
+    counts: Arc<Counts>,
+}
+
+impl Shared {
+    async fn fetch(&self, name: &str, most: usize) -> ClusterResult<Vec<Delivery>> {
+        let most = u32::try_from(most).expect("it is at most the concurrency");
+        let consumer = self.client.groups().consumer(self.queue.name(), name).batch_size(most);
+        loop {
+            match consumer.fetch().await {
+                Ok(deliveries) => return Ok(deliveries),
+                Err(error) => pause_after(error).await?,
+            }
+        }
+    }
+
+    /// If it fails, the events are delivered again.
+    async fn settle(&self, settlements: Vec<Settlement>) {
+        let group = self.queue.name().to_owned();
+        let request = SettleRequest { group, settlements, request_id: String::new() };
+        if let Err(error) = self.client.groups().settle(request).await {
+            tracing::warn!(%error, "sagas not settled");
+        }
+    }
+
+    /// The work on a lost delivery continues: the key's revision lets only one runner write.
+    async fn extend(&self, held: BTreeMap<u64, u64>) {
+        let extension = |(position, delivery_id)| Extension { position, delivery_id };
+        let extensions = held.into_iter().map(extension).collect();
+        let request = ExtendRequest { group: self.queue.name().to_owned(), extensions };
+        if let Err(error) = self.client.groups().extend(request).await {
+            tracing::warn!(%error, "sagas not extended");
+        }
+    }
+
+    /// Works on the saga of an event, and returns the settlement without its delivery id.
+    async fn handle(self: Arc<Self>, event: RecordedEvent) -> ClusterResult<Settlement> {
+        let delay = match Queue::id_of(&event) {
+            Ok(id) => self.drive(&id, event.position).await?,
+            Err(invalid) => {
+                self.skip(event.position, &invalid);
+                None
+            }
+        };
+        let action = if delay.is_some() { Action::Retry } else { Action::Acknowledge };
+        Ok(Settlement {
+            position: event.position,
+            action: action.into(),
+            delay: delay.and_then(|delay| delay.try_into().ok()),
+            ..Settlement::default()
+        })
+    }
+
+    /// Returns after how long the saga needs a runner again, if it does.
+    async fn drive(&self, id: &str, position: u64) -> ClusterResult<Option<Duration>> {
+        let mut input = match self.client.kv().get(self.queue.key(id)).await {
+            Ok(stored) => Input::Read(stored),
+            Err(error) => return tolerate(id, error).map(|()| Some(PAUSE)),
+        };
+        let mut machine =
+            Machine::new(self.queue.clone(), id.to_owned(), Arc::clone(&self.allowed));
+        loop {
+            let now = self.clock.wall();
+            input = match machine.step(now, input) {
+                Output::Call(_) if self.is_stopping.load(Relaxed) => {
+                    return Ok(Some(Duration::ZERO));
+                }
+                Output::Call(request) => {
+                    let route =
+                        self.routes.iter().find(|it| it.origin.has_origin_of(&request.target));
+                    match route.expect("each allowed target has a route").call(request).await {
+                        Some(outcome) => Input::Called(outcome),
+                        None => return Ok(Some(BUSY_PAUSE)),
+                    }
+                }
+                Output::Write(write) => match self.client.transactions().write(write).await {
+                    Ok(response) => match response.keys {
+                        Some(keys) if response.succeeded => Input::Written(keys.revision),
+                        _ => Input::NotWritten,
+                    },
+                    Err(error) => tolerate(id, error).map(|()| Input::NotWritten)?,
+                },
+                Output::Wait(until) => return Ok(Some(until.since(now))),
+                Output::Done(state) => {
+                    self.count(id, state);
+                    return Ok(None);
+                }
+                Output::Malformed(invalid) => {
+                    self.skip(position, &invalid);
+                    return Ok(None);
+                }
+            };
+        }
+    }
+
+    fn count(&self, id: &str, state: Option<State>) {
+        match state {
+            Some(State::Completed) => _ = self.counts.completed.fetch_add(1, Relaxed),
+            Some(State::Compensated) => _ = self.counts.compensated.fetch_add(1, Relaxed),
+            Some(State::Stuck) => tracing::warn!(queue = self.queue.name(), id, "saga stuck"),
+            Some(State::Running) | None => {}
+        }
+    }
+
+    /// A parked event would count towards the group's limit, so it is acknowledged.
+    fn skip(&self, position: u64, error: &Invalid) {
+        self.counts.malformed.fetch_add(1, Relaxed);
+        tracing::warn!(queue = self.queue.name(), position, %error, "malformed saga skipped");
+    }
+}
+
+/// Returns a denial, which ends the runner, and logs any other error.
+fn tolerate(id: &str, error: quorate_client::Error) -> ClusterResult<()> {
+    if error.is_denied() {
+        return Err(error);
+    }
+    tracing::warn!(id, %error, "saga interrupted");
+    Ok(())
+}

@@ -1,0 +1,121 @@
+//! Reports committed branches to the cluster in batches, so that a commit costs one log entry.
+//!
+//! Nothing here is needed for safety: a resolver finishes each branch whose report is lost.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::{Instant, sleep_until},
+};
+
+use crate::step::{Observer, Step};
+use quorate_client::Transactions;
+use quorate_proto::transaction::v1::{Branch, BranchId, FinishRequest, FinishedBranches, Resource};
+
+/// The maximum number of transactions that wait for their report.
+const QUEUE_TRANSACTIONS_MAX: usize = 10_000;
+
+/// The limits of one call of Finish.
+const CALL_BRANCHES_MAX: usize = 1_000;
+const CALL_RESOURCES_MAX: usize = 16;
+
+/// The maximum number of branches of a transaction.
+pub(crate) const BRANCHES_MAX: usize = 16;
+
+/// How long a report waits for others.
+const LINGER: Duration = Duration::from_millis(20);
+
+enum Message {
+    Finish { transaction_id: String, branches: Vec<Branch> },
+    Flush(oneshot::Sender<()>),
+}
+
+/// The queue of a background task, which ends after the last report.
+#[derive(Debug)]
+pub(crate) struct Finisher(mpsc::Sender<Message>);
+
+impl Finisher {
+    pub(crate) fn start(cluster: Transactions, observer: Observer) -> Self {
+        let (sender, receiver) = mpsc::channel(QUEUE_TRANSACTIONS_MAX);
+        tokio::spawn(run(cluster, observer, receiver));
+        Self(sender)
+    }
+
+    pub(crate) fn finish(&self, transaction_id: String, branches: Vec<Branch>) {
+        if self.0.try_send(Message::Finish { transaction_id, branches }).is_err() {
+            tracing::debug!("queue of finished branches is full; leaving them to a resolver");
+        }
+    }
+
+    /// Waits until all earlier reports have succeeded or failed.
+    pub(crate) async fn flush(&self) {
+        let (done, flushed) = oneshot::channel();
+        if self.0.send(Message::Flush(done)).await.is_ok() {
+            flushed.await.ok();
+        }
+    }
+}
+
+async fn run(cluster: Transactions, observer: Observer, mut queue: mpsc::Receiver<Message>) {
+    let mut is_behind = false;
+    while let Some(first) = queue.recv().await {
+        if !is_behind && matches!(first, Message::Finish { .. }) {
+            sleep_until(Instant::now() + LINGER).await;
+        }
+        let mut batch = Batch::default();
+        let mut next = Some(first);
+        let mut flush = None;
+        while let Some(message) = next.take() {
+            match message {
+                Message::Finish { transaction_id, branches } => batch.add(transaction_id, branches),
+                Message::Flush(done) => flush = Some(done),
+            }
+            is_behind = batch.count + BRANCHES_MAX > CALL_BRANCHES_MAX;
+            if flush.is_none() && !is_behind {
+                next = queue.try_recv().ok();
+            }
+        }
+        batch.send(&cluster, &observer).await;
+        if let Some(done) = flush {
+            done.send(()).ok();
+        }
+    }
+}
+
+#[derive(Default)]
+struct Batch {
+    transaction_ids: Vec<String>,
+    /// By the name and the id of their resource.
+    branches: BTreeMap<(String, String), Vec<BranchId>>,
+    count: usize,
+}
+
+impl Batch {
+    fn add(&mut self, transaction_id: String, branches: Vec<Branch>) {
+        self.count += branches.len();
+        for Branch { resource, number, .. } in branches {
+            let Resource { name, resource_id } = resource.unwrap_or_default();
+            let branch = BranchId { transaction_id: transaction_id.clone(), number };
+            self.branches.entry((name, resource_id)).or_default().push(branch);
+        }
+        self.transaction_ids.push(transaction_id);
+    }
+
+    async fn send(self, cluster: &Transactions, observer: &Observer) {
+        let mut all = Vec::new();
+        for ((name, resource_id), branches) in self.branches {
+            all.push(FinishedBranches { resource: Some(Resource { name, resource_id }), branches });
+        }
+        while !all.is_empty() {
+            let resources = all.split_off(all.len().saturating_sub(CALL_RESOURCES_MAX));
+            if let Err(error) = cluster.finish(FinishRequest { resources }).await {
+                tracing::warn!(%error, "cannot finish branches; leaving them to a resolver");
+                return;
+            }
+        }
+        for transaction_id in &self.transaction_ids {
+            observer.notify(Step::Finished, transaction_id);
+        }
+    }
+}

@@ -1,0 +1,254 @@
+//! Branches in PostgreSQL: `PREPARE TRANSACTION` under the name `quorate:TRANSACTION:RESOURCE:NUMBER`.
+//!
+//! All statements use the simple protocol, so that their unique texts stay out of the statement cache.
+
+use std::{any::Any, ops::Deref};
+
+use async_trait::async_trait;
+use sqlx::{Executor as _, PgConnection, PgPool, Row as _};
+use uuid::Uuid;
+
+use crate::{
+    database::{Database, Resource},
+    driver::{Connection, DatabaseError, Driver, Finding, Inspection, Operation, Xid},
+    error::Error,
+    pooled::{Pooled, failed},
+    transaction::Transaction,
+};
+use quorate_client::Client;
+
+/// The setting lasts exactly as long as the transaction that this began.
+const BEGIN: &str = "BEGIN; SET LOCAL quorate.branch = 'open'";
+
+/// Precedes the prepare, which reports no error if the transaction has failed or ended. This fails in
+/// both cases: in the second, because the text is no number.
+const GUARD: &str = "SELECT (CASE current_setting('quorate.branch', true) WHEN 'open' THEN '1' \
+                     ELSE 'quorate: ended' END)::int";
+
+/// Identifies the server and the database; a dump that is restored elsewhere has another origin.
+const ORIGIN: &str =
+    "(SELECT system_identifier FROM pg_control_system()) || '/' || current_database()";
+
+/// A PostgreSQL database that takes part in transactions. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Postgres(Resource);
+
+impl Postgres {
+    /// Opens the resource `name`, whose branches take their connections from `pool`.
+    ///
+    /// # Errors
+    /// As [`Database::open`].
+    pub async fn open(client: &Client, name: &str, pool: PgPool) -> Result<Self, Error> {
+        Database::postgres(name, pool).open(client).await.map(Self)
+    }
+
+    /// Sets up and registers the resource if necessary, and opens it.
+    ///
+    /// # Errors
+    /// As [`Database::init`] without `adopt`.
+    pub async fn init(client: &Client, name: &str, pool: PgPool) -> Result<Self, Error> {
+        Database::postgres(name, pool).init(client, false).await.map(Self)
+    }
+}
+
+impl Deref for Postgres {
+    type Target = Resource;
+
+    fn deref(&self) -> &Resource {
+        &self.0
+    }
+}
+
+impl Database {
+    /// The PostgreSQL database behind a pool, as the resource `name`.
+    #[must_use]
+    pub fn postgres(name: &str, pool: PgPool) -> Self {
+        Self::new(name, Source(pool))
+    }
+}
+
+impl Transaction {
+    /// The connection of this transaction's branch in PostgreSQL, which begins at the first call.
+    ///
+    /// A failed statement aborts the whole transaction, unless you roll back to a savepoint. Do not send
+    /// `COMMIT` or `ROLLBACK`, and do not use sqlx's `begin`: the transaction then aborts, but PostgreSQL
+    /// keeps what was committed.
+    ///
+    /// # Errors
+    /// As [`Transaction::branch`].
+    pub async fn postgres(&mut self, resource: &Postgres) -> Result<&mut PgConnection, Error> {
+        let connection: &mut dyn Any = self.branch(&resource.0).await?;
+        let connection = connection.downcast_mut::<PostgresConnection>();
+        Ok(connection.expect("the resource has this driver").0.get())
+    }
+}
+
+#[derive(Debug)]
+struct Source(PgPool);
+
+#[async_trait]
+impl Driver for Source {
+    async fn connect(&self) -> Result<Box<dyn Connection>, DatabaseError> {
+        Ok(Box::new(PostgresConnection(Pooled::acquire(&self.0).await?)))
+    }
+}
+
+struct PostgresConnection(Pooled<sqlx::Postgres>);
+
+impl PostgresConnection {
+    /// The rows of a query as text; NULL is empty.
+    async fn rows<const N: usize>(&mut self, sql: &str) -> Result<Vec<[String; N]>, sqlx::Error> {
+        let mut rows = Vec::new();
+        for row in self.0.get().fetch_all(sql).await? {
+            let mut cells = [const { String::new() }; N];
+            for (at, cell) in cells.iter_mut().enumerate() {
+                *cell = row.try_get_unchecked::<Option<String>, _>(at)?.unwrap_or_default();
+            }
+            rows.push(cells);
+        }
+        Ok(rows)
+    }
+
+    async fn row<const N: usize>(&mut self, sql: &str) -> Result<[String; N], DatabaseError> {
+        let row = self.rows(sql).await.map_err(failed)?.pop();
+        row.ok_or_else(|| failed(sqlx::Error::RowNotFound))
+    }
+}
+
+#[async_trait]
+impl Connection for PostgresConnection {
+    async fn begin(&mut self, _: &Xid) -> Result<(), DatabaseError> {
+        self.0.get().execute(BEGIN).await.map(drop).map_err(failed)
+    }
+
+    async fn execute(&mut self, operation: Operation, xid: &Xid) -> Result<(), DatabaseError> {
+        let gid = format!("'quorate:{}:{}'", xid.transaction, xid.qualifier());
+        let sql = match operation {
+            Operation::Prepare => format!("{GUARD}; PREPARE TRANSACTION {gid}"),
+            Operation::Commit => format!("COMMIT PREPARED {gid}"),
+            Operation::Rollback => format!("ROLLBACK PREPARED {gid}"),
+            Operation::Discard => "ROLLBACK".to_owned(),
+        };
+        let Err(error) = self.0.get().execute(sql.as_str()).await else { return Ok(()) };
+        let refused = |why: &str| DatabaseError::Refused(why.to_owned());
+        Err(match (operation, code(&error).as_str()) {
+            (Operation::Prepare, "25P02") => refused("a statement of the branch has failed"),
+            (Operation::Prepare, "22P02") if error.to_string().contains("quorate: ended") => {
+                refused("the application sent COMMIT or ROLLBACK in the branch; remove it")
+            }
+            (Operation::Prepare, "53200") => {
+                refused(&format!("{}; raise max_prepared_transactions", failed(error)))
+            }
+            // The second means that another connection is completing it.
+            (Operation::Commit | Operation::Rollback, "42704" | "55000") => {
+                DatabaseError::UnknownXid
+            }
+            _ => failed(error),
+        })
+    }
+
+    async fn scan(&mut self) -> Result<Vec<Xid>, DatabaseError> {
+        let sql = "SELECT gid FROM pg_prepared_xacts WHERE database = current_database()";
+        let rows = self.rows::<1>(sql).await.map_err(failed)?;
+        let xids = rows.iter().filter_map(|[gid]| {
+            let (transaction, qualifier) = gid.strip_prefix("quorate:")?.split_once(':')?;
+            Xid::parse(transaction, qualifier)
+        });
+        Ok(xids.collect())
+    }
+
+    async fn inspect(&mut self) -> Result<Inspection, DatabaseError> {
+        let sql = format!(
+            "SELECT {ORIGIN}, current_setting('max_prepared_transactions'), pg_is_in_recovery(), \
+             to_regclass('quorate_resource')"
+        );
+        let [origin, prepared_max, is_standby, table] = self.row::<4>(&sql).await?;
+        let mut problems = Vec::new();
+        if prepared_max == "0" {
+            let problem = "prepared transactions are off; set max_prepared_transactions to at \
+                           least max_connections, and restart PostgreSQL";
+            problems.push(problem.to_owned());
+        }
+        if is_standby == "t" {
+            problems.push("the server is a standby; connect to the primary".to_owned());
+        }
+        let mut rows = Vec::new();
+        if !table.is_empty() {
+            let sql = "SELECT resource_id, name, origin FROM quorate_resource LIMIT 2";
+            rows = match self.rows::<3>(sql).await {
+                Err(error) if code(&error) == "42501" => {
+                    let problem = "the role may not read its resource's id; run GRANT SELECT ON \
+                                   quorate_resource";
+                    problems.push(problem.to_owned());
+                    Vec::new()
+                }
+                rows => rows.map_err(failed)?,
+            };
+        }
+        Ok(Inspection { origin, rows, problems })
+    }
+
+    async fn audit(&mut self) -> Result<Vec<Finding>, DatabaseError> {
+        let sql = "SELECT current_setting('max_prepared_transactions'), \
+                   current_setting('max_connections'), current_setting('fsync'), \
+                   (SELECT min(owner::text) FROM pg_prepared_xacts WHERE gid LIKE 'quorate:%' \
+                    AND database = current_database() AND owner <> current_user \
+                    AND current_setting('is_superuser') = 'off'), \
+                   (SELECT min(oid::regclass::text) FROM pg_class \
+                    WHERE relkind = 'r' AND relpersistence = 'u')";
+        let [prepared_max, connections_max, fsync, owner, unlogged] = self.row::<5>(sql).await?;
+        let mut findings = Vec::new();
+        if !owner.is_empty() {
+            findings.push(Finding::error(format!(
+                "this role cannot complete the prepared branches of {owner:?}; connect as that role"
+            )));
+        }
+        let number = |text: &str| text.parse::<u32>().unwrap_or_default();
+        if (1..number(&connections_max)).contains(&number(&prepared_max)) {
+            findings.push(Finding::warning(format!(
+                "only {prepared_max} transactions can be prepared at once; raise \
+                 max_prepared_transactions to max_connections ({connections_max})"
+            )));
+        }
+        if fsync != "on" {
+            findings
+                .push(Finding::warning("a power loss can lose prepared branches; set fsync = on"));
+        }
+        if !unlogged.is_empty() {
+            findings.push(Finding::warning(format!(
+                "a crash empties unlogged tables, such as {unlogged}; use ALTER TABLE ... SET LOGGED"
+            )));
+        }
+        Ok(findings)
+    }
+
+    async fn store(&mut self, id: Uuid, name: &str, replace: bool) -> Result<(), DatabaseError> {
+        let change = if replace {
+            format!(
+                "UPDATE quorate_resource SET resource_id = '{id}', name = '{name}', origin = {ORIGIN}"
+            )
+        } else {
+            format!(
+                "INSERT INTO quorate_resource (resource_id, name, origin) SELECT '{id}', '{name}', \
+                 {ORIGIN} WHERE NOT EXISTS (SELECT FROM quorate_resource)"
+            )
+        };
+        // The lock orders concurrent calls, which would otherwise both create the table.
+        let sql = format!(
+            "SELECT pg_advisory_xact_lock(hashtext('quorate_resource')); \
+             CREATE TABLE IF NOT EXISTS quorate_resource (\
+             singleton boolean PRIMARY KEY DEFAULT true CHECK (singleton), \
+             resource_id uuid NOT NULL, name text NOT NULL, origin text NOT NULL); {change}"
+        );
+        self.0.get().execute(sql.as_str()).await.map(drop).map_err(failed)
+    }
+
+    fn release(self: Box<Self>) {
+        self.0.release();
+    }
+}
+
+/// The SQLSTATE of an error; empty if it is not the database's.
+fn code(error: &sqlx::Error) -> String {
+    error.as_database_error().and_then(|error| error.code()).unwrap_or_default().into_owned()
+}

@@ -1,0 +1,230 @@
+//! Commits and aborts. The first decision wins (rule T1), and each later attempt gets it again.
+//!
+//! A commit that cannot be carried out stores an abort. A refusal would not do: it is not
+//! remembered, so a delayed copy of the request could commit after its client has rolled back. The
+//! limits of an entry and quotas still refuse; the client then asks for an abort.
+
+use crate::{
+    apply::{
+        command::{CHECKED, Command, Properties, done},
+        outcome::{Decision, invalid, or_refuse},
+    },
+    auth::{names::Names, requirement::Wanted, resolve::rights_of},
+    limits::{check_size, too_many},
+    rows::write_buffer::WriteBuffer,
+};
+use quorate_proto::{
+    auth::v1::{Access, Kind},
+    command::v1::{Actor, Origin, Outcome, Reason, Refusal},
+    group::v1::Settlement,
+    kv::v1::request_op::Request,
+    refusal,
+    status::reason_name,
+    transaction::v1::{
+        AbortRequest, AbortResponse, Branch, CommitRequest, CommitResponse, Resource,
+    },
+};
+use quorate_store::StoreError;
+use quorate_types::{Planted, TransactionId, planted};
+
+use super::{
+    retention,
+    rows::{
+        BRANCHES_MAX, DecisionRow, check_name, check_resource, decision_key, encode_branch,
+        parse_id, registered, resource_key, unfinished_of,
+    },
+    standing::{Standing, not_found},
+    write,
+};
+
+impl Command for CommitRequest {
+    fn properties(&self) -> Properties<'_> {
+        Properties { request_id: "", needs_space: true, subject: self.transaction_id.as_bytes() }
+    }
+
+    fn check(&self) -> Result<(), Refusal> {
+        parse_id(&self.transaction_id)?;
+        if self.branches.len() > BRANCHES_MAX {
+            return Err(too_many("`branches`", self.branches.len(), BRANCHES_MAX));
+        }
+        for (at, Branch { resource, number, finished }) in self.branches.iter().enumerate() {
+            check_resource(resource.as_ref())?;
+            if *finished {
+                return Err(invalid("`finished` is only for responses"));
+            }
+            if self.branches[..at].iter().any(|earlier| earlier.number == *number) {
+                return Err(invalid(format!("two branches have the number {number}")));
+            }
+        }
+        write::check(self.keys.as_deref(), self.events.as_deref())?;
+        let reads = |leaf: &Request| match leaf {
+            Request::Put(put) => put.prev_kv,
+            Request::DeleteRange(deletion) => deletion.prev_kv,
+            Request::Range(_) | Request::Txn(_) => true,
+        };
+        if self.keys.as_ref().is_some_and(|keys| keys.leaves().any(reads)) {
+            return Err(invalid(
+                "a commit returns no values: remove ranges and `prev_kv` from `keys`",
+            ));
+        }
+        Ok(())
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        let id = parse_id(&self.transaction_id).expect(CHECKED);
+        let mut standing = or_refuse!(Standing::of_assigned(buffer, id, buffer.entry_number())?);
+        if standing.is_foreign(buffer.rights.as_deref()) {
+            return Ok(Err(not_found(id)));
+        }
+        let user = match &standing {
+            Standing::Undecided(session) => Some(session.user),
+            Standing::SessionEnded if planted(Planted::CommitWithoutSession) => {
+                Some(buffer.requester().user)
+            }
+            _ => None,
+        };
+        if let Some(user) = user {
+            let row = match commit(buffer, id, self)? {
+                Ok(row) => row,
+                Err(refusal) if refusal.reason() == Reason::TooLarge => return Ok(Err(refusal)),
+                Err(refusal) => aborted(reason_name(refusal.reason()), &refusal.message),
+            };
+            if !row.is_committed() {
+                if planted(Planted::FailedConditionRefused) {
+                    return Ok(Err(refusal(Reason::WrongExpectedVersion, row.reason)));
+                }
+                buffer.rollback();
+            }
+            standing = store(buffer, id, DecisionRow { user, ..row });
+        }
+        done(CommitResponse { transaction: Some(standing.describe(id, &buffer.head, None)) })
+    }
+}
+
+/// Writes all that a commit changes, except its decision, and returns that. Unless it is a commit,
+/// the caller must undo the unit of work.
+fn commit(
+    buffer: &mut WriteBuffer<'_>,
+    id: TransactionId,
+    request: &CommitRequest,
+) -> Decision<DecisionRow> {
+    let mut row = DecisionRow::default();
+    for branch in &request.branches {
+        let (resource, number) = (branch.resource.as_ref().expect(CHECKED), branch.number);
+        let (name, mut known) = (&resource.name, or_refuse!(registered(buffer, resource)?));
+        let limit = buffer.config.unfinished_max;
+        if known.unfinished >= limit {
+            let reason = format!(
+                "resource {name:?} has {limit} unfinished branches, the limit: check that a resolver \
+                 reaches it"
+            );
+            return Ok(Ok(aborted("TOO_MANY_UNFINISHED", &reason)));
+        }
+        known.unfinished += 1;
+        buffer.save(resource_key(name), &known);
+        let now = buffer.now.as_millis().to_be_bytes();
+        buffer.put_copy(unfinished_of(name).raw(&encode_branch((id, number))), &now);
+        let resource = Some(Resource { name: name.clone(), resource_id: known.id });
+        row.branches.push(Branch { resource, number, finished: false });
+    }
+    let written =
+        or_refuse!(write::write(buffer, request.keys.as_deref(), request.events.as_deref())?);
+    if !written.succeeded {
+        return Ok(Ok(aborted("COMPARISON_FAILED", "a comparison of its keys did not match")));
+    }
+    if let Some(events) = written.events {
+        (row.first_position, row.last_position) = (events.first_position, events.last_position);
+    }
+    row.revision = written.keys.as_ref().map_or(0, |keys| keys.revision);
+    buffer.committed_keys = written.keys;
+    Ok(Ok(row))
+}
+
+impl Command for AbortRequest {
+    fn properties(&self) -> Properties<'_> {
+        Properties { request_id: "", needs_space: false, subject: self.transaction_id.as_bytes() }
+    }
+
+    /// It releases locks in databases, so it works in a shortage. But each one adds a row.
+    fn uses_reserve(&self) -> bool {
+        true
+    }
+
+    fn check(&self) -> Result<(), Refusal> {
+        parse_id(&self.transaction_id)?;
+        check_size("`reason`", self.reason.len(), Settlement::REASON_BYTES_MAX)?;
+        if self.resource.is_empty() { Ok(()) } else { check_name(&self.resource) }
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        let id = parse_id(&self.transaction_id).expect(CHECKED);
+        let mut standing = or_refuse!(Standing::of_assigned(buffer, id, buffer.entry_number())?);
+        if standing.is_foreign(buffer.rights.as_deref())
+            && !may_use(buffer, &standing, &self.resource)?
+        {
+            return Ok(Err(not_found(id)));
+        }
+        if let Standing::Undecided(session) = &standing {
+            let reason = if self.reason.is_empty() {
+                "an abort was requested"
+            } else {
+                self.reason.as_str()
+            };
+            let row = DecisionRow { user: session.user, ..aborted("REQUESTED", reason) };
+            standing = store(buffer, id, row);
+        }
+        let transaction = standing.describe(id, &buffer.head, buffer.rights.as_deref());
+        done(AbortResponse { transaction: Some(transaction) })
+    }
+}
+
+/// Whether a transaction has a branch in a resource, or may get one. Nothing shows where an undecided
+/// one has prepared, so the grants of its user decide.
+fn may_use(
+    buffer: &WriteBuffer<'_>,
+    standing: &Standing,
+    resource: &str,
+) -> Result<bool, StoreError> {
+    if resource.is_empty() {
+        return Ok(false);
+    }
+    if let Standing::Decided(row) = standing
+        && row.branches.iter().flat_map(|branch| &branch.resource).any(|it| it.name == resource)
+    {
+        return Ok(true);
+    }
+    let user = Actor { user_id: standing.user().unwrap_or_default(), credential_id: 0 };
+    let wanted = Wanted::new(Access::Write, Kind::Resource, Names::exact(resource));
+    Ok(rights_of(buffer, &buffer.head, user)?.allows(&wanted))
+}
+
+/// Whether a checked request, if it succeeds, aborts a transaction of another user.
+pub(crate) fn is_intervention(
+    buffer: &WriteBuffer<'_>,
+    request: &AbortRequest,
+) -> Result<bool, StoreError> {
+    let Some(rights) = buffer.rights.as_ref().filter(|_| buffer.head.auth.version != 0) else {
+        return Ok(false);
+    };
+    let standing = Standing::of(buffer, parse_id(&request.transaction_id).expect(CHECKED))?;
+    Ok(matches!(standing, Standing::Undecided(session) if session.user != rights.actor().user_id))
+}
+
+fn aborted(cause: &str, reason: &str) -> DecisionRow {
+    DecisionRow {
+        cause: cause.to_owned(),
+        reason: Settlement::fit_reason(reason),
+        ..DecisionRow::default()
+    }
+}
+
+fn store(buffer: &mut WriteBuffer<'_>, id: TransactionId, mut row: DecisionRow) -> Standing {
+    row.time_ms = buffer.now.as_millis();
+    buffer.save(decision_key(id), &row);
+    buffer.counters.decisions.commits += u64::from(row.is_committed());
+    buffer.counters.decisions.aborts += u64::from(!row.is_committed());
+    if row.is_finished() {
+        retention::finished(buffer, id, &row);
+    }
+    Standing::Decided(row)
+}

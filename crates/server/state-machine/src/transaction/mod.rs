@@ -1,0 +1,21 @@
+//! Atomic writes of keys and events, and the decisions of two-phase commits (rules T1 to T4, T6).
+//!
+//! A transaction belongs to a session and has no row until it is decided (`decide.rs`). The branches
+//! of a commit wait for their end in each resource (`resources.rs`). A finished decision is dropped
+//! later, but its number stays (`retention.rs`), so that nothing that may have committed counts as
+//! aborted. `standing.rs` alone derives the state of an id from all this.
+
+mod decide;
+mod read;
+mod resources;
+mod retention;
+mod rows;
+mod standing;
+mod write;
+
+pub(crate) use decide::is_intervention;
+pub use read::TransactionCounts;
+pub(crate) use retention::{age_history, drop_excess, drop_old};
+
+#[cfg(test)]
+mod tests;

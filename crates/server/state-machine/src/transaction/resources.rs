@@ -1,0 +1,216 @@
+//! The commands on resources: their registration, the end of their branches, and reports of scans.
+//!
+//! Each names the id that the database stores, so that a resolver at the wrong server finishes
+//! nothing (rule T4). A report decides nothing; it is only shown.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use crate::{
+    apply::{
+        command::{CHECKED, Command, Properties, client_request, done},
+        outcome::{Decision, or_refuse},
+    },
+    auth::{names::Names, requirement::Wanted, usage::check_share},
+    limits::too_many,
+    rows::{
+        tables::{Fields, miscounted},
+        write_buffer::{WriteBuffer, text},
+    },
+};
+use quorate_proto::{
+    auth::v1::{Access, Kind},
+    command::v1::{Origin, Outcome, Reason, Refusal},
+    refusal,
+    transaction::v1::{
+        DeleteResourceRequest, DeleteResourceResponse, FinishRequest, FinishResponse,
+        RegisterResourceRequest, RegisterResourceResponse, ReportRequest, ReportResponse, Resource,
+    },
+};
+use quorate_store::StoreError;
+
+use super::{
+    retention,
+    rows::{
+        BATCH_MAX, BRANCHES_MAX, BranchKey, DecisionRow, ReportRow, Reported, ResourceRow,
+        canonical, check_name, check_resource, decision_key, decode_branch, encode_branch,
+        parse_branches, registered, report_key, resource_key, resource_not_found, unfinished_of,
+    },
+};
+
+/// The most resources of a cluster.
+const RESOURCES_MAX: usize = 1_000;
+
+/// The most branches in a report.
+const REPORTED_MAX: usize = 100;
+
+fn properties(resource: Option<&Resource>, needs_space: bool) -> Properties<'_> {
+    let subject = resource.map(|it| it.name.as_bytes()).unwrap_or_default();
+    Properties { request_id: "", needs_space, subject }
+}
+
+impl Command for RegisterResourceRequest {
+    fn properties(&self) -> Properties<'_> {
+        properties(self.resource.as_ref(), true)
+    }
+
+    fn check(&self) -> Result<(), Refusal> {
+        check_resource(self.resource.as_ref()).map(drop)
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        let resource = self.resource.as_ref().expect(CHECKED);
+        let name = &resource.name;
+        if let Some(row) = buffer.load::<ResourceRow>(&resource_key(name))? {
+            or_refuse!(row.check_id(resource));
+            return done(RegisterResourceResponse { created: false });
+        }
+        let mut names = vec![name.clone()];
+        for row in buffer.scan_prefix(resource_key("")) {
+            names.push(text(Fields::of_key(&row?.0).rest())?);
+        }
+        if names.len() > RESOURCES_MAX {
+            return Ok(Err(too_many("the list of resources", names.len(), RESOURCES_MAX)));
+        }
+        let counts = names.iter().map(|name| (name.as_str(), 1));
+        or_refuse!(check_share(buffer, name, ("resources", RESOURCES_MAX), counts)?);
+        let (id, create_ms) = (canonical(&resource.resource_id), buffer.now.as_millis());
+        buffer.save(resource_key(name), &ResourceRow { id, create_ms, unfinished: 0 });
+        done(RegisterResourceResponse { created: true })
+    }
+}
+
+impl Command for DeleteResourceRequest {
+    client_request!(DeleteResource, needs_space: false, subject: name);
+
+    fn check(&self) -> Result<(), Refusal> {
+        check_name(&self.name)
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        let (name, key) = (&self.name, resource_key(&self.name));
+        let Some(mut row) = buffer.load::<ResourceRow>(&key)? else {
+            return Ok(Err(resource_not_found(name)));
+        };
+        let count = row.unfinished;
+        if count > 0 && !self.force {
+            let message = format!(
+                "resource {name:?} has {count} unfinished branches: run a resolver for it, or force \
+                 the deletion if its database is lost"
+            );
+            let refusal = refusal(Reason::ResourceInUse, message).with("resource", name);
+            return Ok(Err(refusal.with("unfinished_count", count)));
+        }
+        let (table, mut branches) = (unfinished_of(name), Vec::new());
+        for stored in buffer.scan_prefix(table.clone()).take(BATCH_MAX.min(count as usize)) {
+            branches.push(decode_branch(&stored?.0[table.len()..])?);
+        }
+        let abandoned_count = finish(buffer, (name, &mut row), branches, None)?;
+        if row.unfinished == 0 {
+            buffer.delete(key);
+            buffer.delete(report_key(name));
+        }
+        done(DeleteResourceResponse { abandoned_count, remaining_count: row.unfinished })
+    }
+}
+
+impl Command for FinishRequest {
+    fn properties(&self) -> Properties<'_> {
+        properties(self.resources.first().and_then(|it| it.resource.as_ref()), false)
+    }
+
+    fn check(&self) -> Result<(), Refusal> {
+        if self.resources.len() > BRANCHES_MAX {
+            return Err(too_many("`resources`", self.resources.len(), BRANCHES_MAX));
+        }
+        let count: usize = self.resources.iter().map(|it| it.branches.len()).sum();
+        if count > BATCH_MAX {
+            return Err(too_many("`resources`: the branches", count, BATCH_MAX));
+        }
+        for it in &self.resources {
+            check_resource(it.resource.as_ref())?;
+            parse_branches(&it.branches, BATCH_MAX)?;
+        }
+        Ok(())
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        let mut finished_count = 0;
+        for it in &self.resources {
+            let resource = it.resource.as_ref().expect(CHECKED);
+            let mut row = or_refuse!(registered(buffer, resource)?);
+            let all = Wanted::new(Access::Admin, Kind::Resource, Names::exact(&resource.name));
+            let caller =
+                buffer.rights.as_deref().filter(|it| it.is_restricted() && !it.allows(&all));
+            let user = caller.map(|it| it.actor().user_id);
+            let branches = parse_branches(&it.branches, BATCH_MAX).expect(CHECKED);
+            finished_count += finish(buffer, (&resource.name, &mut row), branches, user)?;
+        }
+        done(FinishResponse { finished_count })
+    }
+}
+
+/// Finishes the branches of a resource that are unfinished, and with a `user` only those of its
+/// transactions. Returns their number.
+fn finish(
+    buffer: &mut WriteBuffer<'_>,
+    (name, resource): (&str, &mut ResourceRow),
+    branches: Vec<BranchKey>,
+    user: Option<u64>,
+) -> Result<u32, StoreError> {
+    let mut count = 0;
+    for (id, number) in branches {
+        let key = decision_key(id);
+        let row: Option<DecisionRow> = buffer.load(&key)?;
+        let Some(mut row) = row.filter(|row| user.is_none_or(|user| user == row.user)) else {
+            continue;
+        };
+        let branch = row.branches.iter_mut().find(|it| it.number == number && !it.finished);
+        let Some(branch) = branch.filter(|it| it.resource.iter().any(|of| of.name == name)) else {
+            continue;
+        };
+        branch.finished = true;
+        count += 1;
+        buffer.delete(unfinished_of(name).raw(&encode_branch((id, number))));
+        buffer.save(key, &row);
+        if row.is_finished() {
+            retention::finished(buffer, id, &row);
+        }
+    }
+    if count > 0 {
+        let left = resource.unfinished.checked_sub(count);
+        resource.unfinished = left.ok_or_else(|| miscounted("finished branches"))?;
+        buffer.save(resource_key(name), &*resource);
+    }
+    Ok(count)
+}
+
+impl Command for ReportRequest {
+    fn properties(&self) -> Properties<'_> {
+        properties(self.resource.as_ref(), false)
+    }
+
+    fn check(&self) -> Result<(), Refusal> {
+        check_resource(self.resource.as_ref())?;
+        parse_branches(&self.branches, REPORTED_MAX).map(drop)
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        let resource = self.resource.as_ref().expect(CHECKED);
+        or_refuse!(registered(buffer, resource)?);
+        let (key, now) = (report_key(&resource.name), buffer.now.as_millis());
+        let before: ReportRow = buffer.load(&key)?.unwrap_or_default();
+        let mut report =
+            ReportRow { time_ms: now, branches: Vec::new(), omitted: self.omitted_count };
+        for branch in
+            BTreeSet::from_iter(parse_branches(&self.branches, REPORTED_MAX).expect(CHECKED))
+        {
+            let branch = Bytes::from(encode_branch(branch));
+            let known = before.branches.iter().find(|it| it.branch == branch);
+            report.branches.push(Reported { branch, time_ms: known.map_or(now, |it| it.time_ms) });
+        }
+        buffer.save(key, &report);
+        done(ReportResponse {})
+    }
+}

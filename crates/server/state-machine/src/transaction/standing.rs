@@ -1,0 +1,152 @@
+//! The state of a transaction's id, and who may see it.
+//!
+//! An id counts as aborted only if it certainly has not committed and never will (rule T1). If the
+//! record of a possible commit is lost, its state is unknown.
+
+use crate::{
+    apply::outcome::Decision,
+    auth::rights::Rights,
+    cluster,
+    rows::{head::Head, write_buffer::load},
+    session::{self, SessionRow},
+};
+use quorate_proto::{
+    auth::v1::Kind,
+    command::v1::{Reason, Refusal},
+    refusal,
+    transaction::v1::{State, Transaction},
+};
+use quorate_store::{Reader, StoreError};
+use quorate_types::{LogTime, Planted, TransactionId, planted};
+
+use super::rows::{DecisionRow, HistoryRow, decision_key, history_key};
+
+/// What the state has of an id. The first variant that applies is chosen.
+pub(super) enum Standing {
+    /// Its decision is stored.
+    Decided(DecisionRow),
+    /// Another cluster may have decided it, such as the one whose backup this state is (rule T6).
+    OtherCluster,
+    /// Its number is among those of dropped commits.
+    Dropped { user: u64 },
+    /// Its session has ended, or never existed.
+    SessionEnded,
+    /// An abort with this number or a higher one was dropped.
+    Forgotten { user: u64 },
+    /// It may still commit.
+    Undecided(SessionRow),
+}
+
+impl Standing {
+    pub(super) fn of(reader: &dyn Reader, id: TransactionId) -> Result<Self, StoreError> {
+        if let Some(row) = load(reader, &decision_key(id))? {
+            return Ok(Self::Decided(row));
+        }
+        if cluster::id(reader)? != Some(id.cluster) && !planted(Planted::ClusterIdIgnored) {
+            return Ok(Self::OtherCluster);
+        }
+        let history: HistoryRow = load(reader, &history_key(id))?.unwrap_or_default();
+        if history.committed.iter().any(|it| (it.first..=it.last).contains(&id.number)) {
+            return Ok(Self::Dropped { user: history.user });
+        }
+        let session: Option<SessionRow> = load(reader, &session::key(id.session))?;
+        Ok(match session.filter(|session| !session.is_of_node()) {
+            None => Self::SessionEnded,
+            Some(session) if id.number < history.aborted_below => {
+                Self::Forgotten { user: session.user }
+            }
+            Some(session) => Self::Undecided(session),
+        })
+    }
+
+    /// The same for a client, for which an id does not exist if its session may still be opened: it
+    /// would be aborted now and undecided later. `entry_number` is that of the last applied entry.
+    pub(super) fn of_assigned(
+        reader: &dyn Reader,
+        id: TransactionId,
+        entry_number: u64,
+    ) -> Decision<Self> {
+        Ok(match Self::of(reader, id)? {
+            Self::SessionEnded if id.session.value() > entry_number => Err(not_found(id)),
+            standing => Ok(standing),
+        })
+    }
+
+    pub(super) fn state(&self) -> State {
+        match self {
+            Self::Decided(row) if row.is_committed() => State::Committed,
+            Self::Decided(_) | Self::SessionEnded | Self::Forgotten { .. } => State::Aborted,
+            Self::OtherCluster | Self::Dropped { .. } => State::Unknown,
+            Self::Undecided(_) => State::Undecided,
+        }
+    }
+
+    /// Its user, if that is known.
+    pub(super) fn user(&self) -> Option<u64> {
+        match self {
+            Self::Decided(row) => Some(row.user),
+            Self::Undecided(session) => Some(session.user),
+            Self::Dropped { user } | Self::Forgotten { user } => Some(*user),
+            Self::OtherCluster | Self::SessionEnded => None,
+        }
+    }
+
+    /// Whether it belongs to another user, and that matters for this caller.
+    pub(super) fn is_foreign(&self, caller: Option<&Rights>) -> bool {
+        caller.zip(self.user()).is_some_and(|(it, user)| it.is_restricted() && !it.owns(user))
+    }
+
+    /// The transaction as a caller may see it. Its reason can quote keys and streams, so other users
+    /// get only the state, the cause and the branches that they may read.
+    pub(super) fn describe(
+        self,
+        id: TransactionId,
+        head: &Head,
+        caller: Option<&Rights>,
+    ) -> Transaction {
+        let stranger = caller.filter(|_| self.is_foreign(caller));
+        let mut it = Transaction {
+            transaction_id: id.to_string(),
+            state: self.state().into(),
+            ..Transaction::default()
+        };
+        let (cause, reason) = match self {
+            Self::Decided(mut row) => {
+                if let Some(stranger) = stranger {
+                    row.branches.retain(|branch| {
+                        branch.resource.iter().any(|of| stranger.may_read(Kind::Resource, &of.name))
+                    });
+                } else {
+                    (it.reason, it.revision) = (row.reason, row.revision);
+                    (it.first_position, it.last_position) = (row.first_position, row.last_position);
+                }
+                (it.cause, it.branches) = (row.cause, row.branches);
+                it.decide_time = Some(shown(head, row.time_ms).to_timestamp());
+                return it;
+            }
+            Self::OtherCluster => ("", "its id is of another cluster, as after a restore"),
+            Self::Dropped { .. } => {
+                ("", "it may have committed, but its decision is no longer kept")
+            }
+            Self::SessionEnded => ("SESSION_ENDED", "its session has ended without a commit"),
+            Self::Forgotten { .. } => {
+                ("FORGOTTEN", "it is not newer than an abort of its session that is no longer kept")
+            }
+            Self::Undecided(_) => ("", ""),
+        };
+        Transaction { cause: cause.to_owned(), reason: reason.to_owned(), ..it }
+    }
+}
+
+/// The time of day of a time in a row.
+pub(super) fn shown(head: &Head, time_ms: u64) -> LogTime {
+    LogTime::from_millis(time_ms).before(head.time_offset)
+}
+
+/// It is the same for another user's transaction and for one that does not exist.
+pub(super) fn not_found(id: TransactionId) -> Refusal {
+    let message = format!(
+        "transaction {id} does not exist, or belongs to another user: use the id of a session of yours"
+    );
+    refusal(Reason::TransactionNotFound, message).with("transaction_id", id)
+}

@@ -1,0 +1,172 @@
+//! The command line. `quorate transactions ...` and `quorate outbox ...` pass theirs on unchanged.
+
+use std::{path::PathBuf, time::Duration};
+
+use clap::{ArgGroup, Args, Parser, Subcommand, ValueEnum};
+
+/// The commands of Quorate that connect to PostgreSQL, MySQL or MariaDB
+#[derive(Parser)]
+#[command(name = "quorate-db", version)]
+pub(crate) struct Cli {
+    #[command(subcommand)]
+    pub(crate) area: Area,
+    #[command(flatten)]
+    pub(crate) globals: Globals,
+}
+
+#[derive(Subcommand)]
+pub(crate) enum Area {
+    /// Set up databases for two-phase commit, and finish the branches of crashed clients
+    #[command(subcommand)]
+    Transactions(Transactions),
+    /// Move the rows of the table quorate_outbox into streams
+    #[command(subcommand)]
+    Outbox(Outbox),
+}
+
+#[derive(Subcommand)]
+pub(crate) enum Transactions {
+    /// Create the table quorate_resource in each database, and register it as a resource
+    #[command(
+        after_help = "Example: quorate transactions init orders --database postgres://db/shop"
+    )]
+    Init {
+        #[command(flatten)]
+        databases: Databases,
+        /// Accept a database that was restored or moved here; the original must be gone
+        #[arg(long)]
+        adopt: bool,
+    },
+    /// Check whether each database is set up for transactions; exits with 1 if one is not
+    #[command(after_help = "Example: quorate transactions check --config databases.toml")]
+    Check(Databases),
+    /// Commit or roll back the branches that clients leave prepared, until SIGTERM
+    #[command(after_help = "Example: quorate transactions resolve --config databases.toml")]
+    Resolve {
+        #[command(flatten)]
+        databases: Databases,
+        /// The pause between two scans of a database
+        #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = duration)]
+        interval: Duration,
+        /// Abort an undecided transaction whose branch has been prepared for this long
+        #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration)]
+        abort_after: Duration,
+    },
+    /// Commit or roll back the prepared branches of a transaction whose state is unknown
+    #[command(group = ArgGroup::new("decision").required(true))]
+    #[command(
+        after_help = "Example: quorate transactions settle ID --rollback --config databases.toml"
+    )]
+    Settle {
+        /// The transaction's id, as in `quorate transactions list`
+        id: String,
+        #[command(flatten)]
+        databases: Databases,
+        /// Commit them
+        #[arg(long, group = "decision")]
+        commit: bool,
+        /// Roll them back
+        #[arg(long, group = "decision")]
+        rollback: bool,
+    },
+}
+
+#[derive(Subcommand)]
+pub(crate) enum Outbox {
+    /// Create the table quorate_outbox in each database, unless it exists
+    #[command(after_help = "Example: quorate outbox init --database postgres://db/shop")]
+    Init(Databases),
+    /// Append the rows to their streams and delete them, until SIGTERM
+    #[command(
+        after_help = "Example: quorate outbox relay --database postgres://db/shop --stream orders"
+    )]
+    Relay {
+        #[command(flatten)]
+        databases: Databases,
+        /// The stream of rows that name none; `stream` in --config takes precedence
+        #[arg(long, value_name = "NAME")]
+        stream: Option<String>,
+        /// The pause before an empty table is read again; at most 30s
+        #[arg(long, value_name = "DURATION", default_value = "100ms", value_parser = duration)]
+        interval: Duration,
+    },
+    /// Show how many rows wait, the oldest one, and whether a relay runs
+    #[command(after_help = "Example: quorate outbox status --config databases.toml -o json")]
+    Status(Databases),
+}
+
+/// The databases that a command works on.
+#[derive(Args)]
+pub(crate) struct Databases {
+    /// Only this database of --config; with --database, the resource's name, which `transactions` needs
+    pub(crate) name: Option<String>,
+    /// The URL of one database, in place of those in --config: postgres://... or mysql://...
+    #[arg(long, env = "QUORATE_DATABASE", hide_env_values = true, value_name = "URL")]
+    pub(crate) database: Option<String>,
+}
+
+/// Flags that are accepted before or after the command, as in `quorate`.
+#[derive(Args)]
+#[command(next_help_heading = "Global options")]
+pub(crate) struct Globals {
+    /// TOML file with a `[[database]]` table for each database: name, and url, url_env or url_file
+    #[arg(
+        long,
+        global = true,
+        env = "QUORATE_CONFIG",
+        hide_env_values = true,
+        value_name = "FILE"
+    )]
+    pub(crate) config: Option<PathBuf>,
+    /// Addresses of the nodes [default: ./quorate-data/endpoints, else 127.0.0.1:7401 to 7403]
+    #[arg(long, global = true, env = "QUORATE_ENDPOINTS", hide_env_values = true)]
+    #[arg(value_name = "HOST:PORT,...", value_delimiter = ',')]
+    pub(crate) endpoints: Option<Vec<String>>,
+    /// Connect to the nodes with TLS and trust these CAs (PEM) [default: ./quorate-data/ca.pem, if it exists]
+    #[arg(
+        long,
+        global = true,
+        env = "QUORATE_TLS_CA",
+        hide_env_values = true,
+        value_name = "FILE"
+    )]
+    pub(crate) tls_ca: Option<PathBuf>,
+    /// Client certificate for nodes that require one (PEM, with intermediates)
+    #[arg(long, global = true, env = "QUORATE_TLS_CLIENT_CERT", hide_env_values = true)]
+    #[arg(value_name = "FILE")]
+    pub(crate) tls_client_cert: Option<PathBuf>,
+    /// Private key of --tls-client-cert (PEM)
+    #[arg(long, global = true, env = "QUORATE_TLS_CLIENT_KEY", hide_env_values = true)]
+    #[arg(value_name = "FILE")]
+    pub(crate) tls_client_key: Option<PathBuf>,
+    /// File with your token; or set QUORATE_TOKEN [default: ./quorate-data/admin.token, if it exists]
+    #[arg(long, global = true, env = "QUORATE_TOKEN_FILE", hide_env_values = true)]
+    #[arg(value_name = "FILE")]
+    pub(crate) token_file: Option<PathBuf>,
+    /// Time limit of each call to the nodes, including retries [default: 5s]
+    #[arg(long, global = true, env = "QUORATE_TIMEOUT", hide_env_values = true)]
+    #[arg(value_name = "DURATION", value_parser = duration)]
+    pub(crate) timeout: Option<Duration>,
+    /// Output format [default: table]
+    #[arg(short, long, global = true, env = "QUORATE_OUTPUT", hide_env_values = true)]
+    #[arg(value_name = "FORMAT")]
+    pub(crate) output: Option<Format>,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+pub(crate) enum Format {
+    Table,
+    Json,
+    Jsonl,
+}
+
+/// Parses a duration above zero and up to a year, such as `250ms` or `1.5s`.
+pub(crate) fn duration(text: &str) -> Result<Duration, String> {
+    let units = [("ms", 0.001), ("s", 1.0), ("m", 60.0), ("h", 3_600.0), ("d", 86_400.0)];
+    let seconds = units
+        .iter()
+        .find_map(|(unit, seconds)| Some(text.strip_suffix(unit)?.parse::<f64>().ok()? * seconds));
+    let seconds = seconds.filter(|seconds| (0.001..=365.0 * 86_400.0).contains(seconds));
+    let wrong = || format!("`{text}` is no duration from 1ms to 365d, such as 30s");
+    seconds.map(Duration::from_secs_f64).ok_or_else(wrong)
+}

@@ -1,0 +1,372 @@
+//! `quorate saga`: run, start, inspect and retry sagas.
+
+use std::{fmt::Write as _, fs, net::SocketAddr, path::PathBuf, sync::Arc};
+
+use axum::{Router, http::StatusCode, routing::get};
+use clap::{Args, Subcommand};
+use nix::sys::signal::Signal::{SIGINT, SIGTERM};
+use serde_json::{Value, json};
+use tokio::{
+    net::TcpListener,
+    sync::{Mutex, oneshot},
+    time::timeout,
+};
+use tonic::Code;
+
+use crate::{
+    cli::{
+        Error,
+        child::Signals,
+        output::{
+            fields::fields,
+            show::{Shown, say},
+            table::{Table, optional, printable, time},
+        },
+        program::{context::Context, error::refused, file::Input, globals::parse_limit},
+    },
+    server::parse_duration,
+};
+use quorate_net::{ProbeTrust, probe_config};
+use quorate_saga::{
+    self as saga, Counts, Definition, Description, Listed, Queue, Runner, Saga, Sagas, Started,
+    State, Target,
+};
+use quorate_types::Duration;
+
+/// The largest file of a definition, in bytes; spaces do not count towards the limit of a saga.
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// `quorate saga`.
+#[derive(Debug, Args)]
+pub struct SagaArgs {
+    /// The queue: a stream, a consumer group, and the keys NAME/ID
+    #[arg(long, global = true, default_value = "sagas", value_name = "NAME")]
+    #[arg(value_parser = Queue::new)]
+    queue: Queue,
+    #[command(subcommand)]
+    command: SagaCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum SagaCommand {
+    /// Call the participants of sagas until this command is stopped
+    #[command(
+        after_help = "Example:\n  quorate saga run --allow http://stock:8080/saga --allow grpc://bank:50051\n\nAny number of runners can share a queue. SIGTERM finishes the calls in flight; a second signal\nstops at once. See docs/guides/saga.md."
+    )]
+    Run(RunArgs),
+    /// Start a saga from its definition in JSON
+    #[command(
+        after_help = "Example:\n  quorate saga start order.json --id order-7 --wait\n\nWith --wait, the exit code is 0 if the saga is completed, 74 if it is compensated, 73 if it is\nstuck, and 68 if it is still running."
+    )]
+    Start(StartArgs),
+    /// Show the state and the history of a saga
+    #[command(after_help = "Example:\n  quorate saga describe order-7")]
+    Describe {
+        /// The saga's id
+        id: String,
+    },
+    /// List the sagas that have not ended
+    #[command(after_help = "Example:\n  quorate saga list --stuck")]
+    List {
+        /// Only those that wait for an operator
+        #[arg(long)]
+        stuck: bool,
+    },
+    /// Give a stuck saga new attempts
+    #[command(after_help = "Example:\n  quorate saga retry order-7 --wait")]
+    Retry {
+        /// The saga's id
+        id: String,
+        #[command(flatten)]
+        waiting: Waiting,
+    },
+}
+
+#[derive(Debug, Args)]
+struct RunArgs {
+    /// A URL that steps may call, with all paths below it; repeat it for each participant
+    #[arg(long, required = true, num_args = 1.., value_name = "URL")]
+    allow: Vec<Target>,
+    /// How many sagas to work on at once; one participant gets at most half as many calls
+    #[arg(long, default_value_t = 256, value_name = "N")]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..=1_000))]
+    concurrency: u16,
+    /// Time after which another runner takes over from a dead one; only for a new queue
+    #[arg(long, default_value = "10s", value_name = "DURATION", value_parser = parse_duration)]
+    ack_timeout: Duration,
+    /// Trust these CAs for https and grpcs (PEM) [default: the system's]
+    #[arg(long, value_name = "FILE")]
+    participant_tls_ca: Option<PathBuf>,
+    /// Serve /metrics for Prometheus at this address, without TLS or a token
+    #[arg(long, value_name = "IP:PORT")]
+    metrics_listen: Option<SocketAddr>,
+}
+
+#[derive(Debug, Args)]
+struct StartArgs {
+    /// The definition; - is standard input
+    #[arg(value_name = "FILE")]
+    file: Input,
+    /// The saga's id, which makes it safe to repeat this command [default: a new UUID]
+    #[arg(long)]
+    id: Option<String>,
+    #[command(flatten)]
+    waiting: Waiting,
+}
+
+#[derive(Debug, Args)]
+struct Waiting {
+    /// Wait until the saga has ended or is stuck, and describe it; without a value, forever
+    #[arg(long, value_name = "forever|D", value_parser = parse_limit)]
+    #[arg(num_args = 0..=1, default_missing_value = "forever")]
+    wait: Option<Duration>,
+}
+
+impl SagaArgs {
+    pub(crate) async fn run(self, context: &Context) -> Result<(), Error> {
+        let Self { queue, command } = self;
+        let sagas = Sagas::new(&context.client, queue.clone());
+        let (id, done, Waiting { wait }) = match command {
+            SagaCommand::Run(args) => return args.run(context, queue).await,
+            SagaCommand::List { stuck } => return list(context, &sagas, stuck).await,
+            SagaCommand::Describe { id } => {
+                return describe(context, &id, &sagas.describe(&id).await.map_err(failure)?);
+            }
+            SagaCommand::Retry { id, waiting } => {
+                sagas.retry(&id).await.map_err(failure)?;
+                (id, "retried", waiting)
+            }
+            SagaCommand::Start(StartArgs { file, id, waiting }) => {
+                let wrong = |why: String| Error::Usage(format!("{file}: {why}"));
+                let text = file.text(FILE_BYTES_MAX).map_err(|why| wrong(why.to_string()))?;
+                let definition =
+                    Definition::from_json(text.as_bytes()).map_err(|why| wrong(why.to_string()))?;
+                let id = id.unwrap_or_else(|| uuid::Uuid::now_v7().to_string());
+                match sagas.start(&id, &definition).await {
+                    Ok(Started::New) => (id, "started", waiting),
+                    Ok(Started::Existed) => (id, "existed", waiting),
+                    Err(saga::Error::Cluster(error)) if error.outcome_unknown() => {
+                        let hint = format!("it is safe to repeat this with --id {id}");
+                        return Err(Error::from(error).hinting(hint));
+                    }
+                    Err(error) => return Err(failure(error)),
+                }
+            }
+        };
+        match wait {
+            Some(limit) => await_end(context, queue, &id, limit).await,
+            None if context.show.is_json() => context.show.json(&json!({"id": id, "result": done})),
+            None => context.show.line(&format!("saga {id} {done}")),
+        }
+    }
+}
+
+/// The error with the exit code of a refusal that means the same.
+fn failure(error: saga::Error) -> Error {
+    let code = match error {
+        saga::Error::Cluster(error) => return error.into(),
+        saga::Error::Conflict(_) => Code::AlreadyExists,
+        saga::Error::NotFound(_) => Code::NotFound,
+        saga::Error::Ended(_) => Code::FailedPrecondition,
+        _ => return Error::Usage(error.to_string()),
+    };
+    Error::failed(error.to_string()).exiting_with(Some(refused(code)))
+}
+
+async fn await_end(
+    context: &Context,
+    queue: Queue,
+    id: &str,
+    limit: Duration,
+) -> Result<(), Error> {
+    let sagas = Sagas::new(&context.patient()?, queue);
+    let description = match timeout(limit, sagas.wait(id)).await {
+        Ok(ended) => ended,
+        Err(_) => sagas.describe(id).await,
+    };
+    let description = description.map_err(failure)?;
+    describe(context, id, &description).or_else(Error::unless_closed)?;
+    let Description { state, error, .. } = description;
+    let what = format!("saga {id} is {state}: {}", printable(&error));
+    let (code, error) = match state {
+        State::Completed => return Ok(()),
+        State::Compensated => (Code::Aborted, Error::failed(what)),
+        State::Stuck => {
+            let hint = format!("remove the cause, then run `quorate saga retry {id}`");
+            (Code::FailedPrecondition, Error::with_hint(what, hint))
+        }
+        State::Running => {
+            let what = format!("saga {id} is still running after {limit:?}");
+            (Code::DeadlineExceeded, Error::with_hint(what, "check that `quorate saga run` runs"))
+        }
+    };
+    Err(error.exiting_with(Some(refused(code))))
+}
+
+/// The fields that a list and a description share. An ended saga has no step.
+fn summary(id: &str, state: &str, open: Option<&Saga>, error: &str) -> Value {
+    json!({
+        "id": id,
+        "state": state,
+        "step": open.map(|saga| saga.due_step().name.as_str()),
+        "operation": open.map(|saga| saga.operation.as_str()),
+        "failures": open.map(|saga| saga.failures),
+        "error": error,
+    })
+}
+
+fn cell(summary: &Value, field: &str) -> String {
+    match &summary[field] {
+        Value::Null => String::new(),
+        Value::String(text) => printable(text),
+        number => number.to_string(),
+    }
+}
+
+const FIELDS: [&str; 6] = ["id", "state", "step", "operation", "failures", "error"];
+
+fn describe(context: &Context, id: &str, description: &Description) -> Result<(), Error> {
+    let Description { state, error, open, history, .. } = description;
+    let mut all = summary(id, state.as_str(), open.as_ref(), error);
+    if context.show.is_json() {
+        let entry = |it: &saga::Entry| {
+            let at = it.time.to_timestamp().to_string();
+            json!({"time": at, "type": it.kind.as_str(), "step": it.step, "error": it.error})
+        };
+        all["history"] = history.iter().map(entry).collect();
+        return context.show.json(&all);
+    }
+    context.show.built(|| {
+        let facts = FIELDS.into_iter().map(|field| (field, cell(&all, field)));
+        let events = history.iter().map(|it| {
+            let at = time(Some(&it.time.to_timestamp()));
+            let line = format!("{at} {} {} {}", it.kind, it.step, it.error);
+            ("event", printable(line.trim_end()))
+        });
+        fields(facts.filter(|(_, value)| !value.is_empty()).chain(events))
+    })
+}
+
+/// Passes each open saga to `visit`, one page at a time.
+async fn each(sagas: &Sagas, visit: &mut (dyn FnMut(Listed) + Send)) -> Result<(), saga::Error> {
+    let mut next = None;
+    loop {
+        let page = sagas.list(next).await?;
+        for listed in page.sagas {
+            visit(listed);
+        }
+        next = page.next;
+        if next.is_none() {
+            return Ok(());
+        }
+    }
+}
+
+async fn list(context: &Context, sagas: &Sagas, only_stuck: bool) -> Result<(), Error> {
+    let mut rows = Vec::new();
+    let mut add = |listed: Listed| {
+        if listed.is_stuck() || !only_stuck {
+            rows.push(match &listed.saga {
+                Ok(it) => summary(&listed.id, it.state.as_str(), Some(it), &it.error),
+                Err(invalid) => summary(&listed.id, "malformed", None, &invalid.to_string()),
+            });
+        }
+    };
+    each(sagas, &mut add).await.map_err(failure)?;
+    if context.show.is_json() {
+        return context.show.json(&json!({ "sagas": rows }));
+    }
+    context.show.built(|| {
+        let mut table = Table::new(&["ID", "STATE", "STEP", "OPERATION", "FAILURES", "ERROR"]);
+        for row in &rows {
+            table.row(FIELDS.map(|field| optional(&cell(row, field)).into()));
+        }
+        Shown::Table(table)
+    })
+}
+
+impl RunArgs {
+    async fn run(self, context: &Context, queue: Queue) -> Result<(), Error> {
+        let mut signals = Signals::of(&[SIGINT, SIGTERM])?;
+        let runner = Runner::new(&context.client, queue.clone())
+            .concurrency(self.concurrency.into())
+            .ack_timeout(self.ack_timeout);
+        let mut runner = self.allow.into_iter().fold(runner, Runner::allow);
+        if let Some(path) = &self.participant_tls_ca {
+            let wrong = |why: String| Error::Usage(format!("{}: {why}", path.display()));
+            let pem = fs::read_to_string(path).map_err(|why| wrong(why.to_string()))?;
+            let config = probe_config(ProbeTrust::Cas(&pem));
+            runner = runner.tls(config.map_err(|why| wrong(why.to_string()))?);
+        }
+        if let Some(address) = self.metrics_listen {
+            serve_metrics(address, context, &queue, runner.counts()).await?;
+        }
+        say(&format!("running the sagas of queue {}", queue.name()));
+        let (stop, stopped) = oneshot::channel();
+        let interrupted = async {
+            signals.next().await;
+            say("finishing the calls in flight; a second signal stops at once");
+            let _has_ended = stop.send(());
+            signals.next().await;
+        };
+        tokio::select! {
+            ended = runner.run(async { stopped.await.unwrap_or(()) }) => ended.map_err(failure),
+            () = interrupted => Err(Error::failed("stopped with calls in flight; they are repeated")),
+        }
+    }
+}
+
+async fn serve_metrics(
+    address: SocketAddr,
+    context: &Context,
+    queue: &Queue,
+    counts: Arc<Counts>,
+) -> Result<(), Error> {
+    let unusable = |why: std::io::Error| {
+        let what = format!("cannot listen on {address}: {why}");
+        Error::with_hint(what, "choose another address with --metrics-listen")
+    };
+    let listener = TcpListener::bind(address).await.map_err(unusable)?;
+    say(&format!("metrics at http://{}/metrics", listener.local_addr().map_err(unusable)?));
+    // Each request reads all keys of the queue, so they take turns.
+    let sagas = Arc::new(Mutex::new(Sagas::new(&context.client, queue.clone())));
+    let name = queue.name().to_owned();
+    let scrape = move || metrics(Arc::clone(&sagas), name.clone(), Arc::clone(&counts));
+    let routes = Router::new().route("/metrics", get(scrape));
+    tokio::spawn(async move { axum::serve(listener, routes).await });
+    Ok(())
+}
+
+/// Fails without the cluster: a missing gauge would end its alert.
+async fn metrics(
+    sagas: Arc<Mutex<Sagas>>,
+    queue: String,
+    counts: Arc<Counts>,
+) -> (StatusCode, String) {
+    let (mut open, mut stuck) = (0_u64, 0_u64);
+    let mut count = |listed: Listed| {
+        open += 1;
+        stuck += u64::from(listed.is_stuck());
+    };
+    let sagas = sagas.lock().await;
+    if let Err(error) = each(&sagas, &mut count).await {
+        return (StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n"));
+    }
+    let ended = [
+        (",outcome=\"completed\"", counts.completed()),
+        (",outcome=\"compensated\"", counts.compensated()),
+    ];
+    let mut text = String::new();
+    let mut add = |name: &str, kind: &str, help: &str, series: &[(&str, u64)]| {
+        let name = format!("quorate_saga_{name}");
+        writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}").expect("a string grows");
+        for (labels, value) in series {
+            writeln!(text, "{name}{{queue=\"{queue}\"{labels}}} {value}").expect("a string grows");
+        }
+    };
+    add("open", "gauge", "Sagas that have not ended.", &[("", open)]);
+    add("stuck", "gauge", "Sagas that wait for an operator.", &[("", stuck)]);
+    add("ended_total", "counter", "Sagas that this runner has ended.", &ended);
+    add("malformed_total", "counter", "Wake-ups that it has skipped.", &[("", counts.malformed())]);
+    (StatusCode::OK, text)
+}

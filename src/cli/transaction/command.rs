@@ -1,0 +1,292 @@
+//! `quorate transactions`: the branches in doubt, the decisions, and the registered databases.
+//!
+//! Ages follow from the cluster's time at the read, never from the clock of this machine.
+
+use std::time::SystemTime;
+
+use clap::{Args, Subcommand};
+use prost_types::Timestamp;
+use tonic::Code;
+
+use crate::cli::{
+    Error, Globals,
+    event::range,
+    output::{
+        fields::fields,
+        show::Shown,
+        table::{Cell, Paint, Table, duration, printable, span_text, time},
+    },
+    program::{context::Context, error::refused, flags::Prefix},
+    transaction::{
+        database::DatabaseArgs,
+        write::{self, WriteArgs},
+    },
+};
+use quorate_proto::transaction::v1::{
+    AbortRequest, DeleteResourceRequest, DescribeRequest, DescribeResponse, ListRequest,
+    ListResourcesRequest, ListResourcesResponse, ListResponse, State, Transaction,
+};
+use quorate_types::TransactionId;
+
+/// `quorate transactions`.
+#[derive(Debug, Subcommand)]
+pub enum TransactionsCommand {
+    /// List the branches in doubt, with their age
+    #[command(after_help = "Example:\n  quorate transactions list --resource orders")]
+    List(ListArgs),
+    /// Show the state of a transaction, and its branches
+    #[command(
+        after_help = "Example:\n  quorate transactions describe 6f1d7b1e000040008000000000000001-2a-7"
+    )]
+    Describe(DescribeArgs),
+    /// Abort an undecided transaction; exits with 73 if it is committed or unknown
+    #[command(
+        after_help = "Example:\n  quorate transactions abort 6f1d7b1e000040008000000000000001-2a-7 --reason 'client hangs'\n\nIts client or a resolver then rolls its branches back."
+    )]
+    Abort(AbortArgs),
+    /// List the registered databases, with the time since a resolver's last scan
+    #[command(after_help = "Example:\n  quorate transactions resources")]
+    Resources(ResourcesArgs),
+    /// Delete the registration of a database
+    #[command(after_help = "Example:\n  quorate transactions delete-resource orders")]
+    DeleteResource(DeleteResourceArgs),
+    /// Write keys and append events in one step: both or neither
+    #[command(after_help = write::HELP)]
+    Write(WriteArgs),
+    /// Set up a database for transactions, and register it as a resource
+    #[command(
+        after_help = "Example:\n  quorate transactions init orders --database postgres://db/shop"
+    )]
+    Init(DatabaseArgs),
+    /// Check whether databases are set up for transactions
+    #[command(after_help = "Example:\n  quorate transactions check --config databases.toml")]
+    Check(DatabaseArgs),
+    /// Run a resolver, which commits or rolls back the branches that clients leave prepared
+    #[command(after_help = "Example:\n  quorate transactions resolve --config databases.toml")]
+    Resolve(DatabaseArgs),
+    /// Commit or roll back the prepared branches of a transaction whose state is unknown
+    #[command(
+        after_help = "Example:\n  quorate transactions settle ID --rollback --config databases.toml"
+    )]
+    Settle(DatabaseArgs),
+}
+
+/// Flags of `transactions list`.
+#[derive(Debug, Args)]
+pub struct ListArgs {
+    /// Only the branches in this database
+    #[arg(long, value_name = "NAME")]
+    resource: Option<String>,
+    /// Read the local state of the node that answers, which may be stale
+    #[arg(long)]
+    stale: bool,
+}
+
+/// Flags of `transactions describe`.
+#[derive(Debug, Args)]
+pub struct DescribeArgs {
+    /// The transaction's id
+    id: TransactionId,
+    /// Read the local state of the node that answers, which may be stale; never act on it
+    #[arg(long)]
+    stale: bool,
+}
+
+/// Flags of `transactions abort`.
+#[derive(Debug, Args)]
+pub struct AbortArgs {
+    /// The transaction's id
+    id: TransactionId,
+    /// Why; its client gets this text
+    #[arg(long, default_value = "aborted from the command line")]
+    reason: String,
+    /// For another user's transaction: one of its databases on which you have `admin`
+    #[arg(long, value_name = "NAME")]
+    resource: Option<String>,
+}
+
+/// Flags of `transactions resources`.
+#[derive(Debug, Args)]
+pub struct ResourcesArgs {
+    #[command(flatten)]
+    prefix: Prefix,
+    /// Read the local state of the node that answers, which may be stale
+    #[arg(long)]
+    stale: bool,
+}
+
+/// Flags of `transactions delete-resource`.
+#[derive(Debug, Args)]
+pub struct DeleteResourceArgs {
+    /// The resource's name
+    name: String,
+    /// Give up its unfinished branches; only for a database that is lost
+    #[arg(long)]
+    force: bool,
+}
+
+impl TransactionsCommand {
+    /// The commands of `quorate-db` get no context: it reads the settings itself.
+    pub(crate) async fn run(
+        self,
+        globals: &Globals,
+        context: impl FnOnce() -> Result<Context, Error>,
+    ) -> Result<(), Error> {
+        match self {
+            Self::List(args) => list(&context()?, args).await,
+            Self::Describe(DescribeArgs { id, stale }) => {
+                let context = context()?;
+                let request = DescribeRequest { transaction_id: id.to_string(), stale };
+                let answer = context.client.transactions().describe(request).await?;
+                context.show.answer(&answer, description)
+            }
+            Self::Abort(args) => abort(&context()?, args).await,
+            Self::Resources(args) => resources(&context()?, args).await,
+            Self::DeleteResource(args) => delete_resource(&context()?, args).await,
+            Self::Write(args) => args.run(&context()?).await,
+            Self::Init(args) => Err(args.exec("transactions init", globals)),
+            Self::Check(args) => Err(args.exec("transactions check", globals)),
+            Self::Resolve(args) => Err(args.exec("transactions resolve", globals)),
+            Self::Settle(args) => Err(args.exec("transactions settle", globals)),
+        }
+    }
+}
+
+async fn list(context: &Context, args: ListArgs) -> Result<(), Error> {
+    let resource = args.resource.unwrap_or_default();
+    let mut request = ListRequest { resource, stale: args.stale, ..Default::default() };
+    let mut all = ListResponse::default();
+    loop {
+        let page = context.client.transactions().list(request.clone()).await?;
+        all.branches.extend(page.branches);
+        all.read_time = page.read_time;
+        if page.next_page_token.is_empty() {
+            break;
+        }
+        request.page_token = page.next_page_token;
+    }
+    context.show.answer(&all, |all| {
+        let mut table = Table::new(&["RESOURCE", "TRANSACTION", "BRANCH", "STATE", "AGE"]);
+        for found in &all.branches {
+            let branch = found.branch.clone().unwrap_or_default();
+            let paint = if found.state() == State::Unknown { Paint::Bad } else { Paint::Plain };
+            table.row([
+                printable(&found.resource).into(),
+                branch.transaction_id.into(),
+                branch.number.into(),
+                Cell::painted(word(found.state()), paint),
+                age(found.since_time, all.read_time).into(),
+            ]);
+        }
+        table.into()
+    })
+}
+
+async fn resources(context: &Context, args: ResourcesArgs) -> Result<(), Error> {
+    let prefix = args.prefix.text();
+    let mut request = ListResourcesRequest { prefix, stale: args.stale, ..Default::default() };
+    let mut all = ListResourcesResponse::default();
+    loop {
+        let page = context.client.transactions().list_resources(request.clone()).await?;
+        all.resources.extend(page.resources);
+        all.read_time = page.read_time;
+        if page.next_page_token.is_empty() {
+            break;
+        }
+        request.page_token = page.next_page_token;
+    }
+    context.show.answer(&all, |all| {
+        let mut table =
+            Table::new(&["RESOURCE", "UNFINISHED", "REPORTED", "OLDEST", "SINCE SCAN", "ID"]);
+        for status in &all.resources {
+            let resource = status.resource.clone().unwrap_or_default();
+            table.row([
+                printable(&resource.name).into(),
+                status.unfinished_count.into(),
+                status.reported_count.into(),
+                age(status.oldest_time, all.read_time).into(),
+                age(status.scan_time, all.read_time).into(),
+                resource.resource_id.into(),
+            ]);
+        }
+        table.into()
+    })
+}
+
+async fn abort(context: &Context, args: AbortArgs) -> Result<(), Error> {
+    let AbortArgs { id, reason, resource } = args;
+    let resource = resource.unwrap_or_default();
+    let request = AbortRequest { transaction_id: id.to_string(), reason, resource };
+    let answer = context.client.transactions().abort(request).await?;
+    let state = answer.transaction.as_ref().map_or(State::Unknown, Transaction::state);
+    let printed = context.show.answer(&answer, |_| format!("{id} is {}", word(state)).into());
+    printed.or_else(Error::unless_closed)?;
+    let (what, hint) = match state {
+        State::Aborted => return Ok(()),
+        State::Committed => ("is committed", "its client or a resolver commits its branches"),
+        _ => ("may have committed", "check its databases, then use `quorate transactions settle`"),
+    };
+    let error = Error::with_hint(format!("transaction {id} {what} and cannot be aborted"), hint);
+    Err(error.exiting_with(Some(refused(Code::FailedPrecondition))))
+}
+
+async fn delete_resource(context: &Context, args: DeleteResourceArgs) -> Result<(), Error> {
+    let DeleteResourceArgs { name, force } = args;
+    let request = DeleteResourceRequest { name: name.clone(), force, ..Default::default() };
+    let transactions = context.client.transactions();
+    let mut total = transactions.delete_resource(request.clone()).await?;
+    while total.remaining_count > 0 {
+        let next = transactions.delete_resource(request.clone()).await?;
+        total.abandoned_count += next.abandoned_count;
+        total.remaining_count = next.remaining_count;
+    }
+    context.show.answer(&total, |total| match total.abandoned_count {
+        0 => format!("deleted resource {name}").into(),
+        count => format!("deleted resource {name}; unfinished branches given up: {count}").into(),
+    })
+}
+
+fn description(answer: &DescribeResponse) -> Shown {
+    let found = answer.transaction.clone().unwrap_or_default();
+    let mut facts = vec![
+        ("transaction", found.transaction_id.clone()),
+        ("state", word(found.state()).to_owned()),
+        ("owner", answer.owner.clone()),
+        ("decided", time(found.decide_time.as_ref())),
+    ];
+    if !found.cause.is_empty() {
+        facts.push(("cause", found.cause));
+    }
+    if !found.reason.is_empty() {
+        facts.push(("reason", found.reason));
+    }
+    if found.revision > 0 {
+        facts.push(("keys", format!("revision {}", found.revision)));
+    }
+    if found.first_position > 0 {
+        facts.push(("events", range("position", found.first_position, found.last_position)));
+    }
+    for branch in found.branches {
+        let name = branch.resource.unwrap_or_default().name;
+        let progress = if branch.finished { "finished" } else { "unfinished" };
+        facts.push(("branch", format!("{} in {name}, {progress}", branch.number)));
+    }
+    fields(facts)
+}
+
+const fn word(state: State) -> &'static str {
+    match state {
+        State::Undecided => "undecided",
+        State::Committed => "committed",
+        State::Aborted => "aborted",
+        State::Unknown | State::Unspecified => "unknown",
+    }
+}
+
+/// The time from `since` to `now`; `-` if one is absent.
+fn age(since: Option<Timestamp>, now: Option<Timestamp>) -> String {
+    match [since, now].map(|stamp| SystemTime::try_from(stamp?).ok()) {
+        [Some(since), Some(now)] => span_text(now.duration_since(since).unwrap_or_default()),
+        _ => duration(None),
+    }
+}
