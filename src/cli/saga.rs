@@ -179,6 +179,8 @@ async fn await_end(
     id: &str,
     limit: Duration,
 ) -> Result<(), Error> {
+    let is_default = queue.name() == Queue::default().name();
+    let flag = if is_default { String::new() } else { format!(" --queue {}", queue.name()) };
     let sagas = Sagas::new(&context.patient()?, queue);
     let description = match timeout(limit, sagas.wait(id)).await {
         Ok(ended) => ended,
@@ -192,12 +194,13 @@ async fn await_end(
         State::Completed => return Ok(()),
         State::Compensated => (Code::Aborted, Error::failed(what)),
         State::Stuck => {
-            let hint = format!("remove the cause, then run `quorate saga retry {id}`");
+            let hint = format!("remove the cause, then run `quorate saga retry {id}{flag}`");
             (Code::FailedPrecondition, Error::with_hint(what, hint))
         }
         State::Running => {
             let what = format!("saga {id} is still running after {limit:?}");
-            (Code::DeadlineExceeded, Error::with_hint(what, "check that `quorate saga run` runs"))
+            let hint = format!("check that `quorate saga run{flag}` runs");
+            (Code::DeadlineExceeded, Error::with_hint(what, hint))
         }
     };
     Err(error.exiting_with(Some(refused(code))))
@@ -240,8 +243,10 @@ fn describe(context: &Context, id: &str, description: &Description) -> Result<()
         let facts = FIELDS.into_iter().map(|field| (field, cell(&all, field)));
         let events = history.iter().map(|it| {
             let at = time(Some(&it.time.to_timestamp()));
-            let line = format!("{at} {} {} {}", it.kind, it.step, it.error);
-            ("event", printable(line.trim_end()))
+            let mut words =
+                vec![at.as_str(), it.kind.as_str(), it.step.as_str(), it.error.as_str()];
+            words.retain(|word| !word.is_empty());
+            ("event", printable(&words.join(" ")))
         });
         fields(facts.filter(|(_, value)| !value.is_empty()).chain(events))
     })

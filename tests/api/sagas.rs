@@ -237,7 +237,7 @@ async fn the_commands_work_with_the_grants_of_a_namespace_and_not_outside_it() {
     let expect = async |rest: &str, code: i32, text: &str| {
         shell.expect(&format!("{saga} {rest}"), code, text).await;
     };
-    expect("start good --id 1 --wait 10ms", 68, "still running").await;
+    expect("start good --id 1 --wait 10ms", 68, "`quorate saga run --queue shop/sagas`").await;
     let allow = format!("--allow {}", it.url("http", ""));
     let runner = shell.start(&format!(
         "{saga} run {allow} --metrics-listen 127.0.0.1:0 & echo $! > pid; wait $!; echo drained"
@@ -247,7 +247,7 @@ async fn the_commands_work_with_the_grants_of_a_namespace_and_not_outside_it() {
     expect("start stuck --id 1", 70, "another definition").await;
     expect("start token", 2, "not the definition of a saga").await;
     expect("describe 2", 69, "not found").await;
-    expect("start stuck --id 2 --wait", 73, "quorate saga retry 2").await;
+    expect("start stuck --id 2 --wait", 73, "`quorate saga retry 2 --queue shop/sagas`").await;
     expect("list --stuck -o csv", 0, "2,stuck,a,compensate,1,HTTP 502: sold out").await;
 
     let output = runner.output();
@@ -259,7 +259,7 @@ async fn the_commands_work_with_the_grants_of_a_namespace_and_not_outside_it() {
     assert!(metrics.contains("outcome=\"completed\"} 1\n"), "{metrics}");
 
     it.is_repaired.store(true, Relaxed);
-    expect("retry 2 --wait", 74, "refused: HTTP 409").await;
+    expect("retry 2 --wait", 74, "SagaCompensated step a: refused: HTTP 409").await;
     expect("describe 2 -o json", 0, r#""type": "SagaRetried""#).await;
     for rest in ["start good".to_owned(), "list".to_owned(), format!("run {allow}")] {
         shell
