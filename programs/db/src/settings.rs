@@ -128,6 +128,13 @@ impl Settings {
             return Err(Failure::usage("a URL is no name; pass it with --database"));
         }
         if let Some(url) = &chosen.database {
+            // A forgotten variable must not replace the databases of the file unnoticed.
+            let is_variable = env::var("QUORATE_DATABASE").is_ok_and(|value| value == *url);
+            if is_variable && !self.file.database.is_empty() {
+                return Err(Failure::usage(
+                    "both QUORATE_DATABASE and --config name databases; unset the variable, or omit the file",
+                ));
+            }
             return Ok(vec![Target::new(name.unwrap_or("database"), url, None)?]);
         }
         let mut targets = Vec::new();

@@ -54,10 +54,11 @@ pub(crate) async fn run(command: Transactions, settings: &Settings) -> Result<()
 
 /// The chosen databases. Without a name, a URL that leads to another resource would pass.
 fn named(settings: &Settings, chosen: &Databases) -> Result<Vec<Database>, Failure> {
+    let targets = settings.targets(chosen)?;
     if chosen.database.is_some() && chosen.name.is_none() {
         return Err(Failure::usage("name the resource too, as in `orders --database URL`"));
     }
-    Ok(settings.targets(chosen)?.iter().map(Target::database).collect())
+    Ok(targets.iter().map(Target::database).collect())
 }
 
 async fn check(

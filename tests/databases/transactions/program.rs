@@ -42,12 +42,17 @@ impl Shell {
     }
 
     fn start(&self, line: &str) -> Child {
+        self.command(line).spawn().expect("it starts")
+    }
+
+    fn command(&self, line: &str) -> Command {
         let own = Path::new(env!("CARGO_BIN_EXE_quorate-db")).parent().expect("it is in a folder");
         let mut command = Command::new(program());
         command.args(line.split(' ')).current_dir(&self.folder).kill_on_drop(true);
         command.env("PATH", own).env("QUORATE_ENDPOINTS", self.endpoint);
         command.env("QUORATE_TIMEOUT", "60s").env("FIRST_URL", &self.dbs[0].url);
-        command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it starts")
+        command.stdout(Stdio::piped()).stderr(Stdio::piped());
+        command
     }
 
     /// Asserts the exit code and a part of the output, and returns standard output.
@@ -145,5 +150,9 @@ async fn wrong_input_gives_exit_code_2_and_shows_no_password() {
         (format!("transactions settle {FOREIGN_ID} --config db.toml"), "--commit"),
     ] {
         shell.expect(&line, 2, part).await;
+    }
+    for line in ["outbox status --config db.toml", "transactions check --config db.toml"] {
+        let child = shell.command(line).env("QUORATE_DATABASE", DOWN).spawn().expect("it starts");
+        ends(child, 2, "unset the variable").await;
     }
 }
