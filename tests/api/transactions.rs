@@ -353,6 +353,8 @@ async fn a_tenant_can_neither_decide_nor_finish_nor_see_the_transactions_of_anot
             assert_eq!(refused.and_then(|error| error.reason()), Some(Reason::TransactionNotFound));
         }
     }
+    let abort = format!("quorate --token-file shop transactions abort {}", vault.id(2));
+    shell.expect(&abort, 69, "with --resource").await;
     let branches = vault.request(1, "vault/a").branches;
     let list = ListRequest { resource: "vault/db".into(), ..Default::default() };
     let write = Write::new().keys(create("shop/a")).events(Append::to("vault/a").event("T", "1"));

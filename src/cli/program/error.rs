@@ -232,6 +232,10 @@ fn hint_of(error: &client::Error) -> Option<String> {
         (Some(Reason::InstanceNotFound), _) => {
             "`quorate service resolve NAME` lists the existing instances"
         }
+        (Some(Reason::TransactionNotFound), _) => {
+            "`quorate transactions list` shows the state of another user's transaction; to abort \
+             it, pass one of its databases with --resource"
+        }
         (Some(Reason::ResourceNotFound), _) => {
             "`quorate transactions resources` lists the registered databases"
         }
