@@ -307,3 +307,17 @@ def test_a_database_that_is_not_the_registered_one_is_refused(
     other.run("UPDATE quorate_resource SET origin = 'elsewhere'")
     with pytest.raises(quorate.WrongResource, match="--adopt"):
         join()
+
+
+def test_a_ping_cannot_reconnect_inside_a_branch(cluster: Cluster, client: quorate.Client, stock: Database) -> None:
+    async def run() -> None:
+        async with quorate.aio.Client(cluster.endpoints) as own, await stock.aconnect() as connection:
+            with pytest.raises(quorate.TransactionAborted):
+                async with own.transaction() as tx:
+                    await tx.mysql(connection)
+                    stock.run(f"KILL {connection.thread_id()}")
+                    with pytest.raises(ConnectionError, match="cannot reconnect"):
+                        await connection.ping()
+            await connection.ping()
+
+    asyncio.run(run())

@@ -13,6 +13,8 @@ _FORMAT_ID = 20820
 # XAER_NOTA; then XAER_RMFAIL and XAER_OUTSIDE.
 _MYSQL_UNKNOWN_XID = 1397
 _MYSQL_BUSY = (1399, 1400)
+# The methods that a branch replaces in its connection. PyMySQL reconnects with the second, aiomysql with the third.
+_MYSQL_REPLACED = ("_read_packet", "connect", "_connect")
 
 
 class Branch:
@@ -157,7 +159,18 @@ class MysqlBranch(Branch):
                 self.failure = self.failure or error
                 raise
 
+        def refuse(*args: Any, **kwargs: Any) -> None:
+            """After a `ping` has reconnected, statements would run outside the branch, and autocommit keeps them."""
+            error = ConnectionError("the connection is lost, and cannot reconnect inside a transaction")
+            self.failure = self.failure or error
+            raise error
+
         self.database.connection._read_packet = awaited if inspect.iscoroutinefunction(read) else blocking
+        self.database.connection.connect = self.database.connection._connect = refuse
+
+    def _unwatch(self) -> None:
+        for name in _MYSQL_REPLACED:
+            vars(self.database.connection).pop(name, None)
 
     async def prepare(self) -> None:
         await self.database.run(f"XA END {self._xid}")
@@ -179,10 +192,10 @@ class MysqlBranch(Branch):
         return code_of(error) == _MYSQL_UNKNOWN_XID
 
     async def _release(self) -> None:
-        del self.database.connection._read_packet
+        self._unwatch()
         await super()._release()
 
     def close(self) -> None:
         if self.state not in ("new", "ended"):
-            vars(self.database.connection).pop("_read_packet", None)
+            self._unwatch()
         super().close()
