@@ -122,6 +122,19 @@ async fn a_wrong_row_is_named_and_holds_back_later_rows_until_it_is_corrected() 
     }
 }
 
+#[tokio::test]
+async fn json_null_counts_as_no_tags_and_no_metadata() {
+    let client = client().await;
+    for db in Db::both("nulls").await {
+        let relay = relay(&client, &db).await;
+        db.run(&insert("a")).await;
+        db.run("UPDATE quorate_outbox SET tags = 'null', metadata = 'null'").await;
+        assert_eq!(drain(&relay).await.unwrap(), 1);
+        let events = events(&client, &db.name).await;
+        assert!(events[0].tags.is_empty() && events[0].metadata.is_empty());
+    }
+}
+
 /// Counts 30 times. The counter's row is locked first, and the event's type is its new value.
 async fn count(db: &Db, key: u32) {
     let mut connection = db.connect().await;

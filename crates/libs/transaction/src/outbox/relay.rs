@@ -193,10 +193,13 @@ impl Relay {
             r#type: text(4).unwrap_or_default(),
             data,
             content_type: text(6).unwrap_or_default(),
-            tags: serde_json::from_str(text(7).as_deref().unwrap_or("[]"))
-                .map_err(|error| format!("its `tags` are no JSON array of strings: {error}"))?,
-            metadata: serde_json::from_str(text(8).as_deref().unwrap_or("{}"))
-                .map_err(|error| format!("its `metadata` is no JSON object of strings: {error}"))?,
+            // Serializers write a missing list or map as JSON's `null`.
+            tags: serde_json::from_str::<Option<_>>(text(7).as_deref().unwrap_or("null"))
+                .map_err(|error| format!("its `tags` are no JSON array of strings: {error}"))?
+                .unwrap_or_default(),
+            metadata: serde_json::from_str::<Option<_>>(text(8).as_deref().unwrap_or("null"))
+                .map_err(|error| format!("its `metadata` is no JSON object of strings: {error}"))?
+                .unwrap_or_default(),
             ..Event::default()
         })
     }
