@@ -135,6 +135,14 @@ async fn json_null_counts_as_no_tags_and_no_metadata() {
     }
 }
 
+#[tokio::test]
+async fn several_programs_can_create_the_table_at_once() {
+    for db in Db::both("created").await {
+        let outbox = db.outbox();
+        tokio::try_join!(outbox.create(), outbox.create(), outbox.create()).unwrap();
+    }
+}
+
 /// Counts 30 times. The counter's row is locked first, and the event's type is its new value.
 async fn count(db: &Db, key: u32) {
     let mut connection = db.connect().await;

@@ -30,7 +30,9 @@ pub(super) struct Dialect {
 
 #[cfg(feature = "postgres")]
 const POSTGRES: Dialect = Dialect {
-    create: "CREATE TABLE IF NOT EXISTS quorate_outbox (
+    // The lock lets several programs start at once.
+    create: "SELECT pg_advisory_xact_lock(hashtext('quorate_outbox'));
+        CREATE TABLE IF NOT EXISTS quorate_outbox (
         id BIGINT GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
         event_id UUID NOT NULL DEFAULT gen_random_uuid(),
         stream TEXT CHECK (octet_length(stream) BETWEEN 1 AND 512),
