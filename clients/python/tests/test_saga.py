@@ -146,3 +146,11 @@ def test_a_start_has_the_event_id_that_rust_gives_it(client: quorate.Client) -> 
 def test_a_url_that_a_runner_cannot_parse_is_refused_at_the_start(client: quorate.Client, url: str) -> None:
     with pytest.raises(ValueError):
         client.sagas().start("malformed", [SagaStep("pay", url)])
+
+
+def test_a_second_start_distinguishes_true_from_1(client: quorate.Client) -> None:
+    sagas = client.sagas("flags")
+    assert sagas.start("s", [SagaStep("a", "http://p", payload={"a": 1, "b": 2})])
+    assert not sagas.start("s", [SagaStep("a", "http://p", payload={"b": 2, "a": 1})])
+    with pytest.raises(quorate.AlreadyExists):
+        sagas.start("s", [SagaStep("a", "http://p", payload={"a": True, "b": 2})])

@@ -119,7 +119,9 @@ def _definition(steps: Sequence[SagaStep], attempts: int) -> bytes:
 def _meaning(definition: dict[str, Any]) -> object:
     """A definition with its defaults, which another client may have omitted."""
     defaults = {"compensation": None, "confirm": None, "payload": None, "timeout_ms": _DEFAULT_TIMEOUT_MS}
-    return definition.get("attempts", _DEFAULT_ATTEMPTS), [defaults | step for step in definition["steps"]]
+    # As text, because `True == 1`.
+    steps = json.dumps([defaults | step for step in definition["steps"]], sort_keys=True)
+    return definition.get("attempts", _DEFAULT_ATTEMPTS), steps
 
 
 def _entry(event: RecordedEvent) -> SagaEntry:

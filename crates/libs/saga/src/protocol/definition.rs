@@ -1,5 +1,7 @@
 //! The steps of a saga, their JSON form and their limits.
 
+use std::collections::BTreeMap;
+
 use quorate_types::Duration;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, value::RawValue};
@@ -80,7 +82,26 @@ struct Payload(Box<RawValue>);
 impl PartialEq for Payload {
     fn eq(&self, other: &Self) -> bool {
         let value = |payload: &Self| serde_json::from_str::<Value>(payload.0.get()).ok();
-        self.0.get() == other.0.get() || value(self).is_some_and(|own| Some(own) == value(other))
+        self.0.get() == other.0.get()
+            || (value(self).is_some_and(|own| Some(own) == value(other))
+                && digits(&self.0) == digits(&other.0))
+    }
+}
+
+/// The significant digits of each number, because a `Value` rounds them. The JSON must have been
+/// parsed as a `Value`, which limits its depth.
+fn digits(json: &RawValue) -> Vec<String> {
+    let text = json.get();
+    if let Ok(fields) = serde_json::from_str::<BTreeMap<String, &RawValue>>(text) {
+        fields.into_values().flat_map(digits).collect()
+    } else if let Ok(items) = serde_json::from_str::<Vec<&RawValue>>(text) {
+        items.into_iter().flat_map(digits).collect()
+    } else if text.starts_with('"') {
+        Vec::new()
+    } else {
+        let mantissa = text.chars().take_while(|it| !it.eq_ignore_ascii_case(&'e'));
+        let all: String = mantissa.filter(char::is_ascii_digit).collect();
+        vec![all.trim_matches('0').to_owned()]
     }
 }
 

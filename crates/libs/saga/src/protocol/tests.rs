@@ -206,6 +206,9 @@ fn a_payload_is_not_rounded_and_its_layout_does_not_count() {
     assert_eq!(Saga::from_json(&stored.value).unwrap().due_step().payload_json(), exact);
     assert_eq!(with(r#"{"a":1,"b":2}"#), with(r#"{"b": 2, "a": 1}"#));
     assert_ne!(with("1"), with("2"));
+    assert_eq!(with("[1.50, 1e-07]"), with("[1.5,0.0000001]"));
+    assert_ne!(with("[100000000000000000001]"), with("[100000000000000000002]"));
+    assert_ne!(with(r#"{"a":1.000000000000000001}"#), with(r#"{"a":1.000000000000000002}"#));
 }
 
 #[test]
