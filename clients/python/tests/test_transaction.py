@@ -127,6 +127,19 @@ def test_an_exception_in_the_block_rolls_back(shop: Shop) -> None:
     shop.expect_aborted_and_usable(tx.id)
 
 
+def test_a_session_with_a_forgotten_abort_is_replaced(client: quorate.Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def forgotten(_: Tx) -> pb.transaction.CommitResponse:
+        return pb.transaction.CommitResponse(transaction=pb.transaction.Transaction(state=ABORTED, cause="FORGOTTEN"))
+
+    with monkeypatch.context() as patch:
+        patch.setattr(quorate.Transaction, "_send_commit", forgotten)
+        with pytest.raises(quorate.TransactionAborted), client.transaction() as first:
+            first.put(first.id, "placed")
+    with client.transaction() as second:
+        second.put(second.id, "placed")
+    assert first.id.split("-")[1] != second.id.split("-")[1]
+
+
 def swallow(connection: Any, statement: str) -> None:
     with pytest.raises((psycopg.Error, pymysql.Error)):
         rows(connection, statement)

@@ -298,7 +298,8 @@ class Transaction(Caller[F]):
         if decision.state not in (pb.transaction.STATE_COMMITTED, pb.transaction.STATE_ABORTED):
             self._owner.retire(decision.reason)
             raise self._unknown(decision.reason)
-        if decision.cause == "SESSION_ENDED":
+        # After the second, all later numbers of the session may be aborted too.
+        if decision.cause in ("SESSION_ENDED", "FORGOTTEN"):
             self._owner.retire(decision.reason)
         self.decision = decision
         return decision, failure

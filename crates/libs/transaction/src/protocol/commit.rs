@@ -235,7 +235,9 @@ impl Commit {
                 self.complete(Outcome::Committed(decision), operations, false)
             }
             State::Aborted => {
-                self.retire_session = decision.cause == "SESSION_ENDED";
+                // After the second, all later numbers of the session may be aborted too.
+                self.retire_session =
+                    matches!(decision.cause.as_str(), "SESSION_ENDED" | "FORGOTTEN");
                 let outcome = Outcome::Aborted { cause: decision.cause, reason: decision.reason };
                 self.complete(outcome, self.all(Operation::Rollback), false)
             }

@@ -95,6 +95,17 @@ mod commit {
     }
 
     #[test]
+    fn a_session_that_may_never_commit_again_is_replaced() {
+        for (cause, retires) in [("SESSION_ENDED", true), ("FORGOTTEN", true), ("REQUESTED", false)]
+        {
+            let mut protocol = deciding();
+            protocol.step(decided(State::Aborted, cause, &[]));
+            let ending = ending(protocol.step(results([true, true])));
+            assert_eq!(ending.retire_session, retires, "{cause}");
+        }
+    }
+
+    #[test]
     fn a_failed_prepare_needs_the_cluster_only_if_a_rollback_is_not_confirmed() {
         let rolling_back = || {
             let mut protocol = preparing();
