@@ -44,6 +44,13 @@ const CASES: &[(&[&str], &str, &str)] = &[
         r#"echo '{"steps":[{"name":"a","action":"http://h"}]}' | marked | quorate saga start - --id s"#,
         "saga s started",
     ),
+    (
+        &["transactions write file", "transactions write keys"],
+        r#"echo '{"success":[{"put":{"key":"both","value":"v"}}]}' > keys; echo '{"type":"T"}' > event
+        marked < event | quorate transactions write both - --keys keys
+        marked < keys | quorate transactions write both event --keys -"#,
+        "both: version 2",
+    ),
     (&["sql file"], "echo 'SELECT 7 AS n' | marked | quorate sql -", r#"{"n":7}"#),
     (
         &["events append file", "events export file", "events import file"],

@@ -211,6 +211,17 @@ impl MySqlBranch {
         Ok(rows)
     }
 
+    /// Whether InnoDB has more old transactions without a connection than `XA RECOVER` lists. It reads
+    /// them before and after the list, so that one that ends meanwhile does not count.
+    async fn has_hidden_branch(&mut self) -> Result<bool, sqlx::Error> {
+        let sql = "SELECT trx_id FROM information_schema.innodb_trx WHERE trx_mysql_thread_id = 0 \
+                   AND trx_rows_modified > 0 AND trx_started < NOW() - INTERVAL 5 SECOND";
+        let before = self.rows::<1>(sql).await?;
+        let listed = self.rows::<1>("XA RECOVER").await?.len();
+        let after = self.rows::<1>(sql).await?;
+        Ok(before.iter().filter(|id| after.contains(id)).count() > listed)
+    }
+
     async fn row<const N: usize>(&mut self, sql: &str) -> Result<[String; N], DatabaseError> {
         let row = self.rows(sql).await.map_err(failed)?.pop();
         row.ok_or_else(|| failed(sqlx::Error::RowNotFound))
@@ -303,6 +314,16 @@ impl Connection for MySqlBranch {
             Err(DatabaseError::Refused(why)) => findings.push(Finding::error(why)),
             Err(error) => return Err(error),
         }
+        let warning = match self.has_hidden_branch().await.map_err(failed) {
+            Ok(is_hidden) => is_hidden.then_some(
+                "InnoDB has a transaction without a connection that XA RECOVER omits, as after a lost \
+                 commit; if it stays, restart the server",
+            ),
+            // The user lacks PROCESS, which nothing else needs.
+            Err(DatabaseError::Refused(_)) => None,
+            Err(error) => return Err(error),
+        };
+        findings.extend(warning.map(Finding::warning));
         let sql = "SHOW GLOBAL VARIABLES WHERE Variable_name IN \
                    ('innodb_flush_log_at_trx_commit', 'log_bin', 'sync_binlog', 'wsrep_on')";
         let settings = self.rows::<2>(sql).await.map_err(failed)?;

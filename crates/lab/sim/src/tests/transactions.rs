@@ -10,7 +10,7 @@ use crate::{
 use quorate_types::Planted;
 
 /// The number of seeds; one in nine has transactions.
-const SWEEP: u64 = 54;
+const SWEEP: u64 = 108;
 
 fn has_transactions(seed: u64) -> bool {
     draw(seed).settings.transactions
