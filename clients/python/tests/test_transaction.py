@@ -81,16 +81,16 @@ def test_a_write_has_both_keys_and_events_or_neither(client: quorate.Client) -> 
     def write(value: str, condition: pb.kv.Compare, version: int) -> quorate.WriteResult:
         events = [Event(value)]
         return client.transactions.write(
-            [condition], [Op.put("w", value)], stream="w", events=events, expected_version=version
+            [condition], [Op.put("both", value)], stream="both", events=events, expected_version=version
         )
 
-    done = write("first", If.absent("w"), 0)
+    done = write("first", If.absent("both"), 0)
     assert done and done.events
-    assert [(it.value, it.revision) for it in [client.kv.entry("w")] if it] == [(b"first", done.revision)]
-    assert not write("second", If.absent("w"), 1)
+    assert [(it.value, it.revision) for it in [client.kv.entry("both")] if it] == [(b"first", done.revision)]
+    assert not write("second", If.absent("both"), 1)
     with pytest.raises(quorate.WrongExpectedVersion):
-        write("third", If.exists("w"), 0)
-    assert (client.kv.get("w"), [it.type for it in client.events.read("w")]) == (b"first", ["first"])
+        write("third", If.exists("both"), 0)
+    assert (client.kv.get("both"), [it.type for it in client.events.read("both")]) == (b"first", ["first"])
 
 
 def test_a_commit_reaches_all_stores_and_closing_the_client_finishes_it(cluster: Cluster, shop: Shop) -> None:

@@ -68,14 +68,17 @@ pub(crate) struct Extreme {
     pub(crate) sizes: &'static [usize],
     /// The numbers of the fields around it, from the innermost.
     around: Vec<u32>,
-    /// What is repeated inside them. If it is empty, they are repeated themselves.
+    /// What is repeated inside them.
     unit: Vec<u8>,
+    /// How many of the innermost fields are repeated instead, because they form a cycle.
+    cycle: usize,
 }
 
 impl Extreme {
     pub(crate) fn encode(&self, size: usize) -> Vec<u8> {
         let inner = self.unit.repeat(size);
-        let around = self.around.repeat(if self.unit.is_empty() { size } else { 1 });
+        let (cycle, outer) = self.around.split_at(self.cycle);
+        let around = [&cycle.repeat(size), outer].concat();
         around.iter().fold(inner, |inner, number| delimited(*number, &inner))
     }
 }
@@ -133,29 +136,25 @@ impl Protos {
             sizes,
             around: around.to_vec(),
             unit: unit.to_vec(),
+            cycle: 0,
         };
         let mut extremes = vec![
             unknown("unknown bytes", &[LARGEST], &[UNKNOWN], b"x"),
             unknown("nested groups", &[1_000, 1_000_000], &[], b"\x83\x7d"),
         ];
-        self.grow((request, request), "", &[], &mut extremes);
+        self.grow(&[request], "", &[], &mut extremes);
         extremes
     }
 
-    fn grow(
-        &self,
-        (request, message): (&str, &str),
-        path: &str,
-        around: &[u32],
-        extremes: &mut Vec<Extreme>,
-    ) {
-        for field in &self.messages[message].field {
+    /// `messages` are the types from the current one out to the request.
+    fn grow(&self, messages: &[&str], path: &str, around: &[u32], extremes: &mut Vec<Extreme>) {
+        for field in &self.messages[messages[0]].field {
             let (path, number) =
                 (format!("{path}.{}", field.name()), field.number().unsigned_abs());
             let within = [&[number], around].concat();
             let mut add = |what: &str, sizes, around: &[u32], unit: Vec<u8>| {
                 let (what, around) = (format!("{what} in {path}"), around.to_vec());
-                extremes.push(Extreme { what, sizes, around, unit });
+                extremes.push(Extreme { what, sizes, around, unit, cycle: 0 });
             };
             let is_text = matches!(field.r#type(), Type::String | Type::Bytes);
             let is_message = field.r#type() == Type::Message;
@@ -170,10 +169,11 @@ impl Protos {
                 // A refusal that quotes a control character needs five bytes for it.
                 add("control characters", LENGTHS, &within, vec![1]);
             }
-            if field.type_name() == request {
-                add("nested levels", DEPTHS, &within, Vec::new());
+            if let Some(level) = messages.iter().position(|it| *it == field.type_name()) {
+                let (what, cycle) = (format!("nested levels in {path}"), level + 1);
+                extremes.push(Extreme { what, sizes: DEPTHS, around: within, unit: vec![], cycle });
             } else if is_message {
-                self.grow((request, field.type_name()), &path, &within, extremes);
+                self.grow(&[&[field.type_name()], messages].concat(), &path, &within, extremes);
             }
         }
     }
