@@ -1,4 +1,4 @@
-//! Compiles `proto/` and checks that the committed code is current, compiles the proto of an example,
+//! Compiles `proto/` and checks that the committed code is current, compiles the protos of examples,
 //! and determines the commit that is built.
 
 #[path = "crates/base/proto/generate.rs"]
@@ -6,8 +6,8 @@ mod generate;
 
 use std::{env, error::Error, fs, path::Path, process::Command};
 
-/// The service of an example.
-const GREETER: &str = "examples/greeter/greeter.proto";
+/// The services of examples.
+const EXAMPLES: [&str; 2] = ["examples/counter/counter.proto", "examples/greeter/greeter.proto"];
 
 /// Changes with each commit, so that the version always names the built commit.
 const GIT_LOG: &str = ".git/logs/HEAD";
@@ -26,7 +26,7 @@ fn main() {
 }
 
 fn compile_protos() -> Result<(), Box<dyn Error>> {
-    for path in ["proto", GREETER].into_iter().chain(generate::COMMITTED) {
+    for path in ["proto"].into_iter().chain(EXAMPLES).chain(generate::COMMITTED) {
         println!("cargo::rerun-if-changed={path}");
     }
     let fresh = Path::new(&env::var("OUT_DIR")?).join("generated");
@@ -34,9 +34,7 @@ fn compile_protos() -> Result<(), Box<dyn Error>> {
     fs::create_dir(&fresh)?;
     generate::check(Path::new(""), &fresh, false)?;
 
-    let greeter = Path::new(GREETER);
-    let folder = greeter.parent().ok_or("a file is in a folder")?;
-    Ok(tonic_prost_build::configure().compile_fds(protox::compile([greeter], [folder])?)?)
+    Ok(tonic_prost_build::configure().compile_fds(protox::compile(EXAMPLES, ["examples"])?)?)
 }
 
 /// The commit that is built, if this is a checkout and git is installed.

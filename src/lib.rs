@@ -17,6 +17,7 @@ pub use quorate_proto as pb;
 pub use quorate_resilience::{self as resilience, layers};
 pub use quorate_saga as saga;
 pub use quorate_server as server;
+pub use quorate_shard as shard;
 pub use quorate_sql as sql;
 pub use quorate_transaction as transaction;
 
@@ -62,6 +63,10 @@ pub struct Locks;
 #[cfg(doctest)]
 #[doc = include_str!("../docs/guides/saga.md")]
 pub struct Saga;
+
+#[cfg(doctest)]
+#[doc = include_str!("../docs/guides/shard.md")]
+pub struct Shards;
 
 #[cfg(doctest)]
 #[doc = include_str!("../docs/guides/sql.md")]

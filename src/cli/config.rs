@@ -229,7 +229,9 @@ impl ConfigCommand {
 
 async fn publish(context: &Context, args: PublishArgs) -> Result<(), Error> {
     let guessed = quorate_config::Format::of_path(args.file.path()).map(Format::from);
-    let Some(format) = args.format.or(guessed) else {
+    // The node reads such a text by the name of its document.
+    let is_properties = args.name.ends_with(".properties");
+    let Some(format) = args.format.or(guessed).or(is_properties.then_some(Format::Text)) else {
         return Err(bad_file(&args.file, "unknown format; pass --format toml, yaml, json or text"));
     };
     let content = read(&args.file, format)?;

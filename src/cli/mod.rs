@@ -27,6 +27,7 @@ mod output;
 mod program;
 mod saga;
 mod session;
+mod shard;
 mod sql;
 #[cfg(test)]
 mod tests;

@@ -10,6 +10,7 @@ use crate::{
         program::file::{Input, backup_to_restore},
     },
     local::up::{self, LabOptions, UpOptions},
+    server::Adapter,
 };
 
 /// Flags of `up`.
@@ -38,6 +39,15 @@ pub struct UpArgs {
     /// Answer DNS queries for the registered services, on PORT+51 and up
     #[arg(long)]
     dns: bool,
+    /// Serve xDS, for gRPC clients that call xds:///NAME, on PORT+61 and up
+    #[arg(long)]
+    xds: bool,
+    /// Serve feature flags, for flagd's OpenFeature providers, on PORT+71 and up
+    #[arg(long)]
+    flagd: bool,
+    /// Serve Spring Cloud Config and receive CloudEvents, on PORT+81 and up
+    #[arg(long)]
+    http: bool,
     /// Allow faults, from the web page and from `quorate lab`
     #[arg(long)]
     lab: bool,
@@ -88,6 +98,8 @@ impl UpArgs {
         let typed_as = std::env::args().next().unwrap_or_else(|| "quorate".to_owned());
         let existing = up::founders(&self.data_dir).filter(|_| !self.ephemeral);
         let backup = backup_to_restore(self.restore).await?;
+        let adapters =
+            [(self.xds, Adapter::Xds), (self.flagd, Adapter::Flagd), (self.http, Adapter::Http)];
         let options = UpOptions {
             nodes: self.shape.nodes.or(existing).unwrap_or(3),
             base_port: self.shape.base_port,
@@ -97,6 +109,7 @@ impl UpArgs {
             tls: self.tls,
             auth: self.auth,
             dns: self.dns,
+            adapters: adapters.into_iter().filter_map(|(is_on, it)| is_on.then_some(it)).collect(),
             lab,
             node_flags: self.node_flags,
             program,

@@ -15,20 +15,21 @@ use std::{
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, waitid};
 use tokio::process::{Child, ChildStdin, Command};
 
-use crate::{local::certificates::NodeFiles, server::Addresses};
+use crate::{
+    local::certificates::NodeFiles,
+    server::{Adapter, Addresses},
+};
 use quorate_types::Duration;
 
 /// Variables with settings of a single node. They are removed from the child's environment,
 /// because flags set these values, and the user may have set the variables for a node of another
-/// cluster.
-const OF_ONE_NODE: [&str; 25] = [
+/// cluster. So are the addresses of the adapters.
+const OF_ONE_NODE: [&str; 23] = [
     "QUORATE_ID",
     "QUORATE_DATA_DIR",
     "QUORATE_LISTEN",
     "QUORATE_PEER_LISTEN",
     "QUORATE_ADMIN_LISTEN",
-    "QUORATE_ETCD_LISTEN",
-    "QUORATE_ETCD_ADVERTISE",
     "QUORATE_DNS_LISTEN",
     "QUORATE_ADVERTISE",
     "QUORATE_PEER_ADVERTISE",
@@ -96,11 +97,9 @@ impl NodeSpec {
                 args.extend([flag.into(), list.join(",").into()]);
             }
         }
-        let Addresses { etcd, dns, .. } = self.addresses;
-        for (flag, address) in [("--etcd-listen", etcd), ("--dns-listen", dns)] {
-            if let Some(address) = address {
-                args.extend([flag.into(), address.to_string().into()]);
-            }
+        let adapters = self.addresses.adapters().map(|(it, at)| (it.info().listen_flag, at));
+        for (flag, address) in adapters.chain(self.addresses.dns.map(|at| ("--dns-listen", at))) {
+            args.extend([flag.into(), address.to_string().into()]);
         }
         if self.bootstrap {
             args.push("--bootstrap".into());
@@ -129,6 +128,10 @@ impl NodeSpec {
         let mut command = Command::new(program);
         for variable in OF_ONE_NODE {
             command.env_remove(variable);
+        }
+        for adapter in Adapter::ALL {
+            let prefix = format!("QUORATE_{}", adapter.info().name.to_uppercase());
+            command.env_remove(format!("{prefix}_LISTEN")).env_remove(prefix + "_ADVERTISE");
         }
         let mut child = command
             .args(self.args())
@@ -240,13 +243,7 @@ mod tests {
         NodeSpec {
             id: 2,
             dir: dir.to_owned(),
-            addresses: Addresses {
-                client: local(7402),
-                peer: local(7412),
-                admin: local(7422),
-                etcd: None,
-                dns: None,
-            },
+            addresses: Addresses::new(local(7402), local(7412), local(7422)),
             members: vec![(1, local(7411)), (2, local(7412))],
             join: Vec::new(),
             bootstrap: false,

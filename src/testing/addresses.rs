@@ -10,7 +10,7 @@ use std::{
     sync::atomic::{AtomicU32, Ordering},
 };
 
-use crate::server::Addresses;
+use crate::server::{Adapter, Addresses};
 
 /// Counts the clusters of this process.
 static CLUSTERS: AtomicU32 = AtomicU32::new(0);
@@ -19,7 +19,7 @@ static CLUSTERS: AtomicU32 = AtomicU32::new(0);
 const STRIDE: u32 = 251;
 
 /// The port offset of a moved node: beyond the ports of all nodes' listeners.
-const MOVE: u16 = 40;
+const MOVE: u16 = 100;
 
 /// The maximum number of addresses to try.
 const ATTEMPTS: u32 = 64;
@@ -59,11 +59,12 @@ fn own_address(process: u32, cluster: u32) -> Ipv4Addr {
 
 fn at(ip: IpAddr, id: u16) -> Addresses {
     let at = |base| SocketAddr::new(ip, base + id);
-    Addresses { client: at(7400), peer: at(7410), admin: at(7420), etcd: Some(at(7430)), dns: None }
+    let adapters = Adapter::ALL.map(|adapter| (adapter, at(7400 + adapter.info().port_offset)));
+    Addresses::new(at(7400), at(7410), at(7420)).with(adapters)
 }
 
 fn listeners(node: &Addresses) -> impl Iterator<Item = SocketAddr> + use<> {
-    [node.client, node.peer, node.admin].into_iter().chain(node.etcd)
+    [node.client, node.peer, node.admin].into_iter().chain(node.adapters().map(|it| it.1))
 }
 
 fn are_free(addresses: &Addresses) -> io::Result<()> {
@@ -83,13 +84,7 @@ fn drawn(nodes: u8) -> Vec<Addresses> {
         address
     };
     (1..=nodes)
-        .map(|_| Addresses {
-            client: draw(),
-            peer: draw(),
-            admin: draw(),
-            etcd: Some(draw()),
-            dns: None,
-        })
+        .map(|_| Addresses::new(draw(), draw(), draw()).with(Adapter::ALL.map(|it| (it, draw()))))
         .collect()
 }
 
@@ -116,7 +111,7 @@ mod tests {
             addresses.iter().flat_map(listeners).map(|it| it.port()).collect();
         ports.sort_unstable();
         ports.dedup();
-        assert_eq!(ports.len(), 12);
+        assert_eq!(ports.len(), 3 * (3 + Adapter::ALL.len()));
     }
 
     #[test]

@@ -2,7 +2,10 @@
 
 use std::path::PathBuf;
 
-use crate::{server::Settings, testing::Cluster};
+use crate::{
+    server::{Adapter, Settings},
+    testing::Cluster,
+};
 
 /// The maximum number of nodes: with more, the port ranges would overlap.
 const NODES_MAX: u8 = 9;
@@ -17,7 +20,7 @@ pub struct ClusterBuilder {
     pub(super) tls: bool,
     pub(super) auth: bool,
     pub(super) lab: bool,
-    pub(super) etcd: bool,
+    pub(super) adapters: Vec<Adapter>,
 }
 
 impl ClusterBuilder {
@@ -30,7 +33,7 @@ impl ClusterBuilder {
             tls: false,
             auth: false,
             lab: false,
-            etcd: false,
+            adapters: Vec::new(),
         }
     }
 
@@ -82,8 +85,29 @@ impl ClusterBuilder {
 
     /// Serves etcd's API at [`Cluster::etcd_address`].
     #[must_use]
-    pub const fn etcd(mut self) -> Self {
-        self.etcd = true;
+    pub fn etcd(mut self) -> Self {
+        self.adapters.push(Adapter::Etcd);
+        self
+    }
+
+    /// Serves xDS at [`Cluster::xds_address`].
+    #[must_use]
+    pub fn xds(mut self) -> Self {
+        self.adapters.push(Adapter::Xds);
+        self
+    }
+
+    /// Serves flagd's sync service at [`Cluster::flagd_address`].
+    #[must_use]
+    pub fn flagd(mut self) -> Self {
+        self.adapters.push(Adapter::Flagd);
+        self
+    }
+
+    /// Serves Spring Cloud Config and CloudEvents at [`Cluster::http_address`].
+    #[must_use]
+    pub fn http(mut self) -> Self {
+        self.adapters.push(Adapter::Http);
         self
     }
 

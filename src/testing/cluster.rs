@@ -1,5 +1,6 @@
 //! A cluster for tests, with methods to break and inspect it.
 
+mod adapters;
 mod members;
 
 use std::{
@@ -23,7 +24,7 @@ use crate::{
         probe,
         process::{NodeProcess, NodeSpec},
     },
-    server::{Config, Readiness, Settings},
+    server::{Adapter, Addresses, Config, Readiness, Settings},
     testing::{ClusterBuilder, addresses, in_process::InProcess},
 };
 use quorate_client as client;
@@ -113,8 +114,9 @@ impl Cluster {
         let tls = builder.tls.then(|| Certificates::in_dir(&dir, builder.nodes, &[&host]));
         let tls = tls.transpose().expect("the cluster's directory can be written");
         let members: Vec<_> = (1..).zip(&reserved).map(|(id, a)| (id, a.peer)).collect();
-        let nodes = (1..).zip(reserved).map(|(id, mut addresses)| {
-            addresses.etcd = addresses.etcd.filter(|_| builder.etcd);
+        let nodes = (1..).zip(reserved).map(|(id, all)| {
+            let on = all.adapters().filter(|(adapter, _)| builder.adapters.contains(adapter));
+            let addresses = Addresses::new(all.client, all.peer, all.admin).with(on);
             let dir = dir.join(format!("node-{id}"));
             let (members, flags) = (members.clone(), flags.clone());
             let restore = builder.restore.clone();
@@ -176,15 +178,6 @@ impl Cluster {
     #[must_use]
     pub fn admin_address(&self, id: u64) -> SocketAddr {
         self.member(id).spec.addresses.admin
-    }
-
-    /// The address of a node's etcd API.
-    ///
-    /// # Panics
-    /// If the cluster was not built with [`ClusterBuilder::etcd`].
-    #[must_use]
-    pub fn etcd_address(&self, id: u64) -> SocketAddr {
-        self.member(id).spec.addresses.etcd.expect("the cluster was built without etcd's API")
     }
 
     /// A node's data directory.
@@ -524,14 +517,16 @@ fn in_process_config(spec: &NodeSpec, settings: &Settings) -> Config {
         spec.members.iter().map(|(id, address)| format!("{id}={address}")).collect();
     let own = |file: fn(&NodeFiles) -> &PathBuf| spec.tls.as_ref().map(file).cloned();
     let (cert, key) = (own(|files| &files.cert), own(|files| &files.key));
+    let listen =
+        |(it, address): (Adapter, SocketAddr)| format!("{}_listen = '{address}'\n", it.info().name);
+    let adapters = Settings::from_toml(&String::from_iter(spec.addresses.adapters().map(listen)));
     let given = Settings {
-        etcd_listen: spec.addresses.etcd.map(|address| address.to_string()),
         tls_cert: cert.clone(),
         tls_key: key.clone(),
         peer_tls_cert: cert,
         peer_tls_key: key,
         peer_tls_ca: own(|files| &files.ca),
-        ..Settings::default()
+        ..adapters.expect("each adapter has its setting")
     };
     Config {
         id: spec.id,

@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// The services that clients find on a node.
-const CLIENT_SERVICES: [&str; 12] = [
+const CLIENT_SERVICES: [&str; 13] = [
     "quorate.auth.v1.AuthService",
     "quorate.cluster.v1.ClusterService",
     "quorate.config.v1.ConfigService",
@@ -25,6 +25,7 @@ const CLIENT_SERVICES: [&str; 12] = [
     "quorate.kv.v1.KvService",
     "quorate.lock.v1.LockService",
     "quorate.session.v1.SessionService",
+    "quorate.shard.v1.ShardService",
     "quorate.sql.v1.SqlService",
     "quorate.transaction.v1.TransactionService",
 ];

@@ -23,10 +23,13 @@ mod raw_grpc;
 mod reload;
 mod retention;
 mod sagas;
+mod shards;
 mod shell;
 #[path = "../cluster/skip.rs"]
 mod skip;
+mod spring;
 mod sql;
+mod standards;
 mod tls;
 mod transactions;
 

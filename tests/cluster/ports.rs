@@ -12,9 +12,9 @@ static NEXT: AtomicU16 = AtomicU16::new(0);
 pub(crate) fn free_base_port() -> u16 {
     let process = u16::try_from(std::process::id() % 100).expect("below 100");
     for _ in 0..200 {
-        let place = (process * 7 + NEXT.fetch_add(1, Ordering::Relaxed)) % 370;
-        let base = 10_000 + place * 60;
-        if (0..60).all(|offset| TcpListener::bind(("127.0.0.1", base + offset)).is_ok()) {
+        let place = (process * 7 + NEXT.fetch_add(1, Ordering::Relaxed)) % 246;
+        let base = 10_000 + place * 90;
+        if (0..90).all(|offset| TcpListener::bind(("127.0.0.1", base + offset)).is_ok()) {
             return base;
         }
     }

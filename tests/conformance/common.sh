@@ -71,3 +71,25 @@ copy_module() {
     cp -r "$HERE/../cluster" "$WORK/source/cluster"
     cd "$WORK/source"
 }
+
+# Installs packages into the part's own Python. Usage: install_python_packages NAME==VERSION...
+install_python_packages() {
+    python3 -c 'import ensurepip' 2>/dev/null || install_packages ensurepip:python3-venv
+    python3 -m venv "$WORK/python"
+    "$WORK/python/bin/pip" install --quiet "$@"
+}
+
+# Installs packages for `require` in Node.js. Usage: install_node_packages NAME@VERSION...
+install_node_packages() {
+    install_packages node:nodejs npm:npm
+    npm install --prefix "$WORK" --silent --ignore-scripts "$@"
+    export NODE_PATH=$WORK/node_modules
+}
+
+# Runs each method `test_...` of a file with unittest, and records it. Usage: python_test FILE
+python_test() {
+    local name
+    for name in $(sed -nE 's/^    def (test_\w+).*/\1/p' "$1"); do
+        check "$name" env PYTHONPATH="$HERE/../rig" "$WORK/python/bin/python" -B "$1" -k "*.$name"
+    done
+}

@@ -10,6 +10,9 @@ const BANNED: &[(&str, &[&str])] = &[
     ("crates/server/replica/", TRANSPORTS),
     ("crates/server/grpc/", BELOW_THE_API),
     ("crates/server/etcd/", BELOW_THE_API),
+    ("crates/server/flagd/", BELOW_THE_API),
+    ("crates/server/http/", BELOW_THE_API),
+    ("crates/server/xds/", BELOW_THE_API),
 ];
 const BELOW_THE_API: &[&str] = &["quorate_replica", "quorate_raft", "quorate_storage"];
 const TRANSPORTS: &[&str] = &["tonic", "http", "http_body", "hyper", "h2", "axum"];

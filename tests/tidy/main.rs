@@ -27,6 +27,7 @@ const DETERMINISTIC: &[&str] = &[
     "crates/lab/sim/src/",
     "crates/lab/experiments/src/",
     "crates/libs/saga/src/protocol/",
+    "crates/libs/shard/src/protocol/",
     "crates/libs/sql/src/",
     "crates/libs/dataflow/src/",
     "crates/libs/transaction/src/protocol/",

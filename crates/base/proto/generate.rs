@@ -8,7 +8,7 @@ use std::{error::Error, fmt::Write as _, fs, path::Path};
 use prost::Message as _;
 use prost_types::FileDescriptorSet;
 
-const AREAS: [&str; 16] = [
+const AREAS: [&str; 17] = [
     "auth",
     "cluster",
     "command",
@@ -23,16 +23,21 @@ const AREAS: [&str; 16] = [
     "raft",
     "saga",
     "session",
+    "shard",
     "sql",
     "transaction",
 ];
 
-/// These import the rest of `proto/etcd`.
-const ETCD: [&str; 2] = ["etcd/v3electionpb.proto", "etcd/v3lockpb.proto"];
+/// Other projects' protocols: their folders in `proto/`, in the order of [`COMMITTED`].
+const FOREIGN: [&str; 3] = ["etcd", "flagd", "xds"];
 
-/// The folders of the committed code: of our protocol, and of etcd's.
-pub(crate) const COMMITTED: [&str; 2] =
-    ["crates/base/proto/generated", "crates/base/etcd-proto/generated"];
+/// The folders of the committed code: of our protocol, then of the others.
+pub(crate) const COMMITTED: [&str; 4] = [
+    "crates/base/proto/generated",
+    "crates/base/etcd-proto/generated",
+    "crates/server/flagd/generated",
+    "crates/server/xds/generated",
+];
 
 /// The command that renews the committed code.
 const UPDATE: &str = "UPDATE_EXPECT=1 cargo test -p quorate-proto --test generated";
@@ -40,7 +45,7 @@ const UPDATE: &str = "UPDATE_EXPECT=1 cargo test -p quorate-proto --test generat
 /// Compiles the protos of a repository into the empty folder `fresh`, and compares the result with
 /// the committed code. With `renew`, it replaces that code.
 pub(crate) fn check(root: &Path, fresh: &Path, renew: bool) -> Result<(), Box<dyn Error>> {
-    let (protos, native, etcd) = (root.join("proto"), fresh.join("native"), fresh.join("etcd"));
+    let (protos, native) = (root.join("proto"), fresh.join("native"));
     let files = AREAS.map(|area| format!("quorate/{area}/v1/{area}.proto"));
     let descriptors = protox::compile(files, [&protos])?;
     let unary = unary(&descriptors)?;
@@ -48,8 +53,17 @@ pub(crate) fn check(root: &Path, fresh: &Path, renew: bool) -> Result<(), Box<dy
     fs::write(native.join("unary.rs"), unary)?;
     compare(&native, &root.join(COMMITTED[0]), renew)?;
 
-    generate(protox::compile(ETCD, [&protos])?, &etcd)?;
-    compare(&etcd, &root.join(COMMITTED[1]), renew)
+    for (name, committed) in FOREIGN.iter().zip(&COMMITTED[1..]) {
+        let mut files = Vec::new();
+        for entry in fs::read_dir(protos.join(name))? {
+            files.push(Path::new(name).join(entry?.file_name()));
+        }
+        files.retain(|file| file.extension().is_some_and(|extension| extension == "proto"));
+        files.sort();
+        generate(protox::compile(files, [&protos])?, &fresh.join(name))?;
+        compare(&fresh.join(name), &root.join(committed), renew)?;
+    }
+    Ok(())
 }
 
 fn compare(fresh: &Path, committed: &Path, renew: bool) -> Result<(), Box<dyn Error>> {

@@ -8,6 +8,7 @@ use std::{net::SocketAddr, path::Path};
 use crate::{
     cli::program::context::Context,
     local::{certificates::NodeFiles, process::shell_word},
+    server::Adapter,
 };
 use quorate_proto::{
     cluster::v1::{ListMembersResponse, Member, MemberState},
@@ -81,20 +82,30 @@ fn settings(new: &Member, list: &ListMembersResponse, model: &[Setting]) -> Valu
     let client = same.iter().map(|it| it.client_address.clone()).find(|it| !it.is_empty());
     let client = client.unwrap_or_else(|| format!("{host}:{}", port.saturating_sub(PORT_DISTANCE)));
     // The model's address of an optional listener, on the new host. One host cannot share a port.
-    let moved = |listen: &str, distances: u16| match split(of_model(listen)) {
+    let moved = |listen: &str, distance: u16| match split(of_model(listen)) {
         ("", _) => None,
-        _ if shares_host => {
-            Some(format!("{host}:{}", port.saturating_add(distances * PORT_DISTANCE)))
-        }
+        _ if shares_host => Some(format!("{host}:{}", port.saturating_add(distance))),
         (_, port) => Some(format!("{host}:{port}")),
     };
-    for (listen, advertise, address) in [
+    let adapters = Adapter::ALL.map(|adapter| {
+        let info = adapter.info();
+        let advertise = info.advertise_flag.map(|_| format!("{}_advertise", info.name));
+        (format!("{}_listen", info.name), advertise.unwrap_or_default(), info.port_offset)
+    });
+    let mut listeners = vec![
         ("listen", "advertise", Some(client)),
         ("peer_listen", "peer_advertise", Some(new.peer_address.clone())),
-        ("etcd_listen", "etcd_advertise", moved("etcd_listen", 2)),
-        ("admin_listen", "", moved("admin_listen", 1)),
-        ("dns_listen", "", moved("dns_listen", 4)),
-    ] {
+    ];
+    for (listen, advertise, offset) in &adapters {
+        listeners.push((
+            listen.as_str(),
+            advertise.as_str(),
+            moved(listen, offset - PORT_DISTANCE),
+        ));
+    }
+    listeners.push(("admin_listen", "", moved("admin_listen", PORT_DISTANCE)));
+    listeners.push(("dns_listen", "", moved("dns_listen", 4 * PORT_DISTANCE)));
+    for (listen, advertise, address) in listeners {
         let Some(address) = address else { continue };
         let (host, port) = split(&address);
         let is_ip = address.parse::<SocketAddr>().is_ok();
@@ -107,7 +118,11 @@ fn settings(new: &Member, list: &ListMembersResponse, model: &[Setting]) -> Valu
             _ => "0.0.0.0",
         };
         set(&mut values, listen, format!("{ip}:{port}"));
-        if !advertise.is_empty() && (!is_ip || !of_model(advertise).is_empty()) {
+        // A name that is not the model's own belongs to all nodes, and the new one takes it below.
+        let name = split(of_model(advertise)).0;
+        let is_shared =
+            advertise == "xds_advertise" && !["", split(of_model("advertise")).0].contains(&name);
+        if !advertise.is_empty() && !is_shared && (!is_ip || !of_model(advertise).is_empty()) {
             set(&mut values, advertise, address);
         }
     }
@@ -174,5 +189,8 @@ mod tests {
         for part in ["data_dir=/data/node-4", "listen=127.0.0.1:7404", ":7434", ":7424"] {
             assert!(local.contains(part), "{local}");
         }
+        let xds = [("xds_listen", "0.0.0.0:7461", "flag"), ("xds_advertise", "all:7461", "flag")];
+        let shared = printed("db3:7411", &xds);
+        assert!(shared.ends_with("xds_listen=0.0.0.0:7461 join=db1:7411 xds_advertise=all:7461"));
     }
 }

@@ -5,6 +5,7 @@ use clap::Subcommand;
 use crate::cli::{
     Error,
     discovery::{
+        bootstrap::{BootstrapArgs, bootstrap},
         describe::{DescribeArgs, describe},
         instance::{DeregisterArgs, ReportArgs, StateArgs, deregister, report, set_state},
         read::{ListArgs, ResolveArgs, WatchArgs, list, resolve, watch},
@@ -57,6 +58,11 @@ pub enum ServiceCommand {
     /// Stream changes to the instances of a service, or of all services
     #[command(after_help = "Example:\n  quorate service watch web")]
     Watch(WatchArgs),
+    /// Print the bootstrap file with which a gRPC client calls xds:///NAME
+    #[command(
+        after_help = "Examples:\n  quorate service xds-bootstrap > xds.json\n  quorate service xds-bootstrap --server quorate.internal:7461 --zone a --client-token-file web.token\n\nThe client finds the file through the variable GRPC_XDS_BOOTSTRAP."
+    )]
+    XdsBootstrap(BootstrapArgs),
 }
 
 impl ServiceCommand {
@@ -76,6 +82,7 @@ impl ServiceCommand {
             Self::Describe(args) => describe(context, args).await?,
             Self::List(args) => list(context, args).await?,
             Self::Watch(args) => watch(context, args).await?,
+            Self::XdsBootstrap(args) => bootstrap(context, args).await?,
         }
         Ok(0)
     }

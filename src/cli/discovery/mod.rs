@@ -1,5 +1,6 @@
 //! `quorate service`: register and discover instances.
 
+mod bootstrap;
 mod command;
 mod describe;
 mod instance;

@@ -70,12 +70,12 @@ pub enum EventsCommand {
     Consume(ConsumeArgs),
     /// Save events to a file, as JSON lines
     #[command(
-        after_help = "Examples:\n  quorate events export events.jsonl\n  quorate events export orders.jsonl --prefix order-\n  quorate events export - orders | gzip > orders.jsonl.gz\n\nRepeat the command to continue after an interruption, or to add the events since then. It fails\nif events were deleted before it could export them. FILE.checkpoint records how far it is."
+        after_help = "Examples:\n  quorate events export events.jsonl\n  quorate events export orders.jsonl --prefix order-\n  quorate events export - orders | gzip > orders.jsonl.gz\n  quorate events export --format cloudevents orders.jsonl orders\n\nRepeat the command to continue after an interruption, or to add the events since then. It fails\nif events were deleted before it could export them. FILE.checkpoint records how far it is."
     )]
     Export(ExportArgs),
-    /// Append the events of a file that `events export` wrote
+    /// Append the events of a file that `events export` wrote, or CloudEvents
     #[command(
-        after_help = "Example:\n  quorate events import events.jsonl\n\nEvents keep their streams, order, ids and content. They get new versions, positions and record\ntimes, and the limits of streams are not copied; only a backup keeps all of these.\n\nRepeat the command to continue after an interruption: events that exist are not appended again, as\nlong as they are retained."
+        after_help = "Examples:\n  quorate events import events.jsonl\n  quorate events import --format cloudevents received.jsonl orders\n\nEvents keep their streams, order, ids and content. They get new versions, positions and record\ntimes, and the limits of streams are not copied; only a backup keeps all of these.\n\nRepeat the command to continue after an interruption: events that exist are not appended again, as\nlong as they are retained."
     )]
     Import(ImportArgs),
     /// Delete all events and limits of a stream

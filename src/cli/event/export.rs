@@ -5,14 +5,16 @@
 //! the export records what its lines cannot show: the selection, and how far it was searched.
 
 use std::{
+    collections::BTreeMap,
     fs::{self, File, OpenOptions},
     io::{self, BufWriter, Read as _, Seek as _, SeekFrom, Write as _},
     ops::Range,
     path::{Path, PathBuf},
 };
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use serde::{Deserialize, Serialize, de::IgnoredAny};
+use serde_json::value::RawValue;
 
 use crate::cli::{
     Error, OutputFormat,
@@ -20,7 +22,7 @@ use crate::cli::{
     output::show::{Progress, say},
     program::{context::Context, file::Output},
 };
-use quorate_client::{Events, Reason};
+use quorate_client::{Events, Reason, cloudevents};
 use quorate_proto::cluster::v1::StatusRequest;
 use quorate_proto::event::v1::{
     DescribeStreamRequest, EventFilter, ListStreamsRequest, ReadRequest, RecordedEvent,
@@ -52,6 +54,46 @@ pub struct ExportArgs {
     /// Continue a file even if events were deleted before they were exported
     #[arg(long)]
     allow_gaps: bool,
+    /// The form of each line: as `events read` prints it, or the JSON of CloudEvents 1.0
+    #[arg(long, value_enum, default_value_t)]
+    format: LineFormat,
+}
+
+/// The form of an exported event.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+pub(super) enum LineFormat {
+    #[default]
+    Native,
+    Cloudevents,
+}
+
+impl LineFormat {
+    /// What each line begins with.
+    const fn begin(self) -> &'static str {
+        match self {
+            Self::Native => lines::BEGIN,
+            Self::Cloudevents => "{\"specversion\":",
+        }
+    }
+
+    fn render(self, event: &RecordedEvent) -> String {
+        match self {
+            Self::Native => lines::render(event),
+            Self::Cloudevents => cloudevents::to_json(event),
+        }
+    }
+
+    /// `None` if the line is no exported event of this form.
+    fn last(self, line: &[u8]) -> Option<Last> {
+        if self == Self::Native {
+            return serde_json::from_slice(line).ok();
+        }
+        let event = cloudevents::from_json(std::str::from_utf8(line).ok()?).ok()?;
+        let members: BTreeMap<String, &RawValue> = serde_json::from_slice(line).ok()?;
+        let number = |name: &str| members.get(name)?.get().trim_matches('"').parse::<u64>().ok();
+        let (version, position) = (number("quorateversion")?, number("quorateposition")?);
+        Some(Last { stream: event.stream, version, position, id: event.id })
+    }
 }
 
 /// The last event of a file.
@@ -108,6 +150,7 @@ struct Export {
     output: Output,
     filters: Vec<EventFilter>,
     allow_gaps: bool,
+    format: LineFormat,
     /// The numbers of the events that may exist.
     kept: Range<u64>,
     at: Checkpoint,
@@ -117,7 +160,7 @@ struct Export {
 }
 
 pub(crate) async fn export(context: &Context, args: ExportArgs) -> Result<(), Error> {
-    let ExportArgs { file: output, stream, filter, allow_gaps } = args;
+    let ExportArgs { file: output, stream, filter, allow_gaps, format } = args;
     let events = context.client.events();
     let is_named_csv = output.path().extension().is_some_and(|it| it.eq_ignore_ascii_case("csv"));
     if is_named_csv || context.show.format == OutputFormat::Csv {
@@ -139,8 +182,18 @@ pub(crate) async fn export(context: &Context, args: ExportArgs) -> Result<(), Er
     let cluster_id =
         context.client.cluster().status(StatusRequest { local: true }).await?.cluster_id;
     let at = Checkpoint { cluster_id, stream, filter, ..Default::default() };
-    let mut export =
-        Export { events, output, filters, allow_gaps, kept, at, exported: 0, gaps: 0, deleted: 0 };
+    let mut export = Export {
+        events,
+        output,
+        filters,
+        allow_gaps,
+        format,
+        kept,
+        at,
+        exported: 0,
+        gaps: 0,
+        deleted: 0,
+    };
     export.run().await?;
     let Export { output, exported, deleted, .. } = export;
     let deleted = if deleted > 0 { format!("; {deleted} had been deleted") } else { String::new() };
@@ -169,7 +222,8 @@ impl Export {
             return self.copy(&file, true).await;
         }
         let existed = self.output.path().exists();
-        let opened = open(self.output.path()).map_err(|error| self.output.error(&error))?;
+        let opened =
+            open(self.output.path(), self.format).map_err(|error| self.output.error(&error))?;
         let Some((file, bytes, last)) = opened else {
             return Err(self.refused("does not end with an exported event"));
         };
@@ -261,7 +315,7 @@ impl Export {
                         self.pass_gap(self.at.through + 1..number)?;
                     }
                     if selects(&self.filters, event) {
-                        let written = writeln!(out, "{}", lines::render(event));
+                        let written = writeln!(out, "{}", self.format.render(event));
                         written.map_err(|error| self.output.error(&error))?;
                         self.exported += 1;
                     }
@@ -310,7 +364,7 @@ impl Export {
 
 /// Opens and locks a file behind its last complete line. Returns it with its size and the event in
 /// that line. An incomplete line is removed. `None` for a file that is no export; it is unchanged.
-fn open(path: &Path) -> io::Result<Option<(File, u64, Option<Last>)>> {
+fn open(path: &Path, format: LineFormat) -> io::Result<Option<(File, u64, Option<Last>)>> {
     let mut file = OpenOptions::new().create(true).append(true).read(true).open(path)?;
     if let Err(fs::TryLockError::WouldBlock) = file.try_lock() {
         return Err(io::Error::other("another export is writing to it"));
@@ -331,8 +385,10 @@ fn open(path: &Path) -> io::Result<Option<(File, u64, Option<Last>)>> {
         // A whole event that lacks only its line feed is kept: it may be deleted in the cluster.
         let is_whole = serde_json::from_slice::<IgnoredAny>(rest).is_ok();
         let line = if is_whole { Some(rest) } else { line };
-        let Ok(last) = line.map(serde_json::from_slice).transpose() else { return Ok(None) };
-        let begin = lines::BEGIN.as_bytes();
+        let Ok(last) = line.map(|line| format.last(line).ok_or(())).transpose() else {
+            return Ok(None);
+        };
+        let begin = format.begin().as_bytes();
         if is_whole {
             file.write_all(b"\n")?;
             length += 1;
@@ -373,10 +429,13 @@ mod tests {
             (format!("{one}{}", three.trim_end()), format!("{one}{three}"), 3),
         ] {
             fs::write(&path, before).unwrap();
-            let (file, bytes, found) = open(&path).unwrap().expect("it is an export");
+            let (file, bytes, found) =
+                open(&path, LineFormat::Native).unwrap().expect("it is an export");
             assert_eq!((found.map_or(0, |found| found.version), bytes), (last, after.len() as u64));
             assert!(fs::read_to_string(&path).unwrap() == after);
-            assert!(open(&path).unwrap_err().to_string().contains("another export"));
+            assert!(
+                open(&path, LineFormat::Native).unwrap_err().to_string().contains("another export")
+            );
             file.unlock().unwrap();
         }
     }
@@ -389,7 +448,7 @@ mod tests {
         for (n, text) in texts.into_iter().enumerate() {
             let path = folder.path().join(n.to_string());
             fs::write(&path, text).unwrap();
-            assert!(open(&path).unwrap().is_none(), "{text}");
+            assert!(open(&path, LineFormat::Native).unwrap().is_none(), "{text}");
             assert_eq!(fs::read_to_string(&path).unwrap(), text);
         }
     }

@@ -9,7 +9,7 @@ use crate::cli::{
     cluster::{self, snapshot, status},
     config, discovery, election, event, kv, lock, node,
     program::completions,
-    saga, session, sql, transaction, up,
+    saga, session, shard, sql, transaction, up,
 };
 
 /// A coordination and event-streaming server on one Raft log, and its command line.
@@ -54,6 +54,9 @@ pub enum Command {
     /// Register and discover services
     #[command(subcommand, visible_alias = "discovery")]
     Service(discovery::ServiceCommand),
+    /// Assign shards to the instances of a service, with one owner each
+    #[command(subcommand)]
+    Shards(shard::ShardsCommand),
     /// Publish and watch configuration documents
     #[command(subcommand)]
     Config(config::ConfigCommand),

@@ -43,6 +43,8 @@ pub(crate) struct Context {
     /// The CA that is trusted because it was found beside the endpoints file, not because of a
     /// flag.
     pub(crate) found_ca: Option<PathBuf>,
+    /// The CA that is trusted, wherever it was named or found.
+    pub(crate) ca: Option<PathBuf>,
     /// The directory of `up`, if the endpoints come from there.
     pub(crate) up_dir: Option<PathBuf>,
     credentials: Credentials,
@@ -121,7 +123,8 @@ impl Context {
         };
         let named = globals.tls_ca.is_some() || file.tls_ca.is_some();
         let found_ca = beside.filter(|_| !named);
-        let tls = tls(globals, &file, found_ca.as_ref())?;
+        let ca = globals.tls_ca.clone().or(file.tls_ca.clone()).or(found_ca.clone());
+        let tls = tls(globals, &file, ca.as_deref())?;
         let timeout = globals.timeout.or(file.timeout).unwrap_or(TIMEOUT_DEFAULT);
         let up_dir =
             written.parent().filter(|_| given.is_none() && written.exists()).map(Path::to_owned);
@@ -134,7 +137,11 @@ impl Context {
         let client = dial(&endpoints, timeout, reconnect_timeout, &credentials, up_dir.is_some());
         let client = client.map_err(|error| Error::Usage(error.to_string()))?;
         let show = Show::new(globals.output.or(file.output).unwrap_or_default());
-        Ok(Self { client, show, endpoints, found_ca, up_dir, credentials, reconnect_timeout })
+        Ok(Self { client, show, endpoints, found_ca, ca, up_dir, credentials, reconnect_timeout })
+    }
+
+    pub(crate) const fn has_token(&self) -> bool {
+        self.credentials.token.is_some()
     }
 
     /// A client for `--wait forever`: it outlasts any outage, unless the user has set a limit.
@@ -230,12 +237,12 @@ impl File {
 }
 
 /// The certificates to connect with; `None` means plaintext.
-fn tls(globals: &Globals, file: &File, found: Option<&PathBuf>) -> Result<Option<Tls>, Error> {
+fn tls(globals: &Globals, file: &File, ca: Option<&Path>) -> Result<Option<Tls>, Error> {
     let first = |flag: &Option<PathBuf>, file: &Option<PathBuf>| flag.clone().or(file.clone());
     let cert = first(&globals.tls_client_cert, &file.tls_client_cert);
     let key = first(&globals.tls_client_key, &file.tls_client_key);
     let usage = |what: &str| Err(Error::Usage(what.to_owned()));
-    let Some(ca) = first(&globals.tls_ca, &file.tls_ca).or(found.cloned()) else {
+    let Some(ca) = ca else {
         if cert.is_some() || key.is_some() {
             return usage("--tls-client-cert also needs --tls-ca");
         }
@@ -249,7 +256,7 @@ fn tls(globals: &Globals, file: &File, found: Option<&PathBuf>) -> Result<Option
             return usage("--tls-client-key also needs --tls-client-cert");
         }
     };
-    let read = net::read_client_files(&ca, own);
+    let read = net::read_client_files(ca, own);
     let (ca, own) = read.map_err(|error| Error::failed(error.to_string()))?;
     let trusting = Tls::trusting(ca);
     Ok(Some(match own {

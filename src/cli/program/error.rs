@@ -242,6 +242,9 @@ fn hint_of(error: &client::Error) -> Option<String> {
         (Some(Reason::ResourceInUse), _) => {
             "run `quorate transactions resolve`; only if the database is lost, add --force"
         }
+        (Some(Reason::ShardSetNotFound), _) => "see `quorate shards list`, or `shards define`",
+        (Some(Reason::ShardSetExists), _) => "omit --service and --count, or define another set",
+        (Some(Reason::ShardSetInUse), _) => "`quorate shards describe SET` shows its members",
         (Some(Reason::ResultNotKept), _) => "the change took effect; read the current state",
         (Some(Reason::Overloaded), _) => "retry with fewer concurrent calls",
         (Some(Reason::Draining), _) => {

@@ -160,6 +160,7 @@ async fn carry_out(cli: Cli, found_ca: &OnceCell<PathBuf>) -> Result<u8, Error> 
         Command::Elect(args) => return args.run(&context()?).await,
         Command::Election(command) => command.run(&context()?).await?,
         Command::Service(command) => return command.run(&context()?).await,
+        Command::Shards(command) => command.run(&context()?).await?,
         Command::Config(command) => return command.run(&context()?).await,
         Command::Session(command) => command.run(&context()?).await?,
         Command::Events(command) => command.run(&context()?).await?,

@@ -207,9 +207,10 @@ pub(super) fn endpoints(specs: &[NodeSpec]) -> String {
 /// the start, the node reports it.
 pub(super) fn check_ports(specs: &[NodeSpec]) -> Result<(), Error> {
     for spec in specs {
-        let Addresses { client, peer, admin, etcd, dns } = spec.addresses;
+        let Addresses { client, peer, admin, dns, .. } = spec.addresses;
         let always = [(client, "clients"), (peer, "peers"), (admin, "admin HTTP")];
-        let optional = etcd.zip(Some("etcd API")).into_iter().chain(dns.zip(Some("DNS")));
+        let adapters = spec.addresses.adapters().map(|(it, at)| (at, it.info().listen_flag));
+        let optional = adapters.chain(dns.zip(Some("DNS")));
         for (address, use_of) in always.into_iter().chain(optional) {
             check_port(address).map_err(|why| {
                 Error::new(
@@ -359,6 +360,7 @@ mod tests {
             tls: false,
             auth: false,
             dns: false,
+            adapters: Vec::new(),
             lab: None,
             node_flags: Vec::new(),
             program: "quorate".into(),

@@ -16,7 +16,7 @@ use std::{net::SocketAddr, path::PathBuf};
 
 use crate::{
     local::{admin_token, certificates::Certificates, process::NodeSpec},
-    server::Addresses,
+    server::{Adapter, Addresses},
 };
 use quorate_storage::backup;
 
@@ -27,12 +27,11 @@ pub use supervise::run;
 /// The maximum number of nodes: with more, the port ranges would overlap.
 const NODES_MAX: u8 = 9;
 
-/// The offsets of the ports for clients, peers, admin HTTP, etcd's API and DNS from the base port;
+/// The offsets of the ports for clients, peers, admin HTTP and DNS from the base port;
 /// the node's id is added.
 const CLIENT_OFFSET: u16 = 0;
 const PEER_OFFSET: u16 = 10;
 const ADMIN_OFFSET: u16 = 20;
-const ETCD_OFFSET: u16 = 30;
 const DNS_OFFSET: u16 = 50;
 
 /// The options of `up`.
@@ -54,6 +53,8 @@ pub struct UpOptions {
     pub auth: bool,
     /// Answers DNS queries on the base port + 51 and up.
     pub dns: bool,
+    /// The adapters to turn on beside etcd's API, each on the base port + its offset + 1 and up.
+    pub adapters: Vec<Adapter>,
     /// Allows faults, from the web page and from `quorate lab`.
     pub lab: Option<LabOptions>,
     /// More flags for each `quorate node`.
@@ -74,13 +75,18 @@ pub struct LabOptions {
 }
 
 impl UpOptions {
+    fn all_adapters(&self) -> impl Iterator<Item = Adapter> {
+        self.adapters.iter().copied().chain([Adapter::Etcd])
+    }
+
     /// Rejects invalid options.
     fn check(&self) -> Result<(), Error> {
         if !(1..=NODES_MAX).contains(&self.nodes) {
             let what = format!("--nodes {} is not between 1 and {NODES_MAX}", self.nodes);
             return Err(Error::new(what, "3 nodes tolerate the loss of 1, 5 nodes the loss of 2"));
         }
-        let offset = if self.dns { DNS_OFFSET } else { ETCD_OFFSET };
+        let offsets = self.all_adapters().map(|adapter| adapter.info().port_offset);
+        let offset = offsets.fold(if self.dns { DNS_OFFSET } else { ADMIN_OFFSET }, u16::max);
         let most = u16::MAX - offset - u16::from(NODES_MAX);
         if self.base_port == 0 || self.base_port > most {
             let what = format!("--base-port {} is not between 1 and {most}", self.base_port);
@@ -111,12 +117,14 @@ impl UpOptions {
             id: u64::from(id),
             dir: dir.join(format!("node-{id}")),
             addresses: Addresses {
-                client: local(CLIENT_OFFSET, id),
-                peer: local(PEER_OFFSET, id),
-                admin: local(ADMIN_OFFSET, id),
-                etcd: Some(local(ETCD_OFFSET, id)),
                 dns: self.dns.then(|| local(DNS_OFFSET, id)),
-            },
+                ..Addresses::new(
+                    local(CLIENT_OFFSET, id),
+                    local(PEER_OFFSET, id),
+                    local(ADMIN_OFFSET, id),
+                )
+            }
+            .with(self.all_adapters().map(|it| (it, local(it.info().port_offset, id)))),
             members: members.clone(),
             join: Vec::new(),
             bootstrap,
@@ -148,6 +156,7 @@ mod tests {
             tls: false,
             auth: false,
             dns: false,
+            adapters: Vec::new(),
             lab: None,
             node_flags: Vec::new(),
             program: "quorate".into(),
@@ -165,6 +174,10 @@ mod tests {
         assert_eq!(ports(&specs[0]), (7401, 7411, 7421, 7431));
         assert_eq!(ports(&specs[2]), (7403, 7413, 7423, 7433));
         assert_eq!(specs[1].dir, PathBuf::from("d/node-2"));
+        assert_eq!(specs[0].addresses.adapters().count(), 1);
+        let all = UpOptions { adapters: Adapter::ALL.into(), ..options() };
+        let first = all.specs("d".as_ref(), true, None)[0].addresses;
+        assert!(first.adapters().map(|it| it.1.port()).eq([7431, 7461, 7471, 7481]));
     }
 
     #[test]

@@ -9,9 +9,12 @@ use std::{
     path::Path,
 };
 
-use crate::local::{
-    process::{NodeSpec, shell_word},
-    up::directory,
+use crate::{
+    local::{
+        process::{NodeSpec, shell_word},
+        up::directory,
+    },
+    server::Adapter,
 };
 
 /// Prints a line.
@@ -70,7 +73,7 @@ pub(super) fn welcome(
 ) {
     let page = url.map(|url| format!("Web page: {url}\n")).unwrap_or_default();
     let token = hints.token.map(|file| format!("Administrator's token: {}\n", file.display()));
-    let page = page + &token.unwrap_or_default();
+    let page = adapters(specs) + &page + &token.unwrap_or_default();
     let text = format!("{}\n{page}\n{}", table(specs, leader), commands(specs, hints));
     let mut out = io::stdout();
     let _gone = out.write_all(text.as_bytes()).and_then(|()| out.flush());
@@ -99,8 +102,19 @@ fn table(specs: &[NodeSpec], leader: u64) -> String {
     text
 }
 
-/// Three commands, one for grpcurl and etcdctl each, one for dig if DNS is on, and those that
-/// create a user.
+/// A line for each adapter that is on and has no column in the table.
+fn adapters(specs: &[NodeSpec]) -> String {
+    let line = |adapter: Adapter| {
+        let all = specs.iter().flat_map(|spec| spec.addresses.adapters());
+        let own = Vec::from_iter(all.filter(|it| it.0 == adapter).map(|it| it.1.to_string()));
+        (adapter != Adapter::Etcd && !own.is_empty())
+            .then(|| format!("{}: {}\n", adapter.info().name, own.join(", ")))
+    };
+    Adapter::ALL.into_iter().filter_map(line).collect()
+}
+
+/// Three commands, one for grpcurl and etcdctl each, one each for DNS and xDS if they are on, and
+/// those that create a user.
 fn commands(specs: &[NodeSpec], hints: Hints<'_>) -> String {
     let ca = hints.ca.map(|ca| shell_word(&ca.to_string_lossy()));
     let token = hints.token.map(|file| shell_word(&file.to_string_lossy()));
@@ -131,12 +145,14 @@ fn commands(specs: &[NodeSpec], hints: Hints<'_>) -> String {
     let dig = specs.first().and_then(|spec| spec.addresses.dns).map_or_else(String::new, |dns| {
         format!("  dig @{} -p {} quorate.service.quorate SRV\n", dns.ip(), dns.port())
     });
+    let xds = specs.first().and_then(|spec| spec.addresses.xds);
+    let xds = xds.map_or_else(String::new, |_| format!("  {program} service xds-bootstrap\n"));
     format!(
         "  {program} status\n  \
            {program} kv put greeting hello\n  \
            {program} lock acquire demo --ttl 5s -- sleep 1\n  \
            {grpcurl} -d '{{\"name\":\"demo\",\"ttl\":\"5s\"}}' {client} \
-         quorate.lock.v1.LockService/Acquire\n{etcdctl}{dig}{users}"
+         quorate.lock.v1.LockService/Acquire\n{etcdctl}{dig}{xds}{users}"
     )
 }
 
@@ -168,6 +184,7 @@ mod tests {
             tls: false,
             auth: false,
             dns: false,
+            adapters: Vec::new(),
             lab: None,
             node_flags: Vec::new(),
             program: "quorate".into(),
@@ -186,6 +203,10 @@ mod tests {
             "2     127.0.0.1:7402   127.0.0.1:7412   http://127.0.0.1:7422   127.0.0.1:7432   leader"
         );
         assert!(lines[1].ends_with("follower"));
+        let mut specs = specs();
+        assert_eq!(adapters(&specs), "");
+        specs[0].addresses.xds = Some(([127, 0, 0, 1], 7461).into());
+        assert_eq!(adapters(&specs), "xds: 127.0.0.1:7461\n");
     }
 
     #[test]

@@ -52,15 +52,15 @@ impl Cluster {
     async fn add_as(&mut self, state: MemberState) -> u64 {
         let taken: Vec<_> = self.nodes.values().map(|member| member.spec.addresses).collect();
         let last = self.nodes.values().next_back().expect("a cluster has a node").spec.clone();
-        let Addresses { client, peer, admin, etcd, .. } = last.addresses;
+        let Addresses { client, peer, admin, .. } = last.addresses;
         let [client, peer, admin] = [client, peer, admin].map(|near| elsewhere(near, &taken));
-        let etcd = etcd.map(|near| elsewhere(near, &taken));
+        let adapters = last.addresses.adapters().map(|(it, near)| (it, elsewhere(near, &taken)));
+        let addresses = Addresses::new(client, peer, admin).with(adapters);
         let learner = state == MemberState::Learner;
         let request =
             AddMemberRequest { peer_address: peer.to_string(), learner, ..Default::default() };
         let answer = self.admin().add_member(request).await.expect("a member can be added");
         let id = answer.member.unwrap_or_default().node_id;
-        let addresses = Addresses { client, peer, admin, etcd, dns: None };
         self.join(id, NodeSpec { addresses, ..last }).await;
         self.wait_for_state(id, state).await;
         self.wait_until_ready().await;

@@ -32,9 +32,14 @@ const PAGES: &[&str] = &[
     "docs/guides/lock.md",
     "docs/guides/election.md",
     "docs/guides/discovery.md",
+    "docs/guides/xds.md",
+    "docs/guides/shard.md",
     "docs/operations/observability.md",
     "docs/guides/scripts.md",
     "docs/guides/transaction.md",
+    "docs/guides/flags.md",
+    "docs/guides/cloudevents.md",
+    "docs/guides/spring.md",
 ];
 
 /// The other pages for users that have commands, with the reason.
@@ -71,6 +76,7 @@ const SKIPPED: &[&str] = &[
     "--config databases.toml",
     "transactions describe ID",
     "transactions abort ID",
+    "xds-bootstrap --client-",
 ];
 
 /// Programs of the reader, and what stands in for them. An endless one reports its start.
@@ -111,7 +117,7 @@ struct Reader {
 async fn the_readme_and_the_guides_work_one_after_the_other_on_one_cluster() {
     let (shell, base_port) = (Shell::new(&[]), free_base_port());
     symlink(Path::new(ROOT).join("examples"), shell.dir.path().join("examples")).unwrap();
-    let up = shell.start(&format!("quorate up --dns --base-port {base_port}"));
+    let up = shell.start(&format!("quorate up --dns --xds --http --base-port {base_port}"));
     eventually("the cluster", async || up.output().contains("leader").then_some(())).await;
     let mut missing_tools = Vec::from_iter((!grpcurl::is_there().await).then_some("grpcurl"));
     for tool in ["curl", "dig"] {
@@ -212,7 +218,7 @@ impl Reader {
         {
             return println!("skipped: {command}");
         }
-        for offset in (1..=3).chain([21, 31, 32, 33, 51]) {
+        for offset in (1..=3).chain([21, 31, 32, 33, 51, 81]) {
             command = command
                 .replace(&(7400 + offset).to_string(), &(self.base_port + offset).to_string());
         }

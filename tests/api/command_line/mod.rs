@@ -1,5 +1,6 @@
 //! The commands as users and scripts run them.
 
+pub(crate) mod bootstrap;
 pub(crate) mod commands;
 pub(crate) mod elections;
 pub(crate) mod files;

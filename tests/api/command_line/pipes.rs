@@ -40,6 +40,11 @@ const CASES: &[(&[&str], &str, &str)] = &[
         "certificate",
     ),
     (
+        &["service xds-bootstrap client_token_file"],
+        "head -c 5000 /dev/zero | quorate service xds-bootstrap --client-token-file - 2>&1 || true",
+        "it has more than 4096 bytes",
+    ),
+    (
         &["saga start file"],
         r#"echo '{"steps":[{"name":"a","action":"http://h"}]}' | marked | quorate saga start - --id s"#,
         "saga s started",

@@ -1,6 +1,9 @@
 //! The Data tab shows what the command line has written.
 
-use super::visit::{ENTER, ESCAPE, ONE_NODE, Visit};
+use super::{
+    shards,
+    visit::{ENTER, ESCAPE, ONE_NODE, Visit},
+};
 
 const LIST: &str = "[data-part=list] tbody tr";
 const DETAIL: &str = "[data-part=detail] tbody tr";
@@ -14,6 +17,7 @@ fn the_page_shows_keys_locks_services_streams_and_sql() {
     values(&page);
     locks(&mut page);
     services(&page);
+    shards::assignment(&page);
     streams(&page);
     sql(&mut page);
     page.end();

@@ -6,6 +6,7 @@ mod cluster;
 mod data;
 mod experiments;
 mod operations;
+mod shards;
 mod simulator;
 mod stage;
 mod visit;

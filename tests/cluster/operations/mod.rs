@@ -1,6 +1,7 @@
 //! What operators do and see: members, upgrades, deployment, logs and traces.
 
 pub(crate) mod deploy;
+pub(crate) mod gate;
 pub(crate) mod member_changes;
 pub(crate) mod members;
 pub(crate) mod monitoring;

@@ -81,7 +81,7 @@ pub(super) fn attacks(request: &DynamicMessage, victim: &Guesses) -> Vec<Attack>
 fn victims_name(class: &str) -> Option<String> {
     match class {
         "key" | "stream" | "group" | "lock" | "election" | "service" | "document" | "user"
-        | "role" | "queue" | "resource" => Some(format!("vault/{class}")),
+        | "role" | "queue" | "resource" | "shards" => Some(format!("vault/{class}")),
         "range-end" => Some("vault0".to_owned()),
         "namespace" => Some("vault".to_owned()),
         "identity" => Some("spiffe://vault/user".to_owned()),
@@ -111,7 +111,9 @@ fn choices(class: &str, field: &FieldDescriptor, old: &Value, victim: &Guesses) 
     };
     if let Some(name) = victims_name(class) {
         let more: &[&str] = match class {
-            "lock" => &["election/", "election/vault/election"],
+            "lock" => {
+                &["election/", "election/vault/election", "shard/vault/", "shard/vault/shards/0"]
+            }
             "stream" => &["$audit"],
             "user" | "role" => &["admin"],
             _ => &[],
@@ -124,7 +126,7 @@ fn choices(class: &str, field: &FieldDescriptor, old: &Value, victim: &Guesses) 
     match class {
         "data" => Vec::new(),
         "grant" => edges(&["vault/key"]),
-        "list-prefix" => edges(&["election/", "vault"]),
+        "list-prefix" => edges(&["election/", "shard/", "vault"]),
         "page-token" => edges(&["shop/~", "vault/key", "0", &victim["session"]]),
         "statement" => {
             let sql = old.as_str().expect("it is text");

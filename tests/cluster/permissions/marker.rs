@@ -20,13 +20,16 @@ use super::{
 use crate::{LIMIT, eventually};
 
 /// Reads that return all that the victim has. Each of them finds the marker.
-const STATE: [(&str, &str); 18] = [
+const STATE: [(&str, &str); 21] = [
     ("kv/Range", "key:'vault/' range_end:'vault0'"),
     ("session/List", ""),
     ("lock/List", "prefix:'vault/'"),
     ("lock/List", "prefix:'election/vault/'"),
     ("discovery/ListServices", ""),
     ("discovery/Resolve", "service:'vault/service'"),
+    ("shard/List", ""),
+    ("shard/Describe", "name:'vault/shards'"),
+    ("lock/List", "prefix:'shard/vault/'"),
     ("event/ListStreams", ""),
     ("event/Read", "filters<stream_prefix:'vault/'>"),
     ("group/List", ""),

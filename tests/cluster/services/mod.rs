@@ -8,4 +8,5 @@ pub(crate) mod put_streams;
 pub(crate) mod queries;
 pub(crate) mod reads;
 pub(crate) mod registry;
+pub(crate) mod shards;
 pub(crate) mod watches;

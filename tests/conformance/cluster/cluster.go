@@ -23,6 +23,9 @@ import (
 // patience limits each wait for nodes. It is long, because a busy machine must not fail a test.
 const patience = time.Minute
 
+// XDSName is in the certificate of the nodes. No DNS server knows it.
+const XDSName = "xds.test"
+
 // Options describes a cluster.
 type Options struct {
 	// Nodes is the number of nodes; 0 means 1.
@@ -31,6 +34,8 @@ type Options struct {
 	TLS, PeerTLS bool
 	// ClientCertificates makes nodes with TLS require a certificate of each client.
 	ClientCertificates bool
+	// XDS serves xDS on one port, at another address on each node. The nodes advertise it as XDSName.
+	XDS bool
 	// Flags are added to each `quorate node` command.
 	Flags []string
 }
@@ -40,6 +45,8 @@ type Cluster struct {
 	Nodes []*Node
 	// Dir contains the data, the logs and the certificates.
 	Dir string
+	// Token is the credential of the method Quorate, if it needs one.
+	Token string
 
 	clientTLS *tls.Config
 }
@@ -114,6 +121,13 @@ func (c *Cluster) start(options Options) error {
 	flags = append(flags, "--bootstrap", "--initial-cluster", strings.Join(members, ","))
 	for _, node := range c.Nodes {
 		node.flags = slices.Concat(flags, options.Flags)
+		if options.XDS {
+			_, port, _ := net.SplitHostPort(addresses[0])
+			own := slices.Clone(host.To4())
+			own[3] = byte(1 + (int(own[3])+node.ID)%254)
+			node.XDS = net.JoinHostPort(own.String(), port)
+			node.flags = append(node.flags, "--xds-listen", node.XDS, "--xds-advertise", XDSName+":"+port)
+		}
 		if err := node.Start(); err != nil {
 			return err
 		}
@@ -199,6 +213,7 @@ func (c *Cluster) Quorate(args ...string) ([]byte, error) {
 	command.Dir = c.Dir
 	command.Stderr = &messages
 	command.Env = append(command.Env, "QUORATE_ENDPOINTS="+strings.Join(endpoints, ","), "QUORATE_TIMEOUT=60s")
+	command.Env = append(command.Env, "QUORATE_TOKEN="+c.Token)
 	if c.clientTLS != nil {
 		command.Env = append(command.Env, "QUORATE_TLS_CA="+c.CAFile(),
 			"QUORATE_TLS_CLIENT_CERT="+c.CertFile(), "QUORATE_TLS_CLIENT_KEY="+c.KeyFile())

@@ -17,8 +17,8 @@ type Node struct {
 	// ID is the node's position in Cluster.Nodes, plus one.
 	ID int
 	// The listeners, as HOST:PORT.
-	Client, Peer, Admin, Etcd string
-	DataDir, LogFile          string
+	Client, Peer, Admin, Etcd, XDS string
+	DataDir, LogFile               string
 
 	tls   bool
 	flags []string

@@ -40,7 +40,7 @@ func (c *Cluster) secure(options Options, host net.IP) ([]string, error) {
 		return nil, err
 	}
 	cert, key, err := issue(certFile, &x509.Certificate{
-		Subject: pkix.Name{CommonName: "node"}, IPAddresses: []net.IP{host}, DNSNames: []string{"peer"},
+		Subject: pkix.Name{CommonName: "node"}, IPAddresses: []net.IP{host}, DNSNames: []string{"peer", XDSName},
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
 	}, ca, caKey)
 	if err != nil {

@@ -19,6 +19,7 @@ from .errors import (
     LockHeld,
     LockLost,
     NotFound,
+    NotOwner,
     OutcomeUnknown,
     OutOfRange,
     PermissionDenied,
@@ -30,6 +31,9 @@ from .errors import (
     ResourceNotFound,
     ResultNotKept,
     SagaNotFound,
+    ShardSetExists,
+    ShardSetInUse,
+    ShardSetNotFound,
     StepRefused,
     StreamNotFound,
     TooLarge,
@@ -48,14 +52,27 @@ from .errors import (
 from .event import Event, Filter, RecordedEvent
 from .group import Consumer, Delivery, Park, Retry, Skip
 from .kv import Change, Entry, If, Op, TxnResult
-from .lock import Fence, Leader, Leadership, Lock, Session
+from .lock import Fence, Fenced, Leader, Leadership, Lock, Session
 from .saga import Saga, SagaEntry, SagaStep
+from .shard import (
+    Assignment,
+    Member,
+    MemberStatus,
+    Router,
+    Shard,
+    ShardGrant,
+    ShardGuard,
+    ShardHandler,
+    ShardSet,
+    shard_of,
+)
 from .sql import Result, Row
 from .transaction import Barrier, Resource, Step, Transaction, WriteResult
 
 __all__ = [
     "Aborted",
     "AlreadyExists",
+    "Assignment",
     "Async",
     "Barrier",
     "BaseClient",
@@ -73,6 +90,7 @@ __all__ = [
     "Event",
     "FailedPrecondition",
     "Fence",
+    "Fenced",
     "Filter",
     "GroupNotFound",
     "If",
@@ -85,7 +103,10 @@ __all__ = [
     "Lock",
     "LockHeld",
     "LockLost",
+    "Member",
+    "MemberStatus",
     "NotFound",
+    "NotOwner",
     "Op",
     "OutOfRange",
     "OutcomeUnknown",
@@ -104,12 +125,21 @@ __all__ = [
     "Result",
     "ResultNotKept",
     "Retry",
+    "Router",
     "Row",
     "Saga",
     "SagaEntry",
     "SagaNotFound",
     "SagaStep",
     "Session",
+    "Shard",
+    "ShardGrant",
+    "ShardGuard",
+    "ShardHandler",
+    "ShardSet",
+    "ShardSetExists",
+    "ShardSetInUse",
+    "ShardSetNotFound",
     "Skip",
     "Step",
     "StepRefused",
@@ -132,4 +162,5 @@ __all__ = [
     "WrongResource",
     "aio",
     "pb",
+    "shard_of",
 ]

@@ -23,6 +23,9 @@ _BY_REASON: dict[str, type[QuorateError]] = {
     "RESOURCE_IN_USE": errors.ResourceInUse,
     "RESOURCE_NOT_FOUND": errors.ResourceNotFound,
     "RESULT_NOT_KEPT": errors.ResultNotKept,
+    "SHARD_SET_EXISTS": errors.ShardSetExists,
+    "SHARD_SET_IN_USE": errors.ShardSetInUse,
+    "SHARD_SET_NOT_FOUND": errors.ShardSetNotFound,
     "STREAM_NOT_FOUND": errors.StreamNotFound,
     "TOO_LARGE": errors.TooLarge,
     "TRANSACTION_NOT_FOUND": errors.TransactionNotFound,
@@ -73,6 +76,12 @@ def _text(message: bytes, number: int) -> str:
     return b"".join(_fields(message, number)).decode()
 
 
+def was_not_sent(failure: Any) -> bool:
+    """gRPC has no other sign that a request never left: a broken connection has the same code."""
+    is_unconnected = (failure.details() or "").startswith("failed to connect to all addresses")
+    return is_unconnected and failure.code() == Code.UNAVAILABLE
+
+
 def from_rpc(failure: Any) -> QuorateError:
     """The exception for a failed gRPC call."""
     code, message = failure.code(), failure.details() or failure.code().name
@@ -86,8 +95,7 @@ def from_rpc(failure: Any) -> QuorateError:
         elif kind.endswith("/google.rpc.RetryInfo"):
             retry_after = Duration.FromString(b"".join(_fields(body, 1))).ToNanoseconds() / 1e9
     error = _BY_REASON.get(reason) or _BY_CODE.get(code, OutcomeUnknown)
-    # gRPC has no other sign that a request never left: a broken connection has the same code.
-    if code == Code.UNAVAILABLE and (reason or message.startswith("failed to connect to all addresses")):
+    if (code == Code.UNAVAILABLE and reason) or was_not_sent(failure):
         error = Unavailable
     # With TLS 1.3, a node rejects a certificate after the handshake, and gRPC hides its alert.
     if not reason and "TSI_DATA_CORRUPTED" in message:

@@ -26,6 +26,7 @@ from .group import Groups
 from .kv import Kv
 from .lock import Elections, Leadership, Lock, Session
 from .saga import Sagas
+from .shard import Shards
 from .sql import Result
 from .transaction import Coordinator, Observer, Transaction, Transactions
 
@@ -107,6 +108,11 @@ class BaseClient(Handle[F]):
     def elections(self) -> Elections[F]:
         """The leaders of elections."""
         return Elections(self)
+
+    @property
+    def shards(self) -> Shards[F]:
+        """Shard sets, their members, and routers to them."""
+        return Shards(self)
 
     @property
     def transactions(self) -> Transactions[F]:

@@ -5,8 +5,12 @@ Otherwise it raises `OutcomeUnknown`. The exception is a late grant or registrat
 """
 
 from collections.abc import Mapping
+from typing import Any
 
 import grpc
+
+# The metadata of a refusal by a member that does not serve a shard.
+NOT_OWNER = "quorate-not-owner"
 
 
 class QuorateError(Exception):
@@ -73,6 +77,20 @@ class TransactionAborted(Refused):
 
     transaction_id: str = ""
     cause: str = ""
+
+
+class NotOwner(Refused):
+    """The member does not serve `shard`. `fencing_token` is the newest one of the shard that it knows."""
+
+    def __init__(self, shard: int, fencing_token: int) -> None:
+        super().__init__(f"this member does not serve shard {shard}; call its owner", code=grpc.StatusCode.UNAVAILABLE)
+        self.shard = shard
+        self.fencing_token = fencing_token
+
+    def abort(self, context: Any) -> Any:
+        """Ends a gRPC call that has had no effect, so that a router repeats it. With `grpc.aio`, await this."""
+        context.set_trailing_metadata([(NOT_OWNER, str(self.fencing_token))])
+        return context.abort(self.code, str(self))
 
 
 class InvalidArgument(Refused):
@@ -145,6 +163,18 @@ class TransactionNotFound(NotFound):
 
 class StreamNotFound(NotFound):
     """The stream has no events yet, or was deleted."""
+
+
+class ShardSetNotFound(NotFound):
+    """The shard set does not exist."""
+
+
+class ShardSetExists(AlreadyExists):
+    """A shard set has this name, and another service or number of shards."""
+
+
+class ShardSetInUse(FailedPrecondition):
+    """The shard set has a member, or one of its shards is held."""
 
 
 class LockHeld(FailedPrecondition):

@@ -15,7 +15,7 @@ from . import pb
 from ._flavor import F, Handle, Stream, operation
 from ._values import Data, Seconds, as_uuid, duration, encode, timestamp
 from .errors import StreamNotFound, Trimmed
-from .lock import Fence
+from .lock import Fenced
 
 # A version of one stream or a position of all streams, where 0 is the first retained event; or the time
 # from which on events were recorded; or the start or the end.
@@ -153,7 +153,7 @@ def _append(
     expected_version: int | Literal["exists"] | None = None,
     none_match: Iterable[Filter] = (),
     after: int = 0,
-    lock: Fence[Any] | None = None,
+    lock: Fenced | None = None,
 ) -> pb.event.AppendRequest:
     encoded = [_encoded(it, stream) for item in events for it in (item if isinstance(item, Sequence) else [item])]
     request = pb.event.AppendRequest(
@@ -204,7 +204,7 @@ class Events(Handle[F]):
         expected_version: int | Literal["exists"] | None = None,
         none_match: Iterable[Filter] = (),
         after: int = 0,
-        lock: Fence[Any] | None = None,
+        lock: Fenced | None = None,
         request_id: str | None = None,
     ) -> pb.event.AppendResponse:
         """Appends 1 to 1,000 events with at most 4 MiB, atomically.

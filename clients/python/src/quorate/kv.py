@@ -11,7 +11,7 @@ from . import pb
 from ._flavor import F, Handle, Stream, operation
 from ._values import Data, Seconds, as_uuid, duration, encode
 from .errors import OutcomeUnknown, QuorateError, Refused, Unavailable
-from .lock import Fence, Session
+from .lock import Fenced, Session
 
 # The owner of a lease that serves as a TTL; the Rust client has the same.
 _TTL_OWNER = "ttl of a key"
@@ -95,7 +95,7 @@ class If:
         return pb.kv.Compare(key=encode(key), operator=pb.kv.Compare.OPERATOR_GREATER, version=0)
 
     @staticmethod
-    def held(lock: Fence[Any]) -> pb.kv.Compare:
+    def held(lock: Fenced) -> pb.kv.Compare:
         """The lock or leadership is still held."""
         return pb.kv.Compare(held_lock=lock.proof)
 
@@ -174,7 +174,7 @@ class Kv(Handle[F]):
         *,
         ttl: Seconds | None = None,
         session: Session[Any] | None = None,
-        lock: Fence[Any] | None = None,
+        lock: Fenced | None = None,
         request_id: str | None = None,
     ) -> int:
         """Writes a value of at most 1.5 MiB, and returns the revision of the write.
@@ -227,7 +227,7 @@ class Kv(Handle[F]):
         key: Data,
         *,
         prefix: bool = False,
-        lock: Fence[Any] | None = None,
+        lock: Fenced | None = None,
         request_id: str | None = None,
     ) -> int:
         """Deletes a key, or atomically all keys with this prefix, and returns their number.

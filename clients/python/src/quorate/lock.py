@@ -3,6 +3,7 @@
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
 from dataclasses import dataclass
+from typing import Protocol
 
 from . import pb
 from ._core import Core
@@ -11,6 +12,14 @@ from ._lease import Lease
 from ._status import Code
 from ._values import seconds
 from .errors import LockLost, NotFound
+
+
+class Fenced(Protocol):
+    """What a write takes as `lock=`: a lock, a leadership, or the grant or guard of a shard."""
+
+    @property
+    def proof(self) -> pb.kv.HeldLock:
+        """The lock's name and token."""
 
 
 class Fence(Lease[F]):

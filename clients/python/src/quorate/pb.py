@@ -12,6 +12,7 @@ from .generated import lab_pb2 as lab
 from .generated import lock_pb2 as lock
 from .generated import saga_pb2 as saga
 from .generated import session_pb2 as session
+from .generated import shard_pb2 as shard
 from .generated import sql_pb2 as sql
 from .generated import transaction_pb2 as transaction
 
@@ -28,6 +29,7 @@ __all__ = [
     "lock",
     "saga",
     "session",
+    "shard",
     "sql",
     "transaction",
 ]

@@ -64,6 +64,7 @@ pub struct Caller(Arc<Taken>);
 struct Taken {
     /// Whether it is in plaintext and comes from another machine.
     is_exposed: bool,
+    has_tls: bool,
     from: Option<IpAddr>,
     identities: Option<Arc<[String]>>,
     amounts: [AtomicUsize; RESOURCES],
@@ -83,13 +84,19 @@ impl Caller {
 
     /// A connection with TLS, and the names of its verified client certificate.
     pub(crate) fn with_tls(from: IpAddr, identities: Option<Arc<[String]>>) -> Self {
-        Self(Arc::new(Taken { from: Some(from), identities, ..Taken::default() }))
+        Self(Arc::new(Taken { has_tls: true, from: Some(from), identities, ..Taken::default() }))
     }
 
     /// The address that it comes from.
     #[must_use]
     pub fn address(&self) -> Option<IpAddr> {
         self.0.from
+    }
+
+    /// Whether the connection has TLS.
+    #[must_use]
+    pub fn has_tls(&self) -> bool {
+        self.0.has_tls
     }
 
     /// Whether the connection may carry a token: it has TLS, or comes from loopback.

@@ -38,11 +38,11 @@ use quorate_types::Duration;
 /// The interval at which the files are checked.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The names of the listeners that speak HTTP/1.1, and of the one that also speaks HTTP/2. All others
+/// The names of the listeners that speak HTTP/1.1, and of those that also speak HTTP/2. All others
 /// speak only HTTP/2.
 const WEB: &str = "web";
 const ADMIN: &str = "admin";
-const ETCD: &str = "etcd";
+const BOTH_VERSIONS: [&str; 2] = ["etcd", "http"];
 
 const ALPN_HTTP1: &[u8] = b"http/1.1";
 
@@ -231,7 +231,7 @@ impl Tls {
     /// The same for a connection to this listener, which may use the certificates of another.
     pub(crate) fn server_at(&self, listener: &str) -> Arc<ServerConfig> {
         let mut server = self.server();
-        if listener == ETCD {
+        if BOTH_VERSIONS.contains(&listener) {
             Arc::make_mut(&mut server).alpn_protocols.push(ALPN_HTTP1.to_vec());
         }
         server

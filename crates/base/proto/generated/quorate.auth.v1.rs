@@ -1019,6 +1019,8 @@ pub enum Kind {
     Cluster = 8,
     /// Databases that take part in transactions.
     Resource = 9,
+    /// Shard sets, and the locks of their shards.
+    Shards = 10,
 }
 impl Kind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1037,6 +1039,7 @@ impl Kind {
             Self::Sql => "KIND_SQL",
             Self::Cluster => "KIND_CLUSTER",
             Self::Resource => "KIND_RESOURCE",
+            Self::Shards => "KIND_SHARDS",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1052,6 +1055,7 @@ impl Kind {
             "KIND_SQL" => Some(Self::Sql),
             "KIND_CLUSTER" => Some(Self::Cluster),
             "KIND_RESOURCE" => Some(Self::Resource),
+            "KIND_SHARDS" => Some(Self::Shards),
             _ => None,
         }
     }

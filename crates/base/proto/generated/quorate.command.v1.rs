@@ -15,7 +15,7 @@ pub struct Command {
     /// The operation.
     #[prost(
         oneof = "command::Op",
-        tags = "10, 11, 12, 200, 13, 27, 28, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 30, 31, 32, 33, 34, 60, 61, 35, 36, 37, 38, 39, 47, 44, 45, 46, 50, 51, 52, 40, 41, 2046, 42, 43, 70, 71, 72, 73, 74, 75, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102, 110, 111, 120, 121, 122, 123, 124, 125, 126"
+        tags = "10, 11, 12, 200, 13, 27, 28, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 30, 31, 32, 33, 34, 60, 61, 35, 36, 37, 38, 39, 47, 44, 45, 46, 50, 51, 52, 40, 41, 2046, 42, 43, 70, 71, 72, 73, 74, 75, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102, 110, 111, 120, 121, 122, 123, 124, 125, 126, 130, 131, 132, 133, 134"
     )]
     pub op: ::core::option::Option<command::Op>,
 }
@@ -261,6 +261,21 @@ pub mod command {
         /// Deletes a database's registration.
         #[prost(message, tag = "126")]
         DeleteResource(super::super::super::transaction::v1::DeleteResourceRequest),
+        /// Creates or changes a shard set.
+        #[prost(message, tag = "130")]
+        DefineShards(super::super::super::shard::v1::DefineRequest),
+        /// Deletes a shard set.
+        #[prost(message, tag = "131")]
+        DeleteShards(super::super::super::shard::v1::DeleteRequest),
+        /// Makes an instance a member of a shard set.
+        #[prost(message, tag = "132")]
+        JoinShards(super::super::super::shard::v1::JoinRequest),
+        /// Reports steps of moves of shards.
+        #[prost(message, tag = "133")]
+        ReportShards(super::super::super::shard::v1::ReportRequest),
+        /// Pins a shard.
+        #[prost(message, tag = "134")]
+        PinShard(super::super::super::shard::v1::PinRequest),
     }
 }
 impl ::prost::Name for Command {
@@ -1066,7 +1081,7 @@ pub struct Outcome {
     /// The result.
     #[prost(
         oneof = "outcome::Result",
-        tags = "1, 10, 11, 12, 13, 27, 28, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 32, 33, 34, 60, 50, 51, 52, 35, 36, 37, 38, 39, 47, 44, 45, 46, 42, 43, 70, 80, 81, 82, 83, 84, 85, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102, 120, 121, 122, 123, 124, 125, 126"
+        tags = "1, 10, 11, 12, 13, 27, 28, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 32, 33, 34, 60, 50, 51, 52, 35, 36, 37, 38, 39, 47, 44, 45, 46, 42, 43, 70, 80, 81, 82, 83, 84, 85, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102, 120, 121, 122, 123, 124, 125, 126, 130, 131, 132, 133, 134"
     )]
     pub result: ::core::option::Option<outcome::Result>,
 }
@@ -1261,6 +1276,21 @@ pub mod outcome {
         /// Of a deleted registration.
         #[prost(message, tag = "126")]
         DeleteResource(super::super::super::transaction::v1::DeleteResourceResponse),
+        /// Of a defined shard set.
+        #[prost(message, tag = "130")]
+        DefineShards(super::super::super::shard::v1::DefineResponse),
+        /// Of a deleted shard set.
+        #[prost(message, tag = "131")]
+        DeleteShards(super::super::super::shard::v1::DeleteResponse),
+        /// Of a new member of a shard set.
+        #[prost(message, tag = "132")]
+        JoinShards(super::super::super::shard::v1::JoinResponse),
+        /// Of reported steps.
+        #[prost(message, tag = "133")]
+        ReportShards(super::super::super::shard::v1::ReportResponse),
+        /// Of a pinned shard.
+        #[prost(message, tag = "134")]
+        PinShard(super::super::super::shard::v1::PinResponse),
     }
 }
 impl ::prost::Name for Outcome {
@@ -1428,6 +1458,14 @@ pub enum Reason {
     WrongResource = 122,
     /// The database has unfinished branches: FAILED_PRECONDITION.
     ResourceInUse = 123,
+    /// The shard set does not exist: NOT_FOUND.
+    ShardSetNotFound = 130,
+    /// A shard set has this name and another service or number of shards: ALREADY_EXISTS.
+    ShardSetExists = 131,
+    /// The shard set has members or held shards: FAILED_PRECONDITION.
+    ShardSetInUse = 132,
+    /// There are too many shard sets or members: FAILED_PRECONDITION.
+    ShardLimit = 133,
 }
 impl Reason {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1505,6 +1543,10 @@ impl Reason {
             Self::ResourceNotFound => "REASON_RESOURCE_NOT_FOUND",
             Self::WrongResource => "REASON_WRONG_RESOURCE",
             Self::ResourceInUse => "REASON_RESOURCE_IN_USE",
+            Self::ShardSetNotFound => "REASON_SHARD_SET_NOT_FOUND",
+            Self::ShardSetExists => "REASON_SHARD_SET_EXISTS",
+            Self::ShardSetInUse => "REASON_SHARD_SET_IN_USE",
+            Self::ShardLimit => "REASON_SHARD_LIMIT",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1579,6 +1621,10 @@ impl Reason {
             "REASON_RESOURCE_NOT_FOUND" => Some(Self::ResourceNotFound),
             "REASON_WRONG_RESOURCE" => Some(Self::WrongResource),
             "REASON_RESOURCE_IN_USE" => Some(Self::ResourceInUse),
+            "REASON_SHARD_SET_NOT_FOUND" => Some(Self::ShardSetNotFound),
+            "REASON_SHARD_SET_EXISTS" => Some(Self::ShardSetExists),
+            "REASON_SHARD_SET_IN_USE" => Some(Self::ShardSetInUse),
+            "REASON_SHARD_LIMIT" => Some(Self::ShardLimit),
             _ => None,
         }
     }

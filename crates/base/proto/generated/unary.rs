@@ -604,6 +604,48 @@ impl Unary for crate::session::v1::DescribeRequest {
         service: "quorate.session.v1.SessionService", name: "Describe", path: "/quorate.session.v1.SessionService/Describe",
     };
 }
+impl Unary for crate::shard::v1::DefineRequest {
+    type Response = crate::shard::v1::DefineResponse;
+    const METHOD: Method = Method {
+        service: "quorate.shard.v1.ShardService", name: "Define", path: "/quorate.shard.v1.ShardService/Define",
+    };
+}
+impl Unary for crate::shard::v1::DeleteRequest {
+    type Response = crate::shard::v1::DeleteResponse;
+    const METHOD: Method = Method {
+        service: "quorate.shard.v1.ShardService", name: "Delete", path: "/quorate.shard.v1.ShardService/Delete",
+    };
+}
+impl Unary for crate::shard::v1::JoinRequest {
+    type Response = crate::shard::v1::JoinResponse;
+    const METHOD: Method = Method {
+        service: "quorate.shard.v1.ShardService", name: "Join", path: "/quorate.shard.v1.ShardService/Join",
+    };
+}
+impl Unary for crate::shard::v1::ReportRequest {
+    type Response = crate::shard::v1::ReportResponse;
+    const METHOD: Method = Method {
+        service: "quorate.shard.v1.ShardService", name: "Report", path: "/quorate.shard.v1.ShardService/Report",
+    };
+}
+impl Unary for crate::shard::v1::PinRequest {
+    type Response = crate::shard::v1::PinResponse;
+    const METHOD: Method = Method {
+        service: "quorate.shard.v1.ShardService", name: "Pin", path: "/quorate.shard.v1.ShardService/Pin",
+    };
+}
+impl Unary for crate::shard::v1::DescribeRequest {
+    type Response = crate::shard::v1::DescribeResponse;
+    const METHOD: Method = Method {
+        service: "quorate.shard.v1.ShardService", name: "Describe", path: "/quorate.shard.v1.ShardService/Describe",
+    };
+}
+impl Unary for crate::shard::v1::ListRequest {
+    type Response = crate::shard::v1::ListResponse;
+    const METHOD: Method = Method {
+        service: "quorate.shard.v1.ShardService", name: "List", path: "/quorate.shard.v1.ShardService/List",
+    };
+}
 impl Unary for crate::sql::v1::ListDefinitionsRequest {
     type Response = crate::sql::v1::ListDefinitionsResponse;
     const METHOD: Method = Method {

@@ -8,7 +8,7 @@ use crate::auth::v1::{Access, Grant, Kind, Mode};
 
 impl Kind {
     /// All kinds that a grant can have.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::Key,
         Self::Stream,
         Self::Group,
@@ -18,6 +18,7 @@ impl Kind {
         Self::Sql,
         Self::Cluster,
         Self::Resource,
+        Self::Shards,
     ];
 
     /// Its word on the command line.
@@ -34,6 +35,7 @@ impl Kind {
             Self::Sql => "sql",
             Self::Cluster => "cluster",
             Self::Resource => "resource",
+            Self::Shards => "shards",
         }
     }
 }

@@ -45,6 +45,15 @@ pub fn election_lock(election: &str) -> String {
     format!("{ELECTION_PREFIX}{election}")
 }
 
+/// What precedes a shard set's name in the names of its locks.
+pub const SHARD_PREFIX: &str = "shard/";
+
+/// The name of the lock that a shard's owner holds.
+#[must_use]
+pub fn shard_lock(set: &str, shard: u32) -> String {
+    format!("{SHARD_PREFIX}{set}/{shard}")
+}
+
 macro_rules! area {
     ($area:ident) => {
         #[allow(missing_docs, unreachable_pub, clippy::all, clippy::pedantic)]
@@ -71,6 +80,7 @@ area!(lock);
 area!(raft);
 area!(saga);
 area!(session);
+area!(shard);
 area!(sql);
 area!(transaction);
 

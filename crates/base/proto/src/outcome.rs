@@ -29,6 +29,7 @@ use crate::{
     lock::v1::{AcquireResponse, BreakResponse, ReleaseResponse},
     raft::v1 as raft,
     session::v1::{CloseSessionResponse, OpenSessionResponse},
+    shard::v1 as shard,
     transaction::v1 as transaction,
 };
 
@@ -179,4 +180,9 @@ outcomes! {
     transaction::ReportResponse => ReportScan,
     transaction::RegisterResourceResponse => RegisterResource,
     transaction::DeleteResourceResponse => DeleteResource,
+    shard::DefineResponse => DefineShards,
+    shard::DeleteResponse => DeleteShards,
+    shard::JoinResponse => JoinShards,
+    shard::ReportResponse => ReportShards,
+    shard::PinResponse => PinShard,
 }

@@ -45,6 +45,7 @@ pub const fn code(reason: Reason) -> Code {
         | Reason::AuthObjectNotFound
         | Reason::TransactionNotFound
         | Reason::ResourceNotFound
+        | Reason::ShardSetNotFound
         | Reason::GroupNotFound => Code::NotFound,
         Reason::LockHeld
         | Reason::PermitsDiffer
@@ -68,6 +69,8 @@ pub const fn code(reason: Reason) -> Code {
         | Reason::LastAdministrator
         | Reason::WrongResource
         | Reason::ResourceInUse
+        | Reason::ShardSetInUse
+        | Reason::ShardLimit
         | Reason::ClocksDiffer => Code::FailedPrecondition,
         Reason::WaitCancelled => Code::Cancelled,
         Reason::WrongExpectedVersion
@@ -82,6 +85,7 @@ pub const fn code(reason: Reason) -> Code {
         | Reason::DefinitionExists
         | Reason::MemberExists
         | Reason::AuthObjectExists
+        | Reason::ShardSetExists
         | Reason::ResultNotKept => Code::AlreadyExists,
         Reason::NotLeader | Reason::NoQuorum | Reason::Draining => Code::Unavailable,
         Reason::Overloaded | Reason::NoSpace | Reason::QuotaExceeded | Reason::RateLimited => {

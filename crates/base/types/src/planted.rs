@@ -282,6 +282,24 @@ pub enum Planted {
     RetentionTooShort,
     /// Skipping revisions leaves the history, so that a watch of the replaced store continues.
     SkipKeepsHistory,
+    /// The report that the next owner is ready takes the shard from its owner at once.
+    ShardGrantedWhenReady,
+    /// A hand-over that times out names the next owner, but leaves the lock with the old one.
+    ShardTimeoutWithoutBreak,
+    /// A release of a shard is accepted with the token of an earlier grant.
+    ShardReleaseIgnoresToken,
+    /// The assigner starts all moves at once.
+    ShardMovesNotLimited,
+    /// The assigner gives all members equal shares.
+    ShardWeightsIgnored,
+    /// The assigner chooses who gets the remainder by id, whatever the members own.
+    ShardOwnersForgotten,
+    /// The shards of an absent member move at once.
+    ShardGraceIgnored,
+    /// Critical members lose their shards even if most members are critical.
+    ShardsFollowFailingFleet,
+    /// A member serves its shards after its own deadline for the session.
+    ShardServedPastDeadline,
 }
 
 /// The bugs that the program contains, by their names in experiments and plans.

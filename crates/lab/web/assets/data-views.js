@@ -10,6 +10,7 @@ import { h } from './dom.js';
 import { groups } from './groups.js';
 import { PAGE, aside, link, named, numeric, slice } from './listing.js';
 import { members, queries, sessions } from './operations.js';
+import { shards } from './shards.js';
 import { transactions } from './transactions.js';
 import { decode, preview, printable, size, time, typed, value, word } from './values.js';
 import { badge, count } from './widgets.js';
@@ -246,4 +247,4 @@ const streams = {
 };
 
 /** The lists, by their names in the address. */
-export const VIEWS = { keys, locks, elections, sessions, services, maintenance, documents, streams, groups, transactions, queries, members };
+export const VIEWS = { keys, locks, elections, sessions, services, maintenance, shards, documents, streams, groups, transactions, queries, members };

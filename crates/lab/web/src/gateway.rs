@@ -73,6 +73,8 @@ pub(crate) async fn call(client: &Client, method: &str, body: Value) -> Result<V
             print(&client.sessions().describe(parse(body)?).await?)
         }
         "session.v1.SessionService/List" => print(&client.sessions().list(parse(body)?).await?),
+        "shard.v1.ShardService/Describe" => print(&client.shards().describe(parse(body)?).await?),
+        "shard.v1.ShardService/List" => print(&client.shards().list(parse(body)?).await?),
         "sql.v1.SqlService/Execute" => query(client, parse(body)?).await,
         "sql.v1.SqlService/ListDefinitions" => print(&client.sql_definitions(parse(body)?).await?),
         "sql.v1.SqlService/ListQueries" => print(&client.sql_queries(parse(body)?).await?),

@@ -84,13 +84,16 @@ impl Shared {
     /// Chooses among the available endpoints.
     fn choose(&self, hints: &Hints<'_>) -> Option<Picked> {
         let snapshot = self.snapshot.load();
-        let place = self.place(&snapshot, hints)?;
-        Some(Picked {
+        Some(self.picked(&snapshot, self.place(&snapshot, hints)?))
+    }
+
+    fn picked(&self, snapshot: &Snapshot, place: usize) -> Picked {
+        Picked {
             backend: Arc::clone(&snapshot.ready[place]),
             connection: Arc::clone(&snapshot.connections[place]),
             clock: self.clock,
             attempt: 1,
-        })
+        }
     }
 
     fn place(&self, snapshot: &Snapshot, hints: &Hints<'_>) -> Option<usize> {
@@ -203,6 +206,26 @@ impl Balancer {
     /// As [`Balancer::try_pick`].
     pub fn try_pick_by(&self, hints: &Hints<'_>) -> Option<Picked> {
         self.shared.choose(hints)
+    }
+
+    /// Waits until the endpoint with this id is available, and chooses it whatever the policy and
+    /// its load. Cancel-safe.
+    ///
+    /// # Errors
+    /// UNAVAILABLE with [`NotSent`] as its source if the balancer was shut down.
+    pub async fn pick_endpoint(&self, id: &str) -> Result<Picked, Status> {
+        let mut published = self.shared.published.subscribe();
+        loop {
+            let snapshot = self.snapshot();
+            if let Some(place) = snapshot.ready.iter().position(|it| it.endpoint().id() == id) {
+                return Ok(self.shared.picked(&snapshot, place));
+            }
+            let is_over = snapshot.state == Connectivity::Shutdown;
+            drop(snapshot);
+            if is_over || published.changed().await.is_err() {
+                return Err(NotSent::status("the balancer was shut down".into(), None));
+            }
+        }
     }
 
     /// The combined state of all endpoints.

@@ -1,5 +1,8 @@
 //! Event streams: append, read, subscribe.
 
+#[cfg(feature = "serde")]
+pub mod cloudevents;
+
 use tonic::{Status, Streaming};
 
 use crate::{

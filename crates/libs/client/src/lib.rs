@@ -53,6 +53,7 @@ mod lease;
 mod lock;
 mod requests;
 mod session;
+mod shard;
 mod sql;
 #[cfg(test)]
 mod tests;
@@ -72,6 +73,8 @@ pub use discovery::registry::Registry;
 pub use discovery::{Discovery, InstanceWatch};
 pub use election::{Campaign, ElectionWatch, Elections, Leadership};
 pub use error::Error;
+#[cfg(feature = "serde")]
+pub use event::cloudevents;
 pub use event::{EventRead, EventSubscription, Events};
 pub use group::{Consumer, Groups};
 pub use kv::put_stream::{PutAck, PutAcks, PutStream};
@@ -83,6 +86,7 @@ pub use lock::{LockWatch, Locks};
 pub use requests::{Append, Condition, Delete, EventsOf, Filter, Put, Range, Txn, Watch};
 pub use session::Sessions;
 pub use session::guard::{SessionGuard, SessionRequest};
+pub use shard::{ShardUpdate, ShardWatch, Shards};
 pub use sql::{SqlResult, SqlRow};
 pub use tls::Tls;
 pub use transaction::{Transactions, Write};

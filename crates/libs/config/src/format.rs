@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// The most levels of nested tables and lists.
-const DEPTH_MAX: usize = 32;
+pub(crate) const DEPTH_MAX: usize = 32;
 /// The most tables in TOML. A dotted key makes one with two bytes, which takes more than 1 KiB.
 const TOML_TABLES_MAX: usize = 50_000;
 /// The most bytes in the keys that lead to one value, and their sum over all values.
@@ -83,7 +83,7 @@ impl Format {
     }
 }
 
-fn too_deep() -> String {
+pub(crate) fn too_deep() -> String {
     format!("it is nested more than {DEPTH_MAX} levels deep")
 }
 

@@ -19,6 +19,8 @@ mod number;
 mod replace;
 #[cfg(feature = "schema")]
 mod schema;
+#[cfg(feature = "spring")]
+pub mod spring;
 #[cfg(test)]
 mod tests;
 

@@ -67,6 +67,15 @@ impl Schema {
             }
         })
     }
+
+    /// Validates a document against a schema of the program itself, without the limit on work and
+    /// without exact comparisons of numbers. The caller must bound the document's size.
+    ///
+    /// # Errors
+    /// The first violation.
+    pub fn validate_unbounded(&self, document: &Value) -> Result<(), Fault> {
+        self.compiled.validate(document, self.index).map_err(|error| first_fault(&error))
+    }
 }
 
 fn compile(root: &Value) -> Result<(Schemas, SchemaIndex), Fault> {

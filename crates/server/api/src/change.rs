@@ -92,6 +92,11 @@ changes! {
     transaction::ReportRequest => ReportScan,
     transaction::RegisterResourceRequest => RegisterResource,
     transaction::DeleteResourceRequest => DeleteResource,
+    shard::DefineRequest => DefineShards,
+    shard::DeleteRequest => DeleteShards,
+    shard::JoinRequest => JoinShards,
+    shard::ReportRequest => ReportShards,
+    shard::PinRequest => PinShard,
 }
 
 /// The response to a request whose command has returned this.

@@ -15,6 +15,7 @@ mod auth;
 mod blocking_reads;
 mod call;
 mod change;
+mod documents;
 mod forward;
 pub mod joining;
 mod leader;
@@ -33,12 +34,15 @@ pub use admission::{
 };
 pub use areas::{
     cluster::{KeysHash, Responder},
+    config::FindDocument,
     lease::{LeaseRenewal, LeaseTime},
     range_stream::RangeStream,
+    subscriber::{ServiceReader, ServiceState, Subscriber},
 };
 pub use auth::principal::Principal;
 pub use call::Call;
 pub use change::Change;
+pub use documents::traffic;
 pub use forward::{FORWARDED_BYTES_MAX, PeerAnswer, PeerReads};
 pub use node::{Api, ApiOptions, ProbePolicy};
 pub use operation::{Class, Kind, Operation, Permission};
@@ -47,7 +51,10 @@ pub use read::Read;
 pub use watch::Watch;
 
 pub use quorate_proto::command::v1::Refusal;
-pub use quorate_replica::{Needs, streaming::Updates};
+pub use quorate_replica::{
+    Needs,
+    streaming::{Queue, Updates},
+};
 pub use quorate_state_machine::{
     COMMAND_BYTES_MAX, Names, Requirement, Requires, Rights, Wanted, cluster_names,
 };

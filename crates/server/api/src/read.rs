@@ -102,6 +102,8 @@ reads! {
     lock::ListRequest,
     session::DescribeRequest,
     session::ListRequest,
+    shard::DescribeRequest,
+    shard::ListRequest,
     sql::ListDefinitionsRequest,
     sql::ListQueriesRequest,
     transaction::DescribeRequest,

@@ -32,6 +32,7 @@ use quorate_proto::{
     lab::v1::lab_service_server::{self, LabService, LabServiceServer},
     lock::v1::lock_service_server::LockServiceServer,
     session::v1::session_service_server::SessionServiceServer,
+    shard::v1::shard_service_server::ShardServiceServer,
     sql::v1::sql_service_server::SqlServiceServer,
     transaction::v1::transaction_service_server::TransactionServiceServer,
 };
@@ -141,6 +142,7 @@ fn services(api: &Arc<Api>) -> Services {
         .with(server!(ElectionServiceServer))
         .with(server!(SessionServiceServer))
         .with(server!(DiscoveryServiceServer))
+        .with(server!(ShardServiceServer))
         .with(server!(EventServiceServer))
         .with(server!(GroupServiceServer))
         .with(server!(TransactionServiceServer))

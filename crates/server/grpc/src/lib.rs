@@ -22,10 +22,13 @@ mod spans;
 
 pub use buffers::counted;
 pub use frontend::{Frontend, Options};
-pub use listener::{Handler, Listener};
+pub use listener::{Gate, Handler, Listener};
 pub use methods::services as service_names;
 pub use protocol::{Protocol, broken};
-pub use requests::Requests;
+pub use requests::{
+    Requests,
+    plain::{Serve, http_code},
+};
 pub use responses::{Responses, streamed};
 pub use router::{Answer, Services};
 pub use services::{parts, reflection::add as add_reflection, too_large};

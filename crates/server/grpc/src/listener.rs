@@ -21,6 +21,7 @@ use tonic::body::Body;
 
 use crate::router::Answer;
 use quorate_api::Admission;
+use quorate_health::{Health, Snapshot};
 use quorate_net::{Caller, Connection, ConnectionLimits, Incoming};
 use quorate_types::Duration;
 
@@ -43,6 +44,31 @@ pub trait Handler: fmt::Debug + Send + Sync + 'static {
     fn call(&self, connection: Caller, request: Request<Body>) -> Answer;
 }
 
+/// Closes a listener's connections, and each new one, while a check fails or the node drains.
+///
+/// A gRPC client repeats a failed stream on the same connection. It tries the next address of its
+/// target only if it gets no connection.
+#[derive(Debug)]
+pub struct Gate {
+    /// The node's checks.
+    pub health: Health,
+    /// The name of the check.
+    pub check: &'static str,
+}
+
+impl Gate {
+    fn is_open(&self, now: &Snapshot) -> bool {
+        !now.draining && now.checks.get(self.check).is_some_and(|check| check.state.is_up())
+    }
+
+    /// Waits until the gate is closed; indefinitely if there is none.
+    async fn closed(gate: Option<&Self>) {
+        let Some(gate) = gate else { return std::future::pending().await };
+        // The gate's registry has the sender.
+        let _ = gate.health.watch().wait_for(|now| !gate.is_open(now)).await;
+    }
+}
+
 /// The connections of clients, and how long they are served.
 #[derive(Debug)]
 pub struct Listener {
@@ -52,18 +78,40 @@ pub struct Listener {
     pub limits: ConnectionLimits,
     /// Closes the socket, and each connection after its last response.
     pub stop: CancellationToken,
+    /// Closes each connection in the same way, for a time.
+    pub gate: Option<Gate>,
 }
 
 impl Listener {
     /// Serves clients until `stop`, then until the last connection has closed.
     pub fn serve(self, handler: Arc<dyn Handler>, admission: Admission) -> JoinHandle<()> {
-        let Self { mut incoming, limits, stop } = self;
-        let server = Arc::new(Server { handler, limits, stop: stop.clone() });
+        let Self { mut incoming, limits, stop, gate } = self;
         let connections = TaskTracker::new();
         tokio::spawn(async move {
-            while let Some(Some(Ok(connection))) = stop.run_until_cancelled(incoming.next()).await {
+            // Serves the connections that were accepted since the gate opened.
+            let mut current: Option<Arc<Server>> = None;
+            loop {
+                let next = tokio::select! {
+                    biased;
+                    () = stop.cancelled() => break,
+                    () = Gate::closed(gate.as_ref()), if current.is_some() => {
+                        if let Some(server) = current.take() {
+                            server.stop.cancel();
+                        }
+                        continue;
+                    }
+                    next = incoming.next() => next,
+                };
+                let Some(Ok(connection)) = next else { break };
+                if gate.as_ref().is_some_and(|gate| !gate.is_open(&gate.health.watch().borrow())) {
+                    continue;
+                }
+                let server = current.get_or_insert_with(|| {
+                    let (handler, stop) = (Arc::clone(&handler), stop.child_token());
+                    Arc::new(Server { handler, limits, stop })
+                });
                 let stalled = admission.stalled(connection.caller());
-                let served = Arc::clone(&server).serve(connection);
+                let served = Arc::clone(server).serve(connection);
                 connections.spawn(async move {
                     tokio::select! {
                         biased;

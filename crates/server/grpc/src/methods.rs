@@ -125,6 +125,14 @@ pub(crate) static METHODS: &[Operation] = &[
     change("/quorate.session.v1.SessionService/CloseSession", Class::Locks, OfRequest),
     read("/quorate.session.v1.SessionService/List", Class::Lists, OfRequest),
     read("/quorate.session.v1.SessionService/Describe", Class::Keys, OfRequest),
+    change("/quorate.shard.v1.ShardService/Define", Class::Locks, OfRequest),
+    change("/quorate.shard.v1.ShardService/Delete", Class::Keys, OfRequest),
+    change("/quorate.shard.v1.ShardService/Join", Class::Locks, OfRequest),
+    change("/quorate.shard.v1.ShardService/Report", Class::Locks, OfRequest),
+    change("/quorate.shard.v1.ShardService/Pin", Class::Keys, OfRequest),
+    read("/quorate.shard.v1.ShardService/Describe", Class::Lists, OfRequest),
+    read("/quorate.shard.v1.ShardService/List", Class::Lists, OfRequest),
+    stream("/quorate.shard.v1.ShardService/Watch", Class::Locks, OfRequest),
     change_stream("/quorate.sql.v1.SqlService/Execute", Class::Lists, OfRequest),
     read("/quorate.sql.v1.SqlService/ListDefinitions", Class::Lists, OfRequest),
     read("/quorate.sql.v1.SqlService/ListQueries", Class::Lists, OfRequest),
@@ -233,7 +241,7 @@ mod tests {
     #[test]
     fn the_services_are_listed_once() {
         let services: Vec<&str> = services().collect();
-        assert_eq!(services.len(), 12, "{services:?}");
+        assert_eq!(services.len(), 13, "{services:?}");
         assert!(services.is_sorted());
     }
 }

@@ -94,7 +94,8 @@ impl Requests {
         }
     }
 
-    /// Answers a call. Call it where hyper calls the service: the deadline counts from here.
+    /// Answers a call. Call it where hyper calls the service: the deadline counts from here. A
+    /// [`Principal`] in the request's extensions stands for a caller without a credential.
     pub fn call(self: &Arc<Self>, connection: Caller, request: Request<Body>) -> Answer {
         let protocol = self.protocol;
         let Some(measured) = self.methods.get(request.uri().path()).cloned() else {
@@ -102,9 +103,14 @@ impl Requests {
         };
         let operation = measured.method;
         let authorization = (protocol.credential)(request.headers());
+        let principal = Principal::of(authorization.map(HeaderValue::as_bytes), &connection);
+        let guest = request.extensions().get::<Principal>();
         let admitted = self.admission.admit(Arrival {
             operation,
-            principal: Principal::of(authorization.map(HeaderValue::as_bytes), &connection),
+            principal: guest
+                .filter(|_| principal == Principal::Anonymous)
+                .cloned()
+                .unwrap_or(principal),
             connection: Some(connection),
             timeout: timeout_in(request.headers()),
         });
@@ -352,5 +358,6 @@ impl fmt::Debug for Scoped {
     }
 }
 
+pub(crate) mod plain;
 #[cfg(test)]
 mod tests;

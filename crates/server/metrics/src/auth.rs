@@ -45,12 +45,15 @@ pub struct GroupCounts {
 
 type Labels = Vec<(&'static str, String)>;
 
-/// The series of one scrape that contain names of consumer groups and namespaces.
+/// The series of one scrape that contain names of consumer groups, shard sets and namespaces.
 #[derive(Debug, Default)]
 pub struct Named {
     lag: Family<Labels, Gauge>,
     parked: Family<Labels, Gauge>,
     missed: Family<Labels, Counter>,
+    unowned: Family<Labels, Gauge>,
+    moves: Family<Labels, Counter>,
+    broken: Family<Labels, Counter>,
     usage: Family<Labels, Gauge>,
     quota: Family<Labels, Gauge>,
 }
@@ -62,6 +65,14 @@ impl Named {
         set(&self.lag, &labels, counts.lag);
         set(&self.parked, &labels, counts.parked);
         self.missed.get_or_create(&labels).inc_by(counts.missed);
+    }
+
+    /// Adds a shard set: its shards without an owner, its moves, and those that broke a lock.
+    pub fn add_shard_set(&self, name: &str, unowned: u64, moves: u64, broken: u64) {
+        let labels = vec![("set", name.to_owned())];
+        set(&self.unowned, &labels, unowned);
+        self.moves.get_or_create(&labels).inc_by(moves);
+        self.broken.get_or_create(&labels).inc_by(broken);
     }
 
     /// Adds what a namespace uses of a resource, if that is stored, and its quota unless that is 0.
@@ -82,13 +93,19 @@ impl Named {
         for (name, help, gauges) in [
             ("group_lag", "Events that a consumer group has not settled", self.lag),
             ("group_parked", "Parked events of a consumer group", self.parked),
+            ("shards_unowned", "Shards of a set that have no owner", self.unowned),
             ("namespace_usage", "What a namespace uses of a resource", self.usage),
             ("namespace_quota", "What a namespace may use of a resource", self.quota),
         ] {
             registry.register(name, help, gauges);
         }
-        let help = "Events removed before their group settled them";
-        registry.register("group_missed", help, self.missed);
+        for (name, help, counters) in [
+            ("group_missed", "Events removed before their group settled them", self.missed),
+            ("shards_moves", "Moves of shards that were begun", self.moves),
+            ("shards_broken_moves", "Moves that ended by breaking the owner's lock", self.broken),
+        ] {
+            registry.register(name, help, counters);
+        }
         let mut text = String::new();
         encode_registry(&mut text, &registry).expect("writing to a string does not fail");
         text

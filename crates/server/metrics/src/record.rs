@@ -85,6 +85,16 @@ impl Metrics {
         self.inner.discovery.dns_queries.inc();
     }
 
+    /// Counts an update that an xDS client has rejected.
+    pub fn record_xds_rejection(&self) {
+        self.inner.discovery.xds_rejections.inc();
+    }
+
+    /// Changes the number of instances that xDS clients do not get.
+    pub fn add_xds_omitted(&self, change: i64) {
+        self.inner.discovery.xds_omitted.inc_by(change);
+    }
+
     /// Counts entries that this node applied in one batch, and records the time since their commit.
     pub fn record_applied(&self, entries: usize, since_commit: Duration) {
         self.inner.applied.inc_by(entries as u64);

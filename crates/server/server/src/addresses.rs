@@ -12,6 +12,8 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
+use crate::Adapter;
+
 /// The file's name in the data directory.
 const FILE: &str = "addresses";
 
@@ -27,12 +29,50 @@ pub struct Addresses {
     /// etcd's API, if it is on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub etcd: Option<SocketAddr>,
+    /// xDS, if it is on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub xds: Option<SocketAddr>,
+    /// flagd's sync service, if it is on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub flagd: Option<SocketAddr>,
+    /// Spring Cloud Config and CloudEvents, if they are on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub http: Option<SocketAddr>,
     /// DNS over UDP and TCP, if it is on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dns: Option<SocketAddr>,
 }
 
 impl Addresses {
+    /// The addresses of a node without optional listeners.
+    #[must_use]
+    pub const fn new(client: SocketAddr, peer: SocketAddr, admin: SocketAddr) -> Self {
+        Self { client, peer, admin, etcd: None, xds: None, flagd: None, http: None, dns: None }
+    }
+
+    /// The same with these adapters on.
+    #[must_use]
+    pub fn with(mut self, adapters: impl IntoIterator<Item = (Adapter, SocketAddr)>) -> Self {
+        for (adapter, address) in adapters {
+            *self.slot(adapter) = Some(address);
+        }
+        self
+    }
+
+    /// The adapters that are on, with their addresses.
+    pub fn adapters(mut self) -> impl Iterator<Item = (Adapter, SocketAddr)> {
+        Adapter::ALL.into_iter().filter_map(move |adapter| Some((adapter, (*self.slot(adapter))?)))
+    }
+
+    const fn slot(&mut self, adapter: Adapter) -> &mut Option<SocketAddr> {
+        match adapter {
+            Adapter::Etcd => &mut self.etcd,
+            Adapter::Xds => &mut self.xds,
+            Adapter::Flagd => &mut self.flagd,
+            Adapter::Http => &mut self.http,
+        }
+    }
+
     /// Writes `addresses` into a data directory, atomically. On a full disk it overwrites the file,
     /// which needs no space.
     pub(crate) fn write(&self, data_dir: &Path) -> io::Result<()> {
@@ -69,8 +109,9 @@ mod tests {
     fn what_is_written_is_read() {
         let dir = tempfile::tempdir().expect("a directory");
         let local = |port| SocketAddr::from(([127, 0, 0, 1], port));
-        let (etcd, dns) = (Some(local(4)), None);
-        let addresses = Addresses { client: local(1), peer: local(2), admin: local(3), etcd, dns };
+        let adapters = Vec::from_iter(Adapter::ALL.into_iter().zip((4..).map(local)));
+        let addresses = Addresses::new(local(1), local(2), local(3)).with(adapters.clone());
+        assert_eq!(Vec::from_iter(addresses.adapters()), adapters);
         assert!(Addresses::read(dir.path()).is_err(), "nothing was written yet");
         addresses.write(dir.path()).expect("written");
         assert_eq!(Addresses::read(dir.path()).expect("read"), addresses);

@@ -242,6 +242,9 @@ fn named(view: &View, rights: Option<Arc<Rights>>) -> Result<String, StoreError>
         let counts = GroupCounts { lag: it.lag, parked: it.parked_count, missed: it.missed_count };
         named.add_group(&it.group.unwrap_or_default().name, counts);
     }
+    for it in view.shard_counts()? {
+        named.add_shard_set(&it.name, it.unowned, it.moves, it.broken);
+    }
     for it in view.namespaces(&ListNamespacesRequest::default())?.namespaces {
         let (usage, quotas) = (it.usage.unwrap_or_default(), it.quotas.unwrap_or_default());
         named.add_quota(&it.name, "bytes", Some(usage.bytes), quotas.bytes());

@@ -9,7 +9,7 @@ use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use crate::log_time::repair_log_time;
 use crate::{
-    Addresses, Boxed, Error, ValidConfig, admin, auth,
+    Adapter, Addresses, Boxed, Error, ValidConfig, admin, auth,
     discovery::{DnsSockets, ProbeTargets, probe_share},
     health::NodeHealth,
     join::{self, advertised, join},
@@ -73,7 +73,7 @@ struct Bound {
     client: TcpListener,
     peer: TcpListener,
     admin: TcpListener,
-    etcd: Option<TcpListener>,
+    adapters: Vec<(Adapter, TcpListener)>,
     dns: Option<DnsSockets>,
     addresses: Addresses,
 }
@@ -169,7 +169,10 @@ impl Server {
             node = %config.id, client = %addresses.client, peer = %addresses.peer,
             admin = %addresses.admin, tls = certificates.client.is_some(),
             peer_tls = certificates.peer.is_some(),
-            etcd = addresses.etcd.map(tracing::field::display), "serving"
+            etcd = addresses.etcd.map(tracing::field::display),
+            xds = addresses.xds.map(tracing::field::display),
+            flagd = addresses.flagd.map(tracing::field::display),
+            http = addresses.http.map(tracing::field::display), "serving"
         );
         let registration = registration(&handle, addresses, &config);
         let node = Opened {
@@ -245,19 +248,32 @@ impl Server {
         let grpc = Frontend::new(Arc::clone(&api), options);
         let [client_options, peer_options, admin_options] =
             certificates.options(limits.connections, &metrics);
-        let listener =
-            |incoming| Listener { incoming, limits: limits.connections, stop: closing.clone() };
+        let listener = |incoming, gate| Listener {
+            incoming,
+            limits: limits.connections,
+            stop: closing.clone(),
+            gate,
+        };
         let native = quorate_net::incoming(bound.client, client_options.clone());
-        let etcd = bound.etcd.map(|socket| {
-            let incoming =
-                native.sibling(socket, ListenOptions { listener: "etcd", ..client_options });
-            let options = quorate_etcd::Options {
-                health: health.registry.clone(),
-                progress_interval: limits.etcd_progress_interval,
-            };
-            quorate_etcd::Frontend::new(Arc::clone(&api), &grpc, options).serve(listener(incoming))
-        });
-        let clients = etcd.into_iter().chain([grpc.serve(listener(native))]);
+        let mut clients = Vec::new();
+        for (adapter, socket) in bound.adapters {
+            let info = adapter.info();
+            let options = ListenOptions { listener: info.name, ..client_options.clone() };
+            let gate = info.has_sticky_clients.then(|| health.gate());
+            let listener = listener(native.sibling(socket, options), gate);
+            let (api, health) = (Arc::clone(&api), health.registry.clone());
+            clients.push(match adapter {
+                Adapter::Etcd => {
+                    let progress_interval = limits.etcd_progress_interval;
+                    let options = quorate_etcd::Options { health, progress_interval };
+                    quorate_etcd::Frontend::new(api, &grpc, options).serve(listener)
+                }
+                Adapter::Xds => quorate_xds::Frontend::new(api, &grpc, health).serve(listener),
+                Adapter::Flagd => quorate_flagd::Frontend::new(api, &grpc, health).serve(listener),
+                Adapter::Http => quorate_http::Frontend::new(api, &grpc, health).serve(listener),
+            });
+        }
+        clients.push(grpc.serve(listener(native, None)));
         let peer_routes = listeners::peer_routes(&transport);
         let peers = consensus.within(|| {
             let stop = tasks.handle().token();
@@ -300,7 +316,7 @@ impl Server {
             leaving,
             closing,
             tasks,
-            clients: clients.map(AbortOnDropHandle::new).collect(),
+            clients: clients.into_iter().map(AbortOnDropHandle::new).collect(),
             peers: AbortOnDropHandle::new(peers),
             metrics,
             certificates,
@@ -346,10 +362,11 @@ impl Server {
 impl Certificates {
     pub(crate) fn read(config: &ValidConfig) -> Result<Self, Error> {
         let mut hosts = dialled_hosts(config.advertise.as_deref(), config.listen);
-        if let Some(etcd) = &config.etcd {
-            hosts.extend(dialled_hosts(Some(&etcd.address(0)), etcd.listen));
-            hosts.dedup();
+        for adapter in &config.adapters {
+            hosts.extend(dialled_hosts(adapter.address(0).as_deref(), adapter.listen));
         }
+        hosts.sort_unstable();
+        hosts.dedup();
         let is_optional = config.given.tls_client_cert_optional;
         let load = if is_optional { Tls::for_any_clients } else { Tls::for_clients };
         let client = config.tls.clone().map(|files| load(files, hosts)).transpose()?;
@@ -390,10 +407,13 @@ async fn bind(config: &ValidConfig, consensus: &Dedicated) -> Result<Bound, Erro
     let peer = consensus.handle().spawn(listeners::bind(config.peer_listen)).await;
     let (peer, peer_address) = peer.map_err(|error| Error::Start(error.to_string()))??;
     let (admin, admin_address) = listeners::bind(config.admin_listen).await?;
-    let (etcd, etcd_address) = match &config.etcd {
-        Some(etcd) => Some(listeners::bind(etcd.listen).await?).unzip(),
-        None => (None, None),
-    };
+    let mut addresses = Addresses::new(client_address, peer_address, admin_address);
+    let mut adapters = Vec::new();
+    for settings in &config.adapters {
+        let (socket, address) = listeners::bind(settings.listen).await?;
+        addresses = addresses.with([(settings.adapter, address)]);
+        adapters.push((settings.adapter, socket));
+    }
     let dns = match config.discovery.dns_listen {
         Some(address) => {
             let bound = DnsSockets::bind(address, &config.discovery.dns_domain).await;
@@ -401,14 +421,8 @@ async fn bind(config: &ValidConfig, consensus: &Dedicated) -> Result<Bound, Erro
         }
         None => None,
     };
-    let addresses = Addresses {
-        client: client_address,
-        peer: peer_address,
-        admin: admin_address,
-        etcd: etcd_address,
-        dns: dns.as_ref().map(|dns| dns.address),
-    };
-    Ok(Bound { client, peer, admin, etcd, dns, addresses })
+    addresses.dns = dns.as_ref().map(|dns| dns.address);
+    Ok(Bound { client, peer, admin, adapters, dns, addresses })
 }
 
 /// Starts the node with its data directory. Blocks.
@@ -485,9 +499,17 @@ fn registration(handle: &Handle, addresses: Addresses, config: &ValidConfig) -> 
         ("admin_address", addresses.admin.to_string()),
         ("version", env!("CARGO_PKG_VERSION").to_owned()),
     ];
-    let etcd = config.etcd.as_ref().zip(addresses.etcd);
-    let etcd = etcd.map(|(etcd, bound)| ("etcd_url", etcd.url(bound.port())));
-    let metadata = metadata.into_iter().chain(etcd);
+    let scheme = if config.tls.is_some() { "https" } else { "http" };
+    let adapters = config.adapters.iter().zip(addresses.adapters());
+    let published = adapters.filter_map(|(settings, (adapter, bound))| {
+        let address = settings.address(bound.port())?;
+        match adapter {
+            Adapter::Etcd => Some(("etcd_url", format!("{scheme}://{address}"))),
+            Adapter::Xds => Some(("xds_address", address)),
+            Adapter::Flagd | Adapter::Http => None,
+        }
+    });
+    let metadata = metadata.into_iter().chain(published);
     let metadata = metadata.map(|(key, value)| (key.to_owned(), value)).collect();
     let (zone, weight) = (config.given.zone.clone(), config.given.weight);
     let address = directory.client_address.clone();

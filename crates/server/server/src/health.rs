@@ -8,7 +8,7 @@ use std::sync::{
 };
 
 use quorate_api::joining::is_catching_up;
-use quorate_grpc::service_names;
+use quorate_grpc::{Gate, service_names};
 use quorate_health::{Health, Options, Outcome, Probe, Report, Reporter, Thresholds};
 use quorate_net::Tls;
 use quorate_proto::cluster::v1::NodeStatus;
@@ -75,6 +75,12 @@ impl NodeHealth {
         }
         let awaits_users = Arc::new(AtomicBool::new(awaits_users));
         Self { registry, handle, tls, awaits_users, reporters: Arc::new(Mutex::new(reporters)) }
+    }
+
+    /// Open while the node keeps streams current. It stays open during an ordinary election, which
+    /// fails only the check `leader`; a longer one is a problem of the member.
+    pub(crate) fn gate(&self) -> Gate {
+        Gate { health: self.registry.clone(), check: "member" }
     }
 
     /// Reports that the cluster has users.

@@ -3,6 +3,7 @@
 //! [`run`] implements `quorate node`; [`Server`] runs the same node inside another program.
 //! Everything specific to a process (signals, exit codes) is in [`run`].
 
+mod adapter;
 mod addresses;
 mod admin;
 mod assemble;
@@ -27,6 +28,7 @@ pub mod telemetry;
 
 use std::{future::Future, pin::Pin};
 
+pub use adapter::{Adapter, AdapterInfo};
 pub use addresses::Addresses;
 pub use admin::Readiness;
 pub use assemble::Server;

@@ -217,13 +217,23 @@ fn read_everything(view: &View, rng: &mut Rng) -> Result<(), StoreError> {
     let _ = view
         .transaction_verdicts(&prost::Message::decode(verdicts.as_slice()).expect("well formed"))?;
     view.transaction_counts()?;
+    let sets = fuzz::message("quorate.shard.v1.ListRequest", rng);
+    view.shard_sets(&prost::Message::decode(sets.as_slice()).expect("well formed"))?;
+    let set = fuzz::message("quorate.shard.v1.DescribeRequest", rng);
+    let _ = view.describe_shards(&prost::Message::decode(set.as_slice()).expect("well formed"))?;
+    view.shard_counts()?;
     view.query_share(NodeId::new(1), SessionId::new(rng.below(9)))?;
     let stream = fuzz::text(rng);
     let _ = view.describe_stream(&DescribeStreamRequest { stream, ..Default::default() })?;
     let edge = |rng: &mut Rng| [0, 1, 3, u64::MAX - 1, u64::MAX][rng.below(5) as usize];
-    for keyspace in
-        [Keyspace::User, Keyspace::Locks, Keyspace::Instances, Keyspace::Members, Keyspace::Configs]
-    {
+    for keyspace in [
+        Keyspace::User,
+        Keyspace::Locks,
+        Keyspace::Instances,
+        Keyspace::Members,
+        Keyspace::Configs,
+        Keyspace::Shards,
+    ] {
         let from = Revision::new(edge(rng));
         let all = ChangeFilter::new(keyspace, KeyRange::prefix(b""));
         let filter = ChangeFilter { with_prev: rng.below(2) == 0, ..all };

@@ -19,6 +19,7 @@ mod limits;
 mod lock;
 mod rows;
 mod session;
+mod shard;
 mod snapshot;
 mod sql;
 #[cfg(any(test, feature = "simulated"))]
@@ -64,6 +65,7 @@ pub use rows::history::{ChangeFilter, ChangeGatherer, ChangeList, ChangePlace, R
 pub use rows::read::validate_range;
 pub use rows::view::{SessionInfo, View};
 pub use session::lease::{KEY_BYTES_MAX as LEASE_KEY_BYTES_MAX, KEYS_MAX as LEASE_KEYS_MAX};
+pub use shard::{ShardCounts, shard_event, shard_rows};
 pub use snapshot::census::Census;
 pub use snapshot::delta::{Chunks, Delta, DeltaStep, DeltaWriter, is_delta, summarize};
 pub use snapshot::restore::restore;

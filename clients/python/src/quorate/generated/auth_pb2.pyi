@@ -77,6 +77,8 @@ class _KindEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeW
     """
     KIND_RESOURCE: _Kind.ValueType  # 9
     """Databases that take part in transactions."""
+    KIND_SHARDS: _Kind.ValueType  # 10
+    """Shard sets, and the locks of their shards."""
 
 class Kind(_Kind, metaclass=_KindEnumTypeWrapper):
     """What a name belongs to."""
@@ -103,6 +105,8 @@ KIND_CLUSTER: Kind.ValueType  # 8
 """
 KIND_RESOURCE: Kind.ValueType  # 9
 """Databases that take part in transactions."""
+KIND_SHARDS: Kind.ValueType  # 10
+"""Shard sets, and the locks of their shards."""
 global___Kind = Kind
 
 class _Access:

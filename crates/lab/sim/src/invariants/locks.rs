@@ -1,13 +1,14 @@
 //! Checks locks of all modes and elections at every change, from what watchers and clients see.
 //!
 //! The id of a session that an acquire opened is the number of its entry. So these ids show the
-//! order of the requests, independently of the queue.
+//! order of the requests, independently of the queue. The locks of shards have no requests;
+//! `shards/rules.rs` checks them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message as _;
 
-use crate::invariants::{Broken, Checks};
+use crate::invariants::{Broken, Checks, Shards};
 use quorate_proto::{
     command::v1::{Command, command::Op, outcome},
     lock::v1::{Holder, Lock, LockEvent, lock_event::Kind},
@@ -99,6 +100,7 @@ impl Checks {
         let mut touched = BTreeSet::new();
         for change in &applied.changes {
             if change.keyspace == Keyspace::Locks
+                && !Shards::covers(change)
                 && change.kv.mod_revision > before.revision.value()
             {
                 let event = lock_event(change);

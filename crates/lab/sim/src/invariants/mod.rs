@@ -18,6 +18,7 @@ mod probes;
 pub(crate) mod queries;
 mod raft;
 mod revisions;
+mod shards;
 mod state;
 mod tenants;
 mod transactions;
@@ -32,6 +33,7 @@ pub(crate) use log_time::Speeds;
 pub(crate) use probes::Probed;
 pub(crate) use raft::Grown;
 pub(crate) use revisions::check_revisions;
+pub(crate) use shards::{SHARD_SERVICE, SHARD_SET, ShardModel, Shards};
 pub(crate) use tenants::{Tenants, Token};
 pub(crate) use transactions::{Ledger, MODELLED, Stage, Xid, resource_of};
 
@@ -86,6 +88,8 @@ pub(crate) struct Checks {
     pub(crate) leases: Option<Box<Leases>>,
     /// Set in plans with transactions.
     pub(crate) ledger: Option<Box<Ledger>>,
+    /// Set in plans with shards.
+    pub(crate) shards: Option<Box<Shards>>,
     /// The position of each tag that only one event may have.
     once: BTreeMap<String, u64>,
     times: log_time::LogTimes,

@@ -1,6 +1,6 @@
 //! Checks the state machine across nodes: the same entry leads to the same state, with bounded work.
 
-use crate::invariants::{Broken, Checks};
+use crate::invariants::{Broken, Checks, Shards};
 use quorate_raft::Entry;
 use quorate_state_machine::{Applied, Head, Limits, View};
 use quorate_types::LogIndex;
@@ -43,6 +43,9 @@ impl Checks {
         if let Some(ledger) = &self.ledger {
             ledger.outcomes.check("decision-of-the-model", node, applied)?;
         }
+        if let Some(shards) = &self.shards {
+            shards.outcomes.check("shard-on-every-node", node, applied)?;
+        }
         let Some(leases) = &self.leases else { return Ok(()) };
         leases.outcomes.check("keys-of-the-model", node, applied)
     }
@@ -56,14 +59,14 @@ impl Checks {
     }
 
     /// Checks that an entry does not exceed the limits for changes and for releases of ended
-    /// sessions.
+    /// sessions. A pass over a shard set has a limit of its own, above the size of simulated sets.
     pub(crate) fn within_limits(
         entries: &[Entry],
         applied: &Applied,
         limits: Limits,
     ) -> Result<(), Broken> {
         let most = (limits.keys + limits.released).saturating_mul(entries.len() as u64);
-        let changes = applied.changes.len() as u64;
+        let changes = applied.changes.iter().filter(|it| !Shards::covers(it)).count() as u64;
         if changes <= most {
             return Ok(());
         }

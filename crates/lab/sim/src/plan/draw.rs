@@ -47,8 +47,10 @@ pub(crate) const LEASES_FROM: u64 = 1_200;
 /// From this seed on, every ninth plan has transactions and sagas, unless it has tenants or leases
 /// or limits deletions.
 pub(crate) const TRANSACTIONS_FROM: u64 = 100_000;
-/// The number of other intents in such a plan.
-const INTENTS_BESIDE_TRANSACTIONS: usize = 40;
+/// From this seed on, another ninth of the plans has shards, unless they have tenants or leases.
+pub(crate) const SHARDS_FROM: u64 = 200_000;
+/// The number of other intents in a plan with transactions or shards.
+const INTENTS_BESIDE_APPLICATIONS: usize = 40;
 const OF_OLDER_TESTS: core::ops::Range<u64> = 2_000..16_000;
 /// The start of the faults: the cluster exists by then.
 const FAULTS_FROM_MS: u64 = 1_500;
@@ -69,7 +71,8 @@ pub fn draw(seed: u64) -> Plan {
         && seed % 9 == TRANSACTIONS_FROM % 9
         && seed % DELETION_LIMITS_PERIOD < DELETION_LIMITS_FROM
         && !is_modelled;
-    if is_modelled || settings.transactions {
+    settings.shards = seed >= SHARDS_FROM && seed % 9 == SHARDS_FROM % 9 && !is_modelled;
+    if is_modelled || settings.transactions || settings.shards {
         (settings.probes, settings.queries, settings.upgrades) = (false, false, false);
         // Both kinds of snapshot are frequent.
         (settings.deltas, settings.retained_log_bytes) = (!seed.is_multiple_of(3), 1_000);
@@ -144,8 +147,8 @@ pub fn draw(seed: u64) -> Plan {
     if settings.queries {
         settings.owner_kills = seed % 3;
     }
-    if settings.transactions {
-        intents.truncate(INTENTS_BESIDE_TRANSACTIONS);
+    if settings.transactions || settings.shards {
+        intents.truncate(INTENTS_BESIDE_APPLICATIONS);
     }
     settings.groups = seed >= GROUPS_FROM && seed % 8 == 6 && settings.records_events();
     if !settings.records_events() {
@@ -228,6 +231,7 @@ fn settings(seed: u64, rng: &mut Rng) -> Settings {
             && seed % DELETION_LIMITS_PERIOD < DELETION_LIMITS_FROM
             && !OF_OLDER_TESTS.contains(&seed),
         transactions: false,
+        shards: false,
         owner_kills: 0,
         near_leader: rng.below(2) == 0,
         remembered_requests: 0,

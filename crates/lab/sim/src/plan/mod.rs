@@ -23,7 +23,7 @@ pub(crate) use draw::{
 #[cfg(test)]
 pub(crate) use draw::{
     DELTAS_FROM, DOCUMENTS_FROM, GROUPS_FROM, HOVERING_FROM, MEMBERS_FROM, PROBES_FROM,
-    QUERIES_FROM, SMALL_LIMITS_FROM, STORED_LOG_FROM, TENANTS_FROM, UPGRADES_FROM,
+    QUERIES_FROM, SHARDS_FROM, SMALL_LIMITS_FROM, STORED_LOG_FROM, TENANTS_FROM, UPGRADES_FROM,
 };
 pub use fault::{Damage, DataFile, DiskFault, Fault, FaultFamily, LEADER};
 pub use file::PlanError;
@@ -126,6 +126,9 @@ pub struct Settings {
     /// no `tenants`, `leases` or `upgrades`.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub transactions: bool,
+    /// Whether the members of a shard set come and go. Such a plan has the limits of `transactions`.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub shards: bool,
     /// How often at most the owner of a query loses power, in addition to the faults.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub owner_kills: u64,
@@ -150,7 +153,7 @@ impl Settings {
 
     /// Whether the history has all events.
     pub(crate) const fn records_events(&self) -> bool {
-        !self.queries && !self.groups && !self.tenants && !self.transactions
+        !self.queries && !self.groups && !self.tenants && !self.transactions && !self.shards
     }
 
     /// Whether tenants also use leases, nest transactions and skip revisions.

@@ -5,5 +5,6 @@ mod groups;
 mod leases;
 mod planted;
 mod scenes;
+mod shards;
 mod tenants;
 mod transactions;

@@ -101,6 +101,7 @@ impl World {
         let seen = self.checks.leases.as_mut().map(|leases| leases.follow(entries));
         seen.transpose()?.into_iter().flatten().for_each(|what| self.counts.count(what));
         self.checks.ledger.as_mut().map_or(Ok(()), |ledger| ledger.follow(entries))?;
+        self.follow_shards(entries)?;
         let process = self.nodes[node].process.as_deref_mut().expect("it runs");
         let before = process.machine.head().clone();
         let probed =

@@ -48,8 +48,10 @@ impl World {
                 if waited > LATE {
                     self.clients.hurry();
                 }
-                let done =
-                    self.clients.all_done() && self.analyst.is_none() && self.application.is_none();
+                let done = self.clients.all_done()
+                    && self.analyst.is_none()
+                    && self.application.is_none()
+                    && self.fleet.is_none();
                 if done && self.leader().is_some() && self.members_are_settled() {
                     self.begin_audit();
                     self.phase = Phase::Audit { since: self.now };

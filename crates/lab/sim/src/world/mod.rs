@@ -64,6 +64,7 @@ impl World {
                 events_at_kill: 0,
             }),
             application: None,
+            fleet: None,
             found: None,
             counts: Counts::default(),
             at_once: 0,
@@ -110,6 +111,9 @@ impl World {
         }
         if world.plan.settings.transactions {
             world.begin_transactions(rng.stream("transactions"));
+        }
+        if world.plan.settings.shards {
+            world.begin_shards(rng.stream("shards"));
         }
         if world.analyst.is_some() {
             world.after(Duration::ZERO, WorldEvent::QueriesDue);
@@ -170,6 +174,8 @@ impl World {
             WorldEvent::TenantsDue(calls) => self.tenants_due(calls),
             WorldEvent::LeasesDue(calls) => self.leases_due(calls),
             WorldEvent::Application(due) => self.application_due(*due)?,
+            WorldEvent::FleetDue => self.fleet_due()?,
+            WorldEvent::FleetCalls(call) => self.fleet_calls(*call),
             WorldEvent::InstanceDue(rng) => self.instance_due(rng),
             WorldEvent::OperatorDue(operator) => self.operator_due(operator)?,
             WorldEvent::QueriesDue => self.queries_due()?,
@@ -196,6 +202,9 @@ impl World {
     pub(crate) fn into_parts(mut self) -> (Recorder, Counts, Vec<String>) {
         if let Some(ledger) = &self.checks.ledger {
             self.counts.add(&ledger.counts);
+        }
+        if let Some(shards) = &self.checks.shards {
+            self.counts.add(&shards.model.counts);
         }
         (self.recorder, self.counts, self.trace.unwrap_or_default())
     }

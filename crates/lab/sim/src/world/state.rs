@@ -22,6 +22,7 @@ use super::{
         actors::{Clients, Due},
         owners::Analyst,
         promises::Promises,
+        shards::{environment::Call as FleetCall, fleet::Fleet},
         streams::Readers,
         transactions::{application::Application, messages::Due as ApplicationDue},
     },
@@ -74,6 +75,10 @@ pub(super) enum WorldEvent {
     LeasesDue(Box<LeaseCalls>),
     /// Something happens in the application with transactions and sagas.
     Application(Box<ApplicationDue>),
+    /// The members of the shard set and their operator take a step.
+    FleetDue,
+    /// One of their requests reaches a node.
+    FleetCalls(Box<FleetCall>),
     /// The persistent queries and their user take a turn.
     QueriesDue,
     /// The operator looks at the members, and may change them.
@@ -159,6 +164,8 @@ pub(crate) struct World {
     pub(super) analyst: Option<Analyst>,
     /// Set until its transactions and sagas are resolved after the faults.
     pub(super) application: Option<Box<Application>>,
+    /// Set until its shards have settled after the faults.
+    pub(super) fleet: Option<Box<Fleet>>,
     /// A violation that was found while processing a response.
     pub(super) found: Option<Broken>,
     pub(super) counts: Counts,

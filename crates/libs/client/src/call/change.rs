@@ -7,7 +7,8 @@ use crate::{
     call::{Limit, Wait, router::Effect},
 };
 use quorate_proto::{
-    Unary, auth, cluster, config, discovery, election, event, group, kv, lock, session, transaction,
+    Unary, auth, cluster, config, discovery, election, event, group, kv, lock, session, shard,
+    transaction,
 };
 use quorate_types::Duration;
 
@@ -117,6 +118,11 @@ identified!(
     group::v1::SettleParkedRequest,
     session::v1::OpenSessionRequest,
     session::v1::CloseSessionRequest,
+    shard::v1::DefineRequest,
+    shard::v1::DeleteRequest,
+    shard::v1::JoinRequest,
+    shard::v1::ReportRequest,
+    shard::v1::PinRequest,
     transaction::v1::WriteRequest,
     transaction::v1::DeleteResourceRequest,
 );

@@ -34,7 +34,6 @@ mod outcome;
 #[cfg(feature = "all-layers")]
 pub mod rate_limit;
 mod refusal;
-#[cfg(feature = "all-layers")]
 mod replay;
 #[cfg(feature = "all-layers")]
 pub mod retry;
@@ -66,6 +65,7 @@ pub use outcome::{Outcome, code_in, code_of, is_failure, observe};
 #[cfg(feature = "all-layers")]
 pub use rate_limit::{GrpcRateLimit, GrpcRateLimitLayer, RateLimitHandle};
 pub use refusal::REFUSAL_DOMAIN;
+pub use replay::Replay;
 #[cfg(feature = "all-layers")]
 pub use retry::{GrpcRetry, GrpcRetryLayer};
 pub use scope::Scope;

@@ -20,17 +20,17 @@ const FRAMES_MAX: usize = 64;
 
 /// A body that can be sent any number of times. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Replay {
+pub struct Replay {
     first: Option<Bytes>,
     more: Vec<Bytes>,
 }
 
 impl Replay {
-    /// Stores a body. Does not wait.
+    /// Stores a body of at most `bytes_max` bytes. Does not wait.
     ///
     /// # Errors
     /// The original body, if it cannot be stored.
-    pub(super) fn keep(mut body: Body, bytes_max: usize) -> Result<Self, Body> {
+    pub fn keep(mut body: Body, bytes_max: usize) -> Result<Self, Body> {
         let (mut kept, mut bytes) = (Self::default(), 0);
         // The reader of the rest polls again, and is woken then.
         let mut context = Context::from_waker(Waker::noop());
@@ -65,7 +65,7 @@ impl Replay {
     }
 
     /// The body.
-    pub(super) fn body(&self) -> Body {
+    pub fn body(&self) -> Body {
         Body::new(Replayed { first: self.first.clone(), more: self.more.clone().into_iter() })
     }
 }

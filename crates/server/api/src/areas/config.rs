@@ -10,11 +10,12 @@ use prost::Message as _;
 
 use crate::{
     call::Call,
+    documents,
     node::{Api, answer, invalid, revision},
     read::Read,
     watch::Watch,
 };
-use quorate_config::{Fault, Format, Schema};
+use quorate_config::{Fault, Format, Schema, spring};
 use quorate_proto::{
     auth::v1::Kind,
     command::v1::{
@@ -39,7 +40,37 @@ const VALIDATIONS_MAX: u32 = 4;
 /// The most bytes of a fault's path and of its reason in a refusal; both may quote the document.
 const FAULT_BYTES_MAX: usize = 400;
 
+/// Finds the newest version of a document, if there is one and the caller may read that name.
+pub type FindDocument<'a> = &'a dyn Fn(&str) -> Result<Option<Document>, Refusal>;
+
 impl Api {
+    /// Makes a text of several documents, which are all read from one linearizable view. `answer` runs
+    /// on a thread for validations, so it may parse them.
+    ///
+    /// # Errors
+    /// `NO_QUORUM`, or the refusal of `answer`. It gets `PERMISSION_DENIED` for a name that the caller
+    /// may not read, whether or not the document exists.
+    pub async fn read_documents(
+        self: &Arc<Self>,
+        call: Call,
+        answer: impl FnOnce(FindDocument<'_>) -> Result<String, Refusal> + Send + 'static,
+    ) -> Result<String, Refusal> {
+        let view = self.view(false, &call).await?;
+        // The thread's own view cuts scans short once the caller is gone, so it must not judge.
+        let (api, whole) = (Arc::clone(self), view.clone());
+        let read = move |view: &View| {
+            answer(&|name: &str| {
+                let request = GetRequest { name: name.to_owned(), ..GetRequest::default() };
+                api.judged(whole.clone(), &call, &request)?;
+                match view.document(name, 0).map_err(|error| from_store_error(&error))? {
+                    Err(missing) if missing.reason() == Reason::ConfigNotFound => Ok(None),
+                    found => found.map(Some),
+                }
+            })
+        };
+        self.reads.run_validation(view, read).await
+    }
+
     /// Validates a new version and proposes it with the result.
     pub(crate) async fn propose_document(
         &self,
@@ -89,10 +120,17 @@ fn with_check(mut op: Op, view: &View) -> Result<Op, Refusal> {
         Ok(found) => Ok(found.unwrap_or_default()),
         Err(error) => Err(from_store_error(&error)),
     };
+    if let Op::RollbackConfig(RollbackConfig { request: Some(request), .. }) = &op {
+        let old = stored(&request.name, request.version)?;
+        if old.version != 0 {
+            check_kind(&request.name, old.format(), &old.content)?;
+        }
+    }
     match &mut op {
         Op::PublishConfig(PublishConfig { request: Some(request), check }) => {
             let (format, content) = (request.format(), &request.content);
-            parse(format, content)?;
+            parse(&request.name, format, content)?;
+            check_kind(&request.name, format, content)?;
             if let Some(schema) = &request.schema {
                 validate(schema, format, content)?;
             } else {
@@ -109,7 +147,7 @@ fn with_check(mut op: Op, view: &View) -> Result<Op, Refusal> {
         {
             let Document { schema, schema_revision, .. } = stored(&request.name, 0)?;
             let old = stored(&request.name, request.version)?;
-            let parsed = parse(old.format(), &old.content);
+            let parsed = parse(&request.name, old.format(), &old.content);
             let refusal = parsed.and_then(|()| validate(&schema, old.format(), &old.content)).err();
             *check = Some(ConfigCheck { schema_revision, content_revision: old.revision, refusal });
         }
@@ -124,9 +162,30 @@ fn without_details() -> Refusal {
     refusal(Reason::InvalidConfig, message).with("field", "content")
 }
 
-fn parse(format: pb::Format, content: &str) -> Result<(), Refusal> {
+fn parse(name: &str, format: pb::Format, content: &str) -> Result<(), Refusal> {
+    if spring::is_file(name) {
+        let parsed = spring::parse(name, content);
+        parsed.map_err(|fault| refuse("content", "is not a valid file for Spring", fault))?;
+        // Spring's YAML is another dialect, and may have several documents.
+        if format == pb::Format::Yaml {
+            return Ok(());
+        }
+    }
     let value = Format::try_from(format).and_then(|format| format.parse(content));
     value.map(drop).map_err(|fault| refuse("content", "does not parse", fault))
+}
+
+/// Validates a document whose name gives it a meaning for the nodes.
+fn check_kind(name: &str, format: pb::Format, content: &str) -> Result<(), Refusal> {
+    let Some((kind, check)) = documents::kind_of(name) else { return Ok(()) };
+    let checked = Format::try_from(format).and_then(|format| match format {
+        Format::Text => {
+            let reason = "its format is text; publish it as JSON, TOML or YAML".to_owned();
+            Err(Fault { path: String::new(), reason })
+        }
+        _ => check(&format.parse(content)?),
+    });
+    checked.map_err(|fault| refuse("content", &format!("is not a valid {kind}"), fault))
 }
 
 fn validate(schema: &str, format: pb::Format, content: &str) -> Result<(), Refusal> {

@@ -1,6 +1,8 @@
-//! Event streams: reads and subscriptions.
+//! Event streams: reads, subscriptions, and appends that pass over duplicates.
 
-use std::{cell::Cell, sync::Arc};
+use std::{cell::Cell, collections::BTreeSet, sync::Arc};
+
+use uuid::Uuid;
 
 use crate::{
     call::Call,
@@ -11,9 +13,9 @@ use crate::{
 use quorate_proto::{
     command::v1::{Reason, Refusal},
     event::v1::{
-        DescribeStreamRequest, DescribeStreamResponse, ListPrefixLimitsRequest,
-        ListPrefixLimitsResponse, ListStreamsRequest, ListStreamsResponse, ReadRequest,
-        ReadResponse, RecordedEvent, SubscribeRequest, SubscribeResponse,
+        AppendRequest, DescribeStreamRequest, DescribeStreamResponse, Event,
+        ListPrefixLimitsRequest, ListPrefixLimitsResponse, ListStreamsRequest, ListStreamsResponse,
+        ReadRequest, ReadResponse, RecordedEvent, SubscribeRequest, SubscribeResponse,
     },
     refusal,
 };
@@ -32,6 +34,56 @@ const READ_EVENTS_MAX: usize = 1_000;
 
 /// The approximate maximum size of the events in one response to a read.
 const READ_BYTES: usize = 256 * 1024;
+
+/// How often events are proposed while other callers keep appending some of them first.
+const APPEND_ATTEMPTS_MAX: usize = 8;
+
+impl Api {
+    /// Appends those events to `stream` whose ids it does not have yet, atomically, and returns their
+    /// number. Of several events with one id the first counts, whatever their content is.
+    ///
+    /// # Errors
+    /// As [`Api::change`] for an append.
+    pub async fn append_missing(
+        &self,
+        stream: &str,
+        mut events: Vec<Event>,
+        call: &Call,
+    ) -> Result<usize, Refusal> {
+        let mut ids = BTreeSet::new();
+        events.retain(|event| ids.insert(event.id.clone()));
+        events.iter_mut().for_each(|event| event.stream.clear());
+        for _ in 0..APPEND_ATTEMPTS_MAX {
+            if events.is_empty() {
+                return Ok(0);
+            }
+            let stream = stream.to_owned();
+            let request = AppendRequest {
+                stream: stream.clone(),
+                events: events.clone(),
+                ..Default::default()
+            };
+            match self.change(request, call.clone()).await {
+                Ok(response) => return Ok(if response.duplicate { 0 } else { events.len() }),
+                Err(why) if why.reason() == Reason::EventIdExists => {}
+                Err(why) => return Err(why),
+            }
+            // This node has applied the refused command, so its state has the ids that caused that.
+            let missing = move |view: &View| {
+                let mut missing = Vec::new();
+                for event in events {
+                    let id = Uuid::try_parse(&event.id).unwrap_or_default();
+                    if !view.has_event(&stream, id).map_err(|error| from_store_error(&error))? {
+                        missing.push(event);
+                    }
+                }
+                Ok(missing)
+            };
+            events = self.reads.run(self.node.view(), missing).await?;
+        }
+        Err(refusal(Reason::Overloaded, "other callers keep appending the same events; try again"))
+    }
+}
 
 impl Watch for ReadRequest {
     type Response = ReadResponse;

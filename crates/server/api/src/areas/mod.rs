@@ -4,7 +4,7 @@
 mod auth;
 mod backup;
 pub(crate) mod cluster;
-mod config;
+pub(crate) mod config;
 mod discovery;
 mod election;
 mod event;
@@ -17,4 +17,6 @@ mod lock;
 mod put_stream;
 pub(crate) mod range_stream;
 mod session;
+mod shard;
+pub(crate) mod subscriber;
 mod transaction;

@@ -13,7 +13,7 @@ use futures_util::{
     stream::{self, BoxStream, try_unfold},
 };
 use http::{
-    HeaderMap, HeaderValue, Response, StatusCode,
+    HeaderMap, HeaderValue, Response,
     header::{CONTENT_TYPE, WWW_AUTHENTICATE},
 };
 use http_body::Frame;
@@ -26,7 +26,7 @@ use tonic::{Code, Status, body::Body};
 use super::work::convert;
 use crate::status::status;
 use quorate_api::{Memory, Refusal};
-use quorate_grpc::{PREFIX_BYTES, counted};
+use quorate_grpc::{PREFIX_BYTES, counted, http_code};
 use quorate_net::Permit;
 use quorate_proto::{command::v1::Reason, refusal};
 
@@ -96,26 +96,6 @@ fn refused(status: &Status, body: Body) -> Response<Body> {
 
 fn described(status: &Status) -> Value {
     json!({ "code": status.code() as i32, "message": status.message() })
-}
-
-/// The mapping of `google.rpc.Code`.
-fn http_code(code: Code) -> StatusCode {
-    match code {
-        Code::Ok => StatusCode::OK,
-        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => {
-            StatusCode::BAD_REQUEST
-        }
-        Code::Unauthenticated => StatusCode::UNAUTHORIZED,
-        Code::PermissionDenied => StatusCode::FORBIDDEN,
-        Code::NotFound => StatusCode::NOT_FOUND,
-        Code::AlreadyExists | Code::Aborted => StatusCode::CONFLICT,
-        Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
-        Code::Cancelled => StatusCode::from_u16(499).expect("it has three digits"),
-        Code::Unknown | Code::Internal | Code::DataLoss => StatusCode::INTERNAL_SERVER_ERROR,
-        Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
-        Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
-        Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
-    }
 }
 
 /// The refusal in headers or trailers, if they have one.

@@ -11,6 +11,7 @@ mod kv;
 mod lock;
 pub(crate) mod reflection;
 mod session;
+mod shard;
 mod sql;
 mod transaction;
 mod translate;

@@ -72,6 +72,16 @@ settings! {
     /// 10 ms to 24 h.
     #[serde(deserialize_with = "duration_text")]
     etcd_progress_interval: Duration = "10m", duration();
+    /// Address to serve xDS on, for gRPC clients that call xds:///NAME.
+    ///
+    /// It has the certificates and the limits of the listener for clients, as have the next two.
+    xds_listen: String, value("IP:PORT").if_empty("off");
+    /// Address that xDS clients should connect to; best a DNS name of all nodes.
+    xds_advertise: String, value("HOST:PORT").if_empty("from --xds-listen and --advertise");
+    /// Address to serve feature flags on, for flagd's OpenFeature providers.
+    flagd_listen: String, value("IP:PORT").if_empty("off");
+    /// Address to serve Spring Cloud Config and to receive CloudEvents on.
+    http_listen: String, value("IP:PORT").if_empty("off");
     /// Zone of this node, reported to clients.
     zone: String, value("ZONE");
     /// Weight of this node for clients that balance by weight; 1 to 65535.

@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf};
 
 use super::{Config, ConfigError, error::refuse, secure::PeerTls};
-use crate::discovery::DiscoverySettings;
+use crate::{Adapter, discovery::DiscoverySettings};
 use quorate_api::{Limits, sql::SqlLimits};
 use quorate_net::ConnectionLimits;
 use quorate_net::TlsFiles;
@@ -23,7 +23,8 @@ pub struct ValidConfig {
     pub(crate) admin_listen: SocketAddr,
     pub(crate) advertise: Option<String>,
     pub(crate) peer_advertise: Option<String>,
-    pub(crate) etcd: Option<EtcdSettings>,
+    /// Those that are on.
+    pub(crate) adapters: Vec<AdapterSettings>,
     pub(crate) discovery: DiscoverySettings,
     pub(crate) initial_cluster: BTreeMap<NodeId, String>,
     /// Whether the node founds the cluster if its directory is empty and no member objects.
@@ -37,25 +38,21 @@ pub struct ValidConfig {
     pub(crate) connections: ConnectionLimits,
 }
 
-/// The addresses of the listener for etcd's API.
+/// The addresses of an adapter.
 #[derive(Clone, Debug)]
-pub(crate) struct EtcdSettings {
+pub(crate) struct AdapterSettings {
+    pub(crate) adapter: Adapter,
     pub(crate) listen: SocketAddr,
-    /// The host that clients connect to, and the port if it is not the bound one.
-    host: String,
-    port: Option<u16>,
-    has_tls: bool,
+    /// The host that clients connect to, and the port if it is not the bound one. `None` if the
+    /// node publishes no address of this adapter.
+    reached: Option<(String, Option<u16>)>,
 }
 
-impl EtcdSettings {
-    /// The address at which clients reach the listener, which is bound to `port`.
-    pub(crate) fn address(&self, port: u16) -> String {
-        format!("{}:{}", self.host, self.port.unwrap_or(port))
-    }
-
-    /// The same as a URL, which is how etcd lists its members.
-    pub(crate) fn url(&self, port: u16) -> String {
-        format!("{}://{}", if self.has_tls { "https" } else { "http" }, self.address(port))
+impl AdapterSettings {
+    /// The published address of the listener, which is bound to `port`.
+    pub(crate) fn address(&self, port: u16) -> Option<String> {
+        let (host, given) = self.reached.as_ref()?;
+        Some(format!("{host}:{}", given.unwrap_or(port)))
     }
 }
 
@@ -93,7 +90,8 @@ impl Config {
             self.listener("--admin-listen", &self.admin_listen, "--admin-tls", self.admin_tls)?;
         let discovery = self.discovery()?;
         let advertise = advertised("--advertise", &self.advertise)?;
-        let etcd = self.etcd(tls.is_some())?;
+        let adapters = Adapter::ALL.map(|adapter| self.adapter(adapter, tls.is_some()).transpose());
+        let adapters = adapters.into_iter().flatten().collect::<Result<Vec<_>, _>>()?;
         let initial_cluster = parse_cluster(&self.initial_cluster)?;
         let restore = (!self.restore.as_os_str().is_empty()).then(|| self.restore.clone());
         let peer_advertise = advertised("--peer-advertise", &self.peer_advertise)?;
@@ -101,13 +99,15 @@ impl Config {
         let (id, founds) = self.founder(&initial_cluster, &own)?;
         let peer_advertise = peer_advertise.or_else(|| initial_cluster.get(&id).cloned());
         let join = self.join_addresses()?;
-        check_distinct(&[
+        let mut listeners = vec![
             ("--listen", Some(listen)),
             ("--peer-listen", Some(peer_listen)),
             ("--admin-listen", Some(admin_listen)),
-            ("--etcd-listen", etcd.as_ref().map(|etcd| etcd.listen)),
-            ("--dns-listen", discovery.dns_listen),
-        ])?;
+        ];
+        listeners
+            .extend(adapters.iter().map(|it| (it.adapter.info().listen_flag, Some(it.listen))));
+        listeners.push(("--dns-listen", discovery.dns_listen));
+        check_distinct(&listeners)?;
         if peer_advertise.is_none() && peer_listen.ip().is_unspecified() {
             return refuse(
                 "--peer-advertise",
@@ -122,7 +122,7 @@ impl Config {
             admin_listen,
             advertise,
             peer_advertise,
-            etcd,
+            adapters,
             discovery,
             initial_cluster,
             founds,
@@ -187,6 +187,10 @@ impl Config {
         if !self.scrub_interval.is_zero() && self.scrub_interval < Duration::from_secs(1) {
             return refuse("--scrub-interval", "must be at least 1s, or 0 to disable it");
         }
+        let (shortest, longest) = (Duration::from_millis(10), Duration::from_secs(24 * 3_600));
+        if !(shortest..=longest).contains(&self.etcd_progress_interval) {
+            return refuse("--etcd-progress-interval", "must be between 10ms and 24h");
+        }
         if self.retained_log_bytes < 1 << 20 {
             return refuse("--retained-log-bytes", "must be at least 1 MiB (1048576)");
         }
@@ -208,20 +212,32 @@ impl Config {
         Ok(())
     }
 
-    fn etcd(&self, has_tls: bool) -> Result<Option<EtcdSettings>, ConfigError> {
-        let (shortest, longest) = (Duration::from_millis(10), Duration::from_secs(24 * 3_600));
-        if !(shortest..=longest).contains(&self.etcd_progress_interval) {
-            return refuse("--etcd-progress-interval", "must be between 10ms and 24h");
-        }
-        let advertise = advertised("--etcd-advertise", &self.etcd_advertise)?;
-        if self.etcd_listen.is_empty() {
+    /// The addresses of an adapter; `None` if it is off.
+    fn adapter(
+        &self,
+        adapter: Adapter,
+        has_tls: bool,
+    ) -> Result<Option<AdapterSettings>, ConfigError> {
+        let (listen, advertise) = match adapter {
+            Adapter::Etcd => (&*self.etcd_listen, &*self.etcd_advertise),
+            Adapter::Xds => (&*self.xds_listen, &*self.xds_advertise),
+            Adapter::Flagd => (&*self.flagd_listen, ""),
+            Adapter::Http => (&*self.http_listen, ""),
+        };
+        let info = adapter.info();
+        let advertise_flag = info.advertise_flag.unwrap_or_default();
+        let advertise = advertised(advertise_flag, advertise)?;
+        if listen.is_empty() {
             return match advertise {
-                Some(_) => refuse("--etcd-advertise", "also needs --etcd-listen"),
+                Some(_) => refuse(advertise_flag, format!("also needs {}", info.listen_flag)),
                 None => Ok(None),
             };
         }
-        let listen = self.listener("--etcd-listen", &self.etcd_listen, "--tls-cert", has_tls)?;
-        // Clients replace their endpoints with the listed ones, so a wrong one would cut them off.
+        let listen = self.listener(info.listen_flag, listen, "--tls-cert", has_tls)?;
+        if info.advertise_flag.is_none() {
+            return Ok(Some(AdapterSettings { adapter, listen, reached: None }));
+        }
+        // Clients use the published address, so a wrong one would cut them off.
         let reached = match &advertise {
             Some(address) => address.clone(),
             None if listen.ip().is_unspecified() => self.advertise.clone(),
@@ -229,10 +245,10 @@ impl Config {
         };
         let Some((host, port)) = reached.rsplit_once(':') else {
             let why = format!("is required, or --advertise: clients cannot connect to {listen}");
-            return refuse("--etcd-advertise", why);
+            return refuse(advertise_flag, why);
         };
         let port = advertise.and_then(|_| port.parse().ok());
-        Ok(Some(EtcdSettings { listen, host: host.to_owned(), port, has_tls }))
+        Ok(Some(AdapterSettings { adapter, listen, reached: Some((host.to_owned(), port)) }))
     }
 
     fn discovery(&self) -> Result<DiscoverySettings, ConfigError> {

@@ -6,6 +6,7 @@
 //! `--nocapture` prints every measurement.
 
 mod protos;
+mod standards;
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -33,6 +34,8 @@ const DOCUMENT_BYTES: usize = 112 << 20;
 const SORTED_BYTES: usize = 64 << 20;
 /// The same for the deletion of 4 MiB of keys, which writes each key several times.
 const DELETED_BYTES: usize = 48 << 20;
+/// The same for the services of an xDS stream, and for the attributes of a batch of CloudEvents.
+const PARTS_BYTES: usize = 16 << 20;
 const LONG_KEYS: [&str; 2] = [r#"{"ID":8#}"#, r#"{"key":"longest/","range_end":"longest0"}"#];
 
 const LIMIT: Duration = Duration::from_secs(120);
@@ -106,7 +109,7 @@ impl Node {
         // A stream must not keep what it has received.
         let copies = if rpc.streams_requests && message.len() > 4 << 20 { 12 } else { 1 };
         let framed = Bytes::from(match rpc.area() {
-            "json" => message.to_vec(),
+            "json" | "http" => message.to_vec(),
             _ => [&[0], &length[..], message].concat(),
         });
         let before = ALLOCATOR.current_usage();
@@ -125,7 +128,8 @@ impl Node {
         println!("{report}");
         self.calls += 1;
         let extra = match &*rpc.name {
-            "config/Publish" => DOCUMENT_BYTES,
+            "config/Publish" | "flagd/Fetch" | "http/Spring" => DOCUMENT_BYTES,
+            "xds/Services" | "http/Attributes" => PARTS_BYTES,
             "etcd/Range" | "json/Range" if what.contains(r#""sort_target":4,"keys_only""#) => {
                 SORTED_BYTES
             }
@@ -146,6 +150,9 @@ impl Node {
         copies: usize,
         read: usize,
     ) -> Result<(Status, usize), h2::Error> {
+        if matches!(rpc.area(), "xds" | "flagd" | "http") {
+            return self.call_standard(rpc, framed).await;
+        }
         let head = http::Request::post(format!("http://node{}", rpc.path));
         let content_type =
             if rpc.area() == "json" { "application/json" } else { "application/grpc" };
@@ -284,6 +291,9 @@ async fn start() -> Node {
         peer_listen: loopback(),
         admin_listen: loopback(),
         etcd_listen: loopback(),
+        xds_listen: loopback(),
+        flagd_listen: loopback(),
+        http_listen: loopback(),
         bootstrap: true,
         initial_cluster: "1=127.0.0.1:1".to_owned(),
         lab: true,
@@ -348,6 +358,9 @@ async fn the_worst_requests_of_each_rpc_take_a_bounded_multiple_of_their_size() 
             }
         }
     }
+    node.server.stop(Scope::Cluster).await;
+    let mut node = Node { calls: node.calls, faults: node.faults, ..start().await };
+    node.run_standards(&protos).await;
     println!("{} calls of {} RPCs", node.calls, protos.rpcs.len());
     assert!(node.faults.is_empty(), "\n{}", node.faults.join("\n"));
 }

@@ -83,7 +83,7 @@ impl Extreme {
     }
 }
 
-fn delimited(number: u32, content: &[u8]) -> Vec<u8> {
+pub(crate) fn delimited(number: u32, content: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::new();
     encode_key(number, WireType::LengthDelimited, &mut bytes);
     encode_varint(content.len() as u64, &mut bytes);

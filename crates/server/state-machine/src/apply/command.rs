@@ -187,6 +187,11 @@ pub(crate) fn of(op: &Op) -> &dyn Command {
         Op::ReportScan(command) => command,
         Op::RegisterResource(command) => command,
         Op::DeleteResource(command) => command,
+        Op::DefineShards(command) => command,
+        Op::DeleteShards(command) => command,
+        Op::JoinShards(command) => command,
+        Op::ReportShards(command) => command,
+        Op::PinShard(command) => command,
     }
 }
 

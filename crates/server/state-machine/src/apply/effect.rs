@@ -21,6 +21,9 @@ pub enum Keyspace {
     Members,
     /// Configuration documents: key is the name, value an encoded `config.v1.Document`.
     Configs,
+    /// Shard sets with their members and shards: [`shard_rows`](crate::shard_rows) has the keys of
+    /// one, and [`shard_event`](crate::shard_event) decodes a change.
+    Shards,
 }
 
 impl Keyspace {
@@ -32,6 +35,7 @@ impl Keyspace {
             Self::Instances => 2,
             Self::Members => 3,
             Self::Configs => 5,
+            Self::Shards => 6,
         }
     }
 
@@ -43,6 +47,7 @@ impl Keyspace {
             2 => Ok(Self::Instances),
             3 => Ok(Self::Members),
             5 => Ok(Self::Configs),
+            6 => Ok(Self::Shards),
             _ => Err(StoreError::Corrupt(format!("a row names the unknown keyspace {byte}"))),
         }
     }

@@ -29,6 +29,7 @@ use crate::{
         write_buffer::{self, Finished, Timer, WriteBuffer},
     },
     session::ending,
+    shard,
     snapshot::restore,
     sql, transaction,
 };
@@ -211,6 +212,7 @@ fn apply_entry(
         buffer.begin();
         ending::step(buffer)?;
     }
+    shard::follow_instances(buffer)?;
     compaction::step(buffer)?;
     kv::retention::keep_scheduling(buffer);
     group::sweep(buffer)?;
@@ -233,6 +235,7 @@ fn check_head(buffer: &WriteBuffer<'_>) {
 /// Handles the timers that are due at the entry's time, oldest first. The work of an entry is
 /// bounded: what is left over is due with the next one.
 fn fire_timers(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
+    let mut has_passed = false;
     for _ in 0..TIMERS_PER_ENTRY_MAX {
         let Some(Timer { deadline, kind, key }) = buffer.due_timer()? else { break };
         match kind {
@@ -254,6 +257,14 @@ fn fire_timers(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
             timers::RETENTION => kv::retention::fall_due(buffer, &key, deadline)?,
             timers::DECISIONS => transaction::drop_old(buffer, deadline)?,
             timers::DECISION_HISTORY => transaction::age_history(buffer, &key, deadline)?,
+            timers::SHARD_PASS if has_passed => {
+                shard::postpone_pass(buffer, &write_buffer::text(&key)?)?;
+            }
+            timers::SHARD_PASS => {
+                has_passed = true;
+                shard::run_pass(buffer, &write_buffer::text(&key)?)?;
+            }
+            timers::SHARD_DEADLINE => shard::fall_due(buffer, &write_buffer::text(&key)?)?,
             timers::WORK => {
                 buffer.clear_timer(deadline, timers::WORK, &[]);
                 (buffer.counters.work_due_ms, buffer.timed) = (0, true);
@@ -369,6 +380,7 @@ fn decide(
 /// Executes a command within its budget and the quotas, and audits it.
 fn execute(buffer: &mut WriteBuffer<'_>, call: &Origin, op: &Op) -> Decision<Option<Outcome>> {
     let (command, intervention) = (command::of(op), audit::intervention(buffer, op)?);
+    let adds_member = shard::adds_member(buffer, op)?;
     let decision = command.apply(buffer, call)?;
     let bytes = match &decision {
         Ok(Some(outcome)) => outcome.encoded_len(),
@@ -384,7 +396,7 @@ fn execute(buffer: &mut WriteBuffer<'_>, call: &Origin, op: &Op) -> Decision<Opt
     };
     // A deletion may pass a lock to a waiter, but is never refused for that.
     if let Some(exceeded) = usage::settle(buffer)?
-        && (command.properties().needs_space || matches!(op, Op::SetStreamLimits(_)))
+        && (command.properties().needs_space || adds_member || matches!(op, Op::SetStreamLimits(_)))
     {
         return Ok(Err(exceeded));
     }

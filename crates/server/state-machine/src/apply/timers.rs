@@ -37,6 +37,10 @@ pub(crate) const PREFIX_PASS: u8 = 16;
 pub(crate) const DECISIONS: u8 = 17;
 /// The next check of whether a session's dropped decisions still matter; the key is that of their row.
 pub(crate) const DECISION_HISTORY: u8 = 18;
+/// A pass over a shard set; the key is its name.
+pub(crate) const SHARD_PASS: u8 = 19;
+/// The end of a grace or of a step of a move in a shard set; the key is its name.
+pub(crate) const SHARD_DEADLINE: u8 = 20;
 
 /// The interval between entries that do leftover work, in log time.
 pub(crate) const WORK_INTERVAL: Duration = Duration::from_millis(10);

@@ -29,6 +29,7 @@ use quorate_proto::{
         DeleteRangeRequest, DeleteRangeResponse, TxnRequest, TxnResponse, request_op::Request,
         response_op::Response, retention::Limit,
     },
+    shard::v1::DefineResponse,
     transaction::v1::{CommitRequest, WriteResponse},
 };
 use quorate_store::StoreError;
@@ -217,6 +218,20 @@ pub(crate) fn records(buffer: &WriteBuffer<'_>, op: &Op, outcome: &Outcome) -> V
                 if let Answer::DeleteResource(done) = answer { done.abandoned_count } else { 0 };
             of("DeleteResource", &it.name, &format_args!("{count} branches abandoned"))
         }
+        Op::DefineShards(it) => match answer {
+            // Each member may send `if_not_exists` when it starts.
+            Answer::DefineShards(DefineResponse { set: Some(set), created })
+                if *created || !it.if_not_exists =>
+            {
+                let detail = format!("{} shards on service {}", set.shard_count, set.service);
+                of("DefineShards", &set.name, &detail)
+            }
+            _ => Vec::new(),
+        },
+        Op::DeleteShards(it) => of("DeleteShards", &it.name, &""),
+        Op::PinShard(it) => {
+            of("PinShard", &it.name, &format_args!("shard {} to {:?}", it.shard, it.instance_id))
+        }
 
         Op::AddMember(it) => of("AddMember", &member(answer), &it.peer_address),
         Op::RemoveMember(it) => of("RemoveMember", &it.node_id, &""),
@@ -279,6 +294,8 @@ pub(crate) fn records(buffer: &WriteBuffer<'_>, op: &Op, outcome: &Outcome) -> V
         | Op::AbortTransaction(_)
         | Op::FinishBranches(_)
         | Op::ReportScan(_)
+        | Op::JoinShards(_)
+        | Op::ReportShards(_)
         | Op::CreateDefinition(_)
         | Op::PauseQuery(_)
         | Op::ResumeQuery(_)

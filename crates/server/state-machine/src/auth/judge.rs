@@ -14,7 +14,7 @@ use crate::{
     },
     group, lock,
     rows::view::View,
-    session,
+    session, shard,
     sql::roster,
 };
 use quorate_proto::{
@@ -102,6 +102,13 @@ impl Judge<'_> {
             Requirement::QueryStreams(name) => match roster::find(reader, |it| it.name == *name)? {
                 Some(query) => self.check_all(&query.streams),
                 None => Ok(Ok(())),
+            },
+            Requirement::ShardService(name) => match shard::load_set(reader, name)? {
+                Ok(set) => {
+                    let service = Names::exact(&set.service);
+                    Ok(rights.require(&Wanted::new(Access::Write, Kind::Service, service)))
+                }
+                Err(_) => Ok(Ok(())),
             },
             Requirement::Role(name) => self.role(name),
             Requirement::User(name) => self.user(name),

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 
 use quorate_proto::{
-    ELECTION_PREFIX,
+    ELECTION_PREFIX, SHARD_PREFIX,
     auth::v1::{Grant, Kind},
 };
 use quorate_types::KeyRange;
@@ -87,15 +87,25 @@ impl<'a> Names<'a> {
     }
 }
 
-/// The name by which a name is judged: the lock of an election has that of the election.
-pub(crate) fn judged(kind: Kind, name: &[u8]) -> &[u8] {
-    name.strip_prefix(ELECTION_PREFIX.as_bytes()).filter(|_| kind == Kind::Lock).unwrap_or(name)
+/// The kind and name by which a name or prefix is judged: the lock of an election has the name of
+/// the election, and that of a shard counts as its set.
+pub(crate) fn judged(kind: Kind, name: &[u8]) -> (Kind, &[u8]) {
+    if kind != Kind::Lock {
+        return (kind, name);
+    }
+    let Some(rest) = name.strip_prefix(SHARD_PREFIX.as_bytes()) else {
+        return (kind, name.strip_prefix(ELECTION_PREFIX.as_bytes()).unwrap_or(name));
+    };
+    match rest.iter().rposition(|byte| !byte.is_ascii_digit()) {
+        Some(at) if rest[at] == b'/' => (Kind::Shards, &rest[..at]),
+        _ => (Kind::Shards, rest),
+    }
 }
 
 /// The namespace that a name is in if it exists: what precedes the first slash.
 #[must_use]
 pub fn namespace_of(kind: Kind, name: &[u8]) -> Option<&[u8]> {
-    let name = judged(kind, name);
+    let (_, name) = judged(kind, name);
     let slash = name.iter().take(NAMESPACE_BYTES_MAX + 1).position(|&byte| byte == b'/')?;
     Some(&name[..slash])
 }
@@ -105,9 +115,10 @@ pub fn namespace_of(kind: Kind, name: &[u8]) -> Option<&[u8]> {
 pub(crate) struct NameSet(Vec<KeyRange>);
 
 impl NameSet {
-    /// The names that these grants cover.
-    pub(crate) fn of<'a>(grants: impl Iterator<Item = &'a Grant>) -> Self {
-        let mut all: Vec<KeyRange> = grants.flat_map(ranges).filter(|it| !it.is_empty()).collect();
+    /// The names of a kind that these grants cover.
+    pub(crate) fn of<'a>(kind: Kind, grants: impl Iterator<Item = &'a Grant>) -> Self {
+        let all = grants.flat_map(|grant| ranges(kind, grant));
+        let mut all: Vec<KeyRange> = all.filter(|it| !it.is_empty()).collect();
         all.sort_unstable_by(|one, other| one.start.cmp(&other.start));
         all.dedup_by(|next, last| {
             let touches = last.end.as_ref().is_none_or(|end| next.start <= *end);
@@ -147,27 +158,38 @@ fn ends_before(one: &Option<Bytes>, other: &Option<Bytes>) -> bool {
     one.as_ref().is_some_and(|one| other.as_ref().is_none_or(|other| one < other))
 }
 
-/// The ranges of stored names that a grant covers.
-fn ranges(grant: &Grant) -> Vec<KeyRange> {
+/// The ranges of stored names of a kind that a grant covers.
+///
+/// Those of the locks of shard sets serve scans and may be too wide, because `shard/a/1` of the set
+/// `a` is among the locks of the sets `a/...`. A single lock must be [`judged`].
+fn ranges(kind: Kind, grant: &Grant) -> Vec<KeyRange> {
     let range = |name: &[u8]| match grant.kind() {
         _ if grant.prefix => KeyRange::prefix(name),
         Kind::Key => KeyRange::single(name),
         // Other names have no zero byte. In rows, one separates a name from a token or an id.
         _ => KeyRange { end: Some([name, &[1]].concat().into()), ..KeyRange::single(name) },
     };
-    let own = range(&grant.name);
-    if grant.kind() != Kind::Lock {
-        return vec![own];
+    match (kind, grant.kind()) {
+        (Kind::Lock, Kind::Shards) => {
+            let slash: &[u8] = if grant.prefix { b"" } else { b"/" };
+            vec![KeyRange::prefix(&[SHARD_PREFIX.as_bytes(), &grant.name, slash].concat())]
+        }
+        (Kind::Lock, Kind::Lock) if !grant.name.is_empty() => {
+            let mut rest = range(&grant.name);
+            let mut all = vec![range(&[ELECTION_PREFIX.as_bytes(), &grant.name].concat())];
+            for reserved in [ELECTION_PREFIX, SHARD_PREFIX] {
+                let KeyRange { start, end: after } = KeyRange::prefix(reserved.as_bytes());
+                let before = Some(start);
+                let end = if ends_before(&rest.end, &before) { rest.end.clone() } else { before };
+                all.push(KeyRange { start: rest.start.clone(), end });
+                rest.start = rest.start.max(after.expect("a slash is not the last byte"));
+            }
+            all.push(rest);
+            all
+        }
+        (_, granted) if granted == kind => vec![range(&grant.name)],
+        _ => Vec::new(),
     }
-    let elections = KeyRange::prefix(ELECTION_PREFIX.as_bytes());
-    let after = elections.end.expect("a slash is not the last byte");
-    let before = Some(elections.start);
-    let end = if ends_before(&own.end, &before) { own.end.clone() } else { before };
-    vec![
-        KeyRange { start: own.start.clone(), end },
-        KeyRange { start: own.start.max(after), end: own.end },
-        range(&[ELECTION_PREFIX.as_bytes(), &grant.name].concat()),
-    ]
 }
 
 #[cfg(test)]
@@ -178,7 +200,7 @@ mod tests {
     use quorate_proto::auth::v1::Access;
 
     fn set(kind: Kind, prefix: bool, name: &[u8]) -> NameSet {
-        NameSet::of([Grant { prefix, ..Grant::exact(Access::Read, kind, name) }].iter())
+        NameSet::of(kind, [Grant { prefix, ..Grant::exact(Access::Read, kind, name) }].iter())
     }
 
     fn covers(set: &NameSet, key: &'static [u8], end: &'static [u8]) -> bool {
@@ -229,7 +251,7 @@ mod tests {
         ) {
             let grant = |(name, prefix)| Grant { prefix, ..Grant::exact(Access::Read, Kind::Key, name) };
             let grants: Vec<_> = grants.into_iter().map(grant).collect();
-            let set = NameSet::of(grants.iter());
+            let set = NameSet::of(Kind::Key, grants.iter());
             let allows = |name: &[u8]| grants.iter().any(|it| Names::of(it).contains(name));
             prop_assert_eq!(set.covers(&Names::exact(&wanted)), allows(&wanted));
             if set.covers(&Names::prefix(&wanted)) {

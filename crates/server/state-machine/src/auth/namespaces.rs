@@ -125,6 +125,7 @@ impl Command for DeleteNamespaceRequest {
         let left = [
             (row.usage.keys > 0, "keys: delete them first"),
             (has(Table::DocumentBytes)?, "documents: delete them first"),
+            (has(Table::ShardSet)?, "shard sets: delete them first"),
             (
                 row.usage.bytes > 0 || row.counted_to.is_some(),
                 "streams, locks or instances: remove them first",

@@ -6,8 +6,9 @@ use crate::{
     apply::outcome::{Decision, invalid},
     auth::{
         admin::not_found,
-        names::{NameSet, Names},
+        names::Names,
         requirement::Wanted,
+        rights::Rights,
         roles::check_wanted,
         rows::{NamespaceRow, UserRow, load_role},
     },
@@ -65,10 +66,9 @@ impl View {
         let wanted = Wanted::of(grant);
         let allowed = self.rights_of_user(name)?.allows(&wanted);
         let gives = |grant: &Grant| {
-            Wanted::of(grant) == Wanted::ADMINISTRATOR
-                || grant.kind() == wanted.kind
-                    && [wanted.access, Access::Admin].contains(&grant.access())
-                    && NameSet::of([grant].into_iter()).covers(&wanted.names)
+            let mut rights = Rights::default();
+            rights.grant(core::slice::from_ref(grant));
+            rights.allows(&wanted)
         };
         for role in user.roles {
             let grants = load_role(self.reader().as_ref(), &role)?.unwrap_or_default().grants;

@@ -18,7 +18,7 @@ use quorate_proto::{
     auth::v1::{
         self as auth,
         Access::{self, Admin, Read, Write},
-        Kind::{self, Cluster, Document, Group, Key, Lock, Resource, Service, Sql, Stream},
+        Kind::{self, Cluster, Document, Group, Key, Lock, Resource, Service, Shards, Sql, Stream},
     },
     cluster::v1 as cluster,
     command::v1::{self as command, command::Op, limited_deletion, record_call},
@@ -31,6 +31,7 @@ use quorate_proto::{
     kv::v1 as kv,
     lock::v1 as lock,
     session::v1 as session,
+    shard::v1 as shard,
     sql::v1 as sql,
     transaction::v1 as transaction,
 };
@@ -213,6 +214,23 @@ impl Requires for Op {
             Self::ReportScan(it) => require(database(Admin, it.resource.as_ref())),
             Self::RegisterResource(it) => require(database(Admin, it.resource.as_ref())),
             Self::DeleteResource(it) => require(on(Admin, Resource, &it.name)),
+
+            // Its readers see the addresses of the instances.
+            Self::DefineShards(it) => it.set.iter().for_each(|set| {
+                require(on(Admin, Shards, &set.name));
+                require(on(Read, Service, &set.service));
+            }),
+            Self::DeleteShards(it) => require(on(Admin, Shards, &it.name)),
+            Self::PinShard(it) => require(on(Admin, Shards, &it.name)),
+            Self::JoinShards(it) => {
+                require(on(Write, Shards, &it.name));
+                require(Requirement::ShardService(&it.name));
+                bound(it.session_id, require);
+            }
+            Self::ReportShards(it) => {
+                require(on(Write, Shards, &it.name));
+                bound(it.session_id, require);
+            }
 
             Self::AddMember(_)
             | Self::RemoveMember(_)
@@ -400,6 +418,8 @@ requirements! {
     lock::WatchRequest => |it, require| require(watched(Lock, &it.name, it.prefix));
     session::DescribeRequest => |it, require| bound(it.session_id, require);
     session::KeepAliveRequest => |it, require| bound(it.session_id, require);
+    shard::DescribeRequest => |it, require| require(on(Read, Shards, &it.name));
+    shard::WatchRequest => |it, require| require(on(Read, Shards, &it.name));
     transaction::ListRequest => |it, require| if !it.resource.is_empty() {
         require(on(Read, Resource, &it.resource));
     };
@@ -429,6 +449,7 @@ requirements! {
     kv::GetRetentionRequest => |_, _| {};
     lock::ListRequest => |_, _| {};
     session::ListRequest => |_, _| {};
+    shard::ListRequest => |_, _| {};
     sql::ListDefinitionsRequest => |_, _| {};
     sql::ListQueriesRequest => |_, _| {};
     transaction::DescribeRequest => |_, _| {};

@@ -74,6 +74,8 @@ pub enum Requirement<'a> {
     GroupInput(&'a str),
     /// `read` on the inputs of this persistent query, and `write` on its outputs.
     QueryStreams(&'a str),
+    /// `write` on the service of this shard set.
+    ShardService(&'a str),
     /// The right to manage this role, and all its grants.
     Role(&'a str),
     /// The right to manage this user and each of its roles, and all their grants.

@@ -72,10 +72,8 @@ impl Rights {
     pub(crate) fn grant(&mut self, grants: &[Grant]) {
         for (kind, sets) in Kind::ALL.into_iter().zip(&mut self.sets) {
             for (access, set) in Access::ALL.into_iter().zip(sets) {
-                let gives = |it: &&Grant| {
-                    it.kind() == kind && [access, Access::Admin].contains(&it.access())
-                };
-                *set = NameSet::of(grants.iter().filter(gives));
+                let gives = |it: &&Grant| [access, Access::Admin].contains(&it.access());
+                *set = NameSet::of(kind, grants.iter().filter(gives));
             }
         }
         self.is_administrator = self.allows(&Wanted::ADMINISTRATOR);
@@ -140,8 +138,18 @@ impl Rights {
     /// Whether the grants cover an access, whatever the mode is.
     #[must_use]
     pub fn allows(&self, wanted: &Wanted<'_>) -> bool {
-        self.is_administrator
-            || self.set(wanted.access, wanted.kind).is_some_and(|set| set.covers(&wanted.names))
+        let Wanted { access, kind, names } = wanted;
+        let covers =
+            |kind, names: &Names<'_>| self.set(*access, kind).is_some_and(|set| set.covers(names));
+        match judged(*kind, names.first()) {
+            _ if self.is_administrator => true,
+            // A grant on all locks includes those of shards.
+            (Kind::Shards, set) if *kind == Kind::Lock => {
+                let sets = if names.is_exact() { Names::exact(set) } else { Names::prefix(set) };
+                covers(Kind::Shards, &sets) || covers(Kind::Lock, &Names::prefix(""))
+            }
+            _ => covers(*kind, names),
+        }
     }
 
     /// Whether a name may be shown to this caller in the current mode.
@@ -210,18 +218,19 @@ impl Rights {
     #[must_use]
     pub fn denial(&self, wanted: &Wanted<'_>) -> Refusal {
         let Wanted { access, kind, names } = wanted;
-        let name = match names {
+        let (kind, name) = match names {
             Names::Exact(name) | Names::Prefix(name) => judged(*kind, name),
             // The longest prefix that all keys of the range have.
             Names::Range(range) => {
                 let end = range.end.as_deref().unwrap_or_default();
-                &range.start[..range.start.iter().zip(end).take_while(|(a, b)| a == b).count()]
+                let common = range.start.iter().zip(end).take_while(|(a, b)| a == b).count();
+                (*kind, &range.start[..common])
             }
         };
         let is_cut = name.len() > QUOTED_BYTES_MAX;
         let grant = Grant {
             prefix: is_cut || !matches!(names, Names::Exact(_)),
-            ..Grant::exact(*access, *kind, &name[..name.len().min(QUOTED_BYTES_MAX)])
+            ..Grant::exact(*access, kind, &name[..name.len().min(QUOTED_BYTES_MAX)])
         };
         let user = self.user();
         let message = format!("user {user:?} lacks the grant {grant}: add it to one of its roles");

@@ -22,7 +22,7 @@ use crate::{
     },
 };
 use quorate_proto::{
-    ELECTION_PREFIX,
+    ELECTION_PREFIX, SHARD_PREFIX,
     auth::v1::{
         Access, CreateRoleRequest, CreateRoleResponse, DeleteRoleRequest, DeleteRoleResponse,
         Grant, Kind, Role, UpdateRoleRequest, UpdateRoleResponse,
@@ -61,6 +61,9 @@ fn check_grant(grant: &Grant) -> Result<(), Refusal> {
         (.., None) => "needs a name in UTF-8 without a zero byte",
         (Kind::Lock, _, Some(name)) if name.starts_with(ELECTION_PREFIX) => {
             "names the lock of an election: grant the name of the election instead"
+        }
+        (Kind::Lock, _, Some(name)) if name.starts_with(SHARD_PREFIX) => {
+            "names the lock of a shard: grant `shards` with the name of its set instead"
         }
         (Kind::Cluster, _, Some("")) => return Ok(()),
         (Kind::Cluster, Access::Admin, Some(name)) => match name.strip_suffix('/') {

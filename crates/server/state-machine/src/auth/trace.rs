@@ -177,6 +177,8 @@ layouts! {
     Resource => Layout::Listed(Kind::Resource),
     ResourceReport => Layout::Raw(Kind::Resource),
     UnfinishedBranch => Layout::Escaped(Kind::Resource),
+    ShardSet => Layout::Listed(Kind::Shards),
+    ShardService | ShardTurn => Layout::Internal,
 }
 
 fn object((key, value, mut how): Used) -> Result<Option<(Object, Use)>, StoreError> {
@@ -208,6 +210,7 @@ fn in_part(keyspace: Keyspace, key: &[u8]) -> Object {
         Keyspace::Locks => named(Kind::Lock, key),
         Keyspace::Instances => named(Kind::Service, key),
         Keyspace::Configs => named(Kind::Document, key),
+        Keyspace::Shards => named(Kind::Shards, key),
         Keyspace::Members => Object::Cluster,
     }
 }

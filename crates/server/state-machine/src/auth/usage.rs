@@ -22,7 +22,7 @@ use crate::{
     },
 };
 use quorate_proto::{
-    ELECTION_PREFIX,
+    ELECTION_PREFIX, SHARD_PREFIX,
     auth::v1::{Kind, Usage},
     command::v1::{Reason, Refusal},
     refusal,
@@ -197,6 +197,8 @@ fn count(
         current_key(Keyspace::User, prefix.as_bytes()),
         current_key(Keyspace::Locks, prefix.as_bytes()),
         current_key(Keyspace::Locks, format!("{ELECTION_PREFIX}{prefix}").as_bytes()),
+        current_key(Keyspace::Locks, format!("{SHARD_PREFIX}{prefix}").as_bytes()),
+        current_key(Keyspace::Shards, prefix.as_bytes()),
         current_key(Keyspace::Instances, prefix.as_bytes()),
         Key::of(Table::Maintenance).raw(prefix.as_bytes()).bytes(),
         stream_key(&prefix).bytes(),
@@ -216,7 +218,11 @@ fn count(
                 return Ok(());
             }
             rows_max -= 1;
-            add(&mut row.usage, &key, value)?;
+            // The locks of a shard set with the namespace's own name have its prefix too.
+            let lock = key.strip_prefix(&[Table::Current as u8, Keyspace::Locks.byte()]);
+            if lock.is_none_or(|lock| namespace_of(Kind::Lock, lock).is_some()) {
+                add(&mut row.usage, &key, value)?;
+            }
         }
     }
     Ok(())

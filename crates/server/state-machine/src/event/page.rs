@@ -8,6 +8,7 @@
 use core::ops::ControlFlow;
 
 use bytes::Bytes;
+use uuid::Uuid;
 
 use crate::{
     event::{
@@ -15,8 +16,8 @@ use crate::{
         index::{Found, Search},
         limits::describe,
         stream::{
-            Labels, StreamRow, Trims, VersionRow, event_key, load_event, read_number, stream_key,
-            version_key, versions_key,
+            Labels, StreamRow, Trims, VersionRow, event_key, id_key, load_event, read_number,
+            stream_key, version_key, versions_key,
         },
     },
     rows::{
@@ -64,6 +65,15 @@ pub struct EventPage {
 }
 
 impl View {
+    /// Whether a stream retains an event with this id.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn has_event(&self, stream: &str, id: Uuid) -> Result<bool, StoreError> {
+        let Some(version) = self.reader().get(&id_key(stream, id))? else { return Ok(false) };
+        Ok(read_number(&version)? >= self.stream_bounds(stream)?.first)
+    }
+
     /// Events of a stream from a version on, or of all streams (`stream` empty) from a position on,
     /// read like [`View::event_page`].
     ///

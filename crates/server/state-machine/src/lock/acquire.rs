@@ -22,6 +22,7 @@ use crate::{
     session::{self, Kind, WAITING_TTL},
 };
 use quorate_proto::{
+    SHARD_PREFIX,
     command::v1::{
         CancelAcquire, Origin, Outcome, Reason, Refusal, command::Op, outcome::Result as Answer,
     },
@@ -47,6 +48,12 @@ impl Command for AcquireRequest {
 
     fn check(&self) -> Result<(), Refusal> {
         check_name(&self.name)?;
+        if self.name.starts_with(SHARD_PREFIX) {
+            return Err(invalid(format!(
+                "`name` starts with {SHARD_PREFIX:?}, which is reserved for the locks of shards: \
+                 join the shard set, or choose another name"
+            )));
+        }
         check_owner(&self.owner)?;
         check_size("`value`", self.value.len(), HOLDER_VALUE_BYTES_MAX)?;
         AcquireOptions::read(self).map(|_| ())

@@ -13,8 +13,8 @@ use super::{
 use crate::{
     apply::{dedup, effect::Keyspace, timers::ADMIT},
     duration,
-    rows::write_buffer::WriteBuffer,
-    session,
+    rows::{tables::miscounted, write_buffer::WriteBuffer},
+    session, shard,
 };
 use quorate_proto::{
     command::v1::{Outcome, Reason},
@@ -22,7 +22,7 @@ use quorate_proto::{
     refusal,
 };
 use quorate_store::StoreError;
-use quorate_types::{Duration, Planted, planted};
+use quorate_types::{Duration, Planted, SessionId, planted};
 
 /// Ends a grant, and passes the lock to the waiters that fit now.
 pub(super) fn hand_over(
@@ -41,6 +41,7 @@ pub(super) fn hand_over(
         return Ok(());
     }
     buffer.delete_row(Keyspace::Locks, &hold.row(name))?;
+    shard::grant_ended(buffer, name)?;
     admit(buffer, name)
 }
 
@@ -155,6 +156,21 @@ pub(super) fn grant(
     assert_eq!(revision, fencing_token, "a fencing token is the revision of its grant");
     holds::insert(buffer, name, &hold)?;
     Ok(AcquireResponse { name: lock.name, fencing_token, session_id, ttl, revision })
+}
+
+/// Grants the lock of a shard, which has no queue, and returns its token. The lock is free, or its
+/// holder has given it up; a grant in its lock delay must not be replaced.
+pub(crate) fn grant_to(
+    buffer: &mut WriteBuffer<'_>,
+    name: &str,
+    session: SessionId,
+    owner: &str,
+    delay_ms: u64,
+) -> Result<u64, StoreError> {
+    let ttl = session::load(buffer, session)?.ok_or_else(|| miscounted("sessions"))?.ttl();
+    let claim =
+        Waiter { session_id: session.value(), owner: owner.into(), delay_ms, ..Waiter::default() };
+    Ok(grant(buffer, name, claim, ttl)?.fencing_token)
 }
 
 /// A lock delay for the public messages.

@@ -224,6 +224,11 @@ pub(crate) fn is_held(
     Ok(in_force(buffer, find(buffer, name, fencing_token)?)?.is_some())
 }
 
+/// Whether an exclusive lock is held or in its lock delay.
+pub(crate) fn is_taken(buffer: &WriteBuffer<'_>, name: &str) -> Result<bool, StoreError> {
+    Ok(buffer.get(&key(name.as_bytes()))?.is_some())
+}
+
 /// The session that holds a lock with this token.
 pub(crate) fn holder(
     reader: &dyn Reader,

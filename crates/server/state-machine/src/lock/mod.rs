@@ -15,9 +15,9 @@ mod read;
 mod release;
 
 pub use acquire::take_back;
-pub(crate) use grant::admit;
+pub(crate) use grant::{admit, grant_to};
 pub use holds::lock_rows;
-pub(crate) use holds::{holder, is_held};
+pub(crate) use holds::{holder, is_held, is_taken};
 pub use read::lock_event;
 pub(crate) use release::{end_delay, leave_queues, release_ended, time_out};
 

@@ -120,7 +120,10 @@ impl View {
                 break;
             }
             let (name, _) = holds::split_row(Fields::of_key(&row?.0).rest())?;
-            response.locks.push(self.lock_summary(&name)?);
+            // The ranges of a grant on one shard set can include locks of another (`auth/names.rs`).
+            if self.viewer().is_none_or(|rights| rights.may_read(auth::Kind::Lock, &name)) {
+                response.locks.push(self.lock_summary(&name)?);
+            }
             start = after(&name);
         }
         Ok(Ok(response))

@@ -25,6 +25,7 @@ use crate::{
         write_buffer::{self, WriteBuffer},
     },
     session::ending::{self, End},
+    shard,
 };
 use quorate_proto::{
     command::v1::{CancelAcquire, Done, Origin, Outcome, Reason, Refusal},
@@ -209,7 +210,7 @@ fn leave(
     Ok(())
 }
 
-/// Ends the grant in a row, whose session has ended.
+/// Ends the grant in a row, whose session has ended or whose shard is taken from it.
 pub(crate) fn release_ended(
     buffer: &mut WriteBuffer<'_>,
     row: &[u8],
@@ -235,7 +236,8 @@ fn revoke(buffer: &mut WriteBuffer<'_>, name: &str, mut hold: Hold) -> Result<()
     hold.delay_end_ms = end.as_millis();
     holds::save(buffer, name, &hold);
     buffer.set_timer(end, LOCK_DELAY, &row);
-    buffer.delete_row(Keyspace::Locks, &row).map(drop)
+    buffer.delete_row(Keyspace::Locks, &row)?;
+    shard::grant_ended(buffer, name)
 }
 
 /// Passes on the grant in a row, whose lock delay is over.

@@ -29,8 +29,8 @@ pub struct Head {
     pub term: Term,
     /// Its log time.
     pub time: LogTime,
-    /// The newest coordination revision: that of locks, instances, documents and members. For keys,
-    /// use [`Head::kv_revision`].
+    /// The newest coordination revision: that of locks, instances, documents, members and shards.
+    /// For keys, use [`Head::kv_revision`].
     pub revision: Revision,
     /// Replaced versions at or below this coordination revision are discarded.
     pub compact_revision: Revision,
@@ -142,7 +142,7 @@ impl Counts {
         match keyspace {
             Keyspace::User => self.keys = self.keys.saturating_add_signed(change),
             Keyspace::Locks => self.locks = self.locks.saturating_add_signed(change),
-            Keyspace::Instances | Keyspace::Configs | Keyspace::Members => {}
+            Keyspace::Instances | Keyspace::Configs | Keyspace::Members | Keyspace::Shards => {}
         }
     }
 }

@@ -409,6 +409,7 @@ impl WriteBuffer<'_> {
             Keyspace::Locks => Kind::Lock,
             Keyspace::Instances => Kind::Service,
             Keyspace::Configs => Kind::Document,
+            Keyspace::Shards => Kind::Shards,
             Keyspace::Members => return Ok(()),
         };
         if let Some(replaced) = before {

@@ -148,6 +148,12 @@ pub(crate) enum Table {
     ResourceReport = 0xb4,
     /// `name(resource), cluster, session, number, branch` -> when an unfinished branch was committed.
     UnfinishedBranch = 0xb5,
+    /// `name` -> the timers and counters of a shard set (`shard/rows.rs`).
+    ShardSet = 0xc0,
+    /// `service` -> the names of its shard sets.
+    ShardService = 0xc1,
+    /// One row: the end of the last turn that a pass was given (`shard/schedule.rs`).
+    ShardTurn = 0xc2,
 }
 
 /// A key that is being built.

@@ -22,6 +22,7 @@ use crate::{
         self, Kind, SessionRow,
         ending::{self, End},
     },
+    shard,
     sql::roster,
 };
 use quorate_raft::Membership;
@@ -37,7 +38,7 @@ const LEAP_WITHOUT_CLOCK: u64 = 1 << 40;
 ///
 /// The old cluster's id, members, node registrations, waiters for locks and history are deleted.
 /// Sessions stay and their TTLs start again. What is bound to them stays too: keys, instances and
-/// held locks.
+/// held locks, except those of shards.
 ///
 /// # Errors
 /// If the store fails or its rows cannot be read.
@@ -55,6 +56,7 @@ pub fn restore(store: &dyn Store, restored_from: &str) -> Result<Head, StoreErro
         ending::step(&mut buffer)?;
     }
     discovery::remove_nodes(&mut buffer)?;
+    shard::revoke_all(&mut buffer)?;
     roster::disown(&mut buffer)?;
     cluster::disown(&mut buffer, restored_from)?;
     buffer.head.membership = Membership::default();

@@ -305,6 +305,7 @@ impl World {
             return true;
         }
         let Some(at) = process.pending.remove(&sequence) else {
+            self.fleet_replied(node, sequence, &reply);
             self.application_replied(node, sequence, reply);
             return false;
         };
@@ -392,6 +393,7 @@ impl World {
     pub(in crate::world) fn settled(&mut self, node: usize, sequence: u64, outcome: Applied) {
         let Some(process) = self.nodes[node].process.as_deref_mut() else { return };
         let Some(at) = process.pending.remove(&sequence) else {
+            self.fleet_settled(node, sequence, &outcome);
             return self.application_settled(node, sequence, outcome);
         };
         if self.confirms(node, at, &outcome) {

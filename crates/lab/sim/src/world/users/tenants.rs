@@ -216,6 +216,8 @@ impl Draw<'_> {
     fn grant(&mut self) -> Grant {
         let mut kinds = Kind::ALL.to_vec();
         kinds.retain(|kind| self.has_resources || *kind != Kind::Resource);
+        // Tenants have no shard sets.
+        kinds.retain(|kind| *kind != Kind::Shards);
         let (access, kind) = (self.pick(&Access::ALL), self.pick(&kinds));
         match self.rng.below(8) {
             _ if kind == Kind::Cluster => Grant::exact(

@@ -179,7 +179,7 @@ impl Story {
                     self.add(format!("lock {key} is granted with token {revision}"));
                 }
                 (Keyspace::Locks, ChangeKind::Delete) => self.add(format!("lock {key} is free")),
-                (Keyspace::Instances | Keyspace::Members | Keyspace::Configs, _) => {}
+                _ => {}
             }
         }
         for event in &applied.events {

@@ -53,8 +53,21 @@ fn another_address_than_loopback_has_to_be_meant() {
 }
 
 #[test]
+fn each_adapter_needs_a_port_of_its_own_and_tls_beyond_loopback() {
+    for adapter in Adapter::ALL {
+        let info = adapter.info();
+        for (address, reason) in [("10.0.0.1:1", "--tls-cert"), ("127.0.0.1:7401", "of --listen")] {
+            let toml = format!("data_dir = 'data'\n{}_listen = '{address}'", info.name);
+            let config = crate::Settings::from_toml(&toml).unwrap().over_defaults();
+            let why = config.validate().expect_err("refused").to_string();
+            assert!(why.starts_with(info.listen_flag) && why.contains(reason), "{why}");
+        }
+    }
+}
+
+#[test]
 fn etcd_clients_are_given_an_address_that_they_can_reach() {
-    let url = |listen: &str, advertise: &str, etcd_advertise: &str| {
+    let reached = |listen: &str, advertise: &str, etcd_advertise: &str| {
         let config = Config {
             etcd_listen: listen.to_owned(),
             advertise: advertise.to_owned(),
@@ -62,11 +75,11 @@ fn etcd_clients_are_given_an_address_that_they_can_reach() {
             insecure_listen: true,
             ..good()
         };
-        config.validate().ok().and_then(|valid| Some(valid.etcd?.url(9)))
+        config.validate().ok().and_then(|valid| valid.adapters[0].address(9))
     };
-    assert_eq!(url("[::1]:0", "db:1", "").as_deref(), Some("http://[::1]:9"));
-    assert_eq!(url("0.0.0.0:0", "db:1", "").as_deref(), Some("http://db:9"));
-    assert_eq!(url("0.0.0.0:0", "db:1", "front:2").as_deref(), Some("http://front:2"));
+    assert_eq!(reached("[::1]:0", "db:1", "").as_deref(), Some("[::1]:9"));
+    assert_eq!(reached("0.0.0.0:0", "db:1", "").as_deref(), Some("db:9"));
+    assert_eq!(reached("0.0.0.0:0", "db:1", "front:2").as_deref(), Some("front:2"));
     let open = |c: &mut Config| c.etcd_listen = "0.0.0.0:0".to_owned();
     assert!(refusal(open).contains("--tls-cert"));
     let unreachable = refusal(|c| {

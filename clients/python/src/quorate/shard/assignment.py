@@ -1,0 +1,95 @@
+"""The shard of a key, and a set with its members and shards."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime, timezone
+from typing import Any, Literal
+
+import xxhash
+
+from .. import pb
+from .._values import Data, encode, seconds
+
+
+def shard_of(key: Data, shard_count: int) -> int:
+    """The shard of a key: its XXH3 hash of 64 bits with seed 0, modulo the number of shards."""
+    return xxhash.xxh3_64_intdigest(encode(key)) % shard_count
+
+
+@dataclass(frozen=True)
+class ShardSet:
+    """A set's settings, as in `pb.shard.ShardSet`. Times are in seconds."""
+
+    name: str
+    service: str
+    shard_count: int
+    moves_max: int
+    hand_over_timeout: float
+    restart_grace: float
+    critical_grace: float
+    lock_delay: float
+    zones: tuple[str, ...]
+
+    @staticmethod
+    def _of(it: pb.shard.ShardSet) -> "ShardSet":
+        times = (it.hand_over_timeout, it.restart_grace, it.critical_grace, it.lock_delay)
+        hand_over, restart, critical, delay = map(seconds, times)
+        return ShardSet(
+            it.name, it.service, it.shard_count, it.moves_max, hand_over, restart, critical, delay, tuple(it.zones)
+        )
+
+
+@dataclass(frozen=True)
+class MemberStatus:
+    """An instance that has joined a set, as in `pb.shard.Member`. `address` is `host:port`."""
+
+    id: str
+    address: str
+    state: Literal["active", "standby", "draining", "critical", "absent"]
+    zone: str
+    weight: int
+    session_id: int
+
+    @staticmethod
+    def _of(it: pb.shard.Member) -> "MemberStatus":
+        return MemberStatus(it.instance_id, it.address, _state(it), it.zone, it.weight, it.session_id)
+
+
+@dataclass(frozen=True)
+class Shard:
+    """A shard, as in `pb.shard.Shard`. `owner`, `next` and `pin` are ids of members, or empty."""
+
+    number: int
+    state: Literal["unowned", "owned", "preparing", "releasing"] = "unowned"
+    owner: str = ""
+    session_id: int = 0
+    fencing_token: int = 0
+    next: str = ""
+    next_session_id: int = 0
+    pin: str = ""
+    state_time: datetime | None = None
+
+    @staticmethod
+    def _of(it: pb.shard.Shard) -> "Shard":
+        time = it.state_time.ToDatetime(timezone.utc) if it.HasField("state_time") else None
+        return Shard(
+            it.number, _state(it), it.owner, it.session_id, it.fencing_token, it.next, it.next_session_id, it.pin, time
+        )
+
+
+def _state(it: pb.shard.Member | pb.shard.Shard) -> Any:
+    names: Any = it.State
+    return names.Name(it.state).removeprefix("STATE_").lower()
+
+
+@dataclass(frozen=True)
+class Assignment:
+    """A set with its members by id, and all its shards by number."""
+
+    set: ShardSet
+    members: Mapping[str, MemberStatus]
+    shards: Sequence[Shard]
+
+    def locate(self, key: Data) -> Shard:
+        """The shard of a key."""
+        return self.shards[shard_of(key, self.set.shard_count)]

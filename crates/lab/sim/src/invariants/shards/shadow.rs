@@ -1,0 +1,149 @@
+//! Applies each committed entry alone to a shadow machine, and passes its changes to the model. The
+//! nodes must then have the shadow's outcomes.
+
+use std::sync::Arc;
+
+use prost::Message as _;
+
+use super::{
+    rules::{Model, SHARD_SERVICE, SHARD_SET},
+    table::{describe_member, describe_shard},
+};
+use crate::invariants::{Broken, outcomes::Outcomes};
+use quorate_proto::{
+    SHARD_PREFIX,
+    command::v1::{Command, Reason, command::Op, outcome::Result as Done},
+    shard::v1::shard_event::Change as Changed,
+};
+use quorate_raft::{Entry, Payload};
+use quorate_shard::lock_name;
+use quorate_state_machine::{
+    Change, ChangeKind, Keyspace, Machine, MachineConfig, SessionEffect, decode_instance,
+    lock_event, shard_event,
+};
+use quorate_store::MemoryStore;
+
+const READABLE: &str = "memory is readable";
+
+/// The shadow machine and the model.
+#[derive(Debug)]
+pub(crate) struct Shards {
+    machine: Machine,
+    pub(crate) model: Model,
+    pub(crate) outcomes: Outcomes,
+    /// A line for each change, until the trace takes it.
+    pub(crate) lines: Vec<String>,
+}
+
+impl Shards {
+    pub(crate) fn new(config: MachineConfig) -> Self {
+        Self {
+            machine: Machine::open(Arc::new(MemoryStore::default()), config).expect(READABLE),
+            model: Model::default(),
+            outcomes: Outcomes::default(),
+            lines: Vec::new(),
+        }
+    }
+
+    /// Whether a change is of a shard set or of its locks, which the state machine grants by itself.
+    pub(crate) fn covers(change: &Change) -> bool {
+        let is_named = change.kv.key.starts_with(SHARD_PREFIX.as_bytes());
+        change.keyspace == Keyspace::Shards || change.keyspace == Keyspace::Locks && is_named
+    }
+
+    /// Checks the entries that no node has applied before.
+    pub(crate) fn follow(&mut self, entries: &[Entry]) -> Result<(), Broken> {
+        let through = self.machine.head().index;
+        entries.iter().filter(|it| it.index > through).try_for_each(|it| self.follow_entry(it))
+    }
+
+    fn follow_entry(&mut self, entry: &Entry) -> Result<(), Broken> {
+        let applied = self.machine.apply(core::slice::from_ref(entry)).expect(READABLE);
+        self.outcomes.record(&applied);
+        self.model.table.now = applied.head.time;
+        let command = match &entry.payload {
+            Payload::Command(bytes) => Command::decode(bytes.clone()).unwrap_or_default(),
+            _ => Command::default(),
+        };
+        for effect in &applied.sessions {
+            if let SessionEffect::Closed { session } = *effect {
+                let has_expired = matches!(&command.op, Some(Op::ExpireSessions(_)));
+                self.model.ended.insert(session.value(), has_expired);
+            }
+        }
+        let outcome = applied.outcomes.iter().find(|it| Some(it.0) == command.origin);
+        let done = outcome.and_then(|it| it.1.result.as_ref());
+        let op = command.op.as_ref().filter(|_| !matches!(done, Some(Done::Refusal(_))));
+        for change in &applied.changes {
+            self.follow_change(change, op)?;
+        }
+        if let (Some(op), Some(done)) = (&command.op, done) {
+            self.follow_command(op, done)?;
+        }
+        self.model.check_entry()
+    }
+
+    fn follow_change(&mut self, change: &Change, op: Option<&Op>) -> Result<(), Broken> {
+        let model = &mut self.model;
+        match change.keyspace {
+            Keyspace::Shards => {
+                let Some(changed) = shard_event(change).and_then(|it| it.change) else {
+                    return Ok(());
+                };
+                self.lines.push(match &changed {
+                    Changed::Member(it) => format!("member {}", describe_member(it)),
+                    Changed::Shard(it) => format!("shard {}", describe_shard(it)),
+                    other => format!("shards: {other:?}"),
+                });
+                model.apply(changed, op)?;
+            }
+            Keyspace::Locks if Self::covers(change) => {
+                let lock = lock_event(change).lock.unwrap_or_default();
+                match lock.holder {
+                    Some(it) => model.locks.insert(lock.name, (it.session_id, it.fencing_token)),
+                    None => model.locks.remove(&lock.name),
+                };
+            }
+            Keyspace::Instances => {
+                let key = String::from_utf8_lossy(&change.kv.key);
+                let Some((SHARD_SERVICE, id)) = key.split_once('\0') else { return Ok(()) };
+                model.instances.remove(id);
+                if change.kind == ChangeKind::Put {
+                    let instance = decode_instance(change.kv.value.clone()).expect(READABLE);
+                    model.instances.insert(id.to_owned(), instance);
+                }
+            }
+            _ => return Ok(()),
+        }
+        model.changed = model.table.now;
+        Ok(())
+    }
+
+    fn follow_command(&mut self, op: &Op, done: &Done) -> Result<(), Broken> {
+        let model = &mut self.model;
+        let refusal = if let Done::Refusal(it) = done { Some(it.reason()) } else { None };
+        let what = match (op, done) {
+            (Op::Put(it), _) if matches!(refusal, None | Some(Reason::WrongFencingToken)) => {
+                let Some(lock) = &it.require_lock else { return Ok(()) };
+                return model.check_write(lock, refusal.is_none());
+            }
+            (Op::BreakLock(it), Done::BreakLock(_)) if it.skip_delay => {
+                for slot in &mut model.table.shards {
+                    if it.name == lock_name(SHARD_SET, slot.row.number) {
+                        slot.delayed_until = model.table.now;
+                    }
+                }
+                return Ok(());
+            }
+            (_, Done::DefineShards(it)) if it.created => "shard sets created",
+            (_, Done::DefineShards(_)) => "shard sets changed",
+            (_, Done::DeleteShards(_)) => "shard sets deleted",
+            _ if refusal == Some(Reason::ShardSetInUse) => "shard sets in use",
+            (_, Done::JoinShards(_)) => "shard members joined",
+            (_, Done::ReportShards(it)) if !it.ignored.is_empty() => "shard reports ignored",
+            _ => return Ok(()),
+        };
+        model.counts.count(what);
+        Ok(())
+    }
+}

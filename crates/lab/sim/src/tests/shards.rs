@@ -1,0 +1,87 @@
+//! The sweep finds each planted bug in shards. Without a bug, the same seeds hold, and reach each case
+//! of the rules S1 to S8.
+
+use super::planted::finds_among;
+use crate::{
+    Counts,
+    plan::{SHARDS_FROM, draw},
+    run,
+};
+use quorate_types::Planted;
+
+/// The number of seeds; one in nine has shards.
+const SWEEP: u64 = 36;
+
+fn has_shards(seed: u64) -> bool {
+    draw(seed).settings.shards
+}
+
+macro_rules! planted {
+    ($($name:ident: $bug:ident by $($rule:literal)|+;)*) => {
+        $(
+            #[test]
+            fn $name() {
+                finds_among(Planted::$bug, SHARDS_FROM, SWEEP, &[$($rule),+], has_shards);
+            }
+        )*
+    };
+}
+
+planted! {
+    a_shard_that_is_granted_before_its_release: ShardGrantedWhenReady by "shard-hand-over";
+    a_time_out_that_leaves_the_lock_of_a_shard: ShardTimeoutWithoutBreak by "shard-one-owner" | "shard-hand-over";
+    a_release_of_a_shard_with_an_old_token: ShardReleaseIgnoresToken by "shard-hand-over";
+    shards_that_all_move_at_once: ShardMovesNotLimited by "shard-moves-max";
+    shares_that_ignore_the_weights: ShardWeightsIgnored by "shard-balance" | "shard-moves-needed";
+    shares_that_ignore_the_owners: ShardOwnersForgotten by "shard-moves-needed";
+    shards_that_do_not_wait_for_a_restart: ShardGraceIgnored by "shard-grace" | "shard-moves-needed";
+    shards_that_follow_a_failing_fleet: ShardsFollowFailingFleet by "shard-critical";
+    a_shard_that_is_served_past_the_deadline: ShardServedPastDeadline by "shard-served-once";
+}
+
+const REACHED: [&str; 26] = [
+    "shard balances checked",
+    "shard calls served after a break",
+    "shard decisions that were needed",
+    "shard members back within the grace",
+    "shard members joined",
+    "shard members past their deadline",
+    "shard moves at the limit",
+    "shard moves cancelled",
+    "shard moves to a pin",
+    "shard reports ignored",
+    "shard sets changed",
+    "shard sets created",
+    "shard sets deleted",
+    "shard sets in use",
+    "shard writes accepted",
+    "shard writes fenced off",
+    "shards broken by a time-out",
+    "shards broken by an operator",
+    "shards kept by a failing fleet",
+    "shards of closed sessions",
+    "shards of expired sessions",
+    "shards prepared",
+    "shards prepared late",
+    "shards released",
+    "shards taken after the critical grace",
+    "shards taken after the restart grace",
+];
+
+#[test]
+fn shards_hold_if_nothing_is_planted_and_reach_each_case() {
+    let mut counts = Counts::default();
+    for seed in (SHARDS_FROM..SHARDS_FROM + SWEEP).filter(|&seed| has_shards(seed)) {
+        let report = run(&draw(seed), false);
+        assert_eq!(report.broken, None, "seed {seed}");
+        counts.add(&report.counts);
+    }
+    let missing: Vec<_> = REACHED.iter().filter(|it| !counts.events.contains_key(*it)).collect();
+    assert!(missing.is_empty(), "{missing:?} are not in {:?}", counts.events);
+}
+
+#[test]
+fn sweeps_have_shards_except_for_the_seeds_of_older_tests() {
+    assert!((20_000_000..20_000_027).any(has_shards));
+    assert!(!(SHARDS_FROM - 27..SHARDS_FROM).any(has_shards));
+}

@@ -1,0 +1,101 @@
+//! What the members and the operator share: the time, randomness, and an unreliable network.
+
+use quorate_proto::command::v1::{Reason, command::Op};
+use quorate_shard::Report;
+use quorate_types::{Duration, Instant, Rng, SessionId};
+
+/// The longest freeze, hang, and delay of a request, in milliseconds.
+pub(super) const LATE_MS_MAX: u64 = 3_000;
+
+/// A request for any node.
+#[derive(Debug)]
+pub(in crate::world) struct Call {
+    pub(super) request: Request,
+    /// The process that waits for the response, and why.
+    pub(super) caller: Option<(u64, Purpose)>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum Request {
+    Command(Box<Op>),
+    Renew(SessionId),
+}
+
+#[derive(Debug)]
+pub(super) enum Purpose {
+    /// The session lasts for `lease` from `sent` on.
+    Open {
+        sent: Instant,
+        lease: Duration,
+    },
+    Renew {
+        sent: Instant,
+        session: SessionId,
+    },
+    Register(SessionId),
+    Join,
+    /// A change of the instance's state or health.
+    Update,
+    Report(Report),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Answer {
+    Done,
+    Opened(SessionId),
+    Refused(Reason),
+}
+
+#[derive(Debug)]
+pub(super) struct Environment {
+    pub(super) now: Instant,
+    pub(super) has_faults: bool,
+    pub(super) rng: Rng,
+    /// How much faster than real time the fastest clock of a node runs, in parts per million.
+    pub(super) fastest_ppm: u64,
+    /// The requests for the world's queue, each with its delay.
+    pub(super) sent: Vec<(Duration, Call)>,
+}
+
+impl Environment {
+    pub(super) fn one_in(&mut self, count: u64) -> bool {
+        self.rng.below(count) == 0
+    }
+
+    pub(super) fn one_of<T: Copy>(&mut self, all: &[T]) -> T {
+        all[self.rng.below(all.len() as u64) as usize]
+    }
+
+    /// Whether a fault happens that has this frequency.
+    pub(super) fn fails(&mut self, one_in: u64) -> bool {
+        self.has_faults && self.one_in(one_in)
+    }
+
+    /// A time within so many milliseconds.
+    pub(super) fn within(&mut self, millis: u64) -> Instant {
+        self.now.after(self.rng.between(Duration::ZERO, Duration::from_millis(millis)))
+    }
+
+    /// When something ends that is brief, and very slow with this frequency.
+    pub(super) fn soon(&mut self, one_in: u64) -> Instant {
+        let millis = if self.fails(one_in) { LATE_MS_MAX } else { 20 };
+        self.within(millis)
+    }
+
+    pub(super) fn send(&mut self, request: Request, caller: Option<(u64, Purpose)>) {
+        let is_repeatable = matches!(&request, Request::Command(op)
+            if matches!(**op, Op::ReportShards(_) | Op::JoinShards(_) | Op::Put(_)));
+        if is_repeatable && self.fails(6) {
+            let delay = self.within(LATE_MS_MAX).since(self.now);
+            self.sent.push((delay, Call { request: request.clone(), caller: None }));
+        }
+        if !self.fails(80) {
+            let delay = self.soon(50).since(self.now);
+            self.sent.push((delay, Call { request, caller }));
+        }
+    }
+
+    pub(super) fn command(&mut self, op: Op, caller: Option<(u64, Purpose)>) {
+        self.send(Request::Command(Box::new(op)), caller);
+    }
+}

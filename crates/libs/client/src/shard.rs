@@ -1,0 +1,176 @@
+//! Sets of shards: define, join, report, describe, watch.
+//!
+//! The crate `quorate-shard` builds members and routers on these calls.
+
+use std::mem;
+
+use tonic::{Status, Streaming};
+
+use crate::{
+    Client, Error, Resuming,
+    call::{
+        ANSWER_BYTES_MAX,
+        reconcile::is_overtaken,
+        resume::{Disposition, Resume},
+        stack::Node,
+    },
+};
+use quorate_proto::shard::v1::{
+    DefineRequest, DefineResponse, DeleteRequest, DeleteResponse, DescribeRequest,
+    DescribeResponse, JoinRequest, JoinResponse, ListRequest, ListResponse, PinRequest,
+    PinResponse, ReportRequest, ReportResponse, ShardEvent, WatchRequest, WatchResponse,
+    shard_service_client::ShardServiceClient,
+};
+use quorate_types::Revision;
+
+/// The sets of shards of a cluster. All calls but `define` and `list` fail with NOT_FOUND for an
+/// unknown set.
+#[derive(Clone, Debug)]
+pub struct Shards {
+    client: Client,
+}
+
+impl Client {
+    /// Sets of shards and their assignments.
+    #[must_use]
+    pub fn shards(&self) -> Shards {
+        Shards { client: self.clone() }
+    }
+}
+
+impl Shards {
+    /// Creates a set, or replaces its settings.
+    ///
+    /// Not cancel-safe: if dropped, the change may or may not take effect, but never twice.
+    ///
+    /// # Errors
+    /// ALREADY_EXISTS if the set has another service or number of shards; FAILED_PRECONDITION if
+    /// there are too many sets; DEADLINE_EXCEEDED with an unknown outcome; UNAVAILABLE if nothing
+    /// was proposed.
+    pub async fn define(&self, request: DefineRequest) -> Result<DefineResponse, Error> {
+        self.client.change(request).await
+    }
+
+    /// Deletes a set. Not cancel-safe, like [`Shards::define`].
+    ///
+    /// # Errors
+    /// FAILED_PRECONDITION while a member is present or a shard is held.
+    pub async fn delete(&self, request: DeleteRequest) -> Result<DeleteResponse, Error> {
+        self.client.change(request).await
+    }
+
+    /// Makes an instance a member. Not cancel-safe, like [`Shards::define`].
+    ///
+    /// # Errors
+    /// NOT_FOUND if the instance or the session does not exist; FAILED_PRECONDITION if the instance
+    /// has another session, or the set is full.
+    pub async fn join(&self, request: JoinRequest) -> Result<JoinResponse, Error> {
+        self.client.change(request).await
+    }
+
+    /// Reports steps of moves. Not cancel-safe; repeating it is harmless.
+    ///
+    /// # Errors
+    /// INVALID_ARGUMENT for more than 256 steps.
+    pub async fn report(&self, request: ReportRequest) -> Result<ReportResponse, Error> {
+        self.client.change(request).await
+    }
+
+    /// Pins a shard to a member, or removes the pin. Not cancel-safe, like [`Shards::define`].
+    ///
+    /// # Errors
+    /// NOT_FOUND if the instance is no member.
+    pub async fn pin(&self, request: PinRequest) -> Result<PinResponse, Error> {
+        self.client.change(request).await
+    }
+
+    /// Returns a set with its members and a page of its shards. Cancel-safe.
+    ///
+    /// # Errors
+    /// As [`Shards::list`].
+    pub async fn describe(&self, request: DescribeRequest) -> Result<DescribeResponse, Error> {
+        self.client.read(request).await
+    }
+
+    /// Returns a page of the sets. Cancel-safe.
+    ///
+    /// # Errors
+    /// UNAVAILABLE or DEADLINE_EXCEEDED if no node responded.
+    pub async fn list(&self, request: ListRequest) -> Result<ListResponse, Error> {
+        self.client.read(request).await
+    }
+
+    /// Streams a set, its members and its shards: a snapshot, then each change. After an
+    /// interruption it continues at another node, with a new snapshot.
+    pub fn watch(&self, set: impl Into<String>) -> ShardWatch {
+        let stream = Resuming::new(self.client.clone(), WatchRequest { name: set.into() });
+        ShardWatch { stream, breaks: 0, snapshot: Some(Vec::new()) }
+    }
+}
+
+/// A whole snapshot of a set, or changes after it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ShardUpdate {
+    /// Whether the events replace all earlier ones.
+    pub is_snapshot: bool,
+    /// The events, in order.
+    pub events: Vec<ShardEvent>,
+    /// All changes up to this coordination revision have been delivered.
+    pub revision: Revision,
+}
+
+/// A watch of a set, from [`Shards::watch`].
+#[derive(Debug)]
+#[must_use = "nothing is streamed before it is polled"]
+pub struct ShardWatch {
+    stream: Resuming<WatchRequest>,
+    /// The interruptions that were noticed.
+    breaks: u64,
+    /// The beginning of a snapshot, until the stream has caught up.
+    snapshot: Option<Vec<ShardEvent>>,
+}
+
+impl ShardWatch {
+    /// The next update; the first is a snapshot. Cancel-safe.
+    ///
+    /// # Errors
+    /// NOT_FOUND if the set does not exist; otherwise as [`Resuming::next`]. An error ends the watch.
+    pub async fn next(&mut self) -> Result<ShardUpdate, Error> {
+        loop {
+            let response = self.stream.next().await?;
+            let response = response.ok_or_else(|| Error::broken("the watch has ended"))?;
+            if mem::replace(&mut self.breaks, self.stream.breaks()) != self.stream.breaks() {
+                self.snapshot = Some(Vec::new());
+            }
+            let WatchResponse { mut events, revision, caught_up, .. } = response;
+            let revision = Revision::new(revision);
+            let Some(snapshot) = &mut self.snapshot else {
+                if events.is_empty() {
+                    continue;
+                }
+                return Ok(ShardUpdate { is_snapshot: false, events, revision });
+            };
+            snapshot.append(&mut events);
+            if let Some(events) = self.snapshot.take_if(|_| caught_up) {
+                return Ok(ShardUpdate { is_snapshot: true, events, revision });
+            }
+        }
+    }
+}
+
+impl Resume for WatchRequest {
+    type Response = WatchResponse;
+
+    async fn open(self, node: Node) -> Result<Streaming<WatchResponse>, Status> {
+        let mut stub = ShardServiceClient::new(node).max_decoding_message_size(ANSWER_BYTES_MAX);
+        Ok(stub.watch(self).await?.into_inner())
+    }
+
+    fn begins_anew(&self, error: &Error) -> bool {
+        is_overtaken(error)
+    }
+
+    fn advance(&mut self, _: &mut WatchResponse) -> Disposition {
+        Disposition::Deliver
+    }
+}

@@ -1,0 +1,110 @@
+//! Carries out the decisions of a member's state machine: callbacks and reports.
+
+use std::{convert::Infallible, panic::AssertUnwindSafe, sync::Arc};
+
+use futures_util::FutureExt as _;
+use quorate_balance::{BoxError, BoxFuture};
+use quorate_proto::shard::v1::ReportRequest;
+use quorate_types::Duration;
+use tokio::{
+    sync::Semaphore,
+    task::JoinSet,
+    time::{Instant, sleep_until, timeout, timeout_at},
+};
+
+use super::{
+    handler::{Grant, Handler},
+    shared::Shared,
+};
+use crate::protocol::Callback;
+
+/// The most shards that are loaded at once; the first member of a set gets all of them.
+const ACQUIRING_MAX: usize = 64;
+
+/// The pause after a failed report.
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// How long the loop of callbacks sleeps at most, if nothing is due.
+const IDLE: Duration = Duration::from_secs(60);
+
+/// Starts a callback of the application for a shard.
+pub(super) type Start = Box<dyn Fn(u32, Callback) -> BoxFuture<Result<(), BoxError>> + Send + Sync>;
+
+/// Hides the handler's type, so that the member's code is compiled once.
+pub(super) fn erase<H: Handler>(handler: Arc<H>, set: Arc<str>) -> Start {
+    Box::new(move |shard, callback| {
+        let (handler, set) = (Arc::clone(&handler), Arc::clone(&set));
+        Box::pin(async move {
+            match callback {
+                Callback::Prepare => handler.prepare(shard).await,
+                Callback::Acquire(token) => handler.acquire(&Grant { set, shard, token }).await,
+                Callback::Release(token) => handler.release(&Grant { set, shard, token }).await,
+                Callback::Discard => {
+                    handler.discard(shard).await;
+                    Ok(())
+                }
+            }
+        })
+    })
+}
+
+/// Runs each callback that is due in a task. Dropping this cancels them.
+pub(super) async fn run_callbacks(shared: &Arc<Shared>, start: &Start) -> Infallible {
+    let mut changed = shared.changed.subscribe();
+    let mut running = JoinSet::new();
+    let permits = Arc::new(Semaphore::new(ACQUIRING_MAX));
+    loop {
+        let (due, deadline, limit) = {
+            let mut state = shared.lock();
+            let now = state.now;
+            (state.machine.poll(now), state.machine.next_deadline(), state.hand_over_timeout())
+        };
+        for (shard, callback) in due {
+            let work = AssertUnwindSafe(start(shard, callback)).catch_unwind();
+            let (shared, permits) = (Arc::clone(shared), Arc::clone(&permits));
+            running.spawn(async move {
+                let _permit = match callback {
+                    Callback::Acquire(_) => permits.acquire().await.ok(),
+                    _ => None,
+                };
+                let result = match callback {
+                    Callback::Prepare => timeout(limit, work)
+                        .await
+                        .unwrap_or_else(|_| Ok(Err(format!("no result within {limit:?}").into()))),
+                    _ => work.await,
+                };
+                let result = result.unwrap_or_else(|_| Err("it panicked".into()));
+                if let Err(error) = &result {
+                    tracing::warn!(set = &*shared.set, shard, ?callback, %error, "callback failed");
+                }
+                shared.change(|state| state.machine.completed(state.now, shard, result.is_ok()));
+            });
+        }
+        while running.try_join_next().is_some() {}
+        let wake_at = deadline.map_or_else(|| Instant::now() + IDLE, |at| shared.clock.at(at));
+        // A change and the deadline both lead to the next poll.
+        let _ = timeout_at(wake_at, changed.changed()).await;
+    }
+}
+
+/// Sends the steps that are due, one report at a time, until the cluster has answered them.
+pub(super) async fn send_reports(shared: &Shared) -> Infallible {
+    let shards = shared.client.shards();
+    loop {
+        let report = shared.until(|state| state.machine.report()).await;
+        let request = ReportRequest {
+            name: shared.set.to_string(),
+            session_id: report.session.value(),
+            ready: report.ready.clone(),
+            released: report.released.clone(),
+            request_id: String::new(),
+        };
+        match shards.report(request).await {
+            Ok(_) => shared.lock().machine.reported(&report),
+            Err(error) => {
+                tracing::warn!(set = &*shared.set, %error, "report of shards failed");
+                sleep_until(Instant::now() + PAUSE).await;
+            }
+        }
+    }
+}

@@ -1,0 +1,212 @@
+//! Streams that follow a changing set of services with their traffic policies, as in xDS.
+//!
+//! A front end reads each service once for all its streams, with a [`ServiceReader`]. It may send what
+//! it has read only on a stream whose [`Subscriber`] has that service. Each stream is judged, limited
+//! and ended like one watch of each of its services.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use crate::{
+    auth::guard::{CallGuard, wanted_by},
+    call::Call,
+    documents::traffic::{self, Policy},
+    node::{Api, invalid, revision},
+};
+use quorate_config::Format;
+use quorate_net::Permit;
+use quorate_proto::{
+    command::v1::Refusal,
+    config::v1::{Document, GetRequest},
+    discovery::v1::{Instance, ResolveRequest, WatchRequest},
+};
+use quorate_replica::{
+    from_store_error,
+    streaming::{Changes, Guard as _, Queue, Updates, updates},
+};
+use quorate_state_machine::{Keyspace, Require, Requirement, Requires, View, Wanted};
+use quorate_store::StoreError;
+use quorate_types::{KeyRange, Revision};
+
+/// The longest name of a service, in bytes.
+const SERVICE_BYTES_MAX: usize = 256;
+/// The most instances that are read of one service.
+const INSTANCES_MAX: usize = 10_000;
+
+/// The caller of a stream, and the services that it may receive.
+#[derive(Debug)]
+pub struct Subscriber {
+    api: Arc<Api>,
+    call: Call,
+    wanted: Grants,
+    guard: Arc<CallGuard>,
+    /// For each service but the first, a stream of the node's quota and of the namespace's.
+    permits: Vec<(Arc<Permit>, Option<Arc<Permit>>)>,
+}
+
+/// What a stream requires at the moment.
+#[derive(Clone, Debug, Default)]
+struct Grants(Arc<Mutex<Vec<Wanted<'static>>>>);
+
+impl Requires for Grants {
+    fn requires<'a>(&'a self, require: Require<'_, 'a>) {
+        for wanted in self.0.lock().unwrap_or_else(PoisonError::into_inner).iter() {
+            require(Requirement::Grant(wanted.clone()));
+        }
+    }
+}
+
+impl Api {
+    /// Opens a stream of the responses that `produce` queues. It ends like a [watch](Api::watch).
+    pub fn subscriber<R, F>(
+        self: &Arc<Self>,
+        mut call: Call,
+        produce: impl FnOnce(Subscriber, Queue<R>) -> F + Send + 'static,
+    ) -> Updates<R>
+    where
+        R: Send + 'static,
+        F: Future<Output = Result<(), Refusal>> + Send + 'static,
+    {
+        let wanted = Grants::default();
+        let guard = Arc::new(self.guard(&call, call.rights.clone(), wanted.clone()));
+        call.guard = Some(Arc::clone(&guard));
+        let scope = self.scope(call.clone());
+        let subscriber =
+            Subscriber { api: Arc::clone(self), call, wanted, guard, permits: Vec::new() };
+        updates(scope, move |queue| produce(subscriber, queue))
+    }
+}
+
+impl Subscriber {
+    /// Sets the stream's services. The caller needs `read` on each, and on its policy even if there is
+    /// none: otherwise publishing a policy would lock clients out. Returns a revision that includes
+    /// every change that was acknowledged before.
+    ///
+    /// # Errors
+    /// For an invalid name, too many streams, a denial, or without a quorum. The stream must end.
+    pub async fn set_services(&mut self, services: &[String]) -> Result<u64, Refusal> {
+        let Self { api, call, .. } = &*self;
+        let mut wanted = Vec::new();
+        for service in services {
+            if !(1..=SERVICE_BYTES_MAX).contains(&service.len()) || service.contains('\0') {
+                return Err(invalid(format!(
+                    "{service:?} is no name of a service: it must have 1 to {SERVICE_BYTES_MAX} \
+                     bytes, and no zero byte"
+                )));
+            }
+            let name = traffic::document_of(service);
+            wanted.extend(wanted_by(&WatchRequest { service: service.clone() }));
+            wanted.extend(wanted_by(&GetRequest { name, ..GetRequest::default() }));
+        }
+        let current = revision(&api.view(false, call).await?, Keyspace::Instances)?;
+        *self.wanted.0.lock().unwrap_or_else(PoisonError::into_inner) = wanted;
+        *self.guard.allowed.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        self.guard.check()?;
+        self.hold_permits(services.len().saturating_sub(1))?;
+        Ok(current.value())
+    }
+
+    fn hold_permits(&mut self, count: usize) -> Result<(), Refusal> {
+        let Call { operation, quotas, connection, rights, .. } = &self.call;
+        self.permits.truncate(count);
+        while self.permits.len() < count {
+            let stream = quotas.admit(operation.kind, operation.class, connection.as_ref())?;
+            let home = rights.as_ref().and_then(|rights| rights.home());
+            let share = home.map(|home| quotas.admit_namespace(operation, home)).transpose()?;
+            self.permits.push((stream, share));
+        }
+        Ok(())
+    }
+
+    /// A reader of one of the stream's services. It outlasts the stream, and judges nothing.
+    #[must_use]
+    pub fn reader(&self, service: &str) -> ServiceReader {
+        let (api, service) = (Arc::clone(&self.api), service.to_owned());
+        ServiceReader { api, service, policy: (0, Arc::default()) }
+    }
+}
+
+/// A service at one revision.
+#[derive(Debug)]
+pub struct ServiceState {
+    /// It has all changes up to this revision.
+    pub revision: u64,
+    /// The first 10,000 instances by id, without metadata and probes.
+    pub instances: Vec<Instance>,
+    /// Whether there may be further instances.
+    pub has_more: bool,
+    /// Its traffic policy.
+    pub policy: Arc<Policy>,
+}
+
+/// Reads a service from this node's state, and waits for its changes.
+#[derive(Debug)]
+pub struct ServiceReader {
+    api: Arc<Api>,
+    service: String,
+    /// The last policy, with the revision of its document; 0 without one.
+    policy: (u64, Arc<Policy>),
+}
+
+impl ServiceReader {
+    /// Reads the service, on a blocking thread. Revisions never decrease.
+    ///
+    /// # Errors
+    /// If the state cannot be read.
+    pub async fn read(&mut self) -> Result<ServiceState, Refusal> {
+        let (service, known) = (self.service.clone(), self.policy.clone());
+        let work =
+            move |view: &View| read(view, service, known).map_err(|it| from_store_error(&it));
+        let (policy_revision, state) = self.api.reads.run(self.api.node.view(), work).await?;
+        self.policy = (policy_revision, Arc::clone(&state.policy));
+        Ok(state)
+    }
+
+    /// Waits until the service or its policy may have changed after a revision.
+    pub async fn changed(&self, after: u64) {
+        let cursor = |keyspace, range| {
+            Changes::new(self.api.node.clone(), keyspace, range).caught_up(Revision::new(after))
+        };
+        let (prefix, document) =
+            (format!("{}\0", self.service), traffic::document_of(&self.service));
+        let mut instances = cursor(Keyspace::Instances, KeyRange::prefix(prefix.as_bytes()));
+        let mut policy = cursor(Keyspace::Configs, KeyRange::single(document.as_bytes()));
+        // An error, such as compacted history, is a reason to read again too.
+        tokio::select! {
+            _ = instances.next() => {}
+            _ = policy.next() => {}
+        }
+    }
+}
+
+/// Returns the revision of the policy too.
+fn read(
+    view: &View,
+    service: String,
+    known: (u64, Arc<Policy>),
+) -> Result<(u64, ServiceState), StoreError> {
+    let document = view.document(&traffic::document_of(&service), 0)?.unwrap_or_default();
+    let policy = if document.revision == known.0 { known.1 } else { policy_in(&document) };
+    let mut state = ServiceState { revision: 0, instances: Vec::new(), has_more: true, policy };
+    let mut request = ResolveRequest { service, ..ResolveRequest::default() };
+    while state.has_more && state.instances.len() < INSTANCES_MAX {
+        request.page_size = (INSTANCES_MAX - state.instances.len()) as u32;
+        let page = view.resolve(&request)?;
+        let slim = |it: Instance| Instance { metadata: Default::default(), probe: None, ..it };
+        state.instances.extend(page.instances.into_iter().map(slim));
+        (state.revision, state.has_more) = (page.revision, !page.next_page_token.is_empty());
+        request.page_token = page.next_page_token;
+    }
+    Ok((document.revision, state))
+}
+
+fn policy_in(document: &Document) -> Arc<Policy> {
+    if document.version == 0 {
+        return Arc::default();
+    }
+    let value = Format::try_from(document.format()).and_then(|it| it.parse(&document.content));
+    // Only a node that did not know policies can have accepted an invalid one.
+    Arc::new(value.and_then(|value| traffic::parse(&value)).unwrap_or_else(|fault| {
+        tracing::error!(document = document.name, path = fault.path, "ignoring an invalid policy");
+        Policy::default()
+    }))
+}

@@ -1,0 +1,121 @@
+//! The routes, and the way from a request to its handler.
+
+use std::{future::ready, sync::Arc};
+
+use bytes::Bytes;
+use http::{HeaderValue, Method, Request, Response, StatusCode, header};
+use http_body_util::Full;
+use serde_json::json;
+use tokio::task::JoinHandle;
+use tonic::{Status, body::Body};
+
+use crate::{
+    access, cloudevents,
+    messages::{invalid, json, refused},
+    spring,
+};
+use quorate_api::{Api, Class, Operation, Permission::OfRequest};
+use quorate_grpc::{
+    Answer, Handler, Listener, Protocol, Protos, Requests, Serve, Services,
+    rows::{change, read},
+};
+use quorate_health::{Health, Probe};
+use quorate_net::Caller;
+use quorate_proto::status::from_refusal;
+
+/// The names of the operations, which metrics show as service and method.
+const GET_CONFIG: &str = "/http.Spring/GetEnvironment";
+const POST_EVENTS: &str = "/http.CloudEvents/Post";
+
+static OPERATIONS: &[Operation] =
+    &[read(GET_CONFIG, Class::Keys, OfRequest), change(POST_EVENTS, Class::Keys, OfRequest)];
+
+/// No request is a protobuf message.
+static PROTOS: Protos = Protos::new(&[]);
+
+static HTTP: Protocol = Protocol {
+    operations: OPERATIONS,
+    protos: &PROTOS,
+    credential: |headers| headers.get(header::AUTHORIZATION),
+    status: from_refusal,
+    unknown: |_| Status::unimplemented(""),
+};
+
+/// The HTTP APIs of a node.
+#[derive(Debug)]
+pub struct Frontend {
+    api: Arc<Api>,
+    requests: Arc<Requests>,
+    health: Health,
+}
+
+impl Frontend {
+    /// All routes over a request layer. Their calls take the same way as those of `native`.
+    /// `health` answers `/readyz`.
+    #[must_use]
+    pub fn new(api: Arc<Api>, native: &quorate_grpc::Frontend, health: Health) -> Self {
+        Self { api, requests: native.requests_of(&HTTP, Services::default()), health }
+    }
+
+    /// Serves clients until the listener stops, then until the last connection has closed.
+    pub fn serve(self, listener: Listener) -> JoinHandle<()> {
+        let admission = self.api.admission().clone();
+        listener.serve(Arc::new(self), admission)
+    }
+
+    /// For a load balancer in front of this port. It needs no credential.
+    fn readiness(&self) -> Response<Bytes> {
+        let is_ready = self.health.report(Probe::Readiness).ok;
+        let status = if is_ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+        json(status, &json!({ "ready": is_ready }))
+    }
+}
+
+impl Handler for Frontend {
+    fn has_http1(&self) -> bool {
+        true
+    }
+
+    fn call(&self, connection: Caller, mut request: Request<Body>) -> Answer {
+        let now = |response| -> Answer { Box::pin(ready(Ok(sent(response)))) };
+        if let Err(refusal) = access::refuse_pages(&request, connection.has_tls()) {
+            return now(refused(&refusal));
+        }
+        let path = request.uri().path();
+        let (method, name, serve): (Method, &str, Serve) = if path.starts_with(spring::PATH) {
+            (Method::GET, GET_CONFIG, |api, call, request| {
+                Box::pin(spring::get(api, call, request))
+            })
+        } else if path.starts_with("/events/") {
+            (Method::POST, POST_EVENTS, |api, call, request| {
+                Box::pin(cloudevents::post(api, call, request))
+            })
+        } else if path == "/readyz" {
+            return now(self.readiness());
+        } else {
+            let mut response = refused(&invalid(format!(
+                "there is nothing at {path:.200}; use /config/APPLICATION/PROFILES or /events/STREAM"
+            )));
+            *response.status_mut() = StatusCode::NOT_FOUND;
+            return now(response);
+        };
+        if request.method() != method {
+            let mut response = refused(&invalid(format!("this path takes only {method}")));
+            *response.status_mut() = StatusCode::METHOD_NOT_ALLOWED;
+            let allowed = HeaderValue::from_str(method.as_str()).expect("a method has letters");
+            response.headers_mut().insert(header::ALLOW, allowed);
+            return now(response);
+        }
+        access::basic_as_bearer(request.headers_mut());
+        let answer = self.requests.call_plain(name, connection, request, serve);
+        Box::pin(async move { Ok(sent(answer.await.unwrap_or_else(|refusal| refused(&refusal)))) })
+    }
+}
+
+/// Keeps a response out of caches, and keeps browsers from running it.
+fn sent(mut response: Response<Bytes>) -> Response<Body> {
+    let headers = response.headers_mut();
+    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    response.map(|body| Body::new(Full::new(body)))
+}

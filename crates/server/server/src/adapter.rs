@@ -1,0 +1,50 @@
+//! The optional listeners that speak another project's protocol, each described once.
+//!
+//! They have the certificates and the limits of the listener for clients. A new one needs a row
+//! here and its settings; the compiler then asks for its address, its validation and its front end.
+
+/// An optional listener that speaks another project's protocol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Adapter {
+    /// etcd's v3 API.
+    Etcd,
+    /// The aggregated discovery service, for gRPC clients.
+    Xds,
+    /// flagd's sync service, for OpenFeature providers.
+    Flagd,
+    /// Spring Cloud Config and CloudEvents.
+    Http,
+}
+
+/// What distinguishes an [`Adapter`] from the others.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct AdapterInfo {
+    /// Its name in logs and metrics, and the first word of its settings.
+    pub name: &'static str,
+    /// The flag that turns it on.
+    pub listen_flag: &'static str,
+    /// The flag with its address for clients, if the node publishes one.
+    pub advertise_flag: Option<&'static str>,
+    /// How far its usual port is above that for clients.
+    pub port_offset: u16,
+    /// Whether its clients use another node only after their connection has closed.
+    pub(crate) has_sticky_clients: bool,
+}
+
+impl Adapter {
+    /// All of them, ordered by port.
+    pub const ALL: [Self; 4] = [Self::Etcd, Self::Xds, Self::Flagd, Self::Http];
+
+    /// Its description.
+    #[must_use]
+    pub const fn info(self) -> AdapterInfo {
+        let (name, listen_flag, advertise_flag, port_offset, has_sticky_clients) = match self {
+            Self::Etcd => ("etcd", "--etcd-listen", Some("--etcd-advertise"), 30, false),
+            Self::Xds => ("xds", "--xds-listen", Some("--xds-advertise"), 60, true),
+            Self::Flagd => ("flagd", "--flagd-listen", None, 70, true),
+            Self::Http => ("http", "--http-listen", None, 80, false),
+        };
+        AdapterInfo { name, listen_flag, advertise_flag, port_offset, has_sticky_clients }
+    }
+}

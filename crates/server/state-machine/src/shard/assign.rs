@@ -1,0 +1,248 @@
+//! The assigner: a pure function from members and shards to the next grants and moves.
+//!
+//! Each member's share is its exact weighted share, rounded up or down. Owners keep their shards,
+//! and only a surplus moves. A moving shard counts for its next owner, so the result for a partly
+//! executed plan is the rest of that plan. It takes O((shards + members) log(shards + members)).
+
+use std::{cmp::Reverse, collections::BTreeSet};
+
+use quorate_types::{Planted, planted};
+
+/// How willing a member is to take shards. Only those with the first role that occurs take any.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Role {
+    Active,
+    Standby,
+    Critical,
+    Draining,
+    /// Absent or in maintenance: it never takes a shard.
+    Excluded,
+}
+
+/// A member. Shards refer to it by its index.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Candidate<'a> {
+    pub(super) role: Role,
+    /// It is absent or critical, but keeps its shards for now.
+    pub(super) is_in_grace: bool,
+    /// It was active before that grace.
+    pub(super) had_share: bool,
+    /// At least 1.
+    pub(super) weight: u32,
+    pub(super) zone: &'a str,
+}
+
+/// Where a shard is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Place {
+    /// It waits for `next`. It cannot be granted during a lock delay.
+    Unowned { next: Option<usize>, is_delayed: bool },
+    /// `is_replaced` if an earlier session of the member holds it.
+    Owned { owner: usize, is_replaced: bool },
+    /// It is being handed over.
+    Moving { next: usize },
+}
+
+/// A shard.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Slot {
+    pub(super) place: Place,
+    pub(super) pin: Option<usize>,
+}
+
+/// What to do next, as pairs of a shard and a member.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Plan {
+    /// Of shards without an owner.
+    pub(super) grants: Vec<(usize, usize)>,
+    /// To begin after all grants.
+    pub(super) moves: Vec<(usize, usize)>,
+}
+
+/// Decides the next steps, so that at most `moves_max` shards are moving.
+pub(super) fn assign(members: &[Candidate<'_>], slots: &[Slot], moves_max: usize) -> Plan {
+    let mut balance = Balance::new(members, slots);
+    let grants = balance.grants(slots);
+    let moving = slots.iter().filter(|slot| matches!(slot.place, Place::Moving { .. })).count();
+    let mut limit = moves_max.saturating_sub(moving);
+    if planted(Planted::ShardMovesNotLimited) {
+        limit = usize::MAX;
+    }
+    let moves = if balance.best == Role::Active { balance.moves(slots, limit) } else { Vec::new() };
+    Plan { grants, moves }
+}
+
+/// How far each member is from its share.
+struct Balance<'a> {
+    members: &'a [Candidate<'a>],
+    /// The role of the members that take shards.
+    best: Role,
+    /// The shards of each member beyond its share; negative if it lacks some.
+    excess: Vec<i64>,
+    /// The members that take shards, by excess: once in their zone, and once without a zone.
+    takers: BTreeSet<(Option<&'a str>, i64, usize)>,
+}
+
+impl<'a> Balance<'a> {
+    fn new(members: &'a [Candidate<'a>], slots: &[Slot]) -> Self {
+        let best = members.iter().map(|member| member.role).min().unwrap_or(Role::Excluded);
+        let mut balance =
+            Self { members, best, excess: vec![0; members.len()], takers: BTreeSet::new() };
+        let mut total = 0;
+        for slot in slots {
+            if balance.pin(slot).is_none() {
+                total += 1;
+                if let Some(holder) = balance.holder(slot) {
+                    balance.excess[holder] += 1;
+                }
+            }
+        }
+        balance.subtract_shares(total);
+        for (at, member) in members.iter().enumerate() {
+            if balance.takes(at) {
+                let excess = balance.excess[at];
+                balance.takers.extend([None, Some(member.zone)].map(|zone| (zone, excess, at)));
+            }
+        }
+        balance
+    }
+
+    fn takes(&self, member: usize) -> bool {
+        self.best != Role::Excluded && self.members[member].role == self.best
+    }
+
+    /// The member that a shard counts for.
+    fn holder(&self, slot: &Slot) -> Option<usize> {
+        match slot.place {
+            Place::Unowned { next, .. } => {
+                next.filter(|next| self.takes(*next) || self.members[*next].is_in_grace)
+            }
+            Place::Owned { owner: member, .. } | Place::Moving { next: member } => Some(member),
+        }
+    }
+
+    /// The member of a pin that is in effect, which takes its shard out of the balance.
+    fn pin(&self, slot: &Slot) -> Option<usize> {
+        slot.pin.filter(|pin| {
+            let Candidate { role, is_in_grace, .. } = self.members[*pin];
+            role <= Role::Standby || is_in_grace && self.holder(slot) == Some(*pin)
+        })
+    }
+
+    /// Turns the counts into excesses. Shares are rounded up first for members that have that many
+    /// already, which saves a move each, and then by the largest remainder.
+    fn subtract_shares(&mut self, total: i64) {
+        let weight = |(at, member): (usize, &Candidate<'_>)| match member.weight {
+            _ if !(self.takes(at) || member.is_in_grace && member.had_share) => 0,
+            _ if planted(Planted::ShardWeightsIgnored) => 1,
+            weight => i64::from(weight),
+        };
+        let weights: Vec<i64> = self.members.iter().enumerate().map(weight).collect();
+        let sum = weights.iter().sum::<i64>().max(1);
+        let (mut left, mut fractional) = (total, Vec::new());
+        for (at, weight) in weights.into_iter().enumerate() {
+            let (floor, remainder) = (total * weight / sum, total * weight % sum);
+            self.excess[at] -= floor;
+            left -= floor;
+            if remainder > 0 {
+                fractional.push((Reverse((self.excess[at] > 0, remainder)), at));
+            }
+        }
+        fractional.sort_unstable();
+        if planted(Planted::ShardOwnersForgotten) {
+            fractional.sort_unstable_by_key(|(_, at)| *at);
+        }
+        for ((_, at), _) in fractional.into_iter().zip(0..left) {
+            self.excess[at] -= 1;
+        }
+    }
+
+    fn add(&mut self, member: usize, change: i64) {
+        let excess = self.excess[member];
+        self.excess[member] += change;
+        for zone in [None, Some(self.members[member].zone)] {
+            if self.takers.remove(&(zone, excess, member)) {
+                self.takers.insert((zone, excess + change, member));
+            }
+        }
+    }
+
+    /// The taker with the smallest excess in a zone, or in all.
+    fn emptiest(&self, zone: Option<&'a str>) -> Option<usize> {
+        let first = self.takers.range((zone, i64::MIN, 0)..).next();
+        first.filter(|(of, ..)| *of == zone).map(|(.., member)| *member)
+    }
+
+    /// The same, if it lacks shards.
+    fn lacking(&self, zone: Option<&'a str>) -> Option<usize> {
+        self.emptiest(zone).filter(|member| self.excess[*member] < 0)
+    }
+
+    /// The taker for a shard that must go somewhere. It exceeds its share if only members in a grace
+    /// lack shards.
+    fn receiver(&self, giver: Option<usize>) -> Option<usize> {
+        self.lacking(giver.map(|giver| self.members[giver].zone)).or_else(|| self.emptiest(None))
+    }
+
+    fn grants(&mut self, slots: &[Slot]) -> Vec<(usize, usize)> {
+        let mut grants = Vec::new();
+        for (shard, slot) in slots.iter().enumerate() {
+            let Place::Unowned { next, is_delayed: false } = slot.place else { continue };
+            if let Some(member) = self.pin(slot).or_else(|| self.holder(slot)) {
+                if self.members[member].role != Role::Excluded {
+                    grants.push((shard, member));
+                }
+            } else if let Some(member) = self.receiver(next) {
+                self.add(member, 1);
+                grants.push((shard, member));
+            }
+        }
+        grants
+    }
+
+    fn moves(&mut self, slots: &[Slot], limit: usize) -> Vec<(usize, usize)> {
+        let (mut forced, mut optional) = (Vec::new(), Vec::new());
+        for (shard, slot) in slots.iter().enumerate() {
+            let Place::Owned { owner, is_replaced } = slot.place else { continue };
+            let Candidate { role, is_in_grace, .. } = self.members[owner];
+            match self.pin(slot) {
+                Some(pin) if pin == owner && (is_in_grace || !is_replaced) => {}
+                None if is_in_grace => {}
+                None if role == Role::Active && !is_replaced => optional.push((shard, owner)),
+                // Members that are leaving come first.
+                pin => forced.push((role <= Role::Standby, shard, owner, pin)),
+            }
+        }
+        forced.sort_unstable();
+        let mut moves = Vec::new();
+        for (_, shard, owner, pin) in forced.into_iter().take(limit) {
+            if let Some(pin) = pin {
+                moves.push((shard, pin));
+            } else if self.takes(owner) && (self.excess[owner] <= 0 || self.lacking(None).is_none())
+            {
+                moves.push((shard, owner));
+            } else if let Some(member) = self.receiver(Some(owner)) {
+                self.add(owner, -1);
+                self.add(member, 1);
+                moves.push((shard, member));
+            }
+        }
+        for is_within_zone in [true, false] {
+            optional.retain(|&(shard, owner)| {
+                if moves.len() == limit || self.excess[owner] <= 0 {
+                    return false;
+                }
+                let zone = is_within_zone.then_some(self.members[owner].zone);
+                let Some(member) = self.lacking(zone) else { return true };
+                self.add(owner, -1);
+                self.add(member, 1);
+                moves.push((shard, member));
+                false
+            });
+        }
+        moves
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,355 @@
+//! The commands on shard sets. They change single rows, and leave the assignment to a pass.
+
+use prost::Message as _;
+
+use super::{
+    members::presence,
+    rows::{self, Control, MemberRow, Part, ServiceSets, ShardRow, load_set},
+    schedule::{cancel_pass, request_pass, set_deadline},
+    settings::{NAME_BYTES_MAX, check_name, complete},
+};
+use crate::{
+    apply::{
+        command::{CHECKED, Command, Properties, client_request, done},
+        effect::Keyspace,
+        outcome::{Decision, invalid, or_refuse, session_not_found},
+    },
+    auth::usage::check_share,
+    discovery::instance_key,
+    limits::{check_text, too_many},
+    lock,
+    rows::{keyspace, write_buffer::WriteBuffer},
+    session::{self, ending::End},
+};
+use quorate_proto::{
+    command::v1::{Origin, Outcome, Reason, Refusal, command::Op},
+    refusal,
+    shard::v1::{
+        DefineRequest, DefineResponse, DeleteRequest, DeleteResponse, Grant, JoinRequest,
+        JoinResponse, PinRequest, PinResponse, ReportRequest, ReportResponse, ShardSet, member,
+        shard::State,
+    },
+    shard_lock,
+};
+use quorate_store::StoreError;
+use quorate_types::{Planted, SessionId, planted};
+
+/// The most sets of a cluster, and of one service.
+const SETS_MAX: usize = 256;
+const SERVICE_SETS_MAX: usize = 16;
+/// The most members of a set.
+const MEMBERS_MAX: usize = 1_024;
+/// The most steps in one report.
+const STEPS_MAX: usize = 256;
+
+/// Creates a set, or replaces its settings.
+impl Command for DefineRequest {
+    fn properties(&self) -> Properties<'_> {
+        let subject = self.set.as_ref().map_or("", |set| set.name.as_str()).as_bytes();
+        Properties { request_id: &self.request_id, needs_space: true, subject }
+    }
+
+    fn retried(&self) -> Op {
+        Op::DefineShards(Self { request_id: String::new(), ..self.clone() })
+    }
+
+    fn check(&self) -> Result<(), Refusal> {
+        complete(self.set.as_ref()).map(drop)
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        let set = complete(self.set.as_ref()).expect(CHECKED);
+        let before = load_set(buffer, &set.name)?.ok();
+        let created = before.is_none();
+        match before {
+            None => or_refuse!(create(buffer, &set)?),
+            Some(old) if old.service != set.service || old.shard_count != set.shard_count => {
+                let ShardSet { name, service, shard_count, .. } = old;
+                let message = format!(
+                    "shard set {name:?} has {shard_count} shards on service {service:?}, which \
+                     cannot change: use these, or another name"
+                );
+                return Ok(Err(refusal(Reason::ShardSetExists, message).with("shard_set", name)));
+            }
+            Some(old) if self.if_not_exists || old == set => {
+                return done(DefineResponse { set: Some(old), created });
+            }
+            Some(_) => request_pass(buffer, &set.name)?,
+        }
+        Part::Set.write(buffer, &set.name, &[], set.encode_to_vec())?;
+        done(DefineResponse { set: Some(set), created })
+    }
+}
+
+/// Writes the internal rows of a new set.
+fn create(buffer: &mut WriteBuffer<'_>, set: &ShardSet) -> Decision<()> {
+    let ShardSet { name, service, .. } = set;
+    let names = rows::names(buffer)?;
+    if names.len() >= SETS_MAX {
+        return Ok(Err(limit("the cluster", SETS_MAX, "shard sets", "delete one")));
+    }
+    let sizes = names.iter().chain([name]).map(|name| (name.as_str(), 1));
+    or_refuse!(check_share(buffer, name, ("shard sets", SETS_MAX), sizes)?);
+    let mut sets = ServiceSets::load(buffer, service.as_bytes())?;
+    if sets.names.len() >= SERVICE_SETS_MAX {
+        let whose = format!("service {service:?}");
+        return Ok(Err(limit(&whose, SERVICE_SETS_MAX, "shard sets", "delete one")));
+    }
+    sets.names.push(name.clone());
+    sets.save(buffer, service.as_bytes());
+    let shards = set.shard_count;
+    Control { shards, unowned: shards.into(), ..Control::default() }.save(buffer, name);
+    Ok(Ok(()))
+}
+
+fn limit(whose: &str, limit: usize, what: &str, advice: &str) -> Refusal {
+    let message = format!("{whose} has {limit} {what}, which is the limit: {advice}");
+    refusal(Reason::ShardLimit, message).with("limit", limit)
+}
+
+/// Deletes a set that is not in use. Its rows are fewer than one deletion of keys may have.
+impl Command for DeleteRequest {
+    client_request!(DeleteShards, needs_space: false, subject: name);
+
+    fn check(&self) -> Result<(), Refusal> {
+        check_name(&self.name)
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        let name = &self.name;
+        let set = or_refuse!(load_set(buffer, name)?);
+        if let Some(how) = find_use(buffer, &set)? {
+            let message = format!("shard set {name:?} {how}");
+            return Ok(Err(refusal(Reason::ShardSetInUse, message).with("shard_set", name)));
+        }
+        let rows = keyspace::currents(buffer, Keyspace::Shards, &rows::shard_rows(name));
+        let keys: Vec<_> = rows.map(|row| row.map(|(key, _)| key)).collect::<Result<_, _>>()?;
+        // The set's own row goes last, so that watchers receive nothing after it.
+        for key in keys.iter().rev() {
+            buffer.delete_row(Keyspace::Shards, key)?;
+        }
+        cancel_pass(buffer, name)?;
+        set_deadline(buffer, name, 0)?;
+        buffer.delete(Control::key(name));
+        let mut sets = ServiceSets::load(buffer, set.service.as_bytes())?;
+        sets.names.retain(|other| other != name);
+        sets.save(buffer, set.service.as_bytes());
+        done(DeleteResponse {})
+    }
+}
+
+/// Why a set cannot be deleted, with the next step.
+fn find_use(buffer: &WriteBuffer<'_>, set: &ShardSet) -> Result<Option<String>, StoreError> {
+    for MemberRow { member, .. } in rows::members(buffer, &set.name)? {
+        if presence(buffer, set, &member)?.is_some() {
+            return Ok(Some(format!("has the member {:?}: stop it first", member.instance_id)));
+        }
+    }
+    for name in (0..set.shard_count).map(|number| shard_lock(&set.name, number)) {
+        if lock::is_taken(buffer, &name)? {
+            return Ok(Some(format!(
+                "still has the lock {name:?}: wait until it ends, or break it"
+            )));
+        }
+    }
+    Ok(None)
+}
+
+/// Makes an instance a member. A full quota refuses only a new one ([`adds_member`]).
+impl Command for JoinRequest {
+    client_request!(JoinShards, needs_space: false, subject: name);
+
+    fn uses_reserve(&self) -> bool {
+        true
+    }
+
+    fn check(&self) -> Result<(), Refusal> {
+        check_name(&self.name)?;
+        check_text("instance_id", &self.instance_id, 1, NAME_BYTES_MAX)?;
+        check_session(self.session_id)
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        let (name, id) = (&self.name, &self.instance_id);
+        let set = or_refuse!(load_set(buffer, name)?);
+        or_refuse!(own_session(buffer, self.session_id)?);
+        or_refuse!(check_instance(buffer, &set.service, id, self.session_id)?);
+        let stored = MemberRow::load(buffer, name, id)?;
+        if stored.is_none() {
+            let mut control = Control::load(buffer, name)?;
+            if control.members as usize >= MEMBERS_MAX {
+                let whose = format!("shard set {name:?}");
+                return Ok(Err(limit(&whose, MEMBERS_MAX, "members", "stop one first")));
+            }
+            control.members += 1;
+            control.save(buffer, name);
+        }
+        let mut row = stored.clone().unwrap_or_default();
+        (row.member.instance_id, row.member.session_id) = (id.clone(), self.session_id);
+        row.observe(buffer, &set)?;
+        let state = row.own_state(&set);
+        // Only a pass knows whether a member outside the preferred zones is still needed.
+        if (row.member.state(), state) != (member::State::Active, member::State::Standby) {
+            row.enter(buffer, state);
+        }
+        if stored.as_ref() != Some(&row) {
+            row.save(buffer, name)?;
+            request_pass(buffer, name)?;
+        }
+        done(JoinResponse { set: Some(set) })
+    }
+}
+
+/// Whether a command would add a member to a set.
+pub(crate) fn adds_member(buffer: &WriteBuffer<'_>, op: &Op) -> Result<bool, StoreError> {
+    let Op::JoinShards(join) = op else { return Ok(false) };
+    Ok(MemberRow::load(buffer, &join.name, &join.instance_id)?.is_none())
+}
+
+fn check_session(session_id: u64) -> Result<(), Refusal> {
+    if session_id == 0 { Err(invalid("`session_id` is missing")) } else { Ok(()) }
+}
+
+fn own_session(buffer: &WriteBuffer<'_>, session_id: u64) -> Decision<()> {
+    let session = SessionId::new(session_id);
+    Ok(session::load_own(buffer, session)?.map(drop).ok_or_else(|| session_not_found(session)))
+}
+
+/// Checks that an instance is registered with a session.
+fn check_instance(
+    buffer: &WriteBuffer<'_>,
+    service: &str,
+    id: &str,
+    session_id: u64,
+) -> Decision<()> {
+    let (reason, fault) =
+        match keyspace::current(buffer, Keyspace::Instances, &instance_key(service, id))? {
+            Some(instance) if instance.session.value() == session_id => return Ok(Ok(())),
+            Some(_) => (Reason::InstanceReplaced, "is not bound to this session"),
+            None => (Reason::InstanceNotFound, "does not exist"),
+        };
+    let message = format!(
+        "instance {id:?} of service {service:?} {fault}: register it with session {session_id} first"
+    );
+    Ok(Err(refusal(reason, message).with("service", service).with("instance_id", id)))
+}
+
+/// Carries out the steps of moves that still apply (rule S3).
+impl Command for ReportRequest {
+    client_request!(ReportShards, needs_space: false, subject: name);
+
+    fn uses_reserve(&self) -> bool {
+        true
+    }
+
+    fn check(&self) -> Result<(), Refusal> {
+        check_name(&self.name)?;
+        let steps = self.ready.len() + self.released.len();
+        if steps > STEPS_MAX {
+            return Err(too_many("the report", steps, STEPS_MAX));
+        }
+        check_session(self.session_id)
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        let set = or_refuse!(load_set(buffer, &self.name)?);
+        or_refuse!(own_session(buffer, self.session_id)?);
+        let mut ignored = Vec::new();
+        for grant in &self.ready {
+            if !ready(buffer, &set, self.session_id, grant)? {
+                ignored.push(grant.shard);
+            }
+        }
+        for grant in &self.released {
+            if !released(buffer, &set, self.session_id, grant)? {
+                ignored.push(grant.shard);
+            }
+        }
+        done(ReportResponse { ignored })
+    }
+}
+
+/// Asks the owner to release a shard. The set's timer comes before the end of this step already.
+fn ready(
+    buffer: &mut WriteBuffer<'_>,
+    set: &ShardSet,
+    session_id: u64,
+    grant: &Grant,
+) -> Result<bool, StoreError> {
+    let mut row = ShardRow::load(buffer, &set.name, grant.shard)?;
+    let shard = &row.shard;
+    if (shard.state(), shard.next_session_id, shard.fencing_token)
+        != (State::Preparing, session_id, grant.fencing_token)
+    {
+        return Ok(false);
+    }
+    if planted(Planted::ShardGrantedWhenReady) {
+        let next = shard.next.clone();
+        row.grant(buffer, set, next, session_id)?;
+        return request_pass(buffer, &set.name).map(|()| true);
+    }
+    row.enter(buffer, &set.name, State::Releasing)?;
+    Ok(true)
+}
+
+/// Ends a grant, and passes the shard on if its next owner is still healthy.
+fn released(
+    buffer: &mut WriteBuffer<'_>,
+    set: &ShardSet,
+    session_id: u64,
+    grant: &Grant,
+) -> Result<bool, StoreError> {
+    let mut row = ShardRow::load(buffer, &set.name, grant.shard)?;
+    let mut token = grant.fencing_token;
+    if planted(Planted::ShardReleaseIgnoresToken) {
+        token = row.shard.fencing_token;
+    }
+    if (row.shard.session_id, row.shard.fencing_token) != (session_id, token) {
+        return Ok(false);
+    }
+    let next_session_id = row.shard.next_session_id;
+    let next = MemberRow::load(buffer, &set.name, &row.shard.next)?;
+    if let Some(next) = next.filter(|next| next.accepts(next_session_id))
+        // If its instance has changed since the last pass, the next pass decides.
+        && presence(buffer, set, &next.member)?.is_some_and(|it| it.id.revision.value() == next.revision)
+    {
+        row.grant(buffer, set, next.member.instance_id, next_session_id)?;
+        request_pass(buffer, &set.name)?;
+    } else {
+        row.end_grant(buffer, set, End::Closed)?;
+    }
+    Ok(true)
+}
+
+/// Pins a shard to a member, or removes its pin.
+impl Command for PinRequest {
+    client_request!(PinShard, needs_space: true, subject: name);
+
+    fn check(&self) -> Result<(), Refusal> {
+        check_name(&self.name)?;
+        check_text("instance_id", &self.instance_id, 0, NAME_BYTES_MAX)
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        let Self { name, shard, instance_id: id, .. } = self;
+        let set = or_refuse!(load_set(buffer, name)?);
+        if *shard >= set.shard_count {
+            let last = set.shard_count - 1;
+            let message = format!("`shard` is {shard}; shard set {name:?} has shards 0 to {last}");
+            return Ok(Err(invalid(message)));
+        }
+        if !id.is_empty() && MemberRow::load(buffer, name, id)?.is_none() {
+            let message =
+                format!("shard set {name:?} has no member {id:?}: name one that has joined");
+            let refused = refusal(Reason::InstanceNotFound, message).with("service", &set.service);
+            return Ok(Err(refused.with("instance_id", id)));
+        }
+        let mut row = ShardRow::load(buffer, name, *shard)?;
+        if row.shard.pin != *id {
+            row.shard.pin.clone_from(id);
+            row.save(buffer, name)?;
+            request_pass(buffer, name)?;
+        }
+        done(PinResponse {})
+    }
+}

@@ -1,0 +1,27 @@
+//! Shard sets: each shard is a lock that the state machine grants to one member (decision 41).
+//!
+//! Commands and ended grants change single rows, and ask for a *pass* over the set. A pass is a
+//! timer: it compares the members with their instances, ends the steps of moves that are overdue,
+//! and carries out what the pure assigner decides. Safety rests on the locks alone: a wrong
+//! assignment can only spoil the balance.
+
+mod assign;
+mod commands;
+mod members;
+mod moves;
+mod pass;
+mod read;
+mod rows;
+mod schedule;
+mod settings;
+
+pub(crate) use commands::adds_member;
+pub(crate) use moves::revoke_all;
+pub(crate) use pass::run_pass;
+pub use read::{ShardCounts, shard_event};
+pub(crate) use rows::load_set;
+pub use rows::shard_rows;
+pub(crate) use schedule::{fall_due, follow_instances, grant_ended, postpone_pass};
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,75 @@
+//! The steps that change the owner of a shard. Each changes the lock and the row together.
+
+use super::{
+    rows::{self, ShardRow},
+    schedule::request_pass,
+    settings::millis,
+};
+use crate::{
+    lock,
+    rows::{tables::miscounted, write_buffer::WriteBuffer},
+    session::ending::End,
+};
+use quorate_proto::{
+    shard::v1::{ShardSet, shard::State},
+    shard_lock,
+};
+use quorate_store::StoreError;
+use quorate_types::SessionId;
+
+impl ShardRow {
+    /// Grants the shard to a member whose session is alive. A grant that is in force is replaced in
+    /// the same change, so that watchers see no gap.
+    pub(super) fn grant(
+        &mut self,
+        buffer: &mut WriteBuffer<'_>,
+        set: &ShardSet,
+        id: String,
+        session_id: u64,
+    ) -> Result<(), StoreError> {
+        let name = shard_lock(&set.name, self.shard.number);
+        let session = SessionId::new(session_id);
+        let token = lock::grant_to(buffer, &name, session, &id, millis(set.lock_delay))?;
+        assert!(token > self.shard.fencing_token, "the token of \"{name}\" must grow");
+        (self.shard.owner, self.shard.session_id, self.shard.fencing_token) =
+            (id, session_id, token);
+        self.stay(buffer, set)
+    }
+
+    /// Ends a move, and leaves the shard with its present owner.
+    pub(super) fn stay(
+        &mut self,
+        buffer: &mut WriteBuffer<'_>,
+        set: &ShardSet,
+    ) -> Result<(), StoreError> {
+        (self.shard.next, self.shard.next_session_id) = (String::new(), 0);
+        self.enter(buffer, &set.name, State::Owned)
+    }
+
+    /// Ends the owner's grant: with its lock delay if it has expired, which the owner may not know.
+    pub(super) fn end_grant(
+        &mut self,
+        buffer: &mut WriteBuffer<'_>,
+        set: &ShardSet,
+        why: End,
+    ) -> Result<(), StoreError> {
+        lock::release_ended(buffer, shard_lock(&set.name, self.shard.number).as_bytes(), why)?;
+        *self = Self::load(buffer, &set.name, self.shard.number)?;
+        Ok(())
+    }
+}
+
+/// Takes all shards from their owners, for a restore: they may have moved since the backup, and what
+/// their owners hold in memory is newer than the restored data.
+pub(crate) fn revoke_all(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
+    for name in rows::names(buffer)? {
+        let set = rows::load_set(buffer, &name)?.map_err(|_| miscounted("shard sets"))?;
+        for mut row in rows::shards(buffer, &set)? {
+            if row.shard.state() != State::Unowned {
+                row.end_grant(buffer, &set, End::Expired)?;
+            }
+        }
+        request_pass(buffer, &name)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,213 @@
+//! A pass over one set: it refreshes the members, ends overdue steps of moves, and carries out the
+//! assigner's plan.
+//!
+//! A pass reads all rows of its set, and changes a bounded number of shards. If more is left, it
+//! requests another pass, which decides again.
+
+use super::{
+    assign::{Place, Plan, Slot, assign},
+    members,
+    rows::{self, Control, MemberRow, Part, ShardRow},
+    schedule::{clear_pass, request_pass, set_deadline},
+    settings::millis,
+};
+use crate::{
+    apply::effect::Keyspace,
+    lock,
+    rows::{tables::miscounted, write_buffer::WriteBuffer},
+    session::ending::End,
+};
+use quorate_proto::{
+    shard::v1::{ShardSet, member, shard::State},
+    shard_lock,
+};
+use quorate_store::StoreError;
+use quorate_types::{Planted, planted};
+
+/// The most shards that a pass grants, begins to move or stops waiting with. The steps of moves that it
+/// ends are bounded by `moves_max`.
+const CHANGES_PER_PASS: usize = 256;
+
+/// Handles the timer of a pass.
+pub(crate) fn run_pass(buffer: &mut WriteBuffer<'_>, name: &str) -> Result<(), StoreError> {
+    clear_pass(buffer, name)?;
+    let set = rows::load_set(buffer, name)?.map_err(|_| miscounted("shard sets"))?;
+    let mut members = rows::members(buffer, name)?;
+    if !members::refresh(buffer, &set, &mut members)? {
+        return request_pass(buffer, name);
+    }
+    let control = Control::load(buffer, name)?;
+    let mut pass = Pass {
+        grace_ends: members.iter().map(|row| row.grace_end(&set, &control)).collect(),
+        shards: rows::shards(buffer, &set)?,
+        now_ms: buffer.now.as_millis(),
+        set,
+        members,
+    };
+    let broken = pass.end_steps(buffer)?;
+    let plan = pass.plan(buffer)?;
+    let mut allowance = CHANGES_PER_PASS;
+    let moves = pass.execute(buffer, &plan, &mut allowance)?;
+    let removed = pass.remove_members(buffer, &mut allowance)?;
+
+    // A broken lock has requested the next pass since the row was read.
+    let mut control = Control::load(buffer, name)?;
+    let unowned = pass.shards.iter().filter(|row| row.shard.state() == State::Unowned);
+    control.unowned = unowned.count() as u64;
+    control.moves += moves;
+    control.broken += broken;
+    control.members = control.members.saturating_sub(removed);
+    control.save(buffer, name);
+    set_deadline(buffer, name, pass.deadline())?;
+    // A shard that has just returned to its member may be a surplus, which only the next plan moves.
+    if allowance == 0 || !plan.grants.is_empty() { request_pass(buffer, name) } else { Ok(()) }
+}
+
+/// The rows of a set during a pass.
+struct Pass {
+    set: ShardSet,
+    /// Ordered by id.
+    members: Vec<MemberRow>,
+    /// [`MemberRow::grace_end`] of each.
+    grace_ends: Vec<u64>,
+    shards: Vec<ShardRow>,
+    now_ms: u64,
+}
+
+/// The index of a member among those of its set.
+fn find(members: &[MemberRow], id: &str) -> Option<usize> {
+    members.binary_search_by(|row| row.member.instance_id.as_str().cmp(id)).ok()
+}
+
+impl Pass {
+    /// Cancels moves that have lost their purpose, and ends steps that are overdue. Returns how many
+    /// locks it broke.
+    fn end_steps(&mut self, buffer: &mut WriteBuffer<'_>) -> Result<u64, StoreError> {
+        let (set, members, mut broken) = (&self.set, &self.members, 0);
+        for row in self.shards.iter_mut().filter(|row| row.is_moving()) {
+            let is_overdue =
+                row.since_ms.saturating_add(millis(set.hand_over_timeout)) <= self.now_ms;
+            let shard = &mut row.shard;
+            if shard.state() == State::Preparing {
+                let member = |id: &str| find(members, id).map(|at| &members[at]);
+                let pin = member(&shard.pin).filter(|pin| pin.accepts(pin.member.session_id));
+                let is_wanted = member(&shard.next).is_some_and(|next| {
+                    let is_active = next.member.state() == member::State::Active;
+                    next.accepts(shard.next_session_id)
+                        && pin.map_or(is_active, |_| shard.pin == shard.next)
+                });
+                if !is_wanted {
+                    row.stay(buffer, set)?;
+                } else if is_overdue {
+                    row.enter(buffer, &set.name, State::Releasing)?;
+                }
+            } else if is_overdue && planted(Planted::ShardTimeoutWithoutBreak) {
+                (shard.owner, shard.session_id) = (shard.next.clone(), shard.next_session_id);
+                row.stay(buffer, set)?;
+            } else if is_overdue {
+                tracing::warn!(
+                    set = ?set.name, shard = shard.number, owner = ?shard.owner,
+                    fencing_token = shard.fencing_token, index = %buffer.index,
+                    "shard not released in time"
+                );
+                row.end_grant(buffer, set, End::Expired)?;
+                broken += 1;
+            }
+        }
+        Ok(broken)
+    }
+
+    fn plan(&self, buffer: &WriteBuffer<'_>) -> Result<Plan, StoreError> {
+        let members = &self.members;
+        let known = |id: &str| find(members, id).ok_or_else(|| miscounted("members of shard sets"));
+        let mut slots = Vec::with_capacity(self.shards.len());
+        for ShardRow { shard, .. } in &self.shards {
+            let place = match shard.state() {
+                State::Owned => {
+                    let owner = known(&shard.owner)?;
+                    let is_replaced = members[owner].member.session_id != shard.session_id;
+                    Place::Owned { owner, is_replaced }
+                }
+                State::Preparing | State::Releasing => Place::Moving { next: known(&shard.next)? },
+                State::Unowned | State::Unspecified => Place::Unowned {
+                    next: find(members, &shard.next),
+                    is_delayed: lock::is_taken(buffer, &shard_lock(&self.set.name, shard.number))?,
+                },
+            };
+            slots.push(Slot { place, pin: find(members, &shard.pin) });
+        }
+        let candidates = members.iter().zip(&self.grace_ends);
+        let candidates: Vec<_> =
+            candidates.map(|(row, end)| row.candidate(*end > self.now_ms)).collect();
+        Ok(assign(&candidates, &slots, self.set.moves_max as usize))
+    }
+
+    /// Carries out as much of a plan as is allowed. Returns how many moves it began.
+    fn execute(
+        &mut self,
+        buffer: &mut WriteBuffer<'_>,
+        plan: &Plan,
+        allowance: &mut usize,
+    ) -> Result<u64, StoreError> {
+        let mut moves = 0;
+        for &(shard, member) in plan.grants.iter().chain(&plan.moves).take(*allowance) {
+            *allowance -= 1;
+            let (row, member) = (&mut self.shards[shard], &self.members[member].member);
+            let (id, session_id) = (member.instance_id.clone(), member.session_id);
+            if row.shard.state() == State::Owned {
+                (row.shard.next, row.shard.next_session_id) = (id, session_id);
+                row.enter(buffer, &self.set.name, State::Preparing)?;
+                moves += 1;
+            } else {
+                row.grant(buffer, &self.set, id, session_id)?;
+            }
+        }
+        Ok(moves)
+    }
+
+    /// Removes the members that are absent beyond their grace, once no shard names them. Returns
+    /// their number.
+    fn remove_members(
+        &mut self,
+        buffer: &mut WriteBuffer<'_>,
+        allowance: &mut usize,
+    ) -> Result<u32, StoreError> {
+        let is_gone = |at: usize| {
+            self.members[at].member.state() == member::State::Absent
+                && self.grace_ends[at] <= self.now_ms
+        };
+        let mut is_named = vec![false; self.members.len()];
+        for row in &mut self.shards {
+            let is_abandoned = row.shard.state() == State::Unowned
+                && find(&self.members, &row.shard.next).is_some_and(is_gone);
+            if is_abandoned && *allowance > 0 {
+                *allowance -= 1;
+                row.shard.next.clear();
+                row.save(buffer, &self.set.name)?;
+            }
+            for id in [&row.shard.owner, &row.shard.next] {
+                if let Some(at) = find(&self.members, id) {
+                    is_named[at] = true;
+                }
+            }
+        }
+        let mut removed = 0;
+        for (at, row) in self.members.iter().enumerate() {
+            if is_gone(at) && !is_named[at] {
+                let key = Part::Member.key(&self.set.name, row.member.instance_id.as_bytes());
+                buffer.delete_row(Keyspace::Shards, &key)?;
+                removed += 1;
+            }
+        }
+        Ok(removed)
+    }
+
+    /// When the next grace or step ends; 0 if none does.
+    fn deadline(&self) -> u64 {
+        let timeout = millis(self.set.hand_over_timeout);
+        let moving = self.shards.iter().filter(|row| row.is_moving());
+        let steps = moving.map(|row| row.since_ms.saturating_add(timeout));
+        let ends = steps.chain(self.grace_ends.iter().copied());
+        ends.filter(|end| *end > self.now_ms && *end < u64::MAX).min().unwrap_or(0)
+    }
+}

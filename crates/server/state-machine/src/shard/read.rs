@@ -1,0 +1,135 @@
+//! Reads of shard sets from a view, and their changes as watchers receive them.
+
+use prost::Message as _;
+
+use super::rows::{self, Control, MemberRow, Part, ShardRow};
+use crate::{
+    apply::{
+        effect::{Change, ChangeKind},
+        outcome::{Decision, or_refuse},
+    },
+    rows::{
+        page::{page_size, page_start},
+        tables::{Fields, miscounted},
+        view::View,
+        write_buffer::{decode, text},
+    },
+};
+use quorate_proto::{
+    auth::v1::Kind,
+    shard::v1::{
+        DescribeRequest, DescribeResponse, ListRequest, ListResponse, ShardEvent, ShardSet,
+        shard_event::Change as Changed,
+    },
+};
+use quorate_store::StoreError;
+
+/// The size after which a description ends, in bytes. It fits into the 4 MiB that gRPC clients accept
+/// by default.
+const DESCRIPTION_BYTES_MAX: usize = 3 << 20;
+
+/// What metrics show of a shard set.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ShardCounts {
+    /// The set's name.
+    pub name: String,
+    /// The shards that had no owner after the last pass.
+    pub unowned: u64,
+    /// The moves that were ever begun.
+    pub moves: u64,
+    /// The moves that ended by breaking the owner's lock.
+    pub broken: u64,
+}
+
+impl View {
+    /// The settings of a shard set.
+    ///
+    /// # Errors
+    /// If the store cannot be read. The inner error is the refusal if there is no such set.
+    pub fn shard_set(&self, name: &str) -> Decision<ShardSet> {
+        rows::load_set(self.reader().as_ref(), name)
+    }
+
+    /// `shard.v1.ShardService/Describe`.
+    ///
+    /// # Errors
+    /// As [`View::shard_set`].
+    pub fn describe_shards(&self, request: &DescribeRequest) -> Decision<DescribeResponse> {
+        let reader = self.reader().as_ref();
+        let set = or_refuse!(self.shard_set(&request.name)?);
+        let shards = rows::shards(reader, &set)?.into_iter().skip(request.first_shard as usize);
+        let mut response = DescribeResponse {
+            members: rows::members(reader, &set.name)?.into_iter().map(|it| it.member).collect(),
+            set: Some(set),
+            shards: Vec::new(),
+            revision: self.head()?.revision.value(),
+        };
+        let mut bytes = response.encoded_len();
+        for ShardRow { shard, .. } in shards {
+            if bytes >= DESCRIPTION_BYTES_MAX {
+                break;
+            }
+            bytes += shard.encoded_len();
+            response.shards.push(shard);
+        }
+        Ok(Ok(response))
+    }
+
+    /// `shard.v1.ShardService/List`.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn shard_sets(&self, request: &ListRequest) -> Result<ListResponse, StoreError> {
+        let mut range = Control::key(&request.prefix).prefix();
+        range.start = page_start(range.start, &Control::key(&request.page_token));
+        let mut page = ListResponse::default();
+        if range.is_empty() {
+            return Ok(page);
+        }
+        for row in self.scan_visible(Kind::Shards, Control::key(""), range) {
+            if page.sets.len() == page_size(request.page_size) {
+                let last = page.sets.last().map(|set| set.name.clone());
+                page.next_page_token = last.unwrap_or_default();
+                break;
+            }
+            let name = text(Fields::of_key(&row?.0).rest())?;
+            page.sets.push(self.shard_set(&name)?.map_err(|_| miscounted("shard sets"))?);
+        }
+        Ok(page)
+    }
+
+    /// The counts of the shard sets that the viewer may read.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn shard_counts(&self) -> Result<Vec<ShardCounts>, StoreError> {
+        let rows = self.scan_visible(Kind::Shards, Control::key(""), Control::key("").prefix());
+        rows.map(|row| {
+            let (key, value) = row?;
+            let Control { unowned, moves, broken, .. } = decode(value)?;
+            Ok(ShardCounts { name: text(Fields::of_key(&key).rest())?, unowned, moves, broken })
+        })
+        .collect()
+    }
+}
+
+/// A change of [`Keyspace::Shards`](crate::Keyspace::Shards) as watchers receive it. The deletion of
+/// a shard has no event, because that of its set follows in the same revision.
+#[must_use]
+pub fn shard_event(change: &Change) -> Option<ShardEvent> {
+    // The state machine wrote this row, so it can be decoded.
+    let value = change.kv.value.clone();
+    let change = match (Part::of(&change.kv.key)?, change.kind) {
+        ((Part::Set, _), ChangeKind::Put) => Changed::Set(decode(value).ok()?),
+        ((Part::Set, _), ChangeKind::Delete) => Changed::Deleted(true),
+        ((Part::Member, _), ChangeKind::Put) => {
+            Changed::Member(decode::<MemberRow>(value).ok()?.member)
+        }
+        ((Part::Member, id), ChangeKind::Delete) => Changed::RemovedMember(text(id).ok()?),
+        ((Part::Shard, _), ChangeKind::Put) => {
+            Changed::Shard(decode::<ShardRow>(value).ok()?.shard)
+        }
+        ((Part::Shard, _), ChangeKind::Delete) => return None,
+    };
+    Some(ShardEvent { change: Some(change) })
+}

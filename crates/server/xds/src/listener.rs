@@ -1,0 +1,142 @@
+//! Serves the aggregated discovery service on a listener, and authenticates its streams.
+//!
+//! gRPC's clients cannot add a header to their xDS stream, so a token may come in the first request.
+//! A stream is therefore admitted as a public call, and authenticated before anything is done for it.
+
+use std::sync::Arc;
+
+use futures_util::TryStreamExt as _;
+use http::header::AUTHORIZATION;
+use tokio::{task::JoinHandle, time::timeout};
+use tonic::{Request, Response, Status, Streaming, body::Body};
+
+use crate::{
+    hub::Hub,
+    pb::{
+        DiscoveryRequest, DiscoveryResponse,
+        aggregated_discovery_service_server::{
+            AggregatedDiscoveryService, AggregatedDiscoveryServiceServer,
+        },
+    },
+    stream::Session,
+};
+use quorate_api::{
+    Api, Class, Kind, Operation,
+    Permission::{OfRequest, Public},
+    Principal,
+};
+use quorate_grpc::{
+    Answer, Handler, Listener, Protocol, Protos, Requests, Responses, Services, parts, rows,
+    streamed,
+};
+use quorate_health::Health;
+use quorate_net::{Caller, token_sha256};
+use quorate_proto::status::from_refusal;
+use quorate_types::Duration;
+
+/// The field of a client's `node.metadata` that may hold its token.
+pub const TOKEN_FIELD: &str = "quorate.token";
+
+/// How long a stream may be open without a request, and so without a credential.
+const FIRST_REQUEST_LIMIT: Duration = Duration::from_secs(10);
+/// The largest request, in bytes.
+const REQUEST_BYTES_MAX: usize = 1 << 20;
+
+const PATH: &str =
+    "/envoy.service.discovery.v3.AggregatedDiscoveryService/StreamAggregatedResources";
+
+static METHODS: &[Operation] = &[
+    rows::stream(PATH, Class::Keys, Public),
+    rows::exempt("/grpc.health.v1.Health/Check", Public),
+    rows::exempt("/grpc.health.v1.Health/List", Public),
+    rows::exempt_stream("/grpc.health.v1.Health/Watch", Kind::HealthWatch, Public),
+];
+
+/// The row of a stream from its first request on.
+static WITH_CREDENTIAL: Operation = rows::stream(PATH, Class::Keys, OfRequest);
+
+static PROTOS: Protos = Protos::new(include_bytes!("../generated/descriptors.bin"));
+
+static XDS: Protocol = Protocol {
+    operations: METHODS,
+    protos: &PROTOS,
+    credential: |headers| headers.get(AUTHORIZATION),
+    status: from_refusal,
+    unknown: |_| Status::unimplemented("this port serves only StreamAggregatedResources of xDS v3"),
+};
+
+/// The xDS service of a node.
+#[derive(Debug)]
+pub struct Frontend {
+    api: Arc<Api>,
+    requests: Arc<Requests>,
+}
+
+impl Frontend {
+    /// The service over a request layer. Its calls take the same way as those of `native`.
+    #[must_use]
+    pub fn new(api: Arc<Api>, native: &quorate_grpc::Frontend, health: Health) -> Self {
+        let service = Ads { api: Arc::clone(&api), hub: Hub::new(api.metrics().clone()) };
+        let server = AggregatedDiscoveryServiceServer::new(service)
+            .max_decoding_message_size(REQUEST_BYTES_MAX);
+        let services = Services::default().with(server).with(health.grpc());
+        Self { api, requests: native.requests_of(&XDS, services) }
+    }
+
+    /// Serves clients until the listener stops, then until the last connection has closed.
+    pub fn serve(self, listener: Listener) -> JoinHandle<()> {
+        let admission = self.api.admission().clone();
+        listener.serve(Arc::new(self), admission)
+    }
+}
+
+impl Handler for Frontend {
+    fn has_http1(&self) -> bool {
+        false
+    }
+
+    fn call(&self, connection: Caller, request: http::Request<Body>) -> Answer {
+        self.requests.call(connection, request)
+    }
+}
+
+struct Ads {
+    api: Arc<Api>,
+    hub: Arc<Hub>,
+}
+
+#[tonic::async_trait]
+impl AggregatedDiscoveryService for Ads {
+    type StreamAggregatedResourcesStream = Responses<DiscoveryResponse>;
+
+    async fn stream_aggregated_resources(
+        &self,
+        request: Request<Streaming<DiscoveryRequest>>,
+    ) -> Result<Response<Self::StreamAggregatedResourcesStream>, Status> {
+        let (mut call, mut requests) = parts(request);
+        let first = timeout(FIRST_REQUEST_LIMIT, requests.message()).await.unwrap_or(Ok(None));
+        let Some(mut first) = first? else {
+            let message = format!("the stream had no request within {FIRST_REQUEST_LIMIT:?}");
+            return Err(Status::deadline_exceeded(message));
+        };
+        let mut node = first.node.take().unwrap_or_default();
+        let token = node.metadata.take().and_then(|mut it| it.fields.remove(TOKEN_FIELD));
+        let token = token.unwrap_or_default().string_value;
+        // Like a header, it takes the place of a certificate.
+        if !token.is_empty()
+            && matches!(call.principal, Principal::Anonymous | Principal::Certificate(_))
+        {
+            call.principal = match call.is_confidential() {
+                true => Principal::Token(token_sha256(token.trim().as_bytes())),
+                false => Principal::ExposedToken,
+            };
+        }
+        call.operation = &WITH_CREDENTIAL;
+        self.api.authenticate(&mut call).await?;
+        let hub = Arc::clone(&self.hub);
+        let updates = self.api.subscriber(call, move |subscriber, queue| {
+            Session::new(subscriber, hub, node).run(first, requests, queue)
+        });
+        Ok(streamed(updates.map_err(from_refusal)))
+    }
+}

@@ -1,0 +1,43 @@
+//! The addresses of a test cluster's optional listeners.
+
+use std::net::SocketAddr;
+
+use super::Cluster;
+
+impl Cluster {
+    /// The address of a node's etcd API.
+    ///
+    /// # Panics
+    /// If the cluster was not built with [`etcd`](crate::testing::ClusterBuilder::etcd).
+    #[must_use]
+    pub fn etcd_address(&self, id: u64) -> SocketAddr {
+        self.member(id).spec.addresses.etcd.expect("the cluster was built without `etcd()`")
+    }
+
+    /// The address of a node's xDS service.
+    ///
+    /// # Panics
+    /// If the cluster was not built with [`xds`](crate::testing::ClusterBuilder::xds).
+    #[must_use]
+    pub fn xds_address(&self, id: u64) -> SocketAddr {
+        self.member(id).spec.addresses.xds.expect("the cluster was built without `xds()`")
+    }
+
+    /// The address of a node's flagd sync service.
+    ///
+    /// # Panics
+    /// If the cluster was not built with [`flagd`](crate::testing::ClusterBuilder::flagd).
+    #[must_use]
+    pub fn flagd_address(&self, id: u64) -> SocketAddr {
+        self.member(id).spec.addresses.flagd.expect("the cluster was built without `flagd()`")
+    }
+
+    /// The address of a node's listener for Spring Cloud Config and CloudEvents.
+    ///
+    /// # Panics
+    /// If the cluster was not built with [`http`](crate::testing::ClusterBuilder::http).
+    #[must_use]
+    pub fn http_address(&self, id: u64) -> SocketAddr {
+        self.member(id).spec.addresses.http.expect("the cluster was built without `http()`")
+    }
+}

@@ -1,0 +1,5 @@
+//! The standards that a node serves beside its own API.
+
+mod cloudevents;
+mod flags;
+mod xds;
