@@ -13,6 +13,7 @@ use quorate_proto::{
     DESCRIPTORS,
     group::v1::Group,
     lock::v1::{AcquireRequest, DescribeRequest, ReleaseRequest},
+    shard::v1 as shard,
     status::reason,
 };
 use quorate_runtime::tcp;
@@ -42,6 +43,7 @@ fn cases(method: &MethodDescriptor) -> (Vec<Value>, Reason) {
         "kv.v1.KvService.PutStream" => vec![json!({"puts": [{"key": "aw=="}]})],
         "config.v1.ConfigService.Watch"
         | "lock.v1.LockService.Watch"
+        | "shard.v1.ShardService.Watch"
         | "election.v1.ElectionService.Observe" => vec![json!({"name": "held"})],
         "discovery.v1.DiscoveryService.Watch" => vec![json!({"service": "web"})],
         "event.v1.EventService.Subscribe" => vec![json!({}), json!({"fromEnd": true})],
@@ -111,6 +113,10 @@ fn a_node_without_a_leader_ends_and_refuses_every_rpc_that_stays_open() {
             client.elections().campaign("held", "").await.map(core::mem::forget).expect("free");
             client.groups().create(Group { name: "g".into(), ..Group::default() }).await.unwrap();
             client.sql("CREATE SOURCE t (n INT) FROM STREAM 't'").await.expect("it is new");
+            let (name, service) = ("held".into(), "web".into());
+            let set = Some(shard::ShardSet { name, service, shard_count: 1, ..Default::default() });
+            let define = shard::DefineRequest { set, ..Default::default() };
+            client.shards().define(define).await.expect("it is new");
             let (channel, mut open) = (channel(at).await, Vec::new());
             for method in open_ended() {
                 let (requests, expected) = cases(&method);

@@ -170,12 +170,17 @@ func TestPolicy(t *testing.T) {
 		})
 		m.run("no_call_fails_while_the_policy_changes", func(m mesh) {
 			c := with(m, "{}")
+			policies := []string{
+				canary, "routes: [{split: {v2: 1}}]", "{}", "{balance: ring_hash, hash_header: x-user}",
+				"routes: [{split: {v1: 1}}]", "{}",
+			}
+			// With ejection, grpc-java 1.86 loses a call that ends after its subchannel: see the guide.
+			if m.language != "java" {
+				policies = append(policies, "outlier_ejection: {}")
+			}
 			c.during(func() {
 				for range 10 {
-					for _, policy := range []string{
-						canary, "routes: [{split: {v2: 1}}]", "{}", "{balance: ring_hash, hash_header: x-user}",
-						"routes: [{split: {v1: 1}}]", "outlier_ejection: {}",
-					} {
+					for _, policy := range policies {
 						m.publish("web", policy)
 						// Lets calls meet each policy.
 						time.Sleep(30 * time.Millisecond)

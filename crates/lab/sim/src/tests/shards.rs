@@ -10,7 +10,7 @@ use crate::{
 use quorate_types::Planted;
 
 /// The number of seeds; one in nine has shards.
-const SWEEP: u64 = 36;
+const SWEEP: u64 = 108;
 
 fn has_shards(seed: u64) -> bool {
     draw(seed).settings.shards

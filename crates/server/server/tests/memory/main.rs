@@ -199,7 +199,16 @@ impl Node {
             assert!(bytes > 2_000_000, "the line has only {bytes} bytes");
             idle.push(answer);
         }
-        let kept = ALLOCATOR.current_usage().saturating_sub(before);
+        // The sweep of the cases before may fill a write buffer meanwhile, which a persist frees.
+        let kept = || ALLOCATOR.current_usage().saturating_sub(before);
+        let mut looks = tokio::time::interval(Duration::from_millis(100));
+        let _late = timeout(LIMIT / 4, async {
+            while kept() > FIXED_BYTES {
+                looks.tick().await;
+            }
+        })
+        .await;
+        let kept = kept();
         println!("{} idle observers keep {kept} bytes", idle.len());
         if kept > FIXED_BYTES {
             self.faults.push(format!("{} idle observers keep {kept} bytes", idle.len()));
