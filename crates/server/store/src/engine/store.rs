@@ -42,6 +42,9 @@ const CHECKPOINT_SEGMENTS: u64 = 32;
 /// Old segments that snapshots keep may bring the free space down to so many segments, but not further.
 /// A disk with less free space is short.
 const RESERVE_SEGMENTS: u64 = 512;
+/// Free pages stay allocated up to this fraction of the used ones. Garbage varies by about as much, so
+/// a steady load does not release and allocate the same blocks in turn.
+const SPARE_DIVISOR: u64 = 2;
 /// The write buffer may take this fraction of the space that is left, so that it always fits.
 const BUFFER_DIVISOR: u64 = 4;
 /// What a row takes in a snapshot beyond its size in a block, in bytes.
@@ -246,10 +249,13 @@ impl Engine {
     }
 
     /// Keeps the space for one step of a merge allocated, so that deletions still work after another
-    /// program has filled the disk.
+    /// program has filled the disk. Returns the other free pages to the file system if `releases` is
+    /// set, or if there are more than merges and new rows will soon use.
     fn reserve_space(&self, releases: bool) -> Result<()> {
         let space = &self.context.space;
-        space.reserve(CHECKPOINT_SEGMENTS * self.context.options.segment as u64, releases)?;
+        let reserve = CHECKPOINT_SEGMENTS * self.context.options.segment as u64;
+        let is_wasteful = space.reusable()? > reserve + space.used().max(reserve) / SPARE_DIVISOR;
+        space.reserve(reserve, releases || is_wasteful)?;
         let free = space.file(|file| file.free_bytes())?;
         self.available.store(free.saturating_add(space.reusable()?), Relaxed);
         Ok(())

@@ -177,6 +177,25 @@ fn a_few_deleted_large_values_among_many_small_ones_are_reclaimed_and_their_spac
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+fn the_space_of_the_oldest_rows_returns_to_the_file_system() {
+    let folder = tempfile::tempdir().unwrap();
+    let files = DiskFiles::open(folder.path()).unwrap();
+    let options = EngineOptions { segment: 32 << 10, ..EngineOptions::default() };
+    let engine = Engine::open(&files, "rows", options).unwrap();
+    let allocated = || engine.context.space.file(|file| file.allocated_bytes()).unwrap();
+    persist(&engine, (0..30_000).map(|number| (key(9, number), Some(1_000))));
+    let full = allocated();
+    for first in (0..27_000).step_by(3_000) {
+        persist(&engine, (first..first + 3_000).map(|number| (key(9, number), None)));
+    }
+    assert!(allocated() < full / 5, "{} of {full} bytes are left", allocated());
+    drop(engine);
+    let rows = all(&Engine::open(&files, "rows", options).unwrap());
+    assert!(rows.into_iter().eq((27_000..30_000).map(|at| (key(9, at), vec![1; 1_000].into()))));
+}
+
+#[test]
 fn merges_wait_for_a_snapshot_instead_of_filling_a_short_disk() {
     let files = MemoryFiles::new();
     let engine = open(&files, EngineOptions::default());
