@@ -11,7 +11,11 @@ use std::{
     net::{SocketAddr, TcpStream},
 };
 
-use quorate::{client::Client, testing::Cluster};
+use quorate::{
+    client::{Append, Client, EventsOf},
+    pb::event::v1::ReadRequest,
+    testing::Cluster,
+};
 use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
 use tokio::task::JoinSet;
 
@@ -23,6 +27,9 @@ const OPERATIONS: u64 = 4_000;
 
 /// Bytes of a value.
 const VALUE_BYTES: usize = 256;
+
+/// The events of one batch, and of one read.
+const BATCH_EVENTS: u64 = 100;
 
 /// Counts that only grow.
 #[derive(Clone, Copy, Debug)]
@@ -44,7 +51,7 @@ fn main() {
             "operation", "clients", "allocations", "KiB", "fsyncs", "reads", "writes"
         );
         for clients in [1, 64] {
-            for operation in ["put", "get"] {
+            for operation in ["put", "get", "append", "append 100", "read 100"] {
                 measure(&cluster, operation, clients).await;
             }
         }
@@ -64,12 +71,7 @@ async fn measure(cluster: &Cluster, operation: &'static str, clients: u64) {
         let client = open[usize::try_from(number).expect("a small number") % open.len()].clone();
         running.spawn(async move {
             for n in 0..OPERATIONS / clients {
-                let key = format!("key-{}", (number * 1_000 + n) % 500);
-                if operation == "put" {
-                    client.kv().set(key, vec![b'x'; VALUE_BYTES]).await.expect("written");
-                } else {
-                    client.kv().get(key).await.expect("read");
-                }
+                run(&client, operation, (number * 1_000 + n) % 500).await;
             }
         });
     }
@@ -90,6 +92,28 @@ async fn measure(cluster: &Cluster, operation: &'static str, clients: u64) {
         each(|counts| counts.reads),
         each(|counts| counts.writes),
     );
+}
+
+/// One operation on one of 500 keys, or of 10 streams.
+async fn run(client: &Client, operation: &str, number: u64) {
+    static VALUE: [u8; VALUE_BYTES] = [b'x'; VALUE_BYTES];
+    let (key, stream) = (|| format!("key-{number}"), || format!("stream-{}", number % 10));
+    match operation {
+        "put" => _ = client.kv().set(key(), VALUE.to_vec()).await.expect("written"),
+        "get" => _ = client.kv().get(key()).await.expect("read"),
+        "read 100" => {
+            // The single events are before this version.
+            let of = EventsOf::stream(stream()).from(1_000);
+            let mut read = client.events().read(ReadRequest { limit: BATCH_EVENTS, ..of.into() });
+            while read.next().await.expect("read").is_some() {}
+        }
+        _ => {
+            let count = if operation == "append" { 1 } else { BATCH_EVENTS };
+            let add = |append: Append, _| append.event("Made", &VALUE[..]);
+            let append = (0..count).fold(Append::to(stream()), add);
+            client.events().append(append).await.expect("appended");
+        }
+    }
 }
 
 impl Counts {

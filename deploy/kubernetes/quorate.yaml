@@ -74,6 +74,8 @@ spec:
             - --admin-listen=0.0.0.0:7421
             # For etcd's clients (docs/guides/etcd.md); also enable the port of the service quorate.
             # - --etcd-listen=0.0.0.0:7431
+            # For Kafka's clients (docs/guides/kafka.md), which connect to each pod by its name.
+            # - --kafka-listen=0.0.0.0:7441
             # For the admin port, which has no TLS. The other two have certificates.
             - --insecure-listen
             - --tls-cert=/etc/quorate/tls/server.pem

@@ -87,6 +87,7 @@ fn fuzz_answers_shown() {
             discovery::ListServicesResponse discovery::WatchResponse event::AppendResponse
             event::ReadResponse event::SubscribeResponse event::ListStreamsResponse
             event::DescribeStreamResponse event::SetStreamLimitsResponse event::TrimStreamResponse
+            event::RedactEventResponse event::DescribeErasureResponse
             event::DeleteStreamResponse cluster::StatusResponse cluster::StateHashResponse
             cluster::TransferLeadershipResponse cluster::RepairTimeResponse
             cluster::ListMembersResponse cluster::AddMemberResponse

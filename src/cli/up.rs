@@ -61,9 +61,9 @@ pub(crate) struct Shape {
     /// Number of nodes of a new cluster [default: 3]
     #[arg(long, env = "QUORATE_NODES", value_parser = clap::value_parser!(u8).range(1..=9))]
     nodes: Option<u8>,
-    /// Port of the web page; clients use PORT+1 and up, peers PORT+11, admin HTTP PORT+21, etcd's API PORT+31
+    /// Port of the web page; clients use PORT+1 and up, peers PORT+11, admin HTTP PORT+21, etcd PORT+31, Kafka PORT+41
     #[arg(long, env = "QUORATE_BASE_PORT", default_value_t = 7400, value_name = "PORT")]
-    #[arg(value_parser = clap::value_parser!(u16).range(1..=65_496))]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..=65_486))]
     base_port: u16,
 }
 

@@ -90,6 +90,13 @@ impl ClusterBuilder {
         self
     }
 
+    /// Serves Kafka's protocol at [`Cluster::kafka_address`].
+    #[must_use]
+    pub fn kafka(mut self) -> Self {
+        self.adapters.push(Adapter::Kafka);
+        self
+    }
+
     /// Serves xDS at [`Cluster::xds_address`].
     #[must_use]
     pub fn xds(mut self) -> Self {

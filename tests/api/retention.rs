@@ -132,6 +132,7 @@ async fn wrong_requests_are_named_and_change_nothing() {
         max_age: span(i64::MAX, 999_999_999),
         max_count: Some(u64::MAX),
         max_bytes: Some(u64::MAX),
+        ..StreamLimits::default()
     };
     node.event.set_stream_limits(limits("a", huge)).await.expect("huge limits keep everything");
     node.event.append(append("a", 1)).await.expect("appended");

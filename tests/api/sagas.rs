@@ -166,7 +166,8 @@ async fn two_runners_run_each_saga_once_despite_second_starts_and_malformed_ones
     let sagas = Sagas::new(&client, Queue::default());
     client.kv().set("sagas/junk", "no JSON").await.unwrap();
     for key in ["junk", "no id"] {
-        let event = Event { r#type: "SagaStarted".into(), key: key.into(), ..Event::default() };
+        let event =
+            Event { r#type: "SagaStarted".into(), key: Some(key.into()), ..Event::default() };
         client.events().append(Append::to("sagas").push(event)).await.unwrap();
     }
     let definition = Definition::new([it.step("a", "http", "ok"), it.step("b", "grpc", "ok")]);

@@ -51,7 +51,7 @@ async fn run_with(cluster: &Cluster, arguments: &[&str], input: &str) -> Output 
 }
 
 /// The output of a command that must succeed.
-async fn printed(cluster: &Cluster, arguments: &[&str]) -> String {
+pub(crate) async fn printed(cluster: &Cluster, arguments: &[&str]) -> String {
     let output = run(cluster, arguments).await;
     assert!(output.status.success(), "{arguments:?}: {}", text(&output.stderr));
     text(&output.stdout)

@@ -93,3 +93,36 @@ python_test() {
         check "$name" env PYTHONPATH="$HERE/../rig" "$WORK/python/bin/python" -B "$1" -k "*.$name"
     done
 }
+
+# Copies the dependencies of a Maven project to $WORK/jars. Usage: install_jars POM
+install_jars() {
+    install_packages javac:default-jdk-headless mvn:maven
+    mvn --batch-mode --quiet -f "$1" dependency:copy-dependencies -DoutputDirectory="$WORK/jars"
+}
+
+# Repeats a command until it succeeds.
+await() {
+    local deadline=$((SECONDS + 30))
+    until "$@"; do
+        ((SECONDS < deadline)) || { echo "gave up waiting for: $*" >&2 && return 1; }
+        sleep 0.05
+    done
+}
+
+has_started_or_ended() { grep -qs leader up.out || ! kill -0 "$up" 2>/dev/null; }
+
+# Starts `quorate up` in the current folder, and sets `base` to its base port. All jobs then end with the script.
+start_up() {
+    trap 'kill -KILL $(jobs -p) 2>/dev/null || true; wait 2>/dev/null' EXIT
+    # These ports lie below those of outgoing connections. `up` ends at once if one is taken.
+    for _ in 1 2 3; do
+        base=$((20000 + RANDOM % 100 * 100))
+        "$QUORATE_PROGRAM" up --base-port "$base" >up.out &
+        up=$!
+        await has_started_or_ended
+        ! grep -q leader up.out || break
+    done
+}
+
+# Whether each node of `start_up` has published its Kafka address.
+has_three_brokers() { [[ $(kcat -L -b "127.0.0.1:$((base + 41))") == *' 3 brokers:'* ]]; }

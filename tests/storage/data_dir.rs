@@ -97,11 +97,12 @@ fn a_damaged_or_newer_identity_is_refused() {
     fs::write(&path, text.replace("node_id = 1", "node_id = 2")).expect("writes");
     let error = refusal(directory.path(), NodeId::new(2), Bootstrap::No);
     assert!(matches!(error, Error::Corrupt { .. }), "{error}");
-    let newer = text[..text.rfind("checksum").expect("sealed")].replace("format = 8", "format = 9");
+    let newer =
+        text[..text.rfind("checksum").expect("sealed")].replace("format = 9", "format = 10");
     let checksum = crc32c::crc32c(newer.as_bytes());
     fs::write(&path, format!("{newer}checksum = \"{checksum:08x}\"\n")).expect("writes");
     let error = refusal(directory.path(), ONE, Bootstrap::No);
-    assert!(matches!(error, Error::UnknownVersion { version: 9, .. }), "{error}");
+    assert!(matches!(error, Error::UnknownVersion { version: 10, .. }), "{error}");
 }
 
 #[test]

@@ -3,6 +3,7 @@
 mod data_dir;
 mod golden;
 mod power_loss;
+mod purge;
 mod store;
 mod wal;
 mod wal_faults;

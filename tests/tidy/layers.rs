@@ -12,6 +12,7 @@ const BANNED: &[(&str, &[&str])] = &[
     ("crates/server/etcd/", BELOW_THE_API),
     ("crates/server/flagd/", BELOW_THE_API),
     ("crates/server/http/", BELOW_THE_API),
+    ("crates/server/kafka/", BELOW_THE_API),
     ("crates/server/xds/", BELOW_THE_API),
 ];
 const BELOW_THE_API: &[&str] = &["quorate_replica", "quorate_raft", "quorate_storage"];

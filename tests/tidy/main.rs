@@ -20,6 +20,7 @@ const DETERMINISTIC: &[&str] = &[
     "crates/server/raft/src/",
     "crates/server/state-machine/src/",
     "crates/server/persistent-query/src/",
+    "crates/server/kafka/src/groups/coordinator/",
     "crates/libs/resilience/src/",
     "crates/libs/client/src/lease/state.rs",
     "crates/libs/health/src/report.rs",

@@ -2,10 +2,15 @@
 //!
 //! README.md explains how to run it and what makes the comparison fair.
 
+mod disk;
 mod load;
 mod systems;
 
-use std::{collections::BTreeMap, path::PathBuf, time::Duration};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use clap::Parser;
 use load::{Cell, cells};
@@ -31,12 +36,26 @@ struct Options {
     /// The seconds of each measurement, after one second of warm-up
     #[arg(long, default_value_t = 3)]
     seconds: u64,
+    /// Measure only this part
+    #[arg(long, value_parser = ["rates", "disk"])]
+    only: Option<String>,
 }
 
 #[tokio::main]
 async fn main() -> Result<(), Error> {
     let options = Options::parse();
     let programs = [&options.quorate, &options.nats, &options.umadb].map(PathBuf::as_path);
+    if options.only.as_deref() != Some("disk") {
+        compare(&options, programs).await?;
+    }
+    if options.only.as_deref() != Some("rates") {
+        disk::measure(&Running::start(System::QuorateAlone, programs).await?).await?;
+    }
+    Ok(())
+}
+
+/// Prints the rates of all systems.
+async fn compare(options: &Options, programs: [&Path; 3]) -> Result<(), Error> {
     let mut rates = BTreeMap::<(System, Cell), Vec<f64>>::new();
     for round in 0..options.rounds {
         // Each round begins with another system.

@@ -60,7 +60,7 @@ impl System {
 #[derive(Clone)]
 pub struct Running {
     clients: Arc<Vec<Client>>,
-    _servers: Arc<Servers>,
+    servers: Arc<Servers>,
 }
 
 enum Client {
@@ -71,7 +71,7 @@ enum Client {
 
 struct Servers {
     children: Vec<Child>,
-    _data: TempDir,
+    data: TempDir,
 }
 
 impl Drop for Servers {
@@ -109,14 +109,14 @@ impl Running {
                 vec![spawn(umadb, &[listen, path], &data.path().join("log"))?]
             }
         };
-        let servers = Arc::new(Servers { children, _data: data });
+        let servers = Arc::new(Servers { children, data });
         let give_up = Instant::now() + READY_LIMIT;
         let mut ticks = interval(Duration::from_millis(200));
         loop {
             ticks.tick().await;
             let ready = async {
                 let clients = Arc::new(connect(system, port).await?);
-                let running = Self { clients, _servers: Arc::clone(&servers) };
+                let running = Self { clients, servers: Arc::clone(&servers) };
                 running.append(0, 0, 1).await?;
                 Ok::<_, Error>(running)
             };
@@ -126,6 +126,17 @@ impl Running {
                 Err(_) => {}
             }
         }
+    }
+
+    /// The folder with the data of all servers.
+    pub fn folder(&self) -> &Path {
+        self.servers.data.path()
+    }
+
+    /// A client, if the system is Quorate.
+    pub fn quorate(&self) -> Option<quorate::event_service_client::EventServiceClient<Channel>> {
+        let Client::Quorate(client) = &self.clients[0] else { return None };
+        Some(client.clone())
     }
 
     /// Appends events in one step and waits until they are durable.
@@ -301,9 +312,9 @@ fn spawn(program: &Path, flags: &[String], log: &Path) -> Result<Child, Error> {
     command.spawn().map_err(|error| format!("{}: {error}", program.display()).into())
 }
 
-/// The first of 30 free ports.
+/// The first of 50 free ports.
 fn free_ports() -> Result<u16, Error> {
     let free =
-        |port: &u16| (*port..*port + 30).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok());
+        |port: &u16| (*port..*port + 50).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok());
     (15_000..25_000).step_by(100).find(free).ok_or_else(|| "no ports are free".into())
 }

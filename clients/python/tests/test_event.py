@@ -188,6 +188,20 @@ def test_the_limits_of_a_prefix_apply_to_its_streams(client: quorate.Client) -> 
     eventually(lambda: client.events.describe("short-1").first_version == 2)
 
 
+def test_a_stream_is_compacted_redacted_and_erased(client: quorate.Client) -> None:
+    client.events.set_limits("secret", compact=True, compaction_lag=0.001)
+    client.events.append("secret", *(Event("T", n, key="k") for n in range(3)))
+    eventually(lambda: [event.version for event in client.events.read("secret")] == [3])
+    client.events.redact("secret", 3)
+    assert [(event.data, event.redacted) for event in client.events.read("secret")] == [(None, True)]
+    client.events.delete("secret")
+    erasure = client.events.erase("secret")
+    assert erasure.erases_name
+    eventually(lambda: client.events.erasure(erasure.erasure_id).state == pb.event.ERASURE_STATE_DONE)
+    with pytest.raises(quorate.StreamNotFound):
+        client.events.describe("secret")
+
+
 def test_sql_rows_have_the_types_of_their_columns(client: quorate.Client) -> None:
     exact = "12345678901234567890.120"
     data = {"d": exact, "f": 2, "t": NOON.isoformat(), "r": {"a b": ["2026-01-31", None], "n": {"x": 0.1}}}
@@ -238,3 +252,20 @@ def test_a_change_that_is_repeated_with_its_request_id_takes_effect_once(client:
         client.groups.seek("again", "start", request_id="seek")
         client.groups.delete("again", request_id="delete the group")
         assert client.events.delete("again", request_id="delete the stream") == 1
+
+
+def test_an_absent_key_or_header_value_differs_from_an_empty_one(client: quorate.Client) -> None:
+    client.events.append("null", Event("T", headers=[("h", None)]), Event("T", key="", headers=[("h", "")]))
+    assert [(it.key, it.headers) for it in client.events.read("null")] == [(None, [("h", None)]), (b"", [("h", b"")])]
+
+
+def test_a_subscriber_gets_a_deletion_between_the_events_of_its_stream(client: quorate.Client) -> None:
+    client.events.append("noticed", Event("Old"))
+    with client.events.subscribe_with_deletions("noticed", start="end") as subscription:
+        client.events.delete("noticed")
+        client.events.append("noticed", Event("New"))
+        notice, event = subscription.next(60), subscription.next(60)
+    assert isinstance(notice, quorate.Deletion)
+    assert (notice.stream, notice.version, notice.redacted) == ("noticed", 1, False)
+    assert isinstance(event, quorate.RecordedEvent)
+    assert (event.type, event.version) == ("New", 2)

@@ -61,7 +61,7 @@ impl Shop {
 pub fn placed(id: i64, item: i64) -> Event {
     Event {
         r#type: "OrderPlaced".into(),
-        key: id.to_string().into(),
+        key: Some(id.to_string().into()),
         tags: vec![format!("order:{id}")],
         data: Some(json!({ "order": id, "item": item }).to_string().into()),
         ..Event::default()

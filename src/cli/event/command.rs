@@ -9,6 +9,7 @@ use crate::cli::{
     event::{
         append::{self, AppendArgs, append},
         consume::{ConsumeArgs, consume},
+        erase::{self, EraseArgs, ErasureArgs, RedactArgs},
         export::{self, ExportArgs},
         filter::FilterArgs,
         import::{self, ImportArgs},
@@ -19,6 +20,7 @@ use crate::cli::{
     group::GroupsCommand,
     output::{
         fields::fields,
+        plain::subscription_lines,
         show::{Markers, Shown},
         table::{Cell, Table, id, printable, time},
     },
@@ -41,7 +43,9 @@ pub enum EventsCommand {
     )]
     Read(ReadArgs),
     /// Print the events of a stream, or of all streams, as they are appended
-    #[command(after_help = "Example:\n  quorate events subscribe orders --from start")]
+    #[command(
+        after_help = "Examples:\n  quorate events subscribe orders --from start\n  quorate events subscribe --prefix user- --deletions"
+    )]
     Subscribe(SubscribeArgs),
     /// List the streams
     #[command(after_help = "Example:\n  quorate events list --prefix order-")]
@@ -52,7 +56,7 @@ pub enum EventsCommand {
     Describe(DescribeArgs),
     /// Show or set the retention limits of a stream, or of all streams with a prefix
     #[command(
-        after_help = "Examples:\n  quorate events limits orders --max-age 30d --max-count 1000000\n  quorate events limits orders --max-age none\n  quorate events limits orders\n  quorate events limits --prefix click- --max-age 7d\n  quorate events limits --prefix \"\"\n\nLimits that are not given stay unchanged; none, or 0, removes a limit. When a limit is exceeded,\nthe oldest events are deleted; this applies to existing events too. Versions and positions are\nnever reused. Limits can be set before the first event.\n\nA stream follows its own limits if it has any, or else those of its longest prefix. So a stream whose\nlast limit is removed follows its prefix again, which needs --inherit; --keep-all exempts it. The\nprefix \"\" is the default of all streams except $audit. Without a limit, --prefix lists the rules that\nstart with it."
+        after_help = "Examples:\n  quorate events limits orders --max-age 30d --max-count 1000000\n  quorate events limits orders --max-age none\n  quorate events limits prices --compact --compaction-lag 1h\n  quorate events limits orders\n  quorate events limits --prefix click- --max-age 7d\n  quorate events limits --prefix \"\"\n\nLimits that are not given stay unchanged; none, or 0, removes a limit. When a limit is exceeded,\nthe oldest events are deleted; this applies to existing events too. Versions and positions are\nnever reused. Limits can be set before the first event.\n\nA stream follows its own limits if it has any, or else those of its longest prefix. So a stream whose\nlast limit is removed follows its prefix again, which needs --inherit; --keep-all exempts it. The\nprefix \"\" is the default of all streams except $audit. Without a limit, --prefix lists the rules that\nstart with it."
     )]
     Limits(LimitsArgs),
     /// Delete the oldest events of a stream
@@ -80,9 +84,24 @@ pub enum EventsCommand {
     Import(ImportArgs),
     /// Delete all events and limits of a stream
     #[command(
-        after_help = "Examples:\n  quorate events delete orders --all\n  quorate events delete orders --expect 1000\n\nA later append creates the stream again; its versions continue after the last one.\nA deletion does not erase the events from the disks; see docs/guides/event-retention.md."
+        after_help = "Examples:\n  quorate events delete orders --all\n  quorate events delete orders --expect 1000\n\nA later append creates the stream again; its versions continue after the last one.\nThe events stay in the members' files until `quorate events erase` removes them."
     )]
     Delete(DeleteArgs),
+    /// Remove the data, metadata and headers of one event
+    #[command(
+        after_help = "Example:\n  quorate events redact orders 17\n\nIts id, type, key, tags and times stay. The rest stays in the members' files until\n`quorate events erase` removes it."
+    )]
+    Redact(RedactArgs),
+    /// Remove deleted and redacted data of a stream from the files of all members
+    #[command(
+        after_help = "Examples:\n  quorate events delete user-ada --all && quorate events erase user-ada\n  quorate events redact orders 17 && quorate events erase orders\n\nEvents that the stream still has stay. The name of a deleted stream is erased too. The command\nwaits for every member, also for one that is down; the erasure continues if it is interrupted.\nBackups, exports and the results of queries keep their copies; see docs/guides/event-erasure.md."
+    )]
+    Erase(EraseArgs),
+    /// Show how far an erasure is, and what it leaves alone
+    #[command(
+        after_help = "Examples:\n  quorate events erasure 1\n  quorate events erasure 1 --until-done"
+    )]
+    Erasure(ErasureArgs),
 }
 
 /// Flags of `events read`.
@@ -125,7 +144,13 @@ pub struct SubscribeArgs {
     from: Start,
     #[command(flatten)]
     filter: FilterArgs,
-    /// Stop after this number of events; 0 to continue indefinitely
+    /// Also print a line when a stream is deleted or an event is redacted
+    #[arg(long)]
+    deletions: bool,
+    /// The number of the first such notice. Default: those after the event before --from
+    #[arg(long, value_name = "N", requires = "deletions")]
+    from_deletion: Option<u64>,
+    /// Stop after this number of events and notices; 0 to continue indefinitely
     #[arg(long, default_value_t = 0, hide_default_value = true)]
     limit: u64,
     /// Print the canonical JSON of the responses
@@ -168,6 +193,9 @@ impl EventsCommand {
             Self::Limits(args) => retention::limits(context, args).await,
             Self::Trim(args) => retention::trim(context, args).await,
             Self::Delete(args) => retention::delete(context, args).await,
+            Self::Redact(args) => erase::redact(context, args).await,
+            Self::Erase(args) => erase::erase(context, args).await,
+            Self::Erasure(args) => erase::erasure(context, args).await,
         }
     }
 }
@@ -186,8 +214,12 @@ async fn read(context: &Context, args: ReadArgs) -> Result<(), Error> {
 }
 
 async fn subscribe(context: &Context, args: SubscribeArgs) -> Result<(), Error> {
-    let SubscribeArgs { stream, from: Start { from, from_end, from_time }, filter, limit, raw } =
-        args;
+    let SubscribeArgs { stream, from, filter, deletions, from_deletion, limit, raw } = args;
+    let Start { from, from_end, from_time } = from;
+    let show = canonical(context, raw);
+    if deletions && show.format == OutputFormat::Csv {
+        return Err(Error::Usage("--deletions has no CSV form; omit -o csv".to_owned()));
+    }
     let request = SubscribeRequest {
         stream,
         from,
@@ -195,9 +227,10 @@ async fn subscribe(context: &Context, args: SubscribeArgs) -> Result<(), Error> 
         from_time,
         filters: filter.into_filters(),
         cluster_id: String::new(),
+        deletions,
+        from_deletion: from_deletion.unwrap_or_default(),
     };
     let mut subscription = context.client.events().subscribe(request).await?;
-    let show = canonical(context, raw);
     let mut markers = Markers::default();
     let mut left = limit;
     while let Some(mut response) = subscription.next().await? {
@@ -205,8 +238,10 @@ async fn subscribe(context: &Context, args: SubscribeArgs) -> Result<(), Error> 
         if limit > 0 {
             response.events.truncate(usize::try_from(left).unwrap_or(usize::MAX));
             left -= u64::try_from(response.events.len()).unwrap_or(left);
+            response.deletions.truncate(usize::try_from(left).unwrap_or(usize::MAX));
+            left -= u64::try_from(response.deletions.len()).unwrap_or(left);
         }
-        show.message(&response, |response| lines(&response.events))?;
+        show.message(&response, |response| Shown::Lines(subscription_lines(response)))?;
         if limit > 0 && left == 0 {
             break;
         }
@@ -251,9 +286,10 @@ async fn describe(context: &Context, args: DescribeArgs) -> Result<(), Error> {
     context.show.answer(&answer, |answer| {
         let stream = answer.stream.clone().unwrap_or_default();
         let events = (stream.version + 1).saturating_sub(stream.first_version.max(1));
+        let is_compacted = stream.limits.is_some_and(|limits| limits.compact());
         fields([
             ("stream", stream.name.clone()),
-            ("events", events.to_string()),
+            ("events", if is_compacted { format!("at most {events}") } else { events.to_string() }),
             ("first version", id(if events == 0 { 0 } else { stream.first_version })),
             ("last version", id(stream.version)),
             ("last position", id(stream.last_position)),

@@ -1,8 +1,9 @@
 //! `quorate events export`: saves events as JSON lines, and continues a file after its last event.
 //!
-//! Versions and positions have no gaps, so a jump shows that events were deleted before they were
-//! exported. An export never continues over such a gap without `--allow-gaps`. A small file beside
-//! the export records what its lines cannot show: the selection, and how far it was searched.
+//! A jump of versions or positions shows that events were deleted before they were exported. An
+//! export never continues over such a gap without `--allow-gaps`, except within one compacted stream.
+//! A small file beside the export records what its lines cannot show: the selection, and how far it
+//! was searched.
 
 use std::{
     collections::BTreeMap,
@@ -153,6 +154,8 @@ struct Export {
     format: LineFormat,
     /// The numbers of the events that may exist.
     kept: Range<u64>,
+    /// Whether gaps among them are expected, because later events replace earlier ones.
+    is_compacted: bool,
     at: Checkpoint,
     exported: u64,
     gaps: u64,
@@ -170,13 +173,13 @@ pub(crate) async fn export(context: &Context, args: ExportArgs) -> Result<(), Er
     if stream.is_empty() && !output.is_stdout() && !output.path().exists() {
         refuse_stream_as_file(&events, &output.path().to_string_lossy()).await?;
     }
-    let kept = if stream.is_empty() {
+    let (kept, is_compacted) = if stream.is_empty() {
         let request = ListStreamsRequest { page_size: 1, ..Default::default() };
-        1..events.list_streams(request).await?.last_position + 1
+        (1..events.list_streams(request).await?.last_position + 1, false)
     } else {
         let request = DescribeStreamRequest { stream: stream.clone(), stale: false };
         let found = events.describe_stream(request).await?.stream.unwrap_or_default();
-        found.first_version..found.version + 1
+        (found.first_version..found.version + 1, found.limits.is_some_and(|it| it.compact()))
     };
     let filters = filter.clone().into_filters();
     let cluster_id =
@@ -189,6 +192,7 @@ pub(crate) async fn export(context: &Context, args: ExportArgs) -> Result<(), Er
         allow_gaps,
         format,
         kept,
+        is_compacted,
         at,
         exported: 0,
         gaps: 0,
@@ -337,7 +341,8 @@ impl Export {
     /// Counts deleted events. Fails if the export should have contained them.
     fn pass_gap(&mut self, gap: Range<u64>) -> Result<(), Error> {
         self.deleted += gap.end.saturating_sub(gap.start);
-        let gap = gap.start.max(self.at.began_at + 1)..gap.end;
+        let end = if self.is_compacted { gap.end.min(self.kept.start) } else { gap.end };
+        let gap = gap.start.max(self.at.began_at + 1)..end;
         if gap.is_empty() {
             return Ok(());
         }

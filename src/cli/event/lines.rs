@@ -14,7 +14,7 @@ use serde_json::{json, value::RawValue};
 use uuid::Uuid;
 
 use crate::cli::output::json::check_unique_keys;
-use quorate_proto::event::v1::{Event, Header, RecordedEvent};
+use quorate_proto::event::v1::{Deletion, Event, Header, RecordedEvent};
 
 /// One line of input.
 #[derive(Debug, Deserialize)]
@@ -34,8 +34,7 @@ struct Line<'a> {
     tags: Vec<String>,
     #[serde(default)]
     content_type: String,
-    #[serde(default)]
-    key: Binary,
+    key: Option<Binary>,
     #[serde(default)]
     headers: Vec<HeaderLine>,
     event_time: Option<String>,
@@ -44,6 +43,7 @@ struct Line<'a> {
     version: Option<IgnoredAny>,
     position: Option<IgnoredAny>,
     record_time: Option<IgnoredAny>,
+    redacted: Option<IgnoredAny>,
 }
 
 /// Distinguishes `null`, which is a JSON value, from an absent field.
@@ -59,18 +59,13 @@ enum Binary {
     Base64 { base64: String },
 }
 
-impl Default for Binary {
-    fn default() -> Self {
-        Self::Text(String::new())
-    }
-}
-
 impl Binary {
-    fn into_bytes(self, field: &str) -> Result<Vec<u8>, String> {
+    fn into_bytes(self, field: &str) -> Result<Bytes, String> {
         match self {
-            Self::Text(text) => Ok(text.into_bytes()),
+            Self::Text(text) => Ok(text.into()),
             Self::Base64 { base64 } => {
-                BASE64.decode(base64).map_err(|error| format!("{field} is not base64: {error}"))
+                let bytes = BASE64.decode(base64).map(Bytes::from);
+                bytes.map_err(|error| format!("{field} is not base64: {error}"))
             }
         }
     }
@@ -80,7 +75,7 @@ impl Binary {
 #[serde(deny_unknown_fields)]
 struct HeaderLine {
     name: String,
-    value: Binary,
+    value: Option<Binary>,
 }
 
 /// The advice for a line that is no event.
@@ -130,7 +125,8 @@ impl<'a> Line<'a> {
         }
         let data = self.payload()?;
         let header = |HeaderLine { name, value }| {
-            Ok(Header { name, value: value.into_bytes("the value of a header")?.into() })
+            let value = value.map(|value| value.into_bytes("the value of a header"));
+            Ok(Header { name, value: value.transpose()? })
         };
         let event_time = self.event_time.map(|time| {
             let wrong = format!("event_time {time:?} is not a time such as 2026-01-31T09:00:00Z");
@@ -148,7 +144,7 @@ impl<'a> Line<'a> {
             metadata: metadata.transpose()?.unwrap_or_default(),
             tags: self.tags,
             content_type: self.content_type,
-            key: self.key.into_bytes("key")?.into(),
+            key: self.key.map(|key| key.into_bytes("key")).transpose()?,
             headers: self.headers.into_iter().map(header).collect::<Result<_, String>>()?,
             event_time: event_time.transpose()?,
             stream: if stream.is_empty() { self.stream } else { stream.to_owned() },
@@ -161,6 +157,8 @@ impl<'a> Line<'a> {
             Err("the cluster sets `record_time`; put when it happened into `event_time`".to_owned())
         } else if self.version.is_some() {
             Err("the cluster sets `version`; to require one, pass --expect".to_owned())
+        } else if self.redacted.is_some() {
+            Err("the cluster sets `redacted`; use `events redact`".to_owned())
         } else if !stream.is_empty() && !self.stream.is_empty() && self.stream != stream {
             Err(format!(
                 "the event names the stream {:?}; omit {stream:?} to use that",
@@ -214,21 +212,35 @@ pub(crate) fn render(event: &RecordedEvent) -> String {
     if !event.content_type.is_empty() {
         fields.push(("content_type", text(&event.content_type)));
     }
-    if !event.key.is_empty() {
-        fields.push(("key", binary(&event.key).to_string()));
+    if let Some(key) = &event.key {
+        fields.push(("key", binary(key).to_string()));
     }
     if !event.headers.is_empty() {
-        let header =
-            |header: &Header| json!({ "name": header.name, "value": binary(&header.value) });
+        let header = |header: &Header| json!({ "name": header.name, "value": header.value.as_deref().map(binary) });
         let headers: Vec<_> = event.headers.iter().map(header).collect();
         fields.push(("headers", json!(headers).to_string()));
     }
     if let Some(time) = &event.event_time {
         fields.push(("event_time", text(&time.to_string())));
     }
+    if event.redacted {
+        fields.push(("redacted", "true".to_owned()));
+    }
     let fields: Vec<_> =
         fields.into_iter().map(|(name, value)| format!("\"{name}\":{value}")).collect();
     format!("{{{}}}", fields.join(","))
+}
+
+/// Formats the notice of a deletion. Only such lines have the field `deletion`.
+pub(crate) fn render_deletion(notice: &Deletion) -> String {
+    let Deletion { number, stream, version, redacted, position, stream_hash } = notice;
+    let name = match stream.is_empty() {
+        true => format!(r#""stream_hash":{}"#, json!(stream_hash)),
+        false => format!(r#""stream":{}"#, json!(stream)),
+    };
+    format!(
+        r#"{{"deletion":{number},{name},"version":{version},"position":{position},"redacted":{redacted}}}"#
+    )
 }
 
 /// The JSON in a text, if each parser can read it within a larger document. jq gives up on the whole
@@ -374,11 +386,12 @@ mod tests {
         let mut original = recorded(br#"{"n":1}"#);
         original.metadata.insert("by".to_owned(), "me".to_owned());
         original.tags.push("t".to_owned());
-        original.key = "\u{1}k".into();
+        original.key = Some("".into());
+        original.redacted = true;
         original.content_type = "application/json".to_owned();
         original.event_time = Some(prost_types::Timestamp { seconds: 7, nanos: 0 });
-        let value = |value: &'static [u8]| Header { name: "h".to_owned(), value: value.into() };
-        original.headers = vec![value(b"\xff"), value(b"text")];
+        let value = |value: Option<Bytes>| Header { name: "h".to_owned(), value };
+        original.headers = [Some(vec![0xff].into()), Some("".into()), None].map(value).into();
         let event = parse(&render(&original), "").expect("valid");
         assert_eq!((event.key, event.headers), (original.key, original.headers));
         assert_eq!((event.stream, event.event_time), (original.stream, original.event_time));

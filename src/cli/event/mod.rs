@@ -4,6 +4,7 @@ mod append;
 pub(crate) mod batches;
 mod command;
 mod consume;
+mod erase;
 pub(crate) mod export;
 mod filter;
 pub(crate) mod import;

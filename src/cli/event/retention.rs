@@ -40,8 +40,21 @@ pub struct LimitsArgs {
     /// Maximum total size of events: 65536, 64KiB, 10GiB; none removes the limit
     #[arg(long, value_name = "BYTES|none", value_parser = parse_bytes_or_none)]
     max_bytes: Option<u64>,
+    /// Delete an event once a later one has its key; excludes limits of count and bytes
+    #[arg(long)]
+    compact: bool,
+    /// Stop compacting
+    #[arg(long, conflicts_with = "compact")]
+    no_compact: bool,
+    /// How old that later event must be; none restores the default of 10m
+    #[arg(long, value_name = "DURATION|none", value_parser = parse_age)]
+    compaction_lag: Option<prost_types::Duration>,
+    /// How long an event with a key and without data stays after that; none restores the default of 24h
+    #[arg(long, value_name = "DURATION|none", value_parser = parse_age)]
+    tombstone_age: Option<prost_types::Duration>,
     /// Keep all events, although a shorter prefix has limits; --max-count none ends this
     #[arg(long, conflicts_with_all = ["max_age", "max_count", "max_bytes"])]
+    #[arg(conflicts_with_all = ["compact", "compaction_lag", "tombstone_age"])]
     keep_all: bool,
     /// Confirm that the limits of a shorter prefix apply once the last limit is removed
     #[arg(long, conflicts_with = "keep_all")]
@@ -75,13 +88,16 @@ pub struct DeleteArgs {
 }
 
 pub(crate) async fn limits(context: &Context, args: LimitsArgs) -> Result<(), Error> {
-    let LimitsArgs { of, max_age, max_count, max_bytes, keep_all, inherit } = args;
-    let limits = if keep_all {
-        let max_age = Some(prost_types::Duration::default());
-        StreamLimits { max_age, max_count: Some(KEEP_ALL_COUNT), max_bytes: Some(0) }
-    } else {
-        StreamLimits { max_age, max_count, max_bytes }
-    };
+    let LimitsArgs { of, max_age, max_count, max_bytes, keep_all, inherit, .. } = args;
+    let LimitsArgs { compact, no_compact, compaction_lag, tombstone_age, .. } = args;
+    let compact = (compact || no_compact || keep_all).then_some(compact);
+    let mut limits =
+        StreamLimits { max_age, max_count, max_bytes, compact, compaction_lag, tombstone_age };
+    if keep_all {
+        let none = Some(prost_types::Duration::default());
+        (limits.max_age, limits.compaction_lag, limits.tombstone_age) = (none, none, none);
+        (limits.max_count, limits.max_bytes) = (Some(KEEP_ALL_COUNT), Some(0));
+    }
     let limits = (limits != StreamLimits::default()).then_some(limits);
     let (name, is_prefix) = of.split()?;
     if let Some(change) = limits.filter(|_| !inherit) {
@@ -101,9 +117,13 @@ async fn refuse_inheriting(
     change: StreamLimits,
 ) -> Result<(), Error> {
     let is_empty_after = |own: StreamLimits| {
-        change.max_age.or(own.max_age).unwrap_or_default() == prost_types::Duration::default()
+        let lag = change.compaction_lag.or(own.compaction_lag);
+        let spans =
+            [change.max_age.or(own.max_age), lag, change.tombstone_age.or(own.tombstone_age)];
+        spans.into_iter().flatten().all(|span| span == prost_types::Duration::default())
             && change.max_count.or(own.max_count).unwrap_or(0) == 0
             && change.max_bytes.or(own.max_bytes).unwrap_or(0) == 0
+            && !change.compact.or(own.compact).unwrap_or(false)
     };
     // No rule applies to a reserved stream.
     if !is_empty_after(StreamLimits::default()) || name.starts_with('$') {
@@ -232,11 +252,16 @@ pub(crate) fn describe(stream: &Stream) -> String {
 }
 
 fn words(limits: Option<StreamLimits>) -> Vec<String> {
-    let StreamLimits { max_age, max_count, max_bytes } = limits.unwrap_or_default();
-    let age = max_age.map(|age| format!("age {}", duration(Some(&age))));
+    let StreamLimits { max_age, max_count, max_bytes, compact, compaction_lag, tombstone_age } =
+        limits.unwrap_or_default();
+    let span = |name, span: Option<_>| span.map(|span| format!("{name} {}", duration(Some(&span))));
+    let age = span("age", max_age);
+    let compact = compact.unwrap_or(false).then(|| "compacted".to_owned());
+    let (lag, tombstones) = (span("lag", compaction_lag), span("tombstones", tombstone_age));
     let count = max_count.filter(|count| *count != KEEP_ALL_COUNT).map(|it| format!("count {it}"));
     let bytes = max_bytes.map(|bytes| format!("bytes {bytes}"));
-    let words: Vec<String> = [age, count, bytes].into_iter().flatten().collect();
+    let words: Vec<String> =
+        [age, count, bytes, compact, lag, tombstones].into_iter().flatten().collect();
     if words.is_empty() && max_count.is_some() { vec![KEEP_ALL.to_owned()] } else { words }
 }
 
@@ -282,7 +307,7 @@ mod tests {
         let mut stream = Stream::default();
         assert_eq!(describe(&stream), "-");
         let max_age = Some(prost_types::Duration { seconds: 90, nanos: 0 });
-        stream.limits = Some(StreamLimits { max_age, max_count: Some(5), max_bytes: None });
+        stream.limits = Some(StreamLimits { max_age, max_count: Some(5), ..Default::default() });
         assert!(describe(&stream).ends_with(", count 5"), "{}", describe(&stream));
     }
 }

@@ -211,7 +211,11 @@ impl Sender<'_> {
             }
             Err(error) => return Err(batch.failed(error)),
         };
-        let mut pairs = batch.lines().iter().zip(&stored);
+        // Compaction may have removed some of them.
+        let mut pairs = stored.iter().filter_map(|old| {
+            let index = usize::try_from(old.version.checked_sub(first)?).ok()?;
+            Some((batch.lines().get(index)?, old))
+        });
         let Some(((line, new), old)) =
             pairs.find(|((_, new), old)| new.event_time != old.event_time)
         else {

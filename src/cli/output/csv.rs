@@ -15,7 +15,7 @@ use crate::cli::output::{
 use quorate_proto::kv::v1::{KeyValue, RangeResponse};
 
 const EVENT: &str = "stream,version,position,record_time,id,type,data,data_text,data_base64,\
-                     metadata,tags,content_type,key,headers,event_time";
+                     metadata,tags,content_type,key,headers,event_time,redacted";
 
 const KEY: &str =
     "key,value,version,create_revision,mod_revision,session_id,lease_id,key_base64,value_base64";

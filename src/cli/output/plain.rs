@@ -33,9 +33,16 @@ pub(crate) fn text<M: Name + Default>(message: &M, is_pretty: bool) -> Result<St
 
 /// One line for each event, if the message is a batch of events.
 pub(crate) fn event_lines<M: Name>(message: &M) -> Option<Vec<String>> {
-    let events = cast::<ReadResponse>(message).map(|batch| batch.events);
-    let events = events.or_else(|| cast::<SubscribeResponse>(message).map(|batch| batch.events));
-    events.map(|events| events.iter().map(lines::render).collect())
+    match cast::<ReadResponse>(message) {
+        Some(batch) => Some(batch.events.iter().map(lines::render).collect()),
+        None => cast::<SubscribeResponse>(message).as_ref().map(subscription_lines),
+    }
+}
+
+/// The lines of a response's events, then those of its notices.
+pub(crate) fn subscription_lines(batch: &SubscribeResponse) -> Vec<String> {
+    let notices = batch.deletions.iter().map(lines::render_deletion);
+    batch.events.iter().map(lines::render).chain(notices).collect()
 }
 
 /// One line for each event with its attempts, if the message is a batch of a consumer group.

@@ -11,6 +11,7 @@ use crate::cli::{
     Error, Globals, OutputFormat,
     program::{context::Context, file::Input},
     sql::{
+        flink::FlinkArgs,
         print::Style,
         script::{Runner, exit_if_stuck},
         shell,
@@ -23,7 +24,7 @@ const SCRIPT_BYTES_MAX: u64 = 64 << 20;
 /// Flags of `sql`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  quorate sql\n  quorate sql report.sql\n  quorate sql -e \"CREATE SOURCE clicks (page STRING) FROM STREAM 'clicks'\"\n  quorate sql -e 'SELECT page, COUNT(*) AS n FROM clicks GROUP BY page EMIT CHANGES'\n\nA terminal gets a table, a pipe one JSON object per row; -o table also gives a pipe a table,\nand -o csv prints CSV.\nA script stops at its first error."
+    after_help = "Examples:\n  quorate sql\n  quorate sql report.sql\n  quorate sql -e \"CREATE SOURCE clicks (page STRING) FROM STREAM 'clicks'\"\n  quorate sql -e 'SELECT page, COUNT(*) AS n FROM clicks GROUP BY page EMIT CHANGES'\n  quorate sql --to-flink report.sql > flink.sql\n\nA terminal gets a table, a pipe one JSON object per row; -o table also gives a pipe a table,\nand -o csv prints CSV.\nA script stops at its first error."
 )]
 pub struct SqlArgs {
     /// Statements, separated by semicolons; - is standard input [default: a shell on a terminal,
@@ -38,6 +39,8 @@ pub struct SqlArgs {
     /// The shell's history [default: ~/.quorate_sql_history]
     #[arg(long, value_name = "FILE", env = "QUORATE_SQL_HISTORY", hide_env_values = true)]
     history: Option<PathBuf>,
+    #[command(flatten)]
+    flink: FlinkArgs,
 }
 
 impl SqlArgs {
@@ -54,7 +57,7 @@ impl SqlArgs {
         let runner = Runner { context, style, show_late: self.show_late };
         let (name, script) = match (self.execute, self.file) {
             (Some(script), _) => (None, Ok(script)),
-            (None, None) if io::stdin().is_terminal() => {
+            (None, None) if io::stdin().is_terminal() && !self.flink.to_flink => {
                 let at_home = || Some(std::env::home_dir()?.join(".quorate_sql_history"));
                 return shell::run(runner, self.history.or_else(at_home)).await.map(|()| 0);
             }
@@ -72,6 +75,9 @@ impl SqlArgs {
             };
             Error::Usage(format!("{}: {error}{hint}", name.unwrap_or("standard input")))
         })?;
+        if self.flink.to_flink {
+            return self.flink.print(context, &script).await.map(|()| 0);
+        }
         tokio::spawn(exit_if_stuck());
         runner.script(name, &script).await
     }

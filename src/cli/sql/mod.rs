@@ -1,6 +1,7 @@
 //! `quorate sql`: a shell, and scripts of statements.
 
 mod command;
+mod flink;
 mod grid;
 mod live;
 mod print;

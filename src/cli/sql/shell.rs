@@ -114,16 +114,21 @@ struct Names(Vec<Definition>);
 
 impl Names {
     async fn read(client: &Client) -> Result<Self, Error> {
-        let mut names = Self(Vec::new());
-        let mut request = ListDefinitionsRequest::default();
-        loop {
-            let page = client.sql_definitions(request.clone()).await?;
-            names.0.extend(page.definitions);
-            if page.next_page_token.is_empty() {
-                return Ok(names);
-            }
-            request.page_token = page.next_page_token;
+        definitions(client).await.map(Self)
+    }
+}
+
+/// All sources, views and persistent queries.
+pub(super) async fn definitions(client: &Client) -> Result<Vec<Definition>, Error> {
+    let mut all = Vec::new();
+    let mut request = ListDefinitionsRequest::default();
+    loop {
+        let page = client.sql_definitions(request.clone()).await?;
+        all.extend(page.definitions);
+        if page.next_page_token.is_empty() {
+            return Ok(all);
         }
+        request.page_token = page.next_page_token;
     }
 }
 

@@ -39,7 +39,8 @@ const DNS_OFFSET: u16 = 50;
 pub struct UpOptions {
     /// The number of founding nodes; 1 to 9.
     pub nodes: u8,
-    /// The page's port. Clients use this + 1 and up, peers + 11, admin HTTP + 21, etcd's API + 31.
+    /// The page's port. Clients use this + 1 and up, peers + 11, admin HTTP + 21, etcd's API + 31,
+    /// Kafka's protocol + 41.
     pub base_port: u16,
     /// The directory for all data; ignored if `ephemeral`.
     pub data_dir: PathBuf,
@@ -53,7 +54,7 @@ pub struct UpOptions {
     pub auth: bool,
     /// Answers DNS queries on the base port + 51 and up.
     pub dns: bool,
-    /// The adapters to turn on beside etcd's API, each on the base port + its offset + 1 and up.
+    /// The adapters to turn on beside etcd's and Kafka's, each on the base port + its offset + 1 and up.
     pub adapters: Vec<Adapter>,
     /// Allows faults, from the web page and from `quorate lab`.
     pub lab: Option<LabOptions>,
@@ -76,7 +77,7 @@ pub struct LabOptions {
 
 impl UpOptions {
     fn all_adapters(&self) -> impl Iterator<Item = Adapter> {
-        self.adapters.iter().copied().chain([Adapter::Etcd])
+        self.adapters.iter().copied().chain([Adapter::Etcd, Adapter::Kafka])
     }
 
     /// Rejects invalid options.
@@ -174,10 +175,10 @@ mod tests {
         assert_eq!(ports(&specs[0]), (7401, 7411, 7421, 7431));
         assert_eq!(ports(&specs[2]), (7403, 7413, 7423, 7433));
         assert_eq!(specs[1].dir, PathBuf::from("d/node-2"));
-        assert_eq!(specs[0].addresses.adapters().count(), 1);
+        assert_eq!(specs[0].addresses.adapters().count(), 2);
         let all = UpOptions { adapters: Adapter::ALL.into(), ..options() };
         let first = all.specs("d".as_ref(), true, None)[0].addresses;
-        assert!(first.adapters().map(|it| it.1.port()).eq([7431, 7461, 7471, 7481]));
+        assert!(first.adapters().map(|it| it.1.port()).eq([7431, 7441, 7461, 7471, 7481]));
     }
 
     #[test]

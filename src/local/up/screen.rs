@@ -108,7 +108,7 @@ fn adapters(specs: &[NodeSpec]) -> String {
         let all = specs.iter().flat_map(|spec| spec.addresses.adapters());
         let own = Vec::from_iter(all.filter(|it| it.0 == adapter).map(|it| it.1.to_string()));
         (adapter != Adapter::Etcd && !own.is_empty())
-            .then(|| format!("{}: {}\n", adapter.info().name, own.join(", ")))
+            .then(|| format!("{}: {}\n", adapter.info().name, own.join(",")))
     };
     Adapter::ALL.into_iter().filter_map(line).collect()
 }
@@ -204,9 +204,10 @@ mod tests {
         );
         assert!(lines[1].ends_with("follower"));
         let mut specs = specs();
-        assert_eq!(adapters(&specs), "");
+        let kafka = "kafka: 127.0.0.1:7441,127.0.0.1:7442,127.0.0.1:7443\n";
+        assert_eq!(adapters(&specs), kafka);
         specs[0].addresses.xds = Some(([127, 0, 0, 1], 7461).into());
-        assert_eq!(adapters(&specs), "xds: 127.0.0.1:7461\n");
+        assert_eq!(adapters(&specs), format!("{kafka}xds: 127.0.0.1:7461\n"));
     }
 
     #[test]

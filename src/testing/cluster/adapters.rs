@@ -14,6 +14,15 @@ impl Cluster {
         self.member(id).spec.addresses.etcd.expect("the cluster was built without `etcd()`")
     }
 
+    /// The address of a node's listener for Kafka's protocol.
+    ///
+    /// # Panics
+    /// If the cluster was not built with [`kafka`](crate::testing::ClusterBuilder::kafka).
+    #[must_use]
+    pub fn kafka_address(&self, id: u64) -> SocketAddr {
+        self.member(id).spec.addresses.kafka.expect("the cluster was built without `kafka()`")
+    }
+
     /// The address of a node's xDS service.
     ///
     /// # Panics

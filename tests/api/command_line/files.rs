@@ -32,7 +32,7 @@ async fn exported_events_can_be_imported_and_both_continue_after_an_interruption
         };
         let one = |n| Event {
             data: payload(n),
-            headers: vec![Header { name: "h".into(), value: vec![0x80].into() }],
+            headers: vec![Header { name: "h".into(), value: Some(vec![0x80].into()) }],
             stream: format!("s{}", n % 250),
             ..event("", kind)
         };

@@ -24,6 +24,7 @@ const PAGES: &[&str] = &[
     "docs/guides/event.md",
     "docs/guides/group.md",
     "docs/guides/event-retention.md",
+    "docs/guides/event-erasure.md",
     "docs/guides/sql.md",
     "docs/reference/sql.md",
     "docs/guides/sql-persistent-queries.md",
@@ -40,6 +41,7 @@ const PAGES: &[&str] = &[
     "docs/guides/flags.md",
     "docs/guides/cloudevents.md",
     "docs/guides/spring.md",
+    "docs/guides/kafka.md",
 ];
 
 /// The other pages for users that have commands, with the reason.
@@ -56,13 +58,14 @@ const NOT_TYPED: &[(&str, &str)] = &[
     ("docs/guides/saga.md", "needs participants; tests/api/sagas.rs runs these commands"),
     ("docs/guides/outbox.md", "needs a database; tests/databases/ runs these commands"),
     ("docs/guides/etcd.md", "needs etcd, Kubernetes and Patroni"),
+    ("docs/guides/flink.md", "needs Flink; tests/conformance/flink runs its query"),
     ("docs/guides/python.md", "installs packages; `.ci/python` runs its examples"),
     ("docs/operations/runbook.md", "needs the faults that its alerts report"),
     ("docs/operations/security.md", "needs a cluster with TLS"),
     ("docs/operations/permissions.md", "would lock the other pages out"),
 ];
 
-/// Commands that are skipped: they need cargo or a database, start another cluster, or have
+/// Commands that are skipped: they need cargo, Java or a database, start another cluster, or have
 /// made-up values.
 const SKIPPED: &[&str] = &[
     "cargo ",
@@ -77,6 +80,8 @@ const SKIPPED: &[&str] = &[
     "transactions describe ID",
     "transactions abort ID",
     "xds-bootstrap --client-",
+    ".sh --bootstrap-server",
+    "kcat -b node1",
 ];
 
 /// Programs of the reader, and what stands in for them. An endless one reports its start.
@@ -120,7 +125,7 @@ async fn the_readme_and_the_guides_work_one_after_the_other_on_one_cluster() {
     let up = shell.start(&format!("quorate up --dns --xds --http --base-port {base_port}"));
     eventually("the cluster", async || up.output().contains("leader").then_some(())).await;
     let mut missing_tools = Vec::from_iter((!grpcurl::is_there().await).then_some("grpcurl"));
-    for tool in ["curl", "dig"] {
+    for tool in ["curl", "dig", "kcat"] {
         if shell.run(&format!("command -v {tool}")).await.0 != 0 {
             crate::skip::without(tool);
             missing_tools.push(tool);
@@ -218,10 +223,15 @@ impl Reader {
         {
             return println!("skipped: {command}");
         }
-        for offset in (1..=3).chain([21, 31, 32, 33, 51, 81]) {
-            command = command
-                .replace(&(7400 + offset).to_string(), &(self.base_port + offset).to_string());
-        }
+        // Only whole numbers are replaced, and once: a port such as 27481 contains another.
+        let port = |word: &str| {
+            let offset = (1..=3)
+                .chain([21, 31, 32, 33, 41, 51, 81])
+                .find(|offset| word == (7400 + offset).to_string());
+            offset.map_or_else(|| word.to_owned(), |offset| (self.base_port + offset).to_string())
+        };
+        let words = command.as_bytes().chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit());
+        let command: String = words.map(|word| port(&String::from_utf8_lossy(word))).collect();
         if has(&command, ENDLESS) && !command.contains("--limit 2 --") {
             let job = self.shell.start(&command);
             eventually(&command, async || (!job.output().is_empty()).then_some(())).await;

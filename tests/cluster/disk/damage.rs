@@ -2,7 +2,8 @@
 //!
 //! The node repairs itself, raises its alarm, or stops and names the remedy. No write is lost and no
 //! intact node exits. A sample of the matrix runs; `QUORATE_DAMAGE_MATRIX` selects more: `all`,
-//! or a part of the names of files.
+//! or a part of the names of files. It runs on directories with keys, and on directories that an erasure
+//! has purged, with blocks of events, a compacted stream, a topic and a committed offset.
 
 use std::{
     collections::BTreeMap,
@@ -10,10 +11,28 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use quorate::{pb::cluster::v1::TransferLeadershipRequest, testing::Cluster};
+use quorate::{
+    client::Append,
+    pb::{
+        cluster::v1::TransferLeadershipRequest,
+        event::v1::{ErasureState, Event},
+    },
+    testing::Cluster,
+};
 use quorate_storage::{Disks, Identity};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpStream,
+};
 
-use crate::{LIMIT, PROGRAM, eventually, failures::stored_log::metric, page};
+use crate::{
+    LIMIT, PROGRAM,
+    commands::printed,
+    disk::erasure::{erasure, events},
+    eventually,
+    failures::stored_log::metric,
+    page,
+};
 
 /// The nodes. The follower has joined, so that it has every kind of file.
 const LEADER: u64 = 1;
@@ -64,6 +83,20 @@ const SAMPLE: [(u64, &str, Damage); 9] = [
     (FOLLOWER, "joined", Deleted),
 ];
 
+/// After a purge, the newest segment is the only one.
+const PURGED_SAMPLE: [(u64, &str, Damage); 3] = [
+    (LEADER, "state/rows", OlderCopy),
+    (FOLLOWER, "state/rows", Flipped(70)),
+    (LEADER, NEWEST_SEGMENT, OlderCopy),
+];
+
+/// Requests of Kafka's protocol, without length: `Metadata` creates the topic `t`, `OffsetCommit` stores
+/// an offset of the group `g` with a note, and `OffsetFetch` returns it.
+const CREATE_TOPIC: &[u8] = b"\0\x03\0\x04\0\0\0\x01\0\0\0\0\0\x01\0\x01t\x01";
+const COMMIT_OFFSET: &[u8] = b"\0\x08\0\x07\0\0\0\x01\0\0\0\x01g\xff\xff\xff\xff\0\0\xff\xff\
+    \0\0\0\x01\0\x01t\0\0\0\x01\0\0\0\0\0\0\0\0\0\0\0\x07\xff\xff\xff\xff\0\x04note";
+const FETCH_OFFSET: &[u8] = b"\0\x09\0\x05\0\0\0\x01\0\0\0\x01g\0\0\0\x01\0\x01t\0\0\0\x01\0\0\0\0";
+
 /// The contents of the files of a data directory, by their path in it.
 type Files = BTreeMap<String, Vec<u8>>;
 
@@ -106,9 +139,54 @@ async fn transfer(cluster: &Cluster, target_id: u64) {
     eventually("the leadership to move", moved).await;
 }
 
-/// A killed cluster, the files of each node, and an older copy of each file.
-async fn prepare() -> (Cluster, BTreeMap<u64, Files>, BTreeMap<u64, Files>) {
-    let mut cluster = Cluster::processes(PROGRAM, 2).await;
+/// Whether the answer to a request of Kafka's protocol has the note of the offset.
+async fn kafka(cluster: &Cluster, id: u64, request: &[u8]) -> Option<bool> {
+    let mut socket = TcpStream::connect(cluster.kafka_address(id)).await.ok()?;
+    socket.write_all(&[&(request.len() as u32).to_be_bytes()[..], request].concat()).await.ok()?;
+    let mut answer = vec![0; socket.read_u32().await.ok()? as usize];
+    socket.read_exact(&mut answer).await.ok()?;
+    Some(answer.windows(4).any(|part| part == b"note"))
+}
+
+/// Writes every kind of row of events and topics, and deletes the stream `erased`.
+async fn write_events(cluster: &Cluster) {
+    printed(cluster, &["events", "limits", "prices", "--compact", "--compaction-lag", "1ms"]).await;
+    for stream in ["blocks", "prices", "erased"] {
+        let event = |number: u32| Event {
+            r#type: "T".into(),
+            key: Some(vec![(number % 10) as u8].into()),
+            data: Some(vec![7; 100].into()),
+            ..Event::default()
+        };
+        let append = (0..500).map(event).fold(Append::to(stream), Append::push);
+        cluster.client().events().append(append).await.expect("appended");
+    }
+    printed(cluster, &["events", "delete", "erased", "--all"]).await;
+    eventually("the compaction and the offset", async || {
+        kafka(cluster, LEADER, CREATE_TOPIC).await?;
+        kafka(cluster, LEADER, COMMIT_OFFSET).await?;
+        has_events(cluster, LEADER).await
+    })
+    .await;
+}
+
+/// `Some` if a node has what [`write_events`] has left.
+async fn has_events(cluster: &Cluster, id: u64) -> Option<()> {
+    let blocks = events(cluster, id, "blocks").await?;
+    let prices = events(cluster, id, "prices").await?;
+    let mut has_offset = false;
+    // Only the coordinator needs to answer.
+    for id in cluster.ids() {
+        has_offset |= kafka(cluster, id, FETCH_OFFSET).await == Some(true);
+    }
+    let is_compacted = prices.iter().map(|event| event.version).eq(491..=500);
+    (blocks.len() == 500 && is_compacted && has_offset).then_some(())
+}
+
+/// A killed cluster, the files of each node, and an older copy of each file. With `purges`, an erasure
+/// waits for the node that is behind.
+async fn prepare(purges: bool) -> (Cluster, BTreeMap<u64, Files>, BTreeMap<u64, Files>) {
+    let mut cluster = Cluster::builder(2).program(PROGRAM).kafka().start().await;
     assert_eq!(cluster.add().await, FOLLOWER);
     transfer(&cluster, LEADER).await;
     let kv = cluster.client_at(LEADER).with_timeout(LIMIT).kv();
@@ -120,12 +198,22 @@ async fn prepare() -> (Cluster, BTreeMap<u64, Files>, BTreeMap<u64, Files>) {
             older.insert(id, files);
         }
     };
-    for number in 0..66 {
-        if number == 60 {
-            cluster.kill(BEHIND).await;
-            copy(&cluster);
+    if purges {
+        write_events(&cluster).await;
+        cluster.kill(BEHIND).await;
+        copy(&cluster);
+        printed(&cluster, &["events", "erase", "erased", "--no-wait"]).await;
+        let waits =
+            async || erasure(&cluster, 1).await.filter(|it| it.waiting_node_ids == [BEHIND]);
+        eventually("the others to purge their files", waits).await;
+    } else {
+        for number in 0..66 {
+            if number == 60 {
+                cluster.kill(BEHIND).await;
+                copy(&cluster);
+            }
+            kv.set(format!("bulk/{number}"), vec![7; 256 << 10]).await.expect("written");
         }
-        kv.set(format!("bulk/{number}"), vec![7; 256 << 10]).await.expect("written");
     }
     copy(&cluster);
     for number in 0..KEYS {
@@ -186,8 +274,17 @@ async fn judge(cluster: &mut Cluster, damaged: u64, case: &str) -> &'static str 
 
 #[tokio::test]
 async fn one_damaged_file_loses_no_write_and_stops_no_intact_node() {
-    let (mut cluster, intact, older) = prepare().await;
-    let mut cases = SAMPLE.to_vec();
+    run_matrix(false).await;
+}
+
+#[tokio::test]
+async fn one_damaged_file_after_a_purge_loses_no_event_or_offset_and_the_erasure_ends() {
+    run_matrix(true).await;
+}
+
+async fn run_matrix(purges: bool) {
+    let (mut cluster, intact, older) = prepare(purges).await;
+    let mut cases = if purges { PURGED_SAMPLE.to_vec() } else { SAMPLE.to_vec() };
     if let Ok(wanted) = env::var("QUORATE_DAMAGE_MATRIX") {
         let files = [LEADER, FOLLOWER].map(|id| intact[&id].keys().map(move |name| (id, &**name)));
         let files = files.into_iter().flatten().filter(|&(id, name)| {
@@ -204,6 +301,16 @@ async fn one_damaged_file_loses_no_write_and_stops_no_intact_node() {
         spoil(&cluster.data_dir(id).join(name), damage, &older[&id][name]);
         let case = format!("{name} of node {id}: {damage:?}");
         println!("{case}: it {}", judge(&mut cluster, id, &case).await);
+        if purges {
+            eventually(
+                &format!("the events and the end of the erasure after {case}"),
+                async || {
+                    has_events(&cluster, BEHIND).await?;
+                    erasure(&cluster, 1).await.filter(|it| it.state() == ErasureState::Done)
+                },
+            )
+            .await;
+        }
     }
 }
 

@@ -4,6 +4,7 @@ pub(crate) mod backup;
 pub(crate) mod damage;
 pub(crate) mod directories;
 pub(crate) mod disk_full;
+pub(crate) mod erasure;
 pub(crate) mod low_space;
 pub(crate) mod old_data;
 pub(crate) mod scrub;

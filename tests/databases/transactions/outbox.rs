@@ -56,7 +56,7 @@ async fn a_message_arrives_with_all_its_fields_and_two_tables_can_share_a_stream
     assert_eq!(events.len(), 2);
     for event in events {
         assert_eq!((event.r#type.as_str(), event.data.as_deref()), ("Placed", message.data));
-        assert_eq!(Some(str::from_utf8(&event.key).unwrap()), message.key);
+        assert_eq!(event.key.as_deref().map(|key| str::from_utf8(key).unwrap()), message.key);
         assert_eq!(Some(event.content_type.as_str()), message.content_type);
         assert_eq!(event.tags, message.tags);
         assert_eq!(event.metadata["trace"], "7");
@@ -179,7 +179,7 @@ async fn each_key_keeps_its_order_while_a_second_relay_stands_by_and_takes_over(
 
         let events = events(&client, &db.name).await;
         for key in ["1", "2"] {
-            let own = events.iter().filter(|event| &event.key[..] == key.as_bytes());
+            let own = events.iter().filter(|event| event.key() == key.as_bytes());
             let counts = Vec::from_iter(own.map(|event| event.r#type.parse::<u32>().unwrap()));
             assert_eq!(counts, Vec::from_iter(1..=120_u32));
         }

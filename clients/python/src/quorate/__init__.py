@@ -49,7 +49,7 @@ from .errors import (
     WrongIdentity,
     WrongResource,
 )
-from .event import Event, Filter, RecordedEvent
+from .event import Deletion, Event, Filter, RecordedEvent
 from .group import Consumer, Delivery, Park, Retry, Skip
 from .kv import Change, Entry, If, Op, TxnResult
 from .lock import Fence, Fenced, Leader, Leadership, Lock, Session
@@ -84,6 +84,7 @@ __all__ = [
     "Config",
     "ConfigNotFound",
     "Consumer",
+    "Deletion",
     "Delivery",
     "Document",
     "Entry",

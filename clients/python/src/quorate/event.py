@@ -35,10 +35,10 @@ class Event:
     data: Any = None
     _: KW_ONLY
     id: str | uuid.UUID | None = None
-    key: Data = b""
+    key: Data | None = None
     tags: Sequence[str] = ()
     metadata: Mapping[str, str] = field(default_factory=dict)
-    headers: Sequence[tuple[str, Data]] = ()
+    headers: Sequence[tuple[str, Data | None]] = ()
     content_type: str = ""
     event_time: datetime | None = None
     stream: str = ""
@@ -54,17 +54,33 @@ class RecordedEvent:
     id: str
     type: str
     data: bytes | None
-    key: bytes
+    key: bytes | None
     tags: Sequence[str]
     metadata: Mapping[str, str]
-    headers: Sequence[tuple[str, bytes]]
+    headers: Sequence[tuple[str, bytes | None]]
     content_type: str
     record_time: datetime
     event_time: datetime | None
+    redacted: bool
 
     def json(self) -> Any:
         """Parses the data; None if there is none."""
         return None if self.data is None else json.loads(self.data)
+
+
+@dataclass(frozen=True)
+class Deletion:
+    """The notice that a stream was deleted after `version`, or that the event with this version was redacted.
+
+    Once the name is erased, `stream` is empty and `stream_hash` identifies it.
+    """
+
+    number: int
+    stream: str
+    version: int
+    position: int
+    redacted: bool
+    stream_hash: str
 
 
 @dataclass(frozen=True)
@@ -137,10 +153,10 @@ def _encoded(event: Event | RecordedEvent, stream: str) -> pb.event.Event:
         id=as_uuid(event.id),
         type=event.type,
         data=data,
-        key=encode(event.key),
+        key=None if event.key is None else encode(event.key),
         tags=_texts(event.tags),
         metadata=event.metadata,
-        headers=[pb.event.Header(name=name, value=encode(value)) for name, value in event.headers],
+        headers=[pb.event.Header(name=name, value=None if it is None else encode(it)) for name, it in event.headers],
         content_type=content_type,
         event_time=timestamp(event.event_time),
         stream=own,
@@ -178,14 +194,19 @@ def _recorded(event: pb.event.RecordedEvent) -> RecordedEvent:
         id=event.id,
         type=event.type,
         data=event.data if event.HasField("data") else None,
-        key=event.key,
+        key=event.key if event.HasField("key") else None,
         tags=list(event.tags),
         metadata=dict(event.metadata),
-        headers=[(header.name, header.value) for header in event.headers],
+        headers=[(it.name, it.value if it.HasField("value") else None) for it in event.headers],
         content_type=event.content_type,
         record_time=_time(event.record_time),
         event_time=_time(event.event_time) if event.HasField("event_time") else None,
+        redacted=event.redacted,
     )
+
+
+def _deletion(notice: pb.event.Deletion) -> Deletion:
+    return Deletion(notice.number, notice.stream, notice.version, notice.position, notice.redacted, notice.stream_hash)
 
 
 def _resume_at(request: pb.event.ReadRequest | pb.event.SubscribeRequest, number: int) -> None:
@@ -280,19 +301,58 @@ class Events(Handle[F]):
         )
 
         async def batches() -> AsyncGenerator[Iterable[RecordedEvent]]:
-            async with aclosing(self._core.stream(request, pb.event.SubscribeResponse)) as responses:
-                async for response, _ in responses:
-                    request.cluster_id = response.cluster_id or request.cluster_id
-                    passed = response.version if stream else response.position
-                    if response.events:
-                        last = response.events[-1]
-                        passed = max(passed, last.version if stream else last.position)
-                    # A reader at the end of a stream has a position in it, even without events.
-                    if passed or (response.caught_up and stream):
-                        _resume_at(request, max(getattr(request, "from"), passed + 1))
+            async with aclosing(self._responses(request)) as responses:
+                async for response in responses:
                     yield map(_recorded, response.events)
 
         return await Stream(self, batches())._opened()
+
+    @operation
+    async def subscribe_with_deletions(
+        self,
+        stream: str = "",
+        *,
+        start: Start = 0,
+        filters: Iterable[Filter] = (),
+        cluster_id: str = "",
+        from_deletion: int = 0,
+    ) -> Stream[F, RecordedEvent | Deletion]:
+        """As `subscribe`, with a `Deletion` when a selected stream is deleted or an event of it is redacted.
+
+        `from_deletion` is the number of the first notice; by default they start after the event before `start`.
+        It raises `Trimmed` if it may have missed a notice.
+        """
+        request = pb.event.SubscribeRequest(
+            stream=stream,
+            filters=_filters(filters),
+            cluster_id=cluster_id,
+            deletions=True,
+            from_deletion=from_deletion,
+            **_start(start),
+        )
+
+        async def batches() -> AsyncGenerator[Iterable[RecordedEvent | Deletion]]:
+            async with aclosing(self._responses(request)) as responses:
+                async for response in responses:
+                    yield [*map(_recorded, response.events), *map(_deletion, response.deletions)]
+
+        return await Stream(self, batches())._opened()
+
+    async def _responses(self, request: pb.event.SubscribeRequest) -> AsyncGenerator[pb.event.SubscribeResponse]:
+        """The responses of a subscription. Each one advances the request, with which it is resumed."""
+        async with aclosing(self._core.stream(request, pb.event.SubscribeResponse)) as responses:
+            async for response, _ in responses:
+                request.cluster_id = response.cluster_id or request.cluster_id
+                request.from_deletion = max(request.from_deletion, response.next_deletion)
+                request.from_end = False
+                passed = response.version if request.stream else response.position
+                if response.events:
+                    last = response.events[-1]
+                    passed = max(passed, last.version if request.stream else last.position)
+                # A reader at the end of a stream has a position in it, even without events.
+                if passed or (response.caught_up and request.stream):
+                    _resume_at(request, max(getattr(request, "from"), passed + 1))
+                yield response
 
     async def _end_of(self, stream: str) -> int:
         if not stream:
@@ -321,10 +381,24 @@ class Events(Handle[F]):
         max_age: Seconds | None = None,
         max_count: int | None = None,
         max_bytes: int | None = None,
+        compact: bool | None = None,
+        compaction_lag: Seconds | None = None,
+        tombstone_age: Seconds | None = None,
         request_id: str | None = None,
     ) -> None:
-        """Sets what a stream retains, or each stream with this prefix. None keeps a limit, and 0 removes it."""
-        limits = pb.event.StreamLimits(max_age=duration(max_age), max_count=max_count, max_bytes=max_bytes)
+        """Sets what a stream retains, or each stream with this prefix. None keeps a limit, and 0 removes it.
+
+        With `compact`, an event is deleted once a later one with its key is `compaction_lag` old. One without
+        data is deleted `tombstone_age` after that.
+        """
+        limits = pb.event.StreamLimits(
+            max_age=duration(max_age),
+            max_count=max_count,
+            max_bytes=max_bytes,
+            compact=compact,
+            compaction_lag=duration(compaction_lag),
+            tombstone_age=duration(tombstone_age),
+        )
         if prefix:
             rule = pb.event.SetPrefixLimitsRequest(prefix=stream, limits=limits, request_id=as_uuid(request_id))
             await self._core.call(rule, pb.event.SetPrefixLimitsResponse)
@@ -345,3 +419,24 @@ class Events(Handle[F]):
         if expected_version is not None:
             request.expected_version = expected_version
         return (await self._core.call(request, pb.event.DeleteStreamResponse)).deleted_count
+
+    @operation
+    async def redact(self, stream: str, version: int, *, request_id: str | None = None) -> None:
+        """Removes the data, metadata and headers of an event. Raises `NotFound` if it is not retained."""
+        request = pb.event.RedactEventRequest(stream=stream, version=version, request_id=as_uuid(request_id))
+        await self._core.call(request, pb.event.RedactEventResponse)
+
+    @operation
+    async def erase(self, stream: str, *, request_id: str | None = None) -> pb.event.Erasure:
+        """Starts to remove from all members' files what the stream no longer has, and its name if it is deleted.
+
+        It does not wait: ask `erasure` until the state is `ERASURE_STATE_DONE`.
+        """
+        request = pb.event.EraseStreamRequest(stream=stream, request_id=as_uuid(request_id))
+        return (await self._core.call(request, pb.event.EraseStreamResponse)).erasure
+
+    @operation
+    async def erasure(self, erasure_id: int) -> pb.event.Erasure:
+        """How far an erasure is, and what it leaves alone. Raises `NotFound` unless it is among the last 1,000."""
+        request = pb.event.DescribeErasureRequest(erasure_id=erasure_id)
+        return (await self._core.call(request, pb.event.DescribeErasureResponse)).erasure

@@ -21,6 +21,7 @@ mod listener;
 mod meter;
 mod probing;
 mod quota;
+pub mod scram;
 #[cfg(test)]
 mod tests;
 mod tls;

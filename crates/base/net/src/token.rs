@@ -3,15 +3,15 @@
 //! The cluster stores only a hash and a SCRAM verifier. A token cannot be guessed, so the hash
 //! need not be slow. No `Debug` output and no error contains a token.
 
-use std::{fmt, fs::File, io::Read as _, num::NonZeroU32, path::Path, str::FromStr, sync::Arc};
+use std::{fmt, fs::File, io::Read as _, path::Path, str::FromStr, sync::Arc};
 
 use ring::{
-    digest, hmac, pbkdf2,
+    digest,
     rand::{self, SystemRandom},
 };
 
-use crate::Error;
-use quorate_proto::auth::v1::{ScramVerifier, Secret};
+use crate::{Error, scram};
+use quorate_proto::auth::v1::Secret;
 
 /// Lets secret scanners recognize a token.
 const PREFIX: &str = "qt_";
@@ -21,9 +21,6 @@ const LENGTHS: std::ops::RangeInclusive<usize> = 43..=128;
 
 /// The most bytes that are read from a file.
 const FILE_BYTES_MAX: u64 = 1_024;
-
-/// The minimum of RFC 7677 §4.
-const SCRAM_ITERATIONS: NonZeroU32 = NonZeroU32::new(4_096).expect("it is not 0");
 
 /// The secret that identifies a user. Cheap to clone.
 ///
@@ -65,12 +62,12 @@ impl Token {
         &self.0
     }
 
-    /// What the cluster stores of the token. Each call draws a new salt.
+    /// What the cluster stores of the token.
     #[must_use]
     pub fn secret(&self) -> Secret {
         Secret {
             sha256: token_sha256(self.0.as_bytes()).to_vec().into(),
-            scram: Some(verifier(self.0.as_bytes(), &random())),
+            scram: Some(scram::verifier(self.0.as_bytes(), scram::SALT)),
         }
     }
 }
@@ -106,43 +103,9 @@ fn random() -> [u8; 16] {
     rand::generate(&SystemRandom::new()).expect("the system has random numbers").expose()
 }
 
-/// RFC 5802 §3. A token is ASCII, so SASLprep does not change it.
-fn verifier(password: &[u8], salt: &[u8]) -> ScramVerifier {
-    let mut salted = [0; 32];
-    pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, SCRAM_ITERATIONS, salt, password, &mut salted);
-    let key = hmac::Key::new(hmac::HMAC_SHA256, &salted);
-    ScramVerifier {
-        salt: salt.to_vec().into(),
-        iterations: SCRAM_ITERATIONS.get(),
-        stored_key: token_sha256(hmac::sign(&key, b"Client Key").as_ref()).to_vec().into(),
-        server_key: hmac::sign(&key, b"Server Key").as_ref().to_vec().into(),
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use base64::{Engine as _, engine::general_purpose::STANDARD};
-
     use super::*;
-
-    #[test]
-    fn the_verifier_accepts_the_exchange_of_rfc_7677() {
-        let decode = |text: &str| STANDARD.decode(text).expect("base64");
-        let salt = "W22ZaJ0SNY7soEsUEjb6gQ==";
-        let nonce = "rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0";
-        let said =
-            format!("n=user,r=rOprNGfwEbeRWgbNEkqO,r={nonce},s={salt},i=4096,c=biws,r={nonce}");
-        let sign = |key: &[u8]| {
-            hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), said.as_bytes()).as_ref().to_vec()
-        };
-        let stored = verifier(b"pencil", &decode(salt));
-        let signature = decode("6rriTRBi23WpRR/wtup+mMhUZUn/dB5nLTJRsjl95G4=");
-        assert_eq!(sign(&stored.server_key), signature);
-        let proof = decode("dHzbZapWIk4jUhN+Ute9ytag9zjfMHgsqmmiz7AndVQ=");
-        let client_key: Vec<u8> =
-            proof.iter().zip(sign(&stored.stored_key)).map(|(a, b)| a ^ b).collect();
-        assert_eq!(token_sha256(&client_key)[..], stored.stored_key[..]);
-    }
 
     #[test]
     fn a_token_is_read_back_and_no_error_quotes_a_damaged_one() {

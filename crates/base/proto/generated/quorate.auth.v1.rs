@@ -116,7 +116,8 @@ impl ::prost::Name for Secret {
         "/quorate.auth.v1.Secret".into()
     }
 }
-/// A verifier of SCRAM-SHA-256 (RFC 5802, RFC 7677), with the token as the password.
+/// A verifier of SCRAM-SHA-256 and SCRAM-SHA-512 (RFC 5802, RFC 7677), with the token as the password.
+/// Logins use the salt `quorate-token-v1` and 4,096 iterations for every token.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ScramVerifier {
     /// The salt: 16 to 64 bytes.
@@ -131,6 +132,12 @@ pub struct ScramVerifier {
     /// ServerKey: 32 bytes.
     #[prost(bytes = "bytes", tag = "4")]
     pub server_key: ::prost::bytes::Bytes,
+    /// StoredKey with SHA-512: 64 bytes, or empty.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub stored_key_512: ::prost::bytes::Bytes,
+    /// ServerKey with SHA-512: as long as `stored_key_512`.
+    #[prost(bytes = "bytes", tag = "6")]
+    pub server_key_512: ::prost::bytes::Bytes,
 }
 impl ::prost::Name for ScramVerifier {
     const NAME: &'static str = "ScramVerifier";

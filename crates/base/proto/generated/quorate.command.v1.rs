@@ -15,7 +15,7 @@ pub struct Command {
     /// The operation.
     #[prost(
         oneof = "command::Op",
-        tags = "10, 11, 12, 200, 13, 27, 28, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 30, 31, 32, 33, 34, 60, 61, 35, 36, 37, 38, 39, 47, 44, 45, 46, 50, 51, 52, 40, 41, 2046, 42, 43, 70, 71, 72, 73, 74, 75, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102, 110, 111, 120, 121, 122, 123, 124, 125, 126, 130, 131, 132, 133, 134"
+        tags = "10, 11, 12, 200, 13, 27, 28, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 30, 31, 32, 33, 34, 60, 61, 35, 36, 37, 38, 39, 47, 44, 45, 46, 50, 51, 52, 40, 41, 2046, 42, 43, 70, 71, 72, 73, 74, 75, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102, 110, 111, 120, 121, 122, 123, 124, 125, 126, 130, 131, 132, 133, 134, 140, 141, 142, 143, 144, 145, 146, 147, 148, 149, 150, 151"
     )]
     pub op: ::core::option::Option<command::Op>,
 }
@@ -276,6 +276,42 @@ pub mod command {
         /// Pins a shard.
         #[prost(message, tag = "134")]
         PinShard(super::super::super::shard::v1::PinRequest),
+        /// Redacts an event.
+        #[prost(message, tag = "140")]
+        RedactEvent(super::super::super::event::v1::RedactEventRequest),
+        /// Starts an erasure.
+        #[prost(message, tag = "141")]
+        EraseStream(super::super::super::event::v1::EraseStreamRequest),
+        /// Reports that a member has purged its files.
+        #[prost(message, tag = "142")]
+        ReportPurge(super::ReportPurge),
+        /// Creates a topic.
+        #[prost(message, tag = "143")]
+        CreateTopic(super::super::super::kafka::v1::CreateTopicRequest),
+        /// Changes a topic.
+        #[prost(message, tag = "144")]
+        AlterTopic(super::super::super::kafka::v1::AlterTopicRequest),
+        /// Deletes a topic.
+        #[prost(message, tag = "145")]
+        DeleteTopic(super::super::super::kafka::v1::DeleteTopicRequest),
+        /// Takes a producer id.
+        #[prost(message, tag = "146")]
+        InitProducer(super::super::super::kafka::v1::InitProducerRequest),
+        /// Appends a batch to a partition.
+        #[prost(message, tag = "147")]
+        Produce(super::super::super::kafka::v1::ProduceRequest),
+        /// Trims a partition.
+        #[prost(message, tag = "148")]
+        DeleteRecords(super::super::super::kafka::v1::DeleteRecordsRequest),
+        /// Stores a generation of a Kafka group.
+        #[prost(message, tag = "149")]
+        SaveKafkaGroup(super::super::super::kafka::v1::SaveGroupRequest),
+        /// Deletes a Kafka group.
+        #[prost(message, tag = "150")]
+        DeleteKafkaGroup(super::super::super::kafka::v1::DeleteGroupRequest),
+        /// Commits offsets of a Kafka group.
+        #[prost(message, tag = "151")]
+        CommitOffsets(super::super::super::kafka::v1::CommitOffsetsRequest),
     }
 }
 impl ::prost::Name for Command {
@@ -1006,6 +1042,26 @@ impl ::prost::Name for RegisterMember {
         "/quorate.command.v1.RegisterMember".into()
     }
 }
+/// A member's files have nothing that the state had lost when an erasure began to purge.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportPurge {
+    /// The member.
+    #[prost(uint64, tag = "1")]
+    pub node_id: u64,
+    /// The number of the purge that the state asked for when the member began.
+    #[prost(uint64, tag = "2")]
+    pub purge: u64,
+}
+impl ::prost::Name for ReportPurge {
+    const NAME: &'static str = "ReportPurge";
+    const PACKAGE: &'static str = "quorate.command.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.command.v1.ReportPurge".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.command.v1.ReportPurge".into()
+    }
+}
 /// A refused request. It had no effect, unless the reason says that the outcome is unknown.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Refusal {
@@ -1081,7 +1137,7 @@ pub struct Outcome {
     /// The result.
     #[prost(
         oneof = "outcome::Result",
-        tags = "1, 10, 11, 12, 13, 27, 28, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 32, 33, 34, 60, 50, 51, 52, 35, 36, 37, 38, 39, 47, 44, 45, 46, 42, 43, 70, 80, 81, 82, 83, 84, 85, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102, 120, 121, 122, 123, 124, 125, 126, 130, 131, 132, 133, 134"
+        tags = "1, 10, 11, 12, 13, 27, 28, 14, 15, 16, 17, 18, 19, 20, 21, 30, 31, 32, 33, 34, 60, 50, 51, 52, 35, 36, 37, 38, 39, 47, 44, 45, 46, 42, 43, 70, 80, 81, 82, 83, 84, 85, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102, 120, 121, 122, 123, 124, 125, 126, 130, 131, 132, 133, 134, 140, 141, 146, 147, 148, 149, 151"
     )]
     pub result: ::core::option::Option<outcome::Result>,
 }
@@ -1291,6 +1347,27 @@ pub mod outcome {
         /// Of a pinned shard.
         #[prost(message, tag = "134")]
         PinShard(super::super::super::shard::v1::PinResponse),
+        /// Of a redaction.
+        #[prost(message, tag = "140")]
+        RedactEvent(super::super::super::event::v1::RedactEventResponse),
+        /// Of a started erasure.
+        #[prost(message, tag = "141")]
+        EraseStream(super::super::super::event::v1::EraseStreamResponse),
+        /// Of a new producer.
+        #[prost(message, tag = "146")]
+        InitProducer(super::super::super::kafka::v1::InitProducerResponse),
+        /// Of a batch.
+        #[prost(message, tag = "147")]
+        Produce(super::super::super::kafka::v1::ProduceResponse),
+        /// Of a trimmed partition.
+        #[prost(message, tag = "148")]
+        DeleteRecords(super::super::super::kafka::v1::DeleteRecordsResponse),
+        /// Of a stored Kafka group.
+        #[prost(message, tag = "149")]
+        SaveKafkaGroup(super::super::super::kafka::v1::SaveGroupResponse),
+        /// Of committed offsets.
+        #[prost(message, tag = "151")]
+        CommitOffsets(super::super::super::kafka::v1::CommitOffsetsResponse),
     }
 }
 impl ::prost::Name for Outcome {
@@ -1466,6 +1543,30 @@ pub enum Reason {
     ShardSetInUse = 132,
     /// There are too many shard sets or members: FAILED_PRECONDITION.
     ShardLimit = 133,
+    /// The stream does not retain the event: NOT_FOUND.
+    EventNotFound = 140,
+    /// There is no such erasure: NOT_FOUND.
+    ErasureNotFound = 141,
+    /// The stream is being erased, or too many are: FAILED_PRECONDITION.
+    ErasureRunning = 142,
+    /// There is no such topic or partition: NOT_FOUND.
+    TopicNotFound = 143,
+    /// The topic exists: ALREADY_EXISTS.
+    TopicExists = 144,
+    /// A batch does not follow its producer's last one: ABORTED.
+    OutOfSequence = 145,
+    /// The partition does not know the producer: FAILED_PRECONDITION.
+    UnknownProducer = 146,
+    /// The producer has a newer epoch: FAILED_PRECONDITION.
+    ProducerFenced = 147,
+    /// A Kafka group has another generation or revision: ABORTED.
+    WrongGeneration = 148,
+    /// A Kafka group has no such member: NOT_FOUND.
+    UnknownMember = 149,
+    /// A Kafka group has members: FAILED_PRECONDITION.
+    GroupNotEmpty = 150,
+    /// The members of a Kafka group have no assignments yet: ABORTED.
+    Rebalancing = 151,
 }
 impl Reason {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1547,6 +1648,18 @@ impl Reason {
             Self::ShardSetExists => "REASON_SHARD_SET_EXISTS",
             Self::ShardSetInUse => "REASON_SHARD_SET_IN_USE",
             Self::ShardLimit => "REASON_SHARD_LIMIT",
+            Self::EventNotFound => "REASON_EVENT_NOT_FOUND",
+            Self::ErasureNotFound => "REASON_ERASURE_NOT_FOUND",
+            Self::ErasureRunning => "REASON_ERASURE_RUNNING",
+            Self::TopicNotFound => "REASON_TOPIC_NOT_FOUND",
+            Self::TopicExists => "REASON_TOPIC_EXISTS",
+            Self::OutOfSequence => "REASON_OUT_OF_SEQUENCE",
+            Self::UnknownProducer => "REASON_UNKNOWN_PRODUCER",
+            Self::ProducerFenced => "REASON_PRODUCER_FENCED",
+            Self::WrongGeneration => "REASON_WRONG_GENERATION",
+            Self::UnknownMember => "REASON_UNKNOWN_MEMBER",
+            Self::GroupNotEmpty => "REASON_GROUP_NOT_EMPTY",
+            Self::Rebalancing => "REASON_REBALANCING",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1625,6 +1738,18 @@ impl Reason {
             "REASON_SHARD_SET_EXISTS" => Some(Self::ShardSetExists),
             "REASON_SHARD_SET_IN_USE" => Some(Self::ShardSetInUse),
             "REASON_SHARD_LIMIT" => Some(Self::ShardLimit),
+            "REASON_EVENT_NOT_FOUND" => Some(Self::EventNotFound),
+            "REASON_ERASURE_NOT_FOUND" => Some(Self::ErasureNotFound),
+            "REASON_ERASURE_RUNNING" => Some(Self::ErasureRunning),
+            "REASON_TOPIC_NOT_FOUND" => Some(Self::TopicNotFound),
+            "REASON_TOPIC_EXISTS" => Some(Self::TopicExists),
+            "REASON_OUT_OF_SEQUENCE" => Some(Self::OutOfSequence),
+            "REASON_UNKNOWN_PRODUCER" => Some(Self::UnknownProducer),
+            "REASON_PRODUCER_FENCED" => Some(Self::ProducerFenced),
+            "REASON_WRONG_GENERATION" => Some(Self::WrongGeneration),
+            "REASON_UNKNOWN_MEMBER" => Some(Self::UnknownMember),
+            "REASON_GROUP_NOT_EMPTY" => Some(Self::GroupNotEmpty),
+            "REASON_REBALANCING" => Some(Self::Rebalancing),
             _ => None,
         }
     }

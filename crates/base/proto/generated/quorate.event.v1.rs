@@ -25,10 +25,11 @@ pub struct Event {
     /// The media type of the payload, such as `application/json`; at most 256 bytes.
     #[prost(string, tag = "6")]
     pub content_type: ::prost::alloc::string::String,
-    /// What the event is about, for consumers that keep the order of each key; at most 1 KiB.
-    #[prost(bytes = "bytes", tag = "7")]
-    pub key: ::prost::bytes::Bytes,
-    /// Metadata with binary values, in this order; at most 64 headers and 16 KiB in total.
+    /// What the event is about, for consumers that keep the order of each key and for compaction; at
+    /// most 16 KiB. It may be absent, which is not the same as empty.
+    #[prost(bytes = "bytes", optional, tag = "7")]
+    pub key: ::core::option::Option<::prost::bytes::Bytes>,
+    /// Metadata with binary values, in this order; at most 256 headers and 64 KiB in total.
     #[prost(message, repeated, tag = "8")]
     pub headers: ::prost::alloc::vec::Vec<Header>,
     /// When the event happened, according to the client; it is stored unchanged.
@@ -51,12 +52,12 @@ impl ::prost::Name for Event {
 /// Metadata with a binary value.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Header {
-    /// The name; 1 to 256 bytes. Several headers may have the same name.
+    /// The name; at most 256 bytes. Several headers may have the same name.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// The value.
-    #[prost(bytes = "bytes", tag = "2")]
-    pub value: ::prost::bytes::Bytes,
+    /// The value. It may be absent, which is not the same as empty.
+    #[prost(bytes = "bytes", optional, tag = "2")]
+    pub value: ::core::option::Option<::prost::bytes::Bytes>,
 }
 impl ::prost::Name for Header {
     const NAME: &'static str = "Header";
@@ -74,7 +75,7 @@ pub struct RecordedEvent {
     /// The stream's name.
     #[prost(string, tag = "1")]
     pub stream: ::prost::alloc::string::String,
-    /// The event's number in its stream, from 1.
+    /// The event's number in its stream, from 1. Only compaction leaves gaps.
     #[prost(uint64, tag = "2")]
     pub version: u64,
     /// The event's number in the global order, from 1; assigned without gaps and never reused. A jump
@@ -107,14 +108,17 @@ pub struct RecordedEvent {
     #[prost(string, tag = "10")]
     pub content_type: ::prost::alloc::string::String,
     /// What the event is about.
-    #[prost(bytes = "bytes", tag = "11")]
-    pub key: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", optional, tag = "11")]
+    pub key: ::core::option::Option<::prost::bytes::Bytes>,
     /// Metadata with binary values.
     #[prost(message, repeated, tag = "12")]
     pub headers: ::prost::alloc::vec::Vec<Header>,
     /// When the event happened, according to the client.
     #[prost(message, optional, tag = "13")]
     pub event_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// Whether its data, metadata and headers were removed by RedactEvent.
+    #[prost(bool, tag = "14")]
+    pub redacted: bool,
 }
 impl ::prost::Name for RecordedEvent {
     const NAME: &'static str = "RecordedEvent";
@@ -393,6 +397,15 @@ pub struct SubscribeRequest {
     /// resume, unset it and set `from`.
     #[prost(message, optional, tag = "6")]
     pub from_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// Also delivers a notice when a selected stream is deleted or one of its events is redacted; types
+    /// and tags of filters do not apply. The last 100,000 notices are kept: OUT_OF_RANGE with
+    /// `first_deletion` if the subscriber may have missed an earlier one.
+    #[prost(bool, tag = "7")]
+    pub deletions: bool,
+    /// To resume, the last `next_deletion` that was received. With 0, the notices start after the event
+    /// before the start, so some may be repeated; at the first event or the end, with the next notice.
+    #[prost(uint64, tag = "8")]
+    pub from_deletion: u64,
 }
 impl ::prost::Name for SubscribeRequest {
     const NAME: &'static str = "SubscribeRequest";
@@ -402,6 +415,39 @@ impl ::prost::Name for SubscribeRequest {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/quorate.event.v1.SubscribeRequest".into()
+    }
+}
+/// The notice that a stream was deleted, or an event redacted.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Deletion {
+    /// Its number among all notices, from 1.
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    /// The stream's name; empty once that is erased.
+    #[prost(string, tag = "2")]
+    pub stream: ::prost::alloc::string::String,
+    /// The version of the redacted event, or the last version of the deleted stream.
+    #[prost(uint64, tag = "3")]
+    pub version: u64,
+    /// Whether one event was redacted; otherwise the stream was deleted.
+    #[prost(bool, tag = "4")]
+    pub redacted: bool,
+    /// The position of the last event of all streams at that time.
+    #[prost(uint64, tag = "5")]
+    pub position: u64,
+    /// Once the name is erased, its hash as in Erasure. A subscriber of prefixes gets all notices of
+    /// erased names, but without the hash and the version.
+    #[prost(string, tag = "6")]
+    pub stream_hash: ::prost::alloc::string::String,
+}
+impl ::prost::Name for Deletion {
+    const NAME: &'static str = "Deletion";
+    const PACKAGE: &'static str = "quorate.event.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.event.v1.Deletion".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.event.v1.Deletion".into()
     }
 }
 /// A batch of events, or a marker without events.
@@ -427,6 +473,12 @@ pub struct SubscribeResponse {
     /// The cluster whose numbers these are. Only the first response has it.
     #[prost(string, tag = "6")]
     pub cluster_id: ::prost::alloc::string::String,
+    /// The notices, if the request asked for them. They follow the events of this response.
+    #[prost(message, repeated, tag = "7")]
+    pub deletions: ::prost::alloc::vec::Vec<Deletion>,
+    /// If it asked for them: all notices with lower numbers have been delivered or are not selected.
+    #[prost(uint64, tag = "8")]
+    pub next_deletion: u64,
 }
 impl ::prost::Name for SubscribeResponse {
     const NAME: &'static str = "SubscribeResponse";
@@ -519,6 +571,17 @@ pub struct StreamLimits {
     /// of its size. In SetStreamLimits as `max_age`.
     #[prost(uint64, optional, tag = "3")]
     pub max_bytes: ::core::option::Option<u64>,
+    /// Whether the stream is compacted: an event is deleted if a later one has its key. An event with a
+    /// key and without data is a tombstone, and is deleted too in the end. Events without a key, and the
+    /// last event, stay. It excludes `max_count` and `max_bytes`. In SetStreamLimits, unset keeps it.
+    #[prost(bool, optional, tag = "4")]
+    pub compact: ::core::option::Option<bool>,
+    /// How old the later event must be, in log time; default 10 minutes. In SetStreamLimits as `max_age`.
+    #[prost(message, optional, tag = "5")]
+    pub compaction_lag: ::core::option::Option<::prost_types::Duration>,
+    /// How long a tombstone stays after that; default 24 hours. In SetStreamLimits as `max_age`.
+    #[prost(message, optional, tag = "6")]
+    pub tombstone_age: ::core::option::Option<::prost_types::Duration>,
 }
 impl ::prost::Name for StreamLimits {
     const NAME: &'static str = "StreamLimits";
@@ -849,6 +912,181 @@ impl ::prost::Name for DeleteStreamResponse {
         "/quorate.event.v1.DeleteStreamResponse".into()
     }
 }
+/// Redacts an event.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RedactEventRequest {
+    /// The stream's name.
+    #[prost(string, tag = "1")]
+    pub stream: ::prost::alloc::string::String,
+    /// The event's version.
+    #[prost(uint64, tag = "2")]
+    pub version: u64,
+    /// Makes retries safe; as in AppendRequest.
+    #[prost(string, tag = "3")]
+    pub request_id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for RedactEventRequest {
+    const NAME: &'static str = "RedactEventRequest";
+    const PACKAGE: &'static str = "quorate.event.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.event.v1.RedactEventRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.event.v1.RedactEventRequest".into()
+    }
+}
+/// The response to a RedactEventRequest.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RedactEventResponse {
+    /// The event's position.
+    #[prost(uint64, tag = "1")]
+    pub position: u64,
+}
+impl ::prost::Name for RedactEventResponse {
+    const NAME: &'static str = "RedactEventResponse";
+    const PACKAGE: &'static str = "quorate.event.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.event.v1.RedactEventResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.event.v1.RedactEventResponse".into()
+    }
+}
+/// Starts an erasure.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EraseStreamRequest {
+    /// The stream's name.
+    #[prost(string, tag = "1")]
+    pub stream: ::prost::alloc::string::String,
+    /// Makes retries safe; as in AppendRequest.
+    #[prost(string, tag = "2")]
+    pub request_id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for EraseStreamRequest {
+    const NAME: &'static str = "EraseStreamRequest";
+    const PACKAGE: &'static str = "quorate.event.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.event.v1.EraseStreamRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.event.v1.EraseStreamRequest".into()
+    }
+}
+/// The response to an EraseStreamRequest.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct EraseStreamResponse {
+    /// The erasure.
+    #[prost(message, optional, tag = "1")]
+    pub erasure: ::core::option::Option<Erasure>,
+}
+impl ::prost::Name for EraseStreamResponse {
+    const NAME: &'static str = "EraseStreamResponse";
+    const PACKAGE: &'static str = "quorate.event.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.event.v1.EraseStreamResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.event.v1.EraseStreamResponse".into()
+    }
+}
+/// Requests the state of an erasure.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DescribeErasureRequest {
+    /// The erasure's id.
+    #[prost(uint64, tag = "1")]
+    pub erasure_id: u64,
+    /// Reads the local state of the node that answers; as in kv.v1.RangeRequest.
+    #[prost(bool, tag = "2")]
+    pub stale: bool,
+}
+impl ::prost::Name for DescribeErasureRequest {
+    const NAME: &'static str = "DescribeErasureRequest";
+    const PACKAGE: &'static str = "quorate.event.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.event.v1.DescribeErasureRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.event.v1.DescribeErasureRequest".into()
+    }
+}
+/// The response to a DescribeErasureRequest.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DescribeErasureResponse {
+    /// The erasure.
+    #[prost(message, optional, tag = "1")]
+    pub erasure: ::core::option::Option<Erasure>,
+}
+impl ::prost::Name for DescribeErasureResponse {
+    const NAME: &'static str = "DescribeErasureResponse";
+    const PACKAGE: &'static str = "quorate.event.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.event.v1.DescribeErasureResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.event.v1.DescribeErasureResponse".into()
+    }
+}
+/// The removal of a stream's deleted data from the files of all members.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Erasure {
+    /// Its id, from 1.
+    #[prost(uint64, tag = "1")]
+    pub erasure_id: u64,
+    /// The salted hash of the stream's name, as `$audit` shows it.
+    #[prost(string, tag = "2")]
+    pub stream_hash: ::prost::alloc::string::String,
+    /// How far it is.
+    #[prost(enumeration = "ErasureState", tag = "3")]
+    pub state: i32,
+    /// Whether it removes the stream's name too.
+    #[prost(bool, tag = "4")]
+    pub erases_name: bool,
+    /// The members that have not purged their files yet.
+    #[prost(uint64, repeated, tag = "5")]
+    pub waiting_node_ids: ::prost::alloc::vec::Vec<u64>,
+    /// What may still hold the data or the name, and is not erased.
+    #[prost(message, repeated, tag = "6")]
+    pub remainders: ::prost::alloc::vec::Vec<Remainder>,
+    /// When it was started.
+    #[prost(message, optional, tag = "7")]
+    pub start_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// When it was done.
+    #[prost(message, optional, tag = "8")]
+    pub end_time: ::core::option::Option<::prost_types::Timestamp>,
+}
+impl ::prost::Name for Erasure {
+    const NAME: &'static str = "Erasure";
+    const PACKAGE: &'static str = "quorate.event.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.event.v1.Erasure".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.event.v1.Erasure".into()
+    }
+}
+/// An object that an erasure leaves alone.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Remainder {
+    /// Its kind: `query`, `source`, `group`, `role` or `prefix`; or `more` if the list is cut.
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    /// Its name, in which the hash replaces an erased name.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// What it holds, and how to remove it.
+    #[prost(string, tag = "3")]
+    pub detail: ::prost::alloc::string::String,
+}
+impl ::prost::Name for Remainder {
+    const NAME: &'static str = "Remainder";
+    const PACKAGE: &'static str = "quorate.event.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "quorate.event.v1.Remainder".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/quorate.event.v1.Remainder".into()
+    }
+}
 /// A required state of a stream, as an alternative to a version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -878,6 +1116,43 @@ impl ExpectedState {
             "EXPECTED_STATE_UNSPECIFIED" => Some(Self::Unspecified),
             "EXPECTED_STATE_NO_STREAM" => Some(Self::NoStream),
             "EXPECTED_STATE_EXISTS" => Some(Self::Exists),
+            _ => None,
+        }
+    }
+}
+/// How far an erasure is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ErasureState {
+    /// Not set.
+    Unspecified = 0,
+    /// Rows are being removed from the replicated state.
+    Removing = 1,
+    /// The members are purging their files.
+    Purging = 2,
+    /// No member's files have it.
+    Done = 3,
+}
+impl ErasureState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "ERASURE_STATE_UNSPECIFIED",
+            Self::Removing => "ERASURE_STATE_REMOVING",
+            Self::Purging => "ERASURE_STATE_PURGING",
+            Self::Done => "ERASURE_STATE_DONE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "ERASURE_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "ERASURE_STATE_REMOVING" => Some(Self::Removing),
+            "ERASURE_STATE_PURGING" => Some(Self::Purging),
+            "ERASURE_STATE_DONE" => Some(Self::Done),
             _ => None,
         }
     }
@@ -1250,6 +1525,86 @@ pub mod event_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
+        /// Removes the data, metadata and headers of one event. Its id, type, key, tags and times stay.
+        /// NOT_FOUND if the stream does not retain the event.
+        pub async fn redact_event(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RedactEventRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RedactEventResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.event.v1.EventService/RedactEvent",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.event.v1.EventService", "RedactEvent"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Starts to remove from the files of all members what a stream no longer retains: its deleted,
+        /// trimmed and compacted events, and what was redacted. If the stream is deleted, its name goes too,
+        /// and a later stream of that name starts with version 1. NOT_FOUND if it never existed.
+        pub async fn erase_stream(
+            &mut self,
+            request: impl tonic::IntoRequest<super::EraseStreamRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::EraseStreamResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.event.v1.EventService/EraseStream",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.event.v1.EventService", "EraseStream"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Tells how far an erasure is. NOT_FOUND if it is unknown, or not among the last 1,000.
+        pub async fn describe_erasure(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DescribeErasureRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeErasureResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.event.v1.EventService/DescribeErasure",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("quorate.event.v1.EventService", "DescribeErasure"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -1365,6 +1720,33 @@ pub mod event_service_server {
             request: tonic::Request<super::DeleteStreamRequest>,
         ) -> std::result::Result<
             tonic::Response<super::DeleteStreamResponse>,
+            tonic::Status,
+        >;
+        /// Removes the data, metadata and headers of one event. Its id, type, key, tags and times stay.
+        /// NOT_FOUND if the stream does not retain the event.
+        async fn redact_event(
+            &self,
+            request: tonic::Request<super::RedactEventRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RedactEventResponse>,
+            tonic::Status,
+        >;
+        /// Starts to remove from the files of all members what a stream no longer retains: its deleted,
+        /// trimmed and compacted events, and what was redacted. If the stream is deleted, its name goes too,
+        /// and a later stream of that name starts with version 1. NOT_FOUND if it never existed.
+        async fn erase_stream(
+            &self,
+            request: tonic::Request<super::EraseStreamRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::EraseStreamResponse>,
+            tonic::Status,
+        >;
+        /// Tells how far an erasure is. NOT_FOUND if it is unknown, or not among the last 1,000.
+        async fn describe_erasure(
+            &self,
+            request: tonic::Request<super::DescribeErasureRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeErasureResponse>,
             tonic::Status,
         >;
     }
@@ -1885,6 +2267,141 @@ pub mod event_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DeleteStreamSvc(inner);
+                        let codec = crate::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.event.v1.EventService/RedactEvent" => {
+                    #[allow(non_camel_case_types)]
+                    struct RedactEventSvc<T: EventService>(pub Arc<T>);
+                    impl<
+                        T: EventService,
+                    > tonic::server::UnaryService<super::RedactEventRequest>
+                    for RedactEventSvc<T> {
+                        type Response = super::RedactEventResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RedactEventRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as EventService>::redact_event(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RedactEventSvc(inner);
+                        let codec = crate::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.event.v1.EventService/EraseStream" => {
+                    #[allow(non_camel_case_types)]
+                    struct EraseStreamSvc<T: EventService>(pub Arc<T>);
+                    impl<
+                        T: EventService,
+                    > tonic::server::UnaryService<super::EraseStreamRequest>
+                    for EraseStreamSvc<T> {
+                        type Response = super::EraseStreamResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::EraseStreamRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as EventService>::erase_stream(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = EraseStreamSvc(inner);
+                        let codec = crate::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.event.v1.EventService/DescribeErasure" => {
+                    #[allow(non_camel_case_types)]
+                    struct DescribeErasureSvc<T: EventService>(pub Arc<T>);
+                    impl<
+                        T: EventService,
+                    > tonic::server::UnaryService<super::DescribeErasureRequest>
+                    for DescribeErasureSvc<T> {
+                        type Response = super::DescribeErasureResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DescribeErasureRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as EventService>::describe_erasure(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DescribeErasureSvc(inner);
                         let codec = crate::Codec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -424,6 +424,24 @@ impl Unary for crate::event::v1::DeleteStreamRequest {
         service: "quorate.event.v1.EventService", name: "DeleteStream", path: "/quorate.event.v1.EventService/DeleteStream",
     };
 }
+impl Unary for crate::event::v1::RedactEventRequest {
+    type Response = crate::event::v1::RedactEventResponse;
+    const METHOD: Method = Method {
+        service: "quorate.event.v1.EventService", name: "RedactEvent", path: "/quorate.event.v1.EventService/RedactEvent",
+    };
+}
+impl Unary for crate::event::v1::EraseStreamRequest {
+    type Response = crate::event::v1::EraseStreamResponse;
+    const METHOD: Method = Method {
+        service: "quorate.event.v1.EventService", name: "EraseStream", path: "/quorate.event.v1.EventService/EraseStream",
+    };
+}
+impl Unary for crate::event::v1::DescribeErasureRequest {
+    type Response = crate::event::v1::DescribeErasureResponse;
+    const METHOD: Method = Method {
+        service: "quorate.event.v1.EventService", name: "DescribeErasure", path: "/quorate.event.v1.EventService/DescribeErasure",
+    };
+}
 impl Unary for crate::group::v1::CreateRequest {
     type Response = crate::group::v1::CreateResponse;
     const METHOD: Method = Method {

@@ -8,6 +8,7 @@ mod grant;
 #[cfg(test)]
 mod levels;
 mod outcome;
+mod partition;
 mod probe;
 pub mod status;
 mod trace_parent;
@@ -16,6 +17,9 @@ mod unary;
 
 pub use codec::Codec;
 pub use outcome::refusal;
+pub use partition::{
+    KAFKA_ADDRESS_KEY, RECORD_TYPE, TYPE_HEADER, is_legal_topic, partition_stream,
+};
 pub use trace_parent::{MalformedTraceParent, TRACEPARENT, TraceParent};
 pub use unary::{Method, Unary};
 
@@ -74,6 +78,7 @@ area!(discovery);
 area!(election);
 area!(event);
 area!(group);
+area!(kafka);
 area!(kv);
 area!(lab);
 area!(lock);

@@ -15,13 +15,14 @@ use crate::{
     },
     election::v1::ProclaimResponse,
     event::v1::{
-        AppendResponse, DeleteStreamResponse, SetPrefixLimitsResponse, SetStreamLimitsResponse,
-        TrimStreamResponse,
+        AppendResponse, DeleteStreamResponse, EraseStreamResponse, RedactEventResponse,
+        SetPrefixLimitsResponse, SetStreamLimitsResponse, TrimStreamResponse,
     },
     group::v1::{
         CreateRequest, CreateResponse, DeleteResponse, ExtendResponse, Group, SeekResponse,
         SettleParkedResponse, SettleResponse, Settlement, UpdateResponse,
     },
+    kafka::v1 as kafka,
     kv::v1::{
         CompactResponse, DeleteRangeResponse, PutResponse, SetRetentionResponse,
         SkipRevisionsResponse, TxnResponse,
@@ -160,6 +161,8 @@ outcomes! {
     SetPrefixLimitsResponse => SetPrefixLimits,
     TrimStreamResponse => TrimStream,
     DeleteStreamResponse => DeleteStream,
+    RedactEventResponse => RedactEvent,
+    EraseStreamResponse => EraseStream,
     auth::InitResponse => InitAuth,
     auth::SetModeResponse => SetAuthMode,
     auth::CreateUserResponse => CreateUser,
@@ -185,4 +188,9 @@ outcomes! {
     shard::JoinResponse => JoinShards,
     shard::ReportResponse => ReportShards,
     shard::PinResponse => PinShard,
+    kafka::InitProducerResponse => InitProducer,
+    kafka::ProduceResponse => Produce,
+    kafka::DeleteRecordsResponse => DeleteRecords,
+    kafka::SaveGroupResponse => SaveKafkaGroup,
+    kafka::CommitOffsetsResponse => CommitOffsets,
 }

@@ -46,6 +46,10 @@ pub const fn code(reason: Reason) -> Code {
         | Reason::TransactionNotFound
         | Reason::ResourceNotFound
         | Reason::ShardSetNotFound
+        | Reason::EventNotFound
+        | Reason::ErasureNotFound
+        | Reason::TopicNotFound
+        | Reason::UnknownMember
         | Reason::GroupNotFound => Code::NotFound,
         Reason::LockHeld
         | Reason::PermitsDiffer
@@ -71,11 +75,18 @@ pub const fn code(reason: Reason) -> Code {
         | Reason::ResourceInUse
         | Reason::ShardSetInUse
         | Reason::ShardLimit
+        | Reason::ErasureRunning
+        | Reason::UnknownProducer
+        | Reason::ProducerFenced
+        | Reason::GroupNotEmpty
         | Reason::ClocksDiffer => Code::FailedPrecondition,
         Reason::WaitCancelled => Code::Cancelled,
         Reason::WrongExpectedVersion
         | Reason::WrongConfigVersion
         | Reason::SchemaChanged
+        | Reason::OutOfSequence
+        | Reason::WrongGeneration
+        | Reason::Rebalancing
         | Reason::CatalogChanged
         | Reason::EventMatches
         | Reason::TransferAborted => Code::Aborted,
@@ -86,6 +97,7 @@ pub const fn code(reason: Reason) -> Code {
         | Reason::MemberExists
         | Reason::AuthObjectExists
         | Reason::ShardSetExists
+        | Reason::TopicExists
         | Reason::ResultNotKept => Code::AlreadyExists,
         Reason::NotLeader | Reason::NoQuorum | Reason::Draining => Code::Unavailable,
         Reason::Overloaded | Reason::NoSpace | Reason::QuotaExceeded | Reason::RateLimited => {

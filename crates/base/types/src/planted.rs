@@ -300,6 +300,26 @@ pub enum Planted {
     ShardsFollowFailingFleet,
     /// A member serves its shards after its own deadline for the session.
     ShardServedPastDeadline,
+    /// A repeated batch of an idempotent producer is appended again.
+    ProducerRetryAppended,
+    /// A batch is appended although the one before it is missing.
+    ProducerGapAccepted,
+    /// An offset of an earlier generation is committed.
+    OffsetCommitNotFenced,
+    /// A former coordinator overwrites a Kafka group.
+    GroupSaveNotFenced,
+    /// The committed offsets of a deleted topic apply to its successor.
+    RecreatedTopicKeepsOffsets,
+    /// Compaction removes the later event of a key instead of the earlier one.
+    CompactionRemovesLatest,
+    /// Compaction removes a tombstone at once.
+    TombstoneRemovedEarly,
+    /// A redacted event keeps its headers.
+    RedactionKeepsHeaders,
+    /// An erasure leaves the stream's name in remembered outcomes.
+    ErasureKeepsOutcomes,
+    /// An erasure is done when a majority has purged its files.
+    ErasureSkipsMember,
 }
 
 /// The bugs that the program contains, by their names in experiments and plans.

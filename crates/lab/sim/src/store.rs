@@ -166,6 +166,12 @@ impl Store for SimStore {
         (hashes.durable, hashes.attempted) = (hashes.now, None);
         Ok(())
     }
+
+    fn purge(&self, number: u64) -> Result<bool, StoreError> {
+        // Only some steps persist, and the hashes must know what is durable.
+        self.persist()?;
+        self.engine.purge(number)
+    }
 }
 
 #[cfg(test)]

@@ -17,11 +17,13 @@ use quorate_proto::{
     command::v1::Reason,
     event::v1::{
         AppendRequest, AppendResponse, DeleteStreamRequest, DeleteStreamResponse,
-        DescribeStreamRequest, DescribeStreamResponse, ListPrefixLimitsRequest,
+        DescribeErasureRequest, DescribeErasureResponse, DescribeStreamRequest,
+        DescribeStreamResponse, EraseStreamRequest, EraseStreamResponse, ListPrefixLimitsRequest,
         ListPrefixLimitsResponse, ListStreamsRequest, ListStreamsResponse, ReadRequest,
-        ReadResponse, RecordedEvent, SetPrefixLimitsRequest, SetPrefixLimitsResponse,
-        SetStreamLimitsRequest, SetStreamLimitsResponse, SubscribeRequest, SubscribeResponse,
-        TrimStreamRequest, TrimStreamResponse, event_service_client::EventServiceClient,
+        ReadResponse, RecordedEvent, RedactEventRequest, RedactEventResponse,
+        SetPrefixLimitsRequest, SetPrefixLimitsResponse, SetStreamLimitsRequest,
+        SetStreamLimitsResponse, SubscribeRequest, SubscribeResponse, TrimStreamRequest,
+        TrimStreamResponse, event_service_client::EventServiceClient,
     },
 };
 
@@ -100,10 +102,14 @@ impl Events {
         request: impl Into<SubscribeRequest>,
     ) -> Result<EventSubscription, Error> {
         let mut request = request.into();
-        if request.from_end {
+        if request.from_end && request.deletions {
+            // Only the first response of a subscription has the ends of both events and notices.
+            let first = Resuming::new(self.client.clone(), request.clone()).next().await?;
+            request.advance(&mut first.unwrap_or_default());
+        } else if request.from_end {
             request.from = self.end_of(&request.stream).await? + 1;
-            request.from_end = false;
         }
+        request.from_end = false;
         Ok(Resuming::new(self.client.clone(), request))
     }
 
@@ -203,6 +209,49 @@ impl Events {
         self.client.change(request).await
     }
 
+    /// Removes the data, metadata and headers of one event. [`Events::erase_stream`] then removes them
+    /// from the disks.
+    ///
+    /// Not cancel-safe: if dropped, the change may or may not take effect, but never twice.
+    ///
+    /// # Errors
+    /// NOT_FOUND if the stream does not retain the event; DEADLINE_EXCEEDED with an unknown outcome;
+    /// UNAVAILABLE if nothing was proposed.
+    pub async fn redact_event(
+        &self,
+        request: RedactEventRequest,
+    ) -> Result<RedactEventResponse, Error> {
+        self.client.change(request).await
+    }
+
+    /// Starts to remove from the files of all members what a stream no longer retains, and its name if
+    /// it is deleted. [`Events::describe_erasure`] reports the end.
+    ///
+    /// Not cancel-safe: if dropped, the change may or may not take effect, but never twice.
+    ///
+    /// # Errors
+    /// NOT_FOUND if the stream never existed; FAILED_PRECONDITION if it is being erased, or too many are;
+    /// DEADLINE_EXCEEDED with an unknown outcome; UNAVAILABLE if nothing was proposed.
+    pub async fn erase_stream(
+        &self,
+        request: EraseStreamRequest,
+    ) -> Result<EraseStreamResponse, Error> {
+        self.client.change(request).await
+    }
+
+    /// Reports how far an erasure is, the members that it waits for, and what it leaves alone.
+    ///
+    /// Cancel-safe.
+    ///
+    /// # Errors
+    /// NOT_FOUND if it is not among the last 1,000; UNAVAILABLE or DEADLINE_EXCEEDED if no node responded.
+    pub async fn describe_erasure(
+        &self,
+        request: DescribeErasureRequest,
+    ) -> Result<DescribeErasureResponse, Error> {
+        self.client.read(request).await
+    }
+
     /// The version of a stream's last event, or the position of the last event of all streams.
     async fn end_of(&self, stream: &str) -> Result<u64, Error> {
         if stream.is_empty() {
@@ -265,6 +314,7 @@ impl Resume for SubscribeRequest {
         if !response.cluster_id.is_empty() {
             self.cluster_id.clone_from(&response.cluster_id);
         }
+        self.from_deletion = self.from_deletion.max(response.next_deletion);
         // A reader that has reached the end of a stream has a position in it, even without events.
         let passed = if self.stream.is_empty() { response.position } else { response.version };
         let reached = passed > 0 || (response.caught_up && !self.stream.is_empty());
@@ -343,6 +393,8 @@ mod tests {
             SubscribeResponse { caught_up: true, position: 30, version: 2, ..Default::default() };
         one.advance(&mut marker.clone());
         assert_eq!(one.from, 3, "of a stream its version counts, not the position");
+        one.advance(&mut SubscribeResponse { next_deletion: 4, ..marker.clone() });
+        assert_eq!(one.from_deletion, 4);
         let mut none = SubscribeRequest { stream: "t".to_owned(), ..Default::default() };
         none.advance(&mut SubscribeResponse { version: 0, ..marker });
         assert_eq!(none.from, 1, "its first event is waited for, and missed by no reader");

@@ -396,6 +396,7 @@ pub struct EventsOf {
     from: u64,
     from_time: Option<prost_types::Timestamp>,
     filters: Vec<EventFilter>,
+    deletions: bool,
 }
 
 impl EventsOf {
@@ -429,16 +430,23 @@ impl EventsOf {
         self.filters.push(filter.0);
         self
     }
+
+    /// A subscription also delivers a notice when a selected stream is deleted or one of its events is
+    /// redacted. It fails with OUT_OF_RANGE if it may have missed one. A read has no notices.
+    pub const fn with_deletions(mut self) -> Self {
+        self.deletions = true;
+        self
+    }
 }
 
 impl From<EventsOf> for ReadRequest {
-    fn from(EventsOf { stream, from, from_time, filters }: EventsOf) -> Self {
+    fn from(EventsOf { stream, from, from_time, filters, .. }: EventsOf) -> Self {
         Self { stream, from, from_time, filters, ..Default::default() }
     }
 }
 
 impl From<EventsOf> for SubscribeRequest {
-    fn from(EventsOf { stream, from, from_time, filters }: EventsOf) -> Self {
-        Self { stream, from, from_time, filters, ..Default::default() }
+    fn from(EventsOf { stream, from, from_time, filters, deletions }: EventsOf) -> Self {
+        Self { stream, from, from_time, filters, deletions, ..Default::default() }
     }
 }

@@ -36,8 +36,10 @@ pub(crate) fn decode<E: DeserializeOwned>(event: &RecordedEvent) -> Result<E, Er
     let Some(data) = &event.data else {
         // The variant may have got its first field since; all fields have defaults then.
         let with_fields = format!("{{{kind}:{{}}}}");
+        let redacted = "it was redacted; give its fields defaults, or convert it in `upcast`";
+        let explain = |error| if event.redacted { de::Error::custom(redacted) } else { error };
         return serde_json::from_str(&kind)
-            .or_else(|error| serde_json::from_str(&with_fields).map_err(|_| error));
+            .or_else(|error| serde_json::from_str(&with_fields).map_err(|_| explain(error)));
     };
     let mut text = Vec::with_capacity(kind.len() + data.len() + 3);
     text.push(b'{');
@@ -127,6 +129,14 @@ mod tests {
         }
         let closed = decode::<Later>(&recorded(&Event::Closed)).expect("it has a default");
         assert_eq!(closed, Later::Closed { reason: String::new() });
+    }
+
+    #[test]
+    fn a_redacted_event_whose_fields_are_required_is_reported_as_redacted() {
+        let paid = RecordedEvent { data: None, redacted: true, ..recorded(&Event::Paid(7)) };
+        assert!(
+            decode::<Event>(&paid).expect_err("it has no amount").to_string().contains("redacted")
+        );
     }
 
     #[test]

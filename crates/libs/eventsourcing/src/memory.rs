@@ -96,6 +96,7 @@ impl Log {
             key: event.key,
             headers: event.headers,
             event_time: event.event_time,
+            redacted: false,
         });
     }
 

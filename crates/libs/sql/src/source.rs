@@ -35,6 +35,22 @@ pub(crate) enum Origin {
     Time,
     RecordTime,
     Tags,
+    Key(Binary),
+    Headers(Binary),
+}
+
+impl Origin {
+    /// Whether an event's metadata may not fit the column.
+    pub(crate) const fn may_fail(self) -> bool {
+        matches!(self, Self::Time | Self::Key(Binary::Utf8) | Self::Headers(Binary::Utf8))
+    }
+}
+
+/// How bytes become a STRING.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Binary {
+    Utf8,
+    Hex,
 }
 
 /// A column that is read from the event.

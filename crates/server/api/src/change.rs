@@ -57,6 +57,8 @@ changes! {
     event::SetPrefixLimitsRequest => SetPrefixLimits,
     event::TrimStreamRequest => TrimStream,
     event::DeleteStreamRequest => DeleteStream,
+    event::RedactEventRequest => RedactEvent,
+    event::EraseStreamRequest => EraseStream,
     group::CreateRequest => CreateGroup,
     group::UpdateRequest => UpdateGroup,
     group::SeekRequest => SeekGroup,

@@ -35,8 +35,10 @@ pub use admission::{
 pub use areas::{
     cluster::{KeysHash, Responder},
     config::FindDocument,
+    kafka,
     lease::{LeaseRenewal, LeaseTime},
     range_stream::RangeStream,
+    stored::WithEvents,
     subscriber::{ServiceReader, ServiceState, Subscriber},
 };
 pub use auth::principal::Principal;

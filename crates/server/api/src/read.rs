@@ -90,6 +90,7 @@ reads! {
     discovery::ListServicesRequest,
     discovery::ResolveRequest,
     election::LeaderRequest,
+    event::DescribeErasureRequest,
     event::DescribeStreamRequest,
     event::ListPrefixLimitsRequest,
     event::ListStreamsRequest,

@@ -70,7 +70,11 @@ impl Api {
         response_to::<C>(self.execute_retried(request.into_command(), call).await?)
     }
 
-    async fn execute_retried(
+    /// The same for a command, which may also be one of Kafka's topics and groups.
+    ///
+    /// # Errors
+    /// As [`Api::change_retried`].
+    pub async fn execute_retried(
         &self,
         mut op: Op,
         mut call: Call,
@@ -113,6 +117,11 @@ fn request_id(op: &mut Op) -> Option<&mut String> {
         Op::Compact(request) => &mut request.request_id,
         Op::OpenSession(request) => &mut request.request_id,
         Op::CloseSession(request) => &mut request.request_id,
+        Op::CreateTopic(request) => &mut request.request_id,
+        Op::AlterTopic(request) => &mut request.request_id,
+        Op::DeleteTopic(request) => &mut request.request_id,
+        Op::DeleteKafkaGroup(request) => &mut request.request_id,
+        Op::CommitOffsets(request) => &mut request.request_id,
         _ => return None,
     })
 }

@@ -13,6 +13,7 @@ pub(super) struct Cluster {
     pub(super) keys: Gauge,
     pub(super) sessions: Gauge,
     pub(super) locks: Gauge,
+    pub(super) erasures: Gauge,
     pub(super) state_bytes: Gauge,
     pub(super) replaceable_bytes: Gauge,
     pub(super) backup: Gauge,
@@ -29,6 +30,7 @@ impl Cluster {
             ("kv_keys", "Keys in the cluster", &self.keys),
             ("sessions_open", "Sessions and leases in the cluster", &self.sessions),
             ("locks_held", "Grants of locks and elections in the cluster", &self.locks),
+            ("erasures_running", "Erasures of streams that are not done", &self.erasures),
             ("state_bytes", "Approximate size of this node's state", &self.state_bytes),
             (
                 "state_replaceable_bytes",

@@ -37,6 +37,11 @@ impl Metrics {
         self.inner.cluster.locks.set(clamp(locks));
     }
 
+    /// Sets the number of erasures that are not done.
+    pub fn set_erasures(&self, running: u64) {
+        self.inner.cluster.erasures.set(clamp(running));
+    }
+
     /// Sets how many commits and aborts of transactions the state has ever stored.
     pub fn set_decisions(&self, commits: u64, aborts: u64) {
         for (state, count) in [("committed", commits), ("aborted", aborts)] {

@@ -27,9 +27,18 @@ pub fn columns(columns: &[Column]) -> Vec<pb::Column> {
     columns.iter().map(convert).collect()
 }
 
+/// The headers of an event, for [`event`].
+#[must_use]
+pub fn headers(event: &RecordedEvent) -> Vec<(&str, Option<&[u8]>)> {
+    event.headers.iter().map(|header| (&*header.name, header.value.as_deref())).collect()
+}
+
 /// An event as the engine takes it.
 #[must_use]
-pub fn event(event: &RecordedEvent) -> Event<'_> {
+pub fn event<'a>(
+    event: &'a RecordedEvent,
+    headers: &'a [(&'a str, Option<&'a [u8]>)],
+) -> Event<'a> {
     let millis = |time: Timestamp| {
         time.seconds.saturating_mul(1_000).saturating_add(i64::from(time.nanos) / 1_000_000)
     };
@@ -41,6 +50,8 @@ pub fn event(event: &RecordedEvent) -> Event<'_> {
         tags: &event.tags,
         record_time: event.record_time.map_or(0, millis),
         event_time: event.event_time.map(millis),
+        key: event.key.as_deref(),
+        headers,
         data: event.data(),
     }
 }

@@ -14,7 +14,7 @@ mod run;
 #[cfg(test)]
 mod tests;
 
-pub use convert::{columns, event, invalid_sql, progress};
+pub use convert::{columns, event, headers, invalid_sql, progress};
 pub use definitions::{Definitions, message};
 pub use outbox::EntrySize;
 pub use owner::{Owner, Step};

@@ -150,7 +150,8 @@ impl Run {
         if self.engine.is_done() {
             return Ok(());
         }
-        if self.engine.push(&convert::event(&event))? == Pushed::Late && !late.is_empty() {
+        let pushed = self.engine.push(&convert::event(&event, &convert::headers(&event)))?;
+        if pushed == Pushed::Late && !late.is_empty() {
             self.outbox.add_late(late, event);
         }
         self.take_results(position)

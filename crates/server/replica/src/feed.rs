@@ -16,8 +16,8 @@ use tokio::sync::watch;
 pub use self::sleepers::Sleeper;
 pub(crate) use self::sleepers::Topic;
 use self::sleepers::{Counters, Sleepers};
-use quorate_proto::{event::v1::RecordedEvent, kv::v1::KeyValue};
-use quorate_state_machine::{Change, ChangeFilter, Keyspace};
+use quorate_proto::kv::v1::KeyValue;
+use quorate_state_machine::{Block, Change, ChangeFilter, Keyspace};
 use quorate_types::{KeyRange, LogIndex, Position, Revision};
 
 /// The most batches that the ring keeps.
@@ -45,7 +45,11 @@ pub struct Published {
     /// The changes; those of one part of the keyspace are in revision order.
     pub changes: Vec<Change>,
     /// The events, in position order.
-    pub events: Vec<RecordedEvent>,
+    pub events: Vec<Block>,
+    /// The number of the last notice of a deletion after the batch.
+    pub notices: u64,
+    /// The streams of the batch's notices.
+    pub noticed: Vec<String>,
     /// The indexes of the changes in the order of their keys, once a reader has needed them.
     pub by_key: OnceLock<Vec<usize>>,
 }
@@ -90,14 +94,7 @@ impl Published {
     fn bytes(&self) -> usize {
         let row = |kv: &KeyValue| 128 + kv.key.len() + kv.value.len();
         let changes = self.changes.iter().map(|change| row(&change.kv));
-        let metadata = |e: &RecordedEvent| -> usize {
-            let pairs = e.metadata.iter().map(|(name, value)| 64 + name.len() + value.len());
-            let headers =
-                e.headers.iter().map(|header| 64 + header.name.len() + header.value.len());
-            let tags = e.tags.iter().map(|tag| 32 + tag.len());
-            e.key.len() + pairs.chain(headers).chain(tags).sum::<usize>()
-        };
-        let events = self.events.iter().map(|e| 256 + e.data().len() + metadata(e));
+        let events = self.events.iter().map(|block| 128 + block.stored_bytes());
         changes.sum::<usize>() + events.sum::<usize>()
     }
 }
@@ -113,6 +110,8 @@ pub struct FeedHead {
     pub kv_revision: Revision,
     /// The last position.
     pub position: Position,
+    /// The number of the last notice of a deletion.
+    pub notices: u64,
     /// Grows when a snapshot replaces the state: watchers then have to catch up from the state
     /// again.
     pub installs: u64,
@@ -172,6 +171,23 @@ impl Feed {
     /// Waits for a range of a topic after a revision or position; `None` if the head is past that.
     pub(crate) fn sleep(&self, topic: Topic, range: &KeyRange, after: u64) -> Option<Sleeper> {
         self.sleepers.add(topic, range, after)
+    }
+
+    /// Waits until one of these streams may have an event after a position, or is deleted.
+    pub fn appended(&self, streams: &[&str], after: Position) -> impl Future<Output = ()> + use<> {
+        let sleep = |stream: &&str| {
+            self.sleep(Topic::Events, &KeyRange::single(stream.as_bytes()), after.value())
+        };
+        let sleepers: Option<Vec<Sleeper>> = streams.iter().map(sleep).collect();
+        async move {
+            let Some(sleepers) = sleepers else { return };
+            let mut all: Vec<_> = sleepers.iter().map(|it| Box::pin(it.woken())).collect();
+            core::future::poll_fn(|context| {
+                let is_woken = all.iter_mut().any(|it| it.as_mut().poll(context).is_ready());
+                if is_woken { core::task::Poll::Ready(()) } else { core::task::Poll::Pending }
+            })
+            .await;
+        }
     }
 
     /// The position of the feed, with notifications of changes.
@@ -234,8 +250,9 @@ impl Feed {
     }
 
     /// Adds a batch and notifies the readers.
-    pub fn publish(&self, index: LogIndex, batch: Published) {
-        let Published { revision, kv_revision, position, .. } = batch;
+    pub fn publish(&self, index: LogIndex, mut batch: Published) {
+        let Published { revision, kv_revision, position, notices, .. } = batch;
+        let noticed = core::mem::take(&mut batch.noticed);
         let batch = Arc::new(batch);
         if !batch.changes.is_empty() || !batch.events.is_empty() {
             let mut ring = self.ring.write().unwrap_or_else(PoisonError::into_inner);
@@ -251,11 +268,12 @@ impl Feed {
             assert!(is_counted, "the ring counts only the bytes of its batches");
         }
         self.head.send_modify(|head| {
-            *head = FeedHead { index, revision, kv_revision, position, installs: head.installs };
+            *head = FeedHead { index, revision, kv_revision, position, notices, ..*head };
         });
         // After the head, so that a woken reader finds the batch.
         let changes = batch.changes.iter().map(|it| (Topic::Changes(it.keyspace), &it.kv.key[..]));
-        let events = batch.events.iter().map(|event| (Topic::Events, event.stream.as_bytes()));
+        let streams = batch.events.iter().map(Block::stream).chain(noticed.iter().map(|it| &**it));
+        let events = streams.map(|stream| (Topic::Events, stream.as_bytes()));
         self.sleepers.wake(changes.chain(events), self.head().counters());
     }
 
@@ -273,12 +291,19 @@ mod tests {
     use super::*;
 
     fn events(before: u64, count: u64) -> Published {
-        let positions = before + 1..=before + count;
-        let event = |position| RecordedEvent { position, ..RecordedEvent::default() };
+        // The ring goes by the positions of the batch, and only needs it to have some content.
+        let change = Change {
+            keyspace: Keyspace::User,
+            kind: quorate_state_machine::ChangeKind::Put,
+            kv: KeyValue::default(),
+            sub: 0,
+            replaced: Revision::ZERO,
+            prev: None,
+        };
         Published {
             position_before: Position::new(before),
             position: Position::new(before + count),
-            events: positions.map(event).collect(),
+            changes: vec![change],
             ..Published::default()
         }
     }
@@ -307,6 +332,16 @@ mod tests {
         }
         assert!(feed.after_position(Position::ZERO, 10).is_none());
         assert!(feed.after_position(Position::new(1), 10).is_some());
+    }
+
+    #[test]
+    fn a_deletion_wakes_only_the_readers_of_its_stream() {
+        let feed = Feed::new(FeedHead::default());
+        let sleep = |name: &[u8]| feed.sleep(Topic::Events, &KeyRange::single(name), 0).unwrap();
+        let sleepers = [sleep(b"a"), sleep(b"b")];
+        let batch = Published { notices: 1, noticed: vec!["b".to_owned()], ..Published::default() };
+        feed.publish(LogIndex::new(1), batch);
+        assert_eq!(sleepers.map(|sleeper| sleeper.quiet_through().1), [false, true]);
     }
 
     #[test]

@@ -13,6 +13,7 @@ mod levels;
 mod log_keeper;
 mod members;
 mod outage;
+mod purge;
 mod routing;
 mod state;
 mod stored_log;
@@ -36,7 +37,7 @@ pub use self::{
 };
 use self::{
     log_keeper::LogKeeper,
-    state::{Batch, Leaving, Members, Service},
+    state::{Batch, Leaving, Members, Purge, Service},
     stored_log::StoredLog,
 };
 
@@ -90,6 +91,7 @@ impl Replica {
             lag: Lag::default(),
             is_far_behind: false,
             members: Members { roster: recovered.roster, ..Members::default() },
+            purge: Purge::default(),
             applier_moved_at: now,
             woken_at: now,
             config,
@@ -157,6 +159,7 @@ impl Replica {
     pub fn next_deadline(&self, now: Instant) -> Instant {
         let mut next = self.raft.next_deadline().min(self.lessor.next_deadline());
         next = next.min(self.calls.next_renewal()).min(self.retry_at);
+        next = next.min(self.purge.next_step.unwrap_or(Instant::FAR));
         if self.calls.any_queued() {
             next = next.min(now.after(self.config.raft.heartbeat_interval));
         }
@@ -229,6 +232,9 @@ impl Replica {
             Event::Persisted { hard, log } => self.on_persisted(now, hard, log, jobs),
             Event::Applied(report) => self.on_applied(now, report, jobs),
             Event::StatePersisted { index } => self.on_state_persisted(now, index, jobs),
+            Event::PurgeDue(due) => self.purge.due = due,
+            Event::LogWiped { through } => self.on_log_wiped(now, through),
+            Event::StatePurged { is_done } => self.on_state_purged(now, is_done),
             Event::LogRead(read, entries) => self.step(now, Input::LogRead { read, entries }, jobs),
             Event::LogHeadroom(bytes) => self.trim_stored(now, Some(bytes), jobs),
             Event::DiskStalled(stalled) => self.step(now, Input::DiskStalled(stalled), jobs),

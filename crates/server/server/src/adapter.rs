@@ -8,6 +8,8 @@
 pub enum Adapter {
     /// etcd's v3 API.
     Etcd,
+    /// Kafka's protocol.
+    Kafka,
     /// The aggregated discovery service, for gRPC clients.
     Xds,
     /// flagd's sync service, for OpenFeature providers.
@@ -34,13 +36,14 @@ pub struct AdapterInfo {
 
 impl Adapter {
     /// All of them, ordered by port.
-    pub const ALL: [Self; 4] = [Self::Etcd, Self::Xds, Self::Flagd, Self::Http];
+    pub const ALL: [Self; 5] = [Self::Etcd, Self::Kafka, Self::Xds, Self::Flagd, Self::Http];
 
     /// Its description.
     #[must_use]
     pub const fn info(self) -> AdapterInfo {
         let (name, listen_flag, advertise_flag, port_offset, has_sticky_clients) = match self {
             Self::Etcd => ("etcd", "--etcd-listen", Some("--etcd-advertise"), 30, false),
+            Self::Kafka => ("kafka", "--kafka-listen", Some("--kafka-advertise"), 40, false),
             Self::Xds => ("xds", "--xds-listen", Some("--xds-advertise"), 60, true),
             Self::Flagd => ("flagd", "--flagd-listen", None, 70, true),
             Self::Http => ("http", "--http-listen", None, 80, false),

@@ -29,6 +29,9 @@ pub struct Addresses {
     /// etcd's API, if it is on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub etcd: Option<SocketAddr>,
+    /// Kafka's protocol, if it is on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kafka: Option<SocketAddr>,
     /// xDS, if it is on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub xds: Option<SocketAddr>,
@@ -47,7 +50,17 @@ impl Addresses {
     /// The addresses of a node without optional listeners.
     #[must_use]
     pub const fn new(client: SocketAddr, peer: SocketAddr, admin: SocketAddr) -> Self {
-        Self { client, peer, admin, etcd: None, xds: None, flagd: None, http: None, dns: None }
+        Self {
+            client,
+            peer,
+            admin,
+            etcd: None,
+            kafka: None,
+            xds: None,
+            flagd: None,
+            http: None,
+            dns: None,
+        }
     }
 
     /// The same with these adapters on.
@@ -67,6 +80,7 @@ impl Addresses {
     const fn slot(&mut self, adapter: Adapter) -> &mut Option<SocketAddr> {
         match adapter {
             Adapter::Etcd => &mut self.etcd,
+            Adapter::Kafka => &mut self.kafka,
             Adapter::Xds => &mut self.xds,
             Adapter::Flagd => &mut self.flagd,
             Adapter::Http => &mut self.http,

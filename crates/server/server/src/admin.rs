@@ -202,6 +202,9 @@ async fn metrics(
         if let Ok(counts) = view.counts() {
             api.metrics().set_counts(counts.keys, counts.sessions, counts.locks);
         }
+        if let Ok(running) = view.running_erasures() {
+            api.metrics().set_erasures(running);
+        }
         if let Ok(it) = view.transaction_counts() {
             let [oldest, scan] =
                 [it.oldest_in_doubt, it.oldest_scan].map(|at| now.since(at.unwrap_or(now)));

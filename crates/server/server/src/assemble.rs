@@ -25,7 +25,7 @@ use quorate_metrics::Metrics;
 use quorate_net::ConnectionLimits;
 use quorate_net::{ListenOptions, Tls};
 use quorate_peer::{LinkLab, PeerOptions, PeerTransport};
-use quorate_proto::{auth::v1::Secret, discovery::v1::RegisterRequest};
+use quorate_proto::{KAFKA_ADDRESS_KEY, auth::v1::Secret, discovery::v1::RegisterRequest};
 use quorate_replica::{Directory, Handle, NodeOptions, Peer, Running, Tuning};
 use quorate_resilience::layers::scope;
 use quorate_runtime::{Dedicated, tcp::TcpListener};
@@ -170,6 +170,7 @@ impl Server {
             admin = %addresses.admin, tls = certificates.client.is_some(),
             peer_tls = certificates.peer.is_some(),
             etcd = addresses.etcd.map(tracing::field::display),
+            kafka = addresses.kafka.map(tracing::field::display),
             xds = addresses.xds.map(tracing::field::display),
             flagd = addresses.flagd.map(tracing::field::display),
             http = addresses.http.map(tracing::field::display), "serving"
@@ -267,6 +268,10 @@ impl Server {
                     let progress_interval = limits.etcd_progress_interval;
                     let options = quorate_etcd::Options { health, progress_interval };
                     quorate_etcd::Frontend::new(api, &grpc, options).serve(listener)
+                }
+                Adapter::Kafka => {
+                    let address = registration.metadata(KAFKA_ADDRESS_KEY);
+                    quorate_kafka::Frontend::new(api, address).serve(listener)
                 }
                 Adapter::Xds => quorate_xds::Frontend::new(api, &grpc, health).serve(listener),
                 Adapter::Flagd => quorate_flagd::Frontend::new(api, &grpc, health).serve(listener),
@@ -505,6 +510,7 @@ fn registration(handle: &Handle, addresses: Addresses, config: &ValidConfig) -> 
         let address = settings.address(bound.port())?;
         match adapter {
             Adapter::Etcd => Some(("etcd_url", format!("{scheme}://{address}"))),
+            Adapter::Kafka => Some((KAFKA_ADDRESS_KEY, address)),
             Adapter::Xds => Some(("xds_address", address)),
             Adapter::Flagd | Adapter::Http => None,
         }

@@ -144,6 +144,11 @@ impl Registration {
         matches!(timeout(limit, done).await, Ok(Ok(_)))
     }
 
+    /// A value of the node's metadata; empty if it has none.
+    pub(crate) fn metadata(&self, key: &str) -> String {
+        self.instance.borrow().metadata.get(key).cloned().unwrap_or_default()
+    }
+
     pub(crate) fn instance_id(&self) -> String {
         self.instance.borrow().instance_id.clone()
     }

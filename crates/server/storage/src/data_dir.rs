@@ -405,7 +405,7 @@ impl DataDir {
         self.sync_state_directory()
     }
 
-    fn sync_state_directory(&self) -> Result<(), Error> {
+    pub(crate) fn sync_state_directory(&self) -> Result<(), Error> {
         let directory = self.inner.path.join(STATE_DIRECTORY);
         sync_directory(&directory)
             .map_err(|error| Error::io("sync", directory.display().to_string(), error))

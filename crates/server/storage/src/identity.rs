@@ -16,7 +16,7 @@ use quorate_types::{ClusterId, Incarnation, NodeId};
 
 pub(crate) const IDENTITY_FILE: &str = "identity";
 /// The format of the whole directory. Earlier formats are from before the first release.
-const FORMAT_VERSION: u64 = 8;
+const FORMAT_VERSION: u64 = 9;
 
 /// The owner of a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -13,6 +13,7 @@ mod error;
 mod fuzz;
 mod identity;
 mod joined;
+mod received;
 mod sealed;
 mod steps;
 mod wal;

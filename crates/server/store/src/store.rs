@@ -68,6 +68,17 @@ pub trait Store: Reader + fmt::Debug + 'static {
         Ok(0)
     }
 
+    /// Does a bounded step of a purge, and returns whether that is complete. The first call with a new
+    /// `number` begins one, and persists. After its end the files have no byte of a row that was deleted
+    /// or replaced before it began, even after a crash. It waits for older snapshots, and for the disk
+    /// space of a merge.
+    ///
+    /// # Errors
+    /// If the store cannot be read or written.
+    fn purge(&self, _number: u64) -> Result<bool, StoreError> {
+        self.persist().map(|()| true)
+    }
+
     /// The first damage that any read has met since the last call, through any snapshot.
     fn take_damage(&self) -> Option<String> {
         None

@@ -155,7 +155,7 @@ impl Books {
         let mut ids = Vec::new();
         while let Some(batch) = read.next().await? {
             for event in batch.events {
-                ids.push(number(&event.key)?);
+                ids.push(number(event.key())?);
             }
         }
         Ok(ids)

@@ -40,7 +40,7 @@ pub(super) fn variables(event: &RecordedEvent) -> Option<Vec<(&'static str, Stri
             ("QUORATE_EVENT_POSITION", event.position.to_string()),
             ("QUORATE_EVENT_ID", text(event.id.as_bytes())),
             ("QUORATE_EVENT_TYPE", text(event.r#type.as_bytes())),
-            ("QUORATE_EVENT_KEY", text(&event.key)),
+            ("QUORATE_EVENT_KEY", text(event.key())),
             ("QUORATE_EVENT_JSON", json),
         ]
     })

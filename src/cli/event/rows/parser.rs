@@ -226,7 +226,7 @@ impl RowsArgs {
         });
         Ok(Event {
             id: id.to_string(),
-            key: text(&self.key_column)?.unwrap_or_default().into(),
+            key: text(&self.key_column)?.map(Into::into),
             event_time: time.transpose()?,
             ..Default::default()
         })

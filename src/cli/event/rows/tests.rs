@@ -64,7 +64,7 @@ async fn each_cell_keeps_its_text_in_json() {
 #[tokio::test]
 async fn a_bad_row_names_its_first_line_and_follows_all_good_rows() {
     let endless = format!("1,\"{}", format!("{:99}\n", "").repeat(11_000));
-    let long_key = format!("{:1025},x\n", 1);
+    let long_key = format!("{:16385},x\n", 1);
     for (flags, bad, why) in [
         ("", &b"1\n"[..], "expected 2 cells, but found 1"),
         ("", b"1,\"\n\",3\n", "expected 2 cells, but found 3"),

@@ -287,7 +287,9 @@ global___Secret = Secret
 
 @typing.final
 class ScramVerifier(google.protobuf.message.Message):
-    """A verifier of SCRAM-SHA-256 (RFC 5802, RFC 7677), with the token as the password."""
+    """A verifier of SCRAM-SHA-256 and SCRAM-SHA-512 (RFC 5802, RFC 7677), with the token as the password.
+    Logins use the salt `quorate-token-v1` and 4,096 iterations for every token.
+    """
 
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
 
@@ -295,6 +297,8 @@ class ScramVerifier(google.protobuf.message.Message):
     ITERATIONS_FIELD_NUMBER: builtins.int
     STORED_KEY_FIELD_NUMBER: builtins.int
     SERVER_KEY_FIELD_NUMBER: builtins.int
+    STORED_KEY_512_FIELD_NUMBER: builtins.int
+    SERVER_KEY_512_FIELD_NUMBER: builtins.int
     salt: builtins.bytes
     """The salt: 16 to 64 bytes."""
     iterations: builtins.int
@@ -303,6 +307,10 @@ class ScramVerifier(google.protobuf.message.Message):
     """StoredKey: 32 bytes."""
     server_key: builtins.bytes
     """ServerKey: 32 bytes."""
+    stored_key_512: builtins.bytes
+    """StoredKey with SHA-512: 64 bytes, or empty."""
+    server_key_512: builtins.bytes
+    """ServerKey with SHA-512: as long as `stored_key_512`."""
     def __init__(
         self,
         *,
@@ -310,8 +318,10 @@ class ScramVerifier(google.protobuf.message.Message):
         iterations: builtins.int = ...,
         stored_key: builtins.bytes = ...,
         server_key: builtins.bytes = ...,
+        stored_key_512: builtins.bytes = ...,
+        server_key_512: builtins.bytes = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["iterations", b"iterations", "salt", b"salt", "server_key", b"server_key", "stored_key", b"stored_key"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["iterations", b"iterations", "salt", b"salt", "server_key", b"server_key", "server_key_512", b"server_key_512", "stored_key", b"stored_key", "stored_key_512", b"stored_key_512"]) -> None: ...
 
 global___ScramVerifier = ScramVerifier
 

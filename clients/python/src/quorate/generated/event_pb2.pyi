@@ -48,6 +48,34 @@ EXPECTED_STATE_EXISTS: ExpectedState.ValueType  # 2
 """The stream must exist."""
 global___ExpectedState = ExpectedState
 
+class _ErasureState:
+    ValueType = typing.NewType("ValueType", builtins.int)
+    V: typing_extensions.TypeAlias = ValueType
+
+class _ErasureStateEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_ErasureState.ValueType], builtins.type):
+    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+    ERASURE_STATE_UNSPECIFIED: _ErasureState.ValueType  # 0
+    """Not set."""
+    ERASURE_STATE_REMOVING: _ErasureState.ValueType  # 1
+    """Rows are being removed from the replicated state."""
+    ERASURE_STATE_PURGING: _ErasureState.ValueType  # 2
+    """The members are purging their files."""
+    ERASURE_STATE_DONE: _ErasureState.ValueType  # 3
+    """No member's files have it."""
+
+class ErasureState(_ErasureState, metaclass=_ErasureStateEnumTypeWrapper):
+    """How far an erasure is."""
+
+ERASURE_STATE_UNSPECIFIED: ErasureState.ValueType  # 0
+"""Not set."""
+ERASURE_STATE_REMOVING: ErasureState.ValueType  # 1
+"""Rows are being removed from the replicated state."""
+ERASURE_STATE_PURGING: ErasureState.ValueType  # 2
+"""The members are purging their files."""
+ERASURE_STATE_DONE: ErasureState.ValueType  # 3
+"""No member's files have it."""
+global___ErasureState = ErasureState
+
 @typing.final
 class Event(google.protobuf.message.Message):
     """An event to append."""
@@ -91,7 +119,9 @@ class Event(google.protobuf.message.Message):
     content_type: builtins.str
     """The media type of the payload, such as `application/json`; at most 256 bytes."""
     key: builtins.bytes
-    """What the event is about, for consumers that keep the order of each key; at most 1 KiB."""
+    """What the event is about, for consumers that keep the order of each key and for compaction; at
+    most 16 KiB. It may be absent, which is not the same as empty.
+    """
     stream: builtins.str
     """The stream to append the event to; empty for the stream of the request."""
     @property
@@ -106,7 +136,7 @@ class Event(google.protobuf.message.Message):
 
     @property
     def headers(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Header]:
-        """Metadata with binary values, in this order; at most 64 headers and 16 KiB in total."""
+        """Metadata with binary values, in this order; at most 256 headers and 64 KiB in total."""
 
     @property
     def event_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
@@ -121,14 +151,17 @@ class Event(google.protobuf.message.Message):
         metadata: collections.abc.Mapping[builtins.str, builtins.str] | None = ...,
         tags: collections.abc.Iterable[builtins.str] | None = ...,
         content_type: builtins.str = ...,
-        key: builtins.bytes = ...,
+        key: builtins.bytes | None = ...,
         headers: collections.abc.Iterable[global___Header] | None = ...,
         event_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
         stream: builtins.str = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_data", b"_data", "data", b"data", "event_time", b"event_time"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_data", b"_data", "content_type", b"content_type", "data", b"data", "event_time", b"event_time", "headers", b"headers", "id", b"id", "key", b"key", "metadata", b"metadata", "stream", b"stream", "tags", b"tags", "type", b"type"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["_data", b"_data", "_key", b"_key", "data", b"data", "event_time", b"event_time", "key", b"key"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_data", b"_data", "_key", b"_key", "content_type", b"content_type", "data", b"data", "event_time", b"event_time", "headers", b"headers", "id", b"id", "key", b"key", "metadata", b"metadata", "stream", b"stream", "tags", b"tags", "type", b"type"]) -> None: ...
+    @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_data", b"_data"]) -> typing.Literal["data"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_key", b"_key"]) -> typing.Literal["key"] | None: ...
 
 global___Event = Event
 
@@ -141,16 +174,18 @@ class Header(google.protobuf.message.Message):
     NAME_FIELD_NUMBER: builtins.int
     VALUE_FIELD_NUMBER: builtins.int
     name: builtins.str
-    """The name; 1 to 256 bytes. Several headers may have the same name."""
+    """The name; at most 256 bytes. Several headers may have the same name."""
     value: builtins.bytes
-    """The value."""
+    """The value. It may be absent, which is not the same as empty."""
     def __init__(
         self,
         *,
         name: builtins.str = ...,
-        value: builtins.bytes = ...,
+        value: builtins.bytes | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["name", b"name", "value", b"value"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["_value", b"_value", "value", b"value"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_value", b"_value", "name", b"name", "value", b"value"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["_value", b"_value"]) -> typing.Literal["value"] | None: ...
 
 global___Header = Header
 
@@ -189,10 +224,11 @@ class RecordedEvent(google.protobuf.message.Message):
     KEY_FIELD_NUMBER: builtins.int
     HEADERS_FIELD_NUMBER: builtins.int
     EVENT_TIME_FIELD_NUMBER: builtins.int
+    REDACTED_FIELD_NUMBER: builtins.int
     stream: builtins.str
     """The stream's name."""
     version: builtins.int
-    """The event's number in its stream, from 1."""
+    """The event's number in its stream, from 1. Only compaction leaves gaps."""
     position: builtins.int
     """The event's number in the global order, from 1; assigned without gaps and never reused. A jump
     in a read of all streams means that the events in between were deleted.
@@ -207,6 +243,8 @@ class RecordedEvent(google.protobuf.message.Message):
     """The media type of the payload."""
     key: builtins.bytes
     """What the event is about."""
+    redacted: builtins.bool
+    """Whether its data, metadata and headers were removed by RedactEvent."""
     @property
     def metadata(self) -> google.protobuf.internal.containers.ScalarMap[builtins.str, builtins.str]:
         """Additional metadata."""
@@ -242,13 +280,17 @@ class RecordedEvent(google.protobuf.message.Message):
         tags: collections.abc.Iterable[builtins.str] | None = ...,
         record_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
         content_type: builtins.str = ...,
-        key: builtins.bytes = ...,
+        key: builtins.bytes | None = ...,
         headers: collections.abc.Iterable[global___Header] | None = ...,
         event_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
+        redacted: builtins.bool = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_data", b"_data", "data", b"data", "event_time", b"event_time", "record_time", b"record_time"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_data", b"_data", "content_type", b"content_type", "data", b"data", "event_time", b"event_time", "headers", b"headers", "id", b"id", "key", b"key", "metadata", b"metadata", "position", b"position", "record_time", b"record_time", "stream", b"stream", "tags", b"tags", "type", b"type", "version", b"version"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["_data", b"_data", "_key", b"_key", "data", b"data", "event_time", b"event_time", "key", b"key", "record_time", b"record_time"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_data", b"_data", "_key", b"_key", "content_type", b"content_type", "data", b"data", "event_time", b"event_time", "headers", b"headers", "id", b"id", "key", b"key", "metadata", b"metadata", "position", b"position", "record_time", b"record_time", "redacted", b"redacted", "stream", b"stream", "tags", b"tags", "type", b"type", "version", b"version"]) -> None: ...
+    @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_data", b"_data"]) -> typing.Literal["data"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_key", b"_key"]) -> typing.Literal["key"] | None: ...
 
 global___RecordedEvent = RecordedEvent
 
@@ -546,6 +588,8 @@ class SubscribeRequest(google.protobuf.message.Message):
     FILTERS_FIELD_NUMBER: builtins.int
     CLUSTER_ID_FIELD_NUMBER: builtins.int
     FROM_TIME_FIELD_NUMBER: builtins.int
+    DELETIONS_FIELD_NUMBER: builtins.int
+    FROM_DELETION_FIELD_NUMBER: builtins.int
     stream: builtins.str
     """The stream's name; empty subscribes to all streams in the global order."""
     from_end: builtins.bool
@@ -553,6 +597,15 @@ class SubscribeRequest(google.protobuf.message.Message):
     cluster_id: builtins.str
     """To resume, the `cluster_id` of the earlier subscription. Another cluster refuses it with
     WRONG_IDENTITY: after a restore, the same numbers belong to other events. Empty is not checked.
+    """
+    deletions: builtins.bool
+    """Also delivers a notice when a selected stream is deleted or one of its events is redacted; types
+    and tags of filters do not apply. The last 100,000 notices are kept: OUT_OF_RANGE with
+    `first_deletion` if the subscriber may have missed an earlier one.
+    """
+    from_deletion: builtins.int
+    """To resume, the last `next_deletion` that was received. With 0, the notices start after the event
+    before the start, so some may be repeated; at the first event or the end, with the next notice.
     """
     @property
     def filters(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___EventFilter]:
@@ -575,11 +628,53 @@ class SubscribeRequest(google.protobuf.message.Message):
         filters: collections.abc.Iterable[global___EventFilter] | None = ...,
         cluster_id: builtins.str = ...,
         from_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
+        deletions: builtins.bool = ...,
+        from_deletion: builtins.int = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["from_time", b"from_time"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["cluster_id", b"cluster_id", "filters", b"filters", "from", b"from", "from_end", b"from_end", "from_time", b"from_time", "stream", b"stream"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["cluster_id", b"cluster_id", "deletions", b"deletions", "filters", b"filters", "from", b"from", "from_deletion", b"from_deletion", "from_end", b"from_end", "from_time", b"from_time", "stream", b"stream"]) -> None: ...
 
 global___SubscribeRequest = SubscribeRequest
+
+@typing.final
+class Deletion(google.protobuf.message.Message):
+    """The notice that a stream was deleted, or an event redacted."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    NUMBER_FIELD_NUMBER: builtins.int
+    STREAM_FIELD_NUMBER: builtins.int
+    VERSION_FIELD_NUMBER: builtins.int
+    REDACTED_FIELD_NUMBER: builtins.int
+    POSITION_FIELD_NUMBER: builtins.int
+    STREAM_HASH_FIELD_NUMBER: builtins.int
+    number: builtins.int
+    """Its number among all notices, from 1."""
+    stream: builtins.str
+    """The stream's name; empty once that is erased."""
+    version: builtins.int
+    """The version of the redacted event, or the last version of the deleted stream."""
+    redacted: builtins.bool
+    """Whether one event was redacted; otherwise the stream was deleted."""
+    position: builtins.int
+    """The position of the last event of all streams at that time."""
+    stream_hash: builtins.str
+    """Once the name is erased, its hash as in Erasure. A subscriber of prefixes gets all notices of
+    erased names, but without the hash and the version.
+    """
+    def __init__(
+        self,
+        *,
+        number: builtins.int = ...,
+        stream: builtins.str = ...,
+        version: builtins.int = ...,
+        redacted: builtins.bool = ...,
+        position: builtins.int = ...,
+        stream_hash: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["number", b"number", "position", b"position", "redacted", b"redacted", "stream", b"stream", "stream_hash", b"stream_hash", "version", b"version"]) -> None: ...
+
+global___Deletion = Deletion
 
 @typing.final
 class SubscribeResponse(google.protobuf.message.Message):
@@ -593,6 +688,8 @@ class SubscribeResponse(google.protobuf.message.Message):
     FELL_BEHIND_FIELD_NUMBER: builtins.int
     VERSION_FIELD_NUMBER: builtins.int
     CLUSTER_ID_FIELD_NUMBER: builtins.int
+    DELETIONS_FIELD_NUMBER: builtins.int
+    NEXT_DELETION_FIELD_NUMBER: builtins.int
     position: builtins.int
     """All matching events up to and including this position of the global order have been delivered."""
     caught_up: builtins.bool
@@ -607,9 +704,15 @@ class SubscribeResponse(google.protobuf.message.Message):
     """
     cluster_id: builtins.str
     """The cluster whose numbers these are. Only the first response has it."""
+    next_deletion: builtins.int
+    """If it asked for them: all notices with lower numbers have been delivered or are not selected."""
     @property
     def events(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___RecordedEvent]:
         """The events in order; empty in a marker."""
+
+    @property
+    def deletions(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Deletion]:
+        """The notices, if the request asked for them. They follow the events of this response."""
 
     def __init__(
         self,
@@ -620,8 +723,10 @@ class SubscribeResponse(google.protobuf.message.Message):
         fell_behind: builtins.bool = ...,
         version: builtins.int = ...,
         cluster_id: builtins.str = ...,
+        deletions: collections.abc.Iterable[global___Deletion] | None = ...,
+        next_deletion: builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["caught_up", b"caught_up", "cluster_id", b"cluster_id", "events", b"events", "fell_behind", b"fell_behind", "position", b"position", "version", b"version"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["caught_up", b"caught_up", "cluster_id", b"cluster_id", "deletions", b"deletions", "events", b"events", "fell_behind", b"fell_behind", "next_deletion", b"next_deletion", "position", b"position", "version", b"version"]) -> None: ...
 
 global___SubscribeResponse = SubscribeResponse
 
@@ -720,11 +825,19 @@ class StreamLimits(google.protobuf.message.Message):
     MAX_AGE_FIELD_NUMBER: builtins.int
     MAX_COUNT_FIELD_NUMBER: builtins.int
     MAX_BYTES_FIELD_NUMBER: builtins.int
+    COMPACT_FIELD_NUMBER: builtins.int
+    COMPACTION_LAG_FIELD_NUMBER: builtins.int
+    TOMBSTONE_AGE_FIELD_NUMBER: builtins.int
     max_count: builtins.int
     """The maximum number of events. In SetStreamLimits as `max_age`."""
     max_bytes: builtins.int
     """The maximum size in bytes, measured as `Stream.bytes`; the newest event is retained regardless
     of its size. In SetStreamLimits as `max_age`.
+    """
+    compact: builtins.bool
+    """Whether the stream is compacted: an event is deleted if a later one has its key. An event with a
+    key and without data is a tombstone, and is deleted too in the end. Events without a key, and the
+    last event, stay. It excludes `max_count` and `max_bytes`. In SetStreamLimits, unset keeps it.
     """
     @property
     def max_age(self) -> google.protobuf.duration_pb2.Duration:
@@ -732,15 +845,28 @@ class StreamLimits(google.protobuf.message.Message):
         SetStreamLimits, unset keeps the current limit and 0 removes it.
         """
 
+    @property
+    def compaction_lag(self) -> google.protobuf.duration_pb2.Duration:
+        """How old the later event must be, in log time; default 10 minutes. In SetStreamLimits as `max_age`."""
+
+    @property
+    def tombstone_age(self) -> google.protobuf.duration_pb2.Duration:
+        """How long a tombstone stays after that; default 24 hours. In SetStreamLimits as `max_age`."""
+
     def __init__(
         self,
         *,
         max_age: google.protobuf.duration_pb2.Duration | None = ...,
         max_count: builtins.int | None = ...,
         max_bytes: builtins.int | None = ...,
+        compact: builtins.bool | None = ...,
+        compaction_lag: google.protobuf.duration_pb2.Duration | None = ...,
+        tombstone_age: google.protobuf.duration_pb2.Duration | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_max_bytes", b"_max_bytes", "_max_count", b"_max_count", "max_age", b"max_age", "max_bytes", b"max_bytes", "max_count", b"max_count"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_max_bytes", b"_max_bytes", "_max_count", b"_max_count", "max_age", b"max_age", "max_bytes", b"max_bytes", "max_count", b"max_count"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["_compact", b"_compact", "_max_bytes", b"_max_bytes", "_max_count", b"_max_count", "compact", b"compact", "compaction_lag", b"compaction_lag", "max_age", b"max_age", "max_bytes", b"max_bytes", "max_count", b"max_count", "tombstone_age", b"tombstone_age"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_compact", b"_compact", "_max_bytes", b"_max_bytes", "_max_count", b"_max_count", "compact", b"compact", "compaction_lag", b"compaction_lag", "max_age", b"max_age", "max_bytes", b"max_bytes", "max_count", b"max_count", "tombstone_age", b"tombstone_age"]) -> None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_compact", b"_compact"]) -> typing.Literal["compact"] | None: ...
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_max_bytes", b"_max_bytes"]) -> typing.Literal["max_bytes"] | None: ...
     @typing.overload
@@ -1107,3 +1233,214 @@ class DeleteStreamResponse(google.protobuf.message.Message):
     def ClearField(self, field_name: typing.Literal["deleted_count", b"deleted_count", "last_version", b"last_version", "stream", b"stream"]) -> None: ...
 
 global___DeleteStreamResponse = DeleteStreamResponse
+
+@typing.final
+class RedactEventRequest(google.protobuf.message.Message):
+    """Redacts an event."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    STREAM_FIELD_NUMBER: builtins.int
+    VERSION_FIELD_NUMBER: builtins.int
+    REQUEST_ID_FIELD_NUMBER: builtins.int
+    stream: builtins.str
+    """The stream's name."""
+    version: builtins.int
+    """The event's version."""
+    request_id: builtins.str
+    """Makes retries safe; as in AppendRequest."""
+    def __init__(
+        self,
+        *,
+        stream: builtins.str = ...,
+        version: builtins.int = ...,
+        request_id: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["request_id", b"request_id", "stream", b"stream", "version", b"version"]) -> None: ...
+
+global___RedactEventRequest = RedactEventRequest
+
+@typing.final
+class RedactEventResponse(google.protobuf.message.Message):
+    """The response to a RedactEventRequest."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    POSITION_FIELD_NUMBER: builtins.int
+    position: builtins.int
+    """The event's position."""
+    def __init__(
+        self,
+        *,
+        position: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["position", b"position"]) -> None: ...
+
+global___RedactEventResponse = RedactEventResponse
+
+@typing.final
+class EraseStreamRequest(google.protobuf.message.Message):
+    """Starts an erasure."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    STREAM_FIELD_NUMBER: builtins.int
+    REQUEST_ID_FIELD_NUMBER: builtins.int
+    stream: builtins.str
+    """The stream's name."""
+    request_id: builtins.str
+    """Makes retries safe; as in AppendRequest."""
+    def __init__(
+        self,
+        *,
+        stream: builtins.str = ...,
+        request_id: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["request_id", b"request_id", "stream", b"stream"]) -> None: ...
+
+global___EraseStreamRequest = EraseStreamRequest
+
+@typing.final
+class EraseStreamResponse(google.protobuf.message.Message):
+    """The response to an EraseStreamRequest."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    ERASURE_FIELD_NUMBER: builtins.int
+    @property
+    def erasure(self) -> global___Erasure:
+        """The erasure."""
+
+    def __init__(
+        self,
+        *,
+        erasure: global___Erasure | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["erasure", b"erasure"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["erasure", b"erasure"]) -> None: ...
+
+global___EraseStreamResponse = EraseStreamResponse
+
+@typing.final
+class DescribeErasureRequest(google.protobuf.message.Message):
+    """Requests the state of an erasure."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    ERASURE_ID_FIELD_NUMBER: builtins.int
+    STALE_FIELD_NUMBER: builtins.int
+    erasure_id: builtins.int
+    """The erasure's id."""
+    stale: builtins.bool
+    """Reads the local state of the node that answers; as in kv.v1.RangeRequest."""
+    def __init__(
+        self,
+        *,
+        erasure_id: builtins.int = ...,
+        stale: builtins.bool = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["erasure_id", b"erasure_id", "stale", b"stale"]) -> None: ...
+
+global___DescribeErasureRequest = DescribeErasureRequest
+
+@typing.final
+class DescribeErasureResponse(google.protobuf.message.Message):
+    """The response to a DescribeErasureRequest."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    ERASURE_FIELD_NUMBER: builtins.int
+    @property
+    def erasure(self) -> global___Erasure:
+        """The erasure."""
+
+    def __init__(
+        self,
+        *,
+        erasure: global___Erasure | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["erasure", b"erasure"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["erasure", b"erasure"]) -> None: ...
+
+global___DescribeErasureResponse = DescribeErasureResponse
+
+@typing.final
+class Erasure(google.protobuf.message.Message):
+    """The removal of a stream's deleted data from the files of all members."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    ERASURE_ID_FIELD_NUMBER: builtins.int
+    STREAM_HASH_FIELD_NUMBER: builtins.int
+    STATE_FIELD_NUMBER: builtins.int
+    ERASES_NAME_FIELD_NUMBER: builtins.int
+    WAITING_NODE_IDS_FIELD_NUMBER: builtins.int
+    REMAINDERS_FIELD_NUMBER: builtins.int
+    START_TIME_FIELD_NUMBER: builtins.int
+    END_TIME_FIELD_NUMBER: builtins.int
+    erasure_id: builtins.int
+    """Its id, from 1."""
+    stream_hash: builtins.str
+    """The salted hash of the stream's name, as `$audit` shows it."""
+    state: global___ErasureState.ValueType
+    """How far it is."""
+    erases_name: builtins.bool
+    """Whether it removes the stream's name too."""
+    @property
+    def waiting_node_ids(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+        """The members that have not purged their files yet."""
+
+    @property
+    def remainders(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Remainder]:
+        """What may still hold the data or the name, and is not erased."""
+
+    @property
+    def start_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+        """When it was started."""
+
+    @property
+    def end_time(self) -> google.protobuf.timestamp_pb2.Timestamp:
+        """When it was done."""
+
+    def __init__(
+        self,
+        *,
+        erasure_id: builtins.int = ...,
+        stream_hash: builtins.str = ...,
+        state: global___ErasureState.ValueType = ...,
+        erases_name: builtins.bool = ...,
+        waiting_node_ids: collections.abc.Iterable[builtins.int] | None = ...,
+        remainders: collections.abc.Iterable[global___Remainder] | None = ...,
+        start_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
+        end_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["end_time", b"end_time", "start_time", b"start_time"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["end_time", b"end_time", "erases_name", b"erases_name", "erasure_id", b"erasure_id", "remainders", b"remainders", "start_time", b"start_time", "state", b"state", "stream_hash", b"stream_hash", "waiting_node_ids", b"waiting_node_ids"]) -> None: ...
+
+global___Erasure = Erasure
+
+@typing.final
+class Remainder(google.protobuf.message.Message):
+    """An object that an erasure leaves alone."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    KIND_FIELD_NUMBER: builtins.int
+    NAME_FIELD_NUMBER: builtins.int
+    DETAIL_FIELD_NUMBER: builtins.int
+    kind: builtins.str
+    """Its kind: `query`, `source`, `group`, `role` or `prefix`; or `more` if the list is cut."""
+    name: builtins.str
+    """Its name, in which the hash replaces an erased name."""
+    detail: builtins.str
+    """What it holds, and how to remove it."""
+    def __init__(
+        self,
+        *,
+        kind: builtins.str = ...,
+        name: builtins.str = ...,
+        detail: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["detail", b"detail", "kind", b"kind", "name", b"name"]) -> None: ...
+
+global___Remainder = Remainder

@@ -85,6 +85,21 @@ class EventServiceStub(object):
                 request_serializer=quorate_dot_event_dot_v1_dot_event__pb2.DeleteStreamRequest.SerializeToString,
                 response_deserializer=quorate_dot_event_dot_v1_dot_event__pb2.DeleteStreamResponse.FromString,
                 _registered_method=True)
+        self.RedactEvent = channel.unary_unary(
+                '/quorate.event.v1.EventService/RedactEvent',
+                request_serializer=quorate_dot_event_dot_v1_dot_event__pb2.RedactEventRequest.SerializeToString,
+                response_deserializer=quorate_dot_event_dot_v1_dot_event__pb2.RedactEventResponse.FromString,
+                _registered_method=True)
+        self.EraseStream = channel.unary_unary(
+                '/quorate.event.v1.EventService/EraseStream',
+                request_serializer=quorate_dot_event_dot_v1_dot_event__pb2.EraseStreamRequest.SerializeToString,
+                response_deserializer=quorate_dot_event_dot_v1_dot_event__pb2.EraseStreamResponse.FromString,
+                _registered_method=True)
+        self.DescribeErasure = channel.unary_unary(
+                '/quorate.event.v1.EventService/DescribeErasure',
+                request_serializer=quorate_dot_event_dot_v1_dot_event__pb2.DescribeErasureRequest.SerializeToString,
+                response_deserializer=quorate_dot_event_dot_v1_dot_event__pb2.DescribeErasureResponse.FromString,
+                _registered_method=True)
 
 
 class EventServiceServicer(object):
@@ -180,6 +195,30 @@ class EventServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def RedactEvent(self, request, context):
+        """Removes the data, metadata and headers of one event. Its id, type, key, tags and times stay.
+        NOT_FOUND if the stream does not retain the event.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def EraseStream(self, request, context):
+        """Starts to remove from the files of all members what a stream no longer retains: its deleted,
+        trimmed and compacted events, and what was redacted. If the stream is deleted, its name goes too,
+        and a later stream of that name starts with version 1. NOT_FOUND if it never existed.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def DescribeErasure(self, request, context):
+        """Tells how far an erasure is. NOT_FOUND if it is unknown, or not among the last 1,000.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_EventServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -232,6 +271,21 @@ def add_EventServiceServicer_to_server(servicer, server):
                     servicer.DeleteStream,
                     request_deserializer=quorate_dot_event_dot_v1_dot_event__pb2.DeleteStreamRequest.FromString,
                     response_serializer=quorate_dot_event_dot_v1_dot_event__pb2.DeleteStreamResponse.SerializeToString,
+            ),
+            'RedactEvent': grpc.unary_unary_rpc_method_handler(
+                    servicer.RedactEvent,
+                    request_deserializer=quorate_dot_event_dot_v1_dot_event__pb2.RedactEventRequest.FromString,
+                    response_serializer=quorate_dot_event_dot_v1_dot_event__pb2.RedactEventResponse.SerializeToString,
+            ),
+            'EraseStream': grpc.unary_unary_rpc_method_handler(
+                    servicer.EraseStream,
+                    request_deserializer=quorate_dot_event_dot_v1_dot_event__pb2.EraseStreamRequest.FromString,
+                    response_serializer=quorate_dot_event_dot_v1_dot_event__pb2.EraseStreamResponse.SerializeToString,
+            ),
+            'DescribeErasure': grpc.unary_unary_rpc_method_handler(
+                    servicer.DescribeErasure,
+                    request_deserializer=quorate_dot_event_dot_v1_dot_event__pb2.DescribeErasureRequest.FromString,
+                    response_serializer=quorate_dot_event_dot_v1_dot_event__pb2.DescribeErasureResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -505,6 +559,87 @@ class EventService(object):
             '/quorate.event.v1.EventService/DeleteStream',
             quorate_dot_event_dot_v1_dot_event__pb2.DeleteStreamRequest.SerializeToString,
             quorate_dot_event_dot_v1_dot_event__pb2.DeleteStreamResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RedactEvent(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/quorate.event.v1.EventService/RedactEvent',
+            quorate_dot_event_dot_v1_dot_event__pb2.RedactEventRequest.SerializeToString,
+            quorate_dot_event_dot_v1_dot_event__pb2.RedactEventResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def EraseStream(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/quorate.event.v1.EventService/EraseStream',
+            quorate_dot_event_dot_v1_dot_event__pb2.EraseStreamRequest.SerializeToString,
+            quorate_dot_event_dot_v1_dot_event__pb2.EraseStreamResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def DescribeErasure(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/quorate.event.v1.EventService/DescribeErasure',
+            quorate_dot_event_dot_v1_dot_event__pb2.DescribeErasureRequest.SerializeToString,
+            quorate_dot_event_dot_v1_dot_event__pb2.DescribeErasureResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -109,6 +109,29 @@ class EventServiceStub:
     match.
     """
 
+    RedactEvent: grpc.UnaryUnaryMultiCallable[
+        quorate.generated.event_pb2.RedactEventRequest,
+        quorate.generated.event_pb2.RedactEventResponse,
+    ]
+    """Removes the data, metadata and headers of one event. Its id, type, key, tags and times stay.
+    NOT_FOUND if the stream does not retain the event.
+    """
+
+    EraseStream: grpc.UnaryUnaryMultiCallable[
+        quorate.generated.event_pb2.EraseStreamRequest,
+        quorate.generated.event_pb2.EraseStreamResponse,
+    ]
+    """Starts to remove from the files of all members what a stream no longer retains: its deleted,
+    trimmed and compacted events, and what was redacted. If the stream is deleted, its name goes too,
+    and a later stream of that name starts with version 1. NOT_FOUND if it never existed.
+    """
+
+    DescribeErasure: grpc.UnaryUnaryMultiCallable[
+        quorate.generated.event_pb2.DescribeErasureRequest,
+        quorate.generated.event_pb2.DescribeErasureResponse,
+    ]
+    """Tells how far an erasure is. NOT_FOUND if it is unknown, or not among the last 1,000."""
+
 class EventServiceAsyncStub:
     """Stores streams of events, with one global order over all streams."""
 
@@ -197,6 +220,29 @@ class EventServiceAsyncStub:
     the stream does not exist; ABORTED with the actual version if the expected version does not
     match.
     """
+
+    RedactEvent: grpc.aio.UnaryUnaryMultiCallable[
+        quorate.generated.event_pb2.RedactEventRequest,
+        quorate.generated.event_pb2.RedactEventResponse,
+    ]
+    """Removes the data, metadata and headers of one event. Its id, type, key, tags and times stay.
+    NOT_FOUND if the stream does not retain the event.
+    """
+
+    EraseStream: grpc.aio.UnaryUnaryMultiCallable[
+        quorate.generated.event_pb2.EraseStreamRequest,
+        quorate.generated.event_pb2.EraseStreamResponse,
+    ]
+    """Starts to remove from the files of all members what a stream no longer retains: its deleted,
+    trimmed and compacted events, and what was redacted. If the stream is deleted, its name goes too,
+    and a later stream of that name starts with version 1. NOT_FOUND if it never existed.
+    """
+
+    DescribeErasure: grpc.aio.UnaryUnaryMultiCallable[
+        quorate.generated.event_pb2.DescribeErasureRequest,
+        quorate.generated.event_pb2.DescribeErasureResponse,
+    ]
+    """Tells how far an erasure is. NOT_FOUND if it is unknown, or not among the last 1,000."""
 
 class EventServiceServicer(metaclass=abc.ABCMeta):
     """Stores streams of events, with one global order over all streams."""
@@ -306,5 +352,34 @@ class EventServiceServicer(metaclass=abc.ABCMeta):
         the stream does not exist; ABORTED with the actual version if the expected version does not
         match.
         """
+
+    @abc.abstractmethod
+    def RedactEvent(
+        self,
+        request: quorate.generated.event_pb2.RedactEventRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[quorate.generated.event_pb2.RedactEventResponse, collections.abc.Awaitable[quorate.generated.event_pb2.RedactEventResponse]]:
+        """Removes the data, metadata and headers of one event. Its id, type, key, tags and times stay.
+        NOT_FOUND if the stream does not retain the event.
+        """
+
+    @abc.abstractmethod
+    def EraseStream(
+        self,
+        request: quorate.generated.event_pb2.EraseStreamRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[quorate.generated.event_pb2.EraseStreamResponse, collections.abc.Awaitable[quorate.generated.event_pb2.EraseStreamResponse]]:
+        """Starts to remove from the files of all members what a stream no longer retains: its deleted,
+        trimmed and compacted events, and what was redacted. If the stream is deleted, its name goes too,
+        and a later stream of that name starts with version 1. NOT_FOUND if it never existed.
+        """
+
+    @abc.abstractmethod
+    def DescribeErasure(
+        self,
+        request: quorate.generated.event_pb2.DescribeErasureRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[quorate.generated.event_pb2.DescribeErasureResponse, collections.abc.Awaitable[quorate.generated.event_pb2.DescribeErasureResponse]]:
+        """Tells how far an erasure is. NOT_FOUND if it is unknown, or not among the last 1,000."""
 
 def add_EventServiceServicer_to_server(servicer: EventServiceServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...

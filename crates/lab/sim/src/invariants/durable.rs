@@ -29,6 +29,8 @@ impl DurableChange {
                 entries: append.entries.iter().map(|entry| (entry.index, entry.term)).collect(),
             },
             WalJob::Purge(start) => Self::Purge(start.index),
+            // It removes no entry.
+            WalJob::Wipe(_) => Self::Purge(LogIndex::ZERO),
         }
     }
 }

@@ -19,12 +19,19 @@ pub(crate) fn second_event(data: &[String]) -> Option<String> {
     data.first().map(|first| format!("{first}+"))
 }
 
+/// The events of a run of entries, decoded.
+pub(crate) fn recorded(applied: &Applied) -> Vec<RecordedEvent> {
+    let events = applied.events.iter().flat_map(quorate_state_machine::Block::events);
+    events.map(|event| event.decode().expect("a new block is intact")).collect()
+}
+
 impl Checks {
     /// Checks the events of a run of entries.
     pub(crate) fn appended_once(&mut self, applied: &Applied) -> Result<(), Broken> {
-        let of_second = applied.events.iter().filter(|event| event.stream == SECOND);
+        let events = recorded(applied);
+        let of_second = events.iter().filter(|event| event.stream == SECOND);
         let seconds: BTreeSet<_> = of_second.map(RecordedEvent::data).collect();
-        for event in &applied.events {
+        for event in &events {
             let first = String::from_utf8_lossy(event.data()).into_owned();
             if event.tags.iter().any(|tag| tag.starts_with(ONCE))
                 && second_event(&[first]).is_none_or(|second| !seconds.contains(second.as_bytes()))

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use prost::Message as _;
 
 use crate::invariants::Broken;
+use crate::invariants::events::recorded;
 use quorate_proto::{
     command::v1::{Command, Deliveries, command::Op, outcome::Result as Done},
     event::v1::RecordedEvent,
@@ -50,6 +51,9 @@ struct Log {
     /// The limits of streams and of prefixes; 0 is none.
     max_counts: BTreeMap<String, u64>,
     rules: BTreeMap<String, u64>,
+    /// The entry that has compacted each position, and the entry that is followed.
+    compacted: BTreeMap<u64, LogIndex>,
+    index: LogIndex,
 }
 
 /// What consumers of a group got and did.
@@ -116,6 +120,11 @@ impl Groups {
         all
     }
 
+    /// Records the positions that compaction removes in an entry, before that entry is checked.
+    pub(crate) fn compacted(&mut self, index: LogIndex, positions: &[u64]) {
+        self.log.compacted.extend(positions.iter().map(|position| (*position, index)));
+    }
+
     /// Checks a run of entries, if no node has applied them before.
     pub(crate) fn check(
         &mut self,
@@ -130,7 +139,7 @@ impl Groups {
             return Ok(());
         }
         let checked = core::mem::replace(&mut self.through, applied.head.index);
-        self.log.events.extend(applied.events.iter().map(|event| (event.position, event.clone())));
+        self.log.events.extend(recorded(applied).into_iter().map(|event| (event.position, event)));
         let outcomes: BTreeMap<_, _> = applied
             .outcomes
             .iter()
@@ -138,6 +147,7 @@ impl Groups {
             .collect();
         let mut changed = false;
         for entry in entries.iter().filter(|entry| entry.index > checked) {
+            self.log.index = entry.index;
             let Payload::Command(bytes) = &entry.payload else { continue };
             let Ok(Command { origin: Some(call), op: Some(op), .. }) =
                 Command::decode(bytes.clone())
@@ -265,7 +275,11 @@ impl Groups {
 
 impl Log {
     fn is_kept(&self, event: &RecordedEvent) -> bool {
-        is_after(&self.trimmed, event)
+        is_after(&self.trimmed, event) && !self.is_compacted(event.position)
+    }
+
+    fn is_compacted(&self, position: u64) -> bool {
+        self.compacted.get(&position).is_some_and(|index| *index <= self.index)
     }
 
     fn trim(&mut self, stream: &str, version: u64) {
@@ -356,7 +370,7 @@ impl Model {
     fn is_ordered(&self, earlier: &RecordedEvent, event: &RecordedEvent) -> bool {
         match self.settings.strategy() {
             Strategy::OrderedByStream => earlier.stream == event.stream,
-            Strategy::OrderedByKey => earlier.key == event.key && !event.key.is_empty(),
+            Strategy::OrderedByKey => earlier.key == event.key && !event.key().is_empty(),
             _ => false,
         }
     }
@@ -479,8 +493,12 @@ impl Model {
     ) -> Result<(), Broken> {
         let name = &self.settings.name;
         let (mut lag, mut parked, mut missed) = (0, BTreeSet::new(), self.missed_before);
+        // A group need not count them as missed, because it gets a later event of their key.
+        let mut compacted = 0;
         for (&at, event) in log.events.iter().filter(|(_, event)| self.owes(event)) {
-            if !log.is_kept(event) && !self.is_held(at, now) {
+            if log.is_compacted(at) && !self.is_held(at, now) {
+                compacted += 1;
+            } else if !log.is_kept(event) && !self.is_held(at, now) {
                 missed += 1;
             } else if self.is_parked(at, now) {
                 parked.insert(at);
@@ -498,9 +516,9 @@ impl Model {
         let sum = |counts: [u64; 3]| counts.iter().sum::<u64>();
         require(sum(shown) >= sum(counted), "group-none-lost", message)?;
         let is_true = match (provisional, is_prompt) {
-            (false, true) => shown == counted,
-            (false, false) => sum(shown) == sum(counted),
-            (true, _) => progress.lag >= lag && missed_count <= missed,
+            (false, true) => shown[..2] == counted[..2] && missed_count <= missed + compacted,
+            (false, false) => sum(shown) <= sum(counted) + compacted,
+            (true, _) => progress.lag >= lag && missed_count <= missed + compacted,
         };
         require(is_true, "group-counts", message)
     }

@@ -6,7 +6,7 @@
 mod deletions;
 mod documents;
 mod durable;
-mod events;
+pub(crate) mod events;
 mod groups;
 mod leases;
 mod locks;
@@ -21,6 +21,7 @@ mod revisions;
 mod shards;
 mod state;
 mod tenants;
+mod topics;
 mod transactions;
 
 pub(crate) use deletions::check_deletions;
@@ -35,6 +36,10 @@ pub(crate) use raft::Grown;
 pub(crate) use revisions::check_revisions;
 pub(crate) use shards::{SHARD_SERVICE, SHARD_SET, ShardModel, Shards};
 pub(crate) use tenants::{Tenants, Token};
+pub(crate) use topics::{
+    COMPACTED, COMPACTED_PREFIX, COMPACTION_LAG_MS, Erased, KAFKA_GROUPS, KafkaGroups,
+    TOMBSTONE_AGE_MS, Topics, secret,
+};
 pub(crate) use transactions::{Ledger, MODELLED, Stage, Xid, resource_of};
 
 use core::fmt;
@@ -90,6 +95,8 @@ pub(crate) struct Checks {
     pub(crate) ledger: Option<Box<Ledger>>,
     /// Set in plans with shards.
     pub(crate) shards: Option<Box<Shards>>,
+    /// Set in plans with topics.
+    pub(crate) topics: Option<Box<Topics>>,
     /// The position of each tag that only one event may have.
     once: BTreeMap<String, u64>,
     times: log_time::LogTimes,

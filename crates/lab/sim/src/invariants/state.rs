@@ -46,6 +46,9 @@ impl Checks {
         if let Some(shards) = &self.shards {
             shards.outcomes.check("shard-on-every-node", node, applied)?;
         }
+        if let Some(topics) = &self.topics {
+            topics.outcomes.check("topic-on-every-node", node, applied)?;
+        }
         let Some(leases) = &self.leases else { return Ok(()) };
         leases.outcomes.check("keys-of-the-model", node, applied)
     }

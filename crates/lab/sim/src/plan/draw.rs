@@ -49,7 +49,9 @@ pub(crate) const LEASES_FROM: u64 = 1_200;
 pub(crate) const TRANSACTIONS_FROM: u64 = 100_000;
 /// From this seed on, another ninth of the plans has shards, unless they have tenants or leases.
 pub(crate) const SHARDS_FROM: u64 = 200_000;
-/// The number of other intents in a plan with transactions or shards.
+/// From this seed on, a third ninth has topics, compaction and erasure, with the same exceptions.
+pub(crate) const TOPICS_FROM: u64 = 300_000;
+/// The number of other intents in a plan with transactions, shards or topics.
 const INTENTS_BESIDE_APPLICATIONS: usize = 40;
 const OF_OLDER_TESTS: core::ops::Range<u64> = 2_000..16_000;
 /// The start of the faults: the cluster exists by then.
@@ -72,7 +74,8 @@ pub fn draw(seed: u64) -> Plan {
         && seed % DELETION_LIMITS_PERIOD < DELETION_LIMITS_FROM
         && !is_modelled;
     settings.shards = seed >= SHARDS_FROM && seed % 9 == SHARDS_FROM % 9 && !is_modelled;
-    if is_modelled || settings.transactions || settings.shards {
+    settings.topics = seed >= TOPICS_FROM && seed % 9 == TOPICS_FROM % 9 && !is_modelled;
+    if is_modelled || settings.has_application() {
         (settings.probes, settings.queries, settings.upgrades) = (false, false, false);
         // Both kinds of snapshot are frequent.
         (settings.deltas, settings.retained_log_bytes) = (!seed.is_multiple_of(3), 1_000);
@@ -147,7 +150,7 @@ pub fn draw(seed: u64) -> Plan {
     if settings.queries {
         settings.owner_kills = seed % 3;
     }
-    if settings.transactions || settings.shards {
+    if settings.has_application() {
         intents.truncate(INTENTS_BESIDE_APPLICATIONS);
     }
     settings.groups = seed >= GROUPS_FROM && seed % 8 == 6 && settings.records_events();
@@ -232,6 +235,7 @@ fn settings(seed: u64, rng: &mut Rng) -> Settings {
             && !OF_OLDER_TESTS.contains(&seed),
         transactions: false,
         shards: false,
+        topics: false,
         owner_kills: 0,
         near_leader: rng.below(2) == 0,
         remembered_requests: 0,

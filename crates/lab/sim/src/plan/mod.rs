@@ -23,7 +23,8 @@ pub(crate) use draw::{
 #[cfg(test)]
 pub(crate) use draw::{
     DELTAS_FROM, DOCUMENTS_FROM, GROUPS_FROM, HOVERING_FROM, MEMBERS_FROM, PROBES_FROM,
-    QUERIES_FROM, SHARDS_FROM, SMALL_LIMITS_FROM, STORED_LOG_FROM, TENANTS_FROM, UPGRADES_FROM,
+    QUERIES_FROM, SHARDS_FROM, SMALL_LIMITS_FROM, STORED_LOG_FROM, TENANTS_FROM, TOPICS_FROM,
+    UPGRADES_FROM,
 };
 pub use fault::{Damage, DataFile, DiskFault, Fault, FaultFamily, LEADER};
 pub use file::PlanError;
@@ -129,6 +130,10 @@ pub struct Settings {
     /// Whether the members of a shard set come and go. Such a plan has the limits of `transactions`.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub shards: bool,
+    /// Whether Kafka's producers and groups work, and streams are compacted and erased. Such a plan has
+    /// the limits of `transactions`, and no `transactions` or `shards`.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub topics: bool,
     /// How often at most the owner of a query loses power, in addition to the faults.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub owner_kills: u64,
@@ -153,7 +158,12 @@ impl Settings {
 
     /// Whether the history has all events.
     pub(crate) const fn records_events(&self) -> bool {
-        !self.queries && !self.groups && !self.tenants && !self.transactions && !self.shards
+        !self.queries && !self.groups && !self.tenants && !self.has_application()
+    }
+
+    /// Whether transactions, shards or topics are the main workload.
+    pub(crate) const fn has_application(&self) -> bool {
+        self.transactions || self.shards || self.topics
     }
 
     /// Whether tenants also use leases, nest transactions and skip revisions.

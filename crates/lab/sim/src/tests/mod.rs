@@ -7,4 +7,5 @@ mod planted;
 mod scenes;
 mod shards;
 mod tenants;
+mod topics;
 mod transactions;

@@ -89,6 +89,7 @@ impl World {
             Some(ApplyJob::Install(transfer, store)) => self.install(node, *transfer, store)?,
             None => {}
         }
+        self.notice_purge(node);
         self.work(node);
         Ok(())
     }
@@ -102,6 +103,7 @@ impl World {
         seen.transpose()?.into_iter().flatten().for_each(|what| self.counts.count(what));
         self.checks.ledger.as_mut().map_or(Ok(()), |ledger| ledger.follow(entries))?;
         self.follow_shards(entries)?;
+        self.follow_topics(entries)?;
         let process = self.nodes[node].process.as_deref_mut().expect("it runs");
         let before = process.machine.head().clone();
         let probed =
@@ -130,7 +132,7 @@ impl World {
         self.checks.members_changed(&applied, &view)?;
         let members = applied.members_changed || head.membership != before.membership;
         self.checks.appended_once(&applied)?;
-        self.readers.replay.add(&applied.events);
+        self.readers.replay.add(&crate::invariants::events::recorded(&applied));
         self.checks.groups.check(&before, entries, &applied, &view)?;
         self.promises.applied(self.now, entries, &applied)?;
         let mut reported = Reported::default();

@@ -80,6 +80,7 @@ impl World {
                 if self.nodes[node].has_alarm {
                     self.give(node, Event::Damaged(true));
                 }
+                self.notice_purge(node);
                 self.reconnect(node);
                 self.wake(node, Duration::ZERO);
                 Ok(())
@@ -212,6 +213,7 @@ impl World {
             writing: None,
             jobs: VecDeque::new(),
             applying: false,
+            purge_due: None,
             pending: BTreeMap::new(),
             asking: BTreeMap::new(),
             of_tenants: Default::default(),

@@ -11,7 +11,8 @@ use quorate_replica::{
     replica::{Event, WalJob},
     threads::wal_writer::{self, Written},
 };
-use quorate_store::Store as _;
+use quorate_state_machine::View;
+use quorate_store::{Store as _, StoreError};
 use quorate_types::Duration;
 
 use super::{
@@ -59,13 +60,16 @@ impl World {
         let replaces = jobs.iter().any(|job| matches!(job, WalJob::Append(append) if append.truncate_from.is_some() || append.reset_to.is_some()));
         let mut written = Written::default();
         let done = wal_writer::write(wal, jobs, &mut written).and_then(|()| wal.sync());
-        if let Err(error) = done {
-            // Some of it may have reached the disk.
-            me.in_flight = durable;
-            self.counts.count("disk failed");
-            self.die(node, &format!("stops: {error}"));
-            return Ok(());
-        }
+        let wiped = match done.and_then(|()| written.wipe(wal)) {
+            Ok(wiped) => wiped,
+            Err(error) => {
+                // Some of it may have reached the disk.
+                me.in_flight = durable;
+                self.counts.count("disk failed");
+                self.die(node, &format!("stops: {error}"));
+                return Ok(());
+            }
+        };
         let Written { hard, log, .. } = written;
         process.disk.synced(batches);
         let segments = process.wal.as_ref().map_or(0, quorate_storage::Wal::recycled);
@@ -78,6 +82,9 @@ impl World {
         self.counts.at_least("segments used again", segments);
         self.trace_line(|| format!("n{}: is durable to {hard:?} {log:?}", node + 1));
         self.give(node, Event::Persisted { hard, log });
+        if let Some(event) = wiped {
+            self.give(node, event);
+        }
         self.write_log(node);
         Ok(())
     }
@@ -154,14 +161,51 @@ impl World {
 
     /// Persists a store; if that fails, the process ends and `false` is returned.
     fn write_state(&mut self, node: usize, store: &SimStore) -> bool {
-        let Err(error) = store.persist() else { return true };
+        store.persist().map_err(|error| self.state_failed(node, &error)).is_ok()
+    }
+
+    fn state_failed(&mut self, node: usize, error: &StoreError) {
         if error.is_corruption() {
             let message = format!("n{} cannot read what it has written: {error}", node + 1);
             self.found.get_or_insert(Broken::new("state-is-kept", message));
         }
         self.counts.count("disk of the state failed");
         self.die(node, &format!("stops: {error}"));
-        false
+    }
+
+    /// Notifies the replica if the state asks its node for another purge.
+    pub(super) fn notice_purge(&mut self, node: usize) {
+        let Some(process) = self.nodes[node].process.as_deref_mut() else { return };
+        let due = View::new(process.store.snapshot()).purge_due(node as u64 + 1);
+        let due = due.expect("memory is readable");
+        if core::mem::replace(&mut process.purge_due, due) != due {
+            self.give(node, Event::PurgeDue(due));
+        }
+    }
+
+    /// Starts a step of the purge of the state.
+    pub(super) fn purge_state(&mut self, node: usize, number: u64) {
+        let me = &mut self.nodes[node];
+        let boot = Boot { node, count: me.boots };
+        let span = Duration::from_micros(500 + me.sync_rng.below(50_000));
+        let at = self.now.after(span).max(me.stalled_until);
+        self.at(at, WorldEvent::Purged { boot, number });
+    }
+
+    pub(super) fn state_purged(&mut self, boot: Boot, number: u64) {
+        if self.defer(boot, WorldEvent::Purged { boot, number }) {
+            return;
+        }
+        let Some(process) = self.nodes[boot.node].running(boot.count) else { return };
+        match process.store.purge(number) {
+            Ok(is_done) => {
+                if is_done {
+                    self.counts.count("purges of a store");
+                }
+                self.give(boot.node, Event::StatePurged { is_done });
+            }
+            Err(error) => self.state_failed(boot.node, &error),
+        }
     }
 
     pub(super) fn state_persisted(&mut self, boot: Boot, job: Persist) {

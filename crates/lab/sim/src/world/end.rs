@@ -51,7 +51,8 @@ impl World {
                 let done = self.clients.all_done()
                     && self.analyst.is_none()
                     && self.application.is_none()
-                    && self.fleet.is_none();
+                    && self.fleet.is_none()
+                    && self.cast.is_none();
                 if done && self.leader().is_some() && self.members_are_settled() {
                     self.begin_audit();
                     self.phase = Phase::Audit { since: self.now };

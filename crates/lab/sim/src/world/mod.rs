@@ -65,6 +65,7 @@ impl World {
             }),
             application: None,
             fleet: None,
+            cast: None,
             found: None,
             counts: Counts::default(),
             at_once: 0,
@@ -115,6 +116,9 @@ impl World {
         if world.plan.settings.shards {
             world.begin_shards(rng.stream("shards"));
         }
+        if world.plan.settings.topics {
+            world.begin_topics(rng.stream("topics"));
+        }
         if world.analyst.is_some() {
             world.after(Duration::ZERO, WorldEvent::QueriesDue);
         }
@@ -163,6 +167,7 @@ impl World {
             WorldEvent::Synced { boot } => self.log_synced(boot)?,
             WorldEvent::Applied { boot } => self.applier_done(boot)?,
             WorldEvent::Persisted { boot, job } => self.state_persisted(boot, job),
+            WorldEvent::Purged { boot, number } => self.state_purged(boot, number),
             WorldEvent::LogRead { boot, read } => self.log_read(boot, read)?,
             WorldEvent::Arrives(packet) => self.arrives(*packet)?,
             WorldEvent::ForwardsLeave { from, to } => self.forwards_leave(from, to),
@@ -176,6 +181,8 @@ impl World {
             WorldEvent::Application(due) => self.application_due(*due)?,
             WorldEvent::FleetDue => self.fleet_due()?,
             WorldEvent::FleetCalls(call) => self.fleet_calls(*call),
+            WorldEvent::CastDue => self.cast_due()?,
+            WorldEvent::CastCalls(call) => self.cast_calls(*call),
             WorldEvent::InstanceDue(rng) => self.instance_due(rng),
             WorldEvent::OperatorDue(operator) => self.operator_due(operator)?,
             WorldEvent::QueriesDue => self.queries_due()?,

@@ -114,6 +114,8 @@ pub(super) struct Process {
     /// The queue of the applier.
     pub(super) jobs: VecDeque<ApplyJob>,
     pub(super) applying: bool,
+    /// The purge that its replica was last asked for.
+    pub(super) purge_due: Option<u64>,
     /// The calls of clients.
     pub(super) pending: BTreeMap<u64, Attempt>,
     /// The queries for the live end, and their readers.

@@ -24,6 +24,7 @@ use super::{
         promises::Promises,
         shards::{environment::Call as FleetCall, fleet::Fleet},
         streams::Readers,
+        topics::{cast::Cast, outbox::Call as CastCall},
         transactions::{application::Application, messages::Due as ApplicationDue},
     },
 };
@@ -49,6 +50,8 @@ pub(super) enum WorldEvent {
     Applied { boot: Boot },
     /// A node's state was made durable.
     Persisted { boot: Boot, job: Persist },
+    /// A step of the purge of a node's state ends.
+    Purged { boot: Boot, number: u64 },
     /// A read of old entries ends.
     LogRead { boot: Boot, read: quorate_raft::ReadLog },
     /// A packet arrives.
@@ -79,6 +82,10 @@ pub(super) enum WorldEvent {
     FleetDue,
     /// One of their requests reaches a node.
     FleetCalls(Box<FleetCall>),
+    /// The users of topics take a step.
+    CastDue,
+    /// One of their commands reaches a node.
+    CastCalls(Box<CastCall>),
     /// The persistent queries and their user take a turn.
     QueriesDue,
     /// The operator looks at the members, and may change them.
@@ -166,6 +173,8 @@ pub(crate) struct World {
     pub(super) application: Option<Box<Application>>,
     /// Set until its shards have settled after the faults.
     pub(super) fleet: Option<Box<Fleet>>,
+    /// Set until the users of topics, compaction and erasures have settled after the faults.
+    pub(super) cast: Option<Box<Cast>>,
     /// A violation that was found while processing a response.
     pub(super) found: Option<Broken>,
     pub(super) counts: Counts,

@@ -110,6 +110,9 @@ impl World {
         let (raft, status) = (process.replica.raft(), process.replica.status());
         let appends = appends(jobs);
         self.checks.appended(node, raft, &appends)?;
+        if let Some(topics) = &mut self.checks.topics {
+            appends.iter().flat_map(|it| &it.entries).for_each(|it| topics.erasures.appended(it));
+        }
         let offset = process.machine.head().time_offset;
         self.checks.proposed_at(self.now, raft, &appends, offset, self.speeds)?;
         let grown = self.checks.stepped(node, raft, status, &process.grown, &durable)?;
@@ -153,6 +156,9 @@ impl World {
         }
         if jobs.persist_state {
             self.persist_state(node);
+        }
+        if let Some(number) = jobs.purge_state {
+            self.purge_state(node, number);
         }
     }
 
@@ -225,7 +231,7 @@ impl World {
 fn appends(jobs: &Jobs) -> Vec<&Append> {
     let appends = jobs.wal.iter().filter_map(|job| match job {
         WalJob::Append(append) => Some(append),
-        WalJob::Purge(_) => None,
+        WalJob::Purge(_) | WalJob::Wipe(_) => None,
     });
     appends.collect()
 }

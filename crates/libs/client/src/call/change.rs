@@ -110,6 +110,8 @@ identified!(
     event::v1::SetPrefixLimitsRequest,
     event::v1::TrimStreamRequest,
     event::v1::DeleteStreamRequest,
+    event::v1::RedactEventRequest,
+    event::v1::EraseStreamRequest,
     group::v1::CreateRequest,
     group::v1::UpdateRequest,
     group::v1::SeekRequest,

@@ -22,11 +22,12 @@ use quorate_proto::event::v1::{Event, RecordedEvent};
 
 /// The most events of a batch: as many as one append takes.
 pub const BATCH_EVENTS_MAX: usize = 1_000;
-/// The most attributes of an event, the most bytes of one, and the most parts in `quoraterest`. All
-/// lie above the limits of an append.
+/// The most attributes of an event, the most bytes of one, and the most bytes and parts in
+/// `quoraterest`. All lie above the limits of an append.
 const ATTRIBUTES_MAX: usize = 80;
 const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
-const REST_PARTS_MAX: usize = 160;
+const REST_BYTES_MAX: usize = 160 << 10;
+const REST_PARTS_MAX: usize = 400;
 
 /// What precedes the stream's name in the source of a native event.
 const NATIVE_SOURCE: &str = "/quorate/streams/";
@@ -168,7 +169,7 @@ pub fn from_attributes(mut all: Attributes, data: Option<Bytes>) -> Result<Event
         r#type: or(rest.r#type, kind),
         data,
         content_type: or(rest.content_type, content_type),
-        key: if key.is_empty() { rest.key } else { key.into() },
+        key: if key.is_empty() { rest.key } else { Some(key.into()) },
         event_time: parse_time(&time),
         stream: or(rest.stream, stream),
         ..rest
@@ -211,7 +212,7 @@ pub fn to_json(event: &RecordedEvent) -> String {
     if !set("datacontenttype", &event.content_type) {
         rest.content_type.clone_from(&event.content_type);
     }
-    if !std::str::from_utf8(&event.key).is_ok_and(|key| set("partitionkey", key)) {
+    if !std::str::from_utf8(event.key()).is_ok_and(|key| set("partitionkey", key)) {
         rest.key.clone_from(&event.key);
     }
     let text = |time: Option<Timestamp>| time.map(|time| time.to_string()).unwrap_or_default();
@@ -249,7 +250,8 @@ fn check(name: &str, value: &str) -> Result<(), &'static str> {
         _ if name.is_empty() || name == "data" || !name.bytes().all(is_name) => {
             "is no name of an attribute; use a-z and 0-9"
         }
-        _ if value.len() > ATTRIBUTE_BYTES_MAX => "is longer than 64 KiB",
+        REST if value.len() > REST_BYTES_MAX => "is longer than 160 KiB",
+        _ if value.len() > ATTRIBUTE_BYTES_MAX && name != REST => "is longer than 64 KiB",
         _ if value.contains(char::is_control) => "contains a control character",
         "id" | "source" | "type" | "subject" | "partitionkey" if value.is_empty() => "is empty",
         "specversion" if value != "1.0" => "must be \"1.0\"",

@@ -77,7 +77,7 @@ impl Queue {
     /// # Errors
     /// If the event's key is no id.
     pub fn id_of(event: &RecordedEvent) -> Result<String, Invalid> {
-        let id = String::from_utf8_lossy(&event.key).into_owned();
+        let id = String::from_utf8_lossy(event.key()).into_owned();
         check_id(&id).map(|()| id)
     }
 
@@ -174,7 +174,7 @@ fn event(id: &str, kind: EventType, data: Vec<u8>) -> Event {
         r#type: kind.as_str().to_owned(),
         data: Some(data.into()),
         content_type: "application/json".to_owned(),
-        key: id.to_owned().into(),
+        key: Some(id.to_owned().into()),
         tags: vec![tag(id)],
         ..Default::default()
     }

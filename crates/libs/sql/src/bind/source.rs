@@ -13,10 +13,10 @@ use crate::expr::position;
 use crate::parse::statement::{Content, Schema};
 use crate::plan::{Plan, Step};
 use crate::rewrite::scalar::MAX_DURATION;
-use crate::source::{Field, Origin, Selection, Source, WatermarkRule};
+use crate::source::{Binary, Field, Origin, Selection, Source, WatermarkRule};
 use crate::value::{Column, Type};
 
-const METADATA: [(&str, Origin); 7] = [
+const METADATA: [(&str, Origin); 11] = [
     ("stream", Origin::Stream),
     ("version", Origin::Version),
     ("position", Origin::Position),
@@ -24,6 +24,10 @@ const METADATA: [(&str, Origin); 7] = [
     ("event_time", Origin::Time),
     ("record_time", Origin::RecordTime),
     ("tags", Origin::Tags),
+    ("key", Origin::Key(Binary::Utf8)),
+    ("key_hex", Origin::Key(Binary::Hex)),
+    ("headers", Origin::Headers(Binary::Utf8)),
+    ("headers_hex", Origin::Headers(Binary::Hex)),
 ];
 
 pub(super) fn source(
@@ -98,6 +102,10 @@ fn origin(key: &Ident, declared: &Type) -> Result<Origin> {
         Origin::Version | Origin::Position => Type::BigInt,
         Origin::Time | Origin::RecordTime => Type::Timestamp,
         Origin::Tags => Type::Array(Arc::new(Type::String)),
+        Origin::Headers(_) => {
+            let text = |name: &str| Column { name: name.into(), ty: Type::String };
+            Type::Array(Arc::new(Type::Row(["name", "value"].map(text).into())))
+        }
         _ => Type::String,
     };
     if ty != *declared {

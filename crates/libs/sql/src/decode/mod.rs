@@ -15,7 +15,7 @@ use serde_json::value::RawValue;
 
 use self::plain::{Scalar, Scanner};
 use crate::expr::{fit_integer, json_text, parse_value, parse_whole};
-use crate::source::{Field, Origin};
+use crate::source::{Binary, Field, Origin};
 use crate::value::{Column, Row, Type, Value};
 
 mod plain;
@@ -46,6 +46,10 @@ pub struct Event<'a> {
     pub record_time: i64,
     /// When it happened according to the client, in milliseconds since 1970.
     pub event_time: Option<i64>,
+    /// Its key, if it has one.
+    pub key: Option<&'a [u8]>,
+    /// The names and values of its headers.
+    pub headers: &'a [(&'a str, Option<&'a [u8]>)],
     /// A JSON object; empty counts as `{}`.
     pub data: &'a [u8],
 }
@@ -74,7 +78,7 @@ impl Decoder {
                 if field.not_null {
                     required.push((index, field.column.name.clone(), used));
                 }
-            } else if used || field.origin == Origin::Time {
+            } else if used || field.origin.may_fail() {
                 metadata.push((if used { index } else { usize::MAX }, field.clone()));
             }
         }
@@ -132,6 +136,13 @@ fn metadata(event: &Event<'_>, field: &Field) -> Result<Value, String> {
         Origin::Stream => return Ok(text(event.stream)),
         Origin::Type => return Ok(text(event.event_type)),
         Origin::Tags => return Ok(Value::List(event.tags.iter().map(|tag| text(tag)).collect())),
+        Origin::Key(form) => return binary(event.key, form, field),
+        Origin::Headers(form) => {
+            let header = |(name, value): &(&str, Option<&[u8]>)| -> Result<Value, String> {
+                Ok(Value::List([text(name), binary(*value, form, field)?].into()))
+            };
+            return event.headers.iter().map(header).collect::<Result<_, _>>().map(Value::List);
+        }
         Origin::Version => event.version.cast_signed(),
         Origin::Position => event.position.cast_signed(),
         Origin::Time => event.event_time.unwrap_or(event.record_time),
@@ -139,6 +150,20 @@ fn metadata(event: &Event<'_>, field: &Field) -> Result<Value, String> {
     };
     fit_integer(number, &field.column.ty)
         .map_err(|why| format!("field `{}`: {why}", field.column.name))
+}
+
+/// A key or the value of a header. Replacing invalid bytes would make different keys equal.
+fn binary(bytes: Option<&[u8]>, form: Binary, field: &Field) -> Result<Value, String> {
+    let Some(bytes) = bytes else { return Ok(Value::Null) };
+    if form == Binary::Hex {
+        let halves = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+        let hex: String = halves.filter_map(|half| char::from_digit(half.into(), 16)).collect();
+        return Ok(Value::String(hex.as_str().into()));
+    }
+    str::from_utf8(bytes).map(|text| Value::String(text.into())).map_err(|_| {
+        let name = &field.column.name;
+        format!("field `{name}` is not UTF-8; read it FROM 'key_hex' or 'headers_hex'")
+    })
 }
 
 /// The declared fields of a JSON object.

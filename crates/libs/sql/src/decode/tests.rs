@@ -133,11 +133,25 @@ fn metadata_is_read_whatever_the_data_is() {
         record_time: 4,
         event_time: Some(3),
         data: b"\xff",
+        ..Event::default()
     };
     assert_eq!(
         rewrite_event(&fields, &event).unwrap(),
         r#"{"s":"a","v":1,"p":2,"k":"B","t":3,"r":4,"l":["c"]}"#
     );
+}
+
+#[test]
+fn an_absent_key_or_header_value_is_null_and_no_byte_is_replaced() {
+    let read = |form, key: Option<&[u8]>| {
+        let mut fields = fields("k STRING, h ARRAY<ROW<n STRING, v STRING>>");
+        (fields[0].origin, fields[1].origin) = (Origin::Key(form), Origin::Headers(form));
+        rewrite_event(&fields, &Event { key, headers: &[("a", key)], ..Event::default() })
+    };
+    assert_eq!(read(Binary::Utf8, None).unwrap(), r#"{"k":null,"h":[{"n":"a","v":null}]}"#);
+    assert_eq!(read(Binary::Utf8, Some(b"")).unwrap(), r#"{"k":"","h":[{"n":"a","v":""}]}"#);
+    assert!(read(Binary::Utf8, Some(b"\xf0")).unwrap_err().contains("key_hex"));
+    assert_eq!(read(Binary::Hex, Some(b"\xf0")).unwrap(), r#"{"k":"f0","h":[{"n":"a","v":"f0"}]}"#);
 }
 
 const PLAIN: &str = concat!(

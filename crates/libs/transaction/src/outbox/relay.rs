@@ -189,7 +189,7 @@ impl Relay {
         Ok(Event {
             id,
             stream: stream.ok_or("it has no `stream`, and the relay has none either (--stream)")?,
-            key: text(3).unwrap_or_default().into(),
+            key: text(3).map(Into::into),
             r#type: text(4).unwrap_or_default(),
             data,
             content_type: text(6).unwrap_or_default(),

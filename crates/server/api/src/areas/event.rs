@@ -5,8 +5,9 @@ use std::{cell::Cell, collections::BTreeSet, sync::Arc};
 use uuid::Uuid;
 
 use crate::{
+    areas::stored::WithEvents,
     call::Call,
-    node::{Api, answer},
+    node::{Api, answer, invalid},
     read::Read,
     watch::Watch,
 };
@@ -15,17 +16,20 @@ use quorate_proto::{
     event::v1::{
         AppendRequest, DescribeStreamRequest, DescribeStreamResponse, Event,
         ListPrefixLimitsRequest, ListPrefixLimitsResponse, ListStreamsRequest, ListStreamsResponse,
-        ReadRequest, ReadResponse, RecordedEvent, SubscribeRequest, SubscribeResponse,
+        ReadRequest, ReadResponse, SubscribeRequest, SubscribeResponse,
     },
     refusal,
 };
 use quorate_replica::{
     from_store_error,
-    streaming::{EventPlace, Events, Queue, Update, Updates, follow, updates},
+    streaming::{
+        Delivered, EventPlace, Events, Queue, Subscription, SubscriptionPlace, Update, Updates,
+        follow, updates,
+    },
 };
 use quorate_state_machine::{
-    EventPage, Selection, StreamBounds, View, check_filters, check_from, check_past, check_start,
-    check_stream,
+    EventPage, Selection, StoredEvent, StreamBounds, View, check_filters, check_from, check_past,
+    check_start, check_stream,
 };
 use quorate_types::Position;
 
@@ -86,9 +90,13 @@ impl Api {
 }
 
 impl Watch for ReadRequest {
-    type Response = ReadResponse;
+    type Response = WithEvents<ReadResponse>;
 
-    async fn open(mut self, api: &Arc<Api>, call: Call) -> Result<Updates<ReadResponse>, Refusal> {
+    async fn open(
+        mut self,
+        api: &Arc<Api>,
+        call: Call,
+    ) -> Result<Updates<Self::Response>, Refusal> {
         check_from(self.from, false, self.from_time)?;
         check_filters("filters", &self.filters)?;
         let view = api.view(self.stale, &call).await?;
@@ -120,9 +128,9 @@ impl Watch for ReadRequest {
 }
 
 impl Watch for SubscribeRequest {
-    type Response = SubscribeResponse;
+    type Response = WithEvents<SubscribeResponse>;
 
-    async fn open(self, api: &Arc<Api>, call: Call) -> Result<Updates<SubscribeResponse>, Refusal> {
+    async fn open(self, api: &Arc<Api>, call: Call) -> Result<Updates<Self::Response>, Refusal> {
         check_from(self.from, self.from_end, self.from_time)?;
         if !self.stream.is_empty() {
             check_stream(&self.stream)?;
@@ -146,24 +154,54 @@ impl Watch for SubscribeRequest {
             check_past(time, head.time_of_day().max(api.node.wall()))?;
             from = first_since(api, view, self.stream.clone(), time).await?;
         }
-        let events = Events::new(api.node.clone(), &self.stream, self.filters);
-        let (cursor, mut opening) = if self.from_end {
-            let place = end(&api.view(false, &call).await?, &self.stream)?;
-            let registered = SubscribeResponse {
-                position: place.position.value(),
-                version: place.version,
-                caught_up: true,
-                ..Default::default()
-            };
-            (events.caught_up(place), vec![registered])
-        } else {
-            (events.starting_at(from), Vec::new())
+        let view = match (self.from_end, self.deletions) {
+            (false, false) => api.node.view(),
+            _ => api.view(false, &call).await?,
         };
+        let events = match self.from_end {
+            true => end(&view, &self.stream)?,
+            false => EventPlace::before(&self.stream, from),
+        };
+        let place = SubscriptionPlace { events, next_notice: first_notice(&view, &self, from)? };
+        let source = Events::new(api.node.clone(), &self.stream, self.filters);
+        let cursor = Subscription::cursor(source, place, self.from_end);
         let cluster_id = Cell::new(cluster_id);
-        opening.iter_mut().for_each(|first| first.cluster_id = cluster_id.take());
         let respond = move |update| subscribe_response(update, cluster_id.take());
+        let (items, caught_up) = (Vec::new(), true);
+        let registered = Update { items, place, caught_up, fell_behind: false, fragment: false };
+        let opening = Vec::from_iter(self.from_end.then(|| respond(registered)));
         Ok(follow(api.scope(call), opening, cursor, respond))
     }
+}
+
+/// The number of the first notice for a subscription that starts at `from`; 0 if it wants none.
+fn first_notice(view: &View, request: &SubscribeRequest, from: u64) -> Result<u64, Refusal> {
+    if !request.deletions {
+        let error = || invalid("`from_deletion` needs `deletions`; set both or neither");
+        return if request.from_deletion == 0 { Ok(0) } else { Err(error()) };
+    }
+    let next = view.head().map_err(|error| from_store_error(&error))?.notices + 1;
+    if request.from_deletion > next {
+        let message = format!(
+            "`from_deletion` {} is after the next notice, {next}; resume with the last \
+             `next_deletion` of this cluster",
+            request.from_deletion
+        );
+        return Err(refusal(Reason::FutureRevision, message).with("next_deletion", next));
+    }
+    if request.from_deletion > 0 {
+        return answer(view.notices(request.from_deletion, 1)).map(|_| request.from_deletion);
+    }
+    if from <= 1 {
+        return Ok(next);
+    }
+    if request.stream.is_empty() {
+        return answer(view.first_notice_after(from - 1));
+    }
+    // If the event before the start is no longer retained, every notice may be news.
+    let of = Selection { stream: &request.stream, filters: &[], backwards: true };
+    let before = page(view, &of, from - 1, 1)?.events;
+    answer(view.first_notice_after(before.first().map_or(0, |event| event.position)))
 }
 
 impl Read for ListStreamsRequest {
@@ -175,6 +213,13 @@ impl Read for ListStreamsRequest {
 impl Read for ListPrefixLimitsRequest {
     fn run(&self, view: &View) -> Result<ListPrefixLimitsResponse, Refusal> {
         view.prefix_limits(self).map_err(|error| from_store_error(&error))
+    }
+}
+
+impl Read for quorate_proto::event::v1::DescribeErasureRequest {
+    fn run(&self, view: &View) -> Result<Self::Response, Refusal> {
+        let erasure = Some(answer(view.erasure(self.erasure_id))?);
+        Ok(quorate_proto::event::v1::DescribeErasureResponse { erasure })
     }
 }
 
@@ -214,13 +259,13 @@ async fn cluster_id(api: &Api, expected: &str, call: &Call) -> Result<String, Re
 }
 
 /// Reads events up to the current end, or backwards from there, at the speed of the reader. Each page uses a new view,
-/// because events never change and a reader that stalls must not hold a view. If events are
+/// because a reader that stalls must not hold a view. If events are
 /// deleted meanwhile, the read of a stream ends with an error.
 async fn read_all(
     api: Arc<Api>,
     last: u64,
     request: ReadRequest,
-    queue: Queue<ReadResponse>,
+    queue: Queue<WithEvents<ReadResponse>>,
 ) -> Result<(), Refusal> {
     let ReadRequest { stream, mut from, limit, filters, backwards, .. } = request;
     if backwards {
@@ -242,7 +287,7 @@ async fn read_all(
         events.retain(|event| order_in(&of.0, event) <= last);
         left = left.saturating_sub(events.len() as u64);
         if !events.is_empty() {
-            permit.send(ReadResponse { events });
+            permit.send(WithEvents { events, rest: ReadResponse::default() });
         }
         if !more {
             break;
@@ -257,23 +302,23 @@ fn page(
     of: &Selection<'_>,
     mut from: u64,
     count_max: usize,
-) -> Result<EventPage, Refusal> {
+) -> Result<EventPage<StoredEvent>, Refusal> {
     // Backwards, events that are deleted meanwhile are simply the end.
     if !of.stream.is_empty() && !of.backwards {
         from = bounds(view, of.stream)?.start(of.stream, from)?;
     }
-    view.event_page(of, from, count_max, READ_BYTES).map_err(|error| from_store_error(&error))
+    view.stored_page(of, from, count_max, READ_BYTES).map_err(|error| from_store_error(&error))
 }
 
 /// An event's version if one stream is read, else its position.
-const fn order_in(stream: &str, event: &RecordedEvent) -> u64 {
+const fn order_in(stream: &str, event: &StoredEvent) -> u64 {
     if stream.is_empty() { event.position } else { event.version }
 }
 
 /// The position after the last event.
 fn end(view: &View, stream: &str) -> Result<EventPlace, Refusal> {
     let version = if stream.is_empty() { 0 } else { bounds(view, stream)?.last };
-    Ok(EventPlace { position: head(view)?, version, at_first: false })
+    Ok(EventPlace { position: head(view)?, version, at_first: false, is_reached: true })
 }
 
 fn head(view: &View) -> Result<Position, Refusal> {
@@ -284,13 +329,20 @@ fn bounds(view: &View, stream: &str) -> Result<StreamBounds, Refusal> {
     view.stream_bounds(stream).map_err(|error| from_store_error(&error))
 }
 
-fn subscribe_response(update: Update<Events>, cluster_id: String) -> SubscribeResponse {
-    SubscribeResponse {
-        events: update.items,
-        position: update.place.position.value(),
+fn subscribe_response(
+    mut update: Update<Subscription>,
+    cluster_id: String,
+) -> WithEvents<SubscribeResponse> {
+    let Delivered { events, notices } = update.items.pop().unwrap_or_default();
+    let rest = SubscribeResponse {
+        events: Vec::new(),
+        position: update.place.events.position.value(),
         caught_up: update.caught_up,
         fell_behind: update.fell_behind,
-        version: update.place.version,
+        version: update.place.events.version,
         cluster_id,
-    }
+        deletions: notices,
+        next_deletion: update.place.next_notice,
+    };
+    WithEvents { events, rest }
 }

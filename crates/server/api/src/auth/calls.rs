@@ -15,12 +15,12 @@ use crate::{
     node::Api,
     operation::Permission,
 };
-use quorate_net::token_sha256;
+use quorate_net::{scram::Proof, token_sha256};
 use quorate_proto::{
     command::v1::{Reason, Refusal},
     refusal,
 };
-use quorate_replica::streaming::StreamScope;
+use quorate_replica::{from_store_error, streaming::StreamScope};
 use quorate_state_machine::{Requirement, Requires, Rights, Verdict, View, Wanted};
 use quorate_types::Duration;
 
@@ -89,6 +89,39 @@ impl Api {
         let message = "the password is a token of another user";
         let denial = refusal(Reason::Unauthenticated, message);
         Err(self.auth.refused(rights.user(), call.label(), denial))
+    }
+
+    /// Checks a proof of SCRAM against the tokens of `user`, whatever the mode is. Returns the principal
+    /// of the client's later calls, and the ServerSignature.
+    ///
+    /// # Errors
+    /// As [`Api::log_in`]; `UNAUTHENTICATED` also without TLS from another machine.
+    pub async fn log_in_scram(
+        &self,
+        user: &str,
+        proof: Proof<'_>,
+        mut call: Call,
+    ) -> Result<(Principal, Vec<u8>), Refusal> {
+        if !call.is_confidential() {
+            let message = "without TLS, others could take over this connection: use TLS";
+            let denial = refusal(Reason::Unauthenticated, message);
+            return Err(self.auth.refused("", call.label(), denial));
+        }
+        let find = || -> Result<Option<(Principal, Vec<u8>)>, Refusal> {
+            let secrets = self.node.view().secrets_of(user).map_err(|it| from_store_error(&it))?;
+            Ok(secrets.iter().find_map(|secret| {
+                let signature = proof.verify(secret.scram.as_ref()?)?;
+                Some((Principal::Token(secret.sha256[..].try_into().ok()?), signature))
+            }))
+        };
+        if find()?.is_none() {
+            self.barrier(Some(Instant::now() + CATCH_UP_MAX)).await?;
+        }
+        // A wrong proof is refused like an unknown token.
+        let (principal, signature) = find()?.unwrap_or((Principal::Token([0; 32]), Vec::new()));
+        (call.principal, call.rights) = (principal, None);
+        self.authorize(&call, &Requirement::AnyMode).await?;
+        Ok((call.principal, signature))
     }
 
     /// Whether calls need a credential, and the version of the permissions. Any caller may know.

@@ -112,7 +112,7 @@ impl Rates {
             _ if rights.head().version == 0 => false,
             Op::Fetch(_) => false,
             Op::CreateToken(_) | Op::SetStreamLimits(_) | Op::SetPrefixLimits(_) => true,
-            Op::UpdateGroup(_) | Op::SeekGroup(_) => true,
+            Op::UpdateGroup(_) | Op::SeekGroup(_) | Op::AlterTopic(_) => true,
             Op::UpdateUser(it) => {
                 !it.add_roles.is_empty() || it.remove_roles.len() + it.remove_identities.len() == 0
             }
@@ -151,6 +151,10 @@ impl Rates {
                     let namespace = namespace_of(it.kind, it.names.first());
                     let is_counted = (it.kind != Kind::Lock || counts_locks) && it.names.is_exact();
                     namespace.filter(|_| is_counted).into_iter().for_each(|name| write(name, 1.0));
+                }
+                Requirement::Partitions { topic, writes, .. } => {
+                    let namespace = namespace_of(Kind::Stream, topic.as_bytes());
+                    namespace.into_iter().for_each(|name| write(name, writes as f64));
                 }
                 Requirement::AnyWrite => home.into_iter().for_each(|name| write(name, 1.0)),
                 Requirement::AnyMode => {

@@ -5,18 +5,17 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use prost::Message as _;
 use tokio::time::{Duration, Instant, sleep_until, timeout};
 
 use crate::sql::pool::Pool;
 use quorate_persistent_query::Batch;
 use quorate_proto::{
     command::v1::{AdvanceTime, Refusal, command::Op},
-    event::v1::{EventFilter, RecordedEvent},
+    event::v1::EventFilter,
 };
 use quorate_replica::{Handle, from_store_error, streaming::catch_up};
 use quorate_sql::Selection;
-use quorate_state_machine::{Decision, EventPage, View};
+use quorate_state_machine::{Block, Decision, EventPage, View};
 use quorate_store::StoreError;
 use quorate_types::{LogIndex, Position};
 
@@ -161,18 +160,19 @@ impl Input {
         let mut page = EventPage { through: self.position, more, ..EventPage::default() };
         let mut bytes = 0;
         for batch in &batches {
-            for event in batch.events.iter().filter(|event| event.position > self.position) {
+            for event in batch.events.iter().flat_map(Block::events) {
+                if event.position <= self.position {
+                    continue;
+                }
                 if bytes >= BATCH_BYTES {
                     return Some(EventPage { through: event.position - 1, more: true, ..page });
                 }
-                let RecordedEvent { stream, r#type, .. } = event;
-                if self
-                    .selections
-                    .iter()
-                    .any(|of| of.stream == *stream || of.matches(stream, r#type))
+                let (stream, kind) = (event.stream(), event.kind());
+                if self.selections.iter().any(|of| of.stream == stream || of.matches(stream, kind))
                 {
-                    bytes += event.encoded_len();
-                    page.events.push(event.clone());
+                    bytes += event.size();
+                    // The read of history reports a failure.
+                    page.events.push(event.decode().ok()?);
                 }
             }
             page.through = batch.position.value();

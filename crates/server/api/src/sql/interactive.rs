@@ -281,7 +281,9 @@ impl Work {
     }
 
     fn push(&mut self, event: RecordedEvent, output: &mut Output) -> Result<(), Refusal> {
-        let pushed = self.engine.push(&quorate_persistent_query::event(&event)).map_err(failure)?;
+        let headers = quorate_persistent_query::headers(&event);
+        let pushed = self.engine.push(&quorate_persistent_query::event(&event, &headers));
+        let pushed = pushed.map_err(failure)?;
         self.position = event.position;
         match pushed {
             Pushed::Late if self.include_late => {

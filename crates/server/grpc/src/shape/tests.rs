@@ -62,7 +62,7 @@ fn a_compressed_message_is_not_taken_for_a_malformed_one() {
 fn the_longest_lists_of_the_api_are_admitted() {
     let event = Event {
         metadata: (0..64).map(|key| (key.to_string(), "v".to_owned())).collect(),
-        headers: vec![Header { name: "h".to_owned(), value: "v".into() }; 64],
+        headers: vec![Header { name: "h".to_owned(), value: Some("v".into()) }; 64],
         tags: vec!["t".to_owned(); 8],
         ..Event::default()
     };

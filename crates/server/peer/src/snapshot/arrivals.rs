@@ -24,7 +24,7 @@ use quorate_types::{Duration, LogIndex, NodeId, Term};
 const STALLED_AFTER: Duration = Duration::from_secs(20);
 
 /// The file extension of incomplete snapshots.
-const EXTENSION: &str = "incoming";
+const EXTENSION: &str = quorate_storage::DataDir::INCOMING_EXTENSION;
 
 /// Why a transfer cannot begin.
 pub(crate) enum NotEntered {

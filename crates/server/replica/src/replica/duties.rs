@@ -57,6 +57,7 @@ impl Replica {
             self.raise_level(now, time, jobs);
             self.advance_time(now, time, jobs);
         }
+        self.purge_files(now, jobs);
         if self.keeper.wants_persist(now) {
             jobs.persist_state = true;
         }

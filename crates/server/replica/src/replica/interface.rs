@@ -134,6 +134,19 @@ pub enum Event {
         /// The last durable entry.
         index: LogIndex,
     },
+    /// The number of the purge that the state now asks of this member, if any; after a start, and when
+    /// it changes.
+    PurgeDue(Option<u64>),
+    /// A [`WalJob::Wipe`] has ended.
+    LogWiped {
+        /// The last entry in the segments that are still to be deleted; `None` if there are none.
+        through: Option<LogIndex>,
+    },
+    /// A step of the store's purge has ended.
+    StatePurged {
+        /// Whether the purge is complete, and no file of a received snapshot is left.
+        is_done: bool,
+    },
     /// A read from the log on disk has ended, with no entries if it failed.
     LogRead(ReadLog, Vec<Entry>),
     /// By how many bytes the log on disk may grow, or must shrink if negative; sent every second.
@@ -238,6 +251,8 @@ pub struct Jobs {
     pub refused_waiters: Vec<(u64, Refusal, Box<command::Op>)>,
     /// Whether to make the state durable; completed with [`Event::StatePersisted`].
     pub persist_state: bool,
+    /// A step of the store's purge with this number; completed with [`Event::StatePurged`].
+    pub purge_state: Option<u64>,
     /// Whether role, term or leader changed.
     pub(crate) role_changed: bool,
     /// The calls that were proposed or forwarded.
@@ -255,6 +270,9 @@ pub enum WalJob {
     Append(Append),
     /// Removes the log up to and including this entry.
     Purge(LogStart),
+    /// A step of deleting the log's old files for the purge with this number; completed with
+    /// [`Event::LogWiped`].
+    Wipe(u64),
 }
 
 /// The state that a replica starts from.

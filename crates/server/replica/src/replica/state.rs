@@ -56,6 +56,7 @@ pub struct Replica {
     pub(super) lag: Lag,
     pub(super) is_far_behind: bool,
     pub(super) members: Members,
+    pub(super) purge: Purge,
     /// When the applier last reported progress or had nothing to do.
     pub(super) applier_moved_at: Instant,
     pub(super) woken_at: Instant,
@@ -102,6 +103,34 @@ pub(super) struct Members {
     pub(super) to_apply: (Instant, LogIndex),
     /// How often the node has asked to lead without leading for long.
     pub(super) attempts: u32,
+}
+
+/// The purge of this member's files (`purge.rs`).
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Purge {
+    /// The number that the state asks for.
+    pub(super) due: Option<u64>,
+    /// That of the last purge that this process has begun.
+    pub(super) number: u64,
+    pub(super) stage: PurgeStage,
+    /// `None` while a job runs, and if nothing is to be done.
+    pub(super) next_step: Option<Instant>,
+}
+
+/// How far a purge is. `through` is the last entry in the log's old segments.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum PurgeStage {
+    /// None runs. The last one is reported until the state no longer asks for it.
+    #[default]
+    Idle,
+    /// The log begins a new segment.
+    Rolling,
+    /// The entries of the old segments are being applied.
+    Applying { through: LogIndex },
+    /// The store is being purged.
+    State { through: LogIndex },
+    /// The log is cut once the answering members have those entries, or at the `latest`.
+    Cutting { through: LogIndex, latest: Instant },
 }
 
 /// Why a node cannot serve.

@@ -171,6 +171,7 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
         revision: head.revision,
         kv_revision: head.kv_revision(),
         position: head.position,
+        notices: head.notices,
         installs: 0,
     });
     let boot = quorate_runtime::seed();
@@ -248,7 +249,9 @@ pub fn start(options: NodeOptions) -> Result<Running, Error> {
         taken: Vec::new(),
         persisting: Vec::new(),
     };
-    let applier = Applier { machine, config, shared: Arc::clone(&shared), transport };
+    let mut applier =
+        Applier { machine, config, shared: Arc::clone(&shared), transport, purge_due: None };
+    applier.notice_purge()?;
 
     #[cfg(any(test, feature = "simulated"))]
     if quorate_runtime::simulated::is_on() {

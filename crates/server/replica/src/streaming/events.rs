@@ -7,19 +7,14 @@
 
 use std::sync::Arc;
 
-use prost::Message as _;
-
 use crate::{
     FeedHead, Handle, Published, Sleeper,
     feed::Topic,
-    streaming::{
-        cursor::Cursor,
-        steps::{CursorCore, Local, Piece, Source},
-    },
+    streaming::steps::{CursorCore, Local, Piece, Source},
 };
 use quorate_metrics::ReaderKind;
-use quorate_proto::event::v1::{EventFilter, RecordedEvent};
-use quorate_state_machine::{Decision, Selection, View, selects};
+use quorate_proto::{command::v1::Reason, event::v1::EventFilter, refusal};
+use quorate_state_machine::{Block, Decision, Selection, StoredEvent, View};
 use quorate_store::StoreError;
 use quorate_types::{KeyRange, Position};
 
@@ -45,6 +40,23 @@ pub struct EventPlace {
     pub version: u64,
     /// Whether to start with the first event that is kept.
     pub at_first: bool,
+    /// Whether the stream had `version` at `position`. A later event with a lower version then shows
+    /// that the stream was erased.
+    pub is_reached: bool,
+}
+
+impl EventPlace {
+    /// The place before a version of a stream, or before a position if the name is empty; 0 is the
+    /// first that is kept.
+    #[must_use]
+    pub fn before(stream: &str, from: u64) -> Self {
+        let before = from.saturating_sub(1);
+        if stream.is_empty() {
+            Self { position: Position::new(before), ..Self::default() }
+        } else {
+            Self { version: before, at_first: from == 0, ..Self::default() }
+        }
+    }
 }
 
 /// The events of one stream, or of all.
@@ -65,7 +77,11 @@ impl<N: Local> Events<N> {
         Self { node, stream: stream.into(), filters: filters.into() }
     }
 
-    fn selection(&self) -> Selection<'_> {
+    pub(super) const fn node(&self) -> &N {
+        &self.node
+    }
+
+    pub(super) fn selection(&self) -> Selection<'_> {
         Selection { stream: &self.stream, filters: &self.filters, backwards: false }
     }
 
@@ -73,12 +89,7 @@ impl<N: Local> Events<N> {
     /// kept.
     #[must_use]
     pub fn core_starting_at(self, from: u64) -> CursorCore<Self> {
-        let before = from.saturating_sub(1);
-        let after = if self.stream.is_empty() {
-            EventPlace { position: Position::new(before), ..EventPlace::default() }
-        } else {
-            EventPlace { position: Position::ZERO, version: before, at_first: from == 0 }
-        };
+        let after = EventPlace::before(&self.stream, from);
         let head = self.node.feed().head();
         CursorCore::catching_up(self, &head, after)
     }
@@ -93,22 +104,39 @@ impl<N: Local> Events<N> {
     /// The next piece of one stream.
     fn read_stream(&self, view: &View, mut after: EventPlace) -> Decision<Piece<Self>> {
         let bounds = view.stream_bounds(&self.stream)?;
+        if after.is_reached && (bounds.last < after.version || self.has_restarted(view, after)?) {
+            let message = format!(
+                "stream {:?} was erased: delete its copies, and subscribe again from its first event",
+                self.stream
+            );
+            return Ok(Err(refusal(Reason::StreamNotFound, message).with("stream", &self.stream)));
+        }
         let from = if core::mem::take(&mut after.at_first) { 0 } else { after.version + 1 };
         let from = match bounds.start(&self.stream, from) {
             Ok(from) => from,
             Err(refusal) => return Ok(Err(refusal)),
         };
         after.version = from - 1;
-        let page = view.event_page(&self.selection(), from, HISTORY_EVENTS_MAX, HISTORY_BYTES)?;
+        let page = view.stored_page(&self.selection(), from, HISTORY_EVENTS_MAX, HISTORY_BYTES)?;
         let position = page.position.max(after.position);
-        let place = EventPlace { position, version: page.through, ..after };
+        let is_reached = page.through <= bounds.last && (!page.more || !page.events.is_empty());
+        let place = EventPlace { position, version: page.through, is_reached, ..after };
         Ok(Ok(self.piece(view, page.events, place, page.more)?))
+    }
+
+    /// Whether the stream's first event has a version that the reader had passed before its append.
+    fn has_restarted(&self, view: &View, after: EventPlace) -> Result<bool, StoreError> {
+        let all = Selection { stream: &self.stream, ..Selection::default() };
+        let first = view.stored_page(&all, 0, 1, 0)?.events;
+        Ok(first
+            .iter()
+            .any(|it| it.version <= after.version && it.position > after.position.value()))
     }
 
     /// The next piece of all streams.
     fn read_all(&self, view: &View, after: EventPlace) -> Result<Piece<Self>, StoreError> {
         let from = after.position.value() + 1;
-        let page = view.event_page(&self.selection(), from, HISTORY_EVENTS_MAX, HISTORY_BYTES)?;
+        let page = view.stored_page(&self.selection(), from, HISTORY_EVENTS_MAX, HISTORY_BYTES)?;
         let place = EventPlace { position: Position::new(page.through), ..after };
         self.piece(view, page.events, place, page.more)
     }
@@ -117,7 +145,7 @@ impl<N: Local> Events<N> {
     fn piece(
         &self,
         view: &View,
-        items: Vec<RecordedEvent>,
+        items: Vec<StoredEvent>,
         mut place: EventPlace,
         more: bool,
     ) -> Result<Piece<Self>, StoreError> {
@@ -128,25 +156,8 @@ impl<N: Local> Events<N> {
     }
 }
 
-impl Events {
-    /// A cursor that starts with a version (of a stream) or position (of all streams); 0 is the
-    /// first that is kept.
-    #[must_use]
-    pub fn starting_at(self, from: u64) -> Cursor<Self> {
-        let node = self.node.clone();
-        Cursor::of(self.core_starting_at(from), &node)
-    }
-
-    /// A cursor that starts after a position that the reader already knows to be the live end.
-    #[must_use]
-    pub fn caught_up(self, after: EventPlace) -> Cursor<Self> {
-        let node = self.node.clone();
-        Cursor::of(self.core_caught_up(after), &node)
-    }
-}
-
 impl<N: Local> Source for Events<N> {
-    type Item = RecordedEvent;
+    type Item = StoredEvent;
     type Place = EventPlace;
 
     const KIND: ReaderKind = ReaderKind::Events;
@@ -165,7 +176,7 @@ impl<N: Local> Source for Events<N> {
 
     fn live(&self, after: EventPlace) -> Option<Piece<Self>> {
         let batches = self.node.feed().after_position(after.position, LIVE_BATCHES_MAX)?;
-        let (items, place, more) = gather(&batches, &self.selection(), after, LIVE_BYTES_MAX);
+        let (items, place, more) = gather(&batches, &self.selection(), after, LIVE_BYTES_MAX)?;
         Some(Piece { items, place, more })
     }
 
@@ -191,67 +202,73 @@ impl<N: Local> Source for Events<N> {
 }
 
 /// The selected events after a position, the new position, and whether there were more than fit.
-/// The first event is included whatever its size.
+/// The first event is included whatever its size. `None` if the stream's versions have started again.
 fn gather(
     batches: &[Arc<Published>],
     of: &Selection<'_>,
     after: EventPlace,
     bytes_max: usize,
-) -> (Vec<RecordedEvent>, EventPlace, bool) {
+) -> Option<(Vec<StoredEvent>, EventPlace, bool)> {
     let mut items = Vec::new();
     let (mut place, mut bytes) = (after, 0);
-    let version_of = |event: &RecordedEvent| if of.stream.is_empty() { 0 } else { event.version };
+    let (is_all, passed) = (of.stream.is_empty(), after.position.value());
+    let is_wanted = |block: &&Block| {
+        *block.positions().end() > passed && (is_all || block.stream() == of.stream)
+    };
     for batch in batches {
-        for event in &batch.events {
-            let wanted = of.stream.is_empty()
-                || (event.stream == of.stream && event.version > after.version);
-            if event.position <= after.position.value() || !wanted {
+        for event in batch.events.iter().filter(is_wanted).flat_map(Block::events) {
+            if event.position <= passed {
                 continue;
             }
-            if !selects(of.filters, event) {
-                place.version = version_of(event);
+            if !is_all && event.version <= place.version {
+                if place.is_reached {
+                    return None;
+                }
                 continue;
             }
-            bytes += event.encoded_len();
-            if bytes > bytes_max && !items.is_empty() {
+            let is_selected = event.is_selected(of.filters);
+            bytes += if is_selected { event.size() } else { 0 };
+            if is_selected && bytes > bytes_max && !items.is_empty() {
                 place.position = Position::new(event.position).previous();
-                return (items, place, true);
+                return Some((items, place, true));
             }
-            place.version = version_of(event);
-            items.push(event.clone());
+            if !is_all {
+                (place.version, place.is_reached) = (event.version, true);
+            }
+            if is_selected {
+                items.push(event);
+            }
         }
         place.position = place.position.max(batch.position);
     }
-    (items, place, false)
+    Some((items, place, false))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quorate_proto::{
+        command::v1::command::Op,
+        event::v1::{AppendRequest, Event},
+    };
+    use quorate_state_machine::testing::Harness;
 
-    fn event(stream: &str, version: u64, position: u64) -> RecordedEvent {
-        RecordedEvent {
-            stream: stream.to_owned(),
-            version,
-            position,
-            data: Some(vec![0; 100].into()),
-            ..Default::default()
-        }
-    }
-
+    /// Five events at the positions 1 to 5.
     fn batches() -> [Arc<Published>; 2] {
-        let batch = |before, position, events| {
-            Arc::new(Published {
-                position_before: Position::new(before),
-                position: Position::new(position),
-                events,
-                ..Default::default()
-            })
-        };
-        [
-            batch(0, 3, vec![event("a", 1, 1), event("b", 1, 2), event("a", 2, 3)]),
-            batch(3, 5, vec![event("a", 3, 4), event("b", 2, 5)]),
-        ]
+        let mut harness = Harness::new();
+        [&["a", "b", "a"][..], &["a", "b"]].map(|streams| {
+            let event = |stream: &&str| Event {
+                stream: (*stream).to_owned(),
+                r#type: "T".to_owned(),
+                data: Some(vec![0; 100].into()),
+                ..Event::default()
+            };
+            let events = streams.iter().map(event).collect();
+            let position_before = harness.machine.head().position;
+            let applied = harness.apply(Op::Append(AppendRequest { events, ..Default::default() }));
+            let (position, events) = (applied.head.position, applied.events);
+            Arc::new(Published { position_before, position, events, ..Default::default() })
+        })
     }
 
     fn gathered(
@@ -260,9 +277,9 @@ mod tests {
         version: u64,
         bytes_max: usize,
     ) -> (Vec<u64>, u64, bool) {
-        let after = EventPlace { position: Position::new(position), version, at_first: false };
+        let after = EventPlace { position: Position::new(position), version, ..Default::default() };
         let of = Selection { stream, ..Selection::default() };
-        let (items, place, more) = gather(&batches(), &of, after, bytes_max);
+        let (items, place, more) = gather(&batches(), &of, after, bytes_max).expect("no erasure");
         (items.iter().map(|event| event.position).collect(), place.position.value(), more)
     }
 
@@ -282,12 +299,19 @@ mod tests {
     }
 
     #[test]
+    fn a_version_that_comes_again_is_not_passed_over() {
+        let of = Selection { stream: "a", ..Selection::default() };
+        let after = EventPlace { version: 2, is_reached: true, ..EventPlace::default() };
+        assert!(gather(&batches(), &of, after, 10_000).is_none());
+    }
+
+    #[test]
     fn pieces_follow_each_other_without_gap() {
         let of = Selection { stream: "a", ..Selection::default() };
         for bytes_max in [0, 150, 250, 350] {
             let (mut after, mut seen) = (EventPlace::default(), Vec::new());
             loop {
-                let (items, place, more) = gather(&batches(), &of, after, bytes_max);
+                let (items, place, more) = gather(&batches(), &of, after, bytes_max).unwrap();
                 assert!(!items.is_empty() || !more);
                 seen.extend(items.iter().map(|event| event.version));
                 after = place;

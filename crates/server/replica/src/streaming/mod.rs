@@ -12,6 +12,7 @@ mod events;
 mod opening;
 mod queue;
 mod steps;
+mod subscription;
 mod updates;
 
 pub use changes::{Changes, gather};
@@ -20,4 +21,5 @@ pub use events::{EventPlace, Events};
 pub use opening::follow_rows;
 pub use queue::{Queue, Slot};
 pub use steps::{CursorCore, Local, Piece, Source, Step, Update};
+pub use subscription::{Delivered, Subscription, SubscriptionPlace};
 pub use updates::{Guard, StreamScope, Updates, follow, updates};

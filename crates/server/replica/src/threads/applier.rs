@@ -30,6 +30,8 @@ pub(crate) struct Applier {
     pub(crate) config: MachineConfig,
     pub(crate) shared: Arc<Shared>,
     pub(crate) transport: Arc<dyn Transport>,
+    /// The last [`Event::PurgeDue`].
+    pub(crate) purge_due: Option<u64>,
 }
 
 impl Applier {
@@ -109,7 +111,18 @@ impl Applier {
             report.roster = Some(self.shared.directory.roster());
         }
         self.shared.send(Event::Applied(report));
+        self.notice_purge()?;
         Ok(rest)
+    }
+
+    /// Notifies the replica if the state asks this member for another purge.
+    pub(crate) fn notice_purge(&mut self) -> Result<(), StoreError> {
+        let view = View::new(self.machine.store().snapshot());
+        let due = view.purge_due(self.shared.directory.node_id.value())?;
+        if core::mem::replace(&mut self.purge_due, due) != due {
+            self.shared.send(Event::PurgeDue(due));
+        }
+        Ok(())
     }
 
     /// Updates the directory with the cluster and members in the state. Returns whether the cluster
@@ -165,7 +178,7 @@ impl Applier {
         };
         self.shared.send(Event::Installed(installed));
         let _ = reply.send(Ok(()));
-        Ok(())
+        self.notice_purge()
     }
 
     /// Replaces the state on disk, for readers and for the machine.

@@ -54,6 +54,8 @@ pub fn complete(
             position: head.position,
             changes: applied.changes,
             events: applied.events,
+            notices: head.notices,
+            noticed: applied.noticed,
             ..Published::default()
         };
         feed.publish(head.index, batch);
@@ -102,8 +104,8 @@ fn notice_own(outcome: &Outcome, callers: &mut impl Callers) {
 
 /// The feed's position for a state that was not reached through the feed.
 pub fn feed_head(head: &Head) -> FeedHead {
-    let Head { index, revision, position, .. } = *head;
-    FeedHead { index, revision, kv_revision: head.kv_revision(), position, installs: 0 }
+    let Head { index, revision, position, notices, .. } = *head;
+    FeedHead { index, revision, kv_revision: head.kv_revision(), position, notices, installs: 0 }
 }
 
 /// The cluster and members in the state.

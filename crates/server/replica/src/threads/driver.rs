@@ -208,6 +208,9 @@ impl Driver {
         if jobs.persist_state {
             self.persist_state();
         }
+        if let Some(number) = jobs.purge_state {
+            self.in_background("purge", move |shared| purge_state(shared, number));
+        }
         if let Some(diverged) = jobs.diverged {
             self.shared.fail(message_of(diverged));
         }
@@ -267,7 +270,7 @@ impl Driver {
         }
         let appended = jobs.iter().filter_map(|job| match job {
             WalJob::Append(append) => Some(&append.entries),
-            WalJob::Purge(_) => None,
+            WalJob::Purge(_) | WalJob::Wipe(_) => None,
         });
         let is_command = |entry: &&Entry| matches!(entry.payload, Payload::Command(_));
         self.shared.metrics.record_proposals(appended.flatten().filter(is_command).count());
@@ -318,8 +321,7 @@ impl Driver {
         if quorate_runtime::simulated::is_on() {
             return super::stepped::persist_state(&self.shared);
         }
-        let shared = Arc::clone(&self.shared);
-        let persist = move || {
+        self.in_background("persist", |shared| {
             let (index, store) = (shared.feed.head().index, shared.store.load_full());
             match store.persist() {
                 Ok(()) => {
@@ -330,9 +332,18 @@ impl Driver {
                     shared.fail(format!("the state cannot be made durable: {}", with_advice(error)))
                 }
             }
-        };
+        });
+    }
+
+    /// Does work on the store on a thread of its own.
+    fn in_background(&mut self, name: &str, work: impl FnOnce(&Shared) + Send + 'static) {
+        #[cfg(any(test, feature = "simulated"))]
+        if quorate_runtime::simulated::is_on() {
+            return work(&self.shared);
+        }
+        let shared = Arc::clone(&self.shared);
         self.persisting.retain(|thread| !thread.is_finished());
-        match std::thread::Builder::new().name("persist".into()).spawn(persist) {
+        match std::thread::Builder::new().name(name.into()).spawn(move || work(&shared)) {
             Ok(thread) => self.persisting.push(thread),
             Err(error) => self.shared.fail(format!("cannot start a thread: {error}")),
         }
@@ -356,6 +367,19 @@ impl Driver {
                 tracing::info!(node, term, leader, "follows");
             }
         }
+    }
+}
+
+/// Does a step of the store's purge. A snapshot that is arriving may be older than the erasure, so the
+/// purge waits for its end. A later transfer of such a snapshot is refused.
+fn purge_state(shared: &Shared, number: u64) {
+    let step = || -> Result<bool, quorate_storage::Error> {
+        let is_done = shared.store.load_full().purge(number).map_err(with_advice)?;
+        Ok(is_done && !shared.data.has_incoming()?)
+    };
+    match step() {
+        Ok(is_done) => shared.send(Event::StatePurged { is_done }),
+        Err(error) => shared.fail(format!("the state cannot be purged for an erasure: {error}")),
     }
 }
 

@@ -9,7 +9,7 @@ use std::sync::{
 };
 
 use crate::{
-    replica::WalJob,
+    replica::{Event, WalJob},
     threads::shared::{DriverInput, Shared},
 };
 use quorate_metrics::WalBatch;
@@ -99,7 +99,7 @@ fn write_all(
     shared.sync_began_ns.store(full.as_nanos(), Relaxed);
     shared.faults.delay_sync();
     wal.sync()?;
-    let Written { hard, log, entries, reset } = written;
+    let Written { hard, log, entries, reset, .. } = written;
     if reset {
         reached(Step::LogSynced);
     }
@@ -110,6 +110,9 @@ fn write_all(
     let batch = WalBatch { handed, handed_last, append, fsync, entries, bytes };
     shared.metrics.observe_wal_batch(batch);
     shared.driver.send(DriverInput::Synced { hard, log, batches });
+    if let Some(event) = written.wipe(wal)? {
+        shared.send(event);
+    }
     Ok(())
 }
 
@@ -123,6 +126,15 @@ pub struct Written {
     pub(crate) entries: usize,
     /// Whether the log was reset to a snapshot.
     pub(crate) reset: bool,
+    /// The number of a [`WalJob::Wipe`] among the jobs.
+    wipe: Option<u64>,
+}
+
+impl Written {
+    /// Carries out a [`WalJob::Wipe`] among the jobs, after their sync, and returns its completion.
+    pub fn wipe(&self, wal: &mut Wal) -> Result<Option<Event>, quorate_storage::Error> {
+        self.wipe.map(|number| Ok(Event::LogWiped { through: wal.wipe(number)? })).transpose()
+    }
 }
 
 /// Adds the writes of a turn to the log's buffer, in order (rule 16).
@@ -143,6 +155,7 @@ pub fn write(
             WalJob::Purge(start) => {
                 wal.purge(start.index, start.term, start.time)?;
             }
+            WalJob::Wipe(number) => written.wipe = Some(number),
         }
     }
     Ok(())

@@ -72,6 +72,12 @@ settings! {
     /// 10 ms to 24 h.
     #[serde(deserialize_with = "duration_text")]
     etcd_progress_interval: Duration = "10m", duration();
+    /// Address to serve Kafka's protocol on.
+    ///
+    /// It has the certificates and the limits of the listener for clients.
+    kafka_listen: String, value("IP:PORT").if_empty("off");
+    /// Address at which Kafka's clients reach this node, and no other.
+    kafka_advertise: String, value("HOST:PORT").if_empty("from --kafka-listen and --advertise");
     /// Address to serve xDS on, for gRPC clients that call xds:///NAME.
     ///
     /// It has the certificates and the limits of the listener for clients, as have the next two.

@@ -220,6 +220,7 @@ impl Config {
     ) -> Result<Option<AdapterSettings>, ConfigError> {
         let (listen, advertise) = match adapter {
             Adapter::Etcd => (&*self.etcd_listen, &*self.etcd_advertise),
+            Adapter::Kafka => (&*self.kafka_listen, &*self.kafka_advertise),
             Adapter::Xds => (&*self.xds_listen, &*self.xds_advertise),
             Adapter::Flagd => (&*self.flagd_listen, ""),
             Adapter::Http => (&*self.http_listen, ""),

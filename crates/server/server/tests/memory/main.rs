@@ -5,6 +5,7 @@
 //! each RPC of all listeners then gets its first case, with each list and text grown to the extremes.
 //! `--nocapture` prints every measurement.
 
+mod kafka;
 mod protos;
 mod standards;
 
@@ -300,6 +301,7 @@ async fn start() -> Node {
         peer_listen: loopback(),
         admin_listen: loopback(),
         etcd_listen: loopback(),
+        kafka_listen: loopback(),
         xds_listen: loopback(),
         flagd_listen: loopback(),
         http_listen: loopback(),
@@ -370,6 +372,7 @@ async fn the_worst_requests_of_each_rpc_take_a_bounded_multiple_of_their_size() 
     node.server.stop(Scope::Cluster).await;
     let mut node = Node { calls: node.calls, faults: node.faults, ..start().await };
     node.run_standards(&protos).await;
+    node.run_kafka().await;
     println!("{} calls of {} RPCs", node.calls, protos.rpcs.len());
     assert!(node.faults.is_empty(), "\n{}", node.faults.join("\n"));
 }

@@ -2,12 +2,10 @@
 
 use crate::{
     apply::effect::{Change, SessionEffect},
+    event::block::Block,
     rows::head::Head,
 };
-use quorate_proto::{
-    command::v1::{Origin, Outcome},
-    event::v1::RecordedEvent,
-};
+use quorate_proto::command::v1::{Origin, Outcome};
 use quorate_types::{LogTime, SessionId};
 
 /// The result of applying a run of entries.
@@ -25,8 +23,11 @@ pub struct Applied {
     pub parked: Vec<(Origin, SessionId)>,
     /// The changes; those of one part of the keyspace are in revision order.
     pub changes: Vec<Change>,
-    /// The events, in position order.
-    pub events: Vec<RecordedEvent>,
+    /// The blocks of appended events, in position order.
+    pub events: Vec<Block>,
+    /// The streams that were deleted or had an event redacted. It only wakes readers, and may name
+    /// streams of a command that was refused afterwards.
+    pub noticed: Vec<String>,
     /// The changes of sessions, in order.
     pub sessions: Vec<SessionEffect>,
     /// The earliest log time at which something is due: the end of a wait, or leftover work. The

@@ -4,12 +4,15 @@
 //! everything else asks the command. A new one needs a message in `command.proto`, an
 //! implementation of [`Command`], and a line in [`of`].
 
+use prost::Message as _;
+use xxhash_rust::xxh3::xxh3_64;
+
 use crate::{
     apply::{outcome::Decision, request_id::RequestId},
     limits::{COMMAND_BYTES_MAX, too_large},
     rows::write_buffer::WriteBuffer,
 };
-use quorate_proto::command::v1::{Origin, Outcome, Refusal, command::Op};
+use quorate_proto::command::v1::{self, Origin, Outcome, Refusal, command::Op};
 
 /// The version of the command format.
 pub const COMMAND_VERSION: u32 = 1;
@@ -42,9 +45,14 @@ pub(crate) trait Command {
     fn properties(&self) -> Properties<'_>;
 
     /// The command as all its retries have it: without the request id, and without fields that may
-    /// differ. Its hash is the request's fingerprint, which is part of the state.
+    /// differ.
     fn retried(&self) -> Op {
         unreachable!("only a command with a request id is retried")
+    }
+
+    /// A hash that is equal for all its retries. It is part of the state.
+    fn fingerprint(&self) -> u64 {
+        xxh3_64(&v1::Command { op: Some(self.retried()), ..v1::Command::default() }.encode_to_vec())
     }
 
     /// Checks the request itself. Whether a session exists or a lock is held depends on the state,
@@ -133,6 +141,9 @@ pub(crate) fn of(op: &Op) -> &dyn Command {
         Op::SetPrefixLimits(command) => command,
         Op::TrimStream(command) => command,
         Op::DeleteStream(command) => command,
+        Op::RedactEvent(command) => command,
+        Op::EraseStream(command) => command,
+        Op::ReportPurge(command) => command,
         Op::CreateGroup(command) => command,
         Op::UpdateGroup(command) => command,
         Op::SeekGroup(command) => command,
@@ -192,6 +203,15 @@ pub(crate) fn of(op: &Op) -> &dyn Command {
         Op::JoinShards(command) => command,
         Op::ReportShards(command) => command,
         Op::PinShard(command) => command,
+        Op::CreateTopic(command) => command,
+        Op::AlterTopic(command) => command,
+        Op::DeleteTopic(command) => command,
+        Op::InitProducer(command) => command,
+        Op::Produce(command) => command,
+        Op::DeleteRecords(command) => command,
+        Op::SaveKafkaGroup(command) => command,
+        Op::DeleteKafkaGroup(command) => command,
+        Op::CommitOffsets(command) => command,
     }
 }
 

@@ -21,7 +21,6 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use prost::Message as _;
 use uuid::{Uuid, Variant};
-use xxhash_rust::xxh3::xxh3_64;
 
 use self::windows::Window;
 use crate::{
@@ -36,7 +35,7 @@ use crate::{
     session,
 };
 use quorate_proto::{
-    command::v1::{self, Outcome, Reason, Refusal},
+    command::v1::{Outcome, Reason, Refusal},
     refusal,
 };
 use quorate_store::{Reader, StoreError};
@@ -69,11 +68,7 @@ pub(crate) type Fingerprint = u64;
 
 /// The fingerprint of a command, equal for its retries; 0 without a request id.
 pub(crate) fn fingerprint(command: &dyn Command) -> Fingerprint {
-    if command.properties().request_id.is_empty() {
-        return 0;
-    }
-    let op = Some(command.retried());
-    xxh3_64(&v1::Command { op, ..v1::Command::default() }.encode_to_vec())
+    if command.properties().request_id.is_empty() { 0 } else { command.fingerprint() }
 }
 
 /// A remembered request.
@@ -271,6 +266,36 @@ pub(crate) fn forget(
             Ok(())
         }
     }
+}
+
+/// Drops the outcome in a row of [`Table::Request`] or [`Table::Sequence`] if it is `unwanted`. A
+/// retry then learns only that the request was carried out. Returns the key at which a pass
+/// continues that looks for outcomes up to the time `until`.
+pub(crate) fn drop_outcome(
+    buffer: &mut WriteBuffer<'_>,
+    (key, row): (Bytes, Bytes),
+    until: LogTime,
+    unwanted: &dyn Fn(&Outcome) -> bool,
+) -> Result<Bytes, StoreError> {
+    let (mut row, number) = (decode::<RequestRow>(row)?, Fields::of_key(&key).u64()?);
+    if row.time_ms > until.as_millis() {
+        // The rest of the window is newer too, and may grow as fast as the pass advances.
+        return Ok(number_key(Window::of(buffer, number)?.end()).bytes());
+    }
+    if row.outcome.as_ref().is_some_and(unwanted) {
+        let (before, revision) = (row.bytes(), buffer.head.kv_revision());
+        let message = "this request was carried out before, and its result was erased since";
+        row.outcome =
+            Some(refusal(Reason::ResultNotKept, message).with("revision", revision).into());
+        if !row.uuid.is_empty() {
+            let mut window = Window::of(buffer, number)?;
+            window.count(buffer, -1, before);
+            window.count(buffer, 1, row.bytes());
+            window.save(buffer);
+        }
+        buffer.save(&key, &row);
+    }
+    Ok([&key[..], &[0]].concat().into())
 }
 
 /// Forgets the outcomes of an ended session's sequence, as many as the entry may. Returns whether

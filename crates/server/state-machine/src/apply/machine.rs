@@ -21,8 +21,8 @@ use crate::{
         timers,
     },
     auth::{audit, history, usage},
-    event::{prefixes, retention},
-    group, kv, lock,
+    event::{compact, erase, prefixes, retention},
+    group, kafka, kv, lock,
     rows::{
         compaction,
         head::{self, Counters, Head},
@@ -250,6 +250,8 @@ fn fire_timers(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
             timers::PREFIX_PASS => {
                 prefixes::continue_pass(buffer, &write_buffer::text(&key)?, deadline)?;
             }
+            timers::KEY_COMPACTION => compact::step(buffer, &write_buffer::text(&key)?, deadline)?,
+            timers::ERASURE => erase::continue_erasure(buffer, &key, deadline)?,
             timers::GROUP => group::fall_due(buffer, &write_buffer::text(&key)?, deadline)?,
             timers::GROUP_COUNT => group::count(buffer, &write_buffer::text(&key)?, deadline)?,
             timers::QUERY_SWEEP => sql::sweep(buffer, &key, deadline)?,
@@ -265,6 +267,10 @@ fn fire_timers(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
                 shard::run_pass(buffer, &write_buffer::text(&key)?)?;
             }
             timers::SHARD_DEADLINE => shard::fall_due(buffer, &write_buffer::text(&key)?)?,
+            timers::PRODUCERS => kafka::expire_producers(buffer, deadline)?,
+            timers::KAFKA_GROUP => {
+                kafka::expire_group(buffer, &write_buffer::text(&key)?, deadline)?;
+            }
             timers::WORK => {
                 buffer.clear_timer(deadline, timers::WORK, &[]);
                 (buffer.counters.work_due_ms, buffer.timed) = (0, true);
@@ -396,7 +402,9 @@ fn execute(buffer: &mut WriteBuffer<'_>, call: &Origin, op: &Op) -> Decision<Opt
     };
     // A deletion may pass a lock to a waiter, but is never refused for that.
     if let Some(exceeded) = usage::settle(buffer)?
-        && (command.properties().needs_space || adds_member || matches!(op, Op::SetStreamLimits(_)))
+        && (command.properties().needs_space
+            || adds_member
+            || matches!(op, Op::SetStreamLimits(_) | Op::AlterTopic(_)))
     {
         return Ok(Err(exceeded));
     }

@@ -41,6 +41,14 @@ pub(crate) const DECISION_HISTORY: u8 = 18;
 pub(crate) const SHARD_PASS: u8 = 19;
 /// The end of a grace or of a step of a move in a shard set; the key is its name.
 pub(crate) const SHARD_DEADLINE: u8 = 20;
+/// The next step of a stream's compaction by key; the key is its name.
+pub(crate) const KEY_COMPACTION: u8 = 30;
+/// The next step of an erasure; the key is its id.
+pub(crate) const ERASURE: u8 = 31;
+/// The age of the producer that has been idle longest; there is no key.
+pub(crate) const PRODUCERS: u8 = 32;
+/// The age of an empty group of Kafka's clients; the key is its name.
+pub(crate) const KAFKA_GROUP: u8 = 33;
 
 /// The interval between entries that do leftover work, in log time.
 pub(crate) const WORK_INTERVAL: Duration = Duration::from_millis(10);

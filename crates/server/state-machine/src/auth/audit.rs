@@ -23,7 +23,7 @@ use quorate_proto::{
         Done, Origin, Outcome, RecordCall, Refusal, command::Op, limited_deletion,
         outcome::Result as Answer, record_call::Call,
     },
-    event::v1::{Event, StreamLimits},
+    event::v1::{EraseStreamResponse, Event, StreamLimits},
     group::v1::{ParkedAction, SeekRequest},
     kv::v1::{
         DeleteRangeRequest, DeleteRangeResponse, TxnRequest, TxnResponse, request_op::Request,
@@ -116,7 +116,9 @@ pub fn is_audited_removal(op: &Op) -> bool {
     let is_range = |it: &DeleteRangeRequest| !it.range_end.is_empty();
     match op {
         Op::DeleteRange(it) => is_range(it),
+        Op::RedactEvent(_) | Op::EraseStream(_) => true,
         Op::TrimStream(_) | Op::DeleteStream(_) | Op::SettleParked(_) | Op::DeleteConfig(_) => true,
+        Op::DeleteTopic(_) | Op::DeleteRecords(_) | Op::DeleteKafkaGroup(_) => true,
         _ => op.txn().is_some_and(|txn| {
             txn.leaves().any(|op| matches!(op, Request::DeleteRange(it) if is_range(it)))
         }),
@@ -164,6 +166,30 @@ pub(crate) fn records(buffer: &WriteBuffer<'_>, op: &Op, outcome: &Outcome) -> V
             _ => Vec::new(),
         },
         Op::DeleteStream(it) => of("DeleteStream", &it.stream, &""),
+        Op::RedactEvent(it) => {
+            of("RedactEvent", &it.stream, &format_args!("version {}", it.version))
+        }
+        Op::EraseStream(it) => match answer {
+            Answer::EraseStream(EraseStreamResponse { erasure: Some(new) }) => {
+                let object = if new.erases_name { &new.stream_hash } else { &it.stream };
+                of("EraseStream", object, &format_args!("erasure {}", new.erasure_id))
+            }
+            _ => Vec::new(),
+        },
+        // Without limits, it is ordinary work of a producer.
+        Op::CreateTopic(it) if it.limits.unwrap_or_default() == StreamLimits::default() => {
+            Vec::new()
+        }
+        Op::CreateTopic(it) => of("CreateTopic", &it.name, &limits(it.limits)),
+        Op::AlterTopic(it) => of("AlterTopic", &it.name, &limits(it.limits)),
+        Op::DeleteTopic(it) => of("DeleteTopic", &it.name, &""),
+        Op::DeleteRecords(it) => {
+            let start =
+                if let Answer::DeleteRecords(done) = answer { done.start_offset } else { 0 };
+            let detail = format!("partition {} before offset {start}", it.partition);
+            of("DeleteRecords", &it.topic, &detail)
+        }
+        Op::DeleteKafkaGroup(it) => of("DeleteKafkaGroup", &it.name, &""),
         Op::UpdateGroup(it) => {
             let timeout = it.ack_timeout.map(|timeout| format!("ack timeout {timeout}"));
             let attempts =
@@ -287,6 +313,10 @@ pub(crate) fn records(buffer: &WriteBuffer<'_>, op: &Op, outcome: &Outcome) -> V
         | Op::SetInstanceHealth(_)
         | Op::ReportProbe(_)
         | Op::Append(_)
+        | Op::InitProducer(_)
+        | Op::Produce(_)
+        | Op::SaveKafkaGroup(_)
+        | Op::CommitOffsets(_)
         | Op::CreateGroup(_)
         | Op::Fetch(_)
         | Op::Settle(_)
@@ -303,6 +333,7 @@ pub(crate) fn records(buffer: &WriteBuffer<'_>, op: &Op, outcome: &Outcome) -> V
         | Op::CommitQuery(_)
         | Op::Join(_)
         | Op::RetireMembers(_)
+        | Op::ReportPurge(_)
         | Op::ExpireSessions(_)
         | Op::CheckpointSessions(_)
         | Op::AdvanceTime(_)
@@ -318,7 +349,10 @@ fn limits(limits: Option<StreamLimits>) -> String {
     let age = limits.max_age.map(|age| format!("max age {age}"));
     let count = limits.max_count.map(|count| format!("max count {count}"));
     let bytes = limits.max_bytes.map(|bytes| format!("max bytes {bytes}"));
-    list([age, count, bytes].iter().flatten())
+    let compact = limits.compact.map(|compact| format!("compact {compact}"));
+    let lag = limits.compaction_lag.map(|lag| format!("compaction lag {lag}"));
+    let tombstones = limits.tombstone_age.map(|age| format!("tombstone age {age}"));
+    list([age, count, bytes, compact, lag, tombstones].iter().flatten())
 }
 
 fn seek(request: &SeekRequest, answer: &Answer) -> String {

@@ -12,7 +12,7 @@ use crate::{
         rights::Rights,
         rows::{UserRow, load_role},
     },
-    group, lock,
+    group, kafka, lock,
     rows::view::View,
     session, shard,
     sql::roster,
@@ -81,7 +81,8 @@ impl Judge<'_> {
             Requirement::Grant(wanted) => Ok(rights.require(wanted)),
             Requirement::AnyWrite if rights.may_write_anything() => Ok(Ok(())),
             Requirement::AnyWrite => {
-                Ok(Err(self.denial("has no grant to write, which a session needs: add one")))
+                Ok(Err(self
+                    .denial("has no grant to write, which sessions and producers need: add one")))
             }
             Requirement::Session(id) if rights.head.mode == Mode::Observe => {
                 self.owner(SessionId::new(*id), || format!("did not open session {id}"))
@@ -110,6 +111,9 @@ impl Judge<'_> {
                 }
                 Err(_) => Ok(Ok(())),
             },
+            Requirement::Partitions { access, topic, partition, writes: _ } => {
+                kafka::require_partitions(reader, rights, *access, (topic, *partition))
+            }
             Requirement::Role(name) => self.role(name),
             Requirement::User(name) => self.user(name),
             Requirement::SelfOrManager(name) if name.is_empty() || *name == rights.user => {

@@ -126,6 +126,8 @@ impl Command for DeleteNamespaceRequest {
             (row.usage.keys > 0, "keys: delete them first"),
             (has(Table::DocumentBytes)?, "documents: delete them first"),
             (has(Table::ShardSet)?, "shard sets: delete them first"),
+            (has(Table::KafkaTopic)?, "topics: delete them first"),
+            (has(Table::KafkaGroup)?, "groups of Kafka's clients: delete them first"),
             (
                 row.usage.bytes > 0 || row.counted_to.is_some(),
                 "streams, locks or instances: remove them first",

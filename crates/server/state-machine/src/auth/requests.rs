@@ -11,6 +11,7 @@ use crate::{
         names::Names,
         requirement::{Require, Requirement, Requires, Wanted, cluster as names},
     },
+    kafka::PARTITIONS_MAX,
     kv::txn::only_reads,
 };
 use quorate_proto::{
@@ -28,8 +29,10 @@ use quorate_proto::{
     election_lock,
     event::v1 as event,
     group::v1 as group,
+    kafka::v1 as kafka,
     kv::v1 as kv,
     lock::v1 as lock,
+    partition_stream,
     session::v1 as session,
     shard::v1 as shard,
     sql::v1 as sql,
@@ -110,6 +113,25 @@ fn given<'a>(roles: &'a [String], identities: &[String], require: Require<'_, 'a
     }
 }
 
+/// An access to one partition of a topic or to all, which counts as so many `writes`.
+const fn partitions(
+    access: Access,
+    (topic, partition): (&str, Option<u32>),
+    writes: usize,
+) -> Requirement<'_> {
+    Requirement::Partitions { access, topic, partition, writes }
+}
+
+/// A producer may create the topic that it writes. Limits delete records, so they need more.
+fn new_topic<'a>(request: &'a kafka::CreateTopicRequest, require: Require<'_, 'a>) {
+    let access =
+        if request.limits.unwrap_or_default() == Default::default() { Write } else { Admin };
+    for partition in 0..request.partitions.min(PARTITIONS_MAX) {
+        let stream = partition_stream(&request.name, partition, request.partitions as usize);
+        require(over(access, Stream, Names::Exact(stream.into_bytes().into())));
+    }
+}
+
 impl Requires for Op {
     fn requires<'a>(&'a self, require: Require<'_, 'a>) {
         match self {
@@ -159,6 +181,8 @@ impl Requires for Op {
             Self::SetPrefixLimits(it) => require(over(Admin, Stream, Names::prefix(&it.prefix))),
             Self::TrimStream(it) => require(removal(&it.stream)),
             Self::DeleteStream(it) => require(removal(&it.stream)),
+            Self::RedactEvent(it) => require(removal(&it.stream)),
+            Self::EraseStream(it) => require(removal(&it.stream)),
 
             Self::CreateGroup(it) => it.group.iter().for_each(|group| {
                 require(on(Write, Group, &group.name));
@@ -177,6 +201,27 @@ impl Requires for Op {
             Self::Settle(it) => require(on(Write, Group, &it.group)),
             Self::Extend(it) => require(on(Write, Group, &it.group)),
             Self::SettleParked(it) => require(on(Write, Group, &it.group)),
+
+            Self::CreateTopic(it) => new_topic(it, require),
+            Self::AlterTopic(it) => require(partitions(Admin, (&it.name, None), 1)),
+            Self::DeleteTopic(it) => require(partitions(Admin, (&it.name, None), 0)),
+            Self::InitProducer(_) => require(Requirement::AnyWrite),
+            Self::Produce(it) => {
+                require(partitions(Write, (&it.topic, Some(it.partition)), it.events.len()));
+            }
+            Self::DeleteRecords(it) => {
+                require(partitions(Admin, (&it.topic, Some(it.partition)), 0));
+            }
+            Self::SaveKafkaGroup(it) => {
+                it.group.iter().for_each(|group| require(on(Write, Group, &group.name)));
+            }
+            Self::DeleteKafkaGroup(it) => require(on(Admin, Group, &it.name)),
+            Self::CommitOffsets(it) => {
+                require(on(Write, Group, &it.group));
+                for offset in &it.offsets {
+                    require(partitions(Read, (&offset.topic, Some(offset.partition)), 0));
+                }
+            }
 
             Self::PublishConfig(it) => {
                 it.request.iter().for_each(|it| require(on(Write, Document, &it.name)));
@@ -279,6 +324,7 @@ impl Requires for Op {
             | Self::CommitQuery(_)
             | Self::Join(_)
             | Self::RetireMembers(_)
+            | Self::ReportPurge(_)
             | Self::ExpireSessions(_)
             | Self::CheckpointSessions(_)
             | Self::FoundCluster(_)
@@ -443,6 +489,7 @@ requirements! {
     config::ListRequest => |_, _| {};
     discovery::ListMaintenanceRequest => |_, _| {};
     discovery::ListServicesRequest => |_, _| {};
+    event::DescribeErasureRequest => |_, _| {};
     event::ListPrefixLimitsRequest => |_, _| {};
     event::ListStreamsRequest => |_, _| {};
     group::ListRequest => |_, _| {};

@@ -76,6 +76,17 @@ pub enum Requirement<'a> {
     QueryStreams(&'a str),
     /// `write` on the service of this shard set.
     ShardService(&'a str),
+    /// An access to the streams of a topic.
+    Partitions {
+        /// The access.
+        access: Access,
+        /// The topic.
+        topic: &'a str,
+        /// One partition; `None` for all.
+        partition: Option<u32>,
+        /// How many writes it counts as in the rate of the topic's namespace.
+        writes: usize,
+    },
     /// The right to manage this role, and all its grants.
     Role(&'a str),
     /// The right to manage this user and each of its roles, and all their grants.

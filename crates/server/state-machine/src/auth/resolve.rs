@@ -17,7 +17,7 @@ use crate::{
     },
 };
 use quorate_proto::{
-    auth::v1::{Grant, Kind},
+    auth::v1::{Grant, Kind, Secret},
     command::v1::Actor,
 };
 use quorate_store::{Reader, StoreError};
@@ -98,6 +98,15 @@ impl View {
     pub fn rights_of_user(&self, name: &str) -> Result<Rights, StoreError> {
         let user = UserRow::named(self.reader().as_ref(), name)?;
         self.rights_or(user.map(|it| Actor { user_id: it.id, credential_id: 0 }), Standing::Unknown)
+    }
+
+    /// What is stored of the tokens of a user, even of expired ones. Only for a login; never show it.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn secrets_of(&self, user: &str) -> Result<Vec<Secret>, StoreError> {
+        let user = UserRow::named(self.reader().as_ref(), user)?.unwrap_or_default();
+        Ok(user.credentials.into_iter().filter_map(|it| it.secret).collect())
     }
 
     fn rights_or(&self, actor: Option<Actor>, otherwise: Standing) -> Result<Rights, StoreError> {

@@ -9,18 +9,18 @@ use bytes::Bytes;
 
 use crate::{
     apply::{command, effect::Keyspace, request_id::Requests, settings::MachineConfig},
+    event::block::Block,
     rows::{
         head,
         keyspace::ChangeRow,
-        tables::{Fields, Table},
+        tables::{Fields, Table, last_number},
         view::View,
-        write_buffer::{WriteBuffer, decode},
+        write_buffer::WriteBuffer,
     },
 };
 use quorate_proto::{
     auth::v1::Kind,
     command::v1::{Origin, command::Op},
-    event::v1::RecordedEvent,
 };
 use quorate_raft::Entry;
 use quorate_store::{Batch, Reader, Rows, StoreError};
@@ -160,7 +160,7 @@ layouts! {
     Event => Layout::Event,
     Stream => Layout::Raw(Kind::Stream),
     StreamSweep | PrefixRule | PrefixPass => Layout::Listed(Kind::Stream),
-    StreamEvent | EventId | GroupRemoval => Layout::Escaped(Kind::Stream),
+    GroupRemoval => Layout::Escaped(Kind::Stream),
     Group => Layout::Listed(Kind::Group),
     Document | DocumentSummary | DocumentBytes => Layout::Escaped(Kind::Document),
     DocumentDeleted => Layout::Raw(Kind::Document),
@@ -169,6 +169,8 @@ layouts! {
     Namespace | NamespaceCount => Layout::Cluster,
     Head | Timer | Request | RequestWindow | PutStream => Layout::Internal,
     EndedSession | UserSession | WaiterRequest | WaiterOrigin | EventLabel => Layout::Internal,
+    StreamEvent | EventId | LatestOfKey | Superseded | Tombstone | Notice => Layout::Internal,
+    Erasures | Erasure | ErasedName => Layout::Internal,
     Lease | LeaseSize => Layout::Internal,
     GroupDetail | GroupSweep | GroupInput => Layout::Internal,
     Query | QueryRoster | QueryTrimmed | QueryState | QueryOutput => Layout::Internal,
@@ -179,6 +181,9 @@ layouts! {
     UnfinishedBranch => Layout::Escaped(Kind::Resource),
     ShardSet => Layout::Listed(Kind::Shards),
     ShardService | ShardTurn => Layout::Internal,
+    KafkaGroup => Layout::Raw(Kind::Group),
+    KafkaTopic | KafkaOffsets | KafkaGroupTopic => Layout::Internal,
+    KafkaProducer | KafkaProducerQueue | KafkaProducerTotals => Layout::Internal,
 }
 
 fn object((key, value, mut how): Used) -> Result<Option<(Object, Use)>, StoreError> {
@@ -195,7 +200,7 @@ fn object((key, value, mut how): Used) -> Result<Option<(Object, Use)>, StoreErr
             in_part(change.keyspace, &change.kv()?.key)
         }
         (Layout::Event, Some(row)) if how == Use::Write => {
-            named(Kind::Stream, decode::<RecordedEvent>(row)?.stream.as_bytes())
+            named(Kind::Stream, Block::parse(last_number(&key)?, &row)?.stream().as_bytes())
         }
         (Layout::Session, _) => Object::Session(Fields::of_key(&key).u64()?),
         (Layout::Cluster, _) => Object::Cluster,

@@ -203,6 +203,9 @@ fn count(
         Key::of(Table::Maintenance).raw(prefix.as_bytes()).bytes(),
         stream_key(&prefix).bytes(),
         Key::of(Table::DocumentBytes).raw(prefix.as_bytes()).bytes(),
+        Key::of(Table::KafkaTopic).raw(prefix.as_bytes()).bytes(),
+        Key::of(Table::KafkaGroup).raw(prefix.as_bytes()).bytes(),
+        Key::of(Table::KafkaOffsets).raw(prefix.as_bytes()).bytes(),
     ];
     prefixes.sort();
     let from = row.counted_to.take().unwrap_or_default();
@@ -234,7 +237,9 @@ fn add(usage: &mut Usage, key: &[u8], value: Bytes) -> Result<(), StoreError> {
         table if table == Table::Current as u8 => u64::from(Current::decode(&value)?.bytes),
         table if table == Table::Maintenance as u8 => value.len() as u64,
         table if table == Table::Stream as u8 => decode::<StreamRow>(value)?.usage(&key[1..]),
-        _ => Fields::of_value(&value).u64()?,
+        table if table == Table::DocumentBytes as u8 => Fields::of_value(&value).u64()?,
+        // The rows of Kafka's topics and groups.
+        _ => (key.len() + value.len()) as u64,
     };
     Ok(())
 }

@@ -61,13 +61,14 @@ fn check_secret(secret: Option<&Secret>) -> Result<(), Refusal> {
         (16..=64).contains(&scram.salt.len())
             && (4_096..=16_384).contains(&scram.iterations)
             && [&scram.stored_key, &scram.server_key].iter().all(|key| key.len() == sha256.len())
+            && matches!((scram.stored_key_512.len(), scram.server_key_512.len()), (0, 0) | (64, 64))
     });
     if is_valid {
         return Ok(());
     }
     Err(invalid(
         "`secret.scram` needs a salt of 16 to 64 bytes, 4,096 to 16,384 iterations, and keys of 32 \
-         bytes",
+         bytes, or 64 for SHA-512",
     ))
 }
 

@@ -10,6 +10,7 @@ use crate::{
     },
     cluster::{id_key, roster::Roster},
     discovery::check_address,
+    event::erase::finish_erasures,
     limits::too_many,
     rows::write_buffer::{self, WriteBuffer},
 };
@@ -390,6 +391,7 @@ impl Command for RetireMembers {
             }
         }
         roster.save(buffer);
+        finish_erasures(buffer, &roster)?;
         done(Done {})
     }
 }

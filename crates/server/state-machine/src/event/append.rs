@@ -2,38 +2,37 @@
 //!
 //! Event ids are checked before the conditions: a retry gets the first answer even if the streams
 //! have grown since. Events are not part of the revision history, and nothing here uses a revision.
-//! The rows are in `stream.rs`, the index of types and tags in `index.rs`; `retention.rs` removes
-//! old events.
+//! `write.rs` stores the events, and `retention.rs` removes old ones.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use prost::Message as _;
 use uuid::Uuid;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::{
     apply::{
         command::{Command, client_request},
         outcome::{Decision, invalid},
     },
-    cluster,
     event::{
         conditions::{self, check_expectation},
-        index, retention,
+        retention,
+        span::{find_id, span_at},
         start::check_time,
-        stream::{
-            Labels, StreamRow, VersionRow, check_writable, event_key, id_key, load_event,
-            load_version, read_number, stream_key, version_key,
-        },
+        stream::{Lookup, StreamRow, check_writable, load_stream},
+        write,
     },
     kv::{check_held_lock, check_lock},
     limits::{TAG_BYTES_MAX, check_metadata, check_size, check_text, too_many},
-    rows::write_buffer::{self, WriteBuffer},
+    rows::{tables::miscounted, write_buffer::WriteBuffer},
 };
 use quorate_proto::{
-    command::v1::{Origin, Outcome, Reason, Refusal},
+    command::v1::{Origin, Outcome, Reason, Refusal, command::Op},
     event::v1::{
-        AppendRequest, AppendResponse, AppendedStream, Event, RecordedEvent, append_request,
-        stream_check,
+        AppendRequest, AppendResponse, AppendedStream, Event, Header, RecordedEvent,
+        append_request, stream_check,
     },
     refusal,
 };
@@ -45,13 +44,13 @@ const TYPE_BYTES_MAX: usize = 256;
 /// The most data of one event, in bytes.
 pub const DATA_BYTES_MAX: usize = 1024 * 1024;
 /// The longest key of an event, in bytes.
-const EVENT_KEY_BYTES_MAX: usize = 1024;
+const EVENT_KEY_BYTES_MAX: usize = 16 * 1024;
 /// The most labels of one event.
 const TAGS_MAX: usize = 32;
 /// The most headers of one event.
-const HEADERS_MAX: usize = 64;
+const HEADERS_MAX: usize = 256;
 /// The largest size of these headers, names and values together, in bytes.
-const HEADERS_BYTES_MAX: usize = 16 * 1024;
+const HEADERS_BYTES_MAX: usize = 64 * 1024;
 /// The most events of one append.
 pub const EVENTS_MAX: usize = 1_000;
 /// The most labels of all events of one append: each is a row.
@@ -64,6 +63,27 @@ pub const APPEND_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Appends events to streams, or repeats the answer if they are already there.
 impl Command for AppendRequest {
     client_request!(Append, needs_space: true, subject: stream);
+
+    /// Hashes the events one by one, because a copy of the request would allocate for each of them.
+    fn fingerprint(&self) -> u64 {
+        let mut bytes =
+            Vec::with_capacity(self.events.first().map_or(0, Event::encoded_len).max(256));
+        let rest = Self {
+            stream: self.stream.clone(),
+            expected: self.expected,
+            checks: self.checks.clone(),
+            condition: self.condition.clone(),
+            require_lock: self.require_lock.clone(),
+            events: Vec::new(),
+            request_id: String::new(),
+        };
+        Op::Append(rest).encode(&mut bytes);
+        self.events.iter().fold(xxh3_64_with_seed(&bytes, 0), |hash, event| {
+            bytes.clear();
+            event.encode(&mut bytes).expect("a vector grows");
+            xxh3_64_with_seed(&bytes, hash)
+        })
+    }
 
     fn check(&self) -> Result<(), Refusal> {
         let count = self.events.len();
@@ -97,7 +117,7 @@ impl Command for AppendRequest {
         let mut ids = BTreeSet::new();
         for event in &self.events {
             if let Some(id) = check_event(event)?
-                && !ids.insert((stream_of(self, event), id))
+                && !ids.insert((id, stream_of(self, event)))
             {
                 return Err(invalid(format!("the event id {id} is given twice in one request")));
             }
@@ -117,8 +137,11 @@ pub(crate) fn append(
 ) -> Decision<AppendResponse> {
     let mut targets = Vec::with_capacity(1);
     for name in streams(request) {
-        let row = buffer.load::<StreamRow>(&stream_key(name))?.unwrap_or_default();
-        targets.push(Target { name, first: row.version + 1, row, count: 0 });
+        let row = load_stream(buffer, name)?;
+        if let Err(refusal) = row.check_not_erasing(name) {
+            return Ok(Err(refusal));
+        }
+        targets.push(Target { name, first: row.version + 1, row });
     }
     match answer_known(buffer, request, &targets)? {
         Ok(None) => {}
@@ -134,22 +157,22 @@ pub(crate) fn append(
         return Ok(Err(refusal));
     }
     let first_position = buffer.head.position.next().value();
-    let salt = cluster::salt(buffer)?;
-    for (n, event) in (0_u64..).zip(&request.events) {
-        if planted(Planted::SecondStreamLost) && !event.stream.is_empty() {
+    for events in request.events.chunk_by(|a, b| a.stream == b.stream) {
+        if planted(Planted::SecondStreamLost) && !events[0].stream.is_empty() {
             continue;
         }
-        let id = Uuid::try_parse(&event.id).unwrap_or_else(|_| choose_id(buffer, salt, n));
-        let name = stream_of(request, event);
+        let name = stream_of(request, &events[0]);
         let target = targets.iter_mut().find(|target| target.name == name);
-        record(buffer, target.expect("each event's stream was loaded"), id, event);
+        let row = &mut target.expect("each event's stream was loaded").row;
+        write::append(buffer, name, row, events, "")?;
     }
     let last_position = buffer.head.position.value();
     let runs = targets.iter().map(|target| (target.name, target.first, target.row.version));
     let response = respond(runs, first_position, last_position, false);
     let streams = targets.len();
-    for Target { name, row, count, .. } in targets {
-        retention::appended(buffer, name, row, count, streams)?;
+    for Target { name, mut row, first } in targets {
+        let count = row.version + 1 - first;
+        retention::appended(buffer, name, &mut row, count, streams)?;
     }
     Ok(Ok(response))
 }
@@ -160,11 +183,23 @@ pub(crate) fn append_own(
     name: &str,
     event: &Event,
 ) -> Result<(), StoreError> {
-    let row = buffer.load::<StreamRow>(&stream_key(name))?.unwrap_or_default();
-    let mut target = Target { name, first: row.version + 1, row, count: 0 };
-    let id = choose_id(buffer, cluster::salt(buffer)?, target.first);
-    record(buffer, &mut target, id, event);
-    retention::appended(buffer, name, target.row, 1, STREAMS_MAX)
+    let mut row = load_stream(buffer, name)?;
+    write::append(buffer, name, &mut row, core::slice::from_ref(event), "")?;
+    retention::appended(buffer, name, &mut row, 1, STREAMS_MAX)
+}
+
+/// Appends events without ids that have passed [`check_content`] to one stream, and returns its row. An
+/// event without a type has `default_type`.
+pub(crate) fn append_batch(
+    buffer: &mut WriteBuffer<'_>,
+    name: &str,
+    events: &[Event],
+    default_type: &str,
+) -> Result<StreamRow, StoreError> {
+    let mut row = load_stream(buffer, name)?;
+    write::append(buffer, name, &mut row, events, default_type)?;
+    retention::appended(buffer, name, &mut row, events.len() as u64, 1)?;
+    Ok(row)
 }
 
 /// A stream that an append changes.
@@ -173,8 +208,6 @@ struct Target<'a> {
     row: StreamRow,
     /// The version of the first event that is appended.
     first: u64,
-    /// How many events were appended.
-    count: usize,
 }
 
 /// The stream of an event.
@@ -226,13 +259,13 @@ fn respond<'a>(
     }
 }
 
-/// Checks one event and parses its id, if it has one.
-fn check_event(event: &Event) -> Result<Option<Uuid>, Refusal> {
-    check_text("type", &event.r#type, 1, TYPE_BYTES_MAX)?;
+/// Checks one event, except for its id, its stream and that it has a type.
+pub(crate) fn check_content(event: &Event) -> Result<(), Refusal> {
+    check_text("type", &event.r#type, 0, TYPE_BYTES_MAX)?;
     check_text("content_type", &event.content_type, 0, TYPE_BYTES_MAX)?;
     check_metadata(&event.metadata)?;
     check_size("`data`", event.data.as_ref().map_or(0, Bytes::len), DATA_BYTES_MAX)?;
-    check_size("`key`", event.key.len(), EVENT_KEY_BYTES_MAX)?;
+    check_size("`key`", event.key.as_ref().map_or(0, Bytes::len), EVENT_KEY_BYTES_MAX)?;
     if event.tags.len() > TAGS_MAX {
         return Err(too_many("`tags`", event.tags.len(), TAGS_MAX));
     }
@@ -243,11 +276,17 @@ fn check_event(event: &Event) -> Result<Option<Uuid>, Refusal> {
         return Err(too_many("`headers`", event.headers.len(), HEADERS_MAX));
     }
     for header in &event.headers {
-        check_text("headers.name", &header.name, 1, TAG_BYTES_MAX)?;
+        check_text("headers.name", &header.name, 0, TAG_BYTES_MAX)?;
     }
-    let bytes = event.headers.iter().map(|header| header.name.len() + header.value.len()).sum();
-    check_size("`headers`", bytes, HEADERS_BYTES_MAX)?;
-    check_time("event_time", event.event_time)?;
+    let size = |Header { name, value }: &Header| name.len() + value.as_ref().map_or(0, Bytes::len);
+    check_size("`headers`", event.headers.iter().map(size).sum(), HEADERS_BYTES_MAX)?;
+    check_time("event_time", event.event_time)
+}
+
+/// Checks one event and parses its id, if it has one.
+fn check_event(event: &Event) -> Result<Option<Uuid>, Refusal> {
+    check_text("type", &event.r#type, 1, TYPE_BYTES_MAX)?;
+    check_content(event)?;
     if event.id.is_empty() {
         return Ok(None);
     }
@@ -258,44 +297,6 @@ fn check_event(event: &Event) -> Result<Option<Uuid>, Refusal> {
     Ok(Some(id))
 }
 
-/// Stores an event with its indexes.
-fn record(buffer: &mut WriteBuffer<'_>, target: &mut Target<'_>, id: Uuid, event: &Event) {
-    let Target { name, row: stream, count, .. } = target;
-    if !stream.exists() {
-        (stream.create_time_ms, stream.deleted) = (buffer.time_of_day().as_millis(), false);
-    }
-    let position = buffer.head.position.next();
-    buffer.head.position = position;
-    *count += 1;
-    stream.version += 1;
-    stream.last_position = position.value();
-    let recorded = RecordedEvent {
-        stream: (*name).to_owned(),
-        version: stream.version,
-        position: position.value(),
-        id: id.to_string(),
-        r#type: event.r#type.clone(),
-        data: event.data.clone(),
-        metadata: event.metadata.clone(),
-        tags: event.tags.clone(),
-        record_time: Some(buffer.time_of_day().to_timestamp()),
-        content_type: event.content_type.clone(),
-        key: event.key.clone(),
-        headers: event.headers.clone(),
-        event_time: event.event_time,
-    };
-    let row = Bytes::from(prost::Message::encode_to_vec(&recorded));
-    stream.bytes_end += row.len() as u64;
-    buffer.put(event_key(position), row);
-    let labels = Labels { kind: event.r#type.clone(), tags: event.tags.clone() };
-    index::add(buffer, &labels, position);
-    let bytes_end = stream.bytes_end;
-    let version = VersionRow { position, bytes_end, time: buffer.now, id, labels };
-    buffer.put(version_key(name, stream.version), version.encode());
-    buffer.put(id_key(name, id), number(stream.version));
-    buffer.applied.events.push(recorded);
-}
-
 /// The answer if ids of the request are already in its streams: the first answer if all of them are
 /// there, as one run in each stream, and a refusal if the request is no retry. Ids of trimmed events
 /// are forgotten.
@@ -304,16 +305,17 @@ fn answer_known(
     request: &AppendRequest,
     targets: &[Target<'_>],
 ) -> Decision<Option<AppendResponse>> {
-    let (mut runs, mut known) = (Vec::with_capacity(targets.len()), None);
+    if request.events.iter().all(|event| event.id.is_empty()) {
+        return Ok(Ok(None));
+    }
+    let (mut runs, mut known) = (Vec::new(), None);
     for Target { name, row, .. } in targets {
         let mut versions = Vec::with_capacity(request.events.len());
         for event in request.events.iter().filter(|event| stream_of(request, event) == *name) {
             let version = match Uuid::try_parse(&event.id) {
-                Ok(id) => buffer.get(&id_key(name, id))?,
+                Ok(id) => find_id(buffer, row, id)?,
                 Err(_) => None,
             };
-            let version = version.as_deref().map(read_number).transpose()?;
-            let version = version.filter(|&version| version > row.trimmed);
             known = known.or(version.map(|version| (*name, &event.id, version)));
             versions.push(version);
         }
@@ -325,24 +327,25 @@ fn answer_known(
     if runs.len() < targets.len() {
         return Ok(Err(id_exists(stream, id, version, "but not as part of these events")));
     }
-    for &(name, first, _) in &runs {
+    let (mut first_position, mut last_position) = (u64::MAX, 0);
+    let mut lookup = Lookup::default();
+    for (&(name, first, _), Target { row, .. }) in runs.iter().zip(targets) {
         let events = request.events.iter().filter(|event| stream_of(request, event) == name);
         let expected = expected_version(request, name);
         for (version, event) in (first..).zip(events) {
+            let position = span_at(buffer, row, version)?.position_of(version);
+            first_position = first_position.min(position);
+            last_position = last_position.max(position);
+            let recorded = lookup.stored(buffer, position)?.ok_or_else(|| miscounted("events"))?;
             let why = if expected >= version {
                 format!("and the expected version {expected} includes it")
-            } else if let Some(field) = difference(buffer, name, version, event)? {
+            } else if let Some(field) = difference(&recorded.decode()?, event) {
                 format!("and its `{field}` differs")
             } else {
                 continue;
             };
             return Ok(Err(id_exists(name, &event.id, version, &why)));
         }
-    }
-    let (mut first_position, mut last_position) = (u64::MAX, 0);
-    for (name, first, last) in &runs {
-        first_position = first_position.min(load_version(buffer, name, *first)?.position.value());
-        last_position = last_position.max(load_version(buffer, name, *last)?.position.value());
     }
     Ok(Ok(Some(respond(runs.into_iter(), first_position, last_position, true))))
 }
@@ -372,36 +375,15 @@ fn expected_version(request: &AppendRequest, stream: &str) -> u64 {
 
 /// The first field in which an event differs from a recorded one. Metadata, headers and the event
 /// time are not compared, because a retry may have another trace or clock.
-fn difference(
-    buffer: &WriteBuffer<'_>,
-    stream: &str,
-    version: u64,
-    event: &Event,
-) -> Result<Option<&'static str>, StoreError> {
-    let position = load_version(buffer, stream, version)?.position;
-    let recorded: RecordedEvent = write_buffer::decode(load_event(buffer, position)?)?;
+fn difference(recorded: &RecordedEvent, event: &Event) -> Option<&'static str> {
     let fields = [
         ("type", recorded.r#type == event.r#type),
-        ("data", recorded.data == event.data),
+        ("data", recorded.redacted || recorded.data == event.data),
         ("content_type", recorded.content_type == event.content_type),
         ("key", recorded.key == event.key),
         ("tags", BTreeSet::from_iter(&recorded.tags) == BTreeSet::from_iter(&event.tags)),
     ];
-    Ok(fields.into_iter().find(|(_, is_equal)| !is_equal).map(|(field, _)| field))
-}
-
-/// Generates an id that is the same on every node and unique in the cluster: log time, the event's
-/// number in its entry, and the entry's index, shifted by the cluster's salt so that clusters
-/// differ. It has the form of RFC 9562, version 8.
-fn choose_id(buffer: &WriteBuffer<'_>, salt: u64, n: u64) -> Uuid {
-    let time = u128::from(buffer.now.as_millis() & 0xffff_ffff_ffff);
-    let entry = u128::from(buffer.index.value().wrapping_add(salt) & 0x3fff_ffff_ffff_ffff);
-    let id = time << 80 | 0x8 << 76 | u128::from(n & 0xfff) << 64 | 0b10 << 62 | entry;
-    Uuid::from_u128(id)
-}
-
-fn number(value: u64) -> Bytes {
-    Bytes::copy_from_slice(&value.to_be_bytes())
+    fields.into_iter().find(|(_, is_equal)| !is_equal).map(|(field, _)| field)
 }
 
 #[cfg(test)]

@@ -9,22 +9,22 @@ use crate::{
         outcome::{Decision, invalid},
     },
     event::{
-        filter::{check_indexed, selects},
+        block::{Block, StoredEvent},
+        filter::check_indexed,
         index::{Found, Search},
-        stream::{StreamRow, Trims, check_stream, load_event, stream_key},
+        stream::{StreamRow, Trims, check_stream, stream_key},
     },
-    rows::write_buffer::{self, WriteBuffer},
+    rows::write_buffer::WriteBuffer,
 };
 use quorate_proto::{
     command::v1::{Reason, Refusal},
     event::v1::{
-        AppendCondition, AppendRequest, ExpectedState, RecordedEvent, append_request::Expected,
-        stream_check,
+        AppendCondition, AppendRequest, ExpectedState, append_request::Expected, stream_check,
     },
     refusal,
 };
 use quorate_store::StoreError;
-use quorate_types::{Planted, Position, planted};
+use quorate_types::{Planted, planted};
 
 /// The size of the failed checks that a refusal lists, approximately. A status is sent in HTTP/2
 /// headers, which have a limit.
@@ -101,7 +101,8 @@ pub(crate) fn hold<'a>(
         return Ok(Err(refusal(Reason::TooLarge, message).with("exceeded", "condition")));
     }
     let Some(event) = found else { return Ok(Ok(())) };
-    let RecordedEvent { stream, version, position, r#type, .. } = event;
+    let StoredEvent { version, position, .. } = event;
+    let (stream, r#type) = (event.stream(), event.kind());
     let message = format!(
         "event {version} of stream \"{stream}\", of type \"{type}\", matches the condition: read \
          the events after position {} and decide again",
@@ -119,19 +120,14 @@ fn first_match(
     buffer: &WriteBuffer<'_>,
     condition: &AppendCondition,
     budget: &mut Budget,
-) -> Result<Option<RecordedEvent>, StoreError> {
+) -> Result<Option<StoredEvent>, StoreError> {
     let filters = &condition.none_match;
     let mut trims = Trims::of(buffer)?;
-    let mut is_match = |row| -> Result<Option<RecordedEvent>, StoreError> {
-        let event: RecordedEvent = write_buffer::decode(row)?;
-        let hidden = trims.as_mut().map(|trims| trims.hide(&event)).transpose()?;
-        Ok((selects(filters, &event) && hidden != Some(true)).then_some(event))
-    };
     let mut from = condition.after.saturating_add(1);
     if planted(Planted::ConditionSeesLastEvent) {
         from = from.max(buffer.head.position.value());
     }
-    let mut search = Search::new(buffer, filters, false);
+    let (first, mut search) = (from, Search::new(buffer, filters, false));
     loop {
         let steps = search.steps();
         let found = search.next(from)?;
@@ -140,12 +136,15 @@ fn first_match(
         }
         match found {
             Found::At(position) => {
-                let row = load_event(buffer, Position::new(position))?;
-                if !budget.spend(1, row.len()) {
+                let block = Block::load(buffer, position)?;
+                if !budget.spend(1, block.stored_bytes()) {
                     return Ok(None);
                 }
-                if let Some(event) = is_match(row)? {
-                    return Ok(Some(event));
+                let is_match = |it: &StoredEvent| it.position >= first && it.is_selected(filters);
+                for event in block.events().filter(is_match) {
+                    if trims.as_mut().map(|trims| trims.hide(&event)).transpose()? != Some(true) {
+                        return Ok(Some(event));
+                    }
                 }
                 from = position + 1;
             }

@@ -16,13 +16,19 @@ const FILTERS_MAX: usize = 32;
 #[must_use]
 pub fn selects(filters: &[EventFilter], event: &RecordedEvent) -> bool {
     let RecordedEvent { stream, r#type, tags, .. } = event;
-    filters.is_empty() || filters.iter().any(|filter| matches(filter, stream, r#type, tags))
+    let has_tag = |tag: &String| tags.contains(tag);
+    filters.is_empty() || filters.iter().any(|filter| matches(filter, stream, r#type, has_tag))
 }
 
-pub(crate) fn matches(filter: &EventFilter, stream: &str, kind: &str, tags: &[String]) -> bool {
+pub(super) fn matches(
+    filter: &EventFilter,
+    stream: &str,
+    kind: &str,
+    has_tag: impl Fn(&String) -> bool,
+) -> bool {
     stream.starts_with(&filter.stream_prefix)
         && (filter.types.is_empty() || filter.types.iter().any(|wanted| wanted == kind))
-        && filter.tags.iter().all(|tag| tags.contains(tag))
+        && filter.tags.iter().all(has_tag)
 }
 
 /// Whether the index of types and tags finds the events that match: each filter has one of them.

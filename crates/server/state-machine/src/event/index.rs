@@ -1,13 +1,14 @@
 //! The index of events by type and by tag.
 //!
-//! Each event has a row under its type and one under each of its tags, with its position. A search
-//! for several of them leaps from list to list, so that its cost follows the shortest one, and not
-//! the log.
+//! Each block has a row under each type and tag of its events, with its last position. A search for
+//! several of them leaps from list to list, so that its cost follows the shortest one, and not the log.
 
-use bytes::Bytes;
+use std::collections::BTreeSet;
+
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::{
-    event::stream::Labels,
+    event::block::StoredEvent,
     rows::{
         tables::{Key, Table, last_number},
         write_buffer::WriteBuffer,
@@ -15,50 +16,79 @@ use crate::{
 };
 use quorate_proto::event::v1::EventFilter;
 use quorate_store::{Reader, StoreError};
-use quorate_types::Position;
 
 /// The most rows that one search reads. Tests reach it with few events.
 const STEPS_MAX: u64 = if cfg!(test) { 5 } else { 10_000 };
+// The kinds of labels.
+const TYPE: u8 = 1;
+const TAG: u8 = 2;
 
-/// The lists that an event with these labels is in.
-fn lists(labels: &Labels) -> impl Iterator<Item = Key> {
-    core::iter::once(type_key(&labels.kind)).chain(labels.tags.iter().map(|tag| tag_key(tag)))
+fn list_key(kind: u8, label: &[u8]) -> Key {
+    Key::of(Table::EventLabel).u8(kind).name(label)
 }
 
-fn type_key(kind: &str) -> Key {
-    Key::of(Table::EventLabel).u8(1).name(kind.as_bytes())
+/// The two bits of a label in a Bloom filter of 64.
+fn bits(kind: u8, label: &[u8]) -> u64 {
+    let hash = xxh3_64_with_seed(label, kind.into());
+    1 << (hash & 63) | 1 << (hash >> 6 & 63)
 }
 
-fn tag_key(tag: &str) -> Key {
-    Key::of(Table::EventLabel).u8(2).name(tag.as_bytes())
+/// Whether a block of a stream may have a selected event, judged by [`Labels::summary`].
+pub(super) fn may_match(summary: u64, stream: &str, filters: &[EventFilter]) -> bool {
+    let has = |kind, label: &String| bits(kind, label.as_bytes()) & !summary == 0;
+    let may_match = |EventFilter { stream_prefix, types, tags }: &EventFilter| {
+        stream.starts_with(stream_prefix)
+            && (types.is_empty() || types.iter().any(|kind| has(TYPE, kind)))
+            && tags.iter().all(|tag| has(TAG, tag))
+    };
+    filters.is_empty() || filters.iter().any(may_match)
 }
 
-/// Adds an event to the index.
-pub(crate) fn add(buffer: &mut WriteBuffer<'_>, labels: &Labels, position: Position) {
-    for list in lists(labels) {
-        buffer.put(list.u64(position.value()), Bytes::new());
+/// The types and tags of a block.
+#[derive(Debug, Default)]
+pub(super) struct Labels<'a>(BTreeSet<(u8, &'a [u8])>);
+
+impl<'a> Labels<'a> {
+    pub(super) fn of(events: &'a [StoredEvent]) -> Self {
+        let mut labels = Self::default();
+        events.iter().for_each(|event| labels.insert(event.kind(), event.tags()));
+        labels
     }
-}
 
-/// Removes an event from the index.
-pub(crate) fn remove(buffer: &mut WriteBuffer<'_>, labels: &Labels, position: Position) {
-    for list in lists(labels) {
-        buffer.delete(list.u64(position.value()));
+    /// Adds those of an event.
+    pub(super) fn insert(&mut self, kind: &'a str, tags: impl Iterator<Item = &'a [u8]>) {
+        self.0.insert((TYPE, kind.as_bytes()));
+        self.0.extend(tags.map(|tag| (TAG, tag)));
+    }
+
+    /// Their Bloom filter.
+    pub(super) fn summary(&self) -> u64 {
+        self.0.iter().fold(0, |all, (kind, label)| all | bits(*kind, label))
+    }
+
+    /// Changes the index of a block that had other labels `before`.
+    pub(super) fn replace(&self, before: &Self, buffer: &mut WriteBuffer<'_>, last_position: u64) {
+        for (kind, label) in self.0.difference(&before.0) {
+            buffer.put_copy(list_key(*kind, label).u64(last_position), &[]);
+        }
+        for (kind, label) in before.0.difference(&self.0) {
+            buffer.delete(list_key(*kind, label).u64(last_position));
+        }
     }
 }
 
 /// The result of a search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Found {
-    /// The event at this position has the types and tags of a filter.
+    /// The block that ends at this position has the types and tags of a filter.
     At(u64),
-    /// The search has read too many rows; no event before this position has them.
+    /// The search has read too many rows; no block before the one that ends here has them.
     Interrupted(u64),
-    /// No more event has them.
+    /// No more block has them.
     Nothing,
 }
 
-/// Finds events with the types and tags of filters, in the order of their positions or against it.
+/// Finds blocks with the types and tags of filters, in the order of their positions or against it.
 pub(crate) struct Search<'a> {
     lists: Lists<'a>,
     filters: Vec<Wanted>,
@@ -82,8 +112,8 @@ struct Lists<'a> {
 impl<'a> Search<'a> {
     pub(crate) fn new(reader: &'a dyn Reader, filters: &[EventFilter], backwards: bool) -> Self {
         let wanted = |filter: &EventFilter| Wanted {
-            tags: filter.tags.iter().map(|tag| tag_key(tag)).collect(),
-            types: filter.types.iter().map(|kind| type_key(kind)).collect(),
+            tags: filter.tags.iter().map(|tag| list_key(TAG, tag.as_bytes())).collect(),
+            types: filter.types.iter().map(|kind| list_key(TYPE, kind.as_bytes())).collect(),
             next: None,
         };
         let lists = Lists { reader, backwards, steps: 0 };

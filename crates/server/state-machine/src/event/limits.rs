@@ -14,13 +14,19 @@ use crate::{
     },
 };
 use quorate_proto::{
+    AUDIT_STREAM,
     command::v1::Refusal,
     event::v1::{Stream, StreamLimits},
 };
 use quorate_store::{Reader, StoreError};
 use quorate_types::Duration;
 
-/// Retention limits, and the row of a rule. 0 is unlimited.
+/// How old an event must be to supersede an earlier one, if no lag is set.
+const COMPACTION_LAG_DEFAULT: Duration = Duration::from_secs(10 * 60);
+/// How long a tombstone stays after that, if no age is set.
+const TOMBSTONE_AGE_DEFAULT: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// Retention limits, and the row of a rule. 0 is unlimited, or the default of compaction.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub(super) struct LimitsRow {
     /// In milliseconds of log time.
@@ -30,12 +36,33 @@ pub(super) struct LimitsRow {
     pub(super) max_count: u64,
     #[prost(uint64, tag = "3")]
     pub(super) max_bytes: u64,
+    #[prost(bool, tag = "4")]
+    pub(super) compact: bool,
+    #[prost(uint64, tag = "5")]
+    compaction_lag_ms: u64,
+    #[prost(uint64, tag = "6")]
+    tombstone_age_ms: u64,
 }
 
 impl LimitsRow {
     /// A stream's own limits.
     pub(super) const fn own(row: &StreamRow) -> Self {
-        Self { max_age_ms: row.max_age_ms, max_count: row.max_count, max_bytes: row.max_bytes }
+        Self {
+            max_age_ms: row.max_age_ms,
+            max_count: row.max_count,
+            max_bytes: row.max_bytes,
+            compact: row.compact,
+            compaction_lag_ms: row.compaction_lag_ms,
+            tombstone_age_ms: row.tombstone_age_ms,
+        }
+    }
+
+    /// Makes them a stream's own limits.
+    pub(super) const fn assign(self, row: &mut StreamRow) {
+        (row.max_age_ms, row.max_count, row.max_bytes) =
+            (self.max_age_ms, self.max_count, self.max_bytes);
+        (row.compact, row.compaction_lag_ms, row.tombstone_age_ms) =
+            (self.compact, self.compaction_lag_ms, self.tombstone_age_ms);
     }
 
     /// The limits that a stream follows.
@@ -50,24 +77,65 @@ impl LimitsRow {
         Ok(rule_for(buffer, name)?.map(|(_, limits)| limits).unwrap_or_default())
     }
 
-    /// The limits after a change that has passed [`check_change`].
+    /// The limits after a change that has passed [`check_change`]. They must pass [`Self::check`].
     pub(super) fn changed(self, change: Option<StreamLimits>) -> Self {
-        let StreamLimits { max_age, max_count, max_bytes } = change.unwrap_or_default();
-        let age = max_age.map(|age| duration::read(&age, "max_age").expect(CHECKED));
+        let StreamLimits { max_age, max_count, max_bytes, compact, compaction_lag, tombstone_age } =
+            change.unwrap_or_default();
+        let millis = |new: Option<prost_types::Duration>, old| {
+            new.map_or(old, |new| duration::millis(duration::read(&new, "limits").expect(CHECKED)))
+        };
         Self {
-            max_age_ms: age.map_or(self.max_age_ms, duration::millis),
+            max_age_ms: millis(max_age, self.max_age_ms),
             max_count: max_count.unwrap_or(self.max_count),
             max_bytes: max_bytes.unwrap_or(self.max_bytes),
+            compact: compact.unwrap_or(self.compact),
+            compaction_lag_ms: millis(compaction_lag, self.compaction_lag_ms),
+            tombstone_age_ms: millis(tombstone_age, self.tombstone_age_ms),
         }
+    }
+
+    /// Checks that the limits of a stream or prefix agree with each other.
+    pub(super) fn check(self, name: &str) -> Result<(), Refusal> {
+        if self.compact && name == AUDIT_STREAM {
+            return Err(invalid("`$audit` has no keys and cannot be compacted; set `max_age`"));
+        }
+        for (field, limit) in [("max_count", self.max_count), ("max_bytes", self.max_bytes)] {
+            if self.compact && limit > 0 {
+                return Err(invalid(format!(
+                    "`compact` excludes `{field}`, which would be {limit}; set it to 0, or turn \
+                     compaction off"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// How old an event must be to supersede an earlier one.
+    pub(super) const fn compaction_lag(self) -> Duration {
+        match self.compaction_lag_ms {
+            0 => COMPACTION_LAG_DEFAULT,
+            lag => Duration::from_millis(lag),
+        }
+    }
+
+    /// How old a tombstone must be to be removed.
+    pub(super) const fn tombstone_life(self) -> Duration {
+        self.compaction_lag().saturating_add(match self.tombstone_age_ms {
+            0 => TOMBSTONE_AGE_DEFAULT,
+            age => Duration::from_millis(age),
+        })
     }
 
     /// The limits in answers; `None` if there are none.
     pub(super) fn to_wire(self) -> Option<StreamLimits> {
-        let age = Duration::from_millis(self.max_age_ms);
+        let time = |ms| (ms > 0).then(|| duration::to_wire(Duration::from_millis(ms)));
         (self != Self::default()).then(|| StreamLimits {
-            max_age: (self.max_age_ms > 0).then(|| duration::to_wire(age)),
+            max_age: time(self.max_age_ms),
             max_count: (self.max_count > 0).then_some(self.max_count),
             max_bytes: (self.max_bytes > 0).then_some(self.max_bytes),
+            compact: self.compact.then_some(true),
+            compaction_lag: time(self.compaction_lag_ms),
+            tombstone_age: time(self.tombstone_age_ms),
         })
     }
 }
@@ -78,7 +146,14 @@ pub(super) fn check_change(change: Option<StreamLimits>) -> Result<(), Refusal> 
     if limits == StreamLimits::default() {
         return Err(invalid("`limits` is empty; set one, or 0 to take one away"));
     }
-    limits.max_age.as_ref().map_or(Ok(()), |age| duration::read(age, "max_age").map(|_| ()))
+    for (field, time) in [
+        ("max_age", limits.max_age),
+        ("compaction_lag", limits.compaction_lag),
+        ("tombstone_age", limits.tombstone_age),
+    ] {
+        time.map(|time| duration::read(&time, field)).transpose()?;
+    }
+    Ok(())
 }
 
 pub(super) fn rule_key(prefix: &[u8]) -> Key {

@@ -1,21 +1,21 @@
 //! Reads the events of a few streams in the global order, without passing over other streams.
 //!
-//! The versions of each stream point to ascending positions. A bisection finds where each stream
-//! continues, and a merge of their rows gives the order.
+//! The spans of each stream point to ascending positions. A bisection finds where each stream continues,
+//! and a merge of their spans gives the order.
 
 use core::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
 use crate::{
     event::{
+        block::Block,
         page::EventPage,
-        stream::{
-            StreamRow, load_event, load_version, read_number, stream_key, version_key, versions_key,
-        },
+        span::{spans, version_until},
+        stream::{StreamRow, stream_key},
     },
     rows::{tables::Fields, view::View, write_buffer},
 };
-use quorate_store::{Reader, Rows, StoreError};
+use quorate_store::StoreError;
 use quorate_types::Position;
 
 /// The most streams that prefixes may select. With more, the bisections cost more than the page.
@@ -54,46 +54,26 @@ impl View {
         }
         let mut lanes = Vec::new();
         let mut heads = BinaryHeap::new();
-        for (name, row) in streams.iter().filter(|(_, row)| row.last_position > after) {
-            let mut versions = versions_after(reader, name, row, after)?;
-            heads.extend(next_position(&mut versions)?.map(|next| Reverse((next, lanes.len()))));
-            lanes.push(versions);
+        for row in streams.values().filter(|row| row.last_position > after) {
+            let first = version_until(reader, row, after)? + 1;
+            let mut spans = spans(reader, row, first);
+            heads.extend(spans.next().transpose()?.map(|it| Reverse((it.position, lanes.len()))));
+            lanes.push((first, spans));
         }
         let mut page = EventPage { through: after, ..EventPage::default() };
         let mut bytes = 0;
-        while bytes < bytes_max
-            && let Some(Reverse((position, lane))) = heads.pop()
-        {
-            (page.through, page.position) = (position, Position::new(position));
-            let event = load_event(reader, page.position)?;
-            bytes += event.len();
-            page.events.push(write_buffer::decode(event)?);
-            heads.extend(next_position(&mut lanes[lane])?.map(|next| Reverse((next, lane))));
+        while let Some(Reverse((position, lane))) = heads.pop() {
+            let (first, spans) = &mut lanes[lane];
+            for event in Block::load(reader, position)?.events().filter(|it| it.version >= *first) {
+                if bytes >= bytes_max {
+                    return Ok(Some(EventPage { more: true, ..page }));
+                }
+                (page.through, page.position) = (event.position, Position::new(event.position));
+                bytes += event.size();
+                page.events.push(event.decode()?);
+            }
+            heads.extend(spans.next().transpose()?.map(|it| Reverse((it.position, lane))));
         }
-        page.more = !heads.is_empty();
         Ok(Some(page))
     }
-}
-
-/// The rows of a stream's kept versions whose positions are greater than `after`.
-fn versions_after<'a>(
-    reader: &'a dyn Reader,
-    name: &str,
-    row: &StreamRow,
-    after: u64,
-) -> Result<Rows<'a>, StoreError> {
-    let (mut low, mut high) = (row.first_version()?, row.version.saturating_add(1));
-    while low < high {
-        let middle = low.midpoint(high);
-        if load_version(reader, name, middle)?.position.value() > after {
-            high = middle;
-        } else {
-            low = middle + 1;
-        }
-    }
-    Ok(reader.scan(&version_key(name, low), versions_key(name).prefix().end.as_deref()))
-}
-
-fn next_position(versions: &mut Rows<'_>) -> Result<Option<u64>, StoreError> {
-    versions.next().map(|row| read_number(&row?.1)).transpose()
 }

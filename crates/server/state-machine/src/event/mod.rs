@@ -1,16 +1,23 @@
 //! Event streams: appends, reads, the index of types and tags, and retention.
 
-mod append;
+pub(crate) mod append;
+pub(crate) mod block;
+pub(crate) mod compact;
 pub(crate) mod conditions;
+pub(crate) mod cursor;
+pub(crate) mod erase;
 pub(crate) mod filter;
 pub(crate) mod index;
 mod limits;
 pub(crate) mod merge;
+pub(crate) mod notices;
 pub(crate) mod page;
 pub(crate) mod prefixes;
 pub(crate) mod retention;
+pub(crate) mod span;
 pub(crate) mod start;
 pub(crate) mod stream;
+pub(crate) mod write;
 
 pub use append::{APPEND_BYTES_MAX, APPEND_TAGS_MAX, DATA_BYTES_MAX, EVENTS_MAX, STREAMS_MAX};
 pub(crate) use append::{append, append_own};

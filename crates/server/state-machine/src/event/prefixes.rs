@@ -9,7 +9,7 @@ use bytes::Bytes;
 use crate::{
     apply::{
         command::{Command, client_request, done},
-        outcome::{Decision, invalid},
+        outcome::{Decision, invalid, or_refuse},
         timers::PREFIX_PASS,
     },
     auth::usage::check_share,
@@ -72,6 +72,7 @@ impl Command for SetPrefixLimitsRequest {
         let (prefix, key) = (&self.prefix, rule_key(self.prefix.as_bytes()));
         let before = buffer.load::<LimitsRow>(&key)?;
         let limits = before.unwrap_or_default().changed(self.limits);
+        or_refuse!(limits.check(prefix));
         if limits == LimitsRow::default() {
             buffer.delete(key);
             buffer.counters.prefix_rules -= u64::from(before.is_some());
@@ -150,6 +151,17 @@ pub(crate) fn continue_pass(
     let count_max = if group::is_spent(buffer) { 1 } else { STREAMS_PER_STEP };
     buffer.removal_work += STREAM_WORK * count_max as u64;
     step(buffer, prefix, &start, count_max).map(|_| ())
+}
+
+/// Whether a pass has the name of this stream in its row, because it continues there.
+pub(super) fn is_next(buffer: &WriteBuffer<'_>, stream: &str) -> Result<bool, StoreError> {
+    let key = stream_key(stream);
+    for row in buffer.scan_prefix(pass_key("")) {
+        if row?.1 == *key {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 impl View {

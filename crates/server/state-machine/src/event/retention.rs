@@ -8,17 +8,20 @@
 use crate::{
     apply::{
         command::{CHECKED, Command, client_request, done},
-        outcome::{Decision, invalid},
+        outcome::{Decision, invalid, or_refuse},
         timers::{AGE, SWEEP},
     },
     event::{
+        block::StoredEvent,
+        compact,
         conditions::{check_expectation, check_expected},
-        index,
         limits::{LimitsRow, check_change, describe},
+        span::{Span, last_that, span_at, spans, version_until},
         stream::{
-            StreamBounds, StreamRow, VersionRow, check_stream, check_writable, event_key,
-            first_owing, id_key, load_version, owing_key, read_number, stream_key, version_key,
+            StreamBounds, StreamRow, check_stream, check_writable, first_owing, owing_key,
+            stream_key,
         },
+        write::{Edit, rewrite},
     },
     group::{self, Readers},
     rows::{
@@ -38,13 +41,15 @@ use quorate_proto::{
     refusal,
 };
 use quorate_store::StoreError;
-use quorate_types::{Duration, LogTime};
+use quorate_types::{Duration, LogTime, Position};
 
 /// How many events a command sweeps. Twice the number of events that it appends is added, so that
 /// the sweep is faster than any writer.
-const SWEPT_PER_COMMAND: usize = 32;
+const SWEPT_PER_COMMAND: u64 = 32;
 /// How many events the timer sweeps.
-const SWEPT_PER_TIMER: usize = 256;
+const SWEPT_PER_TIMER: u64 = 1_024;
+/// So many bytes of a swept block count as reading one row (`group::is_spent`).
+const BYTES_PER_WORK: usize = 512;
 /// The pause between two sweeps of the timer, in log time.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(10);
 /// The interval between two checks of a stream's age, in log time. An event may stay this much
@@ -68,8 +73,8 @@ impl Command for SetStreamLimitsRequest {
         let mut row = buffer.load::<StreamRow>(&stream_key(name))?.unwrap_or_default();
         let owed = row.owes();
         let own = LimitsRow::own(&row).changed(self.limits);
-        (row.max_age_ms, row.max_count, row.max_bytes) =
-            (own.max_age_ms, own.max_count, own.max_bytes);
+        or_refuse!(own.check(name).and(row.check_not_erasing(name)));
+        own.assign(&mut row);
         enforce(buffer, name, &mut row)?;
         let stream = Some(describe(buffer, name, &row)?);
         if row == StreamRow::default() {
@@ -116,10 +121,7 @@ impl Command for TrimStreamRequest {
             return Ok(Err(refusal.with(&format!("last_{what}"), end)));
         }
         let to = match self.before {
-            Some(Before::BeforePosition(position)) => {
-                let before = |version: &VersionRow| version.position.value() < position;
-                last_that(buffer, name, row.trimmed, row.version, before)?
-            }
+            Some(Before::BeforePosition(_)) => version_until(buffer, &row, before - 1)?,
             _ => before - 1,
         };
         let trimmed_before = row.trimmed;
@@ -148,13 +150,15 @@ impl Command for DeleteStreamRequest {
         if let Err(refusal) = check_expected(name, expected(self), &row) {
             return Ok(Err(refusal));
         }
-        let (owed, deleted_count) = (row.owes(), row.version - row.trimmed);
+        let (owed, deleted_count) = (row.owes(), row.count());
         let last = row.version;
         trim_to(buffer, name, &mut row, last)?;
         clear_age_timer(buffer, name, &mut row);
-        (row.max_age_ms, row.max_count, row.max_bytes) = (0, 0, 0);
+        LimitsRow::default().assign(&mut row);
+        compact::arm(buffer, name, &mut row, LimitsRow::default())?;
         row.deleted = true;
         sweep_and_save(buffer, name, row, owed, SWEPT_PER_COMMAND)?;
+        super::notices::note(buffer, name, last, false);
         done(DeleteStreamResponse { stream: name.clone(), last_version: last, deleted_count })
     }
 }
@@ -173,16 +177,18 @@ fn expected(request: &DeleteStreamRequest) -> Option<append_request::Expected> {
 pub(crate) fn appended(
     buffer: &mut WriteBuffer<'_>,
     name: &str,
-    mut row: StreamRow,
-    count: usize,
+    row: &mut StreamRow,
+    count: u64,
     streams: usize,
 ) -> Result<(), StoreError> {
     let owed = row.owes();
-    let limits = LimitsRow::of(buffer, name, &row)?;
-    let to = within_size(buffer, name, &row, limits)?;
-    trim_to(buffer, name, &mut row, to)?;
-    arm_age_timer(buffer, name, &mut row, limits)?;
-    sweep_and_save(buffer, name, row, owed, SWEPT_PER_COMMAND / streams + 2 * count)
+    let limits = LimitsRow::of(buffer, name, row)?;
+    let to = within_size(buffer, row, limits)?;
+    trim_to(buffer, name, row, to)?;
+    arm_age_timer(buffer, name, row, limits)?;
+    compact::arm(buffer, name, row, limits)?;
+    let events_max = SWEPT_PER_COMMAND / streams as u64 + 2 * count;
+    sweep_stream(buffer, name, row, owed, events_max).map(|_| ())
 }
 
 /// Enforces a stream's limits after they have changed.
@@ -193,8 +199,9 @@ fn enforce(
 ) -> Result<(), StoreError> {
     let limits = LimitsRow::of(buffer, name, row)?;
     clear_age_timer(buffer, name, row);
-    let to = within_size(buffer, name, row, limits)?.max(within_age(buffer, name, row, limits)?);
+    let to = within_size(buffer, row, limits)?.max(within_age(buffer, row, limits)?);
     trim_to(buffer, name, row, to)?;
+    compact::arm(buffer, name, row, limits)?;
     arm_age_timer(buffer, name, row, limits)
 }
 
@@ -237,8 +244,8 @@ pub(crate) fn sweep(buffer: &mut WriteBuffer<'_>, deadline: LogTime) -> Result<(
             break;
         }
         let row = buffer.load::<StreamRow>(&stream_key(&name))?;
-        let row = row.expect("a stream's row is kept while its events are swept");
-        left -= sweep_stream(buffer, &name, row, true, left)?;
+        let mut row = row.expect("a stream's row is kept while its events are swept");
+        left -= sweep_stream(buffer, &name, &mut row, true, left)?.max(1);
     }
     Ok(())
 }
@@ -247,7 +254,7 @@ fn existing(buffer: &WriteBuffer<'_>, name: &str) -> Result<Option<StreamRow>, S
     Ok(buffer.load::<StreamRow>(&stream_key(name))?.filter(StreamRow::exists))
 }
 
-fn not_found(name: &str) -> Refusal {
+pub(super) fn not_found(name: &str) -> Refusal {
     let message = format!("there is no stream \"{name}\": list the streams to see their names");
     refusal(Reason::StreamNotFound, message).with("stream", name)
 }
@@ -255,7 +262,6 @@ fn not_found(name: &str) -> Refusal {
 /// The last version to remove so that the rest is within the limits of count and bytes.
 fn within_size(
     buffer: &WriteBuffer<'_>,
-    name: &str,
     row: &StreamRow,
     limits: LimitsRow,
 ) -> Result<u64, StoreError> {
@@ -265,9 +271,9 @@ fn within_size(
     }
     let excess = row.bytes_end.saturating_sub(limits.max_bytes);
     if limits.max_bytes > 0 && excess > row.bytes_trimmed && to < row.version {
-        let too_few = |version: &VersionRow| version.bytes_end < excess;
-        let enough = last_that(buffer, name, to, row.version, too_few)? + 1;
-        let done = to > row.trimmed && load_version(buffer, name, to)?.bytes_end >= excess;
+        let too_few = |span: &Span, version| Ok(span.bytes_through(buffer, version)? < excess);
+        let enough = last_that(buffer, row, to, &too_few)? + 1;
+        let done = to > row.trimmed && !too_few(&span_at(buffer, row, to)?, to)?;
         // The newest event stays, however large it is.
         to = if done { to } else { enough.min(row.version - 1).max(to) };
     }
@@ -277,7 +283,6 @@ fn within_size(
 /// The last version that is too old.
 fn within_age(
     buffer: &WriteBuffer<'_>,
-    name: &str,
     row: &StreamRow,
     limits: LimitsRow,
 ) -> Result<u64, StoreError> {
@@ -286,32 +291,7 @@ fn within_age(
     }
     let age = Duration::from_millis(limits.max_age_ms);
     let now = buffer.now;
-    last_that(buffer, name, row.trimmed, row.version, |version| version.time.after(age) <= now)
-}
-
-/// The last version above `low`, up to `high`, for which `holds` is true; `low` if there is none.
-/// `holds` must be true for all versions up to some point and false after it. Checks few versions
-/// if that point is near `low`, and never more than twice the logarithm of their number.
-fn last_that(
-    buffer: &WriteBuffer<'_>,
-    name: &str,
-    low: u64,
-    high: u64,
-    holds: impl Fn(&VersionRow) -> bool,
-) -> Result<u64, StoreError> {
-    let (mut low, mut high, mut step) = (low, high, 1);
-    while low < high {
-        let probe =
-            if step > 0 { low.saturating_add(step).min(high) } else { low.midpoint(high + 1) };
-        if holds(&load_version(buffer, name, probe)?) {
-            low = probe;
-            step *= 2;
-        } else {
-            high = probe - 1;
-            step = 0;
-        }
-    }
-    Ok(low)
+    last_that(buffer, row, row.trimmed, &|span, _| Ok(span.time().after(age) <= now))
 }
 
 fn trim_to(
@@ -321,11 +301,11 @@ fn trim_to(
     version: u64,
 ) -> Result<(), StoreError> {
     if version > row.trimmed {
-        let last = load_version(buffer, name, version)?;
+        let span = span_at(buffer, row, version)?;
         group::note_removal(buffer, name, row.trimmed + 1..=version)?;
-        row.bytes_trimmed = last.bytes_end;
+        row.bytes_trimmed = row.bytes_trimmed.max(span.bytes_through(buffer, version)?);
         row.trimmed = version;
-        inputs::trimmed(buffer, name, last.position)?;
+        inputs::trimmed(buffer, name, Position::new(span.position_of(version)))?;
     }
     Ok(())
 }
@@ -347,7 +327,7 @@ fn arm_age_timer(
     if limits.max_age_ms == 0 || row.age_due_ms > 0 || row.trimmed == row.version {
         return Ok(());
     }
-    let oldest = load_version(buffer, name, row.trimmed + 1)?.time;
+    let oldest = span_at(buffer, row, row.trimmed + 1)?.time();
     let due =
         oldest.after(Duration::from_millis(limits.max_age_ms)).max(buffer.now.after(AGE_INTERVAL));
     row.age_due_ms = due.as_millis();
@@ -358,44 +338,61 @@ fn arm_age_timer(
 fn sweep_and_save(
     buffer: &mut WriteBuffer<'_>,
     name: &str,
-    row: StreamRow,
+    mut row: StreamRow,
     owed: bool,
-    events_max: usize,
+    events_max: u64,
 ) -> Result<(), StoreError> {
-    sweep_stream(buffer, name, row, owed, events_max).map(|_| ())
+    sweep_stream(buffer, name, &mut row, owed, events_max).map(|_| ())
 }
 
-/// Deletes the rows of at most `events_max` removed events, and stores the stream's row. `owed`
-/// tells whether the stream is listed as having rows to sweep. Returns the number of events.
+/// Deletes at most `events_max` removed events. Returns their number.
+fn sweep_blocks(
+    buffer: &mut WriteBuffer<'_>,
+    name: &str,
+    row: &mut StreamRow,
+    events_max: u64,
+) -> Result<u64, StoreError> {
+    let (first, mut count, mut readers) = (row.swept + 1, 0, Readers::of(name));
+    let has_time = |buffer: &WriteBuffer<'_>, count| count < events_max && !group::is_spent(buffer);
+    while row.owes() && has_time(buffer, count) {
+        let next = spans(buffer, row, row.swept + 1).next().transpose()?;
+        let Some(span) = next.filter(|span| span.first() <= row.trimmed) else {
+            row.swept = row.trimmed; // Compaction has removed the rest.
+            break;
+        };
+        let block = span.block(buffer)?;
+        let mut through = span.last.min(row.trimmed);
+        for event in block.events().take_while(|event| event.version <= row.trimmed) {
+            if !has_time(buffer, count) {
+                through = event.version - 1;
+                break;
+            }
+            readers.remove(buffer, &event)?;
+            compact::forget(buffer, row, &event)?;
+            count += 1;
+        }
+        buffer.removal_work += (block.stored_bytes() / BYTES_PER_WORK) as u64;
+        let edit = |it: &StoredEvent| if it.version <= through { Edit::Remove } else { Edit::Keep };
+        rewrite(buffer, row, &span, &block, edit)?;
+        row.swept = through;
+    }
+    readers.save(buffer)?;
+    if row.swept >= first {
+        group::forget_removals(buffer, name, first..=row.swept)?;
+    }
+    Ok(count)
+}
+
+/// Deletes at most `events_max` removed events, and stores the stream's row. `owed` tells whether the
+/// stream is listed as having events to sweep. Returns the number of events.
 fn sweep_stream(
     buffer: &mut WriteBuffer<'_>,
     name: &str,
-    mut row: StreamRow,
+    row: &mut StreamRow,
     owed: bool,
-    events_max: usize,
-) -> Result<usize, StoreError> {
-    let count = usize::try_from(row.trimmed - row.swept).map_or(events_max, |n| n.min(events_max));
-    let before = row.swept;
-    let mut readers = Readers::of(name);
-    for version in (row.swept + 1..=row.trimmed).take(count) {
-        if group::is_spent(buffer) {
-            break;
-        }
-        let removed = load_version(buffer, name, version)?;
-        readers.remove(buffer, version, &removed)?;
-        let VersionRow { position, id, labels, .. } = removed;
-        index::remove(buffer, &labels, position);
-        buffer.delete(event_key(position));
-        buffer.delete(version_key(name, version));
-        let id = id_key(name, id);
-        // Another event may have used the id since.
-        let names = buffer.get(&id)?.as_deref().map(read_number).transpose()?;
-        if names == Some(version) {
-            buffer.delete(id);
-        }
-        row.swept = version;
-    }
-    readers.save(buffer, before + 1..=row.swept)?;
+    events_max: u64,
+) -> Result<u64, StoreError> {
+    let count = sweep_blocks(buffer, name, row, events_max)?;
     match (owed, row.owes()) {
         (false, true) => {
             if first_owing(buffer)?.is_none() {
@@ -406,9 +403,19 @@ fn sweep_stream(
         (true, false) => buffer.delete(owing_key(name)),
         _ => {}
     }
-    account(buffer, name, &row)?;
-    buffer.save(stream_key(name), &row);
-    Ok(usize::try_from(row.swept - before).expect("at most `count`"))
+    save(buffer, name, row)?;
+    Ok(count)
+}
+
+/// Stores a stream's row, and reports its size to the quotas.
+pub(crate) fn save(
+    buffer: &mut WriteBuffer<'_>,
+    name: &str,
+    row: &StreamRow,
+) -> Result<(), StoreError> {
+    account(buffer, name, row)?;
+    buffer.save(stream_key(name), row);
+    Ok(())
 }
 
 /// Reports to the quotas that a stream's row is about to be replaced.

@@ -8,8 +8,8 @@ use prost_types::Timestamp;
 
 use crate::{
     apply::outcome::invalid,
-    event::stream::{StreamRow, event_key, load_event, load_version, stream_key},
-    rows::{tables::last_number, view::View, write_buffer},
+    event::{block::Block, span::span_at, stream::load_stream},
+    rows::view::View,
 };
 use quorate_proto::{
     command::v1::{Reason, Refusal},
@@ -22,13 +22,6 @@ use quorate_types::{Duration, LogTime, Position};
 const SECONDS: core::ops::RangeInclusive<i64> = -62_135_596_800..=253_402_300_799;
 /// How far a client's clock may be ahead when it starts at "now".
 const LEAD_MAX: Duration = Duration::from_secs(10);
-
-/// The one field of a stored event that the search decodes.
-#[derive(Clone, Copy, PartialEq, prost::Message)]
-struct Recorded {
-    #[prost(message, required, tag = "9")]
-    record_time: Timestamp,
-}
 
 /// Checks a timestamp; `field` is its name in the refusal.
 pub(crate) fn check_time(field: &str, time: Option<Timestamp>) -> Result<(), Refusal> {
@@ -91,30 +84,23 @@ fn passed(
     head: Position,
     is_passed: impl Fn(Timestamp) -> bool,
 ) -> Result<core::ops::Range<u64>, StoreError> {
-    let (first, last) = if stream.is_empty() {
-        (1, head.value())
-    } else {
-        let row = write_buffer::load::<StreamRow>(reader, &stream_key(stream))?.unwrap_or_default();
-        (row.first_version()?, row.version)
+    let row = (!stream.is_empty()).then(|| load_stream(reader, stream)).transpose()?;
+    let (first, last) = match &row {
+        Some(row) => (row.first_version()?, row.version),
+        None => (1, head.value()),
     };
     let (mut low, mut high) = (first, last + 1);
     while low < high {
         let middle = low.midpoint(high);
-        let (place, event) = if stream.is_empty() {
-            // Removed events leave gaps.
-            let [start, end] = [middle, high].map(|position| event_key(Position::new(position)));
-            let Some((key, event)) = reader.scan(&start, Some(&end)).next().transpose()? else {
-                high = middle;
-                continue;
-            };
-            (last_number(&key)?, event)
-        } else {
-            (middle, load_event(reader, load_version(reader, stream, middle)?.position)?)
+        // Removed events leave gaps. A block that ends at `high` or later is not passed.
+        let block = match &row {
+            Some(row) => Some(span_at(reader, row, middle)?.block(reader)?),
+            None => Block::first_in(reader, middle..high)?,
         };
-        if is_passed(write_buffer::decode::<Recorded>(event)?.record_time) {
-            low = place + 1;
-        } else {
-            high = middle;
+        match block.filter(|block| is_passed(block.record_time().to_timestamp())) {
+            Some(block) if row.is_some() => low = block.versions().end() + 1,
+            Some(block) => low = block.positions().end() + 1,
+            None => high = middle,
         }
     }
     Ok(first..low)

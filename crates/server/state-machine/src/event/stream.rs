@@ -1,17 +1,11 @@
-//! The rows of an event stream: its figures, and its versions, which point to positions in the
-//! order of all events.
-//!
-//! An event is stored once, under its position. The versions of a stream point to positions, and
-//! its event ids to versions, so that a retried append is recognized.
+//! The row of an event stream: its figures and limits. Its events are in blocks (`block.rs`), which its
+//! spans find (`span.rs`).
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
-use prost::Message as _;
-use uuid::Uuid;
-
 use crate::{
     apply::outcome::invalid,
+    event::block::{Block, StoredEvent},
     limits::{STREAM_BYTES_MAX, check_text},
     rows::{
         tables::{Fields, Key, Table},
@@ -21,11 +15,11 @@ use crate::{
 use quorate_proto::{
     AUDIT_STREAM,
     command::v1::{Reason, Refusal},
-    event::v1::{RecordedEvent, Stream},
+    event::v1::Stream,
     refusal,
 };
 use quorate_store::{Reader, StoreError};
-use quorate_types::{LogTime, Position};
+use quorate_types::LogTime;
 
 /// A stream as it is stored. The row stays when the stream is deleted, so that its versions
 /// continue.
@@ -67,6 +61,54 @@ pub(crate) struct StreamRow {
     /// The next time at which events become too old, in milliseconds of log time; 0 sets no timer.
     #[prost(uint64, tag = "12")]
     pub(crate) age_due_ms: u64,
+    /// The position of its first event ever, with which the keys of its other rows begin; 0 before.
+    #[prost(uint64, tag = "13")]
+    pub(crate) id: u64,
+    /// The total size of its events that are not swept, in bytes.
+    #[prost(uint64, tag = "14")]
+    pub(crate) bytes_stored: u64,
+    /// Their number.
+    #[prost(uint64, tag = "15")]
+    pub(crate) events_stored: u64,
+    /// Whether its own limits ask for compaction by key.
+    #[prost(bool, tag = "16")]
+    pub(crate) compact: bool,
+    /// How old an event must be to supersede another, in milliseconds; 0 is the default.
+    #[prost(uint64, tag = "17")]
+    pub(crate) compaction_lag_ms: u64,
+    /// How long a tombstone stays after that, in milliseconds; 0 is the default.
+    #[prost(uint64, tag = "18")]
+    pub(crate) tombstone_age_ms: u64,
+    /// The next step of its compaction, in milliseconds of log time; 0 sets no timer.
+    #[prost(uint64, tag = "19")]
+    pub(crate) compaction_due_ms: u64,
+    /// Compaction has passed the events up to and including this version.
+    #[prost(uint64, tag = "20")]
+    pub(crate) compacted: u64,
+    /// No retained event before this version is marked as superseded; 0 if none is.
+    #[prost(uint64, tag = "21")]
+    pub(crate) first_superseded: u64,
+    /// The same for tombstones.
+    #[prost(uint64, tag = "22")]
+    pub(crate) first_tombstone: u64,
+    /// How many events the current round of compaction has marked as superseded.
+    #[prost(uint64, tag = "23")]
+    pub(crate) superseded_count: u64,
+    /// Whether that round is removing them.
+    #[prost(bool, tag = "24")]
+    pub(crate) is_removing: bool,
+    /// The id of the erasure that is removing its rows; 0 if there is none.
+    #[prost(uint64, tag = "25")]
+    pub(crate) erasure: u64,
+    /// Whether that erasure removes its name.
+    #[prost(bool, tag = "26")]
+    pub(crate) is_name_erased: bool,
+    /// As in its last span.
+    #[prost(sint64, tag = "30")]
+    pub(crate) event_time_max: i64,
+    /// Whether an event ever had a derived id.
+    #[prost(bool, tag = "31")]
+    pub(crate) derived_ids: bool,
 }
 
 impl StreamRow {
@@ -77,12 +119,34 @@ impl StreamRow {
 
     /// Whether it has retention limits of its own.
     pub(crate) const fn is_limited(&self) -> bool {
-        self.max_age_ms > 0 || self.max_count > 0 || self.max_bytes > 0
+        let compacts = self.compact || self.compaction_lag_ms > 0 || self.tombstone_age_ms > 0;
+        compacts || self.max_age_ms > 0 || self.max_count > 0 || self.max_bytes > 0
+    }
+
+    /// Checks that it may get events or limits: no erasure is removing its name.
+    pub(crate) fn check_not_erasing(&self, name: &str) -> Result<(), Refusal> {
+        if self.is_name_erased { Err(erasure_running(name, self.erasure)) } else { Ok(()) }
+    }
+
+    /// The size of its retained events, in bytes. After a change of stored events it may be too large,
+    /// until those are trimmed or the trimmed ones are swept.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes_stored.min(self.bytes_end.saturating_sub(self.bytes_trimmed))
+    }
+
+    /// The number of its retained events, with the same precision.
+    pub(crate) fn count(&self) -> u64 {
+        self.events_stored.min(self.version.saturating_sub(self.trimmed))
+    }
+
+    /// Whether compaction has removed versions that are not swept.
+    pub(crate) const fn has_gaps(&self) -> bool {
+        self.events_stored < self.version.saturating_sub(self.swept)
     }
 
     /// What it counts towards a quota, in bytes.
-    pub(crate) const fn usage(&self, name: &[u8]) -> u64 {
-        let bytes = name.len() as u64 + self.bytes_end.saturating_sub(self.bytes_trimmed);
+    pub(crate) fn usage(&self, name: &[u8]) -> u64 {
+        let bytes = name.len() as u64 + self.bytes();
         if self.exists() || self.is_limited() { bytes } else { 0 }
     }
 
@@ -105,11 +169,19 @@ impl StreamRow {
             last_position: self.last_position,
             create_time: (self.create_time_ms > 0).then(|| at.to_timestamp()),
             first_version: self.first_version()?,
-            bytes: self.bytes_end.checked_sub(self.bytes_trimmed).ok_or_else(malformed)?,
+            bytes: (self.bytes_trimmed <= self.bytes_end)
+                .then(|| self.bytes())
+                .ok_or_else(malformed)?,
             deleted: self.deleted,
             ..Stream::default()
         })
     }
+}
+
+/// The refusal for a stream whose rows an erasure is removing.
+pub(crate) fn erasure_running(name: &str, id: u64) -> Refusal {
+    let message = format!("erasure {id} is removing the rows of stream \"{name}\": try again soon");
+    refusal(Reason::ErasureRunning, message).with("stream", name).with("erasure_id", id)
 }
 
 fn malformed() -> StoreError {
@@ -169,57 +241,6 @@ impl StreamBounds {
     }
 }
 
-/// The type and tags of an event.
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-pub(crate) struct Labels {
-    /// The type.
-    #[prost(string, tag = "1")]
-    pub(crate) kind: String,
-    /// The tags.
-    #[prost(string, repeated, tag = "2")]
-    pub(crate) tags: Vec<String>,
-}
-
-/// The row of one version of a stream.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct VersionRow {
-    pub(crate) position: Position,
-    /// The total size of the stream's events up to and including this one, in bytes.
-    pub(crate) bytes_end: u64,
-    pub(crate) time: LogTime,
-    pub(crate) id: Uuid,
-    pub(crate) labels: Labels,
-}
-
-impl VersionRow {
-    /// The size of the row without the labels.
-    const FIXED_BYTES: usize = 40;
-
-    pub(crate) fn encode(&self) -> Bytes {
-        let mut row = Vec::with_capacity(2 * Self::FIXED_BYTES);
-        for number in [self.position.value(), self.bytes_end, self.time.as_millis()] {
-            row.extend_from_slice(&number.to_be_bytes());
-        }
-        row.extend_from_slice(self.id.as_bytes());
-        row.extend_from_slice(&self.labels.encode_to_vec());
-        row.into()
-    }
-
-    fn decode(row: &[u8]) -> Result<Self, StoreError> {
-        let mut fields = Fields::of_value(row);
-        let (position, bytes_end) = (Position::new(fields.u64()?), fields.u64()?);
-        let time = LogTime::from_millis(fields.u64()?);
-        let id = Uuid::from_u64_pair(fields.u64()?, fields.u64()?);
-        Ok(Self { position, bytes_end, time, id, labels: Self::labels_in(row)? })
-    }
-
-    /// Only the labels, from the encoded row.
-    pub(crate) fn labels_in(row: &[u8]) -> Result<Labels, StoreError> {
-        let labels = row.get(Self::FIXED_BYTES..).ok_or_else(malformed)?;
-        write_buffer::decode(Bytes::copy_from_slice(labels))
-    }
-}
-
 /// Checks that a stream can have this name.
 ///
 /// # Errors
@@ -240,65 +261,47 @@ pub(crate) fn check_writable(name: &str) -> Result<(), Refusal> {
     check_stream(name)
 }
 
-pub(crate) fn event_key(position: Position) -> Key {
-    Key::of(Table::Event).u64(position.value())
-}
-
 pub(crate) fn stream_key(stream: &str) -> Key {
     Key::of(Table::Stream).raw(stream.as_bytes())
 }
 
-pub(crate) fn versions_key(stream: &str) -> Key {
-    Key::of(Table::StreamEvent).name(stream.as_bytes())
+/// The row of a stream; that of an empty one if it has none.
+pub(crate) fn load_stream(reader: &dyn Reader, name: &str) -> Result<StreamRow, StoreError> {
+    Ok(write_buffer::load(reader, &stream_key(name))?.unwrap_or_default())
 }
 
-pub(crate) fn version_key(stream: &str, version: u64) -> Key {
-    versions_key(stream).u64(version)
+/// Finds events by their positions. It keeps the last block, so it must not outlive a change of events.
+#[derive(Debug, Default)]
+pub(crate) struct Lookup {
+    block: Option<Block>,
+    /// The size of the blocks that it has read, in bytes.
+    pub(crate) read_bytes: usize,
 }
 
-pub(crate) fn id_key(stream: &str, id: Uuid) -> Key {
-    Key::of(Table::EventId).name(stream.as_bytes()).raw(id.as_bytes())
-}
+impl Lookup {
+    /// The event at a position, also if it is removed but not swept yet.
+    pub(crate) fn stored(
+        &mut self,
+        reader: &dyn Reader,
+        position: u64,
+    ) -> Result<Option<StoredEvent>, StoreError> {
+        if !self.block.as_ref().is_some_and(|block| block.positions().contains(&position)) {
+            self.block = Block::around(reader, position)?;
+            self.read_bytes += self.block.as_ref().map_or(0, Block::stored_bytes);
+        }
+        Ok(self.block.as_ref().and_then(|block| block.at(position)))
+    }
 
-/// The row of a version that is kept.
-pub(crate) fn load_version(
-    reader: &dyn Reader,
-    stream: &str,
-    version: u64,
-) -> Result<VersionRow, StoreError> {
-    let row = reader.get(&version_key(stream, version))?;
-    VersionRow::decode(&row.expect("a version is kept as long as its event"))
-}
-
-/// The encoded event at a position that a version or the index refers to.
-pub(crate) fn load_event(reader: &dyn Reader, position: Position) -> Result<Bytes, StoreError> {
-    let event = reader.get(&event_key(position))?;
-    event.ok_or_else(|| StoreError::Corrupt(format!("the event at position {position} is missing")))
-}
-
-/// The event at a position with its size as stored; `None` if it was removed.
-pub(crate) fn load_kept(
-    reader: &dyn Reader,
-    position: Position,
-) -> Result<Option<(RecordedEvent, usize)>, StoreError> {
-    load_kept_counting(reader, position, &mut 0)
-}
-
-/// The same; adds the size of the row to `read_bytes`, also if the event is removed but not swept yet.
-pub(crate) fn load_kept_counting(
-    reader: &dyn Reader,
-    position: Position,
-    read_bytes: &mut usize,
-) -> Result<Option<(RecordedEvent, usize)>, StoreError> {
-    let Some(row) = reader.get(&event_key(position))? else { return Ok(None) };
-    let size = row.len();
-    *read_bytes += size;
-    let event: RecordedEvent = write_buffer::decode(row)?;
-    let hidden = match Trims::of(reader)? {
-        Some(mut trims) => trims.hide(&event)?,
-        None => false,
-    };
-    Ok((!hidden).then_some((event, size)))
+    /// The event at a position, unless it was removed.
+    pub(crate) fn kept(
+        &mut self,
+        reader: &dyn Reader,
+        position: u64,
+    ) -> Result<Option<StoredEvent>, StoreError> {
+        let Some(event) = self.stored(reader, position)? else { return Ok(None) };
+        let hidden = Trims::of(reader)?.map(|mut trims| trims.hide(&event)).transpose()?;
+        Ok((hidden != Some(true)).then_some(event))
+    }
 }
 
 pub(crate) fn read_number(value: &[u8]) -> Result<u64, StoreError> {
@@ -330,13 +333,12 @@ impl<'a> Trims<'a> {
     }
 
     /// Whether an event was removed.
-    pub(crate) fn hide(&mut self, event: &RecordedEvent) -> Result<bool, StoreError> {
-        let trimmed = match self.trimmed.get(&event.stream) {
+    pub(crate) fn hide(&mut self, event: &StoredEvent) -> Result<bool, StoreError> {
+        let trimmed = match self.trimmed.get(event.stream()) {
             Some(trimmed) => *trimmed,
             None => {
-                let row = write_buffer::load::<StreamRow>(self.reader, &stream_key(&event.stream))?;
-                let trimmed = row.map_or(0, |row| row.trimmed);
-                self.trimmed.insert(event.stream.clone(), trimmed);
+                let trimmed = load_stream(self.reader, event.stream())?.trimmed;
+                self.trimmed.insert(event.stream().to_owned(), trimmed);
                 trimmed
             }
         };

@@ -11,17 +11,10 @@ use prost::Message as _;
 use crate::{
     apply::timers::GROUP_COUNT,
     event::{
-        filter::{is_indexed, matches, selects},
-        index::{Found, Search},
-        stream::{
-            StreamRow, VersionRow, event_key, load_event, owing_key, read_number, stream_key,
-            version_key, versions_key,
-        },
+        cursor::{Cursor, Selection, Step},
+        stream::{StreamRow, load_stream, owing_key, stream_key},
     },
-    rows::{
-        tables::{Key, Table, last_number},
-        write_buffer::{self, WriteBuffer},
-    },
+    rows::write_buffer::{self, WriteBuffer},
 };
 use quorate_proto::group::v1::{Group as Settings, Progress};
 use quorate_store::{Reader, StoreError};
@@ -96,51 +89,24 @@ impl Walk {
             walked.work += work + matching;
             walked.found.len() as u64 >= self.count_max || walked.work >= self.work_max
         };
-        let from = self.after + 1;
-        if !stream.is_empty() {
-            let end = versions_key(stream).prefix().end;
-            for row in reader.scan(&version_key(stream, from), end.as_deref()) {
-                let (key, value) = row?;
-                let labels = VersionRow::labels_in(&value)?;
-                let is_selected = filters.is_empty()
-                    || filters.iter().any(|it| matches(it, stream, &labels.kind, &labels.tags));
-                let position = Position::new(read_number(&value)?);
-                if visit(last_number(&key)?, is_selected.then_some(position), row_work(value.len()))
-                {
+        let of = Selection { stream, filters, backwards: false };
+        let row =
+            if stream.is_empty() { StreamRow::default() } else { load_stream(reader, stream)? };
+        let (mut cursor, mut steps) = (Cursor::new(reader, of, &row, self.after + 1)?, 0);
+        while let Some(step) = cursor.next()? {
+            let block = match step {
+                Step::Block(block) => block,
+                Step::Skip(span) if visit(span.last, None, 1) => return Ok(walked),
+                Step::Skip(_) => continue,
+            };
+            let mut work = row_work(block.stored_bytes()) + cursor.steps() - steps;
+            steps = cursor.steps();
+            for event in block.events().filter(|event| of.place(event) > self.after) {
+                let found = event.is_selected(filters).then_some(Position::new(event.position));
+                if visit(of.place(&event), found, work) {
                     return Ok(walked);
                 }
-            }
-        } else if is_indexed(filters) {
-            let has_prefix = filters.iter().any(|filter| !filter.stream_prefix.is_empty());
-            let (mut search, mut at) = (Search::new(reader, filters, false), from);
-            loop {
-                let steps = search.steps();
-                let (place, mut found) = match search.next(at)? {
-                    Found::At(position) => (position, Some(Position::new(position))),
-                    Found::Interrupted(next) => (next - 1, None),
-                    Found::Nothing => (last, None),
-                };
-                let mut work = 1 + search.steps() - steps;
-                if let Some(position) = found.filter(|_| has_prefix) {
-                    let row = load_event(reader, position)?;
-                    work += row_work(row.len());
-                    found = selects(filters, &write_buffer::decode(row)?).then_some(position);
-                }
-                if visit(place, found, work) || place >= last {
-                    return Ok(walked);
-                }
-                at = place + 1;
-            }
-        } else {
-            let end = Key::of(Table::Event).prefix().end;
-            for row in reader.scan(&event_key(Position::new(from)), end.as_deref()) {
-                let (key, value) = row?;
-                let (place, work) = (last_number(&key)?, row_work(value.len()));
-                let is_selected =
-                    filters.is_empty() || selects(filters, &write_buffer::decode(value)?);
-                if visit(place, is_selected.then_some(Position::new(place)), work) {
-                    return Ok(walked);
-                }
+                work = 1;
             }
         }
         Ok(Walked { through: last, ..walked })
@@ -169,9 +135,11 @@ impl GroupRow {
         work_max: u64,
     ) -> Result<(u64, u64), StoreError> {
         let Settings { stream, filters, .. } = &self.settings;
-        if filters.is_empty() && !stream.is_empty() {
-            let row = write_buffer::load::<StreamRow>(reader, &stream_key(stream))?;
-            let StreamRow { version, swept, .. } = row.unwrap_or_default();
+        if filters.is_empty()
+            && !stream.is_empty()
+            && let row @ StreamRow { version, swept, .. } = load_stream(reader, stream)?
+            && !row.has_gaps()
+        {
             self.backlog += version.saturating_sub(self.counted.max(swept));
             self.counted = version;
             self.pass(swept);

@@ -1,5 +1,7 @@
 //! Gives events to consumers, and takes them back after their timeout.
 
+use bytes::Bytes;
+
 use crate::{
     apply::{
         command::{Command, Properties, done},
@@ -7,20 +9,16 @@ use crate::{
         timers::GROUP,
     },
     duration,
-    event::stream::{Trims, load_event, load_kept_counting},
+    event::stream::{Lookup, Trims},
     limits::{check_text, too_many},
-    rows::{
-        tables::last_number,
-        write_buffer::{self, WriteBuffer},
-    },
+    rows::{tables::last_number, write_buffer::WriteBuffer},
 };
 use quorate_proto::{
     command::v1::{Deliveries, Delivery, Origin, Outcome, Refusal},
-    event::v1::RecordedEvent,
     group::v1::{FetchRequest, Strategy},
 };
 use quorate_store::StoreError;
-use quorate_types::{LogTime, Planted, Position, planted};
+use quorate_types::{LogTime, Planted, planted};
 
 use super::{
     backlog::{Walk, row_work},
@@ -100,18 +98,17 @@ impl Group {
         buffer: &mut WriteBuffer<'_>,
         max: usize,
     ) -> Result<Vec<(u64, EntryRow)>, StoreError> {
-        let (mut chosen, mut bytes, mut read_bytes) = (Vec::new(), 0, 0);
+        let (mut chosen, mut bytes, mut lookup) = (Vec::new(), 0, Lookup::default());
         for position in self.row.first(buffer, List::Ready, max)? {
             let entry = self.row.entry(buffer, position)?.expect("a ready event has a row");
-            if read_bytes > READ_BYTES_MAX {
+            if lookup.read_bytes > READ_BYTES_MAX {
                 break;
             }
-            let kept = load_kept_counting(buffer, Position::new(position), &mut read_bytes)?;
-            let Some((_, size)) = kept else {
+            let Some(event) = lookup.kept(buffer, position)? else {
                 self.miss(buffer, position, &entry)?;
                 continue;
             };
-            bytes += size + entry.reason.len();
+            bytes += event.size() + entry.reason.len();
             // A consumer may also ask for a whole batch again because of one event.
             let is_last = entry.attempt > 0 && entry.attempt >= self.row.settings.max_attempts - 1;
             let is_alone = (entry.timed_out || is_last) && !planted(Planted::TimedOutBatchRepeated);
@@ -136,24 +133,22 @@ impl Group {
         let walk = Walk { after: self.row.through, count_max: count, work_max };
         let mut walked = walk.over(buffer, &self.row.settings, buffer.head.position)?;
         assert!(walked.found.len() as u64 <= count, "a group takes in only what it has space for");
-        let mut work = 0;
-        for (place, position) in walked.found {
-            let row = load_event(buffer, position)?;
-            work += row_work(row.len());
-            let event: RecordedEvent = write_buffer::decode(row)?;
+        let mut lookup = Lookup::default();
+        for (count, (place, position)) in (0..).zip(walked.found) {
+            let event = lookup.stored(buffer, position.value())?.expect("the walk has found it");
             let hidden = Trims::of(buffer)?.map(|mut trims| trims.hide(&event)).transpose()?;
             if hidden == Some(true) {
-                self.pass_removed(buffer, &event.stream, event.version, place)?;
+                self.pass_removed(buffer, event.stream(), event.version, place)?;
             } else {
                 self.row.leave_backlog(place);
                 let key = match self.row.settings.strategy() {
-                    Strategy::OrderedByStream => Some(event.stream.into_bytes().into()),
-                    Strategy::OrderedByKey => Some(event.key).filter(|key| !key.is_empty()),
+                    Strategy::OrderedByStream => Some(event.stream().as_bytes()),
+                    Strategy::OrderedByKey => event.key().filter(|key| !key.is_empty()),
                     _ => None,
                 };
-                self.admit(buffer, position.value(), None, key)?;
+                self.admit(buffer, position.value(), None, key.map(Bytes::copy_from_slice))?;
             }
-            if work >= work_max {
+            if count + row_work(lookup.read_bytes) >= work_max {
                 walked.through = place;
                 break;
             }

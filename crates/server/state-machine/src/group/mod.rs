@@ -11,6 +11,7 @@
 mod backlog;
 mod change;
 mod deliver;
+mod erased;
 mod read;
 mod removed;
 mod rows;
@@ -19,8 +20,11 @@ mod settle;
 
 pub(crate) use backlog::{count, keep_counting};
 pub(crate) use deliver::fall_due;
+pub(crate) use erased::{all_settings, drop_swept, rewind};
 pub use read::{Seen, Supply};
-pub(crate) use removed::{Readers, is_spent, note_removal};
+pub(crate) use removed::{
+    Readers, forget_removals, is_spent, next_turn, note_removal, spend, spend_all,
+};
 pub(crate) use rows::settings;
 pub(crate) use settings::{is_behind, sweep};
 

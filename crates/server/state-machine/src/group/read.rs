@@ -2,7 +2,7 @@
 
 use crate::{
     apply::outcome::Decision,
-    event::stream::{first_owing, load_kept, load_kept_counting},
+    event::stream::{Lookup, first_owing, load_stream},
     rows::{
         page::{page_size, page_start},
         tables::last_number,
@@ -19,7 +19,7 @@ use quorate_proto::{
     },
 };
 use quorate_store::StoreError;
-use quorate_types::{LogTime, Position};
+use quorate_types::LogTime;
 
 use super::{
     backlog::Walk,
@@ -37,6 +37,8 @@ const LOOK_WORK_MAX: u64 = 5_000;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Seen {
     group: u64,
+    /// The id of the group's stream. After an erasure it has another, and its versions start again.
+    stream: u64,
     through: u64,
 }
 
@@ -126,8 +128,9 @@ impl View {
         if row.backlog > 0 {
             return Ok(Ok(Supply::Events));
         }
-        if seen.group != row.id {
-            *seen = Seen { group: row.id, through: 0 };
+        let stream = load_stream(reader, &row.settings.stream)?.id;
+        if (seen.group, seen.stream) != (row.id, stream) {
+            *seen = Seen { group: row.id, stream, through: 0 };
         }
         let after = row.through.max(seen.through);
         let walk = Walk { after, count_max: 1, work_max: LOOK_WORK_MAX };
@@ -145,15 +148,18 @@ impl View {
     /// If the store cannot be read.
     pub fn deliveries(&self, given: &Deliveries) -> Result<Vec<Delivery>, StoreError> {
         let mut deliveries = Vec::with_capacity(given.deliveries.len());
+        let mut lookup = Lookup::default();
         for delivery in &given.deliveries {
-            let event = load_kept(self.reader().as_ref(), Position::new(delivery.position))?;
-            deliveries.extend(event.map(|(event, _)| Delivery {
-                event: Some(event),
+            let Some(event) = lookup.kept(self.reader().as_ref(), delivery.position)? else {
+                continue;
+            };
+            deliveries.push(Delivery {
+                event: Some(event.decode()?),
                 attempt: delivery.attempt,
                 delivery_id: delivery.delivery_id,
                 reason: delivery.reason.clone(),
                 park_time: None,
-            }));
+            });
         }
         Ok(deliveries)
     }
@@ -171,22 +177,22 @@ impl View {
         let start = parked.clone().u64(request.after.saturating_add(1));
         let (size, mut bytes) = (page_size(request.page_size), 0);
         let mut response = ListParkedResponse::default();
-        let mut after = request.after;
+        let (mut after, mut lookup) = (request.after, Lookup::default());
         // Removed events count too: they stay on the list until they are swept.
         for (count, key) in reader.scan(&start, parked.prefix().end.as_deref()).enumerate() {
             let position = last_number(&key?.0)?;
-            let kept = load_kept_counting(reader, Position::new(position), &mut bytes)?;
-            if count == size || (bytes > PARKED_BYTES_MAX && count > 0) {
+            let kept = lookup.kept(reader, position)?;
+            if count == size || (bytes + lookup.read_bytes > PARKED_BYTES_MAX && count > 0) {
                 response.next_after = after;
                 break;
             }
             after = position;
-            let Some((event, _)) = kept else { continue };
+            let Some(event) = kept else { continue };
             let entry = row.entry(reader, position)?.unwrap_or_default();
             let EntryRow { attempt, delivery_id, reason, park_time_ms, .. } = entry;
             bytes += reason.len();
             let park_time = Some(LogTime::from_millis(park_time_ms).to_timestamp());
-            let event = Some(event);
+            let event = Some(event.decode()?);
             response.parked.push(Delivery { event, attempt, delivery_id, reason, park_time });
         }
         Ok(Ok(response))

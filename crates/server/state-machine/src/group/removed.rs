@@ -7,12 +7,10 @@
 use core::ops::RangeInclusive;
 
 use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
-    event::{
-        filter::matches,
-        stream::{Labels, VersionRow},
-    },
+    event::block::StoredEvent,
     rows::{
         tables::{Fields, Key, Table, miscounted},
         write_buffer::{self, WriteBuffer},
@@ -20,7 +18,7 @@ use crate::{
 };
 use quorate_proto::group::v1::Group as Settings;
 use quorate_store::{Reader, StoreError};
-use quorate_types::{Planted, planted};
+use quorate_types::{Duration, LogTime, Planted, planted};
 
 use super::{
     backlog::settings_work,
@@ -87,6 +85,23 @@ pub(crate) const fn is_spent(buffer: &WriteBuffer<'_>) -> bool {
     buffer.removal_work >= buffer.config.limits.keys
 }
 
+/// Counts towards that share one row or event that compaction or an erasure has read and may have
+/// changed. With the default limits, an entry handles 1,250 small ones, or 5 MB.
+pub(crate) const fn spend(buffer: &mut WriteBuffer<'_>, bytes: usize) {
+    buffer.removal_work = buffer.removal_work.saturating_add(16 + (bytes / 256) as u64);
+}
+
+/// Counts work that takes the whole share.
+pub(crate) fn spend_all(buffer: &mut WriteBuffer<'_>) {
+    buffer.removal_work = buffer.removal_work.max(buffer.config.limits.keys);
+}
+
+/// When work that starts now continues. If the share is already spent, it comes before the work that
+/// has spent it, so that none starves.
+pub(crate) fn next_turn(buffer: &WriteBuffer<'_>) -> LogTime {
+    buffer.now.after(Duration::from_millis(if is_spent(buffer) { 5 } else { 10 }))
+}
+
 impl Group {
     /// Passes a removed event that the group selects and has not taken in.
     pub(super) fn pass_removed(
@@ -124,7 +139,8 @@ impl Group {
         match entry.state() {
             State::Parked if planted(Planted::RemovedEventStaysParked) => {}
             State::InFlight => {
-                let swept = EntryRow { swept: true, ..entry.clone() };
+                let swept_from = Some(xxh3_64(stream.as_bytes()));
+                let swept = EntryRow { swept: true, swept_from, ..entry.clone() };
                 self.change(buffer, position, Some(&entry), Some(&swept));
             }
             _ => self.miss(buffer, position, &entry)?,
@@ -167,40 +183,39 @@ impl<'a> Readers<'a> {
     pub(crate) fn remove(
         &mut self,
         buffer: &mut WriteBuffer<'_>,
-        version: u64,
-        row: &VersionRow,
+        event: &StoredEvent,
     ) -> Result<(), StoreError> {
         let stream = self.stream;
         let groups = match &mut self.groups {
             Some(groups) => groups,
             empty => empty.insert(Self::load(buffer, stream)?),
         };
-        let Labels { kind, tags } = &row.labels;
         for Reading { group, work, changed } in groups {
             buffer.removal_work += *work;
-            let filters = &group.row.settings.filters;
-            if filters.is_empty() || filters.iter().any(|it| matches(it, stream, kind, tags)) {
-                *changed |= group.sweep(buffer, stream, version, row.position.value())?;
+            if event.is_selected(&group.row.settings.filters) {
+                *changed |= group.sweep(buffer, stream, event.version, event.position)?;
             }
         }
         Ok(())
     }
 
-    /// Stores the groups after these versions were swept.
-    pub(crate) fn save(
-        self,
-        buffer: &mut WriteBuffer<'_>,
-        swept: RangeInclusive<u64>,
-    ) -> Result<(), StoreError> {
-        let Some(groups) = self.groups else { return Ok(()) };
-        for reading in groups.into_iter().filter(|reading| reading.changed) {
-            reading.group.save(buffer)?;
-        }
-        let key = |version| removals_key(self.stream).u64(version);
-        let rows = buffer.scan(&key(*swept.start()), Some(&key(swept.end() + 1)));
-        for (key, _) in rows.collect::<Result<Vec<_>, _>>()? {
-            buffer.delete(key);
-        }
-        Ok(())
+    /// Stores the groups that have changed.
+    pub(crate) fn save(self, buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
+        let mut changed = self.groups.into_iter().flatten().filter(|reading| reading.changed);
+        changed.try_for_each(|reading| reading.group.save(buffer))
     }
+}
+
+/// Deletes the records of the removals that end with one of these swept versions.
+pub(crate) fn forget_removals(
+    buffer: &mut WriteBuffer<'_>,
+    stream: &str,
+    swept: RangeInclusive<u64>,
+) -> Result<(), StoreError> {
+    let key = |version| removals_key(stream).u64(version);
+    let rows = buffer.scan(&key(*swept.start()), Some(&key(swept.end() + 1)));
+    for (key, _) in rows.collect::<Result<Vec<_>, _>>()? {
+        buffer.delete(key);
+    }
+    Ok(())
 }

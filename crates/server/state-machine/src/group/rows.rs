@@ -124,6 +124,9 @@ pub(super) struct EntryRow {
     /// When it was parked, in milliseconds of the time of day.
     #[prost(uint64, tag = "12")]
     pub(super) park_time_ms: u64,
+    /// Once it is swept, a hash of its stream's name, by which an erasure finds it.
+    #[prost(fixed64, optional, tag = "13")]
+    pub(super) swept_from: Option<u64>,
 }
 
 /// The lists of a group.

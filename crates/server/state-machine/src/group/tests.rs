@@ -43,7 +43,7 @@ fn create(h: &mut Harness, group: Group) {
 }
 
 fn append(h: &mut Harness, stream: &str, key: &str) {
-    let event = Event { r#type: "T".into(), key: key.to_owned().into(), ..Event::default() };
+    let event = Event { r#type: "T".into(), key: Some(key.to_owned().into()), ..Event::default() };
     let (stream, events) = (stream.into(), vec![event]);
     h.apply(Op::Append(AppendRequest { stream, events, ..AppendRequest::default() }));
 }

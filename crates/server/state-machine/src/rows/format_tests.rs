@@ -5,13 +5,18 @@ use core::fmt::Write as _;
 
 use crate::testing::{Harness, delete};
 use quorate_proto::{
-    command::v1::{FoundCluster, PutBatch, RegisterMember, command::Op},
+    command::v1::{FoundCluster, PutBatch, RegisterMember, command::Op, outcome::Result as Answer},
     discovery::v1::{InstanceState, RegisterRequest, SetInstanceStateRequest},
-    event::v1::{AppendRequest, Event, SetStreamLimitsRequest, StreamLimits},
+    event::v1::{
+        AppendRequest, DeleteStreamRequest, EraseStreamRequest, Event, Header, RedactEventRequest,
+        SetStreamLimitsRequest, StreamLimits,
+    },
+    kafka::v1 as kafka,
     kv::v1::StreamedPut,
     lock::v1::{AcquireRequest, BreakRequest},
     session::v1::OpenSessionRequest,
 };
+use quorate_raft::Payload;
 
 const UUID: &str = "6f1d7b1e-0000-4000-8000-000000000001";
 
@@ -50,7 +55,12 @@ fn filled() -> Harness {
     h.apply(Op::PutBatch(PutBatch { stream_id, first_sequence: 1, puts }));
     let many = vec![Event { r#type: "T".into(), ..Event::default() }; 36];
     h.apply(Op::Append(AppendRequest { stream: "t".into(), events: many, ..Default::default() }));
-    let limits = StreamLimits { max_age: seconds(60), max_count: Some(2), max_bytes: Some(900) };
+    let limits = StreamLimits {
+        max_age: seconds(60),
+        max_count: Some(2),
+        max_bytes: Some(900),
+        ..Default::default()
+    };
     let (stream, limits) = ("t".into(), Some(limits));
     h.apply(Op::SetStreamLimits(SetStreamLimitsRequest { stream, limits, ..Default::default() }));
     h.apply(Op::SetInstanceState(SetInstanceStateRequest {
@@ -93,6 +103,63 @@ fn the_rows_of_a_semaphore_with_a_lock_delay_are_the_golden_ones() {
     }));
     let text = rows(&h);
     let golden = include_str!("../../../../../tests/golden/semaphore.txt");
+    assert!(text == golden, "the state is now\n{text}");
+}
+
+#[test]
+fn the_rows_of_compaction_erasure_and_kafka_are_the_golden_ones() {
+    let mut h = Harness::new();
+    let keyed = |key: &'static str| Event { key: Some(key.into()), ..Event::default() };
+    let full = Event {
+        id: UUID.into(),
+        r#type: "T".into(),
+        data: Some("data".into()),
+        metadata: [("m".into(), "v".into())].into(),
+        tags: vec!["tag".into()],
+        content_type: "text/plain".into(),
+        headers: vec![Header { name: "h".into(), value: Some("v".into()) }],
+        event_time: Some(prost_types::Timestamp { seconds: 7, nanos: 0 }),
+        ..keyed("key")
+    };
+    let append = |stream: &str| {
+        let (stream, events) = (stream.into(), vec![full.clone()]);
+        AppendRequest { stream, events, ..Default::default() }
+    };
+    let compaction_lag = Some(prost_types::Duration { seconds: 1, nanos: 0 });
+    let limits = Some(StreamLimits { compact: Some(true), compaction_lag, ..Default::default() });
+    let (name, topic) = (|| "k".to_owned(), kafka::CreateTopicRequest::default());
+    let events = ["a", "b", "a"].map(keyed).into();
+    let sequence = Some(kafka::ProducerSequence { producer_id: 1, ..Default::default() });
+    let offsets = vec![kafka::Offset { topic: name(), offset: 2, ..Default::default() }];
+    for op in [
+        Op::InitProducer(kafka::InitProducerRequest {}),
+        Op::CreateTopic(kafka::CreateTopicRequest { name: name(), partitions: 1, limits, ..topic }),
+        Op::Produce(kafka::ProduceRequest { topic: name(), partition: 0, events, sequence }),
+        Op::CommitOffsets(kafka::CommitOffsetsRequest {
+            group: "g".into(),
+            offsets,
+            ..Default::default()
+        }),
+        Op::Append(AppendRequest { request_id: UUID.into(), ..append("s") }),
+        Op::Append(append("r")),
+        Op::RedactEvent(RedactEventRequest {
+            stream: "r".into(),
+            version: 1,
+            ..Default::default()
+        }),
+        Op::Append(append("e")),
+        Op::DeleteStream(DeleteStreamRequest { stream: "e".into(), ..Default::default() }),
+        Op::EraseStream(EraseStreamRequest { stream: "e".into(), ..Default::default() }),
+    ] {
+        let answer = h.outcome(op).result;
+        assert!(!matches!(answer, Some(Answer::Refusal(_))), "{answer:?}");
+    }
+    for _ in 0..20 {
+        h.now_ms += 100;
+        h.apply_payload(Payload::Noop);
+    }
+    let text = rows(&h);
+    let golden = include_str!("../../../../../tests/golden/events.txt");
     assert!(text == golden, "the state is now\n{text}");
 }
 

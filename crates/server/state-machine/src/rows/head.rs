@@ -38,6 +38,8 @@ pub struct Head {
     pub kv: KvHead,
     /// The last event's position.
     pub position: Position,
+    /// The number of the last notice of a deletion or redaction.
+    pub notices: u64,
     /// The membership in force.
     pub membership: Membership,
     /// How far log time is ahead of the time of day after a repair (`clock.rs`).
@@ -296,6 +298,8 @@ struct HeadRow {
     counting: bool,
     #[prost(uint64, tag = "45")]
     prefix_rules: u64,
+    #[prost(uint64, tag = "46")]
+    notices: u64,
     #[prost(uint64, tag = "26")]
     kv_revision: u64,
     #[prost(uint64, tag = "27")]
@@ -392,6 +396,7 @@ pub(crate) fn decode(row: &[u8]) -> Result<(Head, Counters), StoreError> {
             compact_revision: Revision::new(row.kv_compact_revision),
         },
         position: Position::new(row.position),
+        notices: row.notices,
         membership: Membership {
             voters: nodes(row.voters),
             outgoing: nodes(row.outgoing),
@@ -448,6 +453,7 @@ pub(crate) fn encode(head: &Head, counters: &Counters) -> Bytes {
         revision: head.revision.value(),
         compact_revision: head.compact_revision.value(),
         position: head.position.value(),
+        notices: head.notices,
         voters: nodes(&head.membership.voters),
         outgoing: nodes(&head.membership.outgoing),
         learners: nodes(&head.membership.learners),
@@ -507,6 +513,7 @@ mod tests {
             compact_revision: Revision::new(3),
             kv: KvHead { revision: Revision::new(14), compact_revision: Revision::new(13) },
             position: Position::new(4),
+            notices: 36,
             membership: Membership {
                 voters: [NodeId::new(1), NodeId::new(2)].into(),
                 outgoing: [NodeId::new(1)].into(),

@@ -59,22 +59,37 @@ pub(crate) enum Table {
     HoldSession = 0x37,
     /// `service, 0, instance id` -> an operator's maintenance (`discovery/maintenance.rs`).
     Maintenance = 0x3a,
-    /// `position` -> an event (`event/stream.rs`).
+    /// `last position` -> a block of events (`event/block.rs`).
     Event = 0x40,
     /// Streams (`event/stream.rs`).
     Stream = 0x41,
-    /// Events of a stream (`event/stream.rs`).
+    /// `stream id, last version` -> the span of a block (`event/span.rs`).
     StreamEvent = 0x42,
-    /// Event ids of a stream (`event/stream.rs`).
+    /// `stream id, event id` -> the version, if a client chose the id (`event/span.rs`).
     EventId = 0x43,
     /// `stream` with rows of removed events to sweep (`event/retention.rs`).
     StreamSweep = 0x44,
-    /// `kind, label, position` of events with a type or tag (`event/index.rs`).
+    /// `kind, label, last position` of blocks with a type or tag (`event/index.rs`).
     EventLabel = 0x45,
     /// `prefix` -> the limits of the streams with it (`event/limits.rs`).
     PrefixRule = 0x46,
     /// `prefix` -> the next stream to visit after its rule has changed (`event/prefixes.rs`).
     PrefixPass = 0x47,
+    /// `stream id, hash of a key` -> the last version with it that compaction has passed
+    /// (`event/compact/keys.rs`).
+    LatestOfKey = 0x48,
+    /// `stream id, version` of an event to remove -> the time of the event that supersedes it.
+    Superseded = 0x49,
+    /// `stream id, version` of a tombstone that compaction has passed -> its time.
+    Tombstone = 0x4a,
+    /// One row: the running erasures, and the purges of the members (`event/erase/rows.rs`).
+    Erasures = 0x4d,
+    /// `id` -> an erasure.
+    Erasure = 0x4e,
+    /// `hash of a name` -> the id of its last erasure.
+    ErasedName = 0x4f,
+    /// `number` -> the notice of a deletion or redaction (`event/notices.rs`).
+    Notice = 0x4b,
     /// `deadline, kind, key` of timers.
     Timer = 0x50,
     /// `number` -> a request with a UUID and its outcome, in each window's order of forgetting.
@@ -154,6 +169,20 @@ pub(crate) enum Table {
     ShardService = 0xc1,
     /// One row: the end of the last turn that a pass was given (`shard/schedule.rs`).
     ShardTurn = 0xc2,
+    /// `name` -> a topic that was created (`kafka/rows.rs`).
+    KafkaTopic = 0xd0,
+    /// `name` -> a group of Kafka's clients (`kafka/groups.rs`).
+    KafkaGroup = 0xd1,
+    /// `name(topic), group` -> its committed offsets (`kafka/offsets.rs`).
+    KafkaOffsets = 0xd2,
+    /// `name(group), topic` -> the size of those offsets.
+    KafkaGroupTopic = 0xd3,
+    /// `stream id, base, producer` -> its last batches (`kafka/producers.rs`).
+    KafkaProducer = 0xd4,
+    /// `time, key` of those rows, in the order of forgetting.
+    KafkaProducerQueue = 0xd5,
+    /// One row: their number.
+    KafkaProducerTotals = 0xd6,
 }
 
 /// A key that is being built.

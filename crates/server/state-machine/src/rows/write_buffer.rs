@@ -38,7 +38,7 @@ use quorate_store::{
 };
 use quorate_types::{LogIndex, LogTime, Position, Revision, Term};
 
-/// The changes and events of a smaller command may always share its memory, in bytes.
+/// The changes of a smaller command may always share its memory, in bytes.
 const SHARED_COMMAND_BYTES_MAX: usize = 1 << 10;
 
 /// A run of entries that is being applied.
@@ -111,6 +111,7 @@ struct Unit {
     compact_revision: Revision,
     kv: KvHead,
     position: Position,
+    notices: u64,
     counters: Counters,
     effects: [usize; 5],
     /// The rows that changed in the newest revision of each counter; none before the first change.
@@ -202,6 +203,7 @@ impl<'a> WriteBuffer<'a> {
         (unit.timers_from, unit.counters) = (self.timers_from, self.counters);
         (unit.revision, unit.compact_revision) = (head.revision, head.compact_revision);
         (unit.kv, unit.position, unit.auth) = (head.kv, head.position, head.auth);
+        unit.notices = head.notices;
     }
 
     /// Undoes everything since [`WriteBuffer::begin`]. The unit stays open.
@@ -216,7 +218,7 @@ impl<'a> WriteBuffer<'a> {
         self.head.compact_revision = self.unit.compact_revision;
         (self.head.kv, self.head.auth) = (self.unit.kv, self.unit.auth);
         self.growth.clear();
-        self.head.position = self.unit.position;
+        (self.head.position, self.head.notices) = (self.unit.position, self.unit.notices);
         self.counters = self.unit.counters;
         let [outcomes, parked, changes, events, sessions] = self.unit.effects;
         self.applied.outcomes.truncate(outcomes);
@@ -248,19 +250,15 @@ impl<'a> WriteBuffer<'a> {
         self.applied.changes.len() - self.changes_before
     }
 
-    /// Copies the data of the unit's changes and events if they are a small part of their command.
+    /// Copies the data of the unit's changes if they are a small part of their command.
     /// They are slices of it, and the feed, which counts only their size, would keep all of it.
     pub(crate) fn detach_from_command(&mut self, command_bytes: usize) {
         if command_bytes <= SHARED_COMMAND_BYTES_MAX {
             return;
         }
-        let [_, _, changes, events, _] = self.unit.effects;
-        let values = self.applied.changes[changes..].iter_mut().map(|change| &mut change.kv.value);
-        let of_events = self.applied.events[events..].iter_mut().flat_map(|event| {
-            let headers = event.headers.iter_mut().map(|header| &mut header.value);
-            event.data.iter_mut().chain([&mut event.key]).chain(headers)
-        });
-        let parts: Vec<&mut Bytes> = values.chain(of_events).collect();
+        let changes = &mut self.applied.changes[self.unit.effects[2]..];
+        let parts: Vec<&mut Bytes> =
+            changes.iter_mut().map(|change| &mut change.kv.value).collect();
         if parts.iter().map(|part| part.len()).sum::<usize>() < command_bytes / 2 {
             for part in parts {
                 *part = Bytes::copy_from_slice(part);

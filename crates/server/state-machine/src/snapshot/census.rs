@@ -51,7 +51,7 @@ impl View {
         for row in self.reader().scan(&rows.start, rows.end.as_deref()) {
             let stream: StreamRow = write_buffer::decode(row?.1)?;
             streams += u64::from(stream.exists());
-            events = events.saturating_add(stream.version.saturating_sub(stream.trimmed));
+            events = events.saturating_add(stream.count());
         }
         Ok(Census {
             keys: self.count(current(Keyspace::User))?,

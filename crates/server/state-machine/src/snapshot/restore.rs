@@ -12,7 +12,9 @@ use crate::{
         audit::{self, Record},
         usage,
     },
-    cluster, discovery, lock,
+    cluster, discovery,
+    event::erase,
+    lock,
     rows::{
         head::{self, HISTORIES, Head},
         tables::{Fields, Key, Table},
@@ -58,6 +60,7 @@ pub fn restore(store: &dyn Store, restored_from: &str) -> Result<Head, StoreErro
     discovery::remove_nodes(&mut buffer)?;
     shard::revoke_all(&mut buffer)?;
     roster::disown(&mut buffer)?;
+    erase::forget_purges(&mut buffer)?;
     cluster::disown(&mut buffer, restored_from)?;
     buffer.head.membership = Membership::default();
     for keyspace in HISTORIES {

@@ -66,12 +66,12 @@ impl Assignment {
         (self.node, self.epoch) = (0, 0);
     }
 
-    pub(super) fn reads(&self, stream: &str) -> bool {
+    pub(crate) fn reads(&self, stream: &str) -> bool {
         self.streams.inputs.iter().any(|input| input == stream)
             || self.streams.input_prefixes.iter().any(|prefix| stream.starts_with(prefix))
     }
 
-    pub(super) fn outputs(&self) -> impl Iterator<Item = &String> {
+    pub(crate) fn outputs(&self) -> impl Iterator<Item = &String> {
         [&self.streams.output, &self.streams.late].into_iter().filter(|name| !name.is_empty())
     }
 }
@@ -92,6 +92,11 @@ pub(crate) fn find(
     fits: impl Fn(&Assignment) -> bool,
 ) -> Result<Option<Assignment>, StoreError> {
     Ok(Roster::load(reader)?.queries.into_iter().find(fits))
+}
+
+/// All persistent queries.
+pub(crate) fn all(reader: &dyn Reader) -> Result<Vec<Assignment>, StoreError> {
+    Ok(Roster::load(reader)?.queries)
 }
 
 impl Roster {

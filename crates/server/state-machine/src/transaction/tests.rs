@@ -192,8 +192,9 @@ impl World {
 
     /// The types of the audit events of a command.
     fn audited(&mut self, op: Op) -> Vec<String> {
-        let events = self.h.apply(op).events.into_iter();
-        events.filter(|it| it.stream == AUDIT_STREAM).map(|it| it.r#type).collect()
+        let blocks = self.h.apply(op).events;
+        let audit = blocks.iter().filter(|it| it.stream() == AUDIT_STREAM);
+        audit.flat_map(|it| it.events()).map(|it| it.kind().to_owned()).collect()
     }
 }
 

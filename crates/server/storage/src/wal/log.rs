@@ -25,6 +25,10 @@ const BUFFER_BYTES_KEPT: usize = 4 << 20;
 /// The most bytes of segments that are freed at once, so that the end of a long log delays no sync.
 const FREED_BYTES_MAX: u64 = 32 << 20;
 
+/// The size of the segment that a wipe begins, in bytes: small, because the disk may be nearly full, and
+/// because appends wait while it is created.
+const WIPE_SEGMENT_BYTES: u64 = 1 << 20;
+
 /// Settings of the log.
 #[derive(Clone, Copy, Debug)]
 pub struct WalOptions {
@@ -71,6 +75,8 @@ pub struct Wal {
     /// Whether there are records that no later batch proves to be durable yet.
     unproven: bool,
     recycled: u64,
+    /// The number of the last wipe, and the last segment that it deletes.
+    wipe: Option<(u64, u64)>,
     failed: Option<String>,
 }
 
@@ -119,19 +125,23 @@ impl Wal {
             proven: SegmentOffset::default(),
             unproven: true,
             recycled: 0,
+            wipe: None,
             failed: None,
         };
-        wal.remove_odd_spares()?;
+        // Another size means that the setting has changed, or that the file is damaged.
+        wal.remove_spares(|spare| spare.bytes != options.segment_bytes.next_multiple_of(SECTOR))?;
         wal.free_segments()?;
         Ok((wal, recovered.log.finish()))
     }
 
-    /// Removes the spare files of another size: the setting has changed, or they are damaged.
-    fn remove_odd_spares(&mut self) -> Result<(), Error> {
-        let bytes = self.options.segment_bytes.next_multiple_of(SECTOR);
-        for odd in self.spares.extract_if(.., |spare| spare.bytes != bytes) {
-            let removed = self.files.remove(&odd.name);
-            removed.map_err(|error| Error::io("remove", self.files.path_of(&odd.name), error))?;
+    fn remove_spares(&mut self, which: impl Fn(&Spare) -> bool) -> Result<(), Error> {
+        for Spare { name, .. } in self.spares.extract_if(.., |spare| which(spare)) {
+            match self.files.remove(&name) {
+                Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+                    return Err(Error::io("remove", self.files.path_of(&name), error));
+                }
+                _ => {}
+            }
         }
         Ok(())
     }
@@ -214,7 +224,35 @@ impl Wal {
             return Ok(());
         }
         self.unproven = true;
-        self.write_batch().inspect_err(|error| self.failed = Some(error.to_string()))
+        self.write_batch(None).inspect_err(|error| self.failed = Some(error.to_string()))
+    }
+
+    /// Syncs, and does a step towards files that have no byte of what was appended before the first call
+    /// with this `number`. That call deletes the spare files and begins a new segment; the older ones are
+    /// then deleted instead of recycled. Returns the index through which the log must be
+    /// [purged](Wal::purge) for that, or `None` once they are durably gone.
+    ///
+    /// # Errors
+    /// Like [`Wal::sync`].
+    pub fn wipe(&mut self, number: u64) -> Result<Option<LogIndex>, Error> {
+        self.sync()?;
+        let step = match self.wipe {
+            Some((begun, _)) if begun == number => self.free_segments(),
+            _ => self.begin_wipe(number),
+        };
+        step.inspect_err(|error| self.failed = Some(error.to_string()))?;
+        Ok(self.full.iter().filter(|it| self.is_wiped(it)).map(|it| it.last).max())
+    }
+
+    fn begin_wipe(&mut self, number: u64) -> Result<(), Error> {
+        self.wipe = Some((number, self.tail.segment.sequence));
+        self.remove_spares(|_| true)?;
+        // The creation of the segment syncs the directory.
+        self.write_batch(Some(self.options.segment_bytes.min(WIPE_SEGMENT_BYTES)))
+    }
+
+    fn is_wiped(&self, segment: &Segment) -> bool {
+        self.wipe.is_some_and(|(_, last)| segment.sequence <= last)
     }
 
     /// Syncs, and writes an empty batch if the last one with records is not proven durable yet.
@@ -228,7 +266,7 @@ impl Wal {
         if self.is_proven() {
             return Ok(());
         }
-        self.write_batch().inspect_err(|error| self.failed = Some(error.to_string()))?;
+        self.write_batch(None).inspect_err(|error| self.failed = Some(error.to_string()))?;
         self.unproven = false;
         Ok(())
     }
@@ -273,11 +311,13 @@ impl Wal {
         }
     }
 
-    fn write_batch(&mut self) -> Result<(), Error> {
+    /// With `segment_bytes`, the batch begins a segment of that size even if it fits in this one.
+    fn write_batch(&mut self, segment_bytes: Option<u64>) -> Result<(), Error> {
         let bytes = (self.buffer.len() as u64).next_multiple_of(SECTOR);
-        let is_full = self.tail.offset + bytes > self.tail.segment.limit();
+        let is_full =
+            segment_bytes.is_some() || self.tail.offset + bytes > self.tail.segment.limit();
         if is_full {
-            self.open_next_segment(bytes)?;
+            self.open_next_segment(bytes, segment_bytes.unwrap_or(self.options.segment_bytes))?;
         }
         let tail = &mut self.tail;
         let place = SegmentOffset { sequence: tail.segment.sequence, offset: tail.offset };
@@ -311,7 +351,7 @@ impl Wal {
 
     /// Continues in a new segment with space for `bytes`. Everything in the old one is durable; the
     /// first batch of the new one becomes durable together with the next batch.
-    fn open_next_segment(&mut self, bytes: u64) -> Result<(), Error> {
+    fn open_next_segment(&mut self, bytes: u64, segment_bytes: u64) -> Result<(), Error> {
         let end = SegmentOffset { sequence: self.tail.segment.sequence, offset: self.tail.offset };
         assert_eq!(self.durable, end, "a segment is durable before the next one begins");
         let opening = Opening {
@@ -323,7 +363,7 @@ impl Wal {
         let mut batch = vec![0; BATCH_HEADER];
         format::put_state(&mut batch, &self.synced);
         let needed = 2 * SECTOR + (batch.len() as u64).next_multiple_of(SECTOR) + bytes;
-        let (file, bytes) = self.take_file(opening.id.sequence, needed)?;
+        let (file, bytes) = self.take_file(opening.id.sequence, needed.max(segment_bytes))?;
         let next = opening.write(self.files.as_ref(), file, bytes, batch)?;
         self.full.push_back(std::mem::replace(&mut self.tail, next).segment);
         Ok(())
@@ -333,7 +373,7 @@ impl Wal {
     fn take_file(&mut self, sequence: u64, needed: u64) -> Result<(Box<dyn File>, u64), Error> {
         let name = segment_name(sequence);
         let Some(fit) = self.spares.iter().position(|spare| spare.bytes >= needed) else {
-            let bytes = self.options.segment_bytes.max(needed).next_multiple_of(SECTOR);
+            let bytes = needed.next_multiple_of(SECTOR);
             return Ok((create(self.files.as_ref(), &name, bytes)?, bytes));
         };
         let spare = self.spares.swap_remove(fit);
@@ -364,9 +404,10 @@ impl Wal {
             let next = self.full.get(1).unwrap_or(&self.tail.segment);
             assert_eq!(oldest.sequence + 1, next.sequence, "the segments of a log have no gap");
             let (name, spare) = (segment_name(oldest.sequence), spare_name(oldest.sequence));
-            let standard = oldest.bytes <= self.options.segment_bytes.next_multiple_of(SECTOR);
+            let standard = oldest.bytes == self.options.segment_bytes.next_multiple_of(SECTOR);
             let known = self.spares.iter().any(|kept| kept.name == spare);
-            let keep = standard && !known && self.spares.len() < self.options.spare_segments_max;
+            let is_fit = standard && !known && !self.is_wiped(oldest);
+            let keep = is_fit && self.spares.len() < self.options.spare_segments_max;
             let freed =
                 if keep { self.files.rename(&name, &spare) } else { self.files.remove(&name) };
             // It was to be discarded anyway.

@@ -102,7 +102,7 @@ pub(super) struct Checkpoint {
     pub(super) tables: Arc<Tables>,
     /// By the offsets of their segments.
     parts: BTreeMap<Vec<u64>, Arc<Stored>>,
-    _root: Option<Arc<Stored>>,
+    root: Option<Arc<Stored>>,
 }
 
 fn offsets(segments: &[Arc<Segment>]) -> Vec<u64> {
@@ -167,9 +167,16 @@ impl Checkpoint {
             }
             segments.extend(claim(run.tail)?);
             let table = tables.entry(run.table as u8).or_default();
-            table.runs.push(Run { segments: segments.into(), merged_below: None });
+            table.runs.push(Run { segments: segments.into(), ..Run::default() });
         }
-        Ok(Self { sequence, tables: tables.into(), parts, _root: Some(root) })
+        Ok(Self { sequence, tables: tables.into(), parts, root: Some(root) })
+    }
+
+    /// All space that it keeps.
+    pub(super) fn extents(&self) -> impl Iterator<Item = &Extent> {
+        let segments = self.tables.values().flat_map(|table| table.segments());
+        let lists = self.parts.values().chain(&self.root).map(|stored| &stored.extent);
+        segments.map(|segment| &segment.extent).chain(lists)
     }
 
     /// Makes `tables` durable, and then releases what only the checkpoint before needed.
@@ -197,7 +204,7 @@ impl Checkpoint {
             space.file(|file| file.sync_data())?;
         }
         write_superblocks(space, &encode_superblock(sequence, &root.pointer()), [0, PAGE])?;
-        *self = Self { sequence, tables, parts, _root: Some(root) };
+        *self = Self { sequence, tables, parts, root: Some(root) };
         Ok(())
     }
 }

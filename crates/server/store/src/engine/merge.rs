@@ -95,7 +95,7 @@ impl Table {
         assert!(is_past, "a flush takes all changes of its table");
         let weight = weight(&segments);
         if !segments.is_empty() {
-            self.runs.push(Run { segments, merged_below: None });
+            self.runs.push(Run { segments, ..Run::default() });
         }
         Ok(4 * self.ratio() * weight)
     }
@@ -114,6 +114,9 @@ impl Table {
             |index| self.runs.get(index).is_some_and(|it: &Run| it.merged_below.is_some());
         if merging(upper) || merging(upper - 1) || merging(upper + 1) {
             return merging(upper);
+        }
+        if self.runs[upper].is_stale {
+            return true;
         }
         let (upper, lower) = (&self.runs[upper].segments, &self.runs[upper - 1].segments);
         let (Some(first), Some(last)) = (upper.first(), upper.last()) else { return true };
@@ -147,12 +150,13 @@ impl Table {
         assert!(upper > 0, "a run is merged into an older one");
         assert!(self.runs[upper - 1].merged_below.is_none(), "a run is in one merge at a time");
         assert!(budget > 0, "a merge advances");
-        let Run { segments, merged_below } = self.runs[upper].clone();
+        let Run { segments, merged_below, is_stale } = self.runs[upper].clone();
         let from = (merged_below.as_deref().unwrap_or_default(), None);
         let mut newer = Cursor::new(Arc::clone(&segments), from, false, true)?;
         let writer = Writer::new(context, (upper > 1).then(|| &*self.runs[0].segments));
         let (merged, work) = overlay(&mut newer, &self.runs[upper - 1].segments, writer, budget)?;
         self.runs[upper - 1].segments = merged;
+        self.runs[upper - 1].is_stale |= is_stale && upper > 1;
         let Some((next, _)) = newer.change() else {
             self.runs.remove(upper);
             if self.runs.len() == 1 {
@@ -161,7 +165,8 @@ impl Table {
             return Ok((work, true));
         };
         let segments = segments[ending_below(&segments, next)..].into();
-        self.runs[upper] = Run { segments, merged_below: Some(Bytes::copy_from_slice(next)) };
+        let merged_below = Some(Bytes::copy_from_slice(next));
+        self.runs[upper] = Run { segments, merged_below, is_stale };
         Ok((work, false))
     }
 }

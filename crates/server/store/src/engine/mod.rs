@@ -8,7 +8,7 @@
 //! | `merge` | how rows get into runs, and when runs are merged |
 //! | `manifest` | checkpoints |
 //! | `run`, `segment`, `block`, `filter`, `writer` | sorted rows on disk |
-//! | `space` | free pages |
+//! | `space` | free pages, and how a purge wipes them |
 
 mod block;
 mod filter;

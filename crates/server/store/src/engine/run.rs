@@ -39,6 +39,9 @@ pub(super) struct Run {
     /// Set while it is merged into the run before: the rows below this key are there already. It is
     /// not stored, because merging them again changes nothing.
     pub(super) merged_below: Option<Bytes>,
+    /// Whether a purge waits until it is merged into the oldest run. It is not stored, because a purge
+    /// begins again after a start.
+    pub(super) is_stale: bool,
 }
 
 /// How many segments end below a key.

@@ -5,7 +5,7 @@
 
 use core::fmt;
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
@@ -22,6 +22,8 @@ pub(super) const PAGE: u64 = 4096;
 pub(super) const DATA_START: u64 = 2 * PAGE;
 /// About the most pieces of an extent; a superblock can list them.
 const PIECES_MAX: u64 = 128;
+/// The most zeroes in one write, in bytes.
+const ZEROES_MAX: u64 = 256 << 10;
 
 pub(super) type Result<T> = core::result::Result<T, StoreError>;
 
@@ -43,11 +45,16 @@ pub(super) struct Space {
     pub(super) damage: Mutex<Option<String>>,
 }
 
+#[derive(Default)]
 struct Free {
     /// Lengths by offset. No two touch, and none touches `end`.
     holes: BTreeMap<u64, u64>,
     /// Everything from here on is free.
     end: u64,
+    /// The offsets of the pieces in use.
+    taken: BTreeSet<u64>,
+    /// Those among them that only snapshots keep, and that a purge waits for.
+    awaited: BTreeSet<u64>,
 }
 
 /// Consecutive bytes of the file, from the start of a page.
@@ -67,7 +74,7 @@ pub(super) struct Extent {
 
 impl Space {
     pub(super) fn new(path: String, [reader, writer]: [Box<dyn File>; 2], piece_min: u64) -> Self {
-        let free = Mutex::new(Free { holes: BTreeMap::new(), end: DATA_START });
+        let free = Mutex::new(Free { end: DATA_START, ..Free::default() });
         Self { path, reader, writer: Mutex::new(writer), free, piece_min, damage: Mutex::default() }
     }
 
@@ -177,6 +184,35 @@ impl Space {
         free.end - DATA_START - free.holes.values().sum::<u64>()
     }
 
+    /// Makes [`Space::wipe`] wait until all of today's extents are free, except for those that are `kept`.
+    pub(super) fn await_others<'a>(&self, kept: impl Iterator<Item = &'a Extent>) {
+        let kept: BTreeSet<u64> = kept.flat_map(|it| &it.pieces).map(|it| it.offset).collect();
+        let mut free = lock(&self.free);
+        free.awaited = free.taken.difference(&kept).copied().collect();
+    }
+
+    /// Durably zeroes free pages from an offset on, until it has written about `budget` bytes. Returns
+    /// where to continue; `None` at the file's end. No other thread may write meanwhile.
+    pub(super) fn wipe(&self, mut from: u64, mut budget: u64) -> Result<Option<u64>> {
+        if !lock(&self.free).awaited.is_empty() {
+            return Ok(Some(from));
+        }
+        let len = self.file(|file| file.len())?;
+        while from < len && budget > 0 {
+            let (start, end) = lock(&self.free).first_from(from);
+            let whole = end.min(len).saturating_sub(start);
+            let written = whole.min(ZEROES_MAX);
+            // Zeroes would need disk space where blocks were released before.
+            let wiped = self.file(|file| match whole == 0 || file.release(start, whole) {
+                true => Ok(whole),
+                false => file.write_at(&vec![0; written as usize], start).map(|()| written),
+            })?;
+            (from, budget) = (start + wiped, budget.saturating_sub(written));
+        }
+        self.file(|file| file.sync_data())?;
+        Ok((from < len).then_some(from))
+    }
+
     /// Returns the free end of the file to the system, if it has more than `slack` bytes.
     pub(super) fn shrink(&self, slack: u64) -> Result<()> {
         let end = self.end();
@@ -185,6 +221,14 @@ impl Space {
 }
 
 impl Free {
+    /// The start and end of the first free pages from an offset on.
+    fn first_from(&self, from: u64) -> (u64, u64) {
+        let around = self.holes.range(..from).next_back().filter(|(at, len)| **at + **len > from);
+        let hole = around.or_else(|| self.holes.range(from..).next());
+        let (start, end) = hole.map_or((self.end, u64::MAX), |(at, len)| (*at, at + len));
+        (start.max(from), end)
+    }
+
     /// Marks pages as used; `false` if they are not free.
     fn take(&mut self, piece: Piece) -> bool {
         let (start, end) = (piece.offset, piece.offset + piece.len.next_multiple_of(PAGE));
@@ -194,6 +238,7 @@ impl Free {
             _ => return false,
         };
         self.holes.remove(&from);
+        self.taken.insert(start);
         let rests = [(from, start - from), (end, to - end)];
         self.holes.extend(rests.into_iter().filter(|(_, len)| *len > 0));
         true
@@ -201,6 +246,8 @@ impl Free {
 
     fn give_back(&mut self, piece: Piece) {
         let (mut start, mut end) = (piece.offset, piece.offset + piece.len.next_multiple_of(PAGE));
+        self.taken.remove(&start);
+        self.awaited.remove(&start);
         if let Some((&before, &len)) = self.holes.range(..start).next_back()
             && before + len == start
         {

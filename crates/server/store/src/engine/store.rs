@@ -1,6 +1,9 @@
 //! Commits go to a write buffer. A persist writes it to the file, in parallel with later commits,
 //! advances the merges that are due, and ends with a checkpoint. After a crash the file holds exactly
 //! the batches of a checkpoint.
+//!
+//! A purge first merges the runs of its beginning into the oldest one, which has neither deletions nor
+//! replaced rows. It then waits for the snapshots that keep older segments, and zeroes all free pages.
 
 use core::{fmt, mem, ops::Bound};
 use std::{
@@ -47,6 +50,8 @@ const RESERVE_SEGMENTS: u64 = 512;
 const SPARE_DIVISOR: u64 = 2;
 /// The write buffer may take this fraction of the space that is left, so that it always fits.
 const BUFFER_DIVISOR: u64 = 4;
+/// A step of a purge writes zeroes of about so many segments.
+const WIPE_SEGMENTS: u64 = 128;
 /// What a row takes in a snapshot beyond its size in a block, in bytes.
 const SNAPSHOT_ROW_BYTES: u64 = 5;
 
@@ -60,10 +65,32 @@ pub struct Engine {
     /// Held during a persist; locked before `live`. After a failure it has the error, because the
     /// state of the disk is unknown.
     durable: Mutex<Result<Checkpoint>>,
+    /// The number of the last purge, and how far it is; locked before `durable`.
+    purge: Mutex<Option<(u64, Purge)>>,
     index_bytes: AtomicU64,
     state_bytes: AtomicU64,
     /// The space that was left after the last checkpoint, in bytes.
     available: AtomicU64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purge {
+    Merging,
+    /// The free pages below this offset are zeroed.
+    Wiping(u64),
+    Done,
+}
+
+/// Which runs a persist merges.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Merges {
+    /// Those that are due.
+    Due,
+    /// Also those that free little space; it returns free pages to the file system too. A short disk
+    /// always gets this.
+    Thorough,
+    /// All that exist after the flush, in this persist and later ones.
+    All,
 }
 
 #[derive(Default)]
@@ -100,10 +127,10 @@ impl Engine {
         let context = Arc::new(Context { space, options, cache: Mutex::default() });
         let checkpoint = Checkpoint::open(&context)?;
         let tables = Arc::clone(&checkpoint.tables);
-        let (live, persisted, index_bytes, state_bytes, available) = Default::default();
+        let (live, persisted, purge, index_bytes, state_bytes, available) = Default::default();
         let durable = Ok(checkpoint).into();
         let engine =
-            Self { context, live, persisted, durable, index_bytes, state_bytes, available };
+            Self { context, live, persisted, durable, purge, index_bytes, state_bytes, available };
         engine.publish(tables);
         engine.reserve_space(false)?;
         Ok(engine)
@@ -175,13 +202,11 @@ impl Engine {
         if held > max { self.persist() } else { Ok(()) }
     }
 
-    /// Persists. With `thorough`, and on a short disk, it also merges runs that would free little
-    /// space, and returns free pages to the file system.
     #[expect(
         clippy::disallowed_methods,
         reason = "it measures the real disk, only to delay commits"
     )]
-    fn persist_and_merge(&self, thorough: bool) -> Result<()> {
+    fn persist_and_merge(&self, merges: Merges) -> Result<()> {
         let mut durable = lock(&self.durable);
         let checkpoint = durable.as_mut().map_err(|error| error.clone())?;
         let frozen = {
@@ -192,22 +217,27 @@ impl Engine {
             let view = Arc::make_mut(&mut live.view);
             view.frozen.insert(mem::take(&mut view.active)).clone()
         };
-        let done = self.advance(checkpoint, frozen, thorough);
+        let done = self.advance(checkpoint, frozen, merges);
         lock(&self.live).persisting = None;
         self.persisted.notify_all();
         done.inspect_err(|error| *durable = Err(error.clone()))
     }
 
-    fn advance(&self, checkpoint: &mut Checkpoint, frozen: Changes, thorough: bool) -> Result<()> {
+    fn advance(&self, checkpoint: &mut Checkpoint, frozen: Changes, merges: Merges) -> Result<()> {
         let (context, segment) = (&self.context, self.context.options.segment as u64);
         let free = context.space.file(|file| file.free_bytes())?;
-        let thorough = thorough || free < RESERVE_SEGMENTS * segment;
+        let thorough = merges == Merges::Thorough || free < RESERVE_SEGMENTS * segment;
         let mut tables = Tables::clone(&checkpoint.tables);
         let mut credits: BTreeMap<u8, u64> = tables.keys().map(|id| (*id, 0)).collect();
         let (mut changes, mut changed) =
             (frozen.cursor(Bound::Unbounded, false), !frozen.is_empty());
         while let Some(id) = changes.change().map(|(key, _)| table_of(key)) {
             credits.insert(id, tables.entry(id).or_default().flush(context, id, &mut changes)?);
+        }
+        if merges == Merges::All {
+            for run in tables.values_mut().flat_map(|table| table.runs.iter_mut().skip(1)) {
+                (run.is_stale, changed) = (true, true);
+            }
         }
         self.publish(tables.clone().into());
         drop((changes, frozen));
@@ -246,6 +276,23 @@ impl Engine {
         }
         context.space.shrink(4 * step)?;
         self.reserve_space(thorough)
+    }
+
+    /// The rest of a step of a purge, after its merges.
+    fn wipe(&self, checkpoint: &Checkpoint, purge: Purge) -> Result<Purge> {
+        let mut runs = checkpoint.tables.values().flat_map(|table| &table.runs);
+        let from = match purge {
+            Purge::Merging if !runs.any(|run| run.is_stale) => {
+                self.context.space.await_others(checkpoint.extents());
+                DATA_START
+            }
+            Purge::Wiping(from) => from,
+            Purge::Merging | Purge::Done => return Ok(purge),
+        };
+        let budget = WIPE_SEGMENTS * self.context.options.segment as u64;
+        let next = self.context.space.wipe(from, budget)?;
+        self.reserve_space(false)?;
+        Ok(next.map_or(Purge::Done, Purge::Wiping))
     }
 
     /// Keeps the space for one step of a merge allocated, so that deletions still work after another
@@ -308,11 +355,27 @@ impl Store for Engine {
     }
 
     fn persist(&self) -> Result<()> {
-        self.persist_and_merge(false)
+        self.persist_and_merge(Merges::Due)
+    }
+
+    fn purge(&self, number: u64) -> Result<bool> {
+        let mut last = lock(&self.purge);
+        let purge = last.filter(|last| last.0 == number).map(|last| last.1);
+        match purge {
+            None => self.persist_and_merge(Merges::All)?,
+            Some(Purge::Merging) => self.persist()?,
+            Some(Purge::Wiping(_) | Purge::Done) => {}
+        }
+        let mut durable = lock(&self.durable);
+        let checkpoint = durable.as_ref().map_err(StoreError::clone)?;
+        let purge = self.wipe(checkpoint, purge.unwrap_or(Purge::Merging));
+        let purge = purge.inspect_err(|error| *durable = Err(error.clone()))?;
+        *last = Some((number, purge));
+        Ok(purge == Purge::Done)
     }
 
     fn reusable_bytes(&self) -> Result<u64> {
-        self.persist_and_merge(true)?;
+        self.persist_and_merge(Merges::Thorough)?;
         self.context.space.reusable()
     }
 

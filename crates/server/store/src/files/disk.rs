@@ -148,9 +148,8 @@ impl File for DiskFile {
         let _ = blocks::reserve(&self.0, offset, len);
     }
 
-    fn release(&mut self, offset: u64, len: u64) {
-        // Blocks that stay are reused.
-        let _ = blocks::release(&self.0, offset, len);
+    fn release(&mut self, offset: u64, len: u64) -> bool {
+        blocks::release(&self.0, offset, len).is_ok()
     }
 
     fn allocated_bytes(&self) -> io::Result<u64> {

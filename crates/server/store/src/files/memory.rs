@@ -137,6 +137,16 @@ impl MemoryFiles {
         disk.files.get(file).map(|data| data.now.clone())
     }
 
+    /// Whether a file has these bytes, now or possibly after a crash.
+    #[must_use]
+    pub fn holds(&self, bytes: &[u8]) -> bool {
+        let disk = self.lock();
+        let named: BTreeSet<_> = disk.names.values().chain(disk.durable_names.values()).collect();
+        let has = |content: &[u8]| content.windows(bytes.len()).any(|part| part == bytes);
+        let mut files = named.into_iter().map(|file| &disk.files[file]);
+        files.any(|data| has(&data.now) || (data.durable != data.now && has(&data.durable)))
+    }
+
     /// Creates a file with durable content.
     pub fn put(&self, name: &str, bytes: &[u8]) {
         let mut disk = self.lock();

@@ -99,8 +99,11 @@ pub trait File: fmt::Debug + Send + Sync {
     /// length and content stay as they are. It does nothing if the file system cannot do that.
     fn reserve(&mut self, _offset: u64, _len: u64) {}
 
-    /// Returns the blocks of a range to the file system, if it can do that. The content is lost.
-    fn release(&mut self, _offset: u64, _len: u64) {}
+    /// Returns the blocks of a range to the file system, so that it reads as zeroes. `false` if the
+    /// file system cannot do that.
+    fn release(&mut self, _offset: u64, _len: u64) -> bool {
+        false
+    }
 
     /// The bytes that it takes in its file system: with those that are reserved, without those that
     /// are released.

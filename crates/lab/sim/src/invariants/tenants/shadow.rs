@@ -17,6 +17,7 @@ use super::{
     model::{Objects, Permissions, READABLE, Session, Token, transaction},
     policy, rows,
 };
+use crate::invariants::events::recorded;
 use crate::invariants::{Broken, outcomes::Outcomes};
 use quorate_proto::{
     AUDIT_STREAM,
@@ -375,7 +376,7 @@ impl Tenants {
                 }
             }
         }
-        self.streams.extend(applied.events.iter().map(|it| (it.position, it.stream.clone())));
+        self.streams.extend(recorded(applied).into_iter().map(|it| (it.position, it.stream)));
     }
 
     fn follow_command(
@@ -385,7 +386,7 @@ impl Tenants {
         applied: &Applied,
     ) -> Result<(), Broken> {
         let audited: Vec<_> =
-            applied.events.iter().filter(|it| it.stream == AUDIT_STREAM).collect();
+            recorded(applied).into_iter().filter(|it| it.stream == AUDIT_STREAM).collect();
         if let (Op::RecoverAdmin(it), Some(_), None) = (&case.op, done, reason(done)) {
             self.permissions.recoveries.insert(it.secret.clone().map(|it| it.sha256));
         }

@@ -74,7 +74,7 @@ impl Sagas {
     /// Follows an event of the log. Returns the name under which it is counted, if any.
     pub(super) fn follow(&mut self, event: &RecordedEvent) -> Result<Option<&'static str>, Broken> {
         let Some(kind) = EventType::named(&event.r#type) else { return Ok(None) };
-        let id = String::from_utf8_lossy(&event.key).into_owned();
+        let id = String::from_utf8_lossy(event.key()).into_owned();
         let is_open = self.0.get(&id).map(|saga| saga.end.is_none());
         let expected = (kind != EventType::SagaStarted).then_some(true);
         require(is_open == expected, "saga-is-atomic", || {

@@ -394,6 +394,7 @@ impl World {
         let Some(process) = self.nodes[node].process.as_deref_mut() else { return };
         let Some(at) = process.pending.remove(&sequence) else {
             self.fleet_settled(node, sequence, &outcome);
+            self.cast_settled(node, sequence, outcome.result.as_ref());
             return self.application_settled(node, sequence, outcome);
         };
         if self.confirms(node, at, &outcome) {

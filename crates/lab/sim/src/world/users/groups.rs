@@ -93,7 +93,7 @@ fn event(rng: &mut Rng) -> Event {
     Event {
         r#type: one_of(&["t", "u"], rng).to_owned(),
         tags: Vec::from_iter((rng.below(2) == 0).then(|| "red".to_owned())),
-        key: one_of(&["", "k", "l", "m"], rng).into(),
+        key: Some(one_of(&["", "k", "l", "m"], rng).into()),
         ..Event::default()
     }
 }

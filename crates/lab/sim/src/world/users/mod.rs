@@ -1,5 +1,5 @@
 //! The simulated users of the cluster: clients, watchers, consumers, queries, leases, tenants,
-//! transactions, sagas, the members of a shard set and an operator.
+//! transactions, sagas, the members of a shard set, the users of topics and an operator.
 
 pub(in crate::world) mod actors;
 pub(in crate::world) mod answers;
@@ -18,4 +18,5 @@ pub(in crate::world) mod requests;
 pub(in crate::world) mod shards;
 pub(in crate::world) mod streams;
 pub(in crate::world) mod tenants;
+pub(in crate::world) mod topics;
 pub(in crate::world) mod transactions;

@@ -247,7 +247,9 @@ impl World {
         if update.fell_behind {
             self.counts.count("subscription fell behind");
         }
-        for event in &update.items {
+        let events = update.items.iter().map(|event| event.decode().expect("a block is intact"));
+        let events: Vec<_> = events.collect();
+        for event in &events {
             let event = Event {
                 stream: event.stream.clone(),
                 version: event.version,
@@ -259,7 +261,7 @@ impl World {
         let Readers { readers, replay, .. } = &mut self.readers;
         if let What::Subscription { stream, from, projected, .. } = &mut readers[at].what {
             if stream.is_empty() {
-                projected.delivered(&update.items, update.place.position.value(), replay)?;
+                projected.delivered(&events, update.place.position.value(), replay)?;
             }
             *from = match update.items.last() {
                 Some(last) if stream.is_empty() => last.position + 1,

@@ -28,6 +28,7 @@ fn recorded(event: &Event) -> RecordedEvent {
         key,
         headers,
         event_time,
+        redacted: false,
     }
 }
 
@@ -48,7 +49,8 @@ proptest! {
     #[test]
     fn any_native_event_is_a_valid_cloudevent_and_returns_unchanged(
         (kind, stream, content_type, tags) in (text(), text(), text(), vec(text(), 0..2)),
-        (data, key, headers) in (option::of(bytes()), bytes(), vec((text(), bytes()), 0..2)),
+        (data, key) in (option::of(bytes()), option::of(bytes())),
+        headers in vec((text(), option::of(bytes())), 0..2),
         metadata in vec((text(), text()), 0..6),
         time in option::of((0..253_402_300_799_i64, 0..1_000_000_000)),
     ) {

@@ -182,7 +182,8 @@ impl Story {
                 _ => {}
             }
         }
-        for event in &applied.events {
+        for event in applied.events.iter().flat_map(quorate_state_machine::Block::events) {
+            let event = event.decode().expect("the event is intact");
             let data = String::from_utf8_lossy(event.data()).into_owned();
             let (stream, version, position) = (&event.stream, event.version, event.position);
             self.add(format!("event {data} is {stream}@{version}, position {position}"));

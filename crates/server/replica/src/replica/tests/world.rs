@@ -166,6 +166,7 @@ impl World {
                     node.inbox.push_back(Event::Persisted { hard, log });
                 }
                 WalJob::Purge(start) => node.disk.purge(start),
+                WalJob::Wipe(_) => unreachable!("these tests erase nothing"),
             }
         }
         node.unapplied.extend(jobs.apply);

@@ -277,7 +277,7 @@ fn events_come_from_a_version_and_end_where_a_trim_overtakes_the_reader() {
     let refused = stream().core_starting_at(2).poll(&world.head()).expect("the state is read");
     assert_eq!(refused.unwrap_err().reason(), Reason::Trimmed);
     assert_eq!(versions(&mut stream().core_starting_at(0)), Some(vec![3, 4]), "what is kept");
-    let place = EventPlace { position: Position::new(5), version: 4, at_first: false };
+    let place = EventPlace { position: Position::new(5), version: 4, ..EventPlace::default() };
     assert_eq!(versions(&mut stream().core_caught_up(place)), None, "told to be the live end");
     assert_eq!(world.head().index, LogIndex::new(6));
 }

@@ -78,6 +78,11 @@ impl Window {
         u64::from(self.id) << SEQUENCE_BITS | sequence
     }
 
+    /// The first number of the next window.
+    pub(super) fn end(&self) -> u64 {
+        (u64::from(self.id) + 1) << SEQUENCE_BITS
+    }
+
     /// Counts a request that is added (1) or removed (-1), with an outcome of so many bytes.
     pub(super) fn count(&mut self, buffer: &mut WriteBuffer<'_>, change: i64, bytes: u64) {
         let add = |sum: &mut u64, change| *sum = sum.saturating_add_signed(change);

@@ -12,8 +12,8 @@ use quorate_proto::{
     command::v1::{Command, ExpireSessions, ExpiredSession, Origin, command::Op},
     discovery::v1::{RegisterRequest, SetInstanceStateRequest},
     event::v1::{
-        AppendRequest, DeleteStreamRequest, Event, SetStreamLimitsRequest, StreamLimits,
-        TrimStreamRequest, trim_stream_request::Before,
+        AppendRequest, DeleteStreamRequest, EraseStreamRequest, Event, RedactEventRequest,
+        SetStreamLimitsRequest, StreamLimits, TrimStreamRequest, trim_stream_request::Before,
     },
     kv::v1::{CompactRequest, PutRequest, RequestOp, TxnRequest, request_op},
     lock::v1::{AcquireRequest, ReleaseRequest},
@@ -42,20 +42,41 @@ fn command() -> impl Strategy<Value = Op> {
     ]
 }
 
+/// An event with one of a few keys; some are tombstones.
+fn keyed(number: usize) -> Event {
+    let (key, data) =
+        ((number % 7).to_string(), (!number.is_multiple_of(5)).then(|| "data".into()));
+    Event { r#type: "t".into(), key: Some(key.into()), data, ..Event::default() }
+}
+
 /// Commands that remove events.
 fn retention() -> impl Strategy<Value = Op> {
     let stream = prop::sample::select(vec!["x", "y"]).prop_map(str::to_owned);
     prop_oneof![
         (stream.clone(), 1..90_usize).prop_map(|(stream, count)| Op::Append(AppendRequest {
             stream,
-            events: vec![Event { r#type: "t".into(), ..Event::default() }; count],
+            events: (0..count).map(keyed).collect(),
             ..AppendRequest::default()
         })),
+        stream.clone().prop_map(|stream| {
+            let compaction_lag = Some(prost_types::Duration { seconds: 1, nanos: 0 });
+            let (compact, tombstone_age) = (Some(true), compaction_lag);
+            let limits =
+                Some(StreamLimits { compact, compaction_lag, tombstone_age, ..Default::default() });
+            Op::SetStreamLimits(SetStreamLimitsRequest { stream, limits, ..Default::default() })
+        }),
+        (stream.clone(), 1..90_u64).prop_map(|(stream, version)| {
+            Op::RedactEvent(RedactEventRequest { stream, version, ..Default::default() })
+        }),
+        stream.clone().prop_map(|stream| {
+            Op::EraseStream(EraseStreamRequest { stream, ..Default::default() })
+        }),
         (stream.clone(), 0..5_i64, 0..50_u64, 0..2_000_u64).prop_map(
             |(stream, age, count, bytes)| {
                 let max_age = Some(prost_types::Duration { seconds: age, nanos: 0 });
                 let (max_count, max_bytes) = (Some(count), Some(bytes));
-                let limits = Some(StreamLimits { max_age, max_count, max_bytes });
+                let limits =
+                    Some(StreamLimits { max_age, max_count, max_bytes, ..Default::default() });
                 let request_id = String::new();
                 Op::SetStreamLimits(SetStreamLimitsRequest { stream, limits, request_id })
             }

@@ -54,8 +54,8 @@ fn events_are_read_back_as_they_were_recorded() {
         id: "A0EEBC99-9C0B-4EF8-BB6D-6BB9BD380A11".into(),
         data: None,
         content_type: "application/json".into(),
-        key: vec![0, 1].into(),
-        headers: vec![Header { name: "h".into(), value: vec![255].into() }; 2],
+        key: Some(vec![0, 1].into()),
+        headers: vec![Header { name: "h".into(), value: Some(vec![255].into()) }; 2],
         event_time: Some(prost_types::Timestamp { seconds: -7, nanos: 0 }),
         ..event(None)
     };
@@ -75,8 +75,9 @@ fn events_are_read_back_as_they_were_recorded() {
         key: full.key,
         headers: full.headers,
         event_time: full.event_time,
+        redacted: false,
     };
-    assert_eq!(applied.events, std::slice::from_ref(&expected));
+    assert!(applied.events[0].events().map(|it| it.decode().unwrap()).eq([expected.clone()]));
     assert_eq!(all(&h), std::slice::from_ref(&expected));
     assert_eq!(h.view().events("orders", 1, 10, usize::MAX).unwrap(), [expected]);
     assert_eq!(h.machine.head().position.value(), 1);
@@ -151,6 +152,21 @@ fn a_retried_append_lands_once_and_answers_as_the_first_time() {
 }
 
 #[test]
+fn a_request_id_is_refused_for_an_append_that_differs_in_any_part() {
+    let mut h = Harness::new();
+    let request_id = uuid::Uuid::from_u128(9).to_string();
+    let first = AppendRequest { request_id, ..request("s", &[1, 2]) };
+    let answer = append(&mut h, first.clone());
+    assert_eq!(append(&mut h, first.clone()), answer);
+    let with = |ids| AppendRequest { events: request("s", ids).events, ..first.clone() };
+    let elsewhere = AppendRequest { stream: "t".into(), ..first.clone() };
+    for other in [with(&[1]), with(&[2, 1]), with(&[3, 2]), elsewhere, expecting(2, first.clone())]
+    {
+        assert_eq!(refused(&mut h, other).reason(), Reason::RequestIdReused);
+    }
+}
+
+#[test]
 fn a_new_event_with_a_known_id_is_refused_and_not_dropped() {
     let mut h = Harness::new();
     append(&mut h, request("a", &[1, 2]));
@@ -164,7 +180,7 @@ fn a_new_event_with_a_known_id_is_refused_and_not_dropped() {
         ("`data`", second(Event { data: Some("2".into()), ..known() })),
         ("`data`", second(Event { data: None, ..known() })),
         ("`content_type`", second(Event { content_type: "text/plain".into(), ..known() })),
-        ("`key`", second(Event { key: "k".into(), ..known() })),
+        ("`key`", second(Event { key: Some("k".into()), ..known() })),
         ("`tags`", second(Event { tags: vec!["t".into()], ..known() })),
         ("expected version 2", expecting(2, request("a", &[2]))),
     ] {
@@ -264,7 +280,6 @@ fn malformed_requests_are_refused_and_change_nothing() {
         of(Event { r#type: String::new(), ..event(None) }),
         of(Event { id: "7".into(), ..event(None) }),
         of(Event { tags: vec![String::new()], ..event(None) }),
-        of(Event { headers: vec![Header::default()], ..event(None) }),
         of(Event {
             event_time: Some(prost_types::Timestamp { seconds: 0, nanos: -1 }),
             ..event(None)
@@ -279,9 +294,9 @@ fn malformed_requests_are_refused_and_change_nothing() {
     let large = [
         of(Event { data: Some(vec![0; (1 << 20) + 1].into()), ..event(None) }),
         of(Event { tags: vec!["t".into(); 33], ..event(None) }),
-        of(Event { key: vec![0; 1025].into(), ..event(None) }),
+        of(Event { key: Some(vec![0; EVENT_KEY_BYTES_MAX + 1].into()), ..event(None) }),
         of(Event {
-            headers: vec![Header { name: "h".into(), ..Header::default() }; 65],
+            headers: vec![Header { name: "h".into(), ..Header::default() }; HEADERS_MAX + 1],
             ..event(None)
         }),
         AppendRequest { events: vec![event(None); 1_001], ..request("a", &[]) },

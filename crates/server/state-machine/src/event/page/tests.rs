@@ -1,16 +1,20 @@
 //! Reads with filters return what a complete read would, forwards and backwards, in pages of any
 //! size.
 
+use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::*;
 use crate::{
     rows::tables::Table,
+    selects,
     testing::{Harness, Map},
 };
 use quorate_proto::{
     command::v1::command::Op,
-    event::v1::{AppendRequest, Event, TrimStreamRequest, trim_stream_request::Before},
+    event::v1::{
+        AppendRequest, Event, EventFilter, TrimStreamRequest, trim_stream_request::Before,
+    },
 };
 
 const WORDS: [&str; 3] = ["a", "b", "c"];

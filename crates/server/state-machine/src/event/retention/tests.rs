@@ -7,8 +7,8 @@ use uuid::Uuid;
 
 use super::*;
 use crate::{
-    Selection, duration,
-    rows::tables::{Key, Table},
+    Block, Selection, duration,
+    rows::tables::{Key, Table, last_number},
     testing::Harness,
 };
 use quorate_proto::{
@@ -107,9 +107,15 @@ fn rows(h: &Harness, table: Table) -> usize {
     h.store.rows().keys().filter(|key| range.contains(key)).count()
 }
 
-/// The rows of events, by each way to find them.
-fn event_rows(h: &Harness) -> [usize; 3] {
-    [Table::Event, Table::StreamEvent, Table::EventId].map(|table| rows(h, table))
+/// How many events are stored. Each block must have its span, and each id from a client its row.
+fn stored(h: &Harness) -> usize {
+    let blocks = h.state().into_iter().filter(|(key, _)| key[0] == Table::Event as u8);
+    let blocks = blocks.map(|(key, row)| Block::parse(last_number(&key)?, &row));
+    let blocks: Vec<Block> = blocks.collect::<Result<_, _>>().expect("well-formed");
+    let ids =
+        blocks.iter().flat_map(Block::events).filter(|it| it.id().get_version_num() != 8).count();
+    assert_eq!([Table::StreamEvent, Table::EventId].map(|it| rows(h, it)), [blocks.len(), ids]);
+    blocks.iter().map(|block| block.events().count()).sum()
 }
 
 /// Lets time and empty entries go by as the leader does, while something falls due in time.
@@ -239,7 +245,7 @@ fn count_and_bytes_are_kept_with_each_append() {
         assert!(versions(&h, "a").len() <= 3);
     }
     assert_eq!(versions(&h, "a"), [18, 19, 20]);
-    assert_eq!(event_rows(&h), [3, 3, 3], "the rows went with the appends");
+    assert_eq!(stored(&h), 3, "the rows went with the appends");
     append(&mut h, "a", 5);
     assert_eq!(versions(&h, "a"), [23, 24, 25], "more than the limit at once");
 
@@ -277,6 +283,7 @@ fn limits_are_set_one_by_one_and_taken_away_with_zero() {
         max_count: Some(1_000),
         max_bytes: Some(u64::MAX),
         max_age: Some(prost_types::Duration { seconds: 90, nanos: 0 }),
+        ..StreamLimits::default()
     };
     assert_eq!(described(&h, "a").limits, Some(all));
     h.outcome(limit("a", count(0)));
@@ -310,7 +317,7 @@ fn an_idle_streams_events_grow_old() {
     assert_eq!(versions(&h, "a"), [2, 3]);
     settle(&mut h, 60_000);
     assert!(versions(&h, "a").is_empty());
-    assert_eq!(event_rows(&h), [0, 0, 0]);
+    assert_eq!(stored(&h), 0);
     assert_eq!(rows(&h, Table::Timer), 0, "nothing is left to fall due");
     assert_eq!(append(&mut h, "a", 1).first_version, 4);
     settle(&mut h, 62_000);
@@ -342,18 +349,18 @@ fn rows_go_little_by_little_even_without_writes() {
     trim(&mut h, "a", 2_991);
     h.outcome(Op::DeleteStream(delete_op("b")));
     assert_eq!(positions(&h).len(), 10, "readers see none of it at once");
-    let [left, ..] = event_rows(&h);
+    let left = stored(&h);
     assert!(left > 5_000, "one entry does not sweep everything");
     let mut entries = 0;
     while let Some(timer) = h.machine.next_timer() {
         h.now_ms = h.now_ms.max(timer.as_millis());
-        let before = event_rows(&h)[0];
+        let before = stored(&h);
         h.apply_payload(Payload::Noop);
-        assert!(before - event_rows(&h)[0] <= SWEPT_PER_TIMER);
+        assert!(before - stored(&h) <= SWEPT_PER_TIMER as usize);
         entries += 1;
         assert!(entries < 100, "the sweep ends");
     }
-    assert_eq!(event_rows(&h), [10, 10, 10]);
+    assert_eq!(stored(&h), 10);
     assert_eq!(rows(&h, Table::StreamSweep), 0);
     assert_eq!(versions(&h, "a").len(), 10);
 }
@@ -415,7 +422,7 @@ fn an_id_that_went_may_come_again() {
     let response = appended(&mut h, with(&[150]));
     assert!(!response.duplicate && response.first_version == 201, "{response:?}");
     settle(&mut h, 1_000);
-    assert_eq!(event_rows(&h), [2, 2, 2], "the sweep leaves the new event's id");
+    assert_eq!(stored(&h), 2, "the sweep leaves the new event's id");
     assert!(appended(&mut h, with(&[150])).duplicate);
     assert!(appended(&mut h, with(&[200])).duplicate);
 }
@@ -560,7 +567,7 @@ proptest! {
         }
         settle(&mut h, 60_000);
         let left: usize = models.iter().map(|model| model.kept.len()).sum();
-        prop_assert_eq!(event_rows(&h), [left; 3]);
+        prop_assert_eq!(stored(&h), left);
         prop_assert_eq!((rows(&h, Table::StreamSweep), rows(&h, Table::Timer)), (0, 0));
         h.store.persist().unwrap();
     }

@@ -93,7 +93,8 @@ fn it_agrees_with_a_map_through_unfinished_merges_and_crashes() {
                 }
                 1 => snapshot = (engine.snapshot(), model.clone()),
                 2..20 => {
-                    engine.persist_and_merge(rng.below(50) == 0).unwrap();
+                    let merges = if rng.below(50) == 0 { Merges::Thorough } else { Merges::Due };
+                    engine.persist_and_merge(merges).unwrap();
                     durable.clone_from(&model);
                     let view = engine.view();
                     let runs = view.tables.values().flat_map(|table| &table.runs);

@@ -90,7 +90,7 @@ impl World {
     }
 
     /// The nodes that run and know a leader.
-    fn led_nodes(&self) -> Vec<usize> {
+    pub(in crate::world) fn led_nodes(&self) -> Vec<usize> {
         let is_led = |node: &usize| {
             let process = self.nodes[*node].process.as_deref();
             process.is_some_and(|process| process.replica.status().leader.is_some())

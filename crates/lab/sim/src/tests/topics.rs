@@ -1,0 +1,81 @@
+//! The sweep finds each planted bug in topics, Kafka's groups, compaction and erasure. Without a bug, the
+//! same seeds hold, and reach each case of the models.
+
+use super::planted::finds_among;
+use crate::{
+    Counts,
+    plan::{TOPICS_FROM, draw},
+    run,
+};
+use quorate_types::Planted;
+
+/// The number of seeds; one in nine has topics.
+const SWEEP: u64 = 45;
+
+fn has_topics(seed: u64) -> bool {
+    draw(seed).settings.topics
+}
+
+macro_rules! planted {
+    ($($name:ident: $bug:ident by $($rule:literal)|+;)*) => {
+        $(
+            #[test]
+            fn $name() {
+                finds_among(Planted::$bug, TOPICS_FROM, SWEEP, &[$($rule),+], has_topics);
+            }
+        )*
+    };
+}
+
+planted! {
+    a_repeated_batch_that_is_appended_again: ProducerRetryAppended by "producer-once";
+    a_batch_that_overtakes_another: ProducerGapAccepted by "producer-order";
+    a_commit_of_an_earlier_generation: OffsetCommitNotFenced by "commit-fenced";
+    a_former_coordinator_that_saves_its_group: GroupSaveNotFenced by "coordinator-fenced";
+    a_new_topic_with_the_offsets_of_the_old: RecreatedTopicKeepsOffsets by "offsets-of-the-model";
+    a_compaction_that_removes_the_latest_event: CompactionRemovesLatest by "compaction-keeps-latest";
+    a_tombstone_that_is_removed_early: TombstoneRemovedEarly by "tombstone-stays";
+    a_redaction_that_keeps_the_headers: RedactionKeepsHeaders by "redaction-of-the-model";
+    an_erasure_that_keeps_remembered_outcomes: ErasureKeepsOutcomes by "erased-from-state";
+    an_erasure_that_skips_a_member: ErasureSkipsMember by "erased-from-disks";
+}
+
+const REACHED: [&str; 19] = [
+    "Kafka groups deleted",
+    "Kafka groups saved",
+    "batches appended",
+    "batches fenced off",
+    "batches out of sequence",
+    "batches repeated",
+    "commits fenced off",
+    "coordinators fenced off",
+    "events compacted",
+    "events redacted",
+    "names erased",
+    "offsets committed",
+    "payloads erased",
+    "records deleted",
+    "snapshots installed",
+    "tombstones removed",
+    "topics changed",
+    "topics deleted",
+    "topics recreated",
+];
+
+#[test]
+fn topics_hold_if_nothing_is_planted_and_reach_each_case() {
+    let mut counts = Counts::default();
+    for seed in (TOPICS_FROM..TOPICS_FROM + SWEEP).filter(|&seed| has_topics(seed)) {
+        let report = run(&draw(seed), false);
+        assert_eq!(report.broken, None, "seed {seed}");
+        counts.add(&report.counts);
+    }
+    let missing: Vec<_> = REACHED.iter().filter(|it| !counts.events.contains_key(*it)).collect();
+    assert!(missing.is_empty(), "{missing:?} are not in {:?}", counts.events);
+}
+
+#[test]
+fn sweeps_have_topics_except_for_the_seeds_of_older_tests() {
+    assert!((20_000_000..20_000_027).any(has_topics));
+    assert!(!(TOPICS_FROM - 27..TOPICS_FROM).any(has_topics));
+}

@@ -1,0 +1,94 @@
+//! An idempotent producer, as in Kafka's clients: it pipelines up to five batches, which may overtake
+//! each other, and repeats them until they are acknowledged.
+
+use std::collections::VecDeque;
+
+use super::outbox::{Outbox, Purpose};
+use quorate_proto::{
+    command::v1::{Reason, command::Op, outcome::Result as Done},
+    kafka::v1::{InitProducerRequest, ProduceRequest, ProducerSequence},
+};
+use quorate_types::{Duration, Instant};
+
+const IN_FLIGHT_MAX: usize = 5;
+const RETRY: Duration = Duration::from_millis(400);
+
+#[derive(Debug)]
+pub(super) struct Producer {
+    number: usize,
+    /// The place of its next batch, once it has an id.
+    next: Option<ProducerSequence>,
+    /// The topic and partition of this epoch.
+    target: (String, u32),
+    /// The batches that are not acknowledged, oldest first.
+    pub(super) open: VecDeque<ProduceRequest>,
+    retry_at: Instant,
+}
+
+impl Producer {
+    pub(super) fn new(number: usize) -> Self {
+        let (target, open) = ((String::new(), 0), VecDeque::new());
+        Self { number, next: None, target, open, retry_at: Instant::ZERO }
+    }
+
+    pub(super) fn act(&mut self, outbox: &mut Outbox) {
+        if self.retry_at <= outbox.now {
+            self.retry_at = outbox.now.after(RETRY);
+            if self.next.is_none() && outbox.has_faults {
+                let purpose = Purpose::Init { producer: self.number };
+                outbox.send(Op::InitProducer(InitProducerRequest {}), Some(purpose));
+            }
+            (0..self.open.len()).for_each(|index| self.send(index, outbox));
+        }
+        if outbox.fails(600) {
+            // It restarts, and its open batches may or may not be appended.
+            *self = Self::new(self.number);
+        }
+        let Some(mut next) = self.next.filter(|_| outbox.fails(24)) else { return };
+        if next.first_sequence == 0 {
+            self.target = outbox.partition();
+        }
+        for _ in 0..outbox.pick(&[1, 1, 3]).min(IN_FLIGHT_MAX - self.open.len()) {
+            let ((topic, partition), events) = (self.target.clone(), outbox.events(&["", "", "T"]));
+            let sequence = Some(next);
+            next.first_sequence += events.len() as u32;
+            self.open.push_back(ProduceRequest { topic, partition, events, sequence });
+            self.send(self.open.len() - 1, outbox);
+        }
+        self.next = Some(next);
+    }
+
+    fn send(&self, index: usize, outbox: &mut Outbox) {
+        let batch = self.open[index].clone();
+        let (producer, sequence) = (self.number, batch.sequence.unwrap_or_default());
+        let purpose = Purpose::Batch { producer, sequence, is_oldest: index == 0 };
+        outbox.send(Op::Produce(batch), Some(purpose));
+    }
+
+    pub(super) fn got_id(&mut self, producer_id: u64) {
+        self.next.get_or_insert(ProducerSequence { producer_id, epoch: 0, first_sequence: 0 });
+    }
+
+    pub(super) fn answered(&mut self, batch: ProducerSequence, is_oldest: bool, done: &Done) {
+        let index = self.open.iter().position(|it| it.sequence == Some(batch));
+        let Some(index) = index else { return };
+        let Done::Refusal(refusal) = done else {
+            // The partition has the earlier ones too.
+            self.open.drain(..=index);
+            return;
+        };
+        let is_final = matches!(
+            refusal.reason(),
+            Reason::OutOfSequence
+                | Reason::UnknownProducer
+                | Reason::TopicNotFound
+                | Reason::ErasureRunning
+        );
+        // The topic was deleted: it reports its open batches as failed, and takes a new epoch (KIP-360).
+        if is_final && is_oldest {
+            self.open.clear();
+            self.next =
+                Some(ProducerSequence { epoch: batch.epoch + 1, first_sequence: 0, ..batch });
+        }
+    }
+}

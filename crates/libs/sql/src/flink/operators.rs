@@ -1,0 +1,343 @@
+//! Translates each operator of a plan into a view, or refuses it.
+
+use super::scalar::{
+    Result, Untranslatable, column_type, expression, interval, is_nested, name, refuse,
+};
+use super::tables::{Script, View};
+use crate::expr::Expr;
+use crate::plan::{Aggregation, Call, Plan, Query, SortKey, Step, Timing, Window};
+use crate::rewrite::build::WINDOW_COLUMNS;
+use crate::value::Type;
+
+const SETTINGS: &str = "SET 'execution.runtime-mode' = 'streaming';
+SET 'execution.checkpointing.interval' = '10 s';
+SET 'table.local-time-zone' = 'UTC';\n\n";
+
+impl Query {
+    /// A script for Flink 2.2 that computes the same rows from the same events, unless one is late
+    /// or makes this query fail. It appends them to the stream `sink`, at least once, or else ends
+    /// with a SELECT. Each of its tables gets `options`, which must have `properties.bootstrap.servers`.
+    ///
+    /// # Errors
+    /// If Flink lacks a part of the query, or is not known to compute it in the same way.
+    pub fn to_flink(
+        &self,
+        sink: Option<&str>,
+        options: &[(String, String)],
+    ) -> std::result::Result<String, Untranslatable> {
+        if self
+            .table
+            .as_ref()
+            .is_some_and(|it| !it.order.is_empty() || it.limit.is_some() || it.offset > 0)
+        {
+            return refuse(
+                "ORDER BY or LIMIT of a final result",
+                "a streaming job of Flink does not sort it",
+            );
+        }
+        let has = |test: fn(&Step) -> bool| self.plan.operators().any(|it| test(&it.step));
+        if sink.is_some()
+            && (self.plan.updating || has(|step| matches!(step, Step::Aggregate { .. })))
+        {
+            return refuse(
+                "INSERT of a result that updates or uses DISTINCT without a window",
+                "Flink's Kafka sink takes only inserts; group by a window",
+            );
+        }
+        let timed = has(|step| {
+            matches!(
+                step,
+                Step::Windows { .. }
+                    | Step::WindowAggregate { .. }
+                    | Step::Join { timing: Timing::Interval { .. }, .. }
+            )
+        });
+        let bounded = !self.is_continuous();
+        let mut script =
+            Script { text: SETTINGS.into(), options, bounded, timed, ..Script::default() };
+        let result = translate(&self.plan, &mut script, &mut Vec::new())?;
+        if let Some(stream) = sink {
+            script.sink(stream, &self.columns, &result)?;
+        } else {
+            // The cast also ends time attributes, of which a result may have only one.
+            let items = self.columns.iter().zip(&result.columns).map(|(column, item)| {
+                Ok(format!(
+                    "CAST({item} AS {}) AS {}",
+                    column_type(&column.ty)?,
+                    name(&column.name)
+                ))
+            });
+            let items = items.collect::<Result<Vec<_>>>()?.join(", ");
+            script.text += &format!("SELECT {items}\nFROM {};", result.name);
+        }
+        Ok(script.text)
+    }
+}
+
+/// `known` has the operators that already have a view.
+fn translate<'p>(
+    plan: &'p Plan,
+    script: &mut Script<'_>,
+    known: &mut Vec<(&'p Plan, View)>,
+) -> Result<View> {
+    if let Some((_, view)) = known.iter().find(|(other, _)| *other == plan) {
+        return Ok(view.clone());
+    }
+    let mut inputs = Vec::new();
+    for input in &plan.inputs {
+        inputs.push(translate(input, script, known)?);
+    }
+    let view = operator(plan, &inputs, script)?;
+    known.push((plan, view.clone()));
+    Ok(view)
+}
+
+fn operator(plan: &Plan, inputs: &[View], script: &mut Script<'_>) -> Result<View> {
+    let (label, items, rest) = match (&plan.step, inputs) {
+        (Step::Scan { source, used }, _) => return script.source(source, &plan.columns, used),
+        (Step::Filter(condition), [input]) => {
+            let condition = expression(condition, &input.columns)?;
+            let query = format!("SELECT * FROM {} WHERE {condition}", input.name);
+            return Ok(View {
+                name: script.define("filtered", &query),
+                columns: input.columns.clone(),
+            });
+        }
+        (Step::Project(exprs), [input]) => {
+            let items = exprs.iter().map(|expr| expression(expr, &input.columns));
+            let items = items.collect::<Result<Vec<_>>>()?;
+            if exprs.iter().all(|expr| expr.as_column().is_some()) {
+                return Ok(View { name: input.name.clone(), columns: items });
+            }
+            ("computed", items, format!("FROM {}", input.name))
+        }
+        (Step::Union, [first, others @ ..]) => {
+            let mut rest = format!("FROM {}", first.name);
+            for View { name, columns } in others {
+                let list = if columns.is_empty() { "1".into() } else { columns.join(", ") };
+                rest += &format!("\nUNION ALL SELECT {list} FROM {name}");
+            }
+            ("united", first.columns.clone(), rest)
+        }
+        (Step::Windows { window: Window::Session { .. }, .. }, _) => {
+            return refuse(
+                "SESSION",
+                "Flink agrees only if it is grouped by its bounds and its partition",
+            );
+        }
+        (Step::Windows { time, window, .. }, [input]) => {
+            let items = [input.columns.clone(), WINDOW_COLUMNS.map(String::from).to_vec()].concat();
+            ("windows", items, windows(input, *time, *window, &[]))
+        }
+        (Step::WindowAggregate { keys, calls, .. } | Step::Aggregate { keys, calls }, [input]) => {
+            let (items, rest) = group(plan, input, keys, calls)?;
+            ("grouped", items, rest)
+        }
+        (Step::TopN { partition, order, limit, .. }, [input]) => {
+            let numbered = numbered(plan, input, partition, order)?;
+            let items = [input.columns.clone(), vec!["`#`".into()]].concat();
+            ("ranked", items, format!("FROM ({numbered})\nWHERE `#` <= {limit}"))
+        }
+        (Step::Join { kind, keys, condition, timing }, [left, right]) => {
+            let sides = [("l", left), ("r", right)].into_iter();
+            let items: Vec<_> = sides
+                .flat_map(|(side, view)| view.columns.iter().map(move |it| format!("{side}.{it}")))
+                .collect();
+            let on = conditions(plan, &items, keys, condition.as_ref(), *timing)?.join("\n  AND ");
+            let kind = format!("{kind:?}").to_uppercase();
+            ("joined", items, format!("FROM {} l {kind} JOIN {} r\nON {on}", left.name, right.name))
+        }
+        (Step::Over { .. }, _) => {
+            return refuse(
+                "OVER, or an order by time alone,",
+                "Flink drops other rows as late, and orders rows with equal times differently",
+            );
+        }
+        (Step::LogTime, _) => {
+            return refuse(
+                "PROCTIME()",
+                "in Flink it is the clock of a machine, not log time; use event time",
+            );
+        }
+        _ => return refuse("VALUES, or a SELECT without FROM,", "only sources are translated"),
+    };
+    Ok(script.view(label, &plan.columns, &items, &rest))
+}
+
+/// The SQL of columns by which rows are grouped, sorted or joined.
+fn compared(
+    plan: &Plan,
+    input: &[String],
+    keys: impl Iterator<Item = usize>,
+) -> Result<Vec<String>> {
+    keys.map(|key| {
+        if is_nested(&plan.columns[key].ty) {
+            let construct = format!("the key `{}`", plan.columns[key].name);
+            return refuse(construct, "Flink compares an ARRAY or ROW differently; use its parts");
+        }
+        Ok(input[key].clone())
+    })
+    .collect()
+}
+
+fn windows(input: &View, time: usize, window: Window, partition: &[String]) -> String {
+    let (function, mut sizes, offset) = match window {
+        Window::Tumble { size, offset } => ("TUMBLE", vec![size], offset % size),
+        Window::Hop { slide, size, offset } => ("HOP", vec![slide, size], offset % slide),
+        Window::Cumulate { step, size, offset } => ("CUMULATE", vec![step, size], offset % size),
+        Window::Session { gap } => ("SESSION", vec![gap], 0),
+    };
+    sizes.extend((offset != 0).then_some(offset));
+    let sizes = sizes.into_iter().map(interval).collect::<Vec<_>>().join(", ");
+    let mut table = input.name.clone();
+    if matches!(window, Window::Session { .. }) && !partition.is_empty() {
+        table += &format!(" PARTITION BY ({})", partition.join(", "));
+    }
+    format!("FROM TABLE({function}(TABLE {table}, DESCRIPTOR({}), {sizes}))", input.columns[time])
+}
+
+/// The select list of an aggregation, and what follows it.
+fn group(
+    plan: &Plan,
+    input: &View,
+    keys: &[usize],
+    calls: &[Call],
+) -> Result<(Vec<String>, String)> {
+    let below = &plan.inputs[0];
+    let mut keys = compared(below, &input.columns, keys.iter().copied())?;
+    let mut items = keys.clone();
+    for call in calls {
+        let function = format!("{:?}", call.function).to_uppercase();
+        if call.ty == Type::Double && matches!(call.function, Aggregation::Sum | Aggregation::Avg) {
+            let reason = "its rounding depends on the order of the rows; use a DECIMAL";
+            return refuse(format!("{function} of a DOUBLE"), reason);
+        }
+        let argument = compared(below, &input.columns, call.argument.into_iter())?.pop();
+        let distinct = if call.distinct { "DISTINCT " } else { "" };
+        let filter = call.filter.map(|index| format!(" FILTER (WHERE {})", input.columns[index]));
+        let argument = argument.as_deref().unwrap_or("*");
+        items.push(format!("{function}({distinct}{argument}){}", filter.unwrap_or_default()));
+    }
+    let from = match plan.step {
+        Step::WindowAggregate { time, .. } if !below.roles()[time].is_event_time() => {
+            return refuse(
+                "GROUP BY of windows that were already aggregated, joined, ranked or filtered by their bounds",
+                "Flink may update such a result; aggregate first, or apply a window function to window_time",
+            );
+        }
+        Step::WindowAggregate { window: Window::Hop { slide, size, .. }, .. }
+            if size % slide != 0 =>
+        {
+            return refuse(
+                "HOP",
+                "Flink aggregates it only if the size is a multiple of the slide",
+            );
+        }
+        Step::WindowAggregate { time, window, .. } => {
+            let from = windows(input, time, window, &keys);
+            keys.extend(WINDOW_COLUMNS.map(String::from));
+            items.extend(WINDOW_COLUMNS.map(String::from));
+            from
+        }
+        _ if keys.is_empty() => {
+            return refuse(
+                "an aggregate without GROUP BY",
+                "in Flink it has no row while its input is empty",
+            );
+        }
+        _ => format!("FROM {}", input.name),
+    };
+    Ok((items, format!("{from}\nGROUP BY {}", keys.join(", "))))
+}
+
+/// The input of a top-N with the number of each row.
+fn numbered(plan: &Plan, input: &View, partition: &[usize], order: &[SortKey]) -> Result<String> {
+    let below = &plan.inputs[0];
+    let partition = compared(below, &input.columns, partition.iter().copied())?;
+    let sorted = compared(below, &input.columns, order.iter().map(|key| key.column))?;
+    let by_window = matches!(plan.step, Step::TopN { window_end: Some(_), .. });
+    let free = input.columns.iter().zip(below.roles()).position(|(column, role)| {
+        !(partition.contains(column) || sorted.contains(column) || by_window && role.is_window())
+    });
+    if free.is_some() || order.is_empty() {
+        let column = free.map_or("any column".into(), |index| name(&below.columns[index].name));
+        return refuse(
+            format!("a top-N or LIMIT that does not sort by {column}"),
+            "Flink may choose another of several equal rows; add all selected columns to ORDER BY",
+        );
+    }
+    let keys = order.iter().zip(sorted).map(|(key, column)| {
+        let direction = if key.descending { "DESC" } else { "ASC" };
+        format!("{column} {direction} NULLS {}", if key.nulls_first { "FIRST" } else { "LAST" })
+    });
+    let mut over = format!("ORDER BY {}", keys.collect::<Vec<_>>().join(", "));
+    if !partition.is_empty() {
+        over = format!("PARTITION BY {} {over}", partition.join(", "));
+    }
+    Ok(format!("SELECT *, ROW_NUMBER() OVER ({over}) AS `#` FROM {}", input.name))
+}
+
+/// The conditions of a join over the SQL of its columns.
+fn conditions(
+    plan: &Plan,
+    columns: &[String],
+    keys: &[(usize, usize)],
+    condition: Option<&Expr>,
+    timing: Timing,
+) -> Result<Vec<String>> {
+    let (left, right) = (&plan.inputs[0], &plan.inputs[1]);
+    let pair =
+        |(l, r): (usize, usize)| compared(plan, columns, [l, left.columns.len() + r].into_iter());
+    let mut all = keys.iter().map(|key| Ok(pair(*key)?.join(" = "))).collect::<Result<Vec<_>>>()?;
+    let window = |side: &Plan| {
+        side.operators().find_map(|it| match it.step {
+            Step::Windows { window, .. } | Step::WindowAggregate { window, .. } => Some(window),
+            _ => None,
+        })
+    };
+    match timing {
+        Timing::AsOf { .. } | Timing::Latest => {
+            return refuse(
+                "FOR SYSTEM_TIME AS OF",
+                "from a topic, Flink would not keep the same versions of a row",
+            );
+        }
+        _ if keys.is_empty() => {
+            return refuse(
+                "a join without an equation",
+                "Flink cannot distribute it; add one to ON",
+            );
+        }
+        Timing::Always => {}
+        Timing::Window { .. }
+            if window(left) != window(right)
+                || matches!(window(left), Some(Window::Session { .. })) =>
+        {
+            return refuse(
+                "a window join",
+                "Flink needs the same TUMBLE, HOP or CUMULATE on both sides",
+            );
+        }
+        Timing::Window { ends } => all.push(pair(ends)?.join(" = ")),
+        Timing::Interval { times, lower, upper } => {
+            if !(left.roles()[times.0].is_event_time() && right.roles()[times.1].is_event_time()) {
+                return refuse(
+                    "an interval join on window_end",
+                    "Flink would keep all rows; use window_time",
+                );
+            }
+            let times = pair(times)?;
+            for (sign, bound) in [(">=", lower), ("<=", upper)] {
+                let shift = if bound < 0 { '-' } else { '+' };
+                all.push(format!(
+                    "{} {sign} {} {shift} {}",
+                    times[1],
+                    times[0],
+                    interval(bound.abs())
+                ));
+            }
+        }
+    }
+    all.extend(condition.map(|it| expression(it, columns)).transpose()?);
+    Ok(all)
+}

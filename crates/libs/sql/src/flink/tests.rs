@@ -1,0 +1,100 @@
+//! The text of scripts, and the refusals. `tests/conformance/flink` runs such scripts on Flink.
+
+use super::scalar::interval;
+use crate::bind::{Catalog, Statement};
+
+const SOURCES: &str = "
+    CREATE SOURCE a (k STRING, n INT, f DOUBLE, d DECIMAL(38, 10), ts TIMESTAMP(3),
+      pos BIGINT METADATA FROM 'position', WATERMARK FOR ts AS ts) FROM STREAM 'a';
+    CREATE SOURCE b (k STRING PRIMARY KEY NOT ENFORCED, event_time TIMESTAMP(3) METADATA,
+      WATERMARK FOR event_time AS event_time - INTERVAL '2' SECOND) FROM STREAM PREFIX 'b:';
+    CREATE SOURCE many (ts TIMESTAMP(3), WATERMARK FOR ts AS ts) FROM STREAM PREFIX 'm.';
+    CREATE SOURCE typed (n INT) FROM STREAM 'shop/typed' WITH ('types' = 'Paid');
+    CREATE SOURCE lax (n INT) FROM STREAM 'lax' WITH ('on-error' = 'skip');
+    CREATE SOURCE odd (n INT) FROM STREAM 'a b';
+    CREATE VIEW hours AS SELECT * FROM TUMBLE(TABLE a, DESCRIPTOR(ts), INTERVAL '1' HOUR)";
+
+fn translated(sql: &str) -> Result<String, String> {
+    let mut catalog = Catalog::default();
+    for piece in crate::parse::split(SOURCES) {
+        catalog.define(piece.text).expect("the definition is valid");
+    }
+    let options = [("properties.bootstrap.servers".into(), "n:1".into())];
+    let script = match catalog.statement(sql).expect(sql) {
+        Statement::Insert { stream, query, .. } => query.to_flink(Some(&stream), &options),
+        _ => catalog.query(sql).expect(sql).to_flink(None, &options),
+    };
+    script.map_err(|error| error.to_string())
+}
+
+#[track_caller]
+fn assert_has(sql: &str, parts: &[&str]) {
+    let script = translated(sql).expect(sql);
+    for part in parts {
+        assert!(script.contains(part), "{part} is missing in:\n{script}");
+    }
+}
+
+#[test]
+fn a_script_has_its_sources_and_its_sink() {
+    assert_has(
+        "INSERT INTO STREAM 'out' SELECT k, window_end AS `end`, COUNT(*) AS n
+        FROM TUMBLE(TABLE b, DESCRIPTOR(event_time), INTERVAL '100' MINUTE)
+        GROUP BY k, window_start, window_end",
+        &[
+            "SET 'table.local-time-zone' = 'UTC';",
+            "`event_time` TIMESTAMP(3) METADATA FROM 'timestamp'",
+            "WATERMARK FOR `event_time_` AS `event_time_` - INTERVAL '2' SECOND",
+            "'topic' = 'b',",
+            "'properties.bootstrap.servers' = 'n:1'",
+            "INTERVAL '100' MINUTE(3)))\nGROUP BY `k`, window_start, window_end",
+            "`end` STRING,",
+            "'sink.delivery-guarantee' = 'at-least-once'",
+            "INSERT INTO `out`\nSELECT `k`, CAST(`window_end_` AS STRING), `COUNT`, MAP[",
+        ],
+    );
+}
+
+#[test]
+fn what_flink_spells_differently_is_rewritten() {
+    assert_has(
+        "SELECT IF(n != 1, 'it''s', k) AS `value` FROM a",
+        &[
+            "CASE WHEN (`n` <> 1) THEN CAST('it''s' AS STRING) ELSE `k` END",
+            "'scan.bounded.mode' = 'latest-offset'",
+        ],
+    );
+    assert_has("SELECT * FROM many EMIT CHANGES", &[r"'topic-pattern' = 'm\..*'"]);
+    assert_has("SELECT * FROM typed", &["'topic' = 'typed'", "'Record') IN ('Paid');"]);
+    assert_eq!(interval(-500), "INTERVAL '-0.500' SECOND");
+    assert_eq!(interval(100_500), "INTERVAL '100.500' SECOND(3, 3)");
+}
+
+#[test]
+fn a_refusal_names_the_construct() {
+    const CASES: &str = "
+        SELECT TO_TIMESTAMP(k) FROM a → TO_TIMESTAMP of (STRING)
+        SELECT CAST(k AS INT) FROM a → CAST of (STRING) to INT
+        SELECT d * d FROM a → * of (DECIMAL(38, 10), DECIMAL(38, 10))
+        SELECT k LIKE 'a_' FROM a → LIKE of
+        SELECT SUBSTRING(k, n) FROM a → SUBSTRING of
+        SELECT pos FROM a → the column `pos` of `a`
+        SELECT PROCTIME() FROM a → PROCTIME()
+        SELECT * FROM lax → 'on-error' = 'skip' of `lax`
+        SELECT * FROM odd → the stream 'a b'
+        INSERT INTO STREAM 'out' SELECT * FROM typed → the stream 'out'
+        INSERT INTO STREAM 'out' SELECT k, COUNT(*) FROM a GROUP BY k → INSERT of
+        SELECT * FROM HOP(TABLE many, DESCRIPTOR(ts), INTERVAL '1' DAY, INTERVAL '2' DAY) EMIT CHANGES → event time
+        SELECT k FROM a ORDER BY k → ORDER BY
+        SELECT COUNT(*) FROM a → an aggregate without GROUP BY
+        SELECT SUM(f) FROM a GROUP BY k → SUM of a DOUBLE
+        SELECT SUM(n) OVER (ORDER BY ts) FROM a → OVER
+        SELECT k FROM a ORDER BY n LIMIT 3 EMIT CHANGES → a top-N or LIMIT that does not sort by `k`
+        SELECT n FROM a JOIN b FOR SYSTEM_TIME AS OF a.ts ON a.k = b.k → FOR SYSTEM_TIME
+        SELECT COUNT(*) FROM hours WHERE ts > window_start GROUP BY window_start, window_end → GROUP BY of";
+    for case in CASES.trim().lines() {
+        let (sql, construct) = case.split_once(" → ").unwrap();
+        let error = translated(sql).expect_err(sql);
+        assert!(error.starts_with(&format!("cannot translate {construct}")), "{sql}: {error}");
+    }
+}

@@ -1,0 +1,523 @@
+//! Topics, partitions and groups, for the front end of Kafka's protocol.
+//!
+//! All names include the caller's namespace ([`Api::kafka_namespace`]). Every call must have passed
+//! [`Api::authenticate`]. The commands without a method here go to [`Api::execute_retried`]:
+//! `CreateTopic`, `AlterTopic`, `DeleteTopic`, `InitProducer`, `DeleteRecords`, `DeleteKafkaGroup`
+//! and `CommitOffsets`. A node that lags never reports that a topic or an offset does not exist.
+
+use core::{future::poll_fn, task::Poll};
+use std::sync::Arc;
+
+use tokio::time::{Instant, sleep_until};
+
+use crate::{
+    call::Call,
+    node::{Api, answer},
+    operation::Permission,
+    peers::Pending,
+};
+use quorate_proto::{
+    KAFKA_ADDRESS_KEY, NODE_SERVICE,
+    auth::v1::{Access, Kind},
+    command::v1::{Reason, Refusal, command::Op, outcome},
+    discovery::v1::{Instance, InstanceState, ResolveRequest},
+    kafka::v1::{Group, Offset, ProduceRequest, ProduceResponse, SaveGroupRequest},
+    refusal,
+};
+use quorate_replica::{Needs, from_store_error};
+use quorate_state_machine::{self as machine, Names, Selection, View, Wanted};
+use quorate_types::{Duration, Position};
+
+pub use quorate_state_machine::{
+    GROUP_BYTES_MAX, GroupSummary, PARTITIONS_MAX, Partition, RECORDS_MAX, StoredEvent, TopicInfo,
+};
+
+/// The most topics or partitions that one read may name.
+pub const NAMED_MAX: usize = 10_000;
+
+/// A fetch returns at most this many bytes of events, and one more event.
+pub const FETCH_BYTES_MAX: usize = 4 << 20;
+
+/// A fetch of more partitions, or of more events, runs on a thread of its own.
+const SHORT_PARTITIONS_MAX: usize = 32;
+const SHORT_EVENTS_MAX: u64 = 256;
+
+/// How long a node tries to catch up before it answers from its own state, or gives up.
+const CATCH_UP_MAX: Duration = Duration::from_secs(1);
+
+/// The time limit of a command that the node proposes for itself.
+const OWN_PATIENCE: Duration = Duration::from_secs(7);
+
+/// The nodes that serve Kafka's clients, as this node knows them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Brokers {
+    /// The cluster's id; empty before its founding.
+    pub cluster_id: String,
+    /// The nodes, ordered by id. This node is always among them.
+    pub nodes: Vec<Broker>,
+    /// The one of them that leads all partitions and coordinates all groups: the Raft leader, or else
+    /// the first. `None` while there is no Raft leader.
+    pub leader: Option<u64>,
+}
+
+/// A node that serves Kafka's clients.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Broker {
+    /// The node's id.
+    pub id: u64,
+    /// Its advertised address, `host:port`.
+    pub address: String,
+    /// Its zone; may be empty.
+    pub zone: String,
+}
+
+/// A request for the records of partitions.
+#[derive(Clone, Debug, Default)]
+pub struct Fetch {
+    /// The partitions; the first ones are served first. At most [`NAMED_MAX`].
+    pub partitions: Vec<FetchFrom>,
+    /// It waits until there are this many bytes, by [`StoredEvent::size`].
+    pub bytes_min: usize,
+    /// The limit for all partitions, in such bytes; one event may exceed it.
+    pub bytes_max: usize,
+    /// The longest wait.
+    pub wait: Duration,
+}
+
+/// A partition of a [`Fetch`].
+#[derive(Clone, Debug, Default)]
+pub struct FetchFrom {
+    /// The topic.
+    pub topic: String,
+    /// The partition.
+    pub partition: u32,
+    /// The first offset.
+    pub offset: i64,
+    /// The limit for this partition, in bytes; one event may exceed it.
+    pub bytes_max: usize,
+}
+
+/// What a fetch has found in a partition.
+#[derive(Clone, Debug)]
+pub struct Fetched {
+    /// The partition with its bounds; [`Partition::offset_of`] gives the offset of an event.
+    pub partition: Partition,
+    /// The events. Compaction leaves gaps between their versions.
+    pub events: Vec<StoredEvent>,
+}
+
+/// A place in a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OffsetAt {
+    /// The first retained offset.
+    Start,
+    /// The offset of the next record.
+    End,
+    /// The first record whose timestamp is not before this one, in milliseconds since 1970.
+    Time(i64),
+}
+
+/// An offset, and its record's timestamp if a time was searched.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FoundOffset {
+    /// The offset.
+    pub offset: u64,
+    /// In milliseconds since 1970.
+    pub time_ms: Option<i64>,
+}
+
+/// One result for each topic or partition of a request, in its order.
+pub type Each<T> = Vec<Result<T, Refusal>>;
+
+impl Api {
+    /// What precedes the caller's names of topics and groups: `NAMESPACE/`, or nothing.
+    #[must_use]
+    pub fn kafka_namespace(&self, call: &Call) -> String {
+        let home = call.rights.as_ref().and_then(|rights| rights.home());
+        home.map(|home| format!("{}/", home.name)).unwrap_or_default()
+    }
+
+    /// This node's id.
+    #[must_use]
+    pub fn node_id(&self) -> u64 {
+        self.node.directory().node_id.value()
+    }
+
+    /// The brokers. `own_address` is this node's advertised address, which is known before the node
+    /// has registered.
+    ///
+    /// # Errors
+    /// If the state cannot be read.
+    pub fn kafka_brokers(&self, own_address: &str) -> Result<Brokers, Refusal> {
+        let (own, raft_leader) = (self.node_id(), self.node.standing().0.map(|id| id.value()));
+        let request = ResolveRequest { service: NODE_SERVICE.into(), ..Default::default() };
+        let instances = self.node.view().resolve(&request).map_err(|it| from_store_error(&it))?;
+        let broker = |mut node: Instance| {
+            let id = node.instance_id.strip_prefix("node-")?.parse().ok()?;
+            let serves = node.state() != InstanceState::Draining || raft_leader == Some(id);
+            let address = node.metadata.remove(KAFKA_ADDRESS_KEY).filter(|_| serves)?;
+            Some(Broker { id, address, zone: node.zone })
+        };
+        let mut nodes: Vec<Broker> = instances.instances.into_iter().filter_map(broker).collect();
+        match nodes.iter_mut().find(|node| node.id == own) {
+            Some(node) => own_address.clone_into(&mut node.address),
+            None => {
+                nodes.push(Broker { id: own, address: own_address.into(), zone: String::new() })
+            }
+        }
+        nodes.sort_by_key(|node| node.id);
+        let listens = |id: u64| nodes.iter().any(|node| node.id == id);
+        let leader = raft_leader.map(|id| if listens(id) { id } else { nodes[0].id });
+        let cluster_id = self.node.directory().cluster_id().map(|id| id.to_string());
+        Ok(Brokers { cluster_id: cluster_id.unwrap_or_default(), nodes, leader })
+    }
+
+    /// The Raft term, if this node coordinates the groups now. What it remembers of groups from
+    /// another term may be out of date. [`Api::follow_leader`] notifies of changes.
+    #[must_use]
+    pub fn kafka_coordinator_term(&self) -> Option<u64> {
+        let own = self.node_id();
+        let coordinates = self.node.standing().0?.value() == own
+            || self.kafka_brokers("").is_ok_and(|brokers| brokers.leader == Some(own));
+        coordinates.then(|| self.node.term().value())
+    }
+
+    /// Describes topics. Without a leader, it answers from this node's state. A topic's result is
+    /// `TOPIC_NOT_FOUND`, `INVALID_ARGUMENT` for an illegal name, `PERMISSION_DENIED` if the caller may
+    /// neither read nor write it, or `NO_QUORUM` if this node cannot confirm one of these.
+    ///
+    /// # Errors
+    /// `UNAUTHENTICATED`; `TOO_LARGE` above [`NAMED_MAX`] names.
+    pub async fn kafka_topics(
+        &self,
+        names: Vec<String>,
+        call: &Call,
+    ) -> Result<Each<TopicInfo>, Refusal> {
+        check_count(names.len())?;
+        let is_current = self.try_catch_up(call).await;
+        let view = self.judged(self.node.view(), call, &Permission::Credential)?;
+        let read = move |view: &View| answer(view.topics(&names));
+        Ok(confirmed(self.reads.run(view, read).await?, &is_current))
+    }
+
+    /// The topics of the caller's namespace that it may read or write, ordered by name and without
+    /// their settings. Without a leader, it answers from this node's state. A list that reaches its
+    /// limit is cut and logged.
+    ///
+    /// # Errors
+    /// `UNAUTHENTICATED`; `OVERLOADED`.
+    pub async fn kafka_all_topics(&self, call: &Call) -> Result<Vec<TopicInfo>, Refusal> {
+        call.admit_list()?;
+        let _ = self.try_catch_up(call).await;
+        let view = self.judged(self.node.view(), call, &Permission::Credential)?;
+        let prefix = self.kafka_namespace(call);
+        let read = move |view: &View| answer(view.all_topics(&prefix).map(Ok));
+        let (topics, is_cut) = self.reads.run(view, read).await?;
+        if is_cut {
+            tracing::warn!(listed = topics.len(), "list of topics cut, clients must name the rest");
+        }
+        Ok(topics)
+    }
+
+    /// Proposes a batch, and returns the future of its outcome, which need not be polled at once.
+    /// Batches enter the log in the order in which these calls return. Nothing is retried.
+    ///
+    /// The future fails as [`Api::execute`] does, and with `TOPIC_NOT_FOUND`, `OUT_OF_SEQUENCE`,
+    /// `UNKNOWN_PRODUCER` or `PRODUCER_FENCED`. Above [`RECORDS_MAX`] records or
+    /// [`COMMAND_BYTES_MAX`](crate::COMMAND_BYTES_MAX) it fails with `TOO_LARGE`.
+    pub async fn kafka_produce(
+        self: &Arc<Self>,
+        request: ProduceRequest,
+        call: &Call,
+    ) -> Pending<'static, Result<ProduceResponse, Refusal>> {
+        let op = Op::Produce(request);
+        let rights = match machine::validate(&op) {
+            Ok(()) => self.authorize(call, &op).await,
+            Err(refused) => Err(refused),
+        };
+        let (api, call) = (Arc::clone(self), call.clone());
+        let mut proposal = Box::pin(async move {
+            let rights = rights?;
+            match api.propose_allowed(op, &rights, &call).await? {
+                outcome::Result::Produce(response) => Ok(response),
+                _ => Err(another_result()),
+            }
+        });
+        // The first poll queues the command.
+        match poll_fn(|context| Poll::Ready(proposal.as_mut().poll(context))).await {
+            Poll::Ready(result) => Box::pin(core::future::ready(result)),
+            Poll::Pending => proposal,
+        }
+    }
+
+    /// Reads records from this node's state, and waits for some as long as the request allows. The
+    /// call's operation must be of [`Kind::Wait`](crate::Kind::Wait).
+    ///
+    /// A partition's result is `TRIMMED` or `FUTURE_REVISION` if its offset is out of range,
+    /// `TOPIC_NOT_FOUND`, `PERMISSION_DENIED`, or `NO_QUORUM` if this node cannot confirm one of these.
+    ///
+    /// # Errors
+    /// `UNAUTHENTICATED`, `OVERLOADED`, `NO_QUORUM`; `TOO_LARGE` above [`NAMED_MAX`] partitions.
+    pub async fn kafka_fetch(&self, fetch: Fetch, call: Call) -> Result<Each<Fetched>, Refusal> {
+        check_count(fetch.partitions.len())?;
+        let waits = !fetch.wait.is_zero();
+        call.run_waiting(waits, |call| async move { self.wait_for_records(fetch, &call).await })
+            .await
+    }
+
+    async fn wait_for_records(&self, fetch: Fetch, call: &Call) -> Result<Each<Fetched>, Refusal> {
+        let now = Instant::now();
+        let until = now.checked_add(fetch.wait).unwrap_or(now);
+        let (fetch, mut is_current) = (Arc::new(fetch), None);
+        let mut outage = core::pin::pin!(self.node.outages().wait(Needs::CurrentState));
+        loop {
+            let (found, position, is_enough) = self.look(&fetch, call).await?;
+            if found.iter().any(Result::is_err) {
+                match is_current {
+                    Some(is_current) => {
+                        return Ok(self.reported(confirmed(found, &is_current), call));
+                    }
+                    None => is_current = Some(self.try_catch_up(call).await),
+                }
+                continue;
+            }
+            if is_enough || Instant::now() >= until {
+                return Ok(found);
+            }
+            quorate_metrics::note(|trace| trace.waited = true);
+            let streams = found.iter().flatten().map(|found| &*found.partition.stream);
+            let appended = self.node.feed().appended(&streams.collect::<Vec<_>>(), position);
+            tokio::select! {
+                biased;
+                () = sleep_until(until) => return Ok(found),
+                () = self.drain().cancelled() => return Ok(found),
+                refused = &mut outage => return Err(refused),
+                () = appended => {}
+            }
+        }
+    }
+
+    /// Reads one view. Returns its position too, and whether the fetch need not wait.
+    async fn look(
+        &self,
+        fetch: &Arc<Fetch>,
+        call: &Call,
+    ) -> Result<(Each<Fetched>, Position, bool), Refusal> {
+        let view = self.judged(self.node.view(), call, &Permission::Credential)?;
+        if fetch.partitions.len() <= SHORT_PARTITIONS_MAX {
+            let located = locate(&view, fetch);
+            let behind = located.iter().flatten().map(|(partition, from)| partition.end - from);
+            if behind.sum::<u64>() <= SHORT_EVENTS_MAX {
+                return read_records(&view, fetch, located);
+            }
+        }
+        let fetch = Arc::clone(fetch);
+        self.reads.run(view, move |view| read_records(view, &fetch, locate(view, &fetch))).await
+    }
+
+    /// Finds an offset for each topic, partition and place, after everything that was acknowledged
+    /// before the call. It is `None` if no record is as late as the time. A partition's result may be
+    /// `TOPIC_NOT_FOUND` or `PERMISSION_DENIED`.
+    ///
+    /// # Errors
+    /// `UNAUTHENTICATED`, `NO_QUORUM`; `TOO_LARGE` above [`NAMED_MAX`] partitions.
+    pub async fn kafka_offsets(
+        &self,
+        places: Vec<(String, u32, OffsetAt)>,
+        call: &Call,
+    ) -> Result<Each<Option<FoundOffset>>, Refusal> {
+        check_count(places.len())?;
+        let view = self.judged(self.view(false, call).await?, call, &Permission::Credential)?;
+        let read = move |view: &View| Ok(places.iter().map(|it| find_offset(view, it)).collect());
+        Ok(self.reported(self.reads.run(view, read).await?, call))
+    }
+
+    /// Checks that the caller may be a member of a group.
+    ///
+    /// # Errors
+    /// `UNAUTHENTICATED` or `PERMISSION_DENIED`; `NO_QUORUM` if this node cannot confirm that.
+    pub async fn kafka_admit_member(&self, group: &str, call: &Call) -> Result<(), Refusal> {
+        let wanted = Wanted::new(Access::Write, Kind::Group, Names::exact(group));
+        self.authorize(call, &wanted).await.map(drop)
+    }
+
+    /// Stores a group, and returns its new revision. Without a call, the node itself does, as it must
+    /// when a member has timed out. Nothing is retried.
+    ///
+    /// # Errors
+    /// As [`Api::execute`]; `WRONG_GENERATION` if the group has another revision; `TOO_LARGE` above
+    /// [`GROUP_BYTES_MAX`].
+    pub async fn kafka_save_group(
+        &self,
+        request: SaveGroupRequest,
+        call: Option<&Call>,
+    ) -> Result<u64, Refusal> {
+        let op = Op::SaveKafkaGroup(request);
+        let result = match call {
+            Some(call) => Some(self.propose(op, call).await?),
+            None => {
+                machine::validate(&op)?;
+                self.node.propose(op, Some(Instant::now() + OWN_PATIENCE)).await?.result
+            }
+        };
+        match result {
+            Some(outcome::Result::SaveKafkaGroup(saved)) => Ok(saved.revision),
+            Some(outcome::Result::Refusal(refused)) => Err(refused),
+            _ => Err(another_result()),
+        }
+    }
+
+    /// As [`Api::kafka_group`], for the node itself as the coordinator.
+    ///
+    /// # Errors
+    /// `NO_QUORUM` or `DEADLINE_EXCEEDED`.
+    pub async fn kafka_load_group(&self, name: &str) -> Result<Option<(Group, u64)>, Refusal> {
+        self.barrier(Some(Instant::now() + OWN_PATIENCE)).await?;
+        answer(self.node.view().kafka_group(name).map(Ok))
+    }
+
+    /// The names of at most `limit` groups that have members, for the node itself as the coordinator.
+    ///
+    /// # Errors
+    /// As [`Api::kafka_load_group`].
+    pub async fn kafka_occupied_groups(&self, limit: usize) -> Result<Vec<String>, Refusal> {
+        self.barrier(Some(Instant::now() + OWN_PATIENCE)).await?;
+        let read = move |view: &View| answer(view.occupied_kafka_groups(limit).map(Ok));
+        self.reads.run(self.node.view(), read).await
+    }
+
+    /// A group with its revision, after everything that was acknowledged before the call.
+    ///
+    /// # Errors
+    /// `PERMISSION_DENIED` if the caller may neither read nor write it; `UNAUTHENTICATED`, `NO_QUORUM`.
+    pub async fn kafka_group(
+        &self,
+        name: &str,
+        call: &Call,
+    ) -> Result<Option<(Group, u64)>, Refusal> {
+        answer(self.view_of_group(name, call).await?.kafka_group(name).map(Ok))
+    }
+
+    /// The committed offsets of a group, at most 2 MiB, ordered by topic and partition. It omits
+    /// partitions that the caller may not read. A missing group has none.
+    ///
+    /// # Errors
+    /// As [`Api::kafka_group`].
+    pub async fn kafka_committed(&self, group: &str, call: &Call) -> Result<Vec<Offset>, Refusal> {
+        let (view, group) = (self.view_of_group(group, call).await?, group.to_owned());
+        self.reads.run(view, move |view| answer(view.committed_offsets(&group).map(Ok))).await
+    }
+
+    /// The groups of the caller's namespace that it may read, ordered by name.
+    ///
+    /// # Errors
+    /// `UNAUTHENTICATED`, `NO_QUORUM`, `OVERLOADED`; `TOO_LARGE` above 10,000 groups.
+    pub async fn kafka_groups(&self, call: &Call) -> Result<Vec<GroupSummary>, Refusal> {
+        call.admit_list()?;
+        let view = self.judged(self.view(false, call).await?, call, &Permission::Credential)?;
+        let prefix = self.kafka_namespace(call);
+        self.reads.run(view, move |view| answer(view.kafka_groups(&prefix))).await
+    }
+
+    async fn view_of_group(&self, name: &str, call: &Call) -> Result<View, Refusal> {
+        let view = self.judged(self.view(false, call).await?, call, &Permission::Credential)?;
+        let wanted = |access| Wanted::new(access, Kind::Group, Names::exact(name));
+        if view.viewer().is_some_and(|rights| rights.allows(&wanted(Access::Write))) {
+            return Ok(view);
+        }
+        self.judged(view, call, &wanted(Access::Read))
+    }
+
+    async fn try_catch_up(&self, call: &Call) -> Result<(), Refusal> {
+        let limit = Instant::now() + CATCH_UP_MAX;
+        let deadline = call.deadline.map_or(limit, |deadline| deadline.min(limit));
+        if self.knows_leader() && self.barrier(Some(deadline)).await.is_ok() {
+            return Ok(());
+        }
+        Err(refusal(Reason::NoQuorum, "this node cannot reach the leader: use another node"))
+    }
+
+    /// Logs and counts the first denial among the results.
+    fn reported<T>(&self, results: Each<T>, call: &Call) -> Each<T> {
+        let mut refusals = results.iter().filter_map(|result| result.as_ref().err());
+        if let Some(denial) = refusals.find(|it| it.reason() == Reason::PermissionDenied) {
+            let user = call.rights.as_ref().map_or("", |rights| rights.user());
+            self.auth.refused(user, call.label(), denial.clone());
+        }
+        results
+    }
+}
+
+fn check_count(count: usize) -> Result<(), Refusal> {
+    if count <= NAMED_MAX {
+        return Ok(());
+    }
+    let message =
+        format!("the request names {count} topics or partitions; at most {NAMED_MAX} fit");
+    Err(refusal(Reason::TooLarge, message).with("limit", NAMED_MAX))
+}
+
+fn another_result() -> Refusal {
+    refusal(Reason::Internal, "the state machine returned a result of another kind")
+}
+
+/// Replaces the refusals of a state that may be out of date.
+fn confirmed<T>(results: Each<T>, is_current: &Result<(), Refusal>) -> Each<T> {
+    let Err(doubt) = is_current else { return results };
+    results.into_iter().map(|result| result.map_err(|_| doubt.clone())).collect()
+}
+
+/// The partitions of a fetch, each with its first offset, which is within its bounds.
+fn locate(view: &View, fetch: &Fetch) -> Each<(Partition, u64)> {
+    let locate = |from: &FetchFrom| {
+        let partition = answer(view.partition(&from.topic, from.partition))?;
+        let (start, end) = (partition.start, partition.end);
+        let reason = match u64::try_from(from.offset) {
+            Ok(offset) if (start..=end).contains(&offset) => return Ok((partition, offset)),
+            Ok(offset) if offset > end => Reason::FutureRevision,
+            _ => Reason::Trimmed,
+        };
+        let message = format!("offset {} is out of range: read from {start} to {end}", from.offset);
+        Err(refusal(reason, message).with("start_offset", start).with("end_offset", end))
+    };
+    fetch.partitions.iter().map(locate).collect()
+}
+
+fn read_records(
+    view: &View,
+    fetch: &Fetch,
+    located: Each<(Partition, u64)>,
+) -> Result<(Each<Fetched>, Position, bool), Refusal> {
+    let (mut bytes, mut is_full) = (0, false);
+    let bytes_max = fetch.bytes_max.clamp(1, FETCH_BYTES_MAX);
+    let mut read = |(partition, offset): (Partition, u64), from: &FetchFrom| {
+        let mut events = Vec::new();
+        if offset < partition.end && bytes < bytes_max {
+            let of = Selection { stream: &partition.stream, ..Selection::default() };
+            let limit = from.bytes_max.min(bytes_max - bytes);
+            let page = view.stored_page(&of, partition.base + offset + 1, RECORDS_MAX, limit);
+            let page = page.map_err(|error| from_store_error(&error))?;
+            bytes += page.events.iter().map(StoredEvent::size).sum::<usize>();
+            is_full |= page.more;
+            events = page.events;
+        }
+        Ok(Fetched { partition, events })
+    };
+    let found = located.into_iter().zip(&fetch.partitions).map(|(at, from)| read(at?, from));
+    let found = found.collect();
+    let position = view.head().map_err(|error| from_store_error(&error))?.position;
+    Ok((found, position, is_full || bytes >= fetch.bytes_min.min(bytes_max)))
+}
+
+fn find_offset(
+    view: &View,
+    (topic, partition, at): &(String, u32, OffsetAt),
+) -> Result<Option<FoundOffset>, Refusal> {
+    let partition = answer(view.partition(topic, *partition))?;
+    Ok(match *at {
+        OffsetAt::Start => Some(FoundOffset { offset: partition.start, time_ms: None }),
+        OffsetAt::End => Some(FoundOffset { offset: partition.end, time_ms: None }),
+        OffsetAt::Time(time_ms) => answer(view.offset_since(&partition, time_ms).map(Ok))?
+            .map(|(offset, time_ms)| FoundOffset { offset, time_ms: Some(time_ms) }),
+    })
+}

@@ -1,0 +1,118 @@
+//! DescribeConfigs and IncrementalAlterConfigs.
+
+use super::settings::{Edit, Settings};
+use crate::{
+    codec::{Decoded, Malformed, Reader, Writer},
+    context::Context,
+    errors::{Code, Failure},
+};
+use quorate_api::kafka::{NAMED_MAX, TopicInfo};
+use quorate_proto::{command::v1::command::Op, kafka::v1::AlterTopicRequest};
+
+/// Types of resources.
+const TOPIC: i8 = 2;
+const BROKER: i8 = 4;
+
+/// Sources of values.
+const OF_TOPIC: i8 = 1;
+const DEFAULT: i8 = 5;
+
+/// A topic, by its full name.
+pub(super) async fn find(context: &Context, name: &str) -> Result<TopicInfo, Failure> {
+    let mut found = context.api.kafka_topics(vec![name.to_owned()], &context.call()?).await?;
+    Ok(found.pop().expect("each name has a result")?)
+}
+
+/// Executes a command, or only checks that the caller may.
+pub(super) async fn execute(context: &Context, op: Op, only_checks: bool) -> Result<(), Failure> {
+    let call = context.call()?;
+    if only_checks {
+        context.api.check(&call.principal, &op, call.operation.name)?;
+    } else {
+        context.api.execute_retried(op, call).await?;
+    }
+    Ok(())
+}
+
+fn topic(context: &Context, kind: i8, name: &str) -> Result<String, Failure> {
+    if kind != TOPIC {
+        return Err(Failure::new(Code::INVALID_REQUEST, "only topics have settings here"));
+    }
+    context.topic(name)
+}
+
+/// Answers DescribeConfigs. A broker has no settings of Kafka.
+pub(crate) async fn describe(
+    context: &Context,
+    mut request: Reader<'_>,
+    response: &mut Writer,
+) -> Decoded<()> {
+    let resources = request.array(|it| Ok((it.i8()?, it.string()?, it.array(Reader::string)?)))?;
+    if resources.len() > NAMED_MAX {
+        return Err(Malformed("the request names more than 10000 resources"));
+    }
+    let names = resources.iter().map(|(kind, name, _)| topic(context, *kind, name));
+    let names = names.map(Result::unwrap_or_default).collect();
+    let found = match context.call() {
+        Ok(call) => context.api.kafka_topics(names, &call).await,
+        Err(refusal) => Err(refusal),
+    };
+    response.throttle();
+    response.array(resources.iter().enumerate(), |response, (index, (kind, name, keys))| {
+        let settings = (*kind != BROKER).then(|| -> Result<Settings, Failure> {
+            topic(context, *kind, name)?;
+            let info = found.as_ref().and_then(|each| each[index].as_ref());
+            Ok(Settings::of(info.map_err(Clone::clone)?))
+        });
+        let settings = settings.transpose();
+        response.outcome(&settings);
+        response.i8(*kind);
+        response.string(name);
+        let all = settings.iter().flatten().flat_map(Settings::all);
+        let wanted = Vec::from_iter(all.filter(|it| keys.is_empty() || keys.contains(&it.0)));
+        response.array(wanted, |response, (name, value, is_default)| {
+            response.string(name);
+            response.string(value);
+            // Read-only, the source, sensitive, and the synonyms.
+            response.bool(false);
+            response.i8(if is_default { DEFAULT } else { OF_TOPIC });
+            response.bool(false);
+            response.count(0);
+        });
+    });
+    Ok(())
+}
+
+async fn alter_one(
+    context: &Context,
+    name: Result<String, Failure>,
+    edits: &[Edit<'_>],
+    only_checks: bool,
+) -> Result<(), Failure> {
+    let name = name?;
+    let (limits, configs) = Settings::of(&find(context, &name).await?).change(edits)?;
+    let request = AlterTopicRequest { name, limits: Some(limits), configs, ..Default::default() };
+    execute(context, Op::AlterTopic(request), only_checks).await
+}
+
+/// Answers IncrementalAlterConfigs.
+pub(crate) async fn alter(
+    context: &Context,
+    mut request: Reader<'_>,
+    response: &mut Writer,
+) -> Decoded<()> {
+    let resources = request.array(|it| {
+        let (kind, name) = (it.i8()?, it.string()?);
+        Ok((kind, name, it.array(|it| Ok((it.string()?, it.i8()?, it.nullable_string()?)))?))
+    })?;
+    let only_checks = request.bool()?;
+    response.throttle();
+    response.count(resources.len());
+    for (kind, name, edits) in resources {
+        let altered = alter_one(context, topic(context, kind, name), &edits, only_checks).await;
+        response.outcome(&altered);
+        response.i8(kind);
+        response.string(name);
+    }
+    Ok(())
+}

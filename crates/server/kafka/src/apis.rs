@@ -1,0 +1,110 @@
+//! The table of the APIs that this listener announces, with their versions and handlers.
+//!
+//! Clients use the newest version that both sides know, and those here are the oldest that all
+//! current clients accept. None has topic ids or leader epochs. The APIs of transactions are missing
+//! on purpose, so that such clients fail at once.
+
+use std::ops::RangeInclusive;
+
+use crate::{
+    admin::{configs, topics},
+    codec::{Reader, Writer},
+    context::{Context, Handling},
+    errors::Code,
+    fetch,
+    groups::{Groups, directory, membership, offsets},
+    list_offsets, metadata, produce,
+};
+use quorate_api::{
+    Class::{self, Keys, Locks, Sessions},
+    Kind::{self, Change, Exempt, Read, Wait},
+    Operation, Permission,
+};
+
+/// Reads a request after its header, and writes its response.
+pub(crate) type Handler =
+    for<'a> fn(&'a Groups, &'a Context, Reader<'a>, &'a mut Writer) -> Handling<'a>;
+
+/// Who answers a request.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Route {
+    /// A handler, once all earlier requests of the connection are answered.
+    Handler(Handler),
+    /// `produce.rs`, without waiting for earlier requests of this kind.
+    Produce,
+    /// The connection, also before it is authenticated.
+    ApiVersions,
+    SaslHandshake,
+    SaslAuthenticate,
+}
+
+/// An API.
+#[derive(Debug)]
+pub(crate) struct Row {
+    pub(crate) key: i16,
+    pub(crate) versions: RangeInclusive<i16>,
+    /// The first flexible version.
+    pub(crate) flexible: i16,
+    /// Its name is `/kafka/` and that of the API.
+    pub(crate) operation: Operation,
+    pub(crate) route: Route,
+}
+
+const fn row(
+    (key, name): (i16, &'static str),
+    (versions, flexible): (RangeInclusive<i16>, i16),
+    (kind, class): (Kind, Class),
+    route: Route,
+) -> Row {
+    let permission = if kind.is_exempt() { Permission::Public } else { Permission::OfRequest };
+    let completes = !matches!(kind, Wait);
+    let operation = Operation { completes, ..Operation::new(name, kind, class, permission) };
+    Row { key, versions, flexible, operation, route }
+}
+
+/// All APIs: key and name; versions and the first flexible one; kind and class; route.
+#[rustfmt::skip]
+pub(crate) static APIS: &[Row] = &[
+    // librdkafka 2.0 compresses only if version 0 is announced. Versions below 3 are refused.
+    row((0, "/kafka/Produce"), (0..=8, 9), (Change, Keys), Route::Produce),
+    row((1, "/kafka/Fetch"), (4..=11, 12), (Wait, Keys), Route::Handler(|_, c, r, w| Box::pin(fetch::answer(c, r, w)))),
+    row((2, "/kafka/ListOffsets"), (1..=5, 6), (Read, Keys), Route::Handler(|_, c, r, w| Box::pin(list_offsets::answer(c, r, w)))),
+    row((3, "/kafka/Metadata"), (0..=8, 9), (Read, Locks), Route::Handler(|_, c, r, w| Box::pin(metadata::answer(c, r, w)))),
+    row((8, "/kafka/OffsetCommit"), (2..=7, 8), (Change, Keys), Route::Handler(|_, c, r, w| Box::pin(offsets::commit(c, r, w)))),
+    row((9, "/kafka/OffsetFetch"), (1..=5, 6), (Read, Keys), Route::Handler(|_, c, r, w| Box::pin(offsets::fetch(c, r, w)))),
+    row((10, "/kafka/FindCoordinator"), (0..=2, 3), (Read, Locks), Route::Handler(|_, c, r, w| Box::pin(directory::find(c, r, w)))),
+    row((11, "/kafka/JoinGroup"), (0..=5, 6), (Wait, Locks), Route::Handler(|g, c, r, w| Box::pin(membership::join(g, c, r, w)))),
+    row((12, "/kafka/Heartbeat"), (0..=3, 4), (Change, Sessions), Route::Handler(|g, c, r, w| Box::pin(membership::heartbeat(g, c, r, w)))),
+    row((13, "/kafka/LeaveGroup"), (0..=3, 4), (Change, Locks), Route::Handler(|g, c, r, w| Box::pin(membership::leave(g, c, r, w)))),
+    row((14, "/kafka/SyncGroup"), (0..=3, 4), (Wait, Locks), Route::Handler(|g, c, r, w| Box::pin(membership::sync(g, c, r, w)))),
+    row((15, "/kafka/DescribeGroups"), (0..=4, 5), (Read, Keys), Route::Handler(|g, c, r, w| Box::pin(directory::describe(g, c, r, w)))),
+    row((16, "/kafka/ListGroups"), (0..=5, 3), (Read, Keys), Route::Handler(|g, c, r, w| Box::pin(directory::list(g, c, r, w)))),
+    row((17, "/kafka/SaslHandshake"), (0..=1, 2), (Exempt, Locks), Route::SaslHandshake),
+    row((18, "/kafka/ApiVersions"), (0..=4, 3), (Exempt, Locks), Route::ApiVersions),
+    row((19, "/kafka/CreateTopics"), (2..=4, 5), (Change, Keys), Route::Handler(|_, c, r, w| Box::pin(topics::create(c, r, w)))),
+    row((20, "/kafka/DeleteTopics"), (1..=3, 4), (Change, Keys), Route::Handler(|_, c, r, w| Box::pin(topics::delete(c, r, w)))),
+    row((21, "/kafka/DeleteRecords"), (0..=1, 2), (Change, Keys), Route::Handler(|_, c, r, w| Box::pin(topics::trim(c, r, w)))),
+    row((22, "/kafka/InitProducerId"), (0..=4, 2), (Change, Keys), Route::Handler(|_, c, r, w| Box::pin(produce::init(c, r, w)))),
+    row((32, "/kafka/DescribeConfigs"), (1..=2, 4), (Read, Keys), Route::Handler(|_, c, r, w| Box::pin(configs::describe(c, r, w)))),
+    row((36, "/kafka/SaslAuthenticate"), (0..=2, 2), (Exempt, Locks), Route::SaslAuthenticate),
+    row((42, "/kafka/DeleteGroups"), (0..=1, 2), (Change, Keys), Route::Handler(|_, c, r, w| Box::pin(directory::delete(c, r, w)))),
+    row((44, "/kafka/IncrementalAlterConfigs"), (0..=0, 1), (Change, Keys), Route::Handler(|_, c, r, w| Box::pin(configs::alter(c, r, w)))),
+];
+
+/// Answers ApiVersions. A version that is too new gets an error in the layout of version 0, and the
+/// client asks again.
+pub(crate) fn announce(row: &Row, version: i16, response: &mut Writer) {
+    let is_known = row.versions.contains(&version);
+    response.is_flexible = is_known && version >= row.flexible;
+    response.code(if is_known { Code::NONE } else { Code::UNSUPPORTED_VERSION });
+    response.array(APIS, |response, api| {
+        response.i16(api.key);
+        response.i16(*api.versions.start());
+        response.i16(*api.versions.end());
+        response.tags();
+    });
+    if is_known && version >= 1 {
+        response.throttle();
+    }
+    response.tags();
+}

@@ -1,0 +1,247 @@
+//! Record batches of format 2: from a producer's batch to events, and from stored events to a batch.
+//!
+//! A record's key, value, headers and timestamp are an event's key, data, headers and event time.
+//! Keys and values are not copied on the way in. Batches for consumers are never compressed.
+
+use bytes::Bytes;
+use prost_types::Timestamp;
+
+use crate::{
+    codec::{Decoded, Malformed, Reader, Writer},
+    compression::{self, decompress},
+    errors::{Code, Failure},
+};
+use quorate_api::{
+    COMMAND_BYTES_MAX,
+    kafka::{RECORDS_MAX, StoredEvent},
+};
+use quorate_proto::{
+    RECORD_TYPE, TYPE_HEADER,
+    event::v1::{Event, Header},
+    kafka::v1::ProducerSequence,
+};
+
+/// The most headers of all records of a batch. Each takes 28 times its smallest encoding in memory.
+const HEADERS_MAX: usize = 1 << 17;
+
+/// The length of the longest type of an event, in bytes.
+const TYPE_BYTES_MAX: usize = 256;
+
+/// The attributes of a batch: the codec, and the marks of transactions.
+const CODEC_MASK: i16 = 0x07;
+const TRANSACTION_MASK: i16 = 0x30;
+
+/// The place of the byte of the attributes that has the codec.
+const CODEC_AT: usize = 22;
+
+/// The timestamp of a record that has none.
+const NO_TIMESTAMP: i64 = -1;
+
+/// A producer's batch.
+#[derive(Debug)]
+pub(crate) struct Batch {
+    pub(crate) sequence: Option<ProducerSequence>,
+    /// Its records without compression.
+    pub(crate) records: Bytes,
+    /// Their number, according to the producer.
+    count: i32,
+    /// What their timestamps are relative to.
+    time_ms: i64,
+}
+
+impl From<Malformed> for Failure {
+    fn from(Malformed(reason): Malformed) -> Self {
+        Self::new(Code::INVALID_RECORD, format!("the batch is malformed: {reason}"))
+    }
+}
+
+fn too_large(limit: usize, what: &str) -> Failure {
+    let message = format!("the batch has more than {limit} {what}: send smaller batches");
+    Failure::new(Code::MESSAGE_TOO_LARGE, message)
+}
+
+pub(crate) fn too_many_bytes(limit: usize) -> Failure {
+    too_large(limit.min(COMMAND_BYTES_MAX), "bytes without compression")
+}
+
+/// Decodes the records of a partition in a Produce request, which must be one batch.
+pub(crate) fn decode(whole: &Bytes) -> Result<Batch, Failure> {
+    let mut batch = Reader::new(whole, false);
+    let (_offset, length, _epoch, format) = (batch.i64()?, batch.i32()?, batch.i32()?, batch.i8()?);
+    if format != 2 {
+        let message =
+            format!("the records have format {format}: use a client for Kafka 0.11 or later");
+        return Err(Failure::new(Code::UNSUPPORTED_FOR_MESSAGE_FORMAT, message));
+    }
+    if usize::try_from(length) != Ok(whole.len() - 12) {
+        return Err(Malformed("a partition must have exactly one").into());
+    }
+    if batch.i32()?.cast_unsigned() != crc32c::crc32c(batch.rest()) {
+        return Err(Failure::new(Code::CORRUPT_MESSAGE, "the batch has a wrong checksum"));
+    }
+    let (attributes, _last_delta, time_ms) = (batch.i16()?, batch.i32()?, batch.i64()?);
+    let (_max_time, producer_id, epoch) = (batch.i64()?, batch.i64()?, batch.i16()?);
+    let (first_sequence, count) = (batch.i32()?, batch.i32()?);
+    if attributes & TRANSACTION_MASK != 0 {
+        let message = "Kafka's transactions are not supported: unset transactional.id";
+        return Err(Failure::new(Code::INVALID_RECORD, message));
+    }
+    let sequence = match (producer_id.try_into(), epoch.try_into(), first_sequence.try_into()) {
+        (Ok(producer_id), Ok(epoch), Ok(first_sequence)) => {
+            Some(ProducerSequence { producer_id, epoch, first_sequence })
+        }
+        (Ok(_), ..) => return Err(Malformed("its epoch or its sequence is negative").into()),
+        (Err(_), ..) => None,
+    };
+    let records = match attributes & CODEC_MASK {
+        _ if batch.rest().len() > COMMAND_BYTES_MAX => Err(compression::Error::TooLarge),
+        0 => Ok(batch.share(batch.rest())),
+        codec => decompress(codec, batch.rest(), COMMAND_BYTES_MAX).map(Bytes::from),
+    };
+    let records = records.map_err(|error| match error {
+        compression::Error::TooLarge => too_many_bytes(COMMAND_BYTES_MAX),
+        compression::Error::Corrupt => Malformed("it cannot be decompressed").into(),
+    })?;
+    Ok(Batch { sequence, records, count, time_ms })
+}
+
+/// Whether a batch that is not decoded yet names a codec.
+pub(crate) fn is_compressed(whole: &[u8]) -> bool {
+    whole.get(CODEC_AT).is_some_and(|byte| i16::from(*byte) & CODEC_MASK != 0)
+}
+
+/// The events of a batch. They take up to 35 times its size.
+pub(crate) fn events(batch: &Batch) -> Result<Vec<Event>, Failure> {
+    let records = &batch.records;
+    // The first pass only counts, so that the events are allocated once.
+    let (mut reader, mut count) = (Reader::new(records, false), 0);
+    while !reader.rest().is_empty() {
+        field(&mut reader)?;
+        count += 1;
+        if count > RECORDS_MAX {
+            return Err(too_large(RECORDS_MAX, "records"));
+        }
+    }
+    if usize::try_from(batch.count) != Ok(count) || count == 0 {
+        return Err(Malformed("its number of records is wrong").into());
+    }
+    let (mut reader, mut headers_left) = (Reader::new(records, false), HEADERS_MAX);
+    let mut events = Vec::with_capacity(count);
+    for _ in 0..count {
+        let length = reader.varint()?;
+        let before = reader.rest().len();
+        let (_attributes, time_delta, _offset) = (reader.i8()?, reader.varint()?, reader.varint()?);
+        let time_ms = batch.time_ms.saturating_add(time_delta);
+        let mut event = Event {
+            key: field(&mut reader)?.map(|key| reader.share(key)),
+            data: field(&mut reader)?.map(|data| reader.share(data)),
+            event_time: (time_ms != NO_TIMESTAMP).then(|| Timestamp {
+                seconds: time_ms.div_euclid(1_000),
+                nanos: time_ms.rem_euclid(1_000) as i32 * 1_000_000,
+            }),
+            ..Event::default()
+        };
+        let headers = usize::try_from(reader.varint()?).unwrap_or(0);
+        let left = headers_left.checked_sub(headers);
+        headers_left = left.ok_or_else(|| too_large(HEADERS_MAX, "headers"))?;
+        event.headers.reserve_exact(headers.min(reader.rest().len() / 2));
+        for _ in 0..headers {
+            let name = field(&mut reader)?.and_then(|name| str::from_utf8(name).ok());
+            let name = name.ok_or(Malformed("the name of a header is not UTF-8"))?.to_owned();
+            let value = field(&mut reader)?.map(|value| reader.share(value));
+            event.headers.push(Header { name, value });
+        }
+        if usize::try_from(length) != Ok(before - reader.rest().len()) {
+            return Err(Malformed("a record has a wrong length").into());
+        }
+        if let Some(kind) = event.headers.last().and_then(type_in) {
+            event.r#type = kind.to_owned();
+            event.headers.pop();
+        }
+        events.push(event);
+    }
+    Ok(events)
+}
+
+/// Bytes after their length as a varint; a negative length is null.
+fn field<'a>(reader: &mut Reader<'a>) -> Decoded<Option<&'a [u8]>> {
+    usize::try_from(reader.varint()?).ok().map(|length| reader.take(length)).transpose()
+}
+
+/// The type that a record's last header gives its event, if a consumer then gets that header back.
+fn type_in(header: &Header) -> Option<&str> {
+    let value = header.value.as_ref().filter(|_| header.name == TYPE_HEADER)?;
+    let is_valid = (1..=TYPE_BYTES_MAX).contains(&value.len()) && !value.contains(&0);
+    str::from_utf8(value).ok().filter(|kind| is_valid && *kind != RECORD_TYPE)
+}
+
+/// Writes events of one partition as batches. `base` is the version before that of offset 0.
+pub(crate) fn encode(mut events: &[StoredEvent], base: u64, out: &mut Writer) {
+    while let Some(first) = events.first() {
+        let is_near = |event: &StoredEvent| i32::try_from(event.version - first.version).is_ok();
+        let batch;
+        (batch, events) = events.split_at(events.partition_point(is_near));
+        out.i64((first.version - base - 1).cast_signed());
+        let start = out.begin_sized();
+        // No leader epoch, and the format.
+        out.i32(-1);
+        out.i8(2);
+        out.i32(0);
+        let checked = out.buffer.len();
+        out.i16(0);
+        out.i32((batch[batch.len() - 1].version - first.version) as i32);
+        let base_time_ms = first.time_ms();
+        out.i64(base_time_ms);
+        let (latest_at, mut latest_ms) = (out.buffer.len(), base_time_ms);
+        out.i64(0);
+        // No producer, epoch and sequence.
+        out.buffer.extend_from_slice(&[0xff; 14]);
+        out.i32(batch.len() as i32);
+        for event in batch {
+            let offset_delta = (event.version - first.version).cast_signed();
+            let time_ms = event.time_ms();
+            latest_ms = latest_ms.max(time_ms);
+            record(event, [time_ms - base_time_ms, offset_delta], out);
+        }
+        out.buffer[latest_at..latest_at + 8].copy_from_slice(&latest_ms.to_be_bytes());
+        let checksum = crc32c::crc32c(&out.buffer[checked..]);
+        out.buffer[checked - 4..checked].copy_from_slice(&checksum.to_be_bytes());
+        out.end_sized(start);
+    }
+}
+
+fn record(event: &StoredEvent, deltas: [i64; 2], out: &mut Writer) {
+    let (key, data, kind) = (event.key(), event.data(), event.kind());
+    let typed = (kind != RECORD_TYPE).then_some((TYPE_HEADER.as_bytes(), Some(kind.as_bytes())));
+    let (mut count, mut size) = (0, 1 + field_size(key) + field_size(data));
+    for (name, value) in event.headers().chain(typed) {
+        count += 1;
+        size += field_size(Some(name)) + field_size(value);
+    }
+    size += varint_size(deltas[0]) + varint_size(deltas[1]) + varint_size(count);
+    out.varint(size as i64);
+    out.i8(0);
+    out.varint(deltas[0]);
+    out.varint(deltas[1]);
+    write_field(key, out);
+    write_field(data, out);
+    out.varint(count);
+    for (name, value) in event.headers().chain(typed) {
+        write_field(Some(name), out);
+        write_field(value, out);
+    }
+}
+
+fn write_field(bytes: Option<&[u8]>, out: &mut Writer) {
+    out.varint(bytes.map_or(-1, |bytes| bytes.len() as i64));
+    out.buffer.extend_from_slice(bytes.unwrap_or_default());
+}
+
+fn field_size(bytes: Option<&[u8]>) -> usize {
+    bytes.map_or(1, |bytes| varint_size(bytes.len() as i64) + bytes.len())
+}
+
+const fn varint_size(value: i64) -> usize {
+    let zigzag = ((value << 1) ^ (value >> 63)).cast_unsigned();
+    (zigzag | 1).ilog2() as usize / 7 + 1
+}

@@ -1,0 +1,160 @@
+//! Decompresses the records of a batch: gzip, snappy, LZ4 and Zstandard.
+//!
+//! The output grows with what is really decoded, or with what the input could expand to, and never
+//! beyond a limit. The checksums of these formats are skipped, because that of the batch covers the
+//! same bytes.
+
+use lz4_flex::block::{DecompressError, decompress_into_with_dict};
+use miniz_oxide::inflate::{
+    TINFLStatus,
+    core::{DecompressorOxide, decompress as inflate, inflate_flags},
+};
+use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
+
+/// The start of snappy in the framing of Java's library. Two versions of 4 bytes follow.
+const XERIAL_MAGIC: &[u8] = b"\x82SNAPPY\0";
+
+/// No byte of snappy's input yields more bytes than this.
+const SNAPPY_RATIO_MAX: usize = 22;
+
+/// The same for LZ4.
+const LZ4_RATIO_MAX: usize = 255;
+
+/// Why there is no output.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Error {
+    Corrupt,
+    TooLarge,
+}
+
+/// Decompresses `input` with the codec of this number, to at most `limit` bytes.
+pub(crate) fn decompress(codec: i16, input: &[u8], limit: usize) -> Result<Vec<u8>, Error> {
+    let output = match codec {
+        1 => gzip(input, limit),
+        2 => snappy(input, limit),
+        3 => lz4(input, limit),
+        4 => zstd(input, limit),
+        _ => Err(Error::Corrupt),
+    }?;
+    if output.len() > limit { Err(Error::TooLarge) } else { Ok(output) }
+}
+
+fn take<'a>(input: &mut &'a [u8], count: usize) -> Result<&'a [u8], Error> {
+    input.split_off(..count).ok_or(Error::Corrupt)
+}
+
+fn fixed<const N: usize>(input: &mut &[u8]) -> Result<[u8; N], Error> {
+    Ok(take(input, N)?.try_into().expect("it has this length"))
+}
+
+/// One member (RFC 1952).
+fn gzip(mut input: &[u8], limit: usize) -> Result<Vec<u8>, Error> {
+    let [0x1f, 0x8b, 8, flags, ..] = fixed::<10>(&mut input)? else { return Err(Error::Corrupt) };
+    let [has_checksum, has_extra, has_name, has_comment] = [2, 4, 8, 16].map(|it| flags & it != 0);
+    if has_extra {
+        let length = u16::from_le_bytes(fixed(&mut input)?);
+        take(&mut input, length.into())?;
+    }
+    for _ in 0..u8::from(has_name) + u8::from(has_comment) {
+        let end = input.iter().position(|byte| *byte == 0).ok_or(Error::Corrupt)?;
+        take(&mut input, end + 1)?;
+    }
+    take(&mut input, 2 * usize::from(has_checksum))?;
+    let (mut state, mut output, mut filled) = (Box::<DecompressorOxide>::default(), Vec::new(), 0);
+    while output.len() <= limit {
+        let size = (output.len() * 2).max(input.len() * 4 + 64).min(limit + 1);
+        output.reserve_exact(size - output.len());
+        output.resize(size, 0);
+        let flags = inflate_flags::TINFL_FLAG_USING_NON_WRAPPING_OUTPUT_BUF;
+        let (status, read, written) = inflate(&mut state, input, &mut output, filled, flags);
+        take(&mut input, read)?;
+        filled += written;
+        match status {
+            TINFLStatus::HasMoreOutput => {}
+            TINFLStatus::Done => {
+                output.truncate(filled);
+                return Ok(output);
+            }
+            _ => return Err(Error::Corrupt),
+        }
+    }
+    Err(Error::TooLarge)
+}
+
+/// One raw block, as librdkafka sends it, or blocks with their lengths.
+fn snappy(input: &[u8], limit: usize) -> Result<Vec<u8>, Error> {
+    let mut output = Vec::new();
+    let mut append = |block: &[u8]| -> Result<(), Error> {
+        let length = snap::raw::decompress_len(block).ok();
+        let length = length.filter(|length| *length <= block.len() * SNAPPY_RATIO_MAX);
+        let (start, length) = (output.len(), length.ok_or(Error::Corrupt)?);
+        if start + length > limit {
+            return Err(Error::TooLarge);
+        }
+        output.resize(start + length, 0);
+        let decoded = snap::raw::Decoder::new().decompress(block, &mut output[start..]);
+        decoded.map(drop).map_err(|_| Error::Corrupt)
+    };
+    match input.strip_prefix(XERIAL_MAGIC) {
+        None => append(input)?,
+        Some(mut input) => {
+            take(&mut input, 8)?;
+            while !input.is_empty() {
+                let length = u32::from_be_bytes(fixed(&mut input)?);
+                append(take(&mut input, length as usize)?)?;
+            }
+        }
+    }
+    Ok(output)
+}
+
+/// One frame, whose blocks may refer to earlier ones.
+fn lz4(mut input: &[u8], limit: usize) -> Result<Vec<u8>, Error> {
+    let [0x04, 0x22, 0x4d, 0x18, flags, _] = fixed::<6>(&mut input)? else {
+        return Err(Error::Corrupt);
+    };
+    let [has_dictionary, has_size, has_checksums] =
+        [1, 8, 16].map(|it| usize::from(flags & it != 0));
+    take(&mut input, 8 * has_size + 4 * has_dictionary + 1)?;
+    let (mut output, mut filled) = (Vec::new(), 0);
+    loop {
+        let head = u32::from_le_bytes(fixed(&mut input)?);
+        if head == 0 {
+            output.truncate(filled);
+            return Ok(output);
+        }
+        let (is_stored, block) = (head >> 31 == 1, take(&mut input, (head << 1 >> 1) as usize)?);
+        take(&mut input, 4 * has_checksums)?;
+        let most = (filled + block.len() * LZ4_RATIO_MAX).min(limit);
+        let mut size = (filled + block.len() * 4).min(most);
+        // The length of a block's output is unknown until it fits.
+        filled += loop {
+            output.resize(output.len().max(size), 0);
+            let (earlier, free) = output.split_at_mut(filled);
+            if is_stored {
+                free.get_mut(..block.len()).ok_or(Error::TooLarge)?.copy_from_slice(block);
+                break block.len();
+            }
+            let capacity = free.len();
+            match decompress_into_with_dict(block, free, earlier) {
+                Ok(written) => break written,
+                Err(DecompressError::OutputTooSmall { .. }) if filled + capacity < most => {
+                    size = (filled + capacity * 4).min(most);
+                }
+                Err(DecompressError::OutputTooSmall { .. }) => return Err(Error::TooLarge),
+                Err(_) => return Err(Error::Corrupt),
+            }
+        };
+    }
+}
+
+/// One frame. A new decoder, unlike one that is reset, does not allocate the window that it states.
+fn zstd(mut input: &[u8], limit: usize) -> Result<Vec<u8>, Error> {
+    let mut decoder = FrameDecoder::new();
+    decoder.init(&mut input).map_err(|_| Error::Corrupt)?;
+    match decoder.decode_blocks(&mut input, BlockDecodingStrategy::UptoBytes(limit + 1)) {
+        Ok(true) => decoder.collect().ok_or(Error::Corrupt),
+        Ok(false) => Err(Error::TooLarge),
+        Err(_) => Err(Error::Corrupt),
+    }
+}

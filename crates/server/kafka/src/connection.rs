@@ -1,0 +1,250 @@
+//! One connection: reads its requests, and writes their responses in the same order.
+//!
+//! A request begins when all earlier ones are answered, as at a broker. The exception is Produce,
+//! which only waits until the earlier ones are proposed, so that one sync of the log serves many.
+//! It runs in a task of its own, so that a client that reads slowly keeps no call open.
+
+use std::{future::ready, sync::Arc, time::Duration};
+
+use tokio::{
+    io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, ReadHalf, WriteHalf},
+    sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot},
+    time::{Instant, timeout, timeout_at},
+};
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    apis::{APIS, Handler, Route, announce},
+    codec::{Decoded, Malformed},
+    frames::{self, Frame, SMALL_BYTES_MAX},
+    produce::{self, Turn},
+    request::{Answer, Header, Request, Response, Shared, UNAUTHENTICATED, run},
+    sasl::{self, Login},
+    split::Split,
+};
+use quorate_api::{Kind, Memory, Permission};
+use quorate_net::{Caller, Connection};
+
+/// The most Produce requests of a connection that are not answered yet.
+const PIPELINED_MAX: u32 = 64;
+
+/// The buffer for reading, in bytes. Larger requests bypass it.
+const READ_BYTES: usize = 4 << 10;
+
+/// A connection without requests is closed after this time. Clients expect that of a broker.
+const IDLE_MAX: Duration = Duration::from_secs(600);
+
+/// How long a request may take to arrive after its first byte.
+const ARRIVAL_MAX: Duration = Duration::from_secs(60);
+
+const TOO_SLOW: Malformed = Malformed("a request has arrived too slowly");
+
+/// An answer, with its request's part of the pipeline.
+type Queued = (Answer, OwnedSemaphorePermit);
+
+/// Serves a connection until it ends or `stop` is cancelled, which must be a token of its own. The
+/// client may be silent for `patience` before it has shown a credential that it needs.
+pub(crate) async fn serve(
+    socket: Connection,
+    shared: Arc<Shared>,
+    patience: Duration,
+    stop: CancellationToken,
+) {
+    let caller = socket.caller().clone();
+    let (from, stalled) = (caller.address(), shared.api.admission().stalled(&caller));
+    let (input, output) = tokio::io::split(socket);
+    let (answers, queued) = mpsc::channel(PIPELINED_MAX as usize);
+    let mut requests = Requests {
+        input: BufReader::with_capacity(READ_BYTES, input),
+        memory: shared.api.admission().memory(&APIS[0].operation, &caller),
+        login: Login::new(&caller),
+        is_authenticated: false,
+        pipeline: Arc::new(Semaphore::new(PIPELINED_MAX as usize)),
+        window: produce::window(),
+        stop: stop.clone(),
+        shared,
+        caller,
+        patience,
+        answers,
+    };
+    let reading = async {
+        let ended = stop.run_until_cancelled(requests.run()).await;
+        // What was read is still answered, except for requests that wait.
+        stop.cancel();
+        drop(requests);
+        if let Some(Err(Malformed(reason))) = ended {
+            tracing::debug!(?from, reason, "closing a Kafka connection");
+        }
+        std::future::pending::<()>().await;
+    };
+    tokio::select! {
+        biased;
+        () = reading => {}
+        written = write(output, queued) => if let Err(Malformed(reason)) = written {
+            tracing::debug!(?from, reason, "closing a Kafka connection");
+        },
+        () = stalled => tracing::warn!("closing a connection that keeps memory and reads nothing"),
+    }
+}
+
+async fn write(
+    mut output: WriteHalf<Connection>,
+    mut queued: mpsc::Receiver<Queued>,
+) -> Decoded<()> {
+    let broken = |_| Malformed("a response could not be sent");
+    while let Some((answer, _permit)) = queued.recv().await {
+        let response = answer.await?;
+        output.write_all(&response.bytes).await.map_err(broken)?;
+        output.flush().await.map_err(broken)?;
+    }
+    Ok(())
+}
+
+/// The reading side of a connection.
+struct Requests {
+    shared: Arc<Shared>,
+    input: BufReader<ReadHalf<Connection>>,
+    caller: Caller,
+    memory: Memory,
+    login: Login,
+    /// Whether the node has once accepted the caller. Each request is still judged.
+    is_authenticated: bool,
+    patience: Duration,
+    /// A Produce request has one permit until it is answered; any other request has all.
+    pipeline: Arc<Semaphore>,
+    window: Arc<Semaphore>,
+    answers: mpsc::Sender<Queued>,
+    stop: CancellationToken,
+}
+
+impl Requests {
+    async fn run(&mut self) -> Decoded<()> {
+        while !self.login.has_failed() && self.has_input().await? {
+            let (limit, slow) = (Instant::now() + ARRIVAL_MAX, |_| TOO_SLOW);
+            let size = timeout_at(limit, frames::size(&mut self.input)).await.map_err(slow)??;
+            if size > SMALL_BYTES_MAX {
+                self.authenticate()?;
+            }
+            if size > self.memory.message_bytes_max() {
+                // Boxed, so that the task of every connection stays small.
+                timeout_at(limit, Box::pin(self.split(size))).await.map_err(slow)??;
+                continue;
+            }
+            let frame = frames::body(&mut self.input, Vec::new(), size, &self.memory);
+            let frame = timeout_at(limit, frame).await.map_err(slow)??;
+            let is_bare = self.login.expects_bare_token();
+            let frame = if is_bare { sasl::wrap(frame) } else { frame };
+            let header = Header::decode(&frame.bytes)?;
+            let count =
+                if matches!(header.row().route, Route::Produce) { 1 } else { PIPELINED_MAX };
+            let permit = Arc::clone(&self.pipeline).acquire_many_owned(count).await;
+            let permit = permit.expect("it is never closed");
+            let mut answer = self.start(header, frame).await?;
+            if is_bare {
+                let bytes = sasl::bare(answer.await?.bytes)?;
+                answer = Box::pin(ready(Ok(Response { bytes, _held: None })));
+            }
+            // The queue is as long as the pipeline, and its receiver outlives this loop.
+            let _queued = self.answers.try_send((answer, permit));
+        }
+        Ok(())
+    }
+
+    /// Waits for the first byte of a request; `false` if the connection has ended or is idle.
+    async fn has_input(&mut self) -> Decoded<bool> {
+        let mut since = Instant::now();
+        loop {
+            if let Ok(read) = timeout(self.patience, self.input.fill_buf()).await {
+                return Ok(read.is_ok_and(|bytes| !bytes.is_empty()));
+            }
+            self.authenticate()?;
+            if self.pipeline.available_permits() < PIPELINED_MAX as usize {
+                since = Instant::now();
+            } else if since.elapsed() >= IDLE_MAX {
+                return Ok(false);
+            }
+        }
+    }
+
+    /// Serves a Produce request of this size batch by batch.
+    async fn split(&mut self, size: usize) -> Decoded<()> {
+        let permit = Arc::clone(&self.pipeline).acquire_owned().await.expect("it is never closed");
+        let mut split = Split::begin(&mut self.input, size).await?;
+        while let Some(frame) = split.next(&mut self.input, &self.memory).await? {
+            split.push(self.start(Header::decode(&frame.bytes)?, frame).await?);
+        }
+        let memory = self.memory.clone();
+        let answer: Answer = Box::pin(async move { split.finish(&memory).await });
+        let _queued = self.answers.try_send((answer, permit));
+        Ok(())
+    }
+
+    /// Checks the credential of a caller that has not made an authenticated request yet.
+    fn authenticate(&mut self) -> Decoded<()> {
+        if !self.is_authenticated {
+            let (api, principal) = (&self.shared.api, self.login.principal());
+            api.check(principal, &Permission::Credential, "/kafka").map_err(|_| UNAUTHENTICATED)?;
+            self.is_authenticated = true;
+        }
+        Ok(())
+    }
+
+    /// Begins a request, and returns when the next one may be read.
+    async fn start(&mut self, header: Header, frame: Frame) -> Decoded<Answer> {
+        let (row, shared) = (header.row(), Arc::clone(&self.shared));
+        let is_public = row.operation.permission == Permission::Public;
+        if !is_public && self.login.is_unfinished() {
+            return Err(Malformed("a request has interrupted the SASL exchange"));
+        }
+        let principal = self.login.principal();
+        let request = Request::admit(&shared, (header, frame), principal, &self.caller).await?;
+        self.is_authenticated |= !is_public && request.context.admitted.is_ok();
+        let answer: Answer = match row.route {
+            Route::Handler(handler) if row.operation.kind == Kind::Wait => {
+                let (stop, answer) = (self.stop.clone(), handle(shared, request, handler));
+                Box::pin(async move {
+                    let answered = stop.run_until_cancelled(answer).await;
+                    answered.unwrap_or(Err(Malformed("the connection has ended")))
+                })
+            }
+            Route::Handler(handler) => Box::pin(handle(shared, request, handler)),
+            Route::Produce => {
+                let (proposed, next) = oneshot::channel();
+                let turn = Turn { window: Arc::clone(&self.window), _proposed: proposed };
+                let task = tokio::spawn(propose(request, turn));
+                // The sender is only ever dropped.
+                let _proposed = next.await;
+                Box::pin(async { task.await.unwrap_or(Err(Malformed("a request has failed"))) })
+            }
+            Route::ApiVersions | Route::SaslHandshake | Route::SaslAuthenticate => {
+                Box::pin(ready(Ok(greet(request, &mut self.login).await?)))
+            }
+        };
+        Ok(answer)
+    }
+}
+
+async fn handle(shared: Arc<Shared>, mut request: Request, handler: Handler) -> Decoded<Response> {
+    let (ticket, context, reader, response) = request.parts();
+    run(ticket, handler(&shared.groups, context, reader, response)).await?;
+    request.finish()
+}
+
+async fn propose(mut request: Request, turn: Turn) -> Decoded<Response> {
+    let (ticket, context, reader, response) = request.parts();
+    run(ticket, Box::pin(produce::answer(turn, context, reader, response))).await?;
+    request.finish()
+}
+
+async fn greet(mut request: Request, login: &mut Login) -> Decoded<Response> {
+    let row = request.header.row();
+    let (ticket, context, reader, response) = request.parts();
+    match row.route {
+        Route::SaslHandshake => login.shake_hands(context, reader, response)?,
+        Route::SaslAuthenticate => {
+            run(ticket, Box::pin(login.step(context, reader, response))).await?;
+        }
+        _ => announce(row, context.version, response),
+    }
+    request.finish()
+}

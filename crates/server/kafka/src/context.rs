@@ -1,0 +1,83 @@
+//! What a handler knows about its request: the version, the caller, and the admitted call.
+//!
+//! A request that the node did not admit still reaches its handler, because only that knows where
+//! the response has its error codes. Names get the caller's namespace here.
+
+use std::{future::poll_fn, mem::take, pin::Pin, sync::Arc, task::Poll};
+
+use crate::{
+    codec::Decoded,
+    errors::{Code, Failure},
+};
+use quorate_api::{Api, Call, Memory, Refusal};
+use quorate_net::Caller;
+use quorate_proto::is_legal_topic;
+use quorate_runtime::step_aside;
+
+/// The length of the longest name of a topic or a group, without the namespace, in bytes.
+const NAME_BYTES_MAX: usize = 249;
+
+/// A handler at work. It reads the whole request before it changes anything, and writes the response
+/// after the header. It is dropped when its deadline has passed or the node stops; one that
+/// [may wait](quorate_api::Kind::Wait) also when the client disconnects.
+pub(crate) type Handling<'a> = Pin<Box<dyn Future<Output = Decoded<()>> + Send + 'a>>;
+
+/// If the work up to the task's next pause is long, lets another thread run the other tasks meanwhile.
+pub(crate) async fn aside_if(mut is_long: bool) {
+    poll_fn(|task| if take(&mut is_long) { step_aside(task) } else { Poll::Ready(()) }).await;
+}
+
+/// The context of one request.
+#[derive(Debug)]
+pub(crate) struct Context {
+    pub(crate) api: Arc<Api>,
+    /// The version of the request, and of its response.
+    pub(crate) version: i16,
+    /// What the client calls itself.
+    pub(crate) client_id: String,
+    /// This node's advertised address.
+    pub(crate) address: Arc<str>,
+    /// The client's connection.
+    pub(crate) caller: Caller,
+    /// The memory quotas of the connection.
+    pub(crate) memory: Memory,
+    /// `NAMESPACE/`, or empty if the caller has none.
+    pub(crate) prefix: String,
+    pub(crate) admitted: Result<Call, Refusal>,
+}
+
+impl Context {
+    /// The authenticated call, for one step at the request layer.
+    ///
+    /// # Errors
+    /// Why the node did not admit the request.
+    pub(crate) fn call(&self) -> Result<Call, Refusal> {
+        self.admitted.clone()
+    }
+
+    /// The client's address as Kafka shows it.
+    pub(crate) fn client_host(&self) -> String {
+        self.caller.address().map(|ip| format!("/{}", ip.to_canonical())).unwrap_or_default()
+    }
+
+    /// The full name of a topic that the client names.
+    pub(crate) fn topic(&self, name: &str) -> Result<String, Failure> {
+        if is_legal_topic(name) {
+            return Ok([&self.prefix, name].concat());
+        }
+        let message =
+            format!("{name:.80?} is not a topic: use 1 to {NAME_BYTES_MAX} of A-Za-z0-9._-");
+        Err(Failure::new(Code::INVALID_TOPIC_EXCEPTION, message))
+    }
+
+    /// The full name of a group that the client names.
+    pub(crate) fn group(&self, name: &str) -> Result<String, Code> {
+        let is_legal = (1..=NAME_BYTES_MAX).contains(&name.len());
+        is_legal.then(|| [&self.prefix, name].concat()).ok_or(Code::INVALID_GROUP_ID)
+    }
+
+    /// A full name as the client knows it; `None` if it is not in the caller's namespace.
+    pub(crate) fn shown<'a>(&self, name: &'a str) -> Option<&'a str> {
+        name.strip_prefix(&self.prefix)
+    }
+}

@@ -1,0 +1,187 @@
+//! Kafka's error codes, and the code of each refusal.
+//!
+//! Clients act on the code alone, and what they retry depends on the request. So a refusal has one
+//! code for requests about topics and one for those about groups. An unknown outcome is always
+//! `REQUEST_TIMED_OUT`, never a code that means "not written".
+
+use quorate_api::Refusal;
+use quorate_proto::{command::v1::Reason, status::is_outcome_unknown};
+
+/// An error code of the protocol.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Code(pub(crate) i16);
+
+impl Code {
+    pub(crate) const NONE: Self = Self(0);
+    pub(crate) const OFFSET_OUT_OF_RANGE: Self = Self(1);
+    pub(crate) const CORRUPT_MESSAGE: Self = Self(2);
+    pub(crate) const UNKNOWN_TOPIC_OR_PARTITION: Self = Self(3);
+    pub(crate) const LEADER_NOT_AVAILABLE: Self = Self(5);
+    pub(crate) const NOT_LEADER_OR_FOLLOWER: Self = Self(6);
+    pub(crate) const REQUEST_TIMED_OUT: Self = Self(7);
+    pub(crate) const MESSAGE_TOO_LARGE: Self = Self(10);
+    pub(crate) const COORDINATOR_LOAD_IN_PROGRESS: Self = Self(14);
+    pub(crate) const COORDINATOR_NOT_AVAILABLE: Self = Self(15);
+    pub(crate) const NOT_COORDINATOR: Self = Self(16);
+    pub(crate) const INVALID_TOPIC_EXCEPTION: Self = Self(17);
+    pub(crate) const INVALID_REQUIRED_ACKS: Self = Self(21);
+    pub(crate) const ILLEGAL_GENERATION: Self = Self(22);
+    pub(crate) const INCONSISTENT_GROUP_PROTOCOL: Self = Self(23);
+    pub(crate) const INVALID_GROUP_ID: Self = Self(24);
+    pub(crate) const UNKNOWN_MEMBER_ID: Self = Self(25);
+    pub(crate) const INVALID_SESSION_TIMEOUT: Self = Self(26);
+    pub(crate) const REBALANCE_IN_PROGRESS: Self = Self(27);
+    pub(crate) const INVALID_COMMIT_OFFSET_SIZE: Self = Self(28);
+    pub(crate) const TOPIC_AUTHORIZATION_FAILED: Self = Self(29);
+    pub(crate) const GROUP_AUTHORIZATION_FAILED: Self = Self(30);
+    pub(crate) const CLUSTER_AUTHORIZATION_FAILED: Self = Self(31);
+    pub(crate) const UNSUPPORTED_SASL_MECHANISM: Self = Self(33);
+    pub(crate) const ILLEGAL_SASL_STATE: Self = Self(34);
+    pub(crate) const UNSUPPORTED_VERSION: Self = Self(35);
+    pub(crate) const TOPIC_ALREADY_EXISTS: Self = Self(36);
+    pub(crate) const INVALID_PARTITIONS: Self = Self(37);
+    pub(crate) const INVALID_REPLICATION_FACTOR: Self = Self(38);
+    pub(crate) const INVALID_REPLICA_ASSIGNMENT: Self = Self(39);
+    pub(crate) const INVALID_CONFIG: Self = Self(40);
+    pub(crate) const NOT_CONTROLLER: Self = Self(41);
+    pub(crate) const INVALID_REQUEST: Self = Self(42);
+    pub(crate) const UNSUPPORTED_FOR_MESSAGE_FORMAT: Self = Self(43);
+    pub(crate) const POLICY_VIOLATION: Self = Self(44);
+    pub(crate) const OUT_OF_ORDER_SEQUENCE_NUMBER: Self = Self(45);
+    pub(crate) const INVALID_PRODUCER_EPOCH: Self = Self(47);
+    pub(crate) const TRANSACTIONAL_ID_AUTHORIZATION_FAILED: Self = Self(53);
+    pub(crate) const KAFKA_STORAGE_ERROR: Self = Self(56);
+    pub(crate) const SASL_AUTHENTICATION_FAILED: Self = Self(58);
+    pub(crate) const UNKNOWN_PRODUCER_ID: Self = Self(59);
+    pub(crate) const NON_EMPTY_GROUP: Self = Self(68);
+    pub(crate) const GROUP_ID_NOT_FOUND: Self = Self(69);
+    pub(crate) const FETCH_SESSION_ID_NOT_FOUND: Self = Self(70);
+    pub(crate) const MEMBER_ID_REQUIRED: Self = Self(79);
+    pub(crate) const GROUP_MAX_SIZE_REACHED: Self = Self(81);
+    pub(crate) const FENCED_INSTANCE_ID: Self = Self(82);
+    pub(crate) const INVALID_RECORD: Self = Self(87);
+
+    /// The code of a refused request about a topic.
+    pub(crate) fn of_topic(refusal: &Refusal) -> Self {
+        match refusal.reason() {
+            reason if is_outcome_unknown(reason) => Self::REQUEST_TIMED_OUT,
+            reason if is_transient(reason) => Self::NOT_LEADER_OR_FOLLOWER,
+            Reason::TopicNotFound | Reason::StreamNotFound => Self::UNKNOWN_TOPIC_OR_PARTITION,
+            Reason::TopicExists => Self::TOPIC_ALREADY_EXISTS,
+            Reason::Trimmed | Reason::FutureRevision => Self::OFFSET_OUT_OF_RANGE,
+            Reason::Unauthenticated | Reason::PermissionDenied => Self::TOPIC_AUTHORIZATION_FAILED,
+            Reason::OutOfSequence => Self::OUT_OF_ORDER_SEQUENCE_NUMBER,
+            Reason::UnknownProducer => Self::UNKNOWN_PRODUCER_ID,
+            Reason::ProducerFenced => Self::INVALID_PRODUCER_EPOCH,
+            Reason::TooLarge => Self::MESSAGE_TOO_LARGE,
+            Reason::NoSpace | Reason::ErasureRunning => Self::KAFKA_STORAGE_ERROR,
+            Reason::InvalidArgument => Self::INVALID_REQUEST,
+            _ => Self::POLICY_VIOLATION,
+        }
+    }
+
+    /// The code of a refused read of a partition. Consumers give up at a code that they do not expect.
+    pub(crate) fn of_read(refusal: &Refusal) -> Self {
+        match Self::of_topic(refusal) {
+            Self::REQUEST_TIMED_OUT => Self::NOT_LEADER_OR_FOLLOWER,
+            Self::INVALID_REQUEST => Self::UNKNOWN_TOPIC_OR_PARTITION,
+            code => code,
+        }
+    }
+
+    /// A reason that leads to this code, under whose gRPC code the metrics count a request.
+    pub(crate) const fn reason(self) -> Option<Reason> {
+        Some(match self.0 {
+            0 => return None,
+            1 => Reason::Trimmed,
+            3 | 25 | 69 => Reason::TopicNotFound,
+            5 | 6 | 14..=16 | 41 => Reason::NotLeader,
+            7 => Reason::DeadlineExceeded,
+            22 | 27 | 45 | 47 | 59 | 79 => Reason::WrongGeneration,
+            29..=31 => Reason::PermissionDenied,
+            36 => Reason::TopicExists,
+            44 | 56 => Reason::QuotaExceeded,
+            58 => Reason::Unauthenticated,
+            _ => Reason::InvalidArgument,
+        })
+    }
+
+    /// The code of a refused read of a group, or request of a member. Only one makes all clients retry.
+    pub(crate) fn of_coordinator(refusal: &Refusal) -> Self {
+        match Self::of_group(refusal) {
+            Self::REQUEST_TIMED_OUT | Self::COORDINATOR_LOAD_IN_PROGRESS => {
+                Self::COORDINATOR_NOT_AVAILABLE
+            }
+            code => code,
+        }
+    }
+
+    /// The code of a refused request about a group.
+    pub(crate) fn of_group(refusal: &Refusal) -> Self {
+        match refusal.reason() {
+            // The client repeats these at the same node, and after the others finds its coordinator.
+            Reason::Overloaded | Reason::RateLimited => Self::COORDINATOR_LOAD_IN_PROGRESS,
+            Reason::NoSpace => Self::COORDINATOR_NOT_AVAILABLE,
+            reason if is_transient(reason) => Self::COORDINATOR_NOT_AVAILABLE,
+            Reason::Unauthenticated | Reason::PermissionDenied => Self::GROUP_AUTHORIZATION_FAILED,
+            Reason::GroupNotFound => Self::GROUP_ID_NOT_FOUND,
+            Reason::GroupNotEmpty => Self::NON_EMPTY_GROUP,
+            Reason::WrongGeneration => Self::ILLEGAL_GENERATION,
+            Reason::UnknownMember => Self::UNKNOWN_MEMBER_ID,
+            Reason::Rebalancing => Self::REBALANCE_IN_PROGRESS,
+            _ => Self::of_topic(refusal),
+        }
+    }
+}
+
+/// Whether nothing was done, and the same request may succeed soon or at another node.
+pub(crate) const fn is_transient(reason: Reason) -> bool {
+    matches!(
+        reason,
+        Reason::NotLeader
+            | Reason::NoQuorum
+            | Reason::Draining
+            | Reason::Overloaded
+            | Reason::RateLimited
+            | Reason::RequestForgotten
+    )
+}
+
+/// An error with its text, which some responses have a field for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Failure {
+    pub(crate) code: Code,
+    pub(crate) message: String,
+}
+
+impl Failure {
+    pub(crate) fn new(code: Code, message: impl Into<String>) -> Self {
+        Self { code, message: message.into() }
+    }
+}
+
+/// As [`Code::of_topic`].
+impl From<Refusal> for Failure {
+    fn from(refusal: Refusal) -> Self {
+        Self::new(Code::of_topic(&refusal), refusal.message)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_outcome_is_unknown_exactly_if_the_request_has_timed_out() {
+        for reason in (0..200).filter_map(|number| Reason::try_from(number).ok()) {
+            let refusal = quorate_proto::refusal(reason, "");
+            for code in [Code::of_topic(&refusal), Code::of_group(&refusal)] {
+                assert_eq!(
+                    code == Code::REQUEST_TIMED_OUT,
+                    is_outcome_unknown(reason),
+                    "{reason:?}"
+                );
+            }
+        }
+    }
+}

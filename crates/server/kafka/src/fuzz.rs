@@ -1,0 +1,131 @@
+//! Damaged requests and batches, and batches that the reference library of each codec has made.
+
+use bytes::Bytes;
+
+use crate::{
+    batch,
+    codec::Writer,
+    compression::{Error, decompress},
+    errors::Code,
+    fetch, list_offsets, metadata, produce,
+    request::Header,
+    sasl::{Challenge, plain},
+};
+use quorate_fuzz::Target;
+
+/// One record with the key `k`, 70,000 times `v`, and a header `h` without a value.
+fn record() -> Vec<u8> {
+    [&b"\xf8\xc5\x08\0\0\0\x02k\xe0\xc5\x08"[..], &[b'v'; 70_000], b"\x02\x02h\x01"].concat()
+}
+
+/// That record with each codec: gzip with a file name, snappy without and with Java's framing, LZ4 in
+/// two linked blocks, and Zstandard without a stated size.
+fn compressed() -> [(i16, Vec<u8>); 5] {
+    let gzip = [
+        &b"\x1f\x8b\x08\x08\0\0\0\0\x02\xffn\0\xed\xc1\x31\x0d\0\x20\x0c\0\xb0\xb1\x6b\x52\x49\xf8\x71\x38\
+           \x1f\xc8\xe0\xc4\x04\x67\xdb\xdb\x15\x11\xb9\x4e\xd7\x06"[..],
+        &[0; 67],
+        b"\xbe\xcb\x9c\xe3\x01\xb5\x35\x06\xf9\x7f\x11\x01\0",
+    ];
+    let lz4 = [
+        &b"\x04\x22\x4d\x18\x48\x40\x7f\x11\x01\0\0\0\0\0\xe3\x16\x01\0\0\xcf\xf8\xc5\x08\0\0\0\x02k\xe0\
+           \xc5\x08v\x01\0"[..],
+        &[0xff; 256],
+        b"\xdc\x50vvvvv\x1b\0\0\0\x0f\x01\0",
+        &[0xff; 17],
+        b"\x78\x50v\x02\x02h\x01\0\0\0\0",
+    ];
+    let zstd = b"\x28\xb5\x2f\xfd\0\x38\xc5\0\0\x80\xf8\xc5\x08\0\0\0\x02k\xe0\xc5\x08v\x02\x02h\x01\x01\0\
+                 \x6c\x11\x39\x48\x02";
+    let snappy = |part: &[u8]| snap::raw::Encoder::new().compress_vec(part).expect("it is small");
+    let mut framed = Writer::default();
+    framed.buffer.extend_from_slice(b"\x82SNAPPY\0\0\0\0\x01\0\0\0\x01");
+    record().chunks(32 << 10).for_each(|part| framed.bytes(&snappy(part)));
+    [
+        (1, gzip.concat()),
+        (2, snappy(&record())),
+        (2, framed.buffer),
+        (3, lz4.concat()),
+        (4, zstd.to_vec()),
+    ]
+}
+
+/// The part of a batch of one record that its checksum covers.
+fn checked(codec: i16, records: &[u8]) -> Vec<u8> {
+    [&codec.to_be_bytes()[..], &[0; 34], &[0, 0, 0, 1], records].concat()
+}
+
+/// The batch with that part.
+fn sealed(checked: &[u8]) -> Bytes {
+    let (length, checksum) = (checked.len() as u32 + 9, crc32c::crc32c(checked));
+    let head = [&[0; 8][..], &length.to_be_bytes(), &[0, 0, 0, 0, 2], &checksum.to_be_bytes()];
+    [&head.concat()[..], checked].concat().into()
+}
+
+#[test]
+fn each_codec_yields_the_records_and_stops_at_the_limit() {
+    let record = record();
+    for (codec, input) in compressed() {
+        assert!(decompress(codec, &input, record.len()).unwrap() == record, "{codec}");
+        for limit in [100, record.len() - 1] {
+            assert_eq!(decompress(codec, &input, limit), Err(Error::TooLarge), "{codec}");
+        }
+        let cut = &input[..input.len() - 9];
+        assert_eq!(decompress(codec, cut, record.len()), Err(Error::Corrupt), "{codec}");
+        let events = batch::events(&batch::decode(&sealed(&checked(codec, &input))).unwrap());
+        let event = &events.unwrap()[0];
+        assert_eq!((event.key.as_deref(), &*event.headers[0].name), (Some(&b"k"[..]), "h"));
+    }
+}
+
+#[test]
+fn a_batch_with_a_flipped_bit_is_corrupt() {
+    let mut flipped = sealed(&checked(0, &record())).to_vec();
+    flipped[100] ^= 1;
+    assert_eq!(batch::decode(&flipped.into()).unwrap_err().code, Code::CORRUPT_MESSAGE);
+}
+
+#[test]
+fn fuzz_kafka_batches() {
+    let mut good = Vec::from(compressed().map(|(codec, records)| checked(codec, &records)));
+    good.push(checked(0, b"\x2e\0\0\0\x01\x02v\x02\x18quorate-type\x04Ty"));
+    good.iter().for_each(|it| drop(batch::events(&batch::decode(&sealed(it)).unwrap()).unwrap()));
+    // A few bytes may expand to the limit of a batch, in a buffer that grows.
+    Target::new("kafka batches", 600).allocating(128, 32 << 20).damaged(&good, |input| {
+        let _ = batch::decode(&sealed(input)).and_then(|batch| batch::events(&batch));
+    });
+}
+
+#[test]
+fn fuzz_kafka_requests() {
+    let request = |key: u8, version: u8, before: usize, partition: usize| {
+        let topics = b"\0\0\0\x01\0\x01t\0\0\0\x01";
+        let header = [0, key, 0, version, 0, 0, 0, 0, 0, 1, b'c'];
+        [&header[..], &vec![0; before], topics, &vec![0; partition]].concat()
+    };
+    let good = [
+        request(0, 7, 8, 8),
+        request(1, 11, 25, 28),
+        request(2, 5, 5, 16),
+        request(3, 8, 0, 0),
+        b"\0\x12\0\x03\0\0\0\0\xff\xff\x01\0\x01x\x02a\x02b\0".to_vec(),
+        b"n,,n=user,r=nonce".to_vec(),
+    ];
+    let decode = |input: &[u8]| {
+        let text = String::from_utf8_lossy(input);
+        let _ = (plain(&text), Challenge::new(&text, "").and_then(|it| it.proof(&text)));
+        let header = Header::decode(&Bytes::copy_from_slice(input)).ok()?;
+        let (version, body) = (header.version, header.body());
+        match header.row().key {
+            0 => produce::Request::decode(version, body).map(drop).ok(),
+            1 => fetch::Request::decode(version, body).map(drop).ok(),
+            2 => list_offsets::decode(version, body).map(drop).ok(),
+            3 => metadata::decode(version, body).map(drop).ok(),
+            _ => Some(()),
+        }
+    };
+    assert!(good[..5].iter().all(|input| decode(input).is_some()));
+    Target::new("kafka requests", 5_000).damaged(&good, |input| {
+        let _ = decode(input);
+    });
+}

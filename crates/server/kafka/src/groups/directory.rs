@@ -1,0 +1,197 @@
+//! FindCoordinator, DescribeGroups, ListGroups and DeleteGroups.
+
+use std::collections::BTreeMap;
+
+use super::driver::Groups;
+use crate::{
+    codec::{Decoded, Reader, Writer},
+    context::Context,
+    errors::{Code, Failure},
+    metadata::cluster,
+};
+use quorate_api::kafka::GroupSummary;
+use quorate_proto::{
+    command::v1::command::Op,
+    kafka::v1::{DeleteGroupRequest, Group},
+};
+
+/// Once a response has this many bytes, the client must ask again for the other groups.
+const DESCRIBED_BYTES_MAX: usize = 4 << 20;
+
+fn coordinator(context: &Context, key_type: i8) -> Result<(i32, String, i32), Failure> {
+    if key_type != 0 {
+        // Clients repeat the request after most other codes.
+        let message = "Quorate has no Kafka transactions or share groups: unset transactional.id";
+        return Err(Failure::new(Code::TRANSACTIONAL_ID_AUTHORIZATION_FAILED, message));
+    }
+    let found = cluster(context).map_err(|it| Failure::new(Code::of_coordinator(&it), it.message));
+    let leader = found?.leader.map(|leader| (leader.id, leader.host, leader.port));
+    leader.ok_or_else(|| Failure::new(Code::COORDINATOR_NOT_AVAILABLE, "there is no leader now"))
+}
+
+/// Answers FindCoordinator.
+pub(crate) async fn find(
+    context: &Context,
+    mut request: Reader<'_>,
+    response: &mut Writer,
+) -> Decoded<()> {
+    let (_key, is_typed) = (request.string()?, context.version >= 1);
+    let found = coordinator(context, if is_typed { request.i8()? } else { 0 });
+    if is_typed {
+        response.throttle();
+        response.outcome(&found);
+    } else {
+        response.code(found.as_ref().map_or_else(|failure| failure.code, |_| Code::NONE));
+    }
+    let (id, host, port) = found.unwrap_or((-1, String::new(), -1));
+    response.i32(id);
+    response.string(&host);
+    response.i32(port);
+    Ok(())
+}
+
+const fn state(is_rebalancing: bool, has_members: bool, assigned: bool) -> &'static str {
+    match (is_rebalancing, has_members, assigned) {
+        (true, _, _) => "PreparingRebalance",
+        (false, false, _) => "Empty",
+        (false, true, false) => "CompletingRebalance",
+        (false, true, true) => "Stable",
+    }
+}
+
+/// The state of a group, and its stored generation.
+async fn load(
+    groups: &Groups,
+    context: &Context,
+    name: &str,
+) -> Result<(&'static str, Group), Code> {
+    let refused = |refusal| Code::of_coordinator(&refusal);
+    let (name, call) = (context.group(name)?, context.call().map_err(refused)?);
+    let stored = context.api.kafka_group(&name, &call).await.map_err(refused)?;
+    Ok(match (stored, groups.is_rebalancing(&name)?) {
+        (None, false) => ("Dead", Group::default()),
+        (stored, is_rebalancing) => {
+            let (group, _) = stored.unwrap_or_default();
+            (state(is_rebalancing, !group.members.is_empty(), group.assigned), group)
+        }
+    })
+}
+
+/// Answers DescribeGroups.
+pub(crate) async fn describe(
+    groups: &Groups,
+    context: &Context,
+    mut request: Reader<'_>,
+    response: &mut Writer,
+) -> Decoded<()> {
+    let (version, names) = (context.version, request.array(Reader::string)?);
+    if version >= 1 {
+        response.throttle();
+    }
+    response.count(names.len());
+    for name in names {
+        let loaded = if response.buffer.len() < DESCRIBED_BYTES_MAX {
+            load(groups, context, name).await
+        } else {
+            Err(Code::COORDINATOR_LOAD_IN_PROGRESS)
+        };
+        response.code(loaded.as_ref().err().copied().unwrap_or(Code::NONE));
+        let (state, group) = loaded.unwrap_or_default();
+        for text in [name, state, group.protocol_type.as_str(), group.protocol.as_str()] {
+            response.string(text);
+        }
+        response.array(&group.members, |response, member| {
+            response.string(&member.member_id);
+            if version >= 4 {
+                response.nullable_string(member.instance_id.as_deref());
+            }
+            response.string(&member.client_id);
+            response.string(&member.client_host);
+            response.bytes(&member.metadata);
+            response.bytes(&member.assignment);
+        });
+        if version >= 3 {
+            // The authorized operations are not reported.
+            response.i32(i32::MIN);
+        }
+    }
+    Ok(())
+}
+
+/// Clients join the lists of all brokers, so only the coordinator has one.
+async fn listed(context: &Context) -> Result<Vec<GroupSummary>, Code> {
+    let refused = |refusal| Code::of_coordinator(&refusal);
+    let call = context.call().map_err(refused)?;
+    match context.api.kafka_coordinator_term() {
+        Some(_) => context.api.kafka_groups(&call).await.map_err(refused),
+        None if context.api.knows_leader() => Ok(Vec::new()),
+        None => Err(Code::COORDINATOR_NOT_AVAILABLE),
+    }
+}
+
+/// Answers ListGroups.
+pub(crate) async fn list(
+    groups: &Groups,
+    context: &Context,
+    mut request: Reader<'_>,
+    response: &mut Writer,
+) -> Decoded<()> {
+    let version = context.version;
+    let states = if version >= 4 { request.array(Reader::string)? } else { Vec::new() };
+    let types = if version >= 5 { request.array(Reader::string)? } else { Vec::new() };
+    let passes = |filter: &[&str], value: &str| {
+        filter.is_empty() || filter.iter().any(|it| it.eq_ignore_ascii_case(value))
+    };
+    let listed = listed(context).await;
+    let (mut shown, mut verdicts) = (Vec::new(), BTreeMap::new());
+    for group in listed.iter().flatten() {
+        let is_rebalancing = groups.is_rebalancing(&group.name).unwrap_or(false);
+        let state = state(is_rebalancing, group.has_members, group.assigned);
+        // The filters may be long, so each state is judged once.
+        let judge = || passes(&states, state) && passes(&types, "classic");
+        if *verdicts.entry(state).or_insert_with(judge) {
+            shown.extend(context.shown(&group.name).map(|name| (name, group, state)));
+        }
+    }
+    if version >= 1 {
+        response.throttle();
+    }
+    response.code(listed.as_ref().err().copied().unwrap_or(Code::NONE));
+    response.array(shown, |response, (name, group, state)| {
+        response.string(name);
+        response.string(&group.protocol_type);
+        if version >= 4 {
+            response.string(state);
+        }
+        if version >= 5 {
+            response.string("classic");
+        }
+        response.tags();
+    });
+    response.tags();
+    Ok(())
+}
+
+async fn delete_one(context: &Context, name: &str) -> Result<(), Code> {
+    let refused = |refusal| Code::of_group(&refusal);
+    let request = DeleteGroupRequest { name: context.group(name)?, request_id: String::new() };
+    let (op, call) = (Op::DeleteKafkaGroup(request), context.call().map_err(refused)?);
+    context.api.execute_retried(op, call).await.map(drop).map_err(refused)
+}
+
+/// Answers DeleteGroups.
+pub(crate) async fn delete(
+    context: &Context,
+    mut request: Reader<'_>,
+    response: &mut Writer,
+) -> Decoded<()> {
+    let names = request.array(Reader::string)?;
+    response.throttle();
+    response.count(names.len());
+    for name in names {
+        let deleted = delete_one(context, name).await;
+        response.string(name);
+        response.code(deleted.err().unwrap_or(Code::NONE));
+    }
+    Ok(())
+}

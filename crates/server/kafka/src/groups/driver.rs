@@ -1,0 +1,252 @@
+//! Runs a task with a coordinator for each group that has members, while this node coordinates.
+//!
+//! A task loads its group, and then takes one request at a time: it steps, saves, and answers. If a
+//! save fails, the task ends, and clients repeat their requests at a new one. All tasks end with the
+//! Raft term. One that outlives it can change nothing that a later one has saved.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+};
+
+use tokio::{
+    sync::{mpsc, oneshot},
+    task::JoinHandle,
+    time::{Instant, MissedTickBehavior, interval, timeout_at},
+};
+
+use super::{
+    coordinator::{Answer, Coordinator, Input},
+    shares::Shares,
+};
+use crate::errors::Code;
+use quorate_api::{Api, Call, Refusal};
+use quorate_proto::{command::v1::Reason, kafka::v1::Group};
+use quorate_runtime::Clock;
+use quorate_types::Duration;
+
+/// The most groups with members.
+const GROUPS_MAX: usize = 10_000;
+/// The memory for the members of all groups, in bytes.
+const BYTES_MAX: usize = 64 << 20;
+/// The most requests that wait for a group's task.
+const QUEUED_MAX: usize = 1_024;
+/// The time limit of a save.
+const SAVE_PATIENCE: Duration = Duration::from_secs(7);
+/// How often a node without requests checks whether it coordinates.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+type Reply = oneshot::Sender<Result<Answer, Code>>;
+type Message = Box<(Input, Call, Reply)>;
+
+/// The groups that this node coordinates.
+pub(crate) struct Groups {
+    shared: Arc<Shared>,
+    resuming: JoinHandle<()>,
+}
+
+struct Shared {
+    api: Arc<Api>,
+    table: Mutex<Table>,
+    shares: Mutex<Shares>,
+}
+
+#[derive(Default)]
+struct Table {
+    term: Option<u64>,
+    /// Whether each stored group with members has a task, so that dead members expire.
+    is_complete: bool,
+    tasks: BTreeMap<String, Entry>,
+}
+
+struct Entry {
+    queue: mpsc::Sender<Message>,
+    is_rebalancing: Arc<AtomicBool>,
+}
+
+impl Groups {
+    pub(crate) fn new(api: Arc<Api>) -> Self {
+        let shared = Arc::new(Shared { api, table: Mutex::default(), shares: Mutex::default() });
+        Self { resuming: tokio::spawn(resume(Arc::clone(&shared))), shared }
+    }
+
+    /// Passes a request of an admitted member to its group, and waits for the answer.
+    pub(super) async fn ask(&self, group: &str, input: Input, call: Call) -> Result<Answer, Code> {
+        let (reply, answer) = oneshot::channel();
+        {
+            let mut table = self.shared.current()?;
+            let queue = &table.task(&self.shared, group)?.queue;
+            let sent = queue.try_send(Box::new((input, call, reply)));
+            sent.map_err(|_| Code::COORDINATOR_NOT_AVAILABLE)?;
+        }
+        answer.await.unwrap_or(Err(Code::NOT_COORDINATOR))
+    }
+
+    /// Whether a group waits for joins, which its stored generation does not show.
+    pub(super) fn is_rebalancing(&self, group: &str) -> Result<bool, Code> {
+        let table = self.shared.current()?;
+        Ok(table.tasks.get(group).is_some_and(|task| task.is_rebalancing.load(Relaxed)))
+    }
+}
+
+impl Drop for Groups {
+    fn drop(&mut self) {
+        self.resuming.abort();
+        self.shared.table().tasks.clear();
+    }
+}
+
+impl Shared {
+    fn table(&self) -> MutexGuard<'_, Table> {
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The table of the current term, if this node coordinates.
+    fn current(&self) -> Result<MutexGuard<'_, Table>, Code> {
+        let mut table = self.table();
+        let term = self.api.kafka_coordinator_term();
+        if table.term != term {
+            *table = Table { term, ..Table::default() };
+        }
+        term.map(|_| table).ok_or(Code::NOT_COORDINATOR)
+    }
+}
+
+impl Table {
+    /// The task of a group, which it starts if necessary.
+    fn task(&mut self, shared: &Arc<Shared>, name: &str) -> Result<&Entry, Code> {
+        if self.tasks.get(name).is_none_or(|task| task.queue.is_closed()) {
+            if self.tasks.len() >= GROUPS_MAX {
+                return Err(Code::GROUP_MAX_SIZE_REACHED);
+            }
+            let ((queue, requests), is_rebalancing) = (mpsc::channel(QUEUED_MAX), Arc::default());
+            let task = Task {
+                shared: Arc::clone(shared),
+                name: name.to_owned(),
+                requests,
+                waiting: BTreeMap::new(),
+                is_rebalancing: Arc::clone(&is_rebalancing),
+                bytes: 0,
+            };
+            tokio::spawn(task.run());
+            self.tasks.insert(name.to_owned(), Entry { queue, is_rebalancing });
+        }
+        Ok(&self.tasks[name])
+    }
+}
+
+/// Starts the tasks of the stored groups with members, whenever some may be missing.
+async fn resume(shared: Arc<Shared>) {
+    let mut checks = interval(CHECK_INTERVAL);
+    checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        checks.tick().await;
+        let complete =
+            |mut it: MutexGuard<'_, Table>| core::mem::replace(&mut it.is_complete, true);
+        if shared.current().map_or(true, complete) {
+            continue;
+        }
+        let names = shared.api.kafka_occupied_groups(GROUPS_MAX).await;
+        let Ok(mut table) = shared.current() else { continue };
+        if !names.is_ok_and(|names| names.iter().all(|name| table.task(&shared, name).is_ok())) {
+            table.is_complete = false;
+        }
+    }
+}
+
+struct Task {
+    shared: Arc<Shared>,
+    name: String,
+    requests: mpsc::Receiver<Message>,
+    /// The requests that the coordinator has not answered yet, by ticket.
+    waiting: BTreeMap<u64, Reply>,
+    is_rebalancing: Arc<AtomicBool>,
+    /// Its part of [`Shared::shares`], in bytes.
+    bytes: usize,
+}
+
+impl Task {
+    async fn run(mut self) {
+        let ended = self.coordinate().await;
+        self.requests.close();
+        self.resize(0);
+        let mut table = self.shared.table();
+        if table.tasks.get(&self.name).is_some_and(|task| task.queue.is_closed()) {
+            table.tasks.remove(&self.name);
+        }
+        let Err(refusal) = ended else { return };
+        table.is_complete = false;
+        drop(table);
+        // A repetition would meet these again. After the others, clients look for the coordinator.
+        if matches!(
+            refusal.reason(),
+            Reason::QuotaExceeded | Reason::TooLarge | Reason::InvalidArgument
+        ) {
+            tracing::warn!(group = self.name, reason = refusal.message, "Kafka group not saved");
+            for reply in self.waiting.into_values() {
+                let _disconnected = reply.send(Err(Code::POLICY_VIOLATION));
+            }
+        }
+    }
+
+    /// Serves the group until it has no members, or the term ends.
+    async fn coordinate(&mut self) -> Result<(), Refusal> {
+        let (api, clock) = (Arc::clone(&self.shared.api), Clock::start());
+        let (group, revision) = api.kafka_load_group(&self.name).await?.unwrap_or_default();
+        let group = Group { name: self.name.clone(), ..group };
+        let mut coordinator =
+            Coordinator::new(group, revision, clock.now(), quorate_runtime::seed());
+        for ticket in 0.. {
+            self.account(&mut coordinator);
+            let next = match coordinator.deadline() {
+                // Queued requests come first, so that a slow save expires no session.
+                Some(due) => timeout_at(clock.at(due), self.requests.recv()).await.ok(),
+                None => Some(self.last_request()),
+            };
+            let (input, mut call) = match next {
+                Some(Some(message)) => {
+                    let (input, call, reply) = *message;
+                    self.waiting.insert(ticket, reply);
+                    (input, Some(call))
+                }
+                Some(None) => break,
+                None => (Input::Tick, None),
+            };
+            let ready = coordinator.step(clock.now(), ticket, input);
+            if let Some(save) = ready.save {
+                if let Some(call) = &mut call {
+                    call.deadline = Some(Instant::now() + SAVE_PATIENCE);
+                }
+                coordinator.saved(api.kafka_save_group(save, call.as_ref()).await?);
+            }
+            self.is_rebalancing.store(coordinator.is_rebalancing(), Relaxed);
+            for (ticket, answer) in ready.answers {
+                let reply = self.waiting.remove(&ticket).expect("a request is answered once");
+                let _disconnected = reply.send(Ok(answer));
+            }
+        }
+        Ok(())
+    }
+
+    /// A queued request, or else closes the queue. Senders hold the same lock, so none is lost.
+    fn last_request(&mut self) -> Option<Message> {
+        let _table = self.shared.table();
+        self.requests.try_recv().inspect_err(|_| self.requests.close()).ok()
+    }
+
+    fn account(&mut self, coordinator: &mut Coordinator) {
+        // With this minimum, a namespace's share of the bytes also bounds its number of groups.
+        let free = self.resize(coordinator.bytes().max(BYTES_MAX / GROUPS_MAX));
+        coordinator.limit_growth(free);
+    }
+
+    /// Returns by how many bytes the group may grow.
+    fn resize(&mut self, bytes: usize) -> usize {
+        let before = core::mem::replace(&mut self.bytes, bytes);
+        let mut shares = self.shared.shares.lock().unwrap_or_else(PoisonError::into_inner);
+        shares.resize(&self.name, before, bytes, BYTES_MAX)
+    }
+}

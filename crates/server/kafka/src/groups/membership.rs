@@ -1,0 +1,175 @@
+//! JoinGroup, SyncGroup, Heartbeat and LeaveGroup: the requests that a group's coordinator answers.
+
+use bytes::Bytes;
+
+use super::{
+    coordinator::{Answer, Identity, Input, Join, Joined, Rejection},
+    driver::Groups,
+};
+use crate::{
+    codec::{Decoded, Reader, Writer},
+    context::Context,
+    errors::Code,
+};
+use quorate_types::Duration;
+
+fn identity(request: &mut Reader<'_>, has_instance: bool) -> Decoded<Identity> {
+    let member_id = request.string()?.to_owned();
+    let instance_id = if has_instance { request.nullable_string()? } else { None };
+    Ok(Identity { member_id, instance_id: instance_id.map(str::to_owned) })
+}
+
+/// Names with bytes. They are copied, so that a group does not keep whole requests in memory.
+fn named_bytes(request: &mut Reader<'_>) -> Decoded<Vec<(String, Bytes)>> {
+    request.array(|it| Ok((it.string()?.to_owned(), Bytes::copy_from_slice(it.bytes()?))))
+}
+
+fn millis(request: &mut Reader<'_>) -> Decoded<Duration> {
+    Ok(Duration::from_millis(request.i32()?.try_into().unwrap_or(0)))
+}
+
+const fn code(rejection: &Rejection) -> Code {
+    match rejection {
+        Rejection::MemberIdRequired(_) => Code::MEMBER_ID_REQUIRED,
+        Rejection::UnknownMember => Code::UNKNOWN_MEMBER_ID,
+        Rejection::FencedInstance => Code::FENCED_INSTANCE_ID,
+        Rejection::IllegalGeneration => Code::ILLEGAL_GENERATION,
+        Rejection::Rebalancing => Code::REBALANCE_IN_PROGRESS,
+        Rejection::InconsistentProtocol => Code::INCONSISTENT_GROUP_PROTOCOL,
+        Rejection::InvalidSessionTimeout => Code::INVALID_SESSION_TIMEOUT,
+        Rejection::GroupFull => Code::GROUP_MAX_SIZE_REACHED,
+    }
+}
+
+/// Asks the coordinator, and writes what all four responses begin with.
+async fn ask(
+    (groups, context): (&Groups, &Context),
+    (group, input): (&str, Input),
+    is_throttled: bool,
+    response: &mut Writer,
+) -> Option<Answer> {
+    let asked = async {
+        let refused = |refusal| Code::of_coordinator(&refusal);
+        let (group, mut call) = (context.group(group)?, context.call().map_err(refused)?);
+        context.api.kafka_admit_member(&group, &call).await.map_err(refused)?;
+        if matches!(input, Input::Join(_) | Input::Sync { .. }) {
+            call = call.into_waiting().map_err(refused)?;
+        }
+        // The original holds the permit for waiting.
+        groups.ask(&group, input, call.clone()).await
+    };
+    let answer: Result<Answer, Code> = asked.await;
+    if is_throttled {
+        response.throttle();
+    }
+    response.code(match &answer {
+        Ok(Answer::Rejected(rejection)) => code(rejection),
+        Ok(_) => Code::NONE,
+        Err(code) => *code,
+    });
+    answer.ok()
+}
+
+/// Answers JoinGroup.
+pub(crate) async fn join(
+    groups: &Groups,
+    context: &Context,
+    mut request: Reader<'_>,
+    response: &mut Writer,
+) -> Decoded<()> {
+    let (version, group, session_timeout) =
+        (context.version, request.string()?, millis(&mut request)?);
+    let join = Join {
+        session_timeout,
+        rebalance_timeout: if version >= 1 { millis(&mut request)? } else { session_timeout },
+        identity: identity(&mut request, version >= 5)?,
+        protocol_type: request.string()?.to_owned(),
+        protocols: named_bytes(&mut request)?,
+        asks_for_id: version >= 4,
+        client_id: context.client_id.clone(),
+        client_host: context.client_host(),
+    };
+    let own_id = join.identity.member_id.clone();
+    let refused = |member_id| Joined { generation: u32::MAX, member_id, ..Joined::default() };
+    let joined =
+        match ask((groups, context), (group, Input::Join(join)), version >= 2, response).await {
+            Some(Answer::Joined(joined)) => joined,
+            Some(Answer::Rejected(Rejection::MemberIdRequired(id))) => refused(id),
+            _ => refused(own_id),
+        };
+    response.i32(joined.generation.cast_signed());
+    for text in [&joined.protocol, &joined.leader, &joined.member_id] {
+        response.string(text);
+    }
+    response.array(&joined.members, |response, (member, metadata)| {
+        response.string(&member.member_id);
+        if version >= 5 {
+            response.nullable_string(member.instance_id.as_deref());
+        }
+        response.bytes(metadata);
+    });
+    Ok(())
+}
+
+/// Answers SyncGroup.
+pub(crate) async fn sync(
+    groups: &Groups,
+    context: &Context,
+    mut request: Reader<'_>,
+    response: &mut Writer,
+) -> Decoded<()> {
+    let (group, generation) = (request.string()?, request.i32()?.cast_unsigned());
+    let identity = identity(&mut request, context.version >= 3)?;
+    let input = Input::Sync { identity, generation, assignments: named_bytes(&mut request)? };
+    match ask((groups, context), (group, input), context.version >= 1, response).await {
+        Some(Answer::Synced(assignment)) => response.bytes(&assignment),
+        _ => response.bytes(&[]),
+    }
+    Ok(())
+}
+
+/// Answers Heartbeat.
+pub(crate) async fn heartbeat(
+    groups: &Groups,
+    context: &Context,
+    mut request: Reader<'_>,
+    response: &mut Writer,
+) -> Decoded<()> {
+    let (group, generation) = (request.string()?, request.i32()?.cast_unsigned());
+    let identity = identity(&mut request, context.version >= 3)?;
+    let input = Input::Heartbeat { identity, generation };
+    ask((groups, context), (group, input), context.version >= 1, response).await;
+    Ok(())
+}
+
+/// Answers LeaveGroup.
+pub(crate) async fn leave(
+    groups: &Groups,
+    context: &Context,
+    mut request: Reader<'_>,
+    response: &mut Writer,
+) -> Decoded<()> {
+    let (group, has_list) = (request.string()?, context.version >= 3);
+    let members = if has_list {
+        request.array(|member| identity(member, true))?
+    } else {
+        vec![identity(&mut request, false)?]
+    };
+    let input = Input::Leave(members.clone());
+    let left = match ask((groups, context), (group, input), context.version >= 1, response).await {
+        Some(Answer::Left(left)) => left,
+        _ => Vec::new(),
+    };
+    if has_list {
+        response.array(members.iter().zip(&left), |response, (member, rejection)| {
+            response.string(&member.member_id);
+            response.nullable_string(member.instance_id.as_deref());
+            response.code(rejection.as_ref().map_or(Code::NONE, code));
+        });
+    } else if let [Some(rejection)] = &left[..] {
+        // The code of the only member replaces that of the request.
+        response.buffer.truncate(response.buffer.len() - size_of::<i16>());
+        response.code(code(rejection));
+    }
+    Ok(())
+}

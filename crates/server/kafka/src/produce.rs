@@ -1,0 +1,238 @@
+//! Produce and InitProducerId.
+//!
+//! Each partition's batch is one command. The batches of a connection are proposed in their order
+//! without waiting for an outcome, as long as they fit into its window. Nothing is retried here: the
+//! client does that, and an idempotent one without duplicates.
+
+use std::{mem::take, pin::Pin, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore, oneshot},
+    time::Instant,
+};
+
+use crate::{
+    batch,
+    codec::{Decoded, Malformed, Reader, Writer},
+    context::{Context, aside_if},
+    errors::{Code, Failure},
+};
+use quorate_api::{Call, Refusal};
+use quorate_net::Permit;
+use quorate_proto::{
+    command::v1::{Reason, command::Op, outcome},
+    kafka::v1::{InitProducerRequest, ProduceRequest, ProduceResponse},
+};
+
+/// How many bytes of a connection's records may be proposed and not applied yet.
+const WINDOW_BYTES: usize = 4 << 20;
+
+/// A batch takes at least so much of the window, which limits their number.
+const BATCH_BYTES_MIN: usize = 16 << 10;
+
+/// While a batch of more bytes is decoded, another thread runs the other tasks.
+const INLINE_BYTES_MAX: usize = 128 << 10;
+
+/// A request gets at least this time, also if it asks for less.
+const TIMEOUT_MIN: Duration = Duration::from_secs(1);
+
+/// Only a closed connection notifies such a client of a failure.
+pub(crate) const UNNOTIFIED: Malformed = Malformed("a batch with acks=0 has failed");
+
+/// A new connection's window.
+pub(crate) fn window() -> Arc<Semaphore> {
+    Arc::new(Semaphore::new(WINDOW_BYTES))
+}
+
+/// The right to propose the next batches of a connection.
+#[derive(Debug)]
+pub(crate) struct Turn {
+    pub(crate) window: Arc<Semaphore>,
+    /// When it is dropped, the connection starts its next request.
+    pub(crate) _proposed: oneshot::Sender<()>,
+}
+
+/// A Produce request.
+#[derive(Debug)]
+pub(crate) struct Request<'a> {
+    acks: i16,
+    timeout: Duration,
+    /// The topics, each with its partitions and their records.
+    pub(crate) topics: Vec<(&'a str, Vec<(i32, Bytes)>)>,
+}
+
+impl<'a> Request<'a> {
+    pub(crate) fn decode(version: i16, mut request: Reader<'a>) -> Decoded<Self> {
+        if version >= 3 {
+            // The batches of a transaction are marked, and refused.
+            request.nullable_string()?;
+        }
+        let (acks, timeout_ms) = (request.i16()?, request.i32()?);
+        let partition = |it: &mut Reader<'a>| Ok((it.i32()?, it.bytes().map(|all| it.share(all))?));
+        let topics = request.array(|topic| Ok((topic.string()?, topic.array(partition)?)))?;
+        let timeout = Duration::from_millis(timeout_ms.max(0) as u64).max(TIMEOUT_MIN);
+        Ok(Self { acks, timeout, topics })
+    }
+}
+
+type Outcome = Result<ProduceResponse, Failure>;
+
+/// A batch that was proposed.
+struct Proposed {
+    /// Its place among the partitions of its request.
+    index: usize,
+    outcome: Pin<Box<dyn Future<Output = Result<ProduceResponse, Refusal>> + Send>>,
+    _held: (OwnedSemaphorePermit, Option<Permit>),
+}
+
+/// The batches of one request.
+#[derive(Default)]
+struct Batches {
+    /// For each batch so far; that of a proposed one is a placeholder.
+    outcomes: Vec<Outcome>,
+    proposed: Vec<Proposed>,
+}
+
+impl Batches {
+    async fn propose(
+        &mut self,
+        (turn, context, call): (&Turn, &Context, &Call),
+        topic: &str,
+        (partition, records): &(i32, Bytes),
+    ) -> Result<(), Failure> {
+        if call.deadline.is_some_and(|deadline| deadline <= Instant::now()) {
+            return Err(Failure::new(Code::REQUEST_TIMED_OUT, "the request's time has passed"));
+        }
+        let topic = context.topic(topic)?;
+        aside_if(batch::is_compressed(records) && records.len() > INLINE_BYTES_MAX / 4).await;
+        let batch = batch::decode(records)?;
+        let (bytes, mut memory) = (batch.records.len(), None);
+        context.memory.hold_request(&mut memory, bytes)?;
+        let size = bytes.clamp(BATCH_BYTES_MIN, WINDOW_BYTES);
+        if turn.window.available_permits() < size {
+            self.settle().await;
+        }
+        let window = Arc::clone(&turn.window).acquire_many_owned(size as u32).await;
+        let _held = (window.expect("it is never closed"), memory);
+        // The events are made last, because they are large and are dropped when they are proposed.
+        aside_if(bytes > INLINE_BYTES_MAX).await;
+        let (events, sequence) = (batch::events(&batch)?, batch.sequence);
+        let request =
+            ProduceRequest { topic, partition: partition.cast_unsigned(), events, sequence };
+        let outcome = context.api.kafka_produce(request, call).await;
+        self.proposed.push(Proposed { index: self.outcomes.len(), outcome, _held });
+        Ok(())
+    }
+
+    /// Waits for the outcomes of the batches that were proposed.
+    async fn settle(&mut self) {
+        for Proposed { index, outcome, _held } in take(&mut self.proposed) {
+            self.outcomes[index] = outcome.await.map_err(|refusal| match refusal.reason() {
+                Reason::InvalidArgument => Failure::new(Code::INVALID_RECORD, refusal.message),
+                _ => refusal.into(),
+            });
+        }
+    }
+}
+
+/// Answers Produce.
+pub(crate) async fn answer(
+    turn: Turn,
+    context: &Context,
+    request: Reader<'_>,
+    response: &mut Writer,
+) -> Decoded<()> {
+    let Request { acks, timeout, topics } = Request::decode(context.version, request)?;
+    let mut call = match acks {
+        -1..=1 => context.call().map_err(Failure::from),
+        _ => Err(Failure::new(Code::INVALID_REQUIRED_ACKS, format!("acks is {acks}: use all"))),
+    };
+    if let Ok(call) = &mut call {
+        call.deadline = call.deadline.map(|deadline| deadline.min(Instant::now() + timeout));
+    }
+    let mut batches = Batches::default();
+    for (topic, partitions) in &topics {
+        for partition in partitions {
+            let proposed = match &call {
+                Ok(call) => batches.propose((&turn, context, call), topic, partition).await,
+                Err(failure) => Err(failure.clone()),
+            };
+            // A small batch can be much work if it is compressed, but then it fills the window or fails.
+            if proposed.is_err() {
+                tokio::task::yield_now().await;
+            }
+            batches.outcomes.push(proposed.map(|()| ProduceResponse::default()));
+        }
+    }
+    drop(turn);
+    batches.settle().await;
+    if acks == 0 {
+        let is_written = batches.outcomes.iter().all(Result::is_ok);
+        return if is_written { Ok(()) } else { Err(UNNOTIFIED) };
+    }
+    let mut outcomes = batches.outcomes.into_iter();
+    response.array(&topics, |response, (topic, partitions)| {
+        response.string(topic);
+        response.array(partitions.iter().zip(&mut outcomes), |response, ((index, _), outcome)| {
+            response.i32(*index);
+            write_outcome(context.version, &outcome, response);
+        });
+    });
+    if context.version >= 1 {
+        response.throttle();
+    }
+    Ok(())
+}
+
+pub(crate) fn write_outcome(version: i16, outcome: &Outcome, response: &mut Writer) {
+    let (written, failure) = (outcome.as_ref().ok(), outcome.as_ref().err());
+    response.code(failure.map_or(Code::NONE, |failure| failure.code));
+    response.i64(written.map_or(-1, |written| written.base_offset.cast_signed()));
+    if version >= 2 {
+        // The records keep the producer's timestamps.
+        response.i64(-1);
+    }
+    if version >= 5 {
+        response.i64(written.map_or(-1, |written| written.start_offset.cast_signed()));
+    }
+    if version >= 8 {
+        response.count(0);
+        response.nullable_string(failure.map(|failure| &*failure.message));
+    }
+}
+
+/// Answers InitProducerId. A producer that had an id gets a new one too.
+pub(crate) async fn init(
+    context: &Context,
+    mut request: Reader<'_>,
+    response: &mut Writer,
+) -> Decoded<()> {
+    let id = match request.nullable_string()? {
+        // All clients give up at this code, and it names the setting.
+        Some(_) => Err(Code::TRANSACTIONAL_ID_AUTHORIZATION_FAILED),
+        None => new_producer(context).await,
+    };
+    response.throttle();
+    response.code(id.err().unwrap_or(Code::NONE));
+    response.i64(id.map_or(-1, u64::cast_signed));
+    response.i16(if id.is_ok() { 0 } else { -1 });
+    response.tags();
+    Ok(())
+}
+
+async fn new_producer(context: &Context) -> Result<u64, Code> {
+    let op = Op::InitProducer(InitProducerRequest {});
+    let result = match context.call() {
+        Ok(call) => context.api.execute(op, call).await,
+        Err(refusal) => Err(refusal),
+    };
+    match result {
+        Ok(outcome::Result::InitProducer(response)) => Ok(response.producer_id),
+        Err(refusal) if refusal.reason() == Reason::PermissionDenied => {
+            Err(Code::CLUSTER_AUTHORIZATION_FAILED)
+        }
+        // An id that was taken in vain does no harm, so the client may always retry.
+        _ => Err(Code::COORDINATOR_LOAD_IN_PROGRESS),
+    }
+}

@@ -1,0 +1,233 @@
+//! The way of every request: its header is read, the request layer admits it and authenticates its
+//! caller, its handler runs within the deadline, and it is measured.
+//!
+//! A caller without a valid credential loses its connection, as at a broker. Its client then logs in
+//! again, and reports why that fails.
+
+use std::{pin::Pin, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use tokio::time::{Instant, sleep_until};
+
+use crate::{
+    apis::{APIS, Route, Row},
+    codec::{Decoded, Malformed, Reader, Writer},
+    context::{Context, Handling},
+    frames::{Frame, PAUSE},
+    groups::Groups,
+};
+use quorate_api::{Api, Arrival, Call, Kind, Memory, Principal, Refusal, Ticket};
+use quorate_metrics::MethodMetrics;
+use quorate_net::{Caller, Permit};
+use quorate_proto::{command::v1::Reason, status};
+
+/// The deadline of a request that does not wait. Clients give up after 30 s by default.
+const DEADLINE: Duration = Duration::from_secs(25);
+
+/// How long a Produce request waits for admission under overload. If it were refused at once, the
+/// requests behind it could overtake it.
+const ADMISSION_PATIENCE: Duration = Duration::from_secs(5);
+
+/// The gRPC code of a request that got no answer.
+const CANCELLED: usize = 1;
+
+pub(crate) const UNAUTHENTICATED: Malformed = Malformed("the client has no valid credential");
+
+pub(crate) const NO_MEMORY: Malformed = Malformed("the node has no memory for a response");
+
+/// What the connections of a listener share.
+pub(crate) struct Shared {
+    pub(crate) api: Arc<Api>,
+    pub(crate) groups: Groups,
+    address: Arc<str>,
+    /// For each row of [`APIS`].
+    metrics: Vec<MethodMetrics>,
+}
+
+impl Shared {
+    pub(crate) fn new(api: Arc<Api>, address: &str) -> Self {
+        let name = |row: &'static Row| row.operation.name.trim_start_matches("/kafka/");
+        let metrics = APIS.iter().map(|row| api.metrics().method("kafka", name(row))).collect();
+        let groups = Groups::new(Arc::clone(&api));
+        Self { api, groups, address: address.into(), metrics }
+    }
+}
+
+/// The header of a request.
+#[derive(Debug)]
+pub(crate) struct Header {
+    /// The place of its API in [`APIS`].
+    index: usize,
+    pub(crate) version: i16,
+    correlation_id: i32,
+    client_id: String,
+    /// What follows the header.
+    body: Bytes,
+}
+
+impl Header {
+    pub(crate) fn decode(frame: &Bytes) -> Decoded<Self> {
+        let mut reader = Reader::new(frame, false);
+        let (key, version, correlation_id) = (reader.i16()?, reader.i16()?, reader.i32()?);
+        let index = APIS.iter().position(|row| row.key == key);
+        let index = index.ok_or(Malformed("the request's API is not supported"))?;
+        let row = &APIS[index];
+        if !row.versions.contains(&version) && !matches!(row.route, Route::ApiVersions) {
+            return Err(Malformed("the request's version is not supported"));
+        }
+        let client_id = reader.nullable_string()?.unwrap_or_default().to_owned();
+        reader.is_flexible = version >= row.flexible;
+        reader.tags()?;
+        Ok(Self { index, version, correlation_id, client_id, body: reader.share(reader.rest()) })
+    }
+
+    pub(crate) fn row(&self) -> &'static Row {
+        &APIS[self.index]
+    }
+
+    /// A reader of what follows the header.
+    pub(crate) fn body(&self) -> Reader<'_> {
+        Reader::new(&self.body, self.version >= self.row().flexible)
+    }
+}
+
+/// A response as a frame; empty if the request gets none.
+#[derive(Debug, Default)]
+pub(crate) struct Response {
+    pub(crate) bytes: Vec<u8>,
+    /// Its part of the memory quotas.
+    pub(crate) _held: Option<Permit>,
+}
+
+/// The response to a request that has begun.
+pub(crate) type Answer = Pin<Box<dyn Future<Output = Decoded<Response>> + Send>>;
+
+/// A request in flight; it is counted when it is dropped.
+struct Open {
+    metrics: MethodMetrics,
+    started: Instant,
+    code: usize,
+}
+
+impl Open {
+    fn end(&mut self, error: Option<Reason>) {
+        self.code = error.map_or(0, |reason| status::code(reason) as usize);
+    }
+}
+
+impl Drop for Open {
+    fn drop(&mut self) {
+        self.metrics.closed(self.code, self.started.elapsed());
+    }
+}
+
+/// A request that is ready for its handler.
+pub(crate) struct Request {
+    pub(crate) header: Header,
+    pub(crate) context: Context,
+    response: Writer,
+    /// The size of the response's header, in bytes.
+    header_bytes: usize,
+    ticket: Option<Ticket>,
+    open: Open,
+    _held: Option<Permit>,
+}
+
+impl Request {
+    /// Admits a request. If the node refuses it, the context has the reason.
+    pub(crate) async fn admit(
+        shared: &Shared,
+        (mut header, frame): (Header, Frame),
+        principal: &Principal,
+        caller: &Caller,
+    ) -> Decoded<Self> {
+        let (api, row) = (&shared.api, header.row());
+        let metrics = shared.metrics[header.index].clone();
+        metrics.opened();
+        let mut open = Open { metrics, started: Instant::now(), code: CANCELLED };
+        let (admitted, ticket) = match admitted(api, row, principal, caller).await {
+            Ok((call, ticket)) => (Ok(call), Some(ticket)),
+            Err(refusal) if refusal.reason() == Reason::Unauthenticated => {
+                open.end(Some(Reason::Unauthenticated));
+                return Err(UNAUTHENTICATED);
+            }
+            Err(refusal) => (Err(refusal), None),
+        };
+        let context = Context {
+            api: Arc::clone(api),
+            version: header.version,
+            client_id: std::mem::take(&mut header.client_id),
+            address: Arc::clone(&shared.address),
+            caller: caller.clone(),
+            memory: api.admission().memory(&row.operation, caller),
+            prefix: admitted.as_ref().map(|call| api.kafka_namespace(call)).unwrap_or_default(),
+            admitted,
+        };
+        let mut response = Writer::default();
+        response.begin_sized();
+        response.i32(header.correlation_id);
+        // A client reads the response to ApiVersions before it knows the node's versions.
+        response.is_flexible =
+            header.version >= row.flexible && !matches!(row.route, Route::ApiVersions);
+        response.tags();
+        let header_bytes = response.buffer.len();
+        Ok(Self { header, context, response, header_bytes, ticket, open, _held: frame.held })
+    }
+
+    /// The ticket for [`run`], and the arguments of the handler.
+    pub(crate) fn parts(&mut self) -> (Option<Ticket>, &Context, Reader<'_>, &mut Writer) {
+        (self.ticket.take(), &self.context, self.header.body(), &mut self.response)
+    }
+
+    /// The response. If the handler has written nothing, the request gets none.
+    pub(crate) fn finish(mut self) -> Decoded<Response> {
+        let mut response = self.response;
+        self.open.end(response.error.reason());
+        if response.buffer.len() == self.header_bytes {
+            return Ok(Response::default());
+        }
+        response.end_sized(size_of::<i32>());
+        let (bytes, memory) = (response.buffer.capacity(), &self.context.memory);
+        let held = (bytes > Memory::UNCOUNTED_MAX).then(|| memory.hold_response(bytes)).transpose();
+        let held = held.map_err(|_| NO_MEMORY)?;
+        Ok(Response { bytes: response.buffer, _held: held })
+    }
+}
+
+/// Runs a handler; that of an admitted request within its deadline.
+pub(crate) async fn run(ticket: Option<Ticket>, handling: Handling<'_>) -> Decoded<()> {
+    let Some(ticket) = ticket else { return handling.await };
+    let ended = Malformed("the request's deadline has passed, or the node is shutting down");
+    ticket.run(handling, Result::is_err).await.unwrap_or(Err(ended))
+}
+
+async fn admitted(
+    api: &Api,
+    row: &'static Row,
+    principal: &Principal,
+    caller: &Caller,
+) -> Result<(Call, Ticket), Refusal> {
+    let limit = Instant::now() + ADMISSION_PATIENCE;
+    loop {
+        let admitted = api.admission().admit(Arrival {
+            operation: &row.operation,
+            principal: principal.clone(),
+            connection: Some(caller.clone()),
+            timeout: (row.operation.kind != Kind::Wait).then_some(DEADLINE),
+        });
+        match admitted.map_err(Refusal::from) {
+            Ok((mut call, ticket)) => {
+                api.authenticate(&mut call).await?;
+                return Ok((call, ticket));
+            }
+            Err(refusal) => {
+                let waits =
+                    refusal.reason() == Reason::Overloaded && matches!(row.route, Route::Produce);
+                if !waits || Instant::now() >= limit {
+                    return Err(refusal);
+                }
+            }
+        }
+        sleep_until(Instant::now() + PAUSE).await;
+    }
+}

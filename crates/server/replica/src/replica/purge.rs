@@ -1,0 +1,93 @@
+//! This member's part of an erasure: it purges its files of all that the state has lost, and reports that.
+//!
+//! The log begins a new segment. Once the entries of the older ones are applied, the store is purged,
+//! which makes them durable in the state. Then the log is cut behind them, and their files are deleted.
+//! Nothing records the progress: until its report is applied, a member begins again after each start.
+
+use crate::replica::{
+    Jobs, Replica, WalJob,
+    state::{Purge, PurgeStage},
+};
+use quorate_proto::command::v1::{ReportPurge, command::Op};
+use quorate_raft::Input;
+use quorate_types::{Duration, Instant, LogIndex};
+
+/// The pause between two steps, in which the disk serves clients.
+const PAUSE: Duration = Duration::from_millis(50);
+/// How long a leader keeps entries for answering members, which would otherwise need a snapshot.
+const PATIENCE: Duration = Duration::from_secs(10);
+/// A report is proposed again after this time.
+const REPORT_RETRY: Duration = Duration::from_secs(2);
+
+impl Replica {
+    /// Takes the next step, if one is due.
+    pub(super) fn purge_files(&mut self, now: Instant, jobs: &mut Jobs) {
+        let Purge { due, number, stage, next_step } = self.purge;
+        // A running purge is never restarted for a later one, so that frequent erasures still end.
+        if let Some(number) = due.filter(|due| *due > number && stage == PurgeStage::Idle) {
+            tracing::info!(purge = number, "purging files for an erasure");
+            self.purge = Purge { due, number, stage: PurgeStage::Rolling, next_step: None };
+            jobs.wal.push(WalJob::Wipe(number));
+            return;
+        }
+        if next_step.is_none_or(|at| now < at) {
+            return;
+        }
+        self.purge.next_step = None;
+        match stage {
+            PurgeStage::Applying { through } => {
+                // Entries that were not committed may have been replaced by fewer.
+                let through = through.min(self.raft.last_index());
+                if self.applied >= through {
+                    self.purge.stage = PurgeStage::State { through };
+                    jobs.purge_state = Some(number);
+                } else {
+                    self.purge.next_step = Some(now.after(PAUSE));
+                }
+            }
+            PurgeStage::State { .. } => jobs.purge_state = Some(number),
+            PurgeStage::Cutting { through, latest } => {
+                if now < latest && self.raft.wanted_after().is_some_and(|has| has < through) {
+                    self.purge.next_step = Some(now.after(PAUSE));
+                    return;
+                }
+                self.step(now, Input::Purge { through }, jobs);
+                jobs.wal.push(WalJob::Wipe(number));
+            }
+            PurgeStage::Idle if due.is_some() => self.report_purge(now),
+            PurgeStage::Idle | PurgeStage::Rolling => {}
+        }
+    }
+
+    /// The log has done a step. `through` is the last entry in its old segments, if any are left.
+    pub(super) fn on_log_wiped(&mut self, now: Instant, through: Option<LogIndex>) {
+        if self.purge.stage == PurgeStage::Rolling {
+            let through = through.unwrap_or(LogIndex::ZERO);
+            (self.purge.stage, self.purge.next_step) =
+                (PurgeStage::Applying { through }, Some(now));
+        } else if through.is_some() {
+            self.purge.next_step = Some(now.after(PAUSE));
+        } else {
+            tracing::info!(purge = self.purge.number, "purged files for an erasure");
+            self.purge.stage = PurgeStage::Idle;
+            self.report_purge(now);
+        }
+    }
+
+    /// The store has done a step.
+    pub(super) fn on_state_purged(&mut self, now: Instant, is_done: bool) {
+        self.purge.next_step = Some(if is_done { now } else { now.after(PAUSE) });
+        if let (PurgeStage::State { through }, true) = (self.purge.stage, is_done) {
+            self.purge.stage = PurgeStage::Cutting { through, latest: now.after(PATIENCE) };
+        }
+    }
+
+    fn report_purge(&mut self, now: Instant) {
+        self.purge.next_step = Some(now.after(REPORT_RETRY));
+        // Without a leader, reports would pile up.
+        if self.status.leader.is_some() {
+            let (node_id, purge) = (self.config.raft.id.value(), self.purge.number);
+            self.call_own(now, Op::ReportPurge(ReportPurge { node_id, purge }));
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! The source of a subscription: events, and on request the notices of deletions among them.
+//!
+//! A notice follows the events that it concerns, and precedes the events that its stream got after a
+//! deletion. Notices are always read from the state, so an erased name never comes from the feed.
+
+use crate::{
+    FeedHead, Handle, Sleeper,
+    streaming::{
+        cursor::Cursor,
+        events::{EventPlace, Events},
+        steps::{CursorCore, Local, Piece, Source},
+    },
+};
+use quorate_metrics::ReaderKind;
+use quorate_proto::event::v1::Deletion;
+use quorate_state_machine::{Decision, Selection, StoredEvent};
+use quorate_types::Position;
+
+/// The most notices that one step reads.
+const NOTICES_MAX: u64 = 256;
+
+/// The events of a source with the notices that concern them.
+#[derive(Clone, Debug)]
+pub struct Subscription<N = Handle>(Events<N>);
+
+/// The position of a subscriber.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SubscriptionPlace {
+    /// Its position among the events.
+    pub events: EventPlace,
+    /// The number of the next notice; 0 if it wants none.
+    pub next_notice: u64,
+}
+
+/// The content of one response. An update has at most one.
+#[derive(Debug, Default)]
+pub struct Delivered {
+    /// The events in order.
+    pub events: Vec<StoredEvent>,
+    /// The notices, which follow the events.
+    pub notices: Vec<Deletion>,
+}
+
+impl Subscription {
+    /// A cursor that starts after a position. If `is_live`, the reader knows that to be the live end.
+    #[must_use]
+    pub fn cursor(events: Events, after: SubscriptionPlace, is_live: bool) -> Cursor<Self> {
+        let node = events.node().clone();
+        let start = if is_live { CursorCore::caught_up } else { CursorCore::catching_up };
+        Cursor::of(start(Self(events), &node.feed().head(), after), &node)
+    }
+}
+
+impl<N: Local> Subscription<N> {
+    /// The notices from a number on. A reader that wants none does not touch the state.
+    fn notices(&self, next: u64) -> Decision<Vec<Deletion>> {
+        if next == 0 { Ok(Ok(Vec::new())) } else { self.0.node().view().notices(next, NOTICES_MAX) }
+    }
+
+    /// Joins a piece of events with the notices that were read after it.
+    fn join(
+        &self,
+        after: SubscriptionPlace,
+        piece: Piece<Events<N>>,
+        read: Vec<Deletion>,
+    ) -> Piece<Self> {
+        let Piece { items: mut events, mut place, mut more } = piece;
+        let of = self.0.selection();
+        let mut end = place.position.value();
+        if let Some(last) = read.last().filter(|_| read.len() as u64 == NOTICES_MAX) {
+            // Unread notices may precede the later events.
+            more |= last.position <= end;
+            end = end.min(last.position);
+        }
+        let (mut next_notice, mut notices) = (after.next_notice, Vec::new());
+        for notice in read {
+            if notice.position > end {
+                break;
+            }
+            next_notice = notice.number + 1;
+            let Some(notice) = selected(&of, notice) else { continue };
+            if !notice.redacted {
+                let later = &events[events.partition_point(|it| it.position <= notice.position)..];
+                let is_same =
+                    |it: &&StoredEvent| notice.stream.is_empty() || it.stream() == notice.stream;
+                end = later.iter().find(is_same).map_or(end, |it| end.min(it.position - 1));
+            }
+            notices.push(notice);
+        }
+        if end < place.position.value() {
+            let kept = events.partition_point(|event| event.position <= end);
+            if let Some(first) = events.get(kept).filter(|_| !of.stream.is_empty()) {
+                place.version = first.version - 1;
+            }
+            events.truncate(kept);
+            // The event with that version may have a later position now.
+            place.is_reached = false;
+            place.position = Position::new(end).max(after.events.position);
+            more = true;
+        }
+        let is_empty = events.is_empty() && notices.is_empty();
+        let items = if is_empty { Vec::new() } else { vec![Delivered { events, notices }] };
+        Piece { items, place: SubscriptionPlace { events: place, next_notice }, more }
+    }
+}
+
+/// The notice as a reader of these streams gets it, if at all.
+fn selected(of: &Selection<'_>, notice: Deletion) -> Option<Deletion> {
+    if !of.stream.is_empty() {
+        return (notice.stream == of.stream).then_some(notice);
+    }
+    let is_read = |prefix: &str| notice.stream.starts_with(prefix);
+    if of.filters.is_empty() || of.filters.iter().any(|filter| is_read(&filter.stream_prefix)) {
+        return Some(notice);
+    }
+    // An erased name may have had any prefix, also one that this reader must learn nothing about.
+    notice.stream.is_empty().then(|| Deletion { version: 0, stream_hash: String::new(), ..notice })
+}
+
+impl<N: Local> Source for Subscription<N> {
+    type Item = Delivered;
+    type Place = SubscriptionPlace;
+
+    const KIND: ReaderKind = ReaderKind::Events;
+
+    fn number(place: SubscriptionPlace) -> u64 {
+        place.events.position.value()
+    }
+
+    fn history(&self, after: SubscriptionPlace) -> Decision<Piece<Self>> {
+        let piece = match self.0.history(after.events)? {
+            Ok(piece) => piece,
+            Err(refusal) => return Ok(Err(refusal)),
+        };
+        Ok(self.notices(after.next_notice)?.map(|read| self.join(after, piece, read)))
+    }
+
+    fn live(&self, after: SubscriptionPlace) -> Option<Piece<Self>> {
+        let piece = self.0.live(after.events)?;
+        // History reports a failure, and whether an erased name was that of this reader's stream.
+        let read = self.notices(after.next_notice).ok()?.ok()?;
+        let has_erased = read.iter().any(|notice| notice.stream.is_empty());
+        (!has_erased || self.0.selection().stream.is_empty()).then(|| self.join(after, piece, read))
+    }
+
+    /// A reader of notices does not sleep: it has to pass those of other streams while they are kept.
+    fn sleep(&self, after: SubscriptionPlace) -> Option<Sleeper> {
+        if after.next_notice == 0 { self.0.sleep(after.events) } else { None }
+    }
+
+    fn skip(place: SubscriptionPlace, position: u64) -> SubscriptionPlace {
+        SubscriptionPlace { events: Events::<N>::skip(place.events, position), ..place }
+    }
+
+    fn is_behind(&self, place: SubscriptionPlace, head: &FeedHead) -> bool {
+        self.0.is_behind(place.events, head) || (1..=head.notices).contains(&place.next_notice)
+    }
+
+    fn reports_progress(&self) -> bool {
+        self.0.reports_progress()
+    }
+}

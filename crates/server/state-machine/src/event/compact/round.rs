@@ -1,0 +1,131 @@
+//! The steps of a round of compaction. All streams share the work that one entry may do.
+
+use super::keys::{self, Mark, ROUND_INTERVAL_MIN};
+use crate::{
+    apply::timers::KEY_COMPACTION,
+    event::{
+        block::StoredEvent,
+        limits::LimitsRow,
+        retention,
+        span::span_at,
+        stream::{StreamRow, load_stream},
+        write::{Edit, rewrite},
+    },
+    group::{Readers, is_spent, next_turn, spend},
+    rows::{tables::miscounted, write_buffer::WriteBuffer},
+};
+use quorate_store::StoreError;
+use quorate_types::LogTime;
+
+/// After so many marks, a round removes their events although it has not passed all.
+const MARKS_MAX: u64 = if cfg!(test) { 8 } else { 100_000 };
+/// So many rounds fit into the lag. Fewer rounds write a block less often, but keep more events.
+const ROUNDS_PER_LAG: u32 = 4;
+
+/// Handles the timer of a stream's compaction.
+pub(crate) fn step(
+    buffer: &mut WriteBuffer<'_>,
+    name: &str,
+    deadline: LogTime,
+) -> Result<(), StoreError> {
+    buffer.clear_timer(deadline, KEY_COMPACTION, name.as_bytes());
+    let mut row = load_stream(buffer, name)?;
+    if core::mem::take(&mut row.compaction_due_ms) != deadline.as_millis() {
+        return Ok(());
+    }
+    // The pass of a changed prefix rule may not have come to this stream yet.
+    let (limits, next) = (LimitsRow::of(buffer, name, &row)?, next_turn(buffer));
+    if limits.compact && advance(buffer, name, &mut row, limits)? {
+        let pause = (limits.compaction_lag() / ROUNDS_PER_LAG).max(ROUND_INTERVAL_MIN);
+        keys::schedule(buffer, name, &mut row, limits, pause)?;
+    } else {
+        keys::set_timer(buffer, name, &mut row, limits.compact.then_some(next));
+    }
+    retention::save(buffer, name, &row)
+}
+
+/// Continues the round. Returns whether nothing is left that is due.
+fn advance(
+    buffer: &mut WriteBuffer<'_>,
+    name: &str,
+    row: &mut StreamRow,
+    limits: LimitsRow,
+) -> Result<bool, StoreError> {
+    if !row.is_removing && !pass(buffer, row, limits)? && row.superseded_count < MARKS_MAX {
+        return Ok(false);
+    }
+    row.is_removing = true;
+    let mut readers = Readers::of(name);
+    // A tombstone must outlast the events that it supersedes, or their key would come back.
+    let is_done = remove(buffer, row, &mut readers, Mark::Superseded, limits)?
+        && (row.first_superseded > 0
+            || remove(buffer, row, &mut readers, Mark::Tombstone, limits)?);
+    readers.save(buffer)?;
+    row.is_removing = !is_done;
+    Ok(is_done && core::mem::take(&mut row.superseded_count) < MARKS_MAX)
+}
+
+/// Passes events that are older than the lag. Returns whether those were all.
+fn pass(
+    buffer: &mut WriteBuffer<'_>,
+    row: &mut StreamRow,
+    limits: LimitsRow,
+) -> Result<bool, StoreError> {
+    row.compacted = row.compacted.max(row.trimmed);
+    while row.compacted < row.version {
+        if is_spent(buffer) {
+            return Ok(false);
+        }
+        let (from, span) = (row.compacted + 1, span_at(buffer, row, row.compacted + 1)?);
+        if span.time().after(limits.compaction_lag()) > buffer.now {
+            break;
+        }
+        let block = span.block(buffer)?;
+        spend(buffer, block.stored_bytes());
+        for event in block.events().filter(|event| event.version >= from) {
+            keys::pass(buffer, row, &event, span.time())?;
+            spend(buffer, 0);
+        }
+        row.compacted = span.last;
+    }
+    Ok(true)
+}
+
+/// Removes the events whose marks are due, a block at a time. Returns whether those were all.
+fn remove(
+    buffer: &mut WriteBuffer<'_>,
+    row: &mut StreamRow,
+    readers: &mut Readers<'_>,
+    mark: Mark,
+    limits: LimitsRow,
+) -> Result<bool, StoreError> {
+    let now = buffer.now;
+    while let Some((first, _)) = mark.next(buffer, row, limits)?.filter(|(_, due)| *due <= now) {
+        if is_spent(buffer) {
+            return Ok(false);
+        }
+        let span = span_at(buffer, row, first)?;
+        let block = span.block(buffer)?;
+        let marks = mark.list(buffer, row, first..row.version.min(span.last + 1), limits);
+        let marks: Vec<(u64, LogTime)> = marks.collect::<Result<_, _>>()?;
+        let mut removed = Vec::new();
+        for (version, _) in marks.into_iter().filter(|(_, due)| *due <= now) {
+            // Many groups may make a single block too much for one entry.
+            if is_spent(buffer) {
+                break;
+            }
+            let event = block.at(span.position_of(version)).ok_or_else(|| miscounted("events"))?;
+            readers.remove(buffer, &event)?;
+            keys::forget(buffer, row, &event)?;
+            spend(buffer, 0);
+            removed.push(version);
+        }
+        spend(buffer, 4 * block.stored_bytes());
+        let edit = |it: &StoredEvent| match removed.binary_search(&it.version) {
+            Ok(_) => Edit::Remove,
+            Err(_) => Edit::Keep,
+        };
+        rewrite(buffer, row, &span, &block, edit)?;
+    }
+    Ok(true)
+}

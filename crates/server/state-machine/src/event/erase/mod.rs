@@ -1,0 +1,18 @@
+//! Redaction of events, and erasure of what a stream no longer retains (decision 45).
+//!
+//! An erasure first removes rows from the state, in steps of bounded work (`removal.rs`). Then each
+//! member purges its files and reports that (`purge.rs`). Objects that users made are never changed,
+//! only listed (`remainders.rs`).
+
+mod commands;
+mod mentions;
+mod purge;
+mod remainders;
+mod removal;
+mod rows;
+
+pub(crate) use purge::{finish_erasures, forget_purges};
+pub(crate) use removal::continue_erasure;
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,236 @@
+//! The stored generations of Kafka's groups, and the commits that they fence.
+//!
+//! A coordinator saves a group only over the revision that it knows, and a member commits only in the
+//! stored generation. A group is deleted after seven days without members and commits.
+
+use std::collections::BTreeMap;
+
+use prost::Message;
+
+use crate::{
+    apply::{
+        command::{CHECKED, Command, client_request, done},
+        outcome::{Decision, invalid, or_refuse},
+        timers::{KAFKA_GROUP, WORK_INTERVAL},
+    },
+    auth::usage,
+    kafka::{
+        offsets,
+        rows::{check_group, check_topic, group_key, load_topic, store},
+    },
+    limits::{TAG_BYTES_MAX, check_size, too_many},
+    rows::write_buffer::WriteBuffer,
+};
+use quorate_proto::{
+    command::v1::{Done, Origin, Outcome, Reason, Refusal},
+    kafka::v1::{
+        CommitOffsetsRequest, CommitOffsetsResponse, DeleteGroupRequest, Group, Offset,
+        SaveGroupRequest, SaveGroupResponse,
+    },
+    refusal,
+};
+use quorate_store::StoreError;
+use quorate_types::{Duration, LogTime, Planted, planted};
+
+/// The largest encoded size of a group, in bytes.
+pub const GROUP_BYTES_MAX: usize = 2 << 20;
+/// Up to this size, a group can rebalance although its namespace has used its quota.
+const GROUP_BYTES_FREE: usize = 16 << 10;
+/// The most offsets of one commit.
+const OFFSETS_MAX: usize = 10_000;
+/// The longest metadata of an offset, in bytes.
+const METADATA_BYTES_MAX: usize = 4 << 10;
+/// How long an idle, empty group is kept: Kafka's default for `offsets.retention.minutes`.
+const KEPT_FOR: Duration = Duration::from_secs(7 * 86_400);
+
+/// A group as it is stored.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct GroupRow {
+    #[prost(message, required, tag = "1")]
+    pub(super) group: Group,
+    /// The number of the entry that created or saved it.
+    #[prost(uint64, tag = "2")]
+    pub(super) revision: u64,
+    /// When it was saved, or committed to while it was empty, in milliseconds of log time.
+    #[prost(uint64, tag = "3")]
+    used_ms: u64,
+    /// When its timer is due, in milliseconds of log time; 0 if none is set.
+    #[prost(uint64, tag = "4")]
+    due_ms: u64,
+}
+
+impl Command for SaveGroupRequest {
+    client_request!(SaveKafkaGroup, needs_space: false);
+
+    /// Consumers must be able to continue, so that their records can be deleted.
+    fn uses_reserve(&self) -> bool {
+        true
+    }
+
+    fn check(&self) -> Result<(), Refusal> {
+        let group = self.group.as_ref().ok_or_else(|| invalid("`group` is missing"))?;
+        check_group(&group.name)?;
+        check_size("`protocol_type`", group.protocol_type.len(), TAG_BYTES_MAX)?;
+        check_size("the group", group.encoded_len(), GROUP_BYTES_MAX)
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        let group = self.group.as_ref().expect(CHECKED);
+        let old: GroupRow = buffer.load(&group_key(&group.name))?.unwrap_or_default();
+        let is_stale =
+            self.expected_revision != old.revision || group.generation < old.group.generation;
+        if is_stale && !planted(Planted::GroupSaveNotFenced) {
+            let message = format!(
+                "group {:?} has revision {} and generation {}: read it again",
+                group.name, old.revision, old.group.generation
+            );
+            return Ok(Err(refusal(Reason::WrongGeneration, message)));
+        }
+        let (is_new, revision) = (old.revision == 0, buffer.entry_number());
+        save_used(buffer, GroupRow { group: group.clone(), revision, ..old })?;
+        if is_new || group.encoded_len() > GROUP_BYTES_FREE {
+            or_refuse!(check_quota(buffer)?);
+        }
+        done(SaveGroupResponse { revision })
+    }
+}
+
+impl Command for DeleteGroupRequest {
+    client_request!(DeleteKafkaGroup, needs_space: false, subject: name);
+
+    fn check(&self) -> Result<(), Refusal> {
+        check_group(&self.name)
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        let name = &self.name;
+        let Some(row) = buffer.load::<GroupRow>(&group_key(name))? else {
+            let message = format!("there is no group {name:?}: list the groups to see their names");
+            return Ok(Err(refusal(Reason::GroupNotFound, message).with("group", name)));
+        };
+        if !row.group.members.is_empty() {
+            let message = format!("group {name:?} has members: stop them first");
+            return Ok(Err(refusal(Reason::GroupNotEmpty, message).with("group", name)));
+        }
+        buffer.clear_timer(LogTime::from_millis(row.due_ms), KAFKA_GROUP, name.as_bytes());
+        delete(buffer, name)?;
+        done(Done {})
+    }
+}
+
+impl Command for CommitOffsetsRequest {
+    client_request!(CommitOffsets, needs_space: false, subject: group);
+
+    fn uses_reserve(&self) -> bool {
+        true
+    }
+
+    fn check(&self) -> Result<(), Refusal> {
+        check_group(&self.group)?;
+        if self.offsets.len() > OFFSETS_MAX {
+            return Err(too_many("`offsets`", self.offsets.len(), OFFSETS_MAX));
+        }
+        self.offsets.iter().try_for_each(|offset| {
+            check_size("the offset's `metadata`", offset.metadata.len(), METADATA_BYTES_MAX)
+        })
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        let mut row: GroupRow = buffer.load(&group_key(&self.group))?.unwrap_or_default();
+        if !planted(Planted::OffsetCommitNotFenced) {
+            or_refuse!(fence(self, &row.group));
+        }
+        let mut by_topic: BTreeMap<&str, (usize, Vec<&Offset>)> = BTreeMap::new();
+        let mut unknown = Vec::new();
+        for (index, offset) in (0_u32..).zip(&self.offsets) {
+            let topic = offset.topic.as_str();
+            if !by_topic.contains_key(topic) {
+                let found = load_topic(buffer, topic)?.ok().filter(|_| check_topic(topic).is_ok());
+                by_topic.insert(topic, (found.map_or(0, |it| it.bases.len()), Vec::new()));
+            }
+            match by_topic.get_mut(topic) {
+                Some((count, known)) if (offset.partition as usize) < *count => known.push(offset),
+                _ => unknown.push(index),
+            }
+        }
+        let mut has_grown = false;
+        for (topic, (_, known)) in by_topic.iter().filter(|(_, (_, known))| !known.is_empty()) {
+            has_grown |= or_refuse!(offsets::commit(buffer, (&self.group, topic), known)?);
+        }
+        if row.group.members.is_empty() && unknown.len() < self.offsets.len() {
+            if row.revision == 0 {
+                (row.group.name, row.revision) = (self.group.clone(), buffer.entry_number());
+            }
+            save_used(buffer, row)?;
+        }
+        if has_grown {
+            or_refuse!(offsets::check_group(buffer, &self.group)?);
+            or_refuse!(check_quota(buffer)?);
+        }
+        done(CommitOffsetsResponse { unknown })
+    }
+}
+
+/// Checks that the committer still has its partitions.
+fn fence(request: &CommitOffsetsRequest, group: &Group) -> Result<(), Refusal> {
+    let (name, stored) = (&request.group, group.generation);
+    let (reason, fault) = match request.generation {
+        None if group.members.is_empty() => return Ok(()),
+        None => (Reason::UnknownMember, "has members: stop them, or commit as one".to_owned()),
+        Some(_) if !group.members.iter().any(|it| it.member_id == request.member_id) => {
+            (Reason::UnknownMember, "does not have this member: join again".to_owned())
+        }
+        Some(own) if own != stored => {
+            (Reason::WrongGeneration, format!("has generation {stored}, not {own}: join again"))
+        }
+        Some(_) if !group.assigned => {
+            (Reason::Rebalancing, "is rebalancing: wait for the assignment".to_owned())
+        }
+        Some(_) => return Ok(()),
+    };
+    Err(refusal(reason, format!("group {name:?} {fault}")).with("group", name))
+}
+
+/// Refuses what the command has added so far, if a namespace exceeds its quota by that.
+fn check_quota(buffer: &mut WriteBuffer<'_>) -> Decision<()> {
+    Ok(usage::settle(buffer)?.map_or(Ok(()), Err))
+}
+
+fn save_used(buffer: &mut WriteBuffer<'_>, row: GroupRow) -> Result<(), StoreError> {
+    let row = GroupRow { used_ms: buffer.now.as_millis(), ..row };
+    save(buffer, row)
+}
+
+/// Stores a group. If it is empty, it has a timer, which may be too early.
+fn save(buffer: &mut WriteBuffer<'_>, mut row: GroupRow) -> Result<(), StoreError> {
+    if row.group.members.is_empty() && row.due_ms == 0 {
+        let due = LogTime::from_millis(row.used_ms).after(KEPT_FOR);
+        let due = due.max(buffer.now.after(WORK_INTERVAL));
+        buffer.set_timer(due, KAFKA_GROUP, row.group.name.as_bytes());
+        row.due_ms = due.as_millis();
+    }
+    store(buffer, &row.group.name, group_key(&row.group.name), Some(row.encode_to_vec()))
+}
+
+fn delete(buffer: &mut WriteBuffer<'_>, name: &str) -> Result<(), StoreError> {
+    offsets::drop_of_group(buffer, name)?;
+    store(buffer, name, group_key(name), None)
+}
+
+/// Handles the timer of a group that was empty.
+pub(crate) fn expire_group(
+    buffer: &mut WriteBuffer<'_>,
+    name: &str,
+    deadline: LogTime,
+) -> Result<(), StoreError> {
+    buffer.clear_timer(deadline, KAFKA_GROUP, name.as_bytes());
+    let Some(row) = buffer.load::<GroupRow>(&group_key(name))? else { return Ok(()) };
+    let is_old = LogTime::from_millis(row.used_ms).after(KEPT_FOR) <= buffer.now;
+    if is_old && row.group.members.is_empty() {
+        let bytes = offsets::bytes_of(buffer, name)? as u64;
+        if buffer.allowance.take_all(1, bytes) {
+            return delete(buffer, name);
+        }
+    }
+    save(buffer, GroupRow { due_ms: 0, ..row })
+}

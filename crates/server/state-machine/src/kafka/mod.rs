@@ -1,0 +1,25 @@
+//! What Kafka's protocol adds to event streams: topics, idempotent producers, and groups with their
+//! committed offsets (decision 46).
+//!
+//! A partition is a stream, so records are stored, limited and removed like any event. The members of
+//! a group are coordinated outside the log; this only stores each generation, and fences the others.
+
+mod groups;
+mod offsets;
+mod produce;
+mod producers;
+mod read;
+mod rows;
+#[cfg(test)]
+mod tests;
+mod topics;
+
+pub use groups::GROUP_BYTES_MAX;
+pub(crate) use groups::expire_group;
+pub use produce::RECORDS_MAX;
+pub(crate) use producers::expire_producers;
+pub use read::{GroupSummary, TopicInfo};
+pub use rows::Partition;
+pub(crate) use rows::require_partitions;
+pub use topics::PARTITIONS_MAX;
+pub(crate) use topics::erase;

@@ -1,0 +1,80 @@
+//! Appends the batch of a producer to a partition, all of it or nothing.
+
+use crate::{
+    apply::{
+        command::{Command, Properties, done},
+        outcome::{Decision, invalid, or_refuse},
+    },
+    event::append::{append_batch, check_content},
+    kafka::{
+        producers::{self, Verdict},
+        rows::{check_topic, load_partition},
+    },
+    limits::too_many,
+    rows::write_buffer::WriteBuffer,
+};
+use quorate_proto::{
+    RECORD_TYPE,
+    command::v1::{Origin, Outcome, Refusal},
+    kafka::v1::{ProduceRequest, ProduceResponse},
+};
+
+/// The most records of a batch: more than fit into 1 MiB of Kafka's format.
+pub const RECORDS_MAX: usize = 1 << 17;
+
+/// How often the type may change within a batch. Each change may cost a row of the index.
+const TYPE_CHANGES_MAX: usize = 1 << 14;
+
+impl Command for ProduceRequest {
+    fn properties(&self) -> Properties<'_> {
+        Properties { request_id: "", needs_space: true, subject: self.topic.as_bytes() }
+    }
+
+    fn check(&self) -> Result<(), Refusal> {
+        check_topic(&self.topic)?;
+        self.sequence.as_ref().map_or(Ok(()), producers::check)?;
+        match self.events.len() {
+            0 => return Err(invalid("the batch is empty; send at least one record")),
+            count if count > RECORDS_MAX => return Err(too_many("the batch", count, RECORDS_MAX)),
+            _ => {}
+        }
+        let changes = self.events.windows(2).filter(|it| it[0].r#type != it[1].r#type).count();
+        if changes > TYPE_CHANGES_MAX {
+            return Err(too_many("the batch's sequence of types", changes, TYPE_CHANGES_MAX));
+        }
+        self.events.iter().try_for_each(|event| {
+            if !(event.id.is_empty() && event.stream.is_empty() && event.tags.is_empty()) {
+                return Err(invalid("a record has no `id`, `stream` or `tags`"));
+            }
+            check_content(event)
+        })
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        let (partition, row) = or_refuse!(load_partition(buffer, &self.topic, self.partition)?);
+        or_refuse!(row.check_not_erasing(&partition.stream));
+        let count = u32::try_from(self.events.len()).expect("at most `RECORDS_MAX`");
+        let mut producer = None;
+        if let Some(batch) = &self.sequence {
+            match or_refuse!(producers::judge(buffer, (row.id, partition.base), batch, count)?) {
+                Verdict::Next(state) => producer = Some((batch, state)),
+                Verdict::Repeated { base_offset } => {
+                    let start_offset = partition.start;
+                    return done(ProduceResponse { base_offset, start_offset, duplicate: true });
+                }
+            }
+        }
+        let row = append_batch(buffer, &partition.stream, &self.events, RECORD_TYPE)?;
+        let base_offset = partition.end;
+        if let Some((batch, state)) = producer {
+            producers::record(
+                buffer,
+                (row.id, partition.base),
+                state,
+                (batch, count, base_offset),
+            )?;
+        }
+        let start_offset = partition.start_in(&row);
+        done(ProduceResponse { base_offset, start_offset, duplicate: false })
+    }
+}

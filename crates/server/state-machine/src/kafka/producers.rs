@@ -1,0 +1,266 @@
+//! Idempotent producers (KIP-98): each partition remembers the last five batches of a producer, so it
+//! appends none twice and none out of order.
+//!
+//! It forgets a producer a day after its last batch, or earlier if the cluster remembers too many.
+//! The rows name a partition by its stream's id and its base. So they need not be deleted with a topic.
+
+use bytes::Bytes;
+
+use crate::{
+    apply::{
+        command::{Command, Properties, done},
+        outcome::{Decision, invalid},
+        timers::{PRODUCERS, WORK_INTERVAL},
+    },
+    rows::{
+        tables::{Fields, Key, Table, last_number},
+        write_buffer::WriteBuffer,
+    },
+};
+use quorate_proto::{
+    command::v1::{Origin, Outcome, Reason, Refusal},
+    kafka::v1::{InitProducerRequest, InitProducerResponse, ProducerSequence},
+    refusal,
+};
+use quorate_store::StoreError;
+use quorate_types::{Duration, LogTime, Planted, planted};
+
+/// Clients have at most this many batches of a partition in flight.
+const BATCHES_KEPT: usize = 5;
+/// Sequence numbers wrap to 0 after this one.
+const SEQUENCE_MAX: u32 = u32::MAX >> 1;
+/// The most pairs of a producer and a partition that are remembered. Tests reach it with few.
+const REMEMBERED_MAX: u64 = if cfg!(test) { 8 } else { 1_000_000 };
+/// How long an idle producer is remembered: Kafka's default for `producer.id.expiration.ms`.
+const REMEMBERED_FOR: Duration = Duration::from_secs(86_400);
+/// An active producer moves to the end of the queue this often, so that a batch changes one row.
+const REQUEUE_INTERVAL: Duration = Duration::from_secs(60);
+/// How many producers the timer forgets.
+const FORGOTTEN_PER_TIMER: usize = 256;
+
+/// The id of a partition's stream, and the partition's base.
+type Place = (u64, u64);
+
+/// What a partition remembers of a producer.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct ProducerRow {
+    #[prost(uint32, tag = "1")]
+    epoch: u32,
+    /// The oldest first.
+    #[prost(message, repeated, tag = "2")]
+    batches: Vec<BatchRow>,
+    /// Its time in the queue, in milliseconds of log time; absent until it is stored.
+    #[prost(uint64, optional, tag = "3")]
+    queued_ms: Option<u64>,
+}
+
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+struct BatchRow {
+    #[prost(uint32, tag = "1")]
+    first_sequence: u32,
+    #[prost(uint32, tag = "2")]
+    count: u32,
+    #[prost(uint64, tag = "3")]
+    base_offset: u64,
+}
+
+/// The figures of all producers.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+struct Totals {
+    /// The number of their rows.
+    #[prost(uint64, tag = "1")]
+    count: u64,
+    /// No producer with a higher id was ever forgotten.
+    #[prost(uint64, tag = "2")]
+    forgotten: u64,
+    /// Whether the timer is set.
+    #[prost(bool, tag = "3")]
+    is_timed: bool,
+    /// No row of the queue is older, so a scan need not pass over the deleted ones.
+    #[prost(uint64, tag = "4")]
+    oldest_ms: u64,
+}
+
+/// What to do with a batch.
+pub(super) enum Verdict {
+    /// Append it, and [`record`] it in this row.
+    Next(ProducerRow),
+    /// It was appended before.
+    Repeated { base_offset: u64 },
+}
+
+impl Command for InitProducerRequest {
+    fn properties(&self) -> Properties<'_> {
+        Properties::INTERNAL
+    }
+
+    fn check(&self) -> Result<(), Refusal> {
+        Ok(())
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, _: &Origin) -> Decision<Option<Outcome>> {
+        done(InitProducerResponse { producer_id: buffer.entry_number() })
+    }
+}
+
+fn producer_key((stream, base): Place, producer: u64) -> Key {
+    Key::of(Table::KafkaProducer).u64(stream).u64(base).u64(producer)
+}
+
+fn queue_key(time_ms: u64, producer_key: &[u8]) -> Key {
+    Key::of(Table::KafkaProducerQueue).u64(time_ms).raw(producer_key)
+}
+
+fn totals_key() -> Key {
+    Key::of(Table::KafkaProducerTotals)
+}
+
+fn totals(buffer: &WriteBuffer<'_>) -> Result<Totals, StoreError> {
+    Ok(buffer.load(&totals_key())?.unwrap_or_default())
+}
+
+pub(super) fn check(batch: &ProducerSequence) -> Result<(), Refusal> {
+    match batch.first_sequence {
+        0..=SEQUENCE_MAX => Ok(()),
+        first => {
+            Err(invalid(format!("`first_sequence` is {first}; it wraps after {SEQUENCE_MAX}")))
+        }
+    }
+}
+
+/// Compares a batch of `count` records with the earlier ones of its producer.
+pub(super) fn judge(
+    buffer: &WriteBuffer<'_>,
+    place: Place,
+    batch: &ProducerSequence,
+    count: u32,
+) -> Decision<Verdict> {
+    let ProducerSequence { producer_id: id, epoch, first_sequence: first } = *batch;
+    let mut row: ProducerRow = buffer.load(&producer_key(place, id))?.unwrap_or_default();
+    if epoch < row.epoch {
+        let message = format!("producer {id} has epoch {}, not {epoch}: restart it", row.epoch);
+        return Ok(Err(refusal(Reason::ProducerFenced, message)));
+    }
+    if epoch > row.epoch {
+        (row.epoch, row.batches) = (epoch, Vec::new());
+    }
+    let is_same = |it: &&BatchRow| (it.first_sequence, it.count) == (first, count);
+    if let Some(&BatchRow { base_offset, .. }) = row.batches.iter().find(is_same) {
+        if planted(Planted::ProducerRetryAppended) {
+            return Ok(Ok(Verdict::Next(row)));
+        }
+        return Ok(Ok(Verdict::Repeated { base_offset }));
+    }
+    let next = row.batches.last().map_or(0, |it| (it.first_sequence + it.count) & SEQUENCE_MAX);
+    if first == next || (first > next && planted(Planted::ProducerGapAccepted)) {
+        return Ok(Ok(Verdict::Next(row)));
+    }
+    // A client sends the missing batch again if there is a gap, and starts anew if it is unknown.
+    let (_, base) = place;
+    if row.queued_ms.is_none() && (base > 0 || id <= totals(buffer)?.forgotten) {
+        let message = format!("the partition does not know producer {id}: start with sequence 0");
+        return Ok(Err(refusal(Reason::UnknownProducer, message)));
+    }
+    let message = format!("producer {id} has sent sequence {first}: send {next} first");
+    Ok(Err(refusal(Reason::OutOfSequence, message).with("next_sequence", next)))
+}
+
+/// Remembers an appended batch, with its number of records and its first offset.
+pub(super) fn record(
+    buffer: &mut WriteBuffer<'_>,
+    place: Place,
+    mut row: ProducerRow,
+    (batch, count, base_offset): (&ProducerSequence, u32, u64),
+) -> Result<(), StoreError> {
+    if row.batches.len() == BATCHES_KEPT {
+        row.batches.remove(0);
+    }
+    row.batches.push(BatchRow { first_sequence: batch.first_sequence, count, base_offset });
+    let (key, now) = (producer_key(place, batch.producer_id), buffer.now);
+    match row.queued_ms {
+        Some(queued) if LogTime::from_millis(queued).after(REQUEUE_INTERVAL) > now => {
+            buffer.save(key, &row);
+            return Ok(());
+        }
+        Some(queued) => buffer.delete(queue_key(queued, &key)),
+        None => admit(buffer)?,
+    }
+    row.queued_ms = Some(now.as_millis());
+    buffer.put(queue_key(now.as_millis(), &key), Bytes::new());
+    buffer.save(key, &row);
+    Ok(())
+}
+
+/// Counts a new row, and forgets the oldest if there are too many.
+fn admit(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
+    let mut totals = totals(buffer)?;
+    if totals.count == REMEMBERED_MAX
+        && let Some(oldest) = oldest(buffer, &mut totals)?
+    {
+        forget(buffer, &mut totals, &oldest)?;
+    }
+    totals.count += 1;
+    if !core::mem::replace(&mut totals.is_timed, true) {
+        buffer.set_timer(due(buffer.now.as_millis()), PRODUCERS, &[]);
+    }
+    buffer.save(totals_key(), &totals);
+    Ok(())
+}
+
+fn due(queued_ms: u64) -> LogTime {
+    LogTime::from_millis(queued_ms).after(REQUEUE_INTERVAL + REMEMBERED_FOR)
+}
+
+/// The first key of the queue. Its time becomes `oldest_ms`.
+fn oldest(buffer: &WriteBuffer<'_>, totals: &mut Totals) -> Result<Option<Bytes>, StoreError> {
+    let end = Key::of(Table::KafkaProducerQueue).prefix().end;
+    let first =
+        buffer.scan(&queue_key(totals.oldest_ms, &[]), end.as_deref()).next().transpose()?;
+    let Some((key, _)) = first else { return Ok(None) };
+    totals.oldest_ms = Fields::of_key(&key).u64()?;
+    Ok(Some(key))
+}
+
+fn forget(
+    buffer: &mut WriteBuffer<'_>,
+    totals: &mut Totals,
+    queued: &[u8],
+) -> Result<(), StoreError> {
+    let mut fields = Fields::of_key(queued);
+    fields.u64()?;
+    buffer.delete(fields.rest());
+    buffer.delete(queued);
+    totals.count = totals.count.saturating_sub(1);
+    // A client may make up an id that was not given out yet.
+    totals.forgotten = totals.forgotten.max(last_number(queued)?.min(buffer.entry_number()));
+    Ok(())
+}
+
+/// Records that a partition may have forgotten any producer that exists now.
+pub(super) fn doubt_all(buffer: &mut WriteBuffer<'_>) -> Result<(), StoreError> {
+    let totals = Totals { forgotten: buffer.entry_number(), ..totals(buffer)? };
+    buffer.save(totals_key(), &totals);
+    Ok(())
+}
+
+/// Handles the timer of the oldest producer.
+pub(crate) fn expire_producers(
+    buffer: &mut WriteBuffer<'_>,
+    deadline: LogTime,
+) -> Result<(), StoreError> {
+    buffer.clear_timer(deadline, PRODUCERS, &[]);
+    let (mut totals, mut left) = (totals(buffer)?, FORGOTTEN_PER_TIMER);
+    totals.is_timed = false;
+    while let Some(oldest) = oldest(buffer, &mut totals)? {
+        let due = due(totals.oldest_ms);
+        if left == 0 || due > buffer.now {
+            buffer.set_timer(due.max(buffer.now.after(WORK_INTERVAL)), PRODUCERS, &[]);
+            totals.is_timed = true;
+            break;
+        }
+        forget(buffer, &mut totals, &oldest)?;
+        left -= 1;
+    }
+    buffer.save(totals_key(), &totals);
+    Ok(())
+}

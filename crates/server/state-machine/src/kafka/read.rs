@@ -1,0 +1,267 @@
+//! Reads of topics, partitions and groups. Each shows only what the viewer may see.
+
+use std::collections::BTreeMap;
+
+use crate::{
+    apply::outcome::{Decision, or_refuse},
+    auth::{names::Names, requirement::Wanted, rights::Rights},
+    event::{
+        cursor::Selection,
+        span::spans,
+        stream::{StreamRow, stream_key},
+    },
+    kafka::{
+        groups::GroupRow,
+        offsets,
+        rows::{
+            Partition, check_topic, denial, group_key, implicit_topic, load_partition, load_stream,
+            load_topic, require_partitions, streams, topic_key,
+        },
+    },
+    limits::too_many,
+    rows::{
+        view::View,
+        write_buffer::{decode, load, text},
+    },
+};
+use quorate_proto::{
+    auth::v1::{Access, Kind},
+    command::v1::Refusal,
+    event::v1::{DescribeStreamRequest, StreamLimits},
+    is_legal_topic,
+    kafka::v1::{Group, Offset, Topic},
+};
+use quorate_store::StoreError;
+
+/// The most partitions in a list of topics, and the most groups in theirs.
+const LISTED_MAX: usize = 10_000;
+/// A list of topics examines at most this many rows of topics, and of streams.
+const EXAMINED_MAX: usize = 200_000;
+/// A search by time reads at most so many pages, of so many events and bytes.
+const SEARCHED_PAGES_MAX: usize = 32;
+const PAGE_EVENTS: usize = 1_024;
+const PAGE_BYTES: usize = 256 << 10;
+
+/// A topic with its limits.
+#[derive(Clone, Debug, PartialEq)]
+pub struct TopicInfo {
+    /// The topic; it has one base for each partition.
+    pub topic: Topic,
+    /// The limits of its first partition.
+    pub limits: StreamLimits,
+}
+
+/// A group in a list.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GroupSummary {
+    /// Its name.
+    pub name: String,
+    /// The kind of its members, such as `consumer`; empty if it never had any.
+    pub protocol_type: String,
+    /// Whether it has members.
+    pub has_members: bool,
+    /// Whether they have their assignments.
+    pub assigned: bool,
+}
+
+impl View {
+    /// Describes topics. The viewer must be able to read or write a partition of each.
+    ///
+    /// # Errors
+    /// If the store cannot be read. The request is refused if the answer would be too large.
+    pub fn topics(&self, names: &[String]) -> Decision<Vec<Result<TopicInfo, Refusal>>> {
+        let (mut found, mut size) = (Vec::with_capacity(names.len()), 0);
+        for name in names {
+            let topic = self.topic(name)?;
+            // A setting counts like a partition.
+            size += topic.as_ref().map_or(0, |it| it.topic.bases.len() + it.topic.configs.len());
+            if size > 10 * LISTED_MAX {
+                return Ok(Err(too_many("the list of partitions", size, 10 * LISTED_MAX)));
+            }
+            found.push(topic);
+        }
+        Ok(Ok(found))
+    }
+
+    fn topic(&self, name: &str) -> Decision<TopicInfo> {
+        or_refuse!(check_topic(name));
+        let found = load_topic(self.reader().as_ref(), name)?;
+        let is_visible = match &found {
+            Ok(topic) => self.may_see(name, topic.bases.len()),
+            Err(_) => self.may_see(name, 1) || self.may_see(name, 2),
+        };
+        if let Some(rights) = self.restricted().filter(|_| !is_visible) {
+            return Ok(Err(denial(rights, Access::Read, name)));
+        }
+        let topic = or_refuse!(found);
+        let stream = streams(name, topic.bases.len()).next().unwrap_or_default();
+        let first =
+            self.describe_stream(&DescribeStreamRequest { stream, ..Default::default() })?;
+        let limits = first.ok().and_then(|first| first.stream?.limits).unwrap_or_default();
+        Ok(Ok(TopicInfo { topic, limits }))
+    }
+
+    /// The topics whose names are a prefix and a legal name, ordered by name and without their
+    /// settings. Returns too whether the list is cut; created topics then come before other streams.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn all_topics(&self, prefix: &str) -> Result<(Vec<TopicInfo>, bool), StoreError> {
+        let (mut found, mut partitions, mut is_cut) = (BTreeMap::new(), 0, false);
+        for (is_created, key) in [(true, topic_key(prefix)), (false, stream_key(prefix))] {
+            let range = key.prefix();
+            for (examined, row) in
+                self.reader().scan(&range.start, range.end.as_deref()).enumerate()
+            {
+                if examined == EXAMINED_MAX || partitions >= LISTED_MAX {
+                    is_cut = true;
+                    break;
+                }
+                let (key, value) = row?;
+                let name = text(&key[1..])?;
+                let topic = if !is_legal_topic(&name[prefix.len()..]) {
+                    continue;
+                } else if is_created {
+                    Topic { configs: BTreeMap::new(), ..decode(value)? }
+                } else if decode::<StreamRow>(value)?.exists()
+                    && self.reader().get(&topic_key(&name))?.is_none()
+                {
+                    implicit_topic(&name)
+                } else {
+                    continue;
+                };
+                if self.may_see(&name, topic.bases.len()) {
+                    partitions += topic.bases.len();
+                    found.insert(name, TopicInfo { topic, limits: StreamLimits::default() });
+                }
+            }
+        }
+        Ok((found.into_values().collect(), is_cut))
+    }
+
+    /// A partition that the viewer may read.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn partition(&self, topic: &str, index: u32) -> Decision<Partition> {
+        let reader = self.reader().as_ref();
+        or_refuse!(check_topic(topic));
+        if let Some(rights) = self.restricted() {
+            or_refuse!(require_partitions(reader, rights, Access::Read, (topic, Some(index)))?);
+        }
+        Ok(load_partition(reader, topic, index)?.map(|(partition, _)| partition))
+    }
+
+    /// The offset and timestamp of the first retained record whose timestamp is not before `time_ms`.
+    /// If a removed record was later than thousands of its successors, it may be an earlier record, so
+    /// that a reader misses none.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn offset_since(
+        &self,
+        partition: &Partition,
+        time_ms: i64,
+    ) -> Result<Option<(u64, i64)>, StoreError> {
+        let reader = self.reader().as_ref();
+        let row = load_stream(reader, &partition.stream)?;
+        let (mut from, mut high) = (partition.base + partition.start + 1, row.version + 1);
+        while from < high {
+            let middle = from.midpoint(high);
+            let span = spans(reader, &row, middle).next().transpose()?;
+            if span.is_some_and(|span| span.event_time_max < time_ms) {
+                from = middle + 1;
+            } else {
+                high = middle;
+            }
+        }
+        let of = Selection { stream: &partition.stream, ..Selection::default() };
+        for pages in 1..=SEARCHED_PAGES_MAX {
+            let page = self.stored_page(&of, from, PAGE_EVENTS, PAGE_BYTES)?;
+            let found = page.events.iter().find(|event| event.time_ms() >= time_ms);
+            let last = page.events.last().filter(|_| page.more && pages == SEARCHED_PAGES_MAX);
+            if let Some(event) = found.or(last) {
+                return Ok(Some((partition.offset_of(event.version), event.time_ms())));
+            }
+            if !page.more {
+                break;
+            }
+            from = page.through + 1;
+        }
+        Ok(None)
+    }
+
+    /// A group of Kafka's clients, with its revision.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn kafka_group(&self, name: &str) -> Result<Option<(Group, u64)>, StoreError> {
+        let row = load::<GroupRow>(self.reader().as_ref(), &group_key(name))?;
+        Ok(row.map(|row| (row.group, row.revision)))
+    }
+
+    /// Those with a prefix that the viewer may read, ordered by name.
+    ///
+    /// # Errors
+    /// If the store cannot be read. The request is refused if there are too many.
+    pub fn kafka_groups(&self, prefix: &str) -> Decision<Vec<GroupSummary>> {
+        let mut found = Vec::new();
+        for row in self.scan_visible(Kind::Group, group_key(""), group_key(prefix).prefix()) {
+            if found.len() == LISTED_MAX {
+                return Ok(Err(too_many("the list of groups", LISTED_MAX + 1, LISTED_MAX)));
+            }
+            let Group { name, protocol_type, members, assigned, .. } =
+                decode::<GroupRow>(row?.1)?.group;
+            let has_members = !members.is_empty();
+            found.push(GroupSummary { name, protocol_type, has_members, assigned });
+        }
+        Ok(Ok(found))
+    }
+
+    /// The names of the first `limit` groups that have members, whatever the viewer may read.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn occupied_kafka_groups(&self, limit: usize) -> Result<Vec<String>, StoreError> {
+        let (range, mut found) = (group_key("").prefix(), Vec::new());
+        for row in self.reader().scan(&range.start, range.end.as_deref()) {
+            let group = decode::<GroupRow>(row?.1)?.group;
+            if found.len() == limit {
+                break;
+            } else if !group.members.is_empty() {
+                found.push(group.name);
+            }
+        }
+        Ok(found)
+    }
+
+    /// The offsets of a group in the partitions that the viewer may read, ordered by topic and partition.
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn committed_offsets(&self, group: &str) -> Result<Vec<Offset>, StoreError> {
+        let (reader, mut found) = (self.reader().as_ref(), Vec::new());
+        for topic in offsets::topics_of(reader, group)? {
+            for offset in offsets::committed(reader, group, &topic)? {
+                let at = (&*topic, Some(offset.partition));
+                let allowed = |rights| require_partitions(reader, rights, Access::Read, at);
+                if self.restricted().map(allowed).transpose()?.is_none_or(|it| it.is_ok()) {
+                    found.push(offset);
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    fn restricted(&self) -> Option<&Rights> {
+        self.viewer().filter(|rights| rights.is_restricted())
+    }
+
+    fn may_see(&self, topic: &str, partitions: usize) -> bool {
+        let Some(rights) = self.restricted() else { return true };
+        streams(topic, partitions).any(|stream| {
+            let wanted = |access| Wanted::new(access, Kind::Stream, Names::exact(&stream));
+            rights.allows(&wanted(Access::Read)) || rights.allows(&wanted(Access::Write))
+        })
+    }
+}

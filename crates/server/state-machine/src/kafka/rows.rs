@@ -1,0 +1,179 @@
+//! Finds the streams of a topic, and stores the rows that count towards a namespace's quota.
+
+use prost::Message;
+
+use crate::{
+    apply::outcome::{Decision, invalid},
+    auth::{
+        names::{NAMESPACE_BYTES_MAX, Names},
+        requirement::Wanted,
+        rights::Rights,
+    },
+    event::stream::{StreamRow, stream_key},
+    limits::check_text,
+    rows::{
+        tables::{Key, Table},
+        write_buffer::{WriteBuffer, load},
+    },
+};
+use quorate_proto::{
+    auth::v1::{Access, Kind},
+    command::v1::{Reason, Refusal},
+    is_legal_topic,
+    kafka::v1::Topic,
+    partition_stream, refusal,
+};
+use quorate_store::{Reader, StoreError};
+
+/// The longest name of a group, in bytes.
+const GROUP_NAME_BYTES_MAX: usize = 512;
+
+/// A partition at one moment.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Partition {
+    /// Its stream.
+    pub stream: String,
+    /// The last version that the stream had before the topic.
+    pub base: u64,
+    /// The first retained offset; `end` if there is none.
+    pub start: u64,
+    /// The offset of the next record.
+    pub end: u64,
+}
+
+impl Partition {
+    /// The offset of the event with this version.
+    #[must_use]
+    pub const fn offset_of(&self, version: u64) -> u64 {
+        version.saturating_sub(self.base + 1)
+    }
+
+    /// The first retained offset, if the stream has this row.
+    pub(super) const fn start_in(&self, row: &StreamRow) -> u64 {
+        row.trimmed.saturating_sub(self.base)
+    }
+}
+
+/// The one field of a [`Topic`] that each batch and fetch decodes.
+#[derive(Clone, PartialEq, Message)]
+struct Bases {
+    #[prost(uint64, repeated, tag = "2")]
+    bases: Vec<u64>,
+}
+
+pub(super) fn topic_key(name: &str) -> Key {
+    Key::of(Table::KafkaTopic).raw(name.as_bytes())
+}
+
+pub(super) fn group_key(name: &str) -> Key {
+    Key::of(Table::KafkaGroup).raw(name.as_bytes())
+}
+
+pub(super) fn check_topic(name: &str) -> Result<(), Refusal> {
+    let (namespace, own) = name.split_once('/').unwrap_or(("-", name));
+    if is_legal_topic(own) && is_legal_topic(namespace) && namespace.len() <= NAMESPACE_BYTES_MAX {
+        return Ok(());
+    }
+    let name = &name[..name.floor_char_boundary(320)];
+    Err(invalid(format!("topic {name:?} must have 1 to 249 letters, digits and `._-`")))
+}
+
+pub(super) fn check_group(name: &str) -> Result<(), Refusal> {
+    check_text("group", name, 1, GROUP_NAME_BYTES_MAX)
+}
+
+pub(super) fn not_found(topic: &str) -> Refusal {
+    let message = format!("there is no topic {topic:?}: create it");
+    refusal(Reason::TopicNotFound, message).with("topic", topic)
+}
+
+pub(super) fn load_stream(reader: &dyn Reader, name: &str) -> Result<StreamRow, StoreError> {
+    Ok(load(reader, &stream_key(name))?.unwrap_or_default())
+}
+
+/// The topic that was created under a name, or else the stream of that name.
+pub(super) fn load_topic(reader: &dyn Reader, name: &str) -> Decision<Topic> {
+    Ok(match load(reader, &topic_key(name))? {
+        Some(topic) => Ok(topic),
+        None if load_stream(reader, name)?.exists() => Ok(implicit_topic(name)),
+        None => Err(not_found(name)),
+    })
+}
+
+pub(super) fn implicit_topic(stream: &str) -> Topic {
+    Topic { name: stream.to_owned(), bases: vec![0], ..Topic::default() }
+}
+
+/// The streams of a topic with so many partitions.
+pub(super) fn streams(topic: &str, partitions: usize) -> impl Iterator<Item = String> {
+    (0..).take(partitions).map(move |partition| partition_stream(topic, partition, partitions))
+}
+
+/// A partition with the row of its stream. The topic's name has been checked.
+pub(super) fn load_partition(
+    reader: &dyn Reader,
+    topic: &str,
+    index: u32,
+) -> Decision<(Partition, StreamRow)> {
+    let created = load::<Bases>(reader, &topic_key(topic))?;
+    let bases = created.as_ref().map_or(&[0][..], |it| &it.bases[..]);
+    let stream = partition_stream(topic, index, bases.len());
+    let row = load_stream(reader, &stream)?;
+    if created.is_none() && !row.exists() {
+        return Ok(Err(not_found(topic)));
+    }
+    let Some(&base) = bases.get(index as usize) else {
+        let last = bases.len().saturating_sub(1);
+        let message = format!("topic {topic:?} has no partition {index}: use 0 to {last}");
+        return Ok(Err(refusal(Reason::TopicNotFound, message).with("topic", topic)));
+    };
+    let (start, end) = (row.trimmed.saturating_sub(base), row.version.saturating_sub(base));
+    Ok(Ok((Partition { stream, base, start, end }, row)))
+}
+
+/// Checks an access to the stream of one partition, or of all, whatever the mode is. The denial is
+/// the same whether or not the topic exists.
+pub(crate) fn require_partitions(
+    reader: &dyn Reader,
+    rights: &Rights,
+    access: Access,
+    (topic, partition): (&str, Option<u32>),
+) -> Decision<()> {
+    let allows =
+        |stream: &str| rights.allows(&Wanted::new(access, Kind::Stream, Names::exact(stream)));
+    let is_allowed = match (load::<Bases>(reader, &topic_key(topic))?, partition) {
+        (Some(it), Some(index)) => allows(&partition_stream(topic, index, it.bases.len())),
+        (Some(it), None) => streams(topic, it.bases.len()).all(|stream| allows(&stream)),
+        (None, _) if allows(topic) => true,
+        // It may learn that the topic with several partitions is missing.
+        (None, _) => {
+            allows(&partition_stream(topic, partition.unwrap_or(0), 2))
+                && !load_stream(reader, topic)?.exists()
+        }
+    };
+    Ok(if is_allowed { Ok(()) } else { Err(denial(rights, access, topic)) })
+}
+
+/// It names the prefix that covers the streams of any number of partitions.
+pub(super) fn denial(rights: &Rights, access: Access, topic: &str) -> Refusal {
+    rights.denial(&Wanted::new(access, Kind::Stream, Names::prefix(topic)))
+}
+
+/// Writes or deletes a row whose key starts with `name`, and counts it for that name's namespace.
+pub(super) fn store(
+    buffer: &mut WriteBuffer<'_>,
+    name: &str,
+    key: Key,
+    row: Option<Vec<u8>>,
+) -> Result<(), StoreError> {
+    if buffer.counters.namespaces > 0 {
+        let size = |value: &[u8]| (key.len() + value.len()) as u64;
+        let (before, after) = (buffer.get(&key)?.as_deref().map(size), row.as_deref().map(size));
+        buffer.account((Kind::Stream, name.as_bytes()), &key, before, after)?;
+    }
+    match row {
+        Some(row) => buffer.put(key, row),
+        None => buffer.delete(key),
+    }
+    Ok(())
+}

@@ -1,0 +1,214 @@
+//! Creates, changes, trims and deletes topics. The commands of streams do the work in each partition.
+
+use std::collections::BTreeMap;
+
+use prost::Message as _;
+
+use crate::{
+    apply::{
+        command::{Command, Properties, client_request, done},
+        outcome::{Decision, invalid, or_refuse},
+    },
+    kafka::{
+        offsets, producers,
+        rows::{check_topic, load_partition, load_stream, load_topic, store, streams, topic_key},
+    },
+    limits::check_metadata,
+    rows::write_buffer::WriteBuffer,
+};
+use quorate_proto::{
+    command::v1::{Done, Origin, Outcome, Reason, Refusal},
+    event::v1::{
+        DeleteStreamRequest, SetStreamLimitsRequest, StreamLimits, TrimStreamRequest,
+        trim_stream_request::Before,
+    },
+    kafka::v1::{
+        AlterTopicRequest, CreateTopicRequest, DeleteRecordsRequest, DeleteRecordsResponse,
+        DeleteTopicRequest, Topic,
+    },
+    refusal,
+};
+use quorate_store::StoreError;
+use quorate_types::{Planted, planted};
+
+/// The most partitions of a topic.
+pub const PARTITIONS_MAX: u32 = 256;
+
+impl Command for CreateTopicRequest {
+    client_request!(CreateTopic, needs_space: true, subject: name);
+
+    fn check(&self) -> Result<(), Refusal> {
+        if !(1..=PARTITIONS_MAX).contains(&self.partitions) {
+            let count = self.partitions;
+            return Err(invalid(format!("`partitions` is {count}; use 1 to {PARTITIONS_MAX}")));
+        }
+        check_settings(&self.name, self.limits, &self.configs)
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, call: &Origin) -> Decision<Option<Outcome>> {
+        let name = &self.name;
+        let exists = |message| Ok(Err(refusal(Reason::TopicExists, message).with("topic", name)));
+        if load_topic(buffer, name)?.is_ok() {
+            return exists(format!("topic {name:?} exists: use it, or delete it first"));
+        }
+        let mut topic = Topic { name: name.clone(), ..Topic::default() };
+        for stream in streams(name, self.partitions as usize) {
+            let row = load_stream(buffer, &stream)?;
+            if row.exists() {
+                return exists(format!("stream {stream:?} exists: choose another name"));
+            }
+            // The end of the erasure would delete the topic.
+            or_refuse!(row.check_not_erasing(&stream));
+            topic.bases.push(row.version);
+        }
+        // The stream of this name may have been deleted with the call for streams.
+        forget(buffer, name)?;
+        or_refuse!(configure(buffer, call, topic, self.limits, &self.configs)?);
+        done(Done {})
+    }
+}
+
+impl Command for AlterTopicRequest {
+    client_request!(AlterTopic, needs_space: false, subject: name);
+
+    fn uses_reserve(&self) -> bool {
+        true
+    }
+
+    fn check(&self) -> Result<(), Refusal> {
+        check_settings(&self.name, self.limits, &self.configs)
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, call: &Origin) -> Decision<Option<Outcome>> {
+        let topic = or_refuse!(load_topic(buffer, &self.name)?);
+        or_refuse!(configure(buffer, call, topic, self.limits, &self.configs)?);
+        done(Done {})
+    }
+}
+
+impl Command for DeleteTopicRequest {
+    client_request!(DeleteTopic, needs_space: false, subject: name);
+
+    fn check(&self) -> Result<(), Refusal> {
+        check_topic(&self.name)
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, call: &Origin) -> Decision<Option<Outcome>> {
+        let topic = or_refuse!(load_topic(buffer, &self.name)?);
+        for stream in streams(&self.name, topic.bases.len()) {
+            let row = load_stream(buffer, &stream)?;
+            if row.exists() {
+                let deletion = DeleteStreamRequest { stream, ..Default::default() };
+                or_refuse!(deletion.apply(buffer, call)?);
+            } else if row.is_limited() {
+                or_refuse!(set_limits(stream, Some(no_limits())).apply(buffer, call)?);
+            }
+        }
+        store(buffer, &self.name, topic_key(&self.name), None)?;
+        forget(buffer, &self.name)?;
+        done(Done {})
+    }
+}
+
+impl Command for DeleteRecordsRequest {
+    fn properties(&self) -> Properties<'_> {
+        Properties { subject: self.topic.as_bytes(), ..Properties::INTERNAL }
+    }
+
+    fn check(&self) -> Result<(), Refusal> {
+        check_topic(&self.topic)
+    }
+
+    fn apply(&self, buffer: &mut WriteBuffer<'_>, call: &Origin) -> Decision<Option<Outcome>> {
+        let (partition, _) = or_refuse!(load_partition(buffer, &self.topic, self.partition)?);
+        let (before, end) = (self.before_offset.unwrap_or(partition.end), partition.end);
+        if before > end {
+            let message = format!("offset {before} is after the end of the partition: use {end}");
+            return Ok(Err(refusal(Reason::FutureRevision, message).with("end_offset", end)));
+        }
+        if before > partition.start {
+            let trim = TrimStreamRequest {
+                stream: partition.stream,
+                before: Some(Before::BeforeVersion(partition.base + before + 1)),
+                ..Default::default()
+            };
+            or_refuse!(trim.apply(buffer, call)?);
+        }
+        done(DeleteRecordsResponse { start_offset: before.max(partition.start) })
+    }
+}
+
+fn check_settings(
+    name: &str,
+    limits: Option<StreamLimits>,
+    configs: &BTreeMap<String, String>,
+) -> Result<(), Refusal> {
+    check_topic(name)?;
+    check_metadata(configs)?;
+    given(limits).map_or(Ok(()), |limits| set_limits(name.to_owned(), Some(limits)).check())
+}
+
+fn given(limits: Option<StreamLimits>) -> Option<StreamLimits> {
+    limits.filter(|limits| *limits != StreamLimits::default())
+}
+
+fn set_limits(stream: String, limits: Option<StreamLimits>) -> SetStreamLimitsRequest {
+    SetStreamLimitsRequest { stream, limits, ..Default::default() }
+}
+
+fn no_limits() -> StreamLimits {
+    let zero = Some(prost_types::Duration::default());
+    StreamLimits {
+        max_age: zero,
+        max_count: Some(0),
+        max_bytes: Some(0),
+        compact: Some(false),
+        compaction_lag: zero,
+        tombstone_age: zero,
+    }
+}
+
+/// Changes the settings of a topic, and stores it.
+fn configure(
+    buffer: &mut WriteBuffer<'_>,
+    call: &Origin,
+    mut topic: Topic,
+    limits: Option<StreamLimits>,
+    configs: &BTreeMap<String, String>,
+) -> Decision<()> {
+    topic.configs.extend(configs.clone());
+    topic.configs.retain(|_, value| !value.is_empty());
+    or_refuse!(check_metadata(&topic.configs));
+    if given(limits).is_some() {
+        for stream in streams(&topic.name, topic.bases.len()) {
+            or_refuse!(set_limits(stream, limits).apply(buffer, call)?);
+        }
+    }
+    store(buffer, &topic.name, topic_key(&topic.name), Some(topic.encode_to_vec())).map(Ok)
+}
+
+/// Drops the offsets of a former topic, which mean nothing in a new one.
+fn forget(buffer: &mut WriteBuffer<'_>, topic: &str) -> Result<(), StoreError> {
+    if planted(Planted::RecreatedTopicKeepsOffsets) {
+        return Ok(());
+    }
+    offsets::drop_of_topic(buffer, topic, None)
+}
+
+/// Removes what refers to a deleted stream whose name is erased, and whose versions will start again.
+/// A topic of one partition has that name, so it is deleted. No row of a producer has the name.
+pub(crate) fn erase(buffer: &mut WriteBuffer<'_>, stream: &str) -> Result<(), StoreError> {
+    let (name, number) = stream.rsplit_once(':').unwrap_or((stream, "0"));
+    let mut topic = match buffer.load::<Topic>(&topic_key(name))? {
+        Some(topic) => topic,
+        None if name == stream => return offsets::drop_of_topic(buffer, name, None),
+        None => return Ok(()),
+    };
+    let count = topic.bases.len();
+    let is_its = |index: &u32| streams(name, count).nth(*index as usize).as_deref() == Some(stream);
+    let Some(index) = number.parse().ok().filter(is_its) else { return Ok(()) };
+    topic.bases[index as usize] = 0;
+    store(buffer, name, topic_key(name), (count > 1).then(|| topic.encode_to_vec()))?;
+    producers::doubt_all(buffer)?;
+    offsets::drop_of_topic(buffer, name, Some(index))
+}

@@ -1,0 +1,85 @@
+//! `quorate sql --to-flink`: prints a query as a script for Flink, and changes nothing in the cluster.
+
+use clap::Args;
+
+use crate::cli::{Error, program::context::Context, sql::shell::definitions};
+use quorate_proto::{
+    KAFKA_ADDRESS_KEY, NODE_SERVICE, discovery::v1::ResolveRequest, sql::v1::ObjectKind,
+};
+use quorate_sql::{Catalog, Statement, split};
+
+/// The property of Kafka's clients that lists the brokers.
+const SERVERS: &str = "bootstrap.servers";
+
+/// The flags of the translation.
+#[derive(Debug, Args)]
+pub(super) struct FlinkArgs {
+    /// Print the query as a script for Apache Flink instead of running it. Statements before it may
+    /// define sources and views, which are not stored
+    #[arg(long, conflicts_with = "show_late")]
+    pub(super) to_flink: bool,
+    /// A property of Flink's Kafka clients; can be repeated [default: bootstrap.servers with the
+    /// Kafka addresses of the nodes]
+    #[arg(long, value_name = "KEY=VALUE", requires = "to_flink")]
+    kafka_property: Vec<String>,
+}
+
+impl FlinkArgs {
+    pub(super) async fn print(&self, context: &Context, script: &str) -> Result<(), Error> {
+        let mut options = Vec::new();
+        for property in &self.kafka_property {
+            let (key, value) = property.split_once('=').ok_or_else(|| {
+                Error::Usage(format!("--kafka-property is {property:?}; expected KEY=VALUE"))
+            })?;
+            options.push((format!("properties.{key}"), value.to_owned()));
+        }
+        let mut catalog = Catalog::default();
+        for definition in definitions(&context.client).await? {
+            if definition.kind() != ObjectKind::Query {
+                catalog.insert(&definition.name, &definition.sql);
+            }
+        }
+        let servers = format!("properties.{SERVERS}");
+        if options.iter().all(|(key, _)| *key != servers) {
+            options.push((servers, addresses(context).await?));
+        }
+        let pieces = split(script);
+        for (number, piece) in (1..).zip(&pieces) {
+            let statement = catalog.statement(piece.text);
+            let translated = match statement
+                .map_err(|error| Error::Usage(format!("statement {number}, {error}")))?
+            {
+                Statement::Create { name, .. } => {
+                    catalog.insert(&name, piece.text);
+                    continue;
+                }
+                _ if number < pieces.len() => break,
+                Statement::Select(query) => query.to_flink(None, &options),
+                Statement::Insert { stream, query, .. } => query.to_flink(Some(&stream), &options),
+                _ => break,
+            };
+            return context
+                .show
+                .line(&translated.map_err(|error| Error::failed(error.to_string()))?);
+        }
+        Err(Error::Usage(
+            "--to-flink expects one SELECT or INSERT, after any CREATE SOURCE and CREATE VIEW"
+                .into(),
+        ))
+    }
+}
+
+/// The Kafka addresses of the nodes, with commas between them.
+async fn addresses(context: &Context) -> Result<String, Error> {
+    let request = ResolveRequest { service: NODE_SERVICE.into(), ..Default::default() };
+    let nodes = context.client.discovery().resolve(request).await?.instances;
+    let found: Vec<_> =
+        nodes.into_iter().filter_map(|mut node| node.metadata.remove(KAFKA_ADDRESS_KEY)).collect();
+    if found.is_empty() {
+        let hint = format!(
+            "start the nodes with --kafka-listen, or pass --kafka-property {SERVERS}=HOST:PORT"
+        );
+        return Err(Error::with_hint("no node has published a Kafka address", hint));
+    }
+    Ok(found.join(","))
+}

@@ -1,0 +1,80 @@
+//! Subscribers that ask for the notices of deleted streams and redacted events.
+
+use quorate::pb::event::v1::{
+    AppendRequest, DeleteStreamRequest, EventFilter, RedactEventRequest, SubscribeRequest,
+};
+use quorate::{client::EventSubscription, testing::Cluster};
+use tokio::time::timeout;
+use tonic::Code;
+
+use crate::{LIMIT, PROGRAM, cli::Cli, raw_grpc::event, settle};
+
+/// The next events and notices as text, such as `a@1` and `a deleted@1`.
+async fn next(subscription: &mut EventSubscription, count: usize) -> String {
+    let mut all = Vec::new();
+    while all.len() < count {
+        let response = timeout(LIMIT, subscription.next()).await.expect("in time");
+        let response = response.expect("unbroken").expect("it has no end");
+        all.extend(response.events.iter().map(|it| format!("{}@{}", it.stream, it.version)));
+        all.extend(response.deletions.iter().map(|it| {
+            let what = if it.redacted { "redacted" } else { "deleted" };
+            format!("{} {what}@{}", it.stream, it.version)
+        }));
+    }
+    all.join(", ")
+}
+
+#[tokio::test]
+async fn a_subscriber_gets_the_notices_of_its_streams_in_order_with_their_events() {
+    let cluster = settle(Cluster::processes(PROGRAM, 1).await).await;
+    let events = cluster.client().events();
+    let append = async |stream: &str| {
+        let (stream, new) = (stream.to_owned(), vec![event("", "T")]);
+        events.append(AppendRequest { stream, events: new, ..Default::default() }).await.unwrap();
+    };
+    let delete = async |stream: &str| {
+        let request = DeleteStreamRequest { stream: stream.to_owned(), ..Default::default() };
+        events.delete_stream(request).await.unwrap();
+    };
+    let asking = SubscribeRequest { deletions: true, ..Default::default() };
+    let subscribe = async |request: SubscribeRequest| events.subscribe(request).await.unwrap();
+    append("old").await;
+    delete("old").await;
+    append("a").await;
+    append("b").await;
+
+    let mut live = subscribe(SubscribeRequest { from_end: true, ..asking.clone() }).await;
+    let redact = RedactEventRequest { stream: "a".into(), version: 1, ..Default::default() };
+    events.redact_event(redact).await.unwrap();
+    assert_eq!(next(&mut live, 1).await, "a redacted@1");
+    // No event follows, so only the notice can wake the subscriber.
+    delete("b").await;
+    assert_eq!(next(&mut live, 1).await, "b deleted@1");
+    append("b").await;
+    assert_eq!(next(&mut live, 1).await, "b@2");
+
+    let filters = vec![EventFilter { stream_prefix: "b".into(), ..Default::default() }];
+    for (request, expected) in [
+        (SubscribeRequest { from: 4, ..asking.clone() }, "a redacted@1, b deleted@1, b@2"),
+        (SubscribeRequest { from: 4, from_deletion: 3, ..asking.clone() }, "b deleted@1, b@2"),
+        (SubscribeRequest { from: 4, filters, ..asking.clone() }, "b deleted@1, b@2"),
+        (SubscribeRequest { stream: "b".into(), from: 2, ..asking.clone() }, "b deleted@1, b@2"),
+        (SubscribeRequest { stream: "a".into(), from: 2, ..asking.clone() }, "a redacted@1"),
+        (SubscribeRequest { from: 4, ..Default::default() }, "b@2"),
+        (asking.clone(), "a@1, b@2"),
+    ] {
+        let count = expected.split(", ").count();
+        assert_eq!(
+            next(&mut subscribe(request.clone()).await, count).await,
+            expected,
+            "{request:?}"
+        );
+    }
+    let mut ahead = subscribe(SubscribeRequest { from_deletion: 5, ..asking }).await;
+    assert_eq!(ahead.next().await.unwrap_err().code(), Code::OutOfRange);
+
+    let command = ["events", "subscribe", "--deletions", "--from", "4", "--limit", "1"];
+    let printed = Cli::of(&cluster).run(&command).await.stdout;
+    let line = r#"{"deletion":2,"stream":"a","version":1,"position":3,"redacted":true}"#;
+    assert_eq!(printed.trim_end(), line);
+}

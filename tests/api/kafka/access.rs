@@ -1,0 +1,134 @@
+//! TLS, SASL, grants and namespaces.
+
+use std::{fs, sync::Arc};
+
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use quorate::testing::Cluster;
+use quorate_net::{client_config, scram::Hash};
+use serde_json::{Value, json};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+
+use super::{
+    client::{
+        DELETE_GROUPS, DELETE_TOPICS, HEARTBEAT, JOIN_GROUP, Kafka, LEAVE_GROUP, LIST_GROUPS,
+        METADATA, OFFSET_FETCH, SASL_AUTHENTICATE, SASL_HANDSHAKE,
+    },
+    groups::{join, lone_member},
+    wire::{Batch, items},
+};
+use crate::cli::Cli;
+
+/// Runs a command as the administrator.
+async fn admin(cluster: &Cluster, command: &str) -> String {
+    let (ca, token) = (cluster.ca_file(), cluster.token_file());
+    let line = format!("--tls-ca {} --token-file {} {command}", ca.display(), token.display());
+    let ended = Cli::of(cluster).run(&Vec::from_iter(line.split(' '))).await;
+    assert_eq!(ended.code, 0, "{ended:?}");
+    ended.stdout
+}
+
+async fn connect(cluster: &Cluster) -> Kafka {
+    let ca = fs::read(cluster.ca_file()).expect("it was written");
+    let mut config = (*client_config(&ca, None).expect("it is a CA")).clone();
+    config.alpn_protocols.clear();
+    let address = cluster.kafka_address(1);
+    let tcp = TcpStream::connect(address).await.expect("it listens");
+    let tls = TlsConnector::from(Arc::new(config)).connect(address.ip().into(), tcp).await;
+    Kafka::over(tls.expect("it has TLS"))
+}
+
+/// A connection after SASL PLAIN, and the error of that.
+async fn log_in(cluster: &Cluster, user: &str, token: &str) -> (Kafka, Value) {
+    let mut kafka = connect(cluster).await;
+    assert_eq!(kafka.call(SASL_HANDSHAKE, json!("PLAIN")).await[0], 0);
+    let mut answer = kafka.call(SASL_AUTHENTICATE, json!(format!("\0{user}\0{token}"))).await;
+    (kafka, answer[0].take())
+}
+
+async fn new_user(cluster: &Cluster, user: &str, role: &str) -> Kafka {
+    admin(cluster, &format!("user create {user} --role {role}")).await;
+    let token = admin(cluster, &format!("token create {user} --expires 1d")).await;
+    let (kafka, error) = log_in(cluster, user, token.trim()).await;
+    assert_eq!(error, 0);
+    kafka
+}
+
+async fn topics(kafka: &mut Kafka) -> Value {
+    let metadata = kafka.call(METADATA, json!([null, 0])).await;
+    items(&metadata[4]).iter().map(|topic| topic[1].clone()).collect()
+}
+
+#[tokio::test]
+async fn users_reach_only_the_topics_and_groups_of_their_grants_and_namespaces() {
+    let cluster = Cluster::builder(1).kafka().tls().auth().start().await;
+    admin(&cluster, "namespace create shop").await;
+    admin(&cluster, "namespace create bank").await;
+    admin(&cluster, "role grant shop/peek read stream shop/t").await;
+    let mut shop = new_user(&cluster, "shop/web", "shop/writer").await;
+    let mut bank = new_user(&cluster, "bank/ops", "bank/admin").await;
+    let mut peek = new_user(&cluster, "shop/guest", "shop/peek").await;
+    assert_eq!(log_in(&cluster, "shop/web", "wrong").await.1, 58, "SASL_AUTHENTICATION_FAILED");
+
+    assert_eq!(shop.create("t", 1, json!([])).await[1], 0);
+    assert_eq!(shop.create("u", 2, json!([])).await[1], 0);
+    assert_eq!(shop.produce("t", &Batch::plain(1)).await, json!([0, 0]));
+    assert!(admin(&cluster, "events read shop/t").await.contains("Record"));
+    assert_eq!(topics(&mut shop).await, json!(["t", "u"]));
+    assert_eq!((topics(&mut peek).await, topics(&mut bank).await), (json!(["t"]), json!([])));
+    assert_eq!(bank.fetch("t", 0).await[0], 3, "UNKNOWN_TOPIC_OR_PARTITION");
+    assert_eq!(peek.fetch("t", 0).await[1][0][3], "v");
+    // 29 is TOPIC_AUTHORIZATION_FAILED.
+    assert_eq!(peek.produce("t", &Batch::plain(1)).await[0], 29);
+    assert_eq!(shop.create("v", 1, json!([["retention.ms", "60000"]])).await[1], 29);
+    assert_eq!(shop.call(DELETE_TOPICS, json!([["t"], 30_000])).await[1][0][1], 29);
+    assert_eq!(bank.create("t", 1, json!([["retention.ms", "60000"]])).await[1], 0);
+
+    let member = lone_member(&mut shop, 60_000).await;
+    assert_eq!(shop.commit(&member, "t", 1).await, 0);
+    assert_eq!(shop.call(OFFSET_FETCH, json!(["g", null])).await[1][0][0], "t");
+    assert_eq!(shop.call(LIST_GROUPS, json!([])).await[2], json!([["g", "consumer"]]));
+    assert_eq!(bank.call(HEARTBEAT, member.clone()).await[1], 25, "it has its own group g");
+    for other in [&mut bank, &mut peek] {
+        assert_eq!(other.call(LIST_GROUPS, json!([])).await[2], json!([]));
+    }
+    // 30 is GROUP_AUTHORIZATION_FAILED.
+    assert_eq!(peek.call(JOIN_GROUP, join(&json!(""), None, 60_000)).await[1], 30);
+    assert_eq!(peek.call(LEAVE_GROUP, json!(["g", [["", "i"]]])).await[1], 30);
+    assert_eq!(peek.call(OFFSET_FETCH, json!(["g", null])).await, json!([0, [], 30]));
+    assert_eq!(peek.call(DELETE_GROUPS, json!(["g"])).await[1][0][1], 30);
+    assert_eq!(peek.commit(&member, "t", 0).await, 30);
+    assert_eq!(shop.call(HEARTBEAT, member).await[1], 0);
+
+    let anonymous = connect(&cluster).await.fetch("t", 0).await;
+    assert!(anonymous[0] != 0 && anonymous[1][0].is_null(), "{anonymous}");
+}
+
+#[tokio::test]
+async fn scram_proves_a_token_to_both_sides_and_the_login_ends_with_its_user() {
+    let cluster = Cluster::builder(1).kafka().tls().auth().start().await;
+    admin(&cluster, "role grant writers write stream t").await;
+    admin(&cluster, "user create web --role writers").await;
+    let token = admin(&cluster, "token create web --expires 1d").await;
+    let exchange = async |mechanism: &str, hash: Hash, password: &str| {
+        let mut kafka = connect(&cluster).await;
+        assert_eq!(kafka.call(SASL_HANDSHAKE, json!(mechanism)).await[0], 0);
+        let challenge = kafka.call(SASL_AUTHENTICATE, json!("n,,n=web,r=abc")).await;
+        let challenge = challenge[2].as_str().unwrap();
+        let parts = Vec::from_iter(challenge.split(','));
+        let (salt, last) =
+            (STANDARD.decode(&parts[1][2..]).unwrap(), format!("c=biws,{}", parts[0]));
+        let message = format!("n=web,r=abc,{challenge},{last}");
+        let (proof, signature) = hash.prove(password.as_bytes(), &salt, message.as_bytes());
+        let last = format!("{last},p={}", STANDARD.encode(proof));
+        let answer = kafka.call(SASL_AUTHENTICATE, json!(last)).await;
+        (answer[0] == 0 && answer[2] == format!("v={}", STANDARD.encode(signature)))
+            .then_some(kafka)
+    };
+    assert!(exchange("SCRAM-SHA-256", Hash::Sha256, "wrong").await.is_none());
+    assert!(exchange("SCRAM-SHA-256", Hash::Sha256, token.trim()).await.is_some());
+    let mut kafka = exchange("SCRAM-SHA-512", Hash::Sha512, token.trim()).await.unwrap();
+    assert_eq!(kafka.create("t", 1, json!([])).await[1], 0);
+    admin(&cluster, "user delete web").await;
+    assert_ne!(kafka.produce("t", &Batch::plain(1)).await[0], 0);
+}

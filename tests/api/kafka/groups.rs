@@ -1,0 +1,103 @@
+//! Consumer groups and their offsets.
+
+use quorate::testing::Cluster;
+use serde_json::{Value, json};
+
+use super::client::{
+    DELETE_GROUPS, DESCRIBE_GROUPS, FIND_COORDINATOR, HEARTBEAT, JOIN_GROUP, Kafka, LEAVE_GROUP,
+    LIST_GROUPS, OFFSET_FETCH, SYNC_GROUP,
+};
+use crate::eventually;
+
+pub(super) fn join(id: &Value, instance: Option<&str>, session_ms: u32) -> Value {
+    json!(["g", session_ms, 60_000, id, instance, "consumer", [["range", "wanted"]]])
+}
+
+/// Makes the only member of the group `g`, and returns `[group, generation, id, instance]`.
+pub(super) async fn lone_member(kafka: &mut Kafka, session_ms: u32) -> Value {
+    let joined = kafka.call(JOIN_GROUP, join(&json!(""), Some("i"), session_ms)).await;
+    let (generation, id) = (&joined[2], &joined[5]);
+    let synced = kafka.call(SYNC_GROUP, json!(["g", generation, id, "i", [[id, "all"]]])).await;
+    assert_eq!(synced, json!([0, 0, "all"]), "{joined}");
+    json!(["g", generation, id, "i"])
+}
+
+/// The coordinator of `g`, once this node names a running one that agrees.
+async fn coordinator(cluster: &Cluster, asked: u64) -> u64 {
+    eventually("a coordinator", async || {
+        let found = Kafka::at(cluster, asked).await.call(FIND_COORDINATOR, json!(["g", 0])).await;
+        let id = found[3].as_u64().filter(|id| cluster.is_running(*id))?;
+        assert_eq!(found[5], cluster.kafka_address(id).port());
+        let described = Kafka::at(cluster, id).await.call(DESCRIBE_GROUPS, json!([["g"], 0])).await;
+        (described[1][0][0] == 0).then_some(id)
+    })
+    .await
+}
+
+#[tokio::test]
+async fn a_group_rebalances_and_keeps_its_generation_and_offsets_across_a_failover() {
+    let mut cluster = Cluster::builder(3).kafka().start().await;
+    let old = coordinator(&cluster, 1).await;
+    let other = old % 3 + 1;
+    let (mut a, mut b) = (Kafka::at(&cluster, old).await, Kafka::at(&cluster, old).await);
+    a.create("t", 1, json!([])).await;
+    let first = lone_member(&mut a, 60_000).await;
+    let elsewhere = Kafka::at(&cluster, other).await.call(HEARTBEAT, first.clone()).await;
+    assert_eq!(elsewhere[1], 16, "NOT_COORDINATOR");
+
+    let offered = b.call(JOIN_GROUP, join(&json!(""), None, 60_000)).await;
+    assert_eq!(offered[1], 79, "MEMBER_ID_REQUIRED");
+    let (a_id, b_id) = (&first[2], &offered[5]);
+    b.send(JOIN_GROUP, join(b_id, None, 60_000)).await;
+    eventually("REBALANCE_IN_PROGRESS", async || {
+        (a.call(HEARTBEAT, first.clone()).await[1] == 27).then_some(())
+    })
+    .await;
+    assert_eq!(a.commit(&first, "t", 5).await, 0, "a member commits before it joins again");
+    let members = json!([[a_id, "i", "wanted"], [b_id, null, "wanted"]]);
+    let joined = a.call(JOIN_GROUP, join(a_id, Some("i"), 60_000)).await;
+    assert_eq!(joined, json!([0, 0, 2, "range", a_id, a_id, members]));
+    assert_eq!(b.receive().await, json!([0, 0, 2, "range", a_id, b_id, []]));
+    b.send(SYNC_GROUP, json!(["g", 2, b_id, null, []])).await;
+    a.call(SYNC_GROUP, json!(["g", 2, a_id, "i", [[b_id, "all"]]])).await;
+    assert_eq!(b.receive().await, json!([0, 0, "all"]));
+
+    cluster.kill(old).await;
+    let mut kafka = Kafka::at(&cluster, coordinator(&cluster, other).await).await;
+    let second = json!(["g", 2, b_id, null]);
+    assert_eq!(kafka.call(HEARTBEAT, second.clone()).await[1], 0);
+    assert_eq!(kafka.commit(&first, "t", 6).await, 22, "ILLEGAL_GENERATION");
+    let offsets = kafka.call(OFFSET_FETCH, json!(["g", [["t", [0, 1]]]])).await;
+    assert_eq!(offsets, json!([0, [["t", [[0, 5, -1, "note", 0], [1, -1, -1, "", 0]]]], 0]));
+    assert_eq!(kafka.commit(&second, "t", 7).await, 0);
+    assert_eq!(kafka.commit(&second, "absent", 7).await, 3, "UNKNOWN_TOPIC_OR_PARTITION");
+    let described = kafka.call(DESCRIBE_GROUPS, json!([["g"], 0])).await[1][0].take();
+    assert_eq!((&described[2], &described[5][1][5]), (&json!("Stable"), &json!("all")));
+
+    assert_eq!(kafka.call(DELETE_GROUPS, json!(["g"])).await[1][0][1], 68, "NON_EMPTY_GROUP");
+    let left = kafka.call(LEAVE_GROUP, json!(["g", [["", "i"], [b_id, null]]])).await;
+    assert_eq!(left, json!([0, 0, [["", "i", 0], [b_id, null, 0]]]));
+    assert_eq!(kafka.call(OFFSET_FETCH, json!(["g", null])).await[1][0][1][0][1], 7);
+    assert_eq!(kafka.call(LIST_GROUPS, json!([])).await[2], json!([["g", "consumer"]]));
+    assert_eq!(kafka.call(DELETE_GROUPS, json!(["g", "h"])).await[1], json!([["g", 0], ["h", 69]]));
+    assert_eq!(kafka.call(OFFSET_FETCH, json!(["g", null])).await, json!([0, [], 0]));
+}
+
+#[tokio::test]
+async fn a_replaced_member_is_fenced_and_a_silent_one_expires_after_a_restart() {
+    let mut cluster = Cluster::builder(1).kafka().start().await;
+    let mut kafka = Kafka::at(&cluster, coordinator(&cluster, 1).await).await;
+    kafka.create("t", 1, json!([])).await;
+    let (old, outsider) = (lone_member(&mut kafka, 60_000).await, json!(["g", -1, "", null]));
+    assert_eq!(kafka.commit(&outsider, "t", 1).await, 25, "UNKNOWN_MEMBER_ID");
+    let joined = kafka.call(JOIN_GROUP, join(&json!(""), Some("i"), 1_000)).await;
+    assert_eq!(joined[2], old[1], "the generation continues");
+    assert_eq!(kafka.commit(&old, "t", 1).await, 82, "FENCED_INSTANCE_ID");
+
+    cluster.kill(1).await;
+    cluster.restart(1).await;
+    cluster.wait_for_leader().await;
+    let mut kafka = Kafka::at(&cluster, 1).await;
+    let is_empty = async || (kafka.commit(&outsider, "t", 1).await == 0).then_some(());
+    eventually("the member to expire", is_empty).await;
+}

@@ -1,0 +1,8 @@
+//! Kafka's protocol, spoken by a raw client. `tests/conformance/kafka` runs real clients.
+
+mod access;
+mod admin;
+mod client;
+mod groups;
+mod records;
+mod wire;
