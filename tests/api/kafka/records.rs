@@ -78,7 +78,8 @@ async fn what_one_api_writes_the_other_and_sql_read() {
     let source = "CREATE SOURCE t (n INT, event_time TIMESTAMP(3) METADATA, `key` STRING METADATA, \
                   headers ARRAY<ROW<name STRING, `value` STRING>> METADATA) FROM STREAM 't' \
                   WITH ('on-error' = 'skip')";
-    cli.ok(&["sql", "-e", source]).await;
+    let created = cli.run(&["sql", "-e", source]).await;
+    assert_eq!(created.code, 0, "{created:?}");
     let query = "SELECT event_time, `key`, CARDINALITY(headers) FROM t WHERE n = 1";
     let rows = cli.run(&["sql", "-o", "csv", "-e", query]).await;
     assert!(rows.stdout.ends_with("\n1970-01-01 00:00:02.000,k,3\n"), "{rows:?}");

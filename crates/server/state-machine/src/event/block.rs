@@ -17,10 +17,7 @@ use uuid::Uuid;
 
 use crate::{
     event::filter::matches,
-    rows::{
-        tables::{Key, Table, last_number},
-        write_buffer,
-    },
+    rows::tables::{Key, Table, last_number},
 };
 use quorate_proto::event::v1::{Event, EventFilter, RecordedEvent};
 use quorate_store::{Reader, StoreError};
@@ -387,6 +384,10 @@ impl StoredEvent {
     /// # Errors
     /// If it is malformed.
     pub fn decode(&self) -> Result<RecordedEvent, StoreError> {
+        let body = RecordedEvent::decode(self.record.slice(self.body..)).map_err(|error| {
+            let position = self.position;
+            StoreError::Corrupt(format!("the event at position {position} is malformed: {error}"))
+        })?;
         Ok(RecordedEvent {
             stream: self.stream().to_owned(),
             version: self.version,
@@ -394,7 +395,7 @@ impl StoredEvent {
             id: self.id().to_string(),
             r#type: self.kind().to_owned(),
             record_time: Some(self.record_time().to_timestamp()),
-            ..write_buffer::decode(self.record.slice(self.body..))?
+            ..body
         })
     }
 

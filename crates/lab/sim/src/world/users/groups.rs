@@ -1,8 +1,6 @@
 //! Consumer groups of every strategy and kind of filter, on streams that are trimmed and deleted.
-//! Commands go to any node, and some arrive after the timeout of their deliveries.
 
 use crate::invariants::{ACK_TIMEOUT_MS, Given};
-use crate::world::{World, WorldEvent, state::Phase};
 use quorate_proto::{
     command::v1::command::Op,
     event::v1::{
@@ -18,21 +16,6 @@ use quorate_types::{Duration, Rng};
 
 const STREAMS: [&str; 3] = ["a-1", "a-2", "b"];
 const GROUPS: [&str; 3] = ["x", "y", "z"];
-
-impl World {
-    pub(in crate::world) fn groups_due(&mut self, mut rng: Rng) {
-        if self.phase != Phase::Faults {
-            return;
-        }
-        let node = rng.below(self.plan.settings.nodes) as usize;
-        let op = Box::new(command(&self.checks.groups.deliveries(), &mut rng));
-        let longest = Duration::from_millis(if rng.below(8) == 0 { 1_500 } else { 10 });
-        let delay = rng.between(Duration::ZERO, longest);
-        self.after(delay, WorldEvent::Proposes { node, op });
-        let pause = rng.between(Duration::ZERO, Duration::from_millis(60));
-        self.after(pause, WorldEvent::GroupsDue(rng));
-    }
-}
 
 pub(super) fn one_of<T: Clone>(all: &[T], rng: &mut Rng) -> T {
     all[rng.below(all.len() as u64) as usize].clone()

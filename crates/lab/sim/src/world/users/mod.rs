@@ -5,6 +5,7 @@ pub(in crate::world) mod actors;
 pub(in crate::world) mod answers;
 pub(in crate::world) mod asks;
 pub(in crate::world) mod clients;
+pub(in crate::world) mod consumers;
 pub(crate) mod groups;
 pub(in crate::world) mod leases;
 pub(in crate::world) mod operator;

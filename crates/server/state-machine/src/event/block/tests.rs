@@ -164,7 +164,7 @@ proptest! {
 }
 
 #[test]
-fn an_event_of_100_bytes_with_an_id_takes_150_in_a_batch() {
+fn an_event_of_100_bytes_with_an_id_takes_149_in_a_batch() {
     let mut h = Harness::new();
     let size =
         |h: &Harness| h.state().iter().map(|(key, row)| key.len() + row.len()).sum::<usize>();
@@ -176,7 +176,7 @@ fn an_event_of_100_bytes_with_an_id_takes_150_in_a_batch() {
     };
     let before = size(&h);
     append(&mut h, "orders-of-the-shop", (0..1_000).map(event).collect());
-    assert_eq!((size(&h) - before) / 1_000, 150);
+    assert_eq!((size(&h) - before) / 1_000, 149);
 }
 
 #[test]

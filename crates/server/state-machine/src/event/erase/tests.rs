@@ -240,7 +240,8 @@ fn use_everywhere(h: &mut Harness) {
     for name in ["by-stream", "own"] {
         assert!(!fetch(h, name).is_empty());
     }
-    let command::Delivery { position, delivery_id, .. } = fetch(h, "by-key").remove(0);
+    // The first deliveries are from the audit log.
+    let command::Delivery { position, delivery_id, .. } = fetch(h, "by-key").pop().unwrap();
     let (action, reason) = (group::Action::Park.into(), SECRET.to_owned());
     let settlements =
         vec![group::Settlement { position, delivery_id, action, reason, delay: None }];
