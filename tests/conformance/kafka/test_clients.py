@@ -79,7 +79,7 @@ class Clients(unittest.TestCase):
         native = []
         for partition in range(3):
             events = brokers.run("-o", "jsonl", "events", "read", f"orders:{partition}").stdout
-            own = ["{key}:{data}".format(**json.loads(line)) for line in events.splitlines()]
+            own = ["{key}:{data_text}".format(**json.loads(line)) for line in events.splitlines()]
             kept = set(own)
             self.assertEqual(own, [line for line in everything if line in kept])
             native += own
