@@ -29,17 +29,17 @@ SELECT window_start, COUNT(*), MAX(sent) FROM TUMBLE(TABLE shifted, DESCRIPTOR(t
 SELECT * FROM parts;
 SELECT * FROM prefixed;
 
--- Windows. One source has late events, which a window over a single stream drops in both systems.
+-- Windows. An aggregate is refused unless its offset is a multiple of the distance between the ends of its windows.
 SELECT window_start, window_end, window_time, item, COUNT(*), AVG(price), COUNT(DISTINCT qty) FILTER (WHERE id > 3)
-FROM TUMBLE(TABLE bids, DESCRIPTOR(ts), INTERVAL '10' SECOND, INTERVAL '-14' SECOND)
+FROM TUMBLE(TABLE bids, DESCRIPTOR(ts), INTERVAL '10' SECOND)
 WHERE qty > 0 GROUP BY window_start, window_end, window_time, item HAVING SUM(id) > 2;
-SELECT window_end, SUM(id) FROM HOP(TABLE bids, DESCRIPTOR(ts), INTERVAL '10' SECOND, INTERVAL '30' SECOND, INTERVAL '13' SECOND)
+SELECT window_end, SUM(id) FROM HOP(TABLE bids, DESCRIPTOR(ts), INTERVAL '10' SECOND, INTERVAL '30' SECOND, INTERVAL '20' SECOND)
 GROUP BY window_start, window_end;
-SELECT window_end, MOD(id, 2), SUM(price * qty) FROM CUMULATE(TABLE bids, DESCRIPTOR(ts), INTERVAL '10' SECOND, INTERVAL '30' SECOND, INTERVAL '4' SECOND)
+SELECT window_end, MOD(id, 2), SUM(price * qty) FROM CUMULATE(TABLE bids, DESCRIPTOR(ts), INTERVAL '10' SECOND, INTERVAL '30' SECOND, INTERVAL '-40' SECOND)
 GROUP BY window_start, window_end, MOD(id, 2);
 SELECT item, SESSION_START(ts, INTERVAL '6' SECOND), MAX(ts) FROM bids WHERE qty > 0 GROUP BY item, SESSION(ts, INTERVAL '6' SECOND);
-SELECT window_end, SUM(id) FROM TUMBLE(TABLE late, DESCRIPTOR(ts), INTERVAL '10' SECOND) GROUP BY window_start, window_end;
-SELECT * FROM HOP(TABLE asks, DESCRIPTOR(ts), INTERVAL '10' SECOND, INTERVAL '15' SECOND);
+SELECT * FROM HOP(TABLE asks, DESCRIPTOR(ts), INTERVAL '10' SECOND, INTERVAL '15' SECOND, INTERVAL '13' SECOND);
+SELECT * FROM CUMULATE(TABLE asks, DESCRIPTOR(ts), INTERVAL '10' SECOND, INTERVAL '30' SECOND, INTERVAL '4' SECOND);
 WITH orders AS (SELECT id, ts FROM bids UNION ALL SELECT id, ts FROM asks),
   small AS (SELECT window_time AS ts, COUNT(*) AS n FROM TUMBLE(TABLE orders, DESCRIPTOR(ts), INTERVAL '5' SECOND) GROUP BY window_start, window_end, window_time)
 SELECT window_end, MAX(n) FROM TUMBLE(TABLE small, DESCRIPTOR(ts), INTERVAL '20' SECOND) GROUP BY window_start, window_end;
@@ -57,5 +57,8 @@ SELECT * FROM (SELECT item, COUNT(*) AS n FROM bids GROUP BY item) b RIGHT JOIN 
 SELECT window_end, id, qty, ROW_NUMBER() OVER (PARTITION BY window_start, window_end ORDER BY qty DESC NULLS FIRST, id) AS n
 FROM TUMBLE(TABLE bids, DESCRIPTOR(ts), INTERVAL '10' SECOND) QUALIFY n <= 2;
 SELECT item, id FROM bids QUALIFY ROW_NUMBER() OVER (PARTITION BY item ORDER BY qty, id) = 1;
+SELECT window_end, id FROM TUMBLE(TABLE bids, DESCRIPTOR(ts), INTERVAL '10' SECOND, INTERVAL '-14' SECOND)
+QUALIFY ROW_NUMBER() OVER (PARTITION BY window_start, window_end ORDER BY id DESC) = 1;
+SELECT * FROM (SELECT id, price FROM bids ORDER BY price DESC, id LIMIT 1);
 SELECT * FROM (SELECT id, price FROM bids ORDER BY price DESC, id LIMIT 3 OFFSET 1);
 SELECT item FROM bids UNION SELECT item FROM asks;

@@ -27,6 +27,8 @@ CREATE SOURCE parts (window_start INT, headers STRING, k STRING METADATA FROM 'k
 FROM STREAM PREFIX 'parts:';
 CREATE SOURCE prefixed (id INT) FROM STREAM PREFIX 'a.';
 """
+LATE = """SELECT window_end, SUM(id) FROM TUMBLE(TABLE late, DESCRIPTOR(ts), INTERVAL '10' SECOND)
+GROUP BY window_start, window_end"""
 TIMES = ["2024-02-29 23:59:58.765", "2024-02-29T23:59:58Z", "2024-02-29t23:59:58.123789+05:45"]
 TIMES += ["2024-02-29T23:59:58.5-00:30", "2024-02-29", 1709251198765, None]
 START = 1772323200000
@@ -73,18 +75,20 @@ class Scripts(unittest.TestCase):
         self.append("times", [{"t": time} for time in TIMES], "Paid")
         self.nodes.run("sql", text=(RECORDED / "sources.sql").read_text() + SOURCES)
 
-    def compare(self, query):
+    def compare(self, query, settings=""):
         lines = self.nodes.run("sql", text=query).stdout.splitlines()
         ours = table(json.loads(line, parse_float=Decimal).values() for line in lines)
         self.assertTrue(ours, "an empty result proves little")
         script = self.nodes.run("sql", "--to-flink", text=query).stdout
-        self.assertEqual(table(self.flink.run(script)), ours)
+        self.assertEqual(table(self.flink.run(settings + script)), ours)
 
     def test_each_translated_construct_gives_the_same_rows(self):
         self.load()
         for query in Path("queries.sql").read_text().split(";\n")[:-1]:
             with self.subTest(query):
                 self.compare(query)
+        # Between parallel tasks, a late event races with the watermark.
+        self.compare(LATE, "SET 'parallelism.default' = '1';\n")
 
     def results(self, stream):
         ended = self.nodes.run("-o", "jsonl", "events", "read", stream, check=False)

@@ -96,6 +96,7 @@ fn operator(plan: &Plan, inputs: &[View], script: &mut Script<'_>) -> Result<Vie
     let (label, items, rest) = match (&plan.step, inputs) {
         (Step::Scan { source, used }, _) => return script.source(source, &plan.columns, used),
         (Step::Filter(condition), [input]) => {
+            check_row_number(condition, &plan.inputs[0])?;
             let condition = expression(condition, &input.columns)?;
             let query = format!("SELECT * FROM {} WHERE {condition}", input.name);
             return Ok(View {
@@ -133,10 +134,12 @@ fn operator(plan: &Plan, inputs: &[View], script: &mut Script<'_>) -> Result<Vie
             let (items, rest) = group(plan, input, keys, calls)?;
             ("grouped", items, rest)
         }
-        (Step::TopN { partition, order, limit, .. }, [input]) => {
+        (Step::TopN { partition, order, limit, window_end, .. }, [input]) => {
             let numbered = numbered(plan, input, partition, order)?;
             let items = [input.columns.clone(), vec!["`#`".into()]].concat();
-            ("ranked", items, format!("FROM ({numbered})\nWHERE `#` <= {limit}"))
+            // Flink takes the range from 1 to 1 for a deduplication, and never retracts its rows.
+            let range = if *limit == 1 && window_end.is_none() { "BETWEEN 0 AND" } else { "<=" };
+            ("ranked", items, format!("FROM ({numbered})\nWHERE `#` {range} {limit}"))
         }
         (Step::Join { kind, keys, condition, timing }, [left, right]) => {
             let sides = [("l", left), ("r", right)].into_iter();
@@ -162,6 +165,27 @@ fn operator(plan: &Plan, inputs: &[View], script: &mut Script<'_>) -> Result<Vie
         _ => return refuse("VALUES, or a SELECT without FROM,", "only sources are translated"),
     };
     Ok(script.view(label, &plan.columns, &items, &rest))
+}
+
+/// Flink merges a filter into the top-N below it, which must then have a range of numbers.
+fn check_row_number(condition: &Expr, below: &Plan) -> Result<()> {
+    if !matches!(below.step, Step::TopN { numbered: true, .. }) {
+        return Ok(());
+    }
+    let number = below.columns.len() - 1;
+    let bounds = |a: &Expr, b: &Expr| a.as_column() == Some(number) && b.as_integer().is_some();
+    for part in condition.clone().conjuncts() {
+        let is_bound = part.as_binary().is_some_and(|(sign, a, b)| {
+            matches!(sign, "<" | "<=" | "=" | ">=" | ">") && (bounds(a, b) || bounds(b, a))
+        });
+        if !is_bound && part.reads().any(|column| column == number) {
+            return refuse(
+                "this condition on ROW_NUMBER()",
+                "Flink rejects it or keeps replaced rows; compare the number with a constant by <, <=, =, >= or >",
+            );
+        }
+    }
+    Ok(())
 }
 
 /// The SQL of columns by which rows are grouped, sorted or joined.
@@ -231,6 +255,19 @@ fn group(
             return refuse(
                 "HOP",
                 "Flink aggregates it only if the size is a multiple of the slide",
+            );
+        }
+        // FLINK-36664: Flink flushes its buffer of rows at the bounds that have no offset.
+        Step::WindowAggregate {
+            window:
+                Window::Tumble { size: step, offset }
+                | Window::Hop { slide: step, offset, .. }
+                | Window::Cumulate { step, offset, .. },
+            ..
+        } if offset % step != 0 => {
+            return refuse(
+                "GROUP BY or DISTINCT of windows with an offset",
+                "Flink loses some of their rows; shift the time in a computed column of the source",
             );
         }
         Step::WindowAggregate { time, window, .. } => {

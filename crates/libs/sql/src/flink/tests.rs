@@ -71,6 +71,32 @@ fn what_flink_spells_differently_is_rewritten() {
 }
 
 #[test]
+fn a_top_1_does_not_look_like_a_deduplication() {
+    assert_has(
+        "SELECT k, n FROM a QUALIFY ROW_NUMBER() OVER (PARTITION BY k ORDER BY n) = 1",
+        &["WHERE `#` BETWEEN 0 AND 1;"],
+    );
+    assert_has(
+        "SELECT k, n FROM a QUALIFY ROW_NUMBER() OVER (PARTITION BY k ORDER BY n) = 2",
+        &["WHERE `#` <= 2;"],
+    );
+}
+
+#[test]
+fn an_offset_is_kept_where_flink_loses_no_rows() {
+    assert_has(
+        "SELECT k, window_end FROM TUMBLE(TABLE a, DESCRIPTOR(ts), INTERVAL '5' HOUR, INTERVAL '2' HOUR)",
+        &["INTERVAL '5' HOUR, INTERVAL '2' HOUR))"],
+    );
+    assert_has(
+        "SELECT COUNT(*)
+        FROM CUMULATE(TABLE a, DESCRIPTOR(ts), INTERVAL '1' HOUR, INTERVAL '5' HOUR, INTERVAL '2' HOUR)
+        GROUP BY window_start, window_end",
+        &["INTERVAL '5' HOUR, INTERVAL '2' HOUR))"],
+    );
+}
+
+#[test]
 fn a_refusal_names_the_construct() {
     const CASES: &str = "
         SELECT TO_TIMESTAMP(k) FROM a → TO_TIMESTAMP of (STRING)
@@ -90,6 +116,11 @@ fn a_refusal_names_the_construct() {
         SELECT SUM(f) FROM a GROUP BY k → SUM of a DOUBLE
         SELECT SUM(n) OVER (ORDER BY ts) FROM a → OVER
         SELECT k FROM a ORDER BY n LIMIT 3 EMIT CHANGES → a top-N or LIMIT that does not sort by `k`
+        SELECT n, ROW_NUMBER() OVER (ORDER BY n) AS r FROM a QUALIFY r <= 3 AND r IN (1) → this condition on ROW_NUMBER()
+        SELECT n, ROW_NUMBER() OVER (ORDER BY n) AS r FROM a QUALIFY r <= 3 AND r <> 2 → this condition on ROW_NUMBER()
+        SELECT DISTINCT window_start, window_end FROM TUMBLE(TABLE a, DESCRIPTOR(ts), INTERVAL '1' DAY, INTERVAL '-1' HOUR) → GROUP BY or DISTINCT
+        SELECT DISTINCT window_start, window_end FROM HOP(TABLE a, DESCRIPTOR(ts), INTERVAL '1' DAY, INTERVAL '2' DAY, INTERVAL '1' HOUR) → GROUP BY or DISTINCT
+        SELECT SUM(n) FROM CUMULATE(TABLE a, DESCRIPTOR(ts), INTERVAL '1' DAY, INTERVAL '2' DAY, INTERVAL '1' HOUR) GROUP BY window_start, window_end → GROUP BY or DISTINCT
         SELECT n FROM a JOIN b FOR SYSTEM_TIME AS OF a.ts ON a.k = b.k → FOR SYSTEM_TIME
         SELECT COUNT(*) FROM hours WHERE ts > window_start GROUP BY window_start, window_end → GROUP BY of";
     for case in CASES.trim().lines() {
