@@ -492,6 +492,20 @@ tests:
         exp_samples:
           - { value: 1, labels: '{alertname="QuorateQueryPaused", cluster="a"}' }
 
+  - name: an erasure is stuck; the old state of a node that is cut off does not count
+    interval: 1m
+    input_series:
+      - { series: 'up{job="quorate", cluster="a", instance="n1"}', values: 1x90 }
+      - { series: 'quorate_erasures_running{job="quorate", cluster="a", instance="n1"}', values: 0x4 1x64 0x9 }
+      - { series: 'quorate_erasures_running{job="quorate", cluster="a", instance="n2"}', values: 0x4 1x74 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 64m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 65m
+        exp_samples:
+          - { value: 1, labels: '{alertname="QuorateErasureStuck", cluster="a"}' }
+      - { expr: *firing, eval_time: 71m, exp_samples: [] }
+
   - name: a namespace nears its quota
     interval: 1m
     input_series:

@@ -284,6 +284,14 @@ groups:
           summary: '{{ or $labels.cluster $labels.job }} has {{ $value }} paused persistent queries.'
           runbook_url: docs/operations/runbook.md#quoratequerypaused
 
+      - alert: QuorateErasureStuck
+        expr: min by (job, cluster) (quorate_erasures_running) > 0
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ or $labels.cluster $labels.job }} has {{ $value }} erasures that are not done.'
+          runbook_url: docs/operations/runbook.md#quorateerasurestuck
+
       # Prometheus renames the label to exported_namespace if the target has a namespace too.
       - alert: QuorateNamespaceNearQuota
         expr: min by (job, cluster, namespace, exported_namespace, resource) (quorate_namespace_usage / quorate_namespace_quota) > 0.8
