@@ -78,3 +78,27 @@ async fn a_subscriber_gets_the_notices_of_its_streams_in_order_with_their_events
     let line = r#"{"deletion":2,"stream":"a","version":1,"position":3,"redacted":true}"#;
     assert_eq!(printed.trim_end(), line);
 }
+
+#[tokio::test]
+async fn a_subscription_that_resumes_after_an_erasure_ends_instead_of_skipping_events() {
+    let cluster = settle(Cluster::processes(PROGRAM, 1).await).await;
+    let (events, cli) = (cluster.client().events(), Cli::of(&cluster));
+    let append = async |count| {
+        let (stream, new) = ("reused".to_owned(), vec![event("", "T"); count]);
+        events.append(AppendRequest { stream, events: new, ..Default::default() }).await.unwrap();
+    };
+    let resume = async |last_position| {
+        let stream = "reused".to_owned();
+        let request = SubscribeRequest { stream, from: 3, last_position, ..Default::default() };
+        events.subscribe(request).await.unwrap()
+    };
+    append(3).await;
+    assert_eq!(next(&mut resume(2).await, 1).await, "reused@3");
+
+    cli.run(&["events", "delete", "reused", "--all"]).await;
+    cli.run(&["events", "erase", "reused"]).await;
+    append(4).await;
+    assert_eq!(resume(2).await.next().await.unwrap_err().code(), Code::NotFound);
+    assert_eq!(next(&mut resume(5).await, 2).await, "reused@3, reused@4");
+    assert_eq!(resume(8).await.next().await.unwrap_err().code(), Code::OutOfRange);
+}

@@ -226,9 +226,9 @@ async fn subscribe(context: &Context, args: SubscribeArgs) -> Result<(), Error> 
         from_end,
         from_time,
         filters: filter.into_filters(),
-        cluster_id: String::new(),
         deletions,
         from_deletion: from_deletion.unwrap_or_default(),
+        ..Default::default()
     };
     let mut subscription = context.client.events().subscribe(request).await?;
     let mut markers = Markers::default();

@@ -111,7 +111,11 @@ fn state(erasure: &Erasure) -> String {
 }
 
 fn shown(erasure: &Erasure) -> Shown {
-    let name = if erasure.erases_name { "erased" } else { "kept, as the stream is not deleted" };
+    let name = match (erasure.erases_name, erasure.remainders.is_empty()) {
+        (true, true) => "erased",
+        (true, false) => "erased, except from what is listed below",
+        (false, _) => "kept, as the stream is not deleted",
+    };
     let facts = [
         ("erasure", erasure.erasure_id.to_string()),
         ("state", state(erasure)),

@@ -12,7 +12,7 @@ use tokio_rustls::TlsConnector;
 use super::{
     client::{
         DELETE_GROUPS, DELETE_TOPICS, HEARTBEAT, JOIN_GROUP, Kafka, LEAVE_GROUP, LIST_GROUPS,
-        METADATA, OFFSET_FETCH, SASL_AUTHENTICATE, SASL_HANDSHAKE,
+        METADATA, OFFSET_FETCH, PRODUCE, SASL_AUTHENTICATE, SASL_HANDSHAKE, produce,
     },
     groups::{join, lone_member},
     wire::{Batch, items},
@@ -68,7 +68,12 @@ async fn users_reach_only_the_topics_and_groups_of_their_grants_and_namespaces()
     let mut shop = new_user(&cluster, "shop/web", "shop/writer").await;
     let mut bank = new_user(&cluster, "bank/ops", "bank/admin").await;
     let mut peek = new_user(&cluster, "shop/guest", "shop/peek").await;
-    assert_eq!(log_in(&cluster, "shop/web", "wrong").await.1, 58, "SASL_AUTHENTICATION_FAILED");
+    let (mut refused, error) = log_in(&cluster, "shop/web", "wrong").await;
+    assert_eq!(error, 58, "SASL_AUTHENTICATION_FAILED");
+    assert!(refused.ends_cleanly().await);
+    admin(&cluster, "namespace create full --bytes 1").await;
+    let mut full = new_user(&cluster, "full/web", "full/writer").await;
+    assert_eq!(full.call(METADATA, json!([["t"], 1])).await[4][0][0], 29, "it is above the quota");
 
     assert_eq!(shop.create("t", 1, json!([])).await[1], 0);
     assert_eq!(shop.create("u", 2, json!([])).await[1], 0);
@@ -80,6 +85,8 @@ async fn users_reach_only_the_topics_and_groups_of_their_grants_and_namespaces()
     assert_eq!(peek.fetch("t", 0).await[1][0][3], "v");
     // 29 is TOPIC_AUTHORIZATION_FAILED.
     assert_eq!(peek.produce("t", &Batch::plain(1)).await[0], 29);
+    let corrupt = Batch { attributes: 4, ..Batch::plain(1) };
+    assert_eq!(peek.produce("t", &corrupt).await[0], 29, "it is not even decompressed");
     assert_eq!(shop.create("v", 1, json!([["retention.ms", "60000"]])).await[1], 29);
     assert_eq!(shop.call(DELETE_TOPICS, json!([["t"], 30_000])).await[1][0][1], 29);
     assert_eq!(bank.create("t", 1, json!([["retention.ms", "60000"]])).await[1], 0);
@@ -102,6 +109,25 @@ async fn users_reach_only_the_topics_and_groups_of_their_grants_and_namespaces()
 
     let anonymous = connect(&cluster).await.fetch("t", 0).await;
     assert!(anonymous[0] != 0 && anonymous[1][0].is_null(), "{anonymous}");
+}
+
+#[tokio::test]
+async fn a_producer_above_its_rate_is_delayed_and_keeps_its_order() {
+    let cluster = Cluster::builder(1).kafka().tls().auth().start().await;
+    admin(&cluster, "namespace create shop").await;
+    let mut shop = new_user(&cluster, "shop/web", "shop/writer").await;
+    assert_eq!(shop.create("t", 1, json!([])).await[1], 0);
+    admin(&cluster, "namespace update shop --writes-per-second 10").await;
+    for count in [20, 1, 1] {
+        shop.send(PRODUCE, produce("t", &Batch::plain(count))).await;
+    }
+    for offset in [0, 20, 21] {
+        let response = shop.receive().await;
+        assert_eq!(items(&response[0][0][1][0])[1..3], [0, offset]);
+    }
+    // It leaves a debt that no request waits for. 6 is NOT_LEADER_OR_FOLLOWER.
+    assert_eq!(shop.produce("t", &Batch::plain(10_000)).await, json!([0, 22]));
+    assert_eq!(shop.produce("t", &Batch::plain(1)).await[0], 6);
 }
 
 #[tokio::test]

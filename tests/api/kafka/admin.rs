@@ -10,6 +10,7 @@ use super::{
     },
     wire::{Batch, items},
 };
+use crate::cli::Cli;
 
 /// The settings of `t` that are not defaults.
 async fn own_configs(kafka: &mut Kafka) -> Value {
@@ -24,7 +25,9 @@ async fn settings_become_limits_and_none_is_ignored() {
     let mut kafka = Kafka::at(&cluster, 1).await;
     let checked = kafka.call(CREATE_TOPICS, json!([[["t", 2, 3, [], []]], 30_000, 1])).await;
     assert_eq!(checked[1], json!([["t", 0, null]]));
-    for (name, value) in [("preallocate", "true"), ("retention.ms", "soon")] {
+    for (name, value) in
+        [("preallocate", "true"), ("retention.ms", "soon"), ("min.insync.replicas", "2")]
+    {
         let refused = kafka.create("t", 2, json!([[name, value]])).await;
         assert!(refused[1] == 40 && refused[2].as_str().unwrap().contains(name), "{refused}");
     }
@@ -52,6 +55,29 @@ async fn settings_become_limits_and_none_is_ignored() {
     let changes = json!([["cleanup.policy", 3, "delete"]]);
     assert_eq!(kafka.call(ALTER_CONFIGS, json!([[[2, "t", changes]], 0])).await[1][0][0], 0);
     assert_eq!(limits().await, (None, true), "a topic that is only compacted keeps old keys");
+}
+
+#[tokio::test]
+async fn a_setting_overrides_the_prefix_and_changes_no_other_setting() {
+    let cluster = Cluster::builder(1).kafka().start().await;
+    let (mut kafka, cli) = (Kafka::at(&cluster, 1).await, Cli::of(&cluster));
+    let ruled = cli.run(&["events", "limits", "--prefix", "t", "--max-age", "60s"]).await;
+    assert_eq!(ruled.code, 0, "{ruled:?}");
+    assert_eq!(kafka.create("t", 1, json!([])).await[1], 0);
+    let (age, bytes) = (json!(["retention.ms", "60000"]), json!(["retention.bytes", "9000"]));
+    assert_eq!(own_configs(&mut kafka).await, json!([age]));
+    for (changes, expected) in [
+        (json!([["retention.bytes", 0, "9000"]]), json!([bytes, age])),
+        (json!([["retention.bytes", 0, "-1"], ["retention.ms", 0, "-1"]]), json!([])),
+        (json!([["cleanup.policy", 0, "compact"]]), json!([["cleanup.policy", "compact"]])),
+        (json!([["cleanup.policy", 1, null]]), json!([age])),
+    ] {
+        assert_eq!(kafka.call(ALTER_CONFIGS, json!([[[2, "t", changes]], 0])).await[1][0][0], 0);
+        assert_eq!(own_configs(&mut kafka).await, expected, "{changes}");
+    }
+    kafka.call(DELETE_TOPICS, json!([["t"], 30_000])).await;
+    assert_eq!(kafka.create("t", 1, json!([["retention.ms", "-1"]])).await[1], 0);
+    assert_eq!(own_configs(&mut kafka).await, json!([]));
 }
 
 #[tokio::test]

@@ -85,6 +85,12 @@ impl Kafka {
         response
     }
 
+    /// Whether the node closes the connection; over TLS, with close_notify.
+    pub(super) async fn ends_cleanly(&mut self) -> bool {
+        let read = timeout(LIMIT, self.socket.read(&mut [0; 1])).await.expect("it is closed");
+        read.is_ok_and(|count| count == 0)
+    }
+
     pub(super) async fn call(&mut self, api: Api, body: Value) -> Value {
         self.send(api, body).await;
         self.receive().await

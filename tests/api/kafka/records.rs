@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 
 use super::{
     client::{
-        API_VERSIONS, FETCH, FIND_COORDINATOR, INIT_PRODUCER_ID, Kafka, METADATA, PRODUCE, fetch,
-        fetched, produce,
+        API_VERSIONS, DELETE_TOPICS, FETCH, FIND_COORDINATOR, INIT_PRODUCER_ID, Kafka, METADATA,
+        PRODUCE, fetch, fetched, produce,
     },
     wire::{Batch, items},
 };
@@ -107,6 +107,22 @@ async fn a_batch_of_any_codec_or_of_10_000_records_is_appended_whole_or_not_at_a
 }
 
 #[tokio::test]
+async fn only_the_first_record_of_a_fetch_exceeds_its_limit() {
+    let (_cluster, mut kafka) = one_topic().await;
+    kafka.create("u", 1, json!([])).await;
+    let batch = Batch::of(&json!([[1_000, null, "v".repeat(6_000), []]]));
+    for topic in ["t", "u"] {
+        assert_eq!(kafka.produce(topic, &batch).await, json!([0, 0]));
+    }
+    let topics = json!([["t", [[0, 0, 1 << 20]]], ["u", [[0, 0, 1 << 20]]]]);
+    for (limit, expected) in [(100, [1, 0]), (10_000, [1, 0]), (20_000, [1, 1])] {
+        let response = kafka.call(FETCH, json!([-1, 0, 1, limit, 0, topics])).await;
+        let counts = [0_usize, 1].map(|topic| items(&response[1][topic][1][0][5]).len());
+        assert_eq!(counts, expected, "{limit}");
+    }
+}
+
+#[tokio::test]
 async fn an_idempotent_producer_keeps_its_order_and_repeats_nothing() {
     let (_cluster, mut kafka) = one_topic().await;
     let id = kafka.call(INIT_PRODUCER_ID, json!([null, 0])).await[2].as_i64().unwrap();
@@ -125,6 +141,26 @@ async fn an_idempotent_producer_keeps_its_order_and_repeats_nothing() {
 }
 
 #[tokio::test]
+async fn an_unknown_producer_gets_the_start_offset_that_the_java_client_waits_for() {
+    let (_cluster, mut kafka) = one_topic().await;
+    kafka.produce("t", &Batch::plain(1)).await;
+    kafka.call(DELETE_TOPICS, json!([["t"], 30_000])).await;
+    assert_eq!(kafka.create("t", 1, json!([])).await[1], 0);
+    let batch = Batch { producer: [1, 0, 7], ..Batch::plain(1) };
+    let response = kafka.call(PRODUCE, produce("t", &batch)).await;
+    assert_eq!(response[0][0][1][0], json!([0, 59, -1, -1, 0]), "UNKNOWN_PRODUCER_ID");
+}
+
+#[tokio::test]
+async fn a_fetch_that_waits_in_vain_for_more_bytes_returns_what_there_is() {
+    let (_cluster, mut kafka) = one_topic().await;
+    kafka.produce("t", &Batch::plain(1)).await;
+    let request = json!([-1, 50, 1 << 20, 1 << 20, 0, [["t", [[0, 0, 1 << 20]]]]]);
+    let response = kafka.call(FETCH, request).await;
+    assert_eq!(fetched(&response), json!([0, [[0, 1_000, null, "v", []]]]));
+}
+
+#[tokio::test]
 async fn a_waiting_fetch_wakes_and_transactions_fail_at_once() {
     let (cluster, mut kafka) = one_topic().await;
     let mut waiting = Kafka::at(&cluster, 1).await;
@@ -136,7 +172,7 @@ async fn a_waiting_fetch_wakes_and_transactions_fail_at_once() {
     // Transactions, and the heartbeat of KIP-848.
     assert!([24, 25, 26, 28, 68].iter().all(|key| !keys.contains(&json!(key))), "{versions}");
     let found = kafka.call(FIND_COORDINATOR, json!(["id", 1])).await;
-    assert!(found[1] != 0 && found[2].as_str().unwrap().contains("transactions"), "{found}");
+    assert!(found[1] == 31 && found[2].as_str().unwrap().contains("transactions"), "{found}");
     assert_ne!(kafka.call(INIT_PRODUCER_ID, json!(["id", 0])).await[1], 0);
     let transactional = Batch { attributes: 0x10, producer: [1, 0, 0], ..Batch::plain(1) };
     assert_ne!(kafka.produce("t", &transactional).await[0], 0);

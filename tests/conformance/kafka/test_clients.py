@@ -100,6 +100,31 @@ class Clients(unittest.TestCase):
     def test_franz_go(self):
         self.works("franz-go")
 
+    def test_kafkas_tools_manage_topics_and_groups(self):
+        brokers = Brokers(self)
+        login, groups = {"SERVERS": brokers.servers}, "consumer.group.ConsumerGroupCommand"
+
+        def tool(name, line):
+            command = [*JAVA, f"org.apache.kafka.tools.{name}", *line.split()]
+            return run([*command, "--bootstrap-server", brokers.servers]).stdout
+
+        tool("TopicCommand", "--create --topic t --partitions 2 --config retention.ms=86400000")
+        tool("ConfigCommand", "--alter --topic t --add-config retention.bytes=1000000")
+        self.assertIn("retention.bytes=1000000", tool("ConfigCommand", "--describe --topic t"))
+        self.assertRegex(tool("TopicCommand", "--describe"), "PartitionCount: 2.*ms=86400000")
+        kcat(login, "-P", "-t", "t", "-p0", "-K:", text="a:0\nb:1\nc:2\nd:3")
+        offsets = brokers.folder / "offsets.json"
+        offsets.write_text('{"version":1,"partitions":[{"topic":"t","partition":0,"offset":1}]}')
+        tool("DeleteRecordsCommand", f"--offset-json-file {offsets}")
+        self.assertEqual(tool("GetOffsetShell", "--time earliest").split(), ["t:0:1", "t:1:0"])
+        self.assertEqual(consume("kcat", login, "t", "g", 3), ["b:1", "c:2", "d:3"])
+        tool(groups, "--reset-offsets --group g --topic t:0 --to-offset 3 --execute")
+        self.assertRegex(tool(groups, "--describe --group g"), "g +t +0 +3 +4 +1 ")
+        self.assertEqual(consume("kcat", login, "t", "g", 1), ["d:3"])
+        tool(groups, "--delete --group g")
+        tool("TopicCommand", "--delete --topic t")
+        self.assertEqual((tool(groups, "--list") + tool("TopicCommand", "--list")).split(), [])
+
     def secured(self):
         """Starts `quorate up` with TLS and permissions, and returns its folder and its brokers."""
         folder = Path(tempfile.mkdtemp(dir=os.environ["WORK"]))

@@ -349,6 +349,10 @@ class Events(Handle[F]):
                 if response.events:
                     last = response.events[-1]
                     passed = max(passed, last.version if request.stream else last.position)
+                if request.stream and (response.events or response.caught_up):
+                    request.last_position = max([response.position, *(it.position for it in response.events[-1:])])
+                elif passed >= getattr(request, "from"):
+                    request.last_position = 0  # A filter has passed over events whose positions are not known.
                 # A reader at the end of a stream has a position in it, even without events.
                 if passed or (response.caught_up and request.stream):
                     _resume_at(request, max(getattr(request, "from"), passed + 1))

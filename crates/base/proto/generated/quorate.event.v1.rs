@@ -406,6 +406,11 @@ pub struct SubscribeRequest {
     /// before the start, so some may be repeated; at the first event or the end, with the next notice.
     #[prost(uint64, tag = "8")]
     pub from_deletion: u64,
+    /// To resume one stream: a position at which it had the version before `from`, such as that of the
+    /// last event received. If the stream was erased since, its versions belong to other events, and the
+    /// subscription ends with STREAM_NOT_FOUND. 0 is not checked.
+    #[prost(uint64, tag = "9")]
+    pub last_position: u64,
 }
 impl ::prost::Name for SubscribeRequest {
     const NAME: &'static str = "SubscribeRequest";

@@ -321,6 +321,13 @@ impl Resume for SubscribeRequest {
         let passed =
             reached.then_some(passed + 1).or_else(|| after(&self.stream, &response.events));
         if let Some(next) = passed {
+            if !self.stream.is_empty() && (response.caught_up || !response.events.is_empty()) {
+                let last = response.events.last().map_or(0, |event| event.position);
+                self.last_position = response.position.max(last);
+            } else if next > self.from {
+                // A filter has passed over events whose positions are not known.
+                self.last_position = 0;
+            }
             self.from = self.from.max(next);
             self.from_time = None;
         }
@@ -388,7 +395,7 @@ mod tests {
         assert_eq!(all.from, 21);
         let mut one = SubscribeRequest { stream: "s".to_owned(), ..Default::default() };
         one.advance(&mut response.clone());
-        assert_eq!(one.from, 3);
+        assert_eq!((one.from, one.last_position, all.last_position), (3, 20, 0));
         let marker =
             SubscribeResponse { caught_up: true, position: 30, version: 2, ..Default::default() };
         one.advance(&mut marker.clone());

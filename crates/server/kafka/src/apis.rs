@@ -70,8 +70,9 @@ pub(crate) static APIS: &[Row] = &[
     row((1, "/kafka/Fetch"), (4..=11, 12), (Wait, Keys), Route::Handler(|_, c, r, w| Box::pin(fetch::answer(c, r, w)))),
     row((2, "/kafka/ListOffsets"), (1..=5, 6), (Read, Keys), Route::Handler(|_, c, r, w| Box::pin(list_offsets::answer(c, r, w)))),
     row((3, "/kafka/Metadata"), (0..=8, 9), (Read, Locks), Route::Handler(|_, c, r, w| Box::pin(metadata::answer(c, r, w)))),
-    row((8, "/kafka/OffsetCommit"), (2..=7, 8), (Change, Keys), Route::Handler(|_, c, r, w| Box::pin(offsets::commit(c, r, w)))),
-    row((9, "/kafka/OffsetFetch"), (1..=5, 6), (Read, Keys), Route::Handler(|_, c, r, w| Box::pin(offsets::fetch(c, r, w)))),
+    // A rebalance needs the offsets, and clients give up on them, so records are shed first.
+    row((8, "/kafka/OffsetCommit"), (2..=7, 8), (Change, Locks), Route::Handler(|_, c, r, w| Box::pin(offsets::commit(c, r, w)))),
+    row((9, "/kafka/OffsetFetch"), (1..=5, 6), (Read, Locks), Route::Handler(|_, c, r, w| Box::pin(offsets::fetch(c, r, w)))),
     row((10, "/kafka/FindCoordinator"), (0..=2, 3), (Read, Locks), Route::Handler(|_, c, r, w| Box::pin(directory::find(c, r, w)))),
     row((11, "/kafka/JoinGroup"), (0..=5, 6), (Wait, Locks), Route::Handler(|g, c, r, w| Box::pin(membership::join(g, c, r, w)))),
     row((12, "/kafka/Heartbeat"), (0..=3, 4), (Change, Sessions), Route::Handler(|g, c, r, w| Box::pin(membership::heartbeat(g, c, r, w)))),

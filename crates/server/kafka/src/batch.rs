@@ -34,6 +34,9 @@ const TRANSACTION_MASK: i16 = 0x30;
 /// The place of the byte of the attributes that has the codec.
 const CODEC_AT: usize = 22;
 
+/// The place of the number of records.
+const COUNT_AT: usize = 57;
+
 /// The timestamp of a record that has none.
 const NO_TIMESTAMP: i64 = -1;
 
@@ -108,6 +111,12 @@ pub(crate) fn decode(whole: &Bytes) -> Result<Batch, Failure> {
 /// Whether a batch that is not decoded yet names a codec.
 pub(crate) fn is_compressed(whole: &[u8]) -> bool {
     whole.get(CODEC_AT).is_some_and(|byte| i16::from(*byte) & CODEC_MASK != 0)
+}
+
+/// The number of records that such a batch states. [`events`] refuses it if that is wrong.
+pub(crate) fn stated_count(whole: &[u8]) -> usize {
+    let count = whole.get(COUNT_AT..).and_then(<[u8]>::first_chunk::<4>);
+    count.map_or(1, |count| u32::from_be_bytes(*count) as usize).clamp(1, RECORDS_MAX)
 }
 
 /// The events of a batch. They take up to 35 times its size.

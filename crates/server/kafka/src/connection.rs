@@ -37,6 +37,9 @@ const IDLE_MAX: Duration = Duration::from_secs(600);
 /// How long a request may take to arrive after its first byte.
 const ARRIVAL_MAX: Duration = Duration::from_secs(60);
 
+/// How long the end of a connection waits for a client that does not read.
+const CLOSING_MAX: Duration = Duration::from_secs(1);
+
 const TOO_SLOW: Malformed = Malformed("a request has arrived too slowly");
 
 /// An answer, with its request's part of the pipeline.
@@ -52,7 +55,7 @@ pub(crate) async fn serve(
 ) {
     let caller = socket.caller().clone();
     let (from, stalled) = (caller.address(), shared.api.admission().stalled(&caller));
-    let (input, output) = tokio::io::split(socket);
+    let (input, mut output) = tokio::io::split(socket);
     let (answers, queued) = mpsc::channel(PIPELINED_MAX as usize);
     let mut requests = Requests {
         input: BufReader::with_capacity(READ_BYTES, input),
@@ -80,15 +83,17 @@ pub(crate) async fn serve(
     tokio::select! {
         biased;
         () = reading => {}
-        written = write(output, queued) => if let Err(Malformed(reason)) = written {
+        written = write(&mut output, queued) => if let Err(Malformed(reason)) = written {
             tracing::debug!(?from, reason, "closing a Kafka connection");
         },
         () = stalled => tracing::warn!("closing a connection that keeps memory and reads nothing"),
     }
+    // Without TLS's close_notify, clients report a truncated stream.
+    let _closed = timeout(CLOSING_MAX, output.shutdown()).await;
 }
 
 async fn write(
-    mut output: WriteHalf<Connection>,
+    output: &mut WriteHalf<Connection>,
     mut queued: mpsc::Receiver<Queued>,
 ) -> Decoded<()> {
     let broken = |_| Malformed("a response could not be sent");
@@ -171,7 +176,10 @@ impl Requests {
         let permit = Arc::clone(&self.pipeline).acquire_owned().await.expect("it is never closed");
         let mut split = Split::begin(&mut self.input, size).await?;
         while let Some(frame) = split.next(&mut self.input, &self.memory).await? {
-            split.push(self.start(Header::decode(&frame.bytes)?, frame).await?);
+            let mut header = Header::decode(&frame.bytes)?;
+            // If each batch waited, the client would give up, and send all of them again.
+            header.is_paced = false;
+            split.push(self.start(header, frame).await?);
         }
         let memory = self.memory.clone();
         let answer: Answer = Box::pin(async move { split.finish(&memory).await });

@@ -44,6 +44,8 @@ pub(crate) struct Context {
     /// `NAMESPACE/`, or empty if the caller has none.
     pub(crate) prefix: String,
     pub(crate) admitted: Result<Call, Refusal>,
+    /// Whether the first batch of a Produce request has passed [`Api::kafka_admit_batch`].
+    pub(crate) has_admitted_batch: bool,
 }
 
 impl Context {

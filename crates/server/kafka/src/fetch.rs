@@ -11,13 +11,19 @@ use crate::{
     context::{Context, aside_if},
     errors::Code,
 };
-use quorate_api::kafka::{Fetch, FetchFrom, Fetched, StoredEvent};
+use quorate_api::{
+    Memory,
+    kafka::{Fetch, FetchFrom, Fetched, StoredEvent},
+};
 
 /// The longest wait. A client that has asked for more just fetches again.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// More than a partition takes in a response beside its records, in bytes.
 const PARTITION_BYTES: usize = 128;
+
+/// About what a partition of a waiting fetch takes beside its name, in bytes.
+const WAITING_BYTES: usize = 256;
 
 /// While a response of more bytes is encoded, another thread runs the other tasks.
 const INLINE_BYTES_MAX: usize = 512 << 10;
@@ -82,7 +88,15 @@ pub(crate) async fn answer(
             bytes_max,
         }));
     }
-    let found = match context.call() {
+    // The names are copied for each partition, so they may take far more than the request.
+    let waiting: usize = fetch.partitions.iter().map(|it| it.topic.len() + WAITING_BYTES).sum();
+    let mut held = None;
+    let counted = if waiting > Memory::UNCOUNTED_MAX {
+        context.memory.hold_request(&mut held, waiting)
+    } else {
+        Ok(())
+    };
+    let found = match counted.and_then(|()| context.call()) {
         Ok(call) => context.api.kafka_fetch(fetch, call).await,
         Err(refusal) => Err(refusal),
     };

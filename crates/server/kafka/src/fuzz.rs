@@ -1,17 +1,28 @@
 //! Damaged requests and batches, and batches that the reference library of each codec has made.
 
+use std::future::ready;
+
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 
 use crate::{
+    admin::{configs, topics},
+    apis::APIS,
     batch,
-    codec::Writer,
+    codec::{Decoded, Writer},
     compression::{Error, decompress},
     errors::Code,
-    fetch, list_offsets, metadata, produce,
-    request::Header,
+    fetch,
+    groups::{membership, offsets},
+    list_offsets, metadata, produce,
+    request::{Header, Response},
     sasl::{Challenge, plain},
+    split::Split,
 };
+use quorate_api::{Admission, Drain, Limits, Memory, OverloadControl};
 use quorate_fuzz::Target;
+use quorate_metrics::Metrics;
+use quorate_net::Caller;
 
 /// One record with the key `k`, 70,000 times `v`, and a header `h` without a value.
 fn record() -> Vec<u8> {
@@ -108,6 +119,10 @@ fn fuzz_kafka_requests() {
         request(1, 11, 25, 28),
         request(2, 5, 5, 16),
         request(3, 8, 0, 0),
+        request(8, 7, 10, 18),
+        request(11, 5, 16, 1),
+        request(19, 4, 0, 10),
+        b"\0\x2c\0\0\0\0\0\0\0\0\0\0\0\x01\x02\0\x01t\0\0\0\x01\0\x01a\0\0\x01b".to_vec(),
         b"\0\x12\0\x03\0\0\0\0\xff\xff\x01\0\x01x\x02a\x02b\0".to_vec(),
         b"n,,n=user,r=nonce".to_vec(),
     ];
@@ -115,17 +130,61 @@ fn fuzz_kafka_requests() {
         let text = String::from_utf8_lossy(input);
         let _ = (plain(&text), Challenge::new(&text, "").and_then(|it| it.proof(&text)));
         let header = Header::decode(&Bytes::copy_from_slice(input)).ok()?;
-        let (version, body) = (header.version, header.body());
+        let (version, mut body) = (header.version, header.body());
         match header.row().key {
             0 => produce::Request::decode(version, body).map(drop).ok(),
             1 => fetch::Request::decode(version, body).map(drop).ok(),
             2 => list_offsets::decode(version, body).map(drop).ok(),
             3 => metadata::decode(version, body).map(drop).ok(),
+            8 => offsets::decode(version, body).map(drop).ok(),
+            11 => membership::decode_join(version, body).map(drop).ok(),
+            19 => body.array(topics::new_topic).map(drop).ok(),
+            44 => body.array(configs::edited_resource).map(drop).ok(),
             _ => Some(()),
         }
     };
-    assert!(good[..5].iter().all(|input| decode(input).is_some()));
+    assert!(good[..9].iter().all(|input| decode(input).is_some()));
     Target::new("kafka requests", 5_000).damaged(&good, |input| {
         let _ = decode(input);
+    });
+}
+
+/// Splits a Produce request, and returns the joined response. Each batch is answered with its index.
+async fn split(mut input: &[u8], memory: &Memory) -> Decoded<Vec<u8>> {
+    let size = input.len();
+    let mut split = Split::begin(&mut input, size).await?;
+    while let Some(frame) = split.next(&mut input, memory).await? {
+        let header = Header::decode(&frame.bytes)?;
+        let request = produce::Request::decode(header.version, header.body())?;
+        let (topic, partitions) = &request.topics[0];
+        let mut answer = Writer { buffer: vec![0; 12], ..Writer::default() };
+        answer.string(topic);
+        answer.count(1);
+        answer.i32(partitions[0].0);
+        answer.throttle();
+        let answer: Decoded<Response> = Ok(Response { bytes: answer.buffer, _held: None });
+        split.push(Box::pin(ready(answer)));
+    }
+    assert!(input.is_empty(), "the next request begins within this one");
+    Ok(split.finish(memory).await?.bytes)
+}
+
+#[test]
+fn fuzz_kafka_split_requests() {
+    let overload_control = OverloadControl::Fixed;
+    let limits = Limits { message_bytes_max: 4, overload_control, ..Limits::default() };
+    let admission = Admission::new(&limits, Drain::default(), Default::default(), &Metrics::new());
+    let memory = admission.memory(&APIS[0].operation, &Caller::default());
+    let run = |input: &[u8]| split(input, &memory).now_or_never().expect("nothing waits");
+    let head = b"\0\0\0\x08\0\0\0\x09\0\0\xff\xff\xff\xff\0\0\0\0";
+    let (topic, first) = (b"\0\0\0\x01\0\x01t\0\0\0\x02", b"\0\0\0\x05\0\0\0\x01a");
+    // The last batch of the second request is too large.
+    let good = [&b"\0\0\0\x06\0\0\0\x01b"[..], b"\0\0\0\x06\0\0\0\x05large"]
+        .map(|last| [&head[..], topic, first, last].concat());
+    let joined = [&b"\0\0\0\x1b\0\0\0\x09"[..], topic, b"\0\0\0\x05\0\0\0\x06\0\0\0\0"].concat();
+    assert_eq!(run(&good[0]), Ok(joined));
+    assert!(run(&good[1]).is_ok());
+    Target::new("kafka split requests", 3_000).damaged(&good, |input| {
+        let _ = run(input);
     });
 }

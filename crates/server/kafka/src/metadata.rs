@@ -182,6 +182,10 @@ async fn create(context: &Context, call: &Call, name: String) -> Result<usize, C
         Err(refusal) if refusal.reason() == Reason::PermissionDenied => {
             Err(Code::UNKNOWN_TOPIC_OR_PARTITION)
         }
+        // At POLICY_VIOLATION, Java's producer asks again until it reports a timeout.
+        Err(refusal) if refusal.reason() == Reason::QuotaExceeded => {
+            Err(Code::TOPIC_AUTHORIZATION_FAILED)
+        }
         Err(refusal) => Err(code_of(&refusal)),
     }
 }

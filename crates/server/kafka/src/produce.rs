@@ -17,11 +17,13 @@ use crate::{
     codec::{Decoded, Malformed, Reader, Writer},
     context::{Context, aside_if},
     errors::{Code, Failure},
+    request::Header,
 };
-use quorate_api::{Call, Refusal};
+use quorate_api::{Api, Call, Refusal};
 use quorate_net::Permit;
 use quorate_proto::{
     command::v1::{Reason, command::Op, outcome},
+    is_legal_topic,
     kafka::v1::{InitProducerRequest, ProduceRequest, ProduceResponse},
 };
 
@@ -76,6 +78,24 @@ impl<'a> Request<'a> {
     }
 }
 
+/// Admits the first batch of a request. The error has the time to retry if the rate is used up.
+/// The handler finds and reports any other fault.
+pub(crate) async fn admit_first(
+    api: &Api,
+    header: &Header,
+    call: &Call,
+) -> Result<(), Option<Instant>> {
+    let first = Request::decode(header.version, header.body()).ok().and_then(|request| {
+        let (topic, partitions) = request.topics.iter().find(|(_, all)| !all.is_empty())?;
+        let (partition, records) = partitions.first().filter(|_| is_legal_topic(topic))?;
+        let topic = format!("{}{topic}", api.kafka_namespace(call));
+        Some((topic, partition.cast_unsigned(), batch::stated_count(records)))
+    });
+    let Some((topic, partition, count)) = first else { return Err(None) };
+    let admitted = api.kafka_admit_batch((topic.as_str(), partition), count, call).await;
+    admitted.map_err(|(_, retry)| retry)
+}
+
 type Outcome = Result<ProduceResponse, Failure>;
 
 /// A batch that was proposed.
@@ -105,6 +125,11 @@ impl Batches {
             return Err(Failure::new(Code::REQUEST_TIMED_OUT, "the request's time has passed"));
         }
         let topic = context.topic(topic)?;
+        if !(context.has_admitted_batch && self.outcomes.is_empty()) {
+            let at = (topic.as_str(), partition.cast_unsigned());
+            let admitted = context.api.kafka_admit_batch(at, batch::stated_count(records), call);
+            admitted.await.map_err(|(refusal, _)| refusal)?;
+        }
         aside_if(batch::is_compressed(records) && records.len() > INLINE_BYTES_MAX / 4).await;
         let batch = batch::decode(records)?;
         let (bytes, mut memory) = (batch.records.len(), None);
@@ -194,7 +219,10 @@ pub(crate) fn write_outcome(version: i16, outcome: &Outcome, response: &mut Writ
         response.i64(-1);
     }
     if version >= 5 {
-        response.i64(written.map_or(-1, |written| written.start_offset.cast_signed()));
+        // After -1, the Java client repeats the batch of an unknown producer until it expires.
+        let is_unknown = failure.is_some_and(|failure| failure.code == Code::UNKNOWN_PRODUCER_ID);
+        let missing = if is_unknown { 0 } else { -1 };
+        response.i64(written.map_or(missing, |written| written.start_offset.cast_signed()));
     }
     if version >= 8 {
         response.count(0);

@@ -15,6 +15,7 @@ use crate::{
     context::{Context, Handling},
     frames::{Frame, PAUSE},
     groups::Groups,
+    produce,
 };
 use quorate_api::{Api, Arrival, Call, Kind, Memory, Principal, Refusal, Ticket};
 use quorate_metrics::MethodMetrics;
@@ -24,9 +25,9 @@ use quorate_proto::{command::v1::Reason, status};
 /// The deadline of a request that does not wait. Clients give up after 30 s by default.
 const DEADLINE: Duration = Duration::from_secs(25);
 
-/// How long a Produce request waits for admission under overload. If it were refused at once, the
-/// requests behind it could overtake it.
-const ADMISSION_PATIENCE: Duration = Duration::from_secs(5);
+/// How long a Produce request waits for admission, under overload or above its namespace's rate. If it
+/// were refused at once, the requests behind it could overtake it.
+const ADMISSION_PATIENCE: Duration = Duration::from_secs(10);
 
 /// The gRPC code of a request that got no answer.
 const CANCELLED: usize = 1;
@@ -63,6 +64,8 @@ pub(crate) struct Header {
     client_id: String,
     /// What follows the header.
     body: Bytes,
+    /// Whether it waits if it is a Produce request above its namespace's rate.
+    pub(crate) is_paced: bool,
 }
 
 impl Header {
@@ -78,7 +81,8 @@ impl Header {
         let client_id = reader.nullable_string()?.unwrap_or_default().to_owned();
         reader.is_flexible = version >= row.flexible;
         reader.tags()?;
-        Ok(Self { index, version, correlation_id, client_id, body: reader.share(reader.rest()) })
+        let body = reader.share(reader.rest());
+        Ok(Self { index, version, correlation_id, client_id, body, is_paced: true })
     }
 
     pub(crate) fn row(&self) -> &'static Row {
@@ -145,13 +149,14 @@ impl Request {
         let metrics = shared.metrics[header.index].clone();
         metrics.opened();
         let mut open = Open { metrics, started: Instant::now(), code: CANCELLED };
-        let (admitted, ticket) = match admitted(api, row, principal, caller).await {
-            Ok((call, ticket)) => (Ok(call), Some(ticket)),
+        let admission = admitted(api, &header, principal, caller).await;
+        let (admitted, ticket, has_admitted_batch) = match admission {
+            Ok((call, ticket, has_batch)) => (Ok(call), Some(ticket), has_batch),
             Err(refusal) if refusal.reason() == Reason::Unauthenticated => {
                 open.end(Some(Reason::Unauthenticated));
                 return Err(UNAUTHENTICATED);
             }
-            Err(refusal) => (Err(refusal), None),
+            Err(refusal) => (Err(refusal), None, false),
         };
         let context = Context {
             api: Arc::clone(api),
@@ -162,6 +167,7 @@ impl Request {
             memory: api.admission().memory(&row.operation, caller),
             prefix: admitted.as_ref().map(|call| api.kafka_namespace(call)).unwrap_or_default(),
             admitted,
+            has_admitted_batch,
         };
         let mut response = Writer::default();
         response.begin_sized();
@@ -201,13 +207,15 @@ pub(crate) async fn run(ticket: Option<Ticket>, handling: Handling<'_>) -> Decod
     ticket.run(handling, Result::is_err).await.unwrap_or(Err(ended))
 }
 
+/// Returns too whether the first batch of a Produce request is admitted.
 async fn admitted(
     api: &Api,
-    row: &'static Row,
+    header: &Header,
     principal: &Principal,
     caller: &Caller,
-) -> Result<(Call, Ticket), Refusal> {
-    let limit = Instant::now() + ADMISSION_PATIENCE;
+) -> Result<(Call, Ticket, bool), Refusal> {
+    let (row, limit) = (header.row(), Instant::now() + ADMISSION_PATIENCE);
+    let is_produce = matches!(row.route, Route::Produce);
     loop {
         let admitted = api.admission().admit(Arrival {
             operation: &row.operation,
@@ -215,19 +223,26 @@ async fn admitted(
             connection: Some(caller.clone()),
             timeout: (row.operation.kind != Kind::Wait).then_some(DEADLINE),
         });
-        match admitted.map_err(Refusal::from) {
+        let retry = match admitted.map_err(Refusal::from) {
             Ok((mut call, ticket)) => {
                 api.authenticate(&mut call).await?;
-                return Ok((call, ticket));
+                if !(is_produce && header.is_paced) {
+                    return Ok((call, ticket, false));
+                }
+                match produce::admit_first(api, header, &call).await {
+                    // It waits without its ticket, so that it takes no slot from others.
+                    Err(Some(retry)) if retry <= limit => retry,
+                    first => return Ok((call, ticket, first.is_ok())),
+                }
             }
             Err(refusal) => {
-                let waits =
-                    refusal.reason() == Reason::Overloaded && matches!(row.route, Route::Produce);
+                let waits = refusal.reason() == Reason::Overloaded && is_produce;
                 if !waits || Instant::now() >= limit {
                     return Err(refusal);
                 }
+                Instant::now() + PAUSE
             }
-        }
-        sleep_until(Instant::now() + PAUSE).await;
+        };
+        sleep_until(retry).await;
     }
 }

@@ -590,6 +590,7 @@ class SubscribeRequest(google.protobuf.message.Message):
     FROM_TIME_FIELD_NUMBER: builtins.int
     DELETIONS_FIELD_NUMBER: builtins.int
     FROM_DELETION_FIELD_NUMBER: builtins.int
+    LAST_POSITION_FIELD_NUMBER: builtins.int
     stream: builtins.str
     """The stream's name; empty subscribes to all streams in the global order."""
     from_end: builtins.bool
@@ -606,6 +607,11 @@ class SubscribeRequest(google.protobuf.message.Message):
     from_deletion: builtins.int
     """To resume, the last `next_deletion` that was received. With 0, the notices start after the event
     before the start, so some may be repeated; at the first event or the end, with the next notice.
+    """
+    last_position: builtins.int
+    """To resume one stream: a position at which it had the version before `from`, such as that of the
+    last event received. If the stream was erased since, its versions belong to other events, and the
+    subscription ends with STREAM_NOT_FOUND. 0 is not checked.
     """
     @property
     def filters(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___EventFilter]:
@@ -630,9 +636,10 @@ class SubscribeRequest(google.protobuf.message.Message):
         from_time: google.protobuf.timestamp_pb2.Timestamp | None = ...,
         deletions: builtins.bool = ...,
         from_deletion: builtins.int = ...,
+        last_position: builtins.int = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["from_time", b"from_time"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["cluster_id", b"cluster_id", "deletions", b"deletions", "filters", b"filters", "from", b"from", "from_deletion", b"from_deletion", "from_end", b"from_end", "from_time", b"from_time", "stream", b"stream"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["cluster_id", b"cluster_id", "deletions", b"deletions", "filters", b"filters", "from", b"from", "from_deletion", b"from_deletion", "from_end", b"from_end", "from_time", b"from_time", "last_position", b"last_position", "stream", b"stream"]) -> None: ...
 
 global___SubscribeRequest = SubscribeRequest
 

@@ -136,11 +136,15 @@ impl Watch for SubscribeRequest {
             check_stream(&self.stream)?;
         }
         check_filters("filters", &self.filters)?;
+        if self.last_position > 0 && (self.stream.is_empty() || self.from == 0) {
+            return Err(invalid("`last_position` needs `stream` and `from`"));
+        }
         let cluster_id = cluster_id(api, &self.cluster_id, &call).await?;
         let check = |view: &View| {
             let EventPlace { position, version, .. } = end(view, &self.stream)?;
             let last = if self.stream.is_empty() { position.value() } else { version };
-            check_start(&self.stream, self.from, last)
+            check_start(&self.stream, self.from, last)?;
+            check_start("", self.last_position.saturating_add(1), position.value())
         };
         if check(&api.node.view()).is_err() {
             // This node may be behind the one at which the client has read.
@@ -160,6 +164,11 @@ impl Watch for SubscribeRequest {
         };
         let events = match self.from_end {
             true => end(&view, &self.stream)?,
+            false if self.last_position > 0 => EventPlace {
+                position: Position::new(self.last_position),
+                is_reached: true,
+                ..EventPlace::before(&self.stream, from)
+            },
             false => EventPlace::before(&self.stream, from),
         };
         let place = SubscriptionPlace { events, next_notice: first_notice(&view, &self, from)? };

@@ -19,13 +19,14 @@ use crate::{
 use quorate_proto::{
     KAFKA_ADDRESS_KEY, NODE_SERVICE,
     auth::v1::{Access, Kind},
+    cluster::v1::MemberState,
     command::v1::{Reason, Refusal, command::Op, outcome},
     discovery::v1::{Instance, InstanceState, ResolveRequest},
     kafka::v1::{Group, Offset, ProduceRequest, ProduceResponse, SaveGroupRequest},
     refusal,
 };
 use quorate_replica::{Needs, from_store_error};
-use quorate_state_machine::{self as machine, Names, Selection, View, Wanted};
+use quorate_state_machine::{self as machine, Names, Requirement, Selection, View, Wanted};
 use quorate_types::{Duration, Position};
 
 pub use quorate_state_machine::{
@@ -35,7 +36,7 @@ pub use quorate_state_machine::{
 /// The most topics or partitions that one read may name.
 pub const NAMED_MAX: usize = 10_000;
 
-/// A fetch returns at most this many bytes of events, and one more event.
+/// A fetch returns at most this many bytes of events, or a single event.
 pub const FETCH_BYTES_MAX: usize = 4 << 20;
 
 /// A fetch of more partitions, or of more events, runs on a thread of its own.
@@ -78,7 +79,7 @@ pub struct Fetch {
     pub partitions: Vec<FetchFrom>,
     /// It waits until there are this many bytes, by [`StoredEvent::size`].
     pub bytes_min: usize,
-    /// The limit for all partitions, in such bytes; one event may exceed it.
+    /// The limit for all partitions, in such bytes; only the first event may exceed it.
     pub bytes_max: usize,
     /// The longest wait.
     pub wait: Duration,
@@ -172,6 +173,16 @@ impl Api {
         Ok(Brokers { cluster_id: cluster_id.unwrap_or_default(), nodes, leader })
     }
 
+    /// How many nodes have synced a record when it is acknowledged: a majority of the voters.
+    ///
+    /// # Errors
+    /// If the state cannot be read.
+    pub fn kafka_majority(&self) -> Result<usize, Refusal> {
+        let roster = self.node.view().roster().map_err(|error| from_store_error(&error))?;
+        let voters = roster.members().filter(|member| member.state() == MemberState::Voter).count();
+        Ok(voters / 2 + 1)
+    }
+
     /// The Raft term, if this node coordinates the groups now. What it remembers of groups from
     /// another term may be out of date. [`Api::follow_leader`] notifies of changes.
     #[must_use]
@@ -219,7 +230,27 @@ impl Api {
         Ok(topics)
     }
 
-    /// Proposes a batch, and returns the future of its outcome, which need not be polled at once.
+    /// Checks that the caller may write a partition, and counts the records of a batch for the rate of
+    /// its namespace. Call it before the batch is decompressed.
+    ///
+    /// # Errors
+    /// `UNAUTHENTICATED`, `PERMISSION_DENIED` or `NO_QUORUM`; `RATE_LIMITED` with the time to retry.
+    pub async fn kafka_admit_batch(
+        &self,
+        (topic, partition): (&str, u32),
+        writes: usize,
+        call: &Call,
+    ) -> Result<(), (Refusal, Option<Instant>)> {
+        let (access, partition) = (Access::Write, Some(partition));
+        let wanted = Requirement::Partitions { access, topic, partition, writes };
+        let rights = self.authorize(call, &wanted).await.map_err(|it| (it, None))?;
+        let limited = self.rates.take(&self.node, &rights, &wanted, false);
+        let Some(limited) = limited.map_err(|it| (it, None))? else { return Ok(()) };
+        let refusal = self.auth.refused(rights.user(), call.label(), limited.refusal);
+        Err((refusal, Some(limited.until)))
+    }
+
+    /// Proposes an admitted batch, and returns the future of its outcome, which need not be polled yet.
     /// Batches enter the log in the order in which these calls return. Nothing is retried.
     ///
     /// The future fails as [`Api::execute`] does, and with `TOPIC_NOT_FOUND`, `OUT_OF_SEQUENCE`,
@@ -268,7 +299,7 @@ impl Api {
     async fn wait_for_records(&self, fetch: Fetch, call: &Call) -> Result<Each<Fetched>, Refusal> {
         let now = Instant::now();
         let until = now.checked_add(fetch.wait).unwrap_or(now);
-        let (fetch, mut is_current) = (Arc::new(fetch), None);
+        let (fetch, mut is_current, mut is_due) = (Arc::new(fetch), None, false);
         let mut outage = core::pin::pin!(self.node.outages().wait(Needs::CurrentState));
         loop {
             let (found, position, is_enough) = self.look(&fetch, call).await?;
@@ -281,16 +312,23 @@ impl Api {
                 }
                 continue;
             }
-            if is_enough || Instant::now() >= until {
+            if is_enough || is_due || Instant::now() >= until {
                 return Ok(found);
             }
             quorate_metrics::note(|trace| trace.waited = true);
-            let streams = found.iter().flatten().map(|found| &*found.partition.stream);
-            let appended = self.node.feed().appended(&streams.collect::<Vec<_>>(), position);
+            let appended = {
+                let streams = found.iter().flatten().map(|found| &*found.partition.stream);
+                let mut streams: Vec<&str> = streams.collect();
+                streams.sort_unstable();
+                streams.dedup();
+                self.node.feed().appended(&streams, position)
+            };
+            // No quota counts the records, so they are read again after the wait.
+            drop(found);
             tokio::select! {
                 biased;
-                () = sleep_until(until) => return Ok(found),
-                () = self.drain().cancelled() => return Ok(found),
+                () = sleep_until(until) => is_due = true,
+                () = self.drain().cancelled() => is_due = true,
                 refused = &mut outage => return Err(refused),
                 () = appended => {}
             }
@@ -497,9 +535,13 @@ fn read_records(
             let limit = from.bytes_max.min(bytes_max - bytes);
             let page = view.stored_page(&of, partition.base + offset + 1, RECORDS_MAX, limit);
             let page = page.map_err(|error| from_store_error(&error))?;
+            let is_first = bytes == 0;
             bytes += page.events.iter().map(StoredEvent::size).sum::<usize>();
             is_full |= page.more;
-            events = page.events;
+            // Clients size their buffers by the limit, so only the first event exceeds it (KIP-74).
+            if is_first || bytes <= bytes_max {
+                events = page.events;
+            }
         }
         Ok(Fetched { partition, events })
     };

@@ -111,6 +111,8 @@ impl Rates {
         let is_counted = match op {
             _ if rights.head().version == 0 => false,
             Op::Fetch(_) => false,
+            // It was counted before it was decompressed.
+            Op::Produce(_) => false,
             Op::CreateToken(_) | Op::SetStreamLimits(_) | Op::SetPrefixLimits(_) => true,
             Op::UpdateGroup(_) | Op::SeekGroup(_) | Op::AlterTopic(_) => true,
             Op::UpdateUser(it) => {

@@ -1,6 +1,6 @@
 //! DescribeConfigs and IncrementalAlterConfigs.
 
-use super::settings::{Edit, Settings};
+use super::settings::{Edit, Settings, check_replicas};
 use crate::{
     codec::{Decoded, Malformed, Reader, Writer},
     context::Context,
@@ -90,9 +90,18 @@ async fn alter_one(
     only_checks: bool,
 ) -> Result<(), Failure> {
     let name = name?;
-    let (limits, configs) = Settings::of(&find(context, &name).await?).change(edits)?;
+    check_replicas(edits, context.api.kafka_majority()?)?;
+    let (limits, configs) = Settings::alter(&find(context, &name).await?, edits)?;
     let request = AlterTopicRequest { name, limits: Some(limits), configs, ..Default::default() };
     execute(context, Op::AlterTopic(request), only_checks).await
+}
+
+/// The type and the name of a resource, and its edits.
+pub(crate) fn edited_resource<'a>(
+    request: &mut Reader<'a>,
+) -> Decoded<(i8, &'a str, Vec<Edit<'a>>)> {
+    let (kind, name) = (request.i8()?, request.string()?);
+    Ok((kind, name, request.array(|it| Ok((it.string()?, it.i8()?, it.nullable_string()?)))?))
 }
 
 /// Answers IncrementalAlterConfigs.
@@ -101,10 +110,7 @@ pub(crate) async fn alter(
     mut request: Reader<'_>,
     response: &mut Writer,
 ) -> Decoded<()> {
-    let resources = request.array(|it| {
-        let (kind, name) = (it.i8()?, it.string()?);
-        Ok((kind, name, it.array(|it| Ok((it.string()?, it.i8()?, it.nullable_string()?)))?))
-    })?;
+    let resources = request.array(edited_resource)?;
     let only_checks = request.bool()?;
     response.throttle();
     response.count(resources.len());

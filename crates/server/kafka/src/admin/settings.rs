@@ -11,23 +11,36 @@ use quorate_proto::event::v1::StreamLimits;
 
 const POLICY: &str = "cleanup.policy";
 const TOMBSTONE_AGE: &str = "delete.retention.ms";
+const COMPRESSION: &str = "compression.type";
+const BATCH_BYTES: &str = "max.message.bytes";
+const REPLICAS: &str = "min.insync.replicas";
+const UNCLEAN_ELECTION: &str = "unclean.leader.election.enable";
 const TIMESTAMP_TYPE: &str = "message.timestamp.type";
 const LAG: &str = "min.compaction.lag.ms";
 const BYTES: &str = "retention.bytes";
 const AGE: &str = "retention.ms";
 
 /// All settings with their defaults. Kafka Streams sets those of segments, which only make a broker's
-/// retention more exact; here it is exact anyway.
-const DEFAULTS: [(&str, &str); 8] = [
+/// retention more exact; here it is exact anyway. Likewise, each batch is synced anyway.
+const DEFAULTS: [(&str, &str); 14] = [
     (POLICY, "delete"),
+    (COMPRESSION, "uncompressed"),
     (TOMBSTONE_AGE, "86400000"),
+    ("flush.messages", "1"),
+    ("flush.ms", "0"),
+    (BATCH_BYTES, "4259840"),
     (TIMESTAMP_TYPE, "CreateTime"),
     (LAG, "600000"),
+    (REPLICAS, "1"),
     (BYTES, "-1"),
     (AGE, "-1"),
     ("segment.bytes", "1073741824"),
     ("segment.ms", "604800000"),
+    (UNCLEAN_ELECTION, "false"),
 ];
+
+/// The `max_count` that exempts a stream from the limits of its prefix, as `--keep-all` does.
+const KEEP_ALL: u64 = u64::MAX;
 
 /// The operations of IncrementalAlterConfigs.
 pub(super) const SET: i8 = 0;
@@ -36,7 +49,7 @@ const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
 
 /// A setting's name, an operation, and its value.
-pub(super) type Edit<'a> = (&'a str, i8, Option<&'a str>);
+pub(crate) type Edit<'a> = (&'a str, i8, Option<&'a str>);
 
 /// What a command needs to change a topic: limits, and settings to store.
 pub(super) type Change = (StreamLimits, BTreeMap<String, String>);
@@ -47,6 +60,17 @@ pub(super) struct Settings(BTreeMap<String, String>);
 
 fn invalid(message: String) -> Failure {
     Failure::new(Code::INVALID_CONFIG, message)
+}
+
+/// Refuses edits that ask for more copies of a record than a majority of the voters makes.
+pub(super) fn check_replicas(edits: &[Edit<'_>], majority: usize) -> Result<(), Failure> {
+    let values = edits.iter().filter(|(name, operation, _)| (*name, *operation) == (REPLICAS, SET));
+    match values.filter_map(|(_, _, value)| (*value)?.trim().parse::<usize>().ok()).max() {
+        Some(count) if count > majority => Err(invalid(format!(
+            "{REPLICAS} cannot be {count}: use at most {majority}, a majority of the voters"
+        ))),
+        _ => Ok(()),
+    }
 }
 
 impl Settings {
@@ -84,11 +108,35 @@ impl Settings {
         self.0.get(name).map(String::as_str)
     }
 
-    /// The change that makes these edits.
-    pub(super) fn change(&self, edits: &[Edit<'_>]) -> Result<Change, Failure> {
+    /// The change that makes these edits to a topic. A stream follows its own limits or those of its
+    /// prefix, never both. So the topic copies what it inherits, and keeps all if it is set to no limit.
+    pub(super) fn alter(info: &TopicInfo, edits: &[Edit<'_>]) -> Result<Change, Failure> {
+        let old = Self::of(info);
+        let (changed, stored) = old.change(edits)?;
+        if changed == StreamLimits::default() {
+            return Ok((changed, stored));
+        }
+        let (all, _) = old.edited(edits)?.split();
+        let is_set = edits.iter().any(|(_, operation, _)| *operation != DELETE);
+        let keeps_all = is_set && all == Self::default().split().0;
+        let count = info.limits.max_count.filter(|count| *count != KEEP_ALL);
+        let count = count.or(keeps_all.then_some(KEEP_ALL));
+        let mut limits = if info.is_inherited { all } else { changed };
+        if info.is_inherited || count != info.limits.max_count {
+            limits.max_count = Some(count.unwrap_or(0));
+        }
+        Ok((limits, stored))
+    }
+
+    fn edited(&self, edits: &[Edit<'_>]) -> Result<Self, Failure> {
         let mut next = self.clone();
         edits.iter().try_for_each(|edit| next.edit(*edit))?;
-        let ((old, was_stored), (new, mut stored)) = (self.split(), next.split());
+        Ok(next)
+    }
+
+    /// The change that makes these edits, whatever the limits of a prefix are.
+    pub(super) fn change(&self, edits: &[Edit<'_>]) -> Result<Change, Failure> {
+        let ((old, was_stored), (new, mut stored)) = (self.split(), self.edited(edits)?.split());
         if new.compact() && new.max_bytes() > 0 {
             return Err(invalid(format!("a compacted topic can have no {BYTES}: use {AGE}")));
         }
@@ -107,10 +155,10 @@ impl Settings {
     }
 
     fn edit(&mut self, (name, operation, value): Edit<'_>) -> Result<(), Failure> {
-        if !DEFAULTS.iter().any(|(known, _)| *known == name) {
+        let Some((_, default)) = DEFAULTS.into_iter().find(|(known, _)| *known == name) else {
             let known = DEFAULTS.map(|(name, _)| name).join(", ");
             return Err(invalid(format!("{name:.80} is not supported: use only {known}")));
-        }
+        };
         let text = value.unwrap_or_default().trim();
         let wrong = |hint| invalid(format!("{name} cannot be {text:.80?}: use {hint}"));
         let value = match (name, operation) {
@@ -120,8 +168,12 @@ impl Settings {
                 let policy = policy.ok_or_else(|| wrong("compact, delete, or both"))?;
                 (policy != "delete").then(|| policy.to_owned())
             }
-            (TIMESTAMP_TYPE, SET) if text == "CreateTime" => None,
-            (TIMESTAMP_TYPE, SET) => return Err(wrong("CreateTime")),
+            (COMPRESSION | BATCH_BYTES | TIMESTAMP_TYPE | UNCLEAN_ELECTION, SET) => {
+                if text != default {
+                    return Err(wrong(default));
+                }
+                None
+            }
             (AGE | BYTES, SET) if text == "-1" => None,
             (_, SET) => {
                 let number = text.parse::<i64>().ok().filter(|number| *number >= 0);
@@ -205,10 +257,20 @@ mod tests {
     fn retention_is_suspended_while_a_topic_is_only_compacted() {
         let (limits, configs) = create(&[(AGE, "1500"), (POLICY, "compact")]).unwrap();
         assert_eq!(limits, StreamLimits { compact: Some(true), ..StreamLimits::default() });
-        let info = TopicInfo { topic: Topic { configs, ..Topic::default() }, limits };
+        let topic = Topic { configs, ..Topic::default() };
+        let info = TopicInfo { topic, limits, is_inherited: false };
         let (limits, stored) = Settings::of(&info).change(&[(POLICY, DELETE, None)]).unwrap();
         let age = prost_types::Duration { seconds: 1, nanos: 500_000_000 };
         assert_eq!((limits.max_age, limits.compact, &*stored[AGE]), (Some(age), Some(false), ""));
+    }
+
+    #[test]
+    fn what_holds_anyway_is_accepted() {
+        let limit = quorate_api::COMMAND_BYTES_MAX.to_string();
+        let configs = [(BATCH_BYTES, &*limit), (COMPRESSION, "uncompressed"), (REPLICAS, "2")];
+        assert_eq!(create(&configs).unwrap().0, StreamLimits::default());
+        let edits = [(REPLICAS, SET, Some("2"))];
+        assert!(check_replicas(&edits, 2).is_ok() && check_replicas(&edits, 1).is_err());
     }
 
     #[test]
@@ -217,6 +279,9 @@ mod tests {
             &[(TIMESTAMP_TYPE, "LogAppendTime")][..],
             &[(POLICY, "compact,archive")],
             &[(LAG, "-1")],
+            &[(COMPRESSION, "producer")],
+            &[(BATCH_BYTES, "1000")],
+            &[(UNCLEAN_ELECTION, "true")],
             &[(BYTES, "1"), (POLICY, "delete, compact")],
         ] {
             assert!(create(configs).unwrap_err().message.contains(configs[0].0), "{configs:?}");

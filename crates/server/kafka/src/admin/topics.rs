@@ -2,7 +2,7 @@
 
 use super::{
     configs::{execute, find},
-    settings::{Edit, SET, Settings},
+    settings::{Edit, SET, Settings, check_replicas},
 };
 use crate::{
     codec::{Decoded, Reader, Writer},
@@ -12,10 +12,11 @@ use crate::{
 use quorate_api::kafka::PARTITIONS_MAX;
 use quorate_proto::{
     command::v1::{command::Op, outcome},
-    kafka::v1::{CreateTopicRequest, DeleteRecordsRequest, DeleteTopicRequest},
+    event::v1::StreamLimits,
+    kafka::v1::{AlterTopicRequest, CreateTopicRequest, DeleteRecordsRequest, DeleteTopicRequest},
 };
 
-struct NewTopic<'a> {
+pub(crate) struct NewTopic<'a> {
     name: &'a str,
     partitions: i32,
     replicas: i16,
@@ -23,7 +24,7 @@ struct NewTopic<'a> {
     edits: Vec<Edit<'a>>,
 }
 
-fn new_topic<'a>(request: &mut Reader<'a>) -> Decoded<NewTopic<'a>> {
+pub(crate) fn new_topic<'a>(request: &mut Reader<'a>) -> Decoded<NewTopic<'a>> {
     Ok(NewTopic {
         name: request.string()?,
         partitions: request.i32()?,
@@ -60,6 +61,7 @@ async fn create_one(
         let message = format!("a replication factor of {}: leave it out", new.replicas);
         return Err(Failure::new(Code::INVALID_REPLICATION_FACTOR, message));
     }
+    check_replicas(&new.edits, context.api.kafka_majority()?)?;
     let (limits, configs) = Settings::default().change(&new.edits)?;
     if only_checks {
         match find(context, &name).await {
@@ -71,9 +73,23 @@ async fn create_one(
             Err(failure) => return Err(failure),
         }
     }
+    let may_inherit = limits == StreamLimits::default() && !new.edits.is_empty();
     let (limits, request_id) = (Some(limits), String::new());
-    let request = CreateTopicRequest { name, partitions, limits, configs, request_id };
-    execute(context, Op::CreateTopic(request), only_checks).await
+    let request =
+        CreateTopicRequest { name: name.clone(), partitions, limits, configs, request_id };
+    execute(context, Op::CreateTopic(request), only_checks).await?;
+    if may_inherit && !only_checks { exempt(context, name, &new.edits).await } else { Ok(()) }
+}
+
+/// Overrides the limits of a new topic's prefix if they contradict its settings, such as
+/// `retention.ms=-1`. That is a command of its own, because only it needs `admin`.
+async fn exempt(context: &Context, name: String, edits: &[Edit<'_>]) -> Result<(), Failure> {
+    let (limits, configs) = Settings::alter(&find(context, &name).await?, edits)?;
+    if limits == StreamLimits::default() {
+        return Ok(());
+    }
+    let request = AlterTopicRequest { name, limits: Some(limits), configs, ..Default::default() };
+    execute(context, Op::AlterTopic(request), false).await
 }
 
 /// Answers CreateTopics.

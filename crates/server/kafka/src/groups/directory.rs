@@ -20,9 +20,10 @@ const DESCRIBED_BYTES_MAX: usize = 4 << 20;
 
 fn coordinator(context: &Context, key_type: i8) -> Result<(i32, String, i32), Failure> {
     if key_type != 0 {
-        // Clients repeat the request after most other codes.
+        // Only at this code do both Java and librdkafka give up at once and print the message. Java
+        // drops it at TRANSACTIONAL_ID_AUTHORIZATION_FAILED, and librdkafka retries at the others.
         let message = "Quorate has no Kafka transactions or share groups: unset transactional.id";
-        return Err(Failure::new(Code::TRANSACTIONAL_ID_AUTHORIZATION_FAILED, message));
+        return Err(Failure::new(Code::CLUSTER_AUTHORIZATION_FAILED, message));
     }
     let found = cluster(context).map_err(|it| Failure::new(Code::of_coordinator(&it), it.message));
     let leader = found?.leader.map(|leader| (leader.id, leader.host, leader.port));

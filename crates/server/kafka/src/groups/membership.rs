@@ -70,15 +70,9 @@ async fn ask(
     answer.ok()
 }
 
-/// Answers JoinGroup.
-pub(crate) async fn join(
-    groups: &Groups,
-    context: &Context,
-    mut request: Reader<'_>,
-    response: &mut Writer,
-) -> Decoded<()> {
-    let (version, group, session_timeout) =
-        (context.version, request.string()?, millis(&mut request)?);
+/// The group, and the request without what the connection knows about the client.
+pub(crate) fn decode_join(version: i16, mut request: Reader<'_>) -> Decoded<(&str, Join)> {
+    let (group, session_timeout) = (request.string()?, millis(&mut request)?);
     let join = Join {
         session_timeout,
         rebalance_timeout: if version >= 1 { millis(&mut request)? } else { session_timeout },
@@ -86,9 +80,22 @@ pub(crate) async fn join(
         protocol_type: request.string()?.to_owned(),
         protocols: named_bytes(&mut request)?,
         asks_for_id: version >= 4,
-        client_id: context.client_id.clone(),
-        client_host: context.client_host(),
+        client_id: String::new(),
+        client_host: String::new(),
     };
+    Ok((group, join))
+}
+
+/// Answers JoinGroup.
+pub(crate) async fn join(
+    groups: &Groups,
+    context: &Context,
+    request: Reader<'_>,
+    response: &mut Writer,
+) -> Decoded<()> {
+    let version = context.version;
+    let (group, mut join) = decode_join(version, request)?;
+    (join.client_id, join.client_host) = (context.client_id.clone(), context.client_host());
     let own_id = join.identity.member_id.clone();
     let refused = |member_id| Joined { generation: u32::MAX, member_id, ..Joined::default() };
     let joined =

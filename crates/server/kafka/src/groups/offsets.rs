@@ -13,7 +13,7 @@ use quorate_proto::{
     kafka::v1::{CommitOffsetsRequest, Offset},
 };
 
-struct Commit<'a> {
+pub(crate) struct Commit<'a> {
     group: &'a str,
     generation: i32,
     member_id: &'a str,
@@ -21,7 +21,7 @@ struct Commit<'a> {
     topics: Vec<(&'a str, Vec<Offset>)>,
 }
 
-fn decode<'a>(version: i16, mut request: Reader<'a>) -> Decoded<Commit<'a>> {
+pub(crate) fn decode<'a>(version: i16, mut request: Reader<'a>) -> Decoded<Commit<'a>> {
     let (group, generation, member_id) = (request.string()?, request.i32()?, request.string()?);
     let instance_id = if version >= 7 { request.nullable_string()? } else { None };
     let _retention_time = request.take(if version <= 4 { 8 } else { 0 })?;

@@ -101,9 +101,11 @@ impl LimitsRow {
         }
         for (field, limit) in [("max_count", self.max_count), ("max_bytes", self.max_bytes)] {
             if self.compact && limit > 0 {
+                let limit =
+                    if limit == u64::MAX { "\"keep all\"".into() } else { limit.to_string() };
                 return Err(invalid(format!(
-                    "`compact` excludes `{field}`, which would be {limit}; set it to 0, or turn \
-                     compaction off"
+                    "`compact` excludes `{field}`, which would be {limit}; set it to 0 in the same \
+                     request, or turn compaction off"
                 )));
             }
         }
@@ -182,7 +184,7 @@ fn rule_for(reader: &dyn Reader, name: &str) -> Result<Option<(String, LimitsRow
 }
 
 /// A stream as it is shown to readers.
-pub(super) fn describe(
+pub(crate) fn describe(
     reader: &dyn Reader,
     name: &str,
     row: &StreamRow,

@@ -8,7 +8,7 @@ pub(crate) mod cursor;
 pub(crate) mod erase;
 pub(crate) mod filter;
 pub(crate) mod index;
-mod limits;
+pub(crate) mod limits;
 pub(crate) mod merge;
 pub(crate) mod notices;
 pub(crate) mod page;

@@ -1,14 +1,14 @@
-//! What an erasure changes in the groups that read its stream.
+//! What a redaction or an erasure changes in the groups that read its stream.
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
-    removed::{is_spent, spend},
+    removed::{is_spent, names, spend},
     rows::{EntryRow, Group, GroupRow, List, group_key},
 };
 use crate::rows::{
-    tables::last_number,
+    tables::{last_number, miscounted},
     write_buffer::{WriteBuffer, decode},
 };
 use quorate_proto::group::v1::Group as Settings;
@@ -21,6 +21,25 @@ const SCANNED_MAX: usize = 64;
 pub(crate) fn all_settings(buffer: &WriteBuffer<'_>) -> Result<Vec<Settings>, StoreError> {
     let rows = buffer.scan_prefix(group_key(""));
     rows.map(|row| Ok(decode::<GroupRow>(row?.1)?.settings)).collect()
+}
+
+/// Removes the reasons of a redacted event's failures, which may quote its data. The limit of groups
+/// bounds the work.
+pub(crate) fn forget_reasons(
+    buffer: &mut WriteBuffer<'_>,
+    stream: &str,
+    position: u64,
+) -> Result<(), StoreError> {
+    for name in names(buffer, stream, usize::MAX)? {
+        let mut group = Group::load(buffer, &name)?.ok_or_else(|| miscounted("groups"))?;
+        let entry = group.row.entry(buffer, position)?;
+        if let Some(from) = entry.filter(|entry| !entry.reason.is_empty()) {
+            let to = EntryRow { reason: String::new(), ..from.clone() };
+            // Its state stays, so the row of the group does too.
+            group.change(buffer, position, Some(&from), Some(&to));
+        }
+    }
+    Ok(())
 }
 
 /// Gives up the deliveries of a stream's swept events whose rows have a key or a reason. Continues at

@@ -20,7 +20,7 @@ mod settle;
 
 pub(crate) use backlog::{count, keep_counting};
 pub(crate) use deliver::fall_due;
-pub(crate) use erased::{all_settings, drop_swept, rewind};
+pub(crate) use erased::{all_settings, drop_swept, forget_reasons, rewind};
 pub use read::{Seen, Supply};
 pub(crate) use removed::{
     Readers, forget_removals, is_spent, next_turn, note_removal, spend, spend_all,

@@ -39,7 +39,7 @@ fn removals_key(stream: &str) -> Key {
 }
 
 /// The names of the groups that may select events of a stream.
-fn names(
+pub(super) fn names(
     buffer: &WriteBuffer<'_>,
     stream: &str,
     count_max: usize,

@@ -56,7 +56,8 @@ impl Command for ProduceRequest {
         let count = u32::try_from(self.events.len()).expect("at most `RECORDS_MAX`");
         let mut producer = None;
         if let Some(batch) = &self.sequence {
-            match or_refuse!(producers::judge(buffer, (row.id, partition.base), batch, count)?) {
+            let place = (row.id, partition.base);
+            match or_refuse!(producers::judge(buffer, &partition.stream, place, batch, count)?) {
                 Verdict::Next(state) => producer = Some((batch, state)),
                 Verdict::Repeated { base_offset } => {
                     let start_offset = partition.start;

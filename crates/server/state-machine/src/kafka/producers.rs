@@ -12,6 +12,7 @@ use crate::{
         outcome::{Decision, invalid},
         timers::{PRODUCERS, WORK_INTERVAL},
     },
+    kafka::rows::load_stream,
     rows::{
         tables::{Fields, Key, Table, last_number},
         write_buffer::WriteBuffer,
@@ -38,6 +39,9 @@ const REQUEUE_INTERVAL: Duration = Duration::from_secs(60);
 /// How many producers the timer forgets.
 const FORGOTTEN_PER_TIMER: usize = 256;
 
+/// In so many deleted topics of a stream, a partition looks for a producer that it does not know.
+const FORMER_TOPICS_MAX: usize = 64;
+
 /// The id of a partition's stream, and the partition's base.
 type Place = (u64, u64);
 
@@ -52,6 +56,12 @@ pub(super) struct ProducerRow {
     /// Its time in the queue, in milliseconds of log time; absent until it is stored.
     #[prost(uint64, optional, tag = "3")]
     queued_ms: Option<u64>,
+}
+
+impl ProducerRow {
+    fn next_sequence(&self) -> u32 {
+        self.batches.last().map_or(0, |it| (it.first_sequence + it.count) & SEQUENCE_MAX)
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
@@ -131,6 +141,7 @@ pub(super) fn check(batch: &ProducerSequence) -> Result<(), Refusal> {
 /// Compares a batch of `count` records with the earlier ones of its producer.
 pub(super) fn judge(
     buffer: &WriteBuffer<'_>,
+    stream: &str,
     place: Place,
     batch: &ProducerSequence,
     count: u32,
@@ -151,8 +162,13 @@ pub(super) fn judge(
         }
         return Ok(Ok(Verdict::Repeated { base_offset }));
     }
-    let next = row.batches.last().map_or(0, |it| (it.first_sequence + it.count) & SEQUENCE_MAX);
+    let next = row.next_sequence();
     if first == next || (first > next && planted(Planted::ProducerGapAccepted)) {
+        return Ok(Ok(Verdict::Next(row)));
+    }
+    // A client may not notice that its topic was created again, and librdkafka stops permanently if
+    // it is unknown after any other error.
+    if row.queued_ms.is_none() && continues(buffer, stream, place, batch)? {
         return Ok(Ok(Verdict::Next(row)));
     }
     // A client sends the missing batch again if there is a gap, and starts anew if it is unknown.
@@ -163,6 +179,51 @@ pub(super) fn judge(
     }
     let message = format!("producer {id} has sent sequence {first}: send {next} first");
     Ok(Err(refusal(Reason::OutOfSequence, message).with("next_sequence", next)))
+}
+
+/// Whether a batch follows the last one of its producer in this partition of a deleted topic.
+fn continues(
+    buffer: &WriteBuffer<'_>,
+    stream: &str,
+    place: Place,
+    batch: &ProducerSequence,
+) -> Result<bool, StoreError> {
+    let follows = |place: Place| -> Result<bool, StoreError> {
+        let former = former_row(buffer, place, batch.producer_id)?;
+        let next = former.map(|row| (row.epoch, row.next_sequence()));
+        Ok(next == Some((batch.epoch, batch.first_sequence)))
+    };
+    // The stream of partition 0 depends on whether the topic has other partitions.
+    let other = match stream.rsplit_once(':') {
+        None => format!("{stream}:0"),
+        Some((topic, "0")) => topic.to_owned(),
+        Some(_) => return follows(place),
+    };
+    Ok(follows(place)? || follows((load_stream(buffer, &other)?.id, u64::MAX))?)
+}
+
+/// The row of a producer in the last deleted topic of this stream to which it has written.
+fn former_row(
+    buffer: &WriteBuffer<'_>,
+    (stream, mut base): Place,
+    producer: u64,
+) -> Result<Option<ProducerRow>, StoreError> {
+    for _ in 0..FORMER_TOPICS_MAX {
+        if base == 0 {
+            break;
+        }
+        let (start, end) = (producer_key((stream, 0), 0), producer_key((stream, base), 0));
+        let Some((key, _)) = buffer.scan_back(&start, Some(&end)).next().transpose()? else {
+            break;
+        };
+        let mut fields = Fields::of_key(&key);
+        fields.u64()?;
+        base = fields.u64()?;
+        if let Some(row) = buffer.load::<ProducerRow>(&producer_key((stream, base), producer))? {
+            return Ok(Some(row));
+        }
+    }
+    Ok(None)
 }
 
 /// Remembers an appended batch, with its number of records and its first offset.

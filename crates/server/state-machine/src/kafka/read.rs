@@ -7,6 +7,7 @@ use crate::{
     auth::{names::Names, requirement::Wanted, rights::Rights},
     event::{
         cursor::Selection,
+        limits::describe,
         span::spans,
         stream::{StreamRow, stream_key},
     },
@@ -27,7 +28,7 @@ use crate::{
 use quorate_proto::{
     auth::v1::{Access, Kind},
     command::v1::Refusal,
-    event::v1::{DescribeStreamRequest, StreamLimits},
+    event::v1::StreamLimits,
     is_legal_topic,
     kafka::v1::{Group, Offset, Topic},
 };
@@ -43,12 +44,14 @@ const PAGE_EVENTS: usize = 1_024;
 const PAGE_BYTES: usize = 256 << 10;
 
 /// A topic with its limits.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct TopicInfo {
     /// The topic; it has one base for each partition.
     pub topic: Topic,
     /// The limits of its first partition.
     pub limits: StreamLimits,
+    /// Whether they are those of a prefix.
+    pub is_inherited: bool,
 }
 
 /// A group in a list.
@@ -95,10 +98,10 @@ impl View {
         }
         let topic = or_refuse!(found);
         let stream = streams(name, topic.bases.len()).next().unwrap_or_default();
-        let first =
-            self.describe_stream(&DescribeStreamRequest { stream, ..Default::default() })?;
-        let limits = first.ok().and_then(|first| first.stream?.limits).unwrap_or_default();
-        Ok(Ok(TopicInfo { topic, limits }))
+        let reader = self.reader().as_ref();
+        let first = describe(reader, &stream, &load_stream(reader, &stream)?)?;
+        let is_inherited = first.limits_prefix.is_some();
+        Ok(Ok(TopicInfo { topic, limits: first.limits.unwrap_or_default(), is_inherited }))
     }
 
     /// The topics whose names are a prefix and a legal name, ordered by name and without their
@@ -132,7 +135,7 @@ impl View {
                 };
                 if self.may_see(&name, topic.bases.len()) {
                     partitions += topic.bases.len();
-                    found.insert(name, TopicInfo { topic, limits: StreamLimits::default() });
+                    found.insert(name, TopicInfo { topic, ..TopicInfo::default() });
                 }
             }
         }

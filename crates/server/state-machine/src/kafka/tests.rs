@@ -221,8 +221,29 @@ fn a_producer_appends_each_batch_once_and_in_order() {
     assert_eq!(send(&mut h, (id, 0), 12), Err(Reason::ProducerFenced));
     ok(&mut h, delete("t"));
     ok(&mut h, create("t", 1));
-    assert_eq!(send(&mut h, (id, 1), 2), Err(Reason::UnknownProducer));
+    assert_eq!(send(&mut h, (id, 1), 4), Err(Reason::UnknownProducer));
     assert_eq!(send(&mut h, (id, 1), 0), Ok((0, false)));
+}
+
+#[test]
+fn a_producer_continues_its_sequence_in_a_topic_that_was_created_again() {
+    let mut h = Harness::new();
+    let ids = [new_producer(&mut h), new_producer(&mut h)];
+    ok(&mut h, create("t", 1));
+    for id in ids {
+        assert_eq!(send(&mut h, (id, 0), 0), Ok((0, false)));
+        ok(&mut h, delete("t"));
+        ok(&mut h, create("t", 1));
+    }
+    assert_eq!(send(&mut h, (ids[0], 1), 2), Err(Reason::UnknownProducer));
+    assert_eq!(send(&mut h, (ids[0], 0), 2), Ok((0, false)));
+    assert_eq!(send(&mut h, (ids[0], 0), 2), Ok((0, true)));
+    assert_eq!(send(&mut h, (ids[1], 0), 2), Ok((2, false)));
+    for (partitions, first) in [(3, 4), (1, 6)] {
+        ok(&mut h, delete("t"));
+        ok(&mut h, create("t", partitions));
+        assert_eq!(send(&mut h, (ids[0], 0), first), Ok((0, false)));
+    }
 }
 
 #[test]

@@ -151,8 +151,24 @@ impl Partitions {
         let (start_offset, end) = (stream.trimmed - base, stream.version - base);
         let mut expected = ProduceResponse { base_offset: end, start_offset, duplicate: false };
         if let Some(batch) = it.sequence {
+            // It may continue after its last batch in a deleted topic, with any number of partitions.
+            let follows = |name: &str, base: u64| {
+                let range = (name.to_owned(), 0, 0)..(name.to_owned(), base, 0);
+                let mut rows = self.producers.range(range);
+                let last = rows.rfind(|(key, row)| {
+                    let (_, _, id) = key;
+                    *id == batch.producer_id && !row.batches.is_empty()
+                });
+                let next = last.map(|(_, row)| (row.epoch, row.next_sequence));
+                next == Some((batch.epoch, batch.first_sequence))
+            };
+            let other = if name == it.topic { format!("{name}:0") } else { it.topic.clone() };
+            let continues =
+                follows(&name, base) || (it.partition == 0 && follows(&other, u64::MAX));
             let known = self.producers.entry((name.clone(), base, batch.producer_id)).or_default();
             let is_current = batch.epoch == known.epoch;
+            let next = if is_current { known.next_sequence } else { 0 };
+            let is_next = batch.first_sequence == next || (continues && known.batches.is_empty());
             let mut recent = known.batches.iter().rev().take(BATCHES_KEPT);
             if batch.epoch < known.epoch {
                 step.counts.count("batches fenced off");
@@ -161,7 +177,7 @@ impl Partitions {
                 recent.find(|it| is_current && it.0 == batch.first_sequence)
             {
                 (expected.base_offset, expected.duplicate) = (offset, true);
-            } else if batch.first_sequence != if is_current { known.next_sequence } else { 0 } {
+            } else if !is_next {
                 step.counts.count("batches out of sequence");
                 return step.expect("producer-order", Some(Reason::OutOfSequence)).map(drop);
             } else {

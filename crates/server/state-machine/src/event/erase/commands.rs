@@ -59,6 +59,7 @@ impl Command for RedactEventRequest {
                     retention::save(buffer, name, &row)?;
                     notices::note(buffer, name, version, true);
                 }
+                group::forget_reasons(buffer, name, position)?;
                 return done(RedactEventResponse { position });
             }
         }

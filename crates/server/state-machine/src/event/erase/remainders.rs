@@ -29,12 +29,16 @@ const REMAINDERS_MAX: usize = 100;
 
 impl ErasureRow {
     fn list(&mut self, kind: &str, name: &str, detail: &str) {
+        let masked = self.masked(name);
+        let hint = if masked == name { "" } else { "; the hash stands for the stream's name" };
         let (kind, name, detail) = match self.shown.remainders.len() {
-            ..REMAINDERS_MAX => (kind, self.masked(name), detail),
-            REMAINDERS_MAX => ("more", String::new(), "remove these, and erase again for the rest"),
+            ..REMAINDERS_MAX => (kind, masked, format!("{detail}{hint}")),
+            REMAINDERS_MAX => {
+                ("more", String::new(), "remove these, and erase again for the rest".to_owned())
+            }
             _ => return,
         };
-        let remainder = Remainder { kind: kind.to_owned(), name, detail: detail.to_owned() };
+        let remainder = Remainder { kind: kind.to_owned(), name, detail };
         self.shown.remainders.push(remainder);
     }
 

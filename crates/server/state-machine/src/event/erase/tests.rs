@@ -329,6 +329,31 @@ fn an_erasure_of_a_live_stream_removes_what_is_redacted_or_trimmed_and_nothing_e
 }
 
 #[test]
+fn a_redaction_removes_the_reasons_of_its_events_failures_and_the_event_stays_parked() {
+    let mut h = Harness::new();
+    ok(&mut h, Op::Append(appending(NAME, vec![event(SECRET), event("kept")], "")));
+    for (name, stream) in [("own", NAME), ("all", "")] {
+        ok(&mut h, create_group(name, stream, Strategy::RoundRobin, String::new()));
+        let given = fetch(&mut h, name).into_iter().zip([SECRET, "another reason"]);
+        let settlements = Vec::from_iter(given.map(|(it, reason)| group::Settlement {
+            position: it.position,
+            delivery_id: it.delivery_id,
+            action: group::Action::Park.into(),
+            reason: reason.to_owned(),
+            delay: None,
+        }));
+        let settle = group::SettleRequest { group: name.into(), settlements, ..Default::default() };
+        ok(&mut h, Op::Settle(settle));
+    }
+    assert_eq!(tables_with(&h, SECRET).len(), 2);
+    ok(&mut h, redact(NAME, 1));
+    assert_eq!((tables_with(&h, SECRET).len(), tables_with(&h, "another reason").len()), (0, 1));
+    let describe = group::DescribeRequest { group: "own".into(), stale: false };
+    let progress = h.view().describe_group(&describe).unwrap().unwrap().progress.unwrap();
+    assert_eq!(progress.parked_count, 2);
+}
+
+#[test]
 fn an_erasure_is_done_when_each_current_member_has_reported_its_purge() {
     let mut h = cluster();
     let due = |h: &Harness, node| h.view().purge_due(node).unwrap();

@@ -13,7 +13,8 @@ use crate::{
 use quorate_proto::{
     command::v1::command::Op,
     event::v1::{
-        AppendRequest, Event, EventFilter, TrimStreamRequest, trim_stream_request::Before,
+        AppendRequest, Event, EventFilter, SetStreamLimitsRequest, StreamLimits, TrimStreamRequest,
+        trim_stream_request::Before,
     },
 };
 
@@ -128,6 +129,30 @@ fn a_page_without_matches_reports_its_position() {
     let page = h.view().event_page(&of, 1, 9, usize::MAX).unwrap();
     assert!(page.events.is_empty() && page.more);
     assert_eq!((page.through, page.position.value()), (5, 10));
+}
+
+#[test]
+fn a_search_that_is_interrupted_at_a_compacted_end_of_a_block_advances() {
+    let mut h = Harness::new();
+    let compaction_lag = Some(prost_types::Duration { seconds: 1, nanos: 0 });
+    let limits = Some(StreamLimits { compact: Some(true), compaction_lag, ..Default::default() });
+    let stream = || "b".to_owned();
+    let limit = SetStreamLimitsRequest { stream: stream(), limits, ..Default::default() };
+    h.apply(Op::SetStreamLimits(limit));
+    let plain = Event { r#type: "0".into(), tags: words(1), ..Event::default() };
+    let keyed = Event { key: Some("k".into()), data: Some("d".into()), ..plain.clone() };
+    for events in [vec![plain, keyed.clone(), keyed.clone()], vec![keyed]] {
+        h.apply(Op::Append(AppendRequest { stream: stream(), events, ..Default::default() }));
+    }
+    for _ in 0..5 {
+        h.now_ms += 1_000;
+        h.apply_payload(quorate_raft::Payload::Noop);
+    }
+    // So many lists interrupt each search. The second page starts in the gap of the first block.
+    let types = (0..5).map(|kind| kind.to_string()).collect();
+    let filters = [EventFilter { types, tags: words(1), ..EventFilter::default() }];
+    let of = Selection { stream: "", filters: &filters, backwards: false };
+    assert_eq!(read(&h.view(), &of, 1), [1, 4]);
 }
 
 #[test]
