@@ -17,7 +17,6 @@ use crate::{
     codec::{Decoded, Malformed, Reader, Writer},
     context::{Context, aside_if},
     errors::{Code, Failure},
-    request::Header,
 };
 use quorate_api::{Api, Call, Refusal};
 use quorate_net::Permit;
@@ -82,10 +81,10 @@ impl<'a> Request<'a> {
 /// The handler finds and reports any other fault.
 pub(crate) async fn admit_first(
     api: &Api,
-    header: &Header,
+    (version, body): (i16, Reader<'_>),
     call: &Call,
 ) -> Result<(), Option<Instant>> {
-    let first = Request::decode(header.version, header.body()).ok().and_then(|request| {
+    let first = Request::decode(version, body).ok().and_then(|request| {
         let (topic, partitions) = request.topics.iter().find(|(_, all)| !all.is_empty())?;
         let (partition, records) = partitions.first().filter(|_| is_legal_topic(topic))?;
         let topic = format!("{}{topic}", api.kafka_namespace(call));

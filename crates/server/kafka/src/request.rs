@@ -229,7 +229,7 @@ async fn admitted(
                 if !(is_produce && header.is_paced) {
                     return Ok((call, ticket, false));
                 }
-                match produce::admit_first(api, header, &call).await {
+                match produce::admit_first(api, (header.version, header.body()), &call).await {
                     // It waits without its ticket, so that it takes no slot from others.
                     Err(Some(retry)) if retry <= limit => retry,
                     first => return Ok((call, ticket, first.is_ok())),
