@@ -54,6 +54,9 @@ struct Log {
     /// The entry that has compacted each position, and the entry that is followed.
     compacted: BTreeMap<u64, LogIndex>,
     index: LogIndex,
+    /// The streams of which an erasure has started, and the positions that were redacted.
+    erased: BTreeSet<String>,
+    redacted: BTreeSet<u64>,
 }
 
 /// What consumers of a group got and did.
@@ -187,6 +190,13 @@ impl Groups {
                 log.trim(&done.stream, done.last_version);
                 log.max_counts.remove(&done.stream);
             }
+            (Op::EraseStream(erase), Done::EraseStream(_)) => {
+                log.erased.insert(erase.stream.clone());
+            }
+            (_, Done::RedactEvent(done)) if log.redacted.insert(done.position) => {
+                let given = groups.values_mut().filter_map(|it| it.given.get_mut(&done.position));
+                given.for_each(|last| last.reason.clear());
+            }
             (Op::SetStreamLimits(set), Done::SetStreamLimits(done)) => {
                 log.max_counts
                     .insert(set.stream.clone(), set.limits.unwrap_or_default().max_count());
@@ -238,7 +248,7 @@ impl Groups {
                 let model = groups.get_mut(&extend.group).expect(KNOWN);
                 for it in &extend.extensions {
                     let accepted = !done.expired.contains(&it.position);
-                    model.extended(it.position, it.delivery_id, accepted, now)?;
+                    model.extended(log, it.position, it.delivery_id, accepted, now)?;
                 }
             }
             // The workload names one event at a time.
@@ -267,7 +277,7 @@ impl Groups {
                 format!("{:?} should be {:?}", progress.group, model.settings)
             })?;
             model.recount(&self.log, &progress, &listed, now, is_prompt)?;
-            page.parked.iter().try_for_each(|parked| model.check_reason(parked))?;
+            page.parked.iter().try_for_each(|parked| model.check_reason(&self.log, parked))?;
         }
         Ok(())
     }
@@ -276,6 +286,12 @@ impl Groups {
 impl Log {
     fn is_kept(&self, event: &RecordedEvent) -> bool {
         is_after(&self.trimmed, event) && !self.is_compacted(event.position)
+    }
+
+    /// Whether an erasure may have ended the deliveries of an event, because they have its key.
+    fn is_erased(&self, position: u64) -> bool {
+        let event = &self.events[&position];
+        self.erased.contains(&event.stream) && !self.is_kept(event)
     }
 
     fn is_compacted(&self, position: u64) -> bool {
@@ -345,12 +361,14 @@ impl Model {
     }
 
     /// Checks the attempts and the reason of a parked event.
-    fn check_reason(&self, parked: &Delivery) -> Result<(), Broken> {
-        let last = parked.event.as_ref().and_then(|event| self.given.get(&event.position));
+    fn check_reason(&self, log: &Log, parked: &Delivery) -> Result<(), Broken> {
+        let at = parked.event.as_ref().map_or(0, |event| event.position);
+        let last = self.given.get(&at);
+        let is_forgotten = parked.reason.is_empty() && log.redacted.contains(&at);
         let holds = last.is_some_and(|last| {
             let timeout = "not settled within the ack timeout";
             let reason = if last.due.is_some() { timeout } else { last.reason.as_str() };
-            (parked.attempt, parked.reason.as_str()) == (last.attempt, reason)
+            parked.attempt == last.attempt && (parked.reason == reason || is_forgotten)
         });
         require(holds, "group-reason", || format!("{parked:?} is parked after {last:?}"))
     }
@@ -444,7 +462,7 @@ impl Model {
         now: u64,
     ) -> Result<(), Broken> {
         let at = it.position;
-        let must = self.is_held(at, now) || log.is_kept(&log.events[&at]);
+        let must = (self.is_held(at, now) && !log.is_erased(at)) || log.is_kept(&log.events[&at]);
         self.check_answer(at, it.delivery_id, accepted, must)?;
         let Some(last) = self.given.get_mut(&at).filter(|_| accepted) else { return Ok(()) };
         last.due = None;
@@ -457,8 +475,15 @@ impl Model {
         Ok(())
     }
 
-    fn extended(&mut self, at: u64, id: u64, accepted: bool, now: u64) -> Result<(), Broken> {
-        self.check_answer(at, id, accepted, self.is_held(at, now))?;
+    fn extended(
+        &mut self,
+        log: &Log,
+        at: u64,
+        id: u64,
+        accepted: bool,
+        now: u64,
+    ) -> Result<(), Broken> {
+        self.check_answer(at, id, accepted, self.is_held(at, now) && !log.is_erased(at))?;
         let due = self.due(now);
         if let Some(last) = self.given.get_mut(&at).filter(|_| accepted) {
             last.due = due;
@@ -495,6 +520,8 @@ impl Model {
         let (mut lag, mut parked, mut missed) = (0, BTreeSet::new(), self.missed_before);
         // A group need not count them as missed, because it gets a later event of their key.
         let mut compacted = 0;
+        // They are in flight, unless an erasure has made them missed.
+        let mut erased = 0;
         for (&at, event) in log.events.iter().filter(|(_, event)| self.owes(event)) {
             if log.is_compacted(at) && !self.is_held(at, now) {
                 compacted += 1;
@@ -504,6 +531,7 @@ impl Model {
                 parked.insert(at);
             } else {
                 lag += 1;
+                erased += u64::from(log.is_erased(at));
             }
         }
         require(listed.is_subset(&parked), "group-blame", || {
@@ -515,10 +543,13 @@ impl Model {
         let message = || format!("{name} shows lag, parked and missed {shown:?}, not {counted:?}");
         let sum = |counts: [u64; 3]| counts.iter().sum::<u64>();
         require(sum(shown) >= sum(counted), "group-none-lost", message)?;
+        let (lags, missed_max) = (lag - erased..=lag, missed + compacted + erased);
         let is_true = match (provisional, is_prompt) {
-            (false, true) => shown[..2] == counted[..2] && missed_count <= missed + compacted,
+            (false, true) => {
+                lags.contains(&progress.lag) && shown[1] == counted[1] && missed_count <= missed_max
+            }
             (false, false) => sum(shown) <= sum(counted) + compacted,
-            (true, _) => progress.lag >= lag && missed_count <= missed + compacted,
+            (true, _) => progress.lag >= *lags.start() && missed_count <= missed_max,
         };
         require(is_true, "group-counts", message)
     }
