@@ -22,9 +22,10 @@ mod value;
 
 pub use bind::{Catalog, Statement};
 pub use decimal::Decimal;
-pub use decode::{Event, write_row};
+pub use decode::Event;
 pub use engine::{Counts, Engine, Limits, Pushed, RunError};
 pub use error::SqlError;
+pub use expr::write_row;
 pub use flink::Untranslatable;
 pub use pace::{Pace, Usage};
 pub use parse::statement::{Object, is_read_only};

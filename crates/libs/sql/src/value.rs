@@ -29,8 +29,17 @@ pub enum Type {
     Interval,
     /// `ARRAY<T>`.
     Array(Arc<Self>),
+    /// `MAP<K, V>`, with the types of its keys and its values.
+    Map(Arc<(Self, Self)>),
     /// `ROW<name T, ...>`: a nested JSON object.
     Row(Arc<[Column]>),
+}
+
+impl Type {
+    /// Whether it is an ARRAY, a MAP or a ROW.
+    pub(crate) const fn is_nested(&self) -> bool {
+        matches!(self, Self::Array(_) | Self::Map(_) | Self::Row(_))
+    }
 }
 
 /// A name with a type.
@@ -60,7 +69,8 @@ pub enum Value {
     Decimal(Decimal),
     /// A STRING.
     String(Arc<str>),
-    /// The elements of an ARRAY, or the fields of a ROW.
+    /// The elements of an ARRAY, the fields of a ROW, or the entries of a MAP. An entry is a list of
+    /// a key and a value; the keys ascend, and none is NULL.
     List(Arc<[Self]>),
 }
 
@@ -81,6 +91,7 @@ impl std::fmt::Display for Type {
             Self::Timestamp => "TIMESTAMP(3)",
             Self::Interval => "INTERVAL",
             Self::Array(element) => return write!(f, "ARRAY<{element}>"),
+            Self::Map(types) => return write!(f, "MAP<{}, {}>", types.0, types.1),
             Self::Row(fields) => {
                 let fields: Vec<_> =
                     fields.iter().map(|c| format!("{} {}", c.name, c.ty)).collect();

@@ -170,7 +170,7 @@ impl<'a> Scope<'a> {
             return Ok(expr.clone());
         }
         let expr = self.input.resolve(path)?;
-        if matches!(expr.ty, Type::Row(_) | Type::Array(_)) {
+        if expr.ty.is_nested() {
             self.budget.copy(&expr, *span)?;
         }
         self.mentions.extend(expr.reads().map(|index| (index, *span)));

@@ -14,7 +14,7 @@ use serde::de::{
 use serde_json::value::RawValue;
 
 use self::plain::{Scalar, Scanner};
-use crate::expr::{fit_integer, json_text, parse_value, parse_whole};
+use crate::expr::{fit_integer, json_text, map, parse_value, parse_whole};
 use crate::source::{Binary, Field, Origin};
 use crate::value::{Column, Row, Type, Value};
 
@@ -309,15 +309,20 @@ impl Member {
 struct Shape {
     ty: Type,
     used: bool,
+    /// The elements of an array, or the values of a map.
     element: Option<Box<Self>>,
+    key: Option<Box<Self>>,
     members: Option<Members>,
 }
 
 impl Shape {
     fn new(ty: &Type, used: bool) -> Self {
-        let mut shape = Self { ty: ty.clone(), used, element: None, members: None };
+        let mut shape = Self { ty: ty.clone(), used, element: None, key: None, members: None };
         if let Type::Array(element) = ty {
             shape.element = Some(Box::new(Self::new(element, used)));
+        } else if let Type::Map(types) = ty {
+            shape.key = Some(Box::new(Self::new(&types.0, used)));
+            shape.element = Some(Box::new(Self::new(&types.1, used)));
         } else if let Type::Row(fields) = ty {
             let members = fields.iter().enumerate().map(|(i, field)| Member::new(i, field, used));
             shape.members = Some(Members::new(members.collect()));
@@ -438,6 +443,33 @@ impl Slot<'_> {
         *self.out = value;
         Ok(())
     }
+
+    /// Reads an object as a MAP. A key of a nested type is a string with its JSON text.
+    fn entries<'de, A: MapAccess<'de>>(
+        self,
+        mut object: A,
+        keys: &Shape,
+        values: &Shape,
+    ) -> Result<(), A::Error> {
+        let (mut entries, progress) = (Vec::new(), self.progress);
+        while let Some(name) = object.next_key::<String>()? {
+            progress.count(3)?;
+            let [mut key, mut value] = [Value::Null, Value::Null];
+            let slot = Slot { shape: keys, out: &mut key, progress };
+            if keys.ty.is_nested() {
+                let json: &RawValue = serde_json::from_str(&name).map_err(de::Error::custom)?;
+                slot.deserialize(json).map_err(de::Error::custom)?;
+            } else {
+                slot.visit_str::<A::Error>(&name)?;
+            }
+            object.next_value_seed(Slot { shape: values, out: &mut value, progress })?;
+            // Even if the map is not used, a key that is NULL is an error.
+            if values.used || key == Value::Null {
+                entries.push([key, value]);
+            }
+        }
+        self.set(map(entries).map_err(de::Error::custom)?)
+    }
 }
 
 impl<'de> DeserializeSeed<'de> for Slot<'_> {
@@ -491,7 +523,8 @@ impl<'de> Visitor<'de> for Slot<'_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut array: A) -> Result<(), A::Error> {
-        let (Some(shape), progress) = (&self.shape.element, self.progress) else {
+        let (Some(shape), None, progress) = (&self.shape.element, &self.shape.key, self.progress)
+        else {
             return Err(de::Error::invalid_type(Unexpected::Other("array"), &self));
         };
         let mut elements = Vec::new();
@@ -506,6 +539,9 @@ impl<'de> Visitor<'de> for Slot<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<(), A::Error> {
+        if let (Some(key), Some(value)) = (&self.shape.key, &self.shape.element) {
+            return self.entries(map, key, value);
+        }
         let (Some(members), progress) = (&self.shape.members, self.progress) else {
             return Err(de::Error::invalid_type(Unexpected::Other("object"), &self));
         };
@@ -519,55 +555,4 @@ impl<'de> Visitor<'de> for Slot<'_> {
         Object { members, row, progress }.visit_map(map)?;
         self.set(Value::List(fields))
     }
-}
-
-/// Appends a row as a JSON object, which a source with the same columns reads back.
-///
-/// A TIMESTAMP becomes `"2026-01-31 12:00:00.000"`, a DECIMAL a number with all its digits, and an
-/// interval a number of milliseconds.
-///
-/// Field names can make the JSON far larger than the row. So it is left incomplete once `out` has more
-/// than `bytes_max` bytes; the caller checks the length.
-pub fn write_row(columns: &[Column], row: &[Value], out: &mut Vec<u8>, bytes_max: usize) {
-    out.push(b'{');
-    for (index, (column, value)) in columns.iter().zip(row).enumerate() {
-        if out.len() > bytes_max {
-            return;
-        } else if index > 0 {
-            out.push(b',');
-        }
-        write_json(&column.name, out);
-        out.push(b':');
-        write_value(value, &column.ty, out, bytes_max);
-    }
-    out.push(b'}');
-}
-
-fn write_value(value: &Value, ty: &Type, out: &mut Vec<u8>, bytes_max: usize) {
-    match (value, ty) {
-        (Value::Bool(value), _) => write_json(value, out),
-        (Value::Int(_), Type::Date | Type::Timestamp) => write_json(&value.to_text(ty), out),
-        (Value::Int(number), _) => write_json(number, out),
-        (Value::Double(number), _) => write_json(number, out),
-        (Value::Decimal(_), _) => out.extend_from_slice(value.to_text(ty).as_bytes()),
-        (Value::String(text), _) => write_json(&&**text, out),
-        (Value::List(fields), Type::Row(columns)) => write_row(columns, fields, out, bytes_max),
-        (Value::List(elements), Type::Array(ty)) => {
-            out.push(b'[');
-            for (index, element) in elements.iter().enumerate() {
-                if out.len() > bytes_max {
-                    return;
-                } else if index > 0 {
-                    out.push(b',');
-                }
-                write_value(element, ty, out, bytes_max);
-            }
-            out.push(b']');
-        }
-        (Value::Null | Value::List(_), _) => out.extend_from_slice(b"null"),
-    }
-}
-
-fn write_json(scalar: &impl serde::Serialize, out: &mut Vec<u8>) {
-    serde_json::to_writer(out, scalar).expect("a scalar can be written to memory");
 }

@@ -5,6 +5,7 @@ use sqlparser::parser::Parser;
 
 use super::*;
 use crate::expr::parse_type;
+use crate::write_row;
 
 const COLUMNS: &str = "i INT, b BOOLEAN, f DOUBLE, d DECIMAL(25, 2), s STRING, t TIMESTAMP(3), \
     day DATE, a ARRAY<ROW<x BIGINT, y ARRAY<STRING>>>";

@@ -2,7 +2,7 @@
 
 use super::calendar::{self, DAY};
 use super::scalar::{
-    Argument, Outcome, excerpt, failure, finite, fit_decimal, fit_integer, overflow, string,
+    Argument, Outcome, excerpt, failure, finite, fit_decimal, fit_integer, map, overflow, string,
 };
 use super::tree::{Expr, constant, fold, literal, prepared};
 use super::types::{common_type, is_number};
@@ -61,6 +61,7 @@ fn castable(from: &Type, to: &Type) -> bool {
         (Type::String | Type::Date | Type::Timestamp, Type::Date | Type::Timestamp) => true,
         (Type::String | Type::Int | Type::BigInt, Type::Boolean) => true,
         (Type::Array(from), Type::Array(to)) => castable(from, to),
+        (Type::Map(from), Type::Map(to)) => castable(&from.0, &to.0) && castable(&from.1, &to.1),
         (Type::Row(from), Type::Row(to)) => {
             from.len() == to.len()
                 && from.iter().zip(to.iter()).all(|(a, b)| castable(&a.ty, &b.ty))
@@ -88,6 +89,12 @@ fn convert(value: &Value, from: &Type, to: &Type) -> Outcome {
             .map(|item| convert(item, from, to))
             .collect::<Outcome<_>>()
             .map(Value::List),
+        (Value::List(entries), Type::Map(from), Type::Map(to)) => {
+            let entries = entries.iter().map(Argument::items).map(|entry| {
+                Ok([convert(&entry[0], &from.0, &to.0)?, convert(&entry[1], &from.1, &to.1)?])
+            });
+            map(entries.collect::<Outcome<_>>()?)
+        }
         (Value::List(items), Type::Row(from), Type::Row(to)) => {
             let fields = items.iter().zip(from.iter().zip(to.iter()));
             let fields = fields.map(|(item, (from, to))| convert(item, &from.ty, &to.ty));
@@ -171,6 +178,12 @@ impl Value {
             (Self::List(items), Type::Array(ty)) => {
                 let items: Vec<_> = items.iter().map(|item| item.to_text(ty)).collect();
                 format!("[{}]", items.join(", "))
+            }
+            (Self::List(entries), Type::Map(types)) => {
+                let entries = entries.iter().map(Argument::items).map(|entry| {
+                    format!("{}={}", entry[0].to_text(&types.0), entry[1].to_text(&types.1))
+                });
+                format!("{{{}}}", entries.collect::<Vec<_>>().join(", "))
             }
             (Self::List(items), Type::Row(fields)) => {
                 let items =

@@ -5,6 +5,7 @@ use std::f64::consts;
 
 use self::Rule::{Common, Compare, Custom, Fixed, Math, Part, Test, Text};
 use super::calendar::{SECOND, midnight};
+use super::collections::{arrays, maps, rows};
 use super::convert::{coerce, unify};
 use super::input::Input;
 use super::scalar::{Argument, Outcome, compare, count, finite, string};
@@ -53,11 +54,16 @@ static TABLE: &[(&str, &str, Rule)] = &[
     ("IS DISTINCT FROM", "any, any", Compare(Lazy(|a, row| truth(a[0].peek(row)? != a[1].peek(row)?)))),
     ("=", "any, any", Compare(Binary(|a, b, _| truth(a == b)))),
     ("<>", "any, any", Compare(Binary(|a, b, _| truth(a != b)))),
+    ("<", "ROW(..), ROW(..)", Custom(|a| rows::ordered(a, Ordering::is_lt))),
+    ("<=", "ROW(..), ROW(..)", Custom(|a| rows::ordered(a, Ordering::is_le))),
+    (">", "ROW(..), ROW(..)", Custom(|a| rows::ordered(a, Ordering::is_gt))),
+    (">=", "ROW(..), ROW(..)", Custom(|a| rows::ordered(a, Ordering::is_ge))),
     ("<", "any, any", Compare(Binary(|a, b, _| truth(compare(a, b).is_lt())))),
     ("<=", "any, any", Compare(Binary(|a, b, _| truth(compare(a, b).is_le())))),
     (">", "any, any", Compare(Binary(|a, b, _| truth(compare(a, b).is_gt())))),
     (">=", "any, any", Compare(Binary(|a, b, _| truth(compare(a, b).is_ge())))),
     ("BETWEEN", "any, any, any", Compare(Lazy(logic::between))),
+    ("IN", "ROW(..), any, ...", Custom(rows::in_list)),
     ("IN", "any, any, ...", Custom(logic::in_list)),
 
     ("CASE", "any, any, any, ...", Custom(logic::case)),
@@ -145,7 +151,8 @@ static TABLE: &[(&str, &str, Rule)] = &[
     ("REGEXP", "STRING, constant STRING", Custom(patterns::regexp)),
     ("REGEXP_EXTRACT", "STRING, constant STRING, [integer]", Custom(patterns::regexp_extract)),
     ("REGEXP_REPLACE", "STRING, constant STRING, STRING", Custom(patterns::regexp_replace)),
-    ("JSON_VALUE", "STRING, constant STRING", Custom(json::json_value)),
+    ("JSON_VALUE", "STRING, constant STRING", Custom(json::read::json_value)),
+    ("JSON_STRING", "any", Custom(json::write::json_string)),
 
     ("EXTRACT", "unit, time", Custom(|a| times::extract(constant_text(&a[0])))),
     ("YEAR", "time", Part("YEAR")),
@@ -169,10 +176,17 @@ static TABLE: &[(&str, &str, Rule)] = &[
     ("TO_DATE", "STRING, [constant STRING]", Custom(|a| times::parse(a, Type::Date, midnight))),
     ("UNIX_TIMESTAMP", "STRING, [constant STRING]", Custom(|a| times::parse(a, Type::BigInt, |time| time.div_euclid(SECOND)))),
 
-    ("ARRAY", "any, ...", Custom(logic::array)),
-    ("[]", "ARRAY, integer", Custom(logic::element)),
+    ("ARRAY", "any, ...", Custom(arrays::array)),
+    ("[]", "ARRAY, integer", Custom(arrays::element)),
     ("CARDINALITY", "ARRAY", Fixed(Type::Int, Strict(|a| count(a[0].items().len())))),
-    ("ARRAY_CONTAINS", "ARRAY, any", Custom(logic::array_contains)),
+    ("ARRAY_CONTAINS", "ARRAY, any", Custom(arrays::contains)),
+    ("ARRAY_JOIN", "ARRAY, STRING, [STRING]", Custom(arrays::join)),
+
+    ("ROW", "any, ...", Custom(rows::construct)),
+    ("MAP", "any, any, ...", Custom(maps::construct)),
+    ("[]", "MAP, any", Custom(maps::element)),
+    ("CARDINALITY", "MAP", Fixed(Type::Int, Strict(|a| count(a[0].items().len())))),
+    ("MAP_FROM_ARRAYS", "ARRAY, ARRAY", Custom(maps::from_arrays)),
 ];
 
 /// For completion.
@@ -200,11 +214,13 @@ fn accepts(kind: &str, argument: &Expr) -> Option<Type> {
         ("any", _)
         | ("integer", Type::Int | Type::BigInt)
         | ("time", Type::Date | Type::Timestamp)
+        | ("MAP", Type::Map(_) | Type::Null)
         | ("ARRAY", Type::Array(_) | Type::Null) => Some(ty.clone()),
         ("number" | "integer", Type::Null) => Some(Type::Int),
         ("number", _) if is_number(ty) => Some(ty.clone()),
         ("time", Type::String | Type::Null) => Some(Type::Timestamp),
-        ("scalar", Type::Array(_) | Type::Row(_)) => None,
+        ("ROW(..)", _) => rows::fields(argument).map(|_| ty.clone()),
+        ("scalar", _) if ty.is_nested() => None,
         ("scalar", _) | ("STRING", Type::String | Type::Null) => Some(Type::String),
         ("BOOLEAN", Type::Boolean | Type::Null) => Some(Type::Boolean),
         ("INTERVAL", Type::Interval | Type::Null) => Some(Type::Interval),
@@ -224,6 +240,15 @@ fn accept_all(parameters: &str, arguments: &[Expr]) -> Option<Vec<Type>> {
 impl Expr {
     /// Applies the function or operator with this `Function::name`.
     pub(crate) fn call(name: &str, mut arguments: Vec<Self>) -> Result<Self, String> {
+        // As single equations, the fields can become the keys of a join.
+        if let ("=" | "<>", [a, b]) = (name, &arguments[..])
+            && let Some((a, b)) = rows::fields(a).zip(rows::fields(b))
+            && a.len() == b.len()
+        {
+            let pairs = a.into_iter().zip(b).map(|(a, b)| Self::call(name, vec![a, b]));
+            let connective = if name == "=" { "AND" } else { "OR" };
+            return Self::balanced(connective, pairs.collect::<Result<_, _>>()?);
+        }
         let (name, rule, types) = (TABLE.iter().filter(|row| row.0 == name))
             .find_map(|(name, parameters, rule)| {
                 Some((name, rule, accept_all(parameters, &arguments)?))
@@ -243,6 +268,15 @@ impl Expr {
             Custom(resolve) => resolve(&mut arguments)?,
         };
         Ok(fold(name, resolved, arguments))
+    }
+
+    /// Connects one or more operands in a tree of the least height.
+    fn balanced(name: &str, mut operands: Vec<Self>) -> Result<Self, String> {
+        if operands.len() == 1 {
+            return Ok(operands.remove(0));
+        }
+        let right = operands.split_off(operands.len().div_ceil(2));
+        Self::call(name, vec![Self::balanced(name, operands)?, Self::balanced(name, right)?])
     }
 }
 

@@ -45,6 +45,15 @@ impl<'a> Input<'a> {
         if self.steps() > self.due.get() { self.check() } else { Ok(()) }
     }
 
+    /// Counts the comparisons that sorting or searching these values takes.
+    pub(super) fn spend_on_sorting<'v>(
+        &self,
+        values: impl ExactSizeIterator<Item = &'v Value>,
+    ) -> Outcome<()> {
+        let rounds = values.len().max(1).ilog2() as usize;
+        self.spend(values.map(weight).sum::<usize>() * rounds)
+    }
+
     #[cold]
     fn check(&self) -> Outcome<()> {
         let steps = self.steps();

@@ -1,12 +1,12 @@
-//! Comparisons, three-valued logic, conditional expressions and arrays.
+//! Comparisons, three-valued logic and conditional expressions.
 
 use std::cmp::Ordering;
 
 use super::convert::{coerce, unify};
 use super::input::Input;
-use super::scalar::{Argument, Outcome, check_size, compare, weight};
+use super::scalar::{Argument, Outcome, compare};
 use super::tree::{Code, Expr, ExprKind, Resolved, constant};
-use super::types::{MAX_NESTING, common_type, is_number};
+use super::types::{common_type, is_number};
 use crate::value::{Type, Value};
 
 /// Gives expressions one representation. Exact numbers are never rounded for it, and a string is
@@ -144,51 +144,4 @@ pub(super) fn extreme(a: &[Expr], row: &Input<'_>, side: Ordering) -> Outcome {
         }
     }
     Ok(best.into_owned())
-}
-
-fn element_type(ty: &Type) -> Option<&Type> {
-    if let Type::Array(element) = ty { Some(element) } else { None }
-}
-
-pub(super) fn array(a: &mut [Expr]) -> Resolved {
-    let ty = unify(a)?;
-    if std::iter::successors(Some(&ty), |ty| element_type(ty)).count() > MAX_NESTING {
-        return Err(format!("the array is nested more than {MAX_NESTING} levels deep"));
-    }
-    let code = Code::Lazy(|a, row| {
-        let mut bytes = 0;
-        let mut items = Vec::with_capacity(a.len());
-        for argument in a {
-            let item = argument.eval(row)?;
-            bytes += weight(&item);
-            check_size(bytes)?;
-            items.push(item);
-        }
-        Ok(Value::List(items.into()))
-    });
-    Ok((Type::Array(ty.into()), code))
-}
-
-pub(super) fn element(a: &mut [Expr]) -> Resolved {
-    if let Some(Value::Int(index @ ..=0)) = constant(&a[1]) {
-        return Err(format!("the index of an array starts at 1, found {index}"));
-    }
-    let code = Code::Binary(|array, index, _| {
-        let index = usize::try_from(index.int().saturating_sub(1)).ok();
-        Ok(index.and_then(|index| array.items().get(index)).cloned().unwrap_or_default())
-    });
-    Ok((element_type(&a[0].ty).cloned().unwrap_or(Type::Null), code))
-}
-
-pub(super) fn array_contains(a: &mut [Expr]) -> Resolved {
-    let element = element_type(&a[0].ty).unwrap_or(&Type::Null);
-    let ty = common_type(element, &a[1].ty)
-        .ok_or_else(|| format!("cannot compare {element} with {}; use CAST", a[1].ty))?;
-    coerce(&mut a[1], &ty)?;
-    coerce(&mut a[0], &Type::Array(ty.into()))?;
-    let code = Code::Lazy(|a, row| match &*a[0].peek(row)? {
-        Value::List(items) => Ok(Value::Bool(items.contains(&*a[1].peek(row)?))),
-        _ => Ok(Value::Null),
-    });
-    Ok((Type::Boolean, code))
 }

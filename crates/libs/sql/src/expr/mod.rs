@@ -6,6 +6,7 @@
 //! chance.
 
 mod calendar;
+mod collections;
 mod convert;
 mod functions;
 mod input;
@@ -28,8 +29,9 @@ pub(crate) use calendar::TIMES;
 pub(crate) use convert::{parse_value, parse_whole};
 pub(crate) use functions::function_names;
 pub(crate) use input::Input;
-pub(crate) use json::json_text;
-pub(crate) use scalar::{EvalError, fit_decimal, fit_integer};
+pub(crate) use json::read::json_text;
+pub use json::write::write_row;
+pub(crate) use scalar::{EvalError, fit_decimal, fit_integer, map};
 pub(crate) use syntax::{Scope, bind, cost, position};
 pub(crate) use tree::{Expr, ExprKind};
 pub(crate) use types::{common_type, exact_digits, parse_type};

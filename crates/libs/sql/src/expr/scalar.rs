@@ -85,6 +85,17 @@ pub(super) fn count(count: usize) -> Outcome {
     Ok(Value::Int(count as i64))
 }
 
+/// A MAP. Of entries with equal keys, the last counts.
+pub(crate) fn map(mut entries: Vec<[Value; 2]>) -> Outcome {
+    if entries.iter().any(|[key, _]| key.null()) {
+        return Err(failure("the key of a MAP cannot be NULL"));
+    }
+    entries.reverse();
+    entries.sort_by(|[a, _], [b, _]| compare(a, b));
+    entries.dedup_by(|[a, _], [b, _]| a == b);
+    Ok(Value::List(entries.into_iter().map(|entry| Value::List(entry.into())).collect()))
+}
+
 /// The bytes of a value, as if no part of it were shared.
 pub(super) fn weight(value: &Value) -> usize {
     8 + value.str().len() + value.items().iter().map(weight).sum::<usize>()

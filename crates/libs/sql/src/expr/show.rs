@@ -1,6 +1,7 @@
 //! Expressions as SQL, for EXPLAIN.
 
 use super::calendar::{DAY, HOUR, MINUTE, SECOND};
+use super::scalar::Argument;
 use super::tree::{Expr, ExprKind, constant_text};
 use crate::decimal::Decimal;
 use crate::value::{Column, Type, Value};
@@ -58,7 +59,7 @@ fn call(expr: &Expr, name: &str, arguments: &[Expr], shown: &[String]) -> String
         ("unary -" | "unary +", [a]) => format!("{}{a}", name.trim_start_matches("unary ")),
         (".", [a, _]) => format!("{a}.{}", word(1)),
         ("[]", [a, index]) => format!("{a}[{index}]"),
-        ("ARRAY", _) => format!("ARRAY[{}]", shown.join(", ")),
+        ("ARRAY" | "MAP", _) => format!("{name}[{}]", shown.join(", ")),
         ("IN", [a, list @ ..]) => format!("{a} IN ({})", list.join(", ")),
         ("BETWEEN", [a, low, high]) => format!("{a} BETWEEN {low} AND {high}"),
         ("LIKE", [a, pattern, escape]) => format!("{a} LIKE {pattern} ESCAPE {escape}"),
@@ -93,6 +94,16 @@ fn literal(value: &Value, ty: &Type) -> String {
         (Value::List(items), Type::Array(ty)) => {
             let items: Vec<_> = items.iter().map(|item| literal(item, ty)).collect();
             format!("ARRAY[{}]", items.join(", "))
+        }
+        (Value::List(entries), Type::Map(types)) => {
+            let entries = entries.iter().map(Argument::items).map(|entry| {
+                format!("{}, {}", literal(&entry[0], &types.0), literal(&entry[1], &types.1))
+            });
+            format!("MAP[{}]", entries.collect::<Vec<_>>().join(", "))
+        }
+        (Value::List(items), Type::Row(fields)) => {
+            let items = items.iter().zip(&**fields).map(|(item, field)| literal(item, &field.ty));
+            format!("ROW({})", items.collect::<Vec<_>>().join(", "))
         }
         _ => value.to_text(ty),
     }

@@ -290,6 +290,7 @@ fn form(ast: &Ast) -> Result<Form<'_>, String> {
             }
         }
         Ast::Array(array) => Form::call("ARRAY", &[]).and(&array.elem),
+        Ast::Tuple(fields) => Form::call("ROW", &[]).and(fields),
         Ast::Function(call) => function(call)?,
         _ => keyword_function(ast)?,
     })

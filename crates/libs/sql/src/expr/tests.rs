@@ -5,7 +5,7 @@ use sqlparser::dialect::GenericDialect;
 use sqlparser::parser::Parser;
 
 use super::functions::signatures;
-use super::scalar::fit_decimal;
+use super::scalar::{Argument, compare, fit_decimal};
 use super::syntax::MAX_DEPTH;
 use super::tree::text_literal;
 use super::*;
@@ -237,6 +237,16 @@ fn is_valid(value: &Value, ty: &Type) -> bool {
             fit_decimal(number.clone(), ty).is_ok_and(|fit| fit.to_text(ty) == value.to_text(ty))
         }
         (Value::List(items), Type::Array(ty)) => items.iter().all(|item| is_valid(item, ty)),
+        (Value::List(items), Type::Row(fields)) => {
+            items.len() == fields.len()
+                && items.iter().zip(&**fields).all(|(item, field)| is_valid(item, &field.ty))
+        }
+        (Value::List(entries), Type::Map(types)) => {
+            let keys = || entries.iter().map(|entry| &entry.items()[0]);
+            keys().is_sorted_by(|a, b| compare(a, b).is_lt())
+                && keys().all(|key| !key.null() && is_valid(key, &types.0))
+                && entries.iter().all(|entry| is_valid(&entry.items()[1], &types.1))
+        }
         _ => false,
     }
 }

@@ -10,8 +10,24 @@ use crate::decimal::MAX_PRECISION;
 use crate::error::{SqlError, suggest};
 use crate::value::{Column, Type};
 
-/// The most levels of ARRAY and ROW.
-pub(super) const MAX_NESTING: usize = 16;
+/// The most levels of ARRAY, MAP and ROW.
+const MAX_NESTING: usize = 16;
+
+/// Checks a type that a function makes.
+pub(super) fn check_nesting(ty: Type) -> Result<Type, String> {
+    fn levels(ty: &Type) -> usize {
+        1 + match ty {
+            Type::Array(element) => levels(element),
+            Type::Map(types) => levels(&types.0).max(levels(&types.1)),
+            Type::Row(fields) => fields.iter().map(|field| levels(&field.ty)).max().unwrap_or(0),
+            _ => return 0,
+        }
+    }
+    if levels(&ty) > MAX_NESTING {
+        return Err(format!("the value is nested more than {MAX_NESTING} levels deep"));
+    }
+    Ok(ty)
+}
 
 pub(super) fn is_number(ty: &Type) -> bool {
     matches!(ty, Type::Int | Type::BigInt | Type::Double | Type::Decimal(..))
@@ -36,6 +52,9 @@ pub(crate) fn common_type(a: &Type, b: &Type) -> Option<Type> {
         (Type::Double, other) | (other, Type::Double) if is_number(other) => Type::Double,
         (Type::Date | Type::Timestamp, Type::Date | Type::Timestamp) => Type::Timestamp,
         (Type::Array(a), Type::Array(b)) => Type::Array(common_type(a, b)?.into()),
+        (Type::Map(a), Type::Map(b)) => {
+            Type::Map((common_type(&a.0, &b.0)?, common_type(&a.1, &b.1)?).into())
+        }
         (Type::Row(a), Type::Row(b)) if a.len() == b.len() => {
             let fields = a.iter().zip(b.iter()).map(|(a, b)| {
                 Some(Column { name: a.name.clone(), ty: common_type(&a.ty, &b.ty)? })
@@ -86,6 +105,18 @@ impl Reader<'_, '_> {
                 let element = self.any(depth + 1)?;
                 self.take(&Token::Gt)?;
                 Ok(Type::Array(element.into()))
+            }
+            name @ ("MAP" | "MULTISET") => {
+                self.take(&Token::Lt)?;
+                let key = self.any(depth + 1)?;
+                // A multiset has the number of occurrences of each element.
+                let mut value = Type::Int;
+                if name == "MAP" {
+                    self.take(&Token::Comma)?;
+                    value = self.any(depth + 1)?;
+                }
+                self.take(&Token::Gt)?;
+                Ok(Type::Map((key, value).into()))
             }
             "ROW" => self.row(depth),
             name => {
@@ -196,7 +227,7 @@ fn scalar(name: &str, numbers: &[u64]) -> Result<Type, String> {
         ("TINYINT" | "SMALLINT", _) => instead("INT"),
         ("FLOAT" | "REAL", _) => instead("DOUBLE"),
         ("CHAR" | "TEXT" | "TIME" | "BYTES" | "BINARY" | "VARBINARY", _) => instead("STRING"),
-        ("MAP" | "JSON", _) => instead("ROW<..>, or STRING with JSON_VALUE"),
+        ("JSON", _) => instead("ROW<..>, or STRING with JSON_VALUE"),
         _ if NAMES.contains(&name) => Err(format!("the type {name} does not take this length")),
         _ => Err(format!("unknown type {name}{}", suggest(name, NAMES))),
     }

@@ -36,7 +36,7 @@ pub(super) fn string(text: &str) -> String {
 }
 
 pub(super) fn is_nested(ty: &Type) -> bool {
-    matches!(ty, Type::Array(_) | Type::Row(_))
+    ty.is_nested()
 }
 
 /// The type of a column.
@@ -51,6 +51,9 @@ pub(super) fn column_type(ty: &Type) -> Result<String> {
     Ok(match ty {
         Type::Null | Type::Interval => {
             return refuse(format!("a value of the type {ty}"), "Flink cannot store it; use CAST");
+        }
+        Type::Map(_) => {
+            return refuse(format!("the type {ty}"), "Flink orders and reads its keys differently");
         }
         Type::Array(element) => format!("ARRAY<{}>", inner(element)?),
         Type::Row(fields) => {
@@ -128,6 +131,9 @@ fn text(expr: &Expr) -> Option<&str> {
 fn literal(expr: &Expr, value: &Value) -> Result<String> {
     Ok(match (value, &expr.ty) {
         (Value::Int(millis), Type::Interval) => interval(*millis),
+        (Value::List(_), Type::Map(_) | Type::Row(_)) => {
+            return refuse("a MAP or ROW constant", "Flink derives another type; use its parts");
+        }
         (Value::List(_), _) => {
             return refuse("an ARRAY constant", "Flink derives another type; use IN or CASE");
         }

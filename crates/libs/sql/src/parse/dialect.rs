@@ -11,6 +11,7 @@ use sqlparser::keywords::Keyword;
 use sqlparser::parser::{Parser, ParserError};
 use sqlparser::tokenizer::Token;
 
+use super::forms;
 use crate::error::SqlError;
 
 /// The longest path in the tree of an expression, in nodes.
@@ -96,14 +97,6 @@ impl Flink {
     }
 }
 
-/// Distinguishes `MAP[key, value]` from an element of a column named `map`.
-fn lists_pairs(parser: &Parser<'_>) -> bool {
-    let mut ahead = (parser.index()..).map(|at| &parser.token_at(at).token);
-    let is_sign =
-        |it: &&Token| matches!(it, Token::Comma | Token::LParen | Token::RBracket | Token::EOF);
-    ahead.find(is_sign) == Some(&Token::Comma)
-}
-
 /// `sqlparser` does not know `ROW<..>`, so a type that contains it is passed on as text.
 fn cast(parser: &mut Parser<'_>) -> Result<Expr, ParserError> {
     let is_strict = is_among(&parser.next_token().token, "CAST");
@@ -111,7 +104,9 @@ fn cast(parser: &mut Parser<'_>) -> Result<Expr, ParserError> {
     let expr = Box::new(parser.parse_expr()?);
     parser.expect_keyword_is(Keyword::AS)?;
     let mut ahead = (parser.index()..).step_by(2).map(|at| &parser.token_at(at).token);
-    let data_type = if ahead.find(|it| !is_among(it, "ARRAY")).is_some_and(|it| is_among(it, "ROW"))
+    let data_type = if ahead
+        .find(|it| !is_among(it, "ARRAY"))
+        .is_some_and(|it| is_among(it, "ROW MAP MULTISET"))
     {
         let (mut words, mut depth) = (Vec::new(), 0);
         loop {
@@ -171,13 +166,17 @@ impl Dialect for Flink {
         if *before == Token::LParen && is_among(&next.token, "SELECT WITH") {
             return Some(self.refuse(parser, "a subquery is supported only in FROM; use a join"));
         }
-        if after.token == Token::LBracket && is_among(&next.token, "MAP") && lists_pairs(parser) {
-            return Some(self.refuse(parser, "MAP is not supported; use a ROW column or CASE"));
-        } else if is_among(before, "BETWEEN") && is_among(&next.token, "SYMMETRIC") {
+        if is_among(before, "BETWEEN") && is_among(&next.token, "SYMMETRIC") {
             let message = "BETWEEN SYMMETRIC is not supported; use LEAST and GREATEST";
             return Some(self.refuse(parser, message));
         }
-        let is_cast = after.token == Token::LParen && is_among(&next.token, "CAST TRY_CAST");
+        let own: Option<fn(&mut Parser<'_>) -> _> = match after.token {
+            Token::LParen if is_among(&next.token, "CAST TRY_CAST") => Some(cast),
+            Token::LBracket if is_among(&next.token, "MAP") && forms::lists_pairs(parser) => {
+                Some(forms::map)
+            }
+            _ => None,
+        };
         let call = after.token == Token::LParen && is_among(&next.token, "LEFT RIGHT");
         // After a period the parser recurses without counting, so only a plain name may follow.
         if *before == Token::Period || is_among(&next.token, RESERVED) && !call {
@@ -189,8 +188,8 @@ impl Dialect for Flink {
             _ => 40,
         };
         Some(self.measure(parser, 0, stack, |parser| {
-            self.reentered.set(!is_cast);
-            let root = if is_cast { cast(parser) } else { parser.parse_prefix() };
+            self.reentered.set(own.is_none());
+            let root = if let Some(own) = own { own(parser) } else { parser.parse_prefix() };
             parser.parse_compound_expr(root?, Vec::new())
         }))
     }

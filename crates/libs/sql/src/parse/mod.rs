@@ -6,6 +6,7 @@
 //! inside a subquery. Nothing here resolves a name.
 
 mod dialect;
+mod forms;
 pub(crate) mod query;
 mod reader;
 mod script;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use serde_json::value::RawValue;
 
-use super::scalar::{Argument, excerpt, string_or_null};
-use super::tree::{Expr, Resolved, constant_text, metered};
+use crate::expr::scalar::{Argument, excerpt, string_or_null};
+use crate::expr::tree::{Expr, Resolved, constant_text, metered};
 use crate::value::Type;
 
 /// Each step of a path reads its part of the document again.
@@ -71,7 +71,7 @@ fn scalar_at<'a>(document: &'a str, path: &[Step]) -> Option<Cow<'a, str>> {
     if json.get().starts_with(['{', '[']) { None } else { json_text(json).ok()? }
 }
 
-pub(super) fn json_value(a: &mut [Expr]) -> Resolved {
+pub(in crate::expr) fn json_value(a: &mut [Expr]) -> Resolved {
     let text = constant_text(&a[1]);
     let path = parse_path(text).ok_or_else(|| {
         format!(
