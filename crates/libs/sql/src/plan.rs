@@ -19,6 +19,7 @@ pub struct Query {
     pub(crate) table: Option<Table>,
     pub(crate) definitions: Vec<String>,
     pub(crate) uses: Vec<String>,
+    pub(crate) notes: Vec<String>,
 }
 
 /// How the final result of a query is presented.
@@ -44,6 +45,11 @@ impl Query {
     /// Whether the result has other changes than inserts.
     pub fn is_updating(&self) -> bool {
         self.is_continuous() && self.plan.updating
+    }
+
+    /// What the author of the statement should know, although it is no error.
+    pub fn notes(&self) -> &[String] {
+        &self.notes
     }
 
     /// The events that the query reads, without duplicates.

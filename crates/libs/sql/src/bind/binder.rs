@@ -91,7 +91,7 @@ impl<'a> Binder<'a> {
         }
         let definitions =
             self.used.iter().map(|(name, _)| self.definitions[name].clone()).collect();
-        Ok(plan::Query { plan, columns, table, definitions, uses: self.uses() })
+        Ok(plan::Query { plan, columns, table, definitions, uses: self.uses(), notes: Vec::new() })
     }
 
     fn nested<T>(&mut self, span: Span, bind: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {

@@ -85,12 +85,18 @@ pub enum Statement {
 pub struct Catalog {
     definitions: BTreeMap<String, String>,
     pace: Pace,
+    now: Option<i64>,
 }
 
 impl Catalog {
     /// Reports the work of planning to `pace`. If that ends it, the statement fails.
     pub fn set_pace(&mut self, pace: Pace) {
         self.pace = pace;
+    }
+
+    /// Sets the present time for queries that end, in milliseconds since 1970.
+    pub const fn set_now(&mut self, millis: i64) {
+        self.now = Some(millis);
     }
 
     fn binder(&self) -> Binder<'_> {
