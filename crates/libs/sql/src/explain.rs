@@ -1,6 +1,6 @@
 //! A plan as text, for EXPLAIN.
 
-use crate::plan::{Frame, Plan, Query, SortKey, Step, Timing, Window};
+use crate::plan::{Frame, Pattern, Plan, Query, Skip, SortKey, Step, Timing, Window};
 use crate::source::Source;
 use crate::value::Column;
 
@@ -118,6 +118,7 @@ fn line(plan: &Plan) -> String {
                 + &order(keys, input)
                 + if *numbered { " numbered" } else { "" }
         }
+        Step::Match(pattern) => recognize(pattern),
         Step::Over { time, partition, frame, calls } => {
             let (unit, extent) = match frame {
                 Frame::Rows(rows) => ("rows", rows.map(|rows| rows.to_string())),
@@ -142,6 +143,25 @@ fn line(plan: &Plan) -> String {
                 + &list("condition=", condition.iter().map(|condition| condition.label(&both)))
         }
     }
+}
+
+fn recognize(pattern: &Pattern) -> String {
+    let Pattern { automaton, columns, .. } = pattern;
+    let name = |n: &usize| columns[*n].name.clone();
+    let time = SortKey { column: pattern.time, descending: false, nulls_first: true };
+    let skip = match pattern.skip {
+        Skip::PastLastRow => "PAST LAST ROW".into(),
+        Skip::ToNextRow => "TO NEXT ROW".into(),
+        Skip::ToRow(register) => format!("TO {}", pattern.register(register).name),
+    };
+    let conditions = (automaton.variables.iter().zip(&pattern.exprs).rev())
+        .map(|(variable, condition)| format!("{variable} AS {}", condition.label(columns)));
+    format!("Match {}", automaton.text)
+        + &list("partition=", pattern.partition.iter().map(name))
+        + &order(&[&[time], &pattern.order[..]].concat(), columns)
+        + &list("within=", pattern.within.map(duration).into_iter())
+        + &format!(" skip=[{skip}]")
+        + &list("define=", conditions)
 }
 
 /// The name of a join, and its condition on time.

@@ -148,6 +148,8 @@ pub(crate) enum Step {
         condition: Option<Expr>,
         timing: Timing,
     },
+    /// MATCH_RECOGNIZE. Gives the partition, the `outputs`, and the time that decided the match.
+    Match(Box<Pattern>),
     /// Appends one column for each call, in the order of `time`.
     Over {
         time: usize,
@@ -155,6 +157,97 @@ pub(crate) enum Step {
         frame: Frame,
         calls: Vec<OverCall>,
     },
+}
+
+/// What MATCH_RECOGNIZE searches for. It reads all columns of its input.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Pattern {
+    pub(crate) time: usize,
+    pub(crate) partition: Vec<usize>,
+    /// The order of rows with equal times.
+    pub(crate) order: Vec<SortKey>,
+    pub(crate) automaton: Automaton,
+    pub(crate) within: Option<i64>,
+    pub(crate) skip: Skip,
+    /// The condition of each variable, then the arguments of `lags` and `registers`.
+    pub(crate) exprs: Vec<Expr>,
+    /// What `exprs` see: the input, the row's number and variable, the `lags`, and the `registers`.
+    pub(crate) columns: Vec<Column>,
+    /// The argument and the positive offset of each PREV.
+    pub(crate) lags: Vec<(usize, usize)>,
+    pub(crate) registers: Vec<Register>,
+    /// The conditions read only so many of the first registers.
+    pub(crate) deciding: usize,
+    /// The registers in the result.
+    pub(crate) outputs: Vec<usize>,
+}
+
+impl Pattern {
+    pub(crate) fn register(&self, index: usize) -> &Column {
+        &self.columns[self.columns.len() - self.registers.len() + index]
+    }
+
+    /// Its size without `exprs`, in nodes of an expression.
+    pub(crate) fn weight(&self) -> usize {
+        let Automaton { text, variables, positions, .. } = &self.automaton;
+        let names: usize = self.columns.iter().map(|column| 1 + column.name.len() / 64).sum();
+        let edges: usize = positions.iter().map(|position| 1 + position.next.len() / 8).sum();
+        names + edges + (text.len() + variables.len() * self.registers.len()) / 64
+    }
+}
+
+/// A PATTERN. Lists of positions are in the order of preference.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Automaton {
+    pub(crate) text: String,
+    pub(crate) variables: Vec<String>,
+    pub(crate) first: Vec<usize>,
+    pub(crate) positions: Vec<Position>,
+    /// Whether it is a sequence of variables of which the last is not greedy, as Flink requires.
+    pub(crate) is_simple: bool,
+}
+
+impl Automaton {
+    /// The positions that can follow one, or that can begin a match.
+    pub(crate) fn after(&self, position: Option<usize>) -> &[usize] {
+        position.map_or(&self.first, |position| &self.positions[position].next)
+    }
+}
+
+/// One use of a variable in a pattern.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Position {
+    pub(crate) variable: usize,
+    pub(crate) next: Vec<usize>,
+    /// Whether a match ends here, unless one through `next` is found.
+    pub(crate) accepts: bool,
+}
+
+/// A value that a partial match derives from the rows of some variables.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Register {
+    /// For each variable, whether its rows count.
+    pub(crate) members: Vec<bool>,
+    /// A position in `Pattern::exprs`.
+    pub(crate) argument: usize,
+    pub(crate) fold: Fold,
+}
+
+/// FIRST or LAST with its offset, or an aggregate.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Fold {
+    First(usize),
+    Last(usize),
+    Aggregate(Call),
+}
+
+/// Where the search resumes after a match.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Skip {
+    PastLastRow,
+    ToNextRow,
+    /// At the row whose number is in this register.
+    ToRow(usize),
 }
 
 /// Sizes are positive; `size` is a multiple of `step`, and at most 10,000 times `slide` or `step`.

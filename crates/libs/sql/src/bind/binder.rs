@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use sqlparser::ast::{Ident, OrderByExpr};
 use sqlparser::tokenizer::Span;
 
+use super::pattern::recognize;
 use super::relation::{Budget, Name, Relation, unknown};
 use super::select::{Ordered, limited, select};
 use super::{from, source};
@@ -244,6 +245,9 @@ impl<'a> Binder<'a> {
             Table::Named(name) => self.named(name),
             Table::Query(query) => self.query(query),
             Table::Joins(joins) => self.nested(span, |binder| binder.joins(joins)),
+            Table::Recognize(input, clause) => {
+                recognize(&self.table(input, span)?, clause, &mut self.budget)
+            }
             Table::Windows(call) => {
                 from::windows(self.table(&call.table, span)?, call, &mut self.budget)
             }

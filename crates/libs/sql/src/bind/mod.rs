@@ -3,10 +3,12 @@
 //! `catalog` is the entrance. `binder` follows the nesting of queries and views, and the other files
 //! each plan one construct over inputs that are already planned.
 
+mod automaton;
 mod binder;
 mod calls;
 mod catalog;
 mod from;
+mod pattern;
 mod relation;
 mod scope;
 mod select;

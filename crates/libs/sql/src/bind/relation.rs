@@ -64,6 +64,10 @@ impl Budget {
                 Step::Filter(expr) | Step::Join { condition: Some(expr), .. } => {
                     (std::slice::from_ref(expr), 1)
                 }
+                Step::Match(pattern) => {
+                    self.spend(pattern.weight(), span)?;
+                    (&pattern.exprs[..], 1)
+                }
                 Step::Values(rows) => (&[][..], rows.len()),
                 _ => (&[][..], 1),
             };

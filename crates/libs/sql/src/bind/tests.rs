@@ -52,6 +52,14 @@ fn queries_get_the_expected_plans() {
 }
 
 #[test]
+fn patterns_get_the_expected_plans_and_errors() {
+    let catalog = catalog();
+    compare(include_str!("tests/patterns.sql"), |sql| {
+        catalog.query(sql).map_or_else(|it| it.to_string(), |it| it.explain())
+    });
+}
+
+#[test]
 fn errors_name_the_position_and_what_was_expected() {
     let catalog = catalog();
     compare(ERRORS, |sql| {

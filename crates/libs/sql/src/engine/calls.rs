@@ -17,7 +17,7 @@ use crate::plan::{Aggregation, Call};
 use crate::value::{Row, Type, Value};
 
 /// The number of values, and their sum or extreme.
-type Cell = (i64, Value);
+pub(super) type Cell = (i64, Value);
 
 /// The accumulator of a group.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -144,7 +144,7 @@ const fn is_extreme(call: &Call) -> bool {
 
 /// Adds `count` values whose sum or extreme is `value`. A negative count removes them, but leaves an
 /// extreme to the caller.
-fn combine(call: &Call, cell: &mut Cell, value: &Value, count: i64) {
+pub(super) fn combine(call: &Call, cell: &mut Cell, value: &Value, count: i64) {
     cell.0 += count;
     let better = |order| count > 0 && compare(value, &cell.1) == order;
     cell.1 = match call.function {
@@ -184,7 +184,7 @@ fn exact(value: &Value) -> Decimal {
 }
 
 /// The result of a call; None if it does not fit its type.
-fn finish(call: &Call, (count, value): &Cell) -> Option<Value> {
+pub(super) fn finish(call: &Call, (count, value): &Cell) -> Option<Value> {
     let divisor = match call.function {
         Aggregation::Count => return Some(Value::Int(*count)),
         Aggregation::Sum if *count > 0 => 1,

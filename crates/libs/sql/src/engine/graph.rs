@@ -6,6 +6,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::group::{self, Grouping};
 use super::join::join;
 use super::over::Over;
+use super::pattern::Recognizer;
 use super::scan::{Reads, Scan};
 use super::stage::Stage;
 use super::top::{Emit, Ranking, TopN};
@@ -197,6 +198,7 @@ impl<'a> Builder<'a> {
             Step::Join { kind, keys, condition, timing } => {
                 join(&plan.inputs, *kind, keys, condition.clone(), *timing, deferred)
             }
+            Step::Match(pattern) => Box::new(Recognizer::new(pattern)),
             Step::Over { time, partition, frame, calls } => {
                 Box::new(Over::new(*time, partition, *frame, calls))
             }
@@ -217,6 +219,7 @@ fn copied(step: &Step) -> Vec<Vec<usize>> {
             return vec![left, right];
         }
         Step::Windows { partition, .. } => partition.clone(),
+        Step::Match(pattern) => sorted(&pattern.order).chain(pattern.partition.clone()).collect(),
         Step::Aggregate { keys, calls } | Step::WindowAggregate { keys, calls, .. } => {
             calls.iter().filter_map(argument).chain(keys.iter().copied()).collect()
         }
@@ -256,6 +259,7 @@ pub(super) fn plan_bytes(plan: &Plan) -> usize {
         Step::Filter(expr) => (std::slice::from_ref(expr), 0),
         Step::Join { condition, .. } => (condition.as_slice(), 0),
         Step::Scan { source, .. } => (&source.computed[..], 0),
+        Step::Match(pattern) => (&pattern.exprs[..], pattern.weight() * NODE_BYTES),
         Step::Values(rows) => (&[][..], rows.weight()),
         _ => (&[][..], 0),
     };

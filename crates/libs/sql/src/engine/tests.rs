@@ -1,6 +1,8 @@
 //! What other engines cannot confirm: limits, the size of the state, log time, and old checkpoints.
 //! `tests/engines/` compares the results themselves.
 
+mod patterns;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 

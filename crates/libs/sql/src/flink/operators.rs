@@ -156,6 +156,12 @@ fn operator(plan: &Plan, inputs: &[View], script: &mut Script<'_>) -> Result<Vie
                 "Flink drops other rows as late, and orders rows with equal times differently",
             );
         }
+        (Step::Match(_), _) => {
+            return refuse(
+                "MATCH_RECOGNIZE",
+                "Flink's greedy quantifiers give no rows back, and it drops other rows as late",
+            );
+        }
         (Step::LogTime, _) => {
             return refuse(
                 "PROCTIME()",

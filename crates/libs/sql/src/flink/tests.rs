@@ -106,6 +106,7 @@ fn a_refusal_names_the_construct() {
         SELECT SUBSTRING(k, n) FROM a → SUBSTRING of
         SELECT pos FROM a → the column `pos` of `a`
         SELECT PROCTIME() FROM a → PROCTIME()
+        SELECT * FROM a MATCH_RECOGNIZE (ORDER BY ts MEASURES n AS n PATTERN (A)) → MATCH_RECOGNIZE
         SELECT * FROM lax → 'on-error' = 'skip' of `lax`
         SELECT * FROM odd → the stream 'a b'
         INSERT INTO STREAM 'out' SELECT * FROM typed → the stream 'out'

@@ -175,6 +175,7 @@ impl Dialect for Flink {
             Token::LBracket if is_among(&next.token, "MAP") && forms::lists_pairs(parser) => {
                 Some(forms::map)
             }
+            Token::Word(_) if forms::sees_semantics(parser) => Some(forms::semantics),
             _ => None,
         };
         let call = after.token == Token::LParen && is_among(&next.token, "LEFT RIGHT");

@@ -26,6 +26,20 @@ fn call(name: Ident, arguments: Vec<Expr>) -> Function {
     }
 }
 
+/// Whether RUNNING or FINAL comes next, before a call of MATCH_RECOGNIZE.
+pub(super) fn sees_semantics(parser: &Parser<'_>) -> bool {
+    let is = |token: &Token, words: &[&str]| matches!(token, Token::Word(word) if words.iter().any(|it| it.eq_ignore_ascii_case(&word.value)));
+    let [prefix, name, open] = parser.peek_tokens_ref().map(|it| &it.token);
+    is(prefix, &["RUNNING", "FINAL"])
+        && is(name, &["FIRST", "LAST", "COUNT", "SUM", "AVG", "MIN", "MAX"])
+        && *open == Token::LParen
+}
+
+pub(super) fn semantics(parser: &mut Parser<'_>) -> Parsed {
+    let prefix = parser.parse_identifier()?;
+    Ok(Expr::Prefixed { prefix, value: Box::new(parser.parse_prefix()?) })
+}
+
 /// Distinguishes `MAP[key, value]` from an element of a column named `map`.
 pub(super) fn lists_pairs(parser: &Parser<'_>) -> bool {
     let mut depth = 0;

@@ -7,6 +7,7 @@
 
 mod dialect;
 mod forms;
+pub(crate) mod pattern;
 pub(crate) mod query;
 mod reader;
 mod script;

@@ -5,6 +5,7 @@ use sqlparser::parser::Parser;
 use sqlparser::tokenizer::{Span, Token};
 
 use super::dialect::is_among;
+use super::pattern::Recognize;
 use super::reader::Reader;
 use crate::error::{Result, fail, suggest};
 use crate::plan::JoinKind;
@@ -71,6 +72,7 @@ pub(crate) enum Table {
     Query(Box<Query>),
     Joins(Vec<Join>),
     Windows(Box<Windows>),
+    Recognize(Box<Self>, Box<Recognize>),
 }
 
 /// A call of a window table function.
@@ -212,7 +214,10 @@ impl Reader<'_> {
             let kind = if cross { Some(JoinKind::Inner) } else { self.join_kind()? };
             let Some(kind) = kind else { return Ok(joins) };
             let span = self.span();
-            let table = self.table()?;
+            let mut table = self.table()?;
+            if let Some(clause) = self.recognize()? {
+                table = Table::Recognize(Box::new(table), clause);
+            }
             let mut join =
                 Join { span, kind, table, as_of: None, alias: None, on: None, using: Vec::new() };
             if self.skip("FOR") {

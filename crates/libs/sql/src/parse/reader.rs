@@ -96,7 +96,7 @@ impl<'a> Reader<'a> {
     /// The error for a token that is neither `what` nor anything that was tried before.
     pub(super) fn expected<T>(&mut self, what: &'static str) -> Result<T> {
         self.note(what);
-        let unsupported = "EXCEPT INTERSECT LATERAL MATCH_RECOGNIZE MINUS NATURAL TABLESAMPLE";
+        let unsupported = "EXCEPT INTERSECT LATERAL MINUS NATURAL TABLESAMPLE";
         let found = self.peek(0).to_string();
         if is_among(self.peek(0), unsupported) {
             return fail(self.span(), format!("{} is not supported", found.to_uppercase()));

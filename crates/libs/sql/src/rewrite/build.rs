@@ -116,12 +116,18 @@ fn columns_of(step: &Step, inputs: &[Plan]) -> Vec<Column> {
         Step::Aggregate { keys, .. } | Step::WindowAggregate { keys, .. } => {
             keys.iter().map(|key| input[*key].clone()).collect()
         }
+        Step::Match(pattern) => pattern.partition.iter().map(|key| input[*key].clone()).collect(),
         Step::Join { .. } => [&input[..], &inputs[1].columns].concat(),
         _ => input.clone(),
     };
     let mut add = |text: String, ty: &Type| columns.push(labelled(text, columns.len(), ty));
     match step {
         Step::Project(exprs) => exprs.iter().for_each(|expr| add(expr.label(input), &expr.ty)),
+        Step::Match(pattern) => {
+            let outputs = pattern.outputs.iter().map(|index| pattern.register(*index));
+            outputs.for_each(|column| add(column.name.clone(), &column.ty));
+            add("MATCH_ROWTIME()".into(), &Type::Timestamp);
+        }
         Step::LogTime => add("PROCTIME()".into(), &Type::Timestamp),
         Step::Aggregate { calls, .. } | Step::WindowAggregate { calls, .. } => {
             calls.iter().for_each(|call| add(call.label(input), &call.ty));

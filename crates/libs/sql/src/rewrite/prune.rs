@@ -95,6 +95,7 @@ fn wanted(step: &mut Step, needed: &Columns, widths: &[usize]) -> Vec<Columns> {
             read.clear();
         }
         Step::Aggregate { .. } | Step::WindowAggregate { .. } => read.clear(),
+        Step::Match(_) => read = (0..widths[0]).collect(),
         Step::TopN { numbered, .. } => *numbered &= needed.contains(&widths[0]),
         _ => {}
     }
@@ -109,7 +110,9 @@ fn wanted(step: &mut Step, needed: &Columns, widths: &[usize]) -> Vec<Columns> {
 /// Removes the other columns of an input, if `step` would store or copy them.
 fn narrow((plan, map): Pruned, step: &Step) -> Pruned {
     match step {
-        Step::Union => (plan.pick(map.values().copied()), map.into_keys().zip(0..).collect()),
+        Step::Union | Step::Match(_) => {
+            (plan.pick(map.values().copied()), map.into_keys().zip(0..).collect())
+        }
         Step::Join { .. } | Step::TopN { .. } | Step::Over { .. } | Step::Windows { .. } => {
             let kept: Vec<_> = map.values().copied().collect::<Columns>().into_iter().collect();
             let map =
@@ -143,7 +146,7 @@ fn rebuild(mut plan: Plan, inputs: Vec<Pruned>, needed: &Columns, widths: &[usiz
                 None => (inputs.remove(0).project(exprs), old.zip(0..).collect()),
             }
         }
-        Step::Aggregate { .. } | Step::WindowAggregate { .. } => {
+        Step::Aggregate { .. } | Step::WindowAggregate { .. } | Step::Match(_) => {
             (Plan::node(plan.step, inputs), mapped(&|n| n))
         }
         step => (Plan::node(step, inputs), mapped(&moved)),
@@ -165,6 +168,8 @@ impl<'a> Reads<'a> {
         let left = &mut reads.left;
         match step {
             Step::Scan { .. } | Step::Values(_) | Step::Union | Step::LogTime => {}
+            // Its input keeps all columns in their order.
+            Step::Match(_) => {}
             Step::Filter(condition) => reads.exprs = std::slice::from_mut(condition),
             Step::Project(exprs) => reads.exprs = exprs,
             Step::Windows { time, partition, .. } => {

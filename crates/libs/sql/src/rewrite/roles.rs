@@ -80,6 +80,7 @@ impl Plan {
         match self.step {
             Step::WindowAggregate { .. }
             | Step::Over { .. }
+            | Step::Match(_)
             | Step::Windows { window: Window::Session { .. }, .. }
             | Step::TopN { window_end: Some(_), .. }
             | Step::Join { timing: Timing::AsOf { .. }, .. } => {}
@@ -139,6 +140,11 @@ impl Plan {
                 Vec::new()
             }
             Step::Filter(_) | Step::TopN { .. } => input,
+            Step::Match(pattern) => {
+                let time = Some(input[pattern.time]).filter(|role| role.is_clock());
+                [vec![Role::Plain; width - 1], vec![time.unwrap_or(Role::Time { lateness: 0 })]]
+                    .concat()
+            }
             Step::Over { calls, .. }
                 if calls.iter().any(|it| matches!(it, OverCall::Lead { .. })) =>
             {

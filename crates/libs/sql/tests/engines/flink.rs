@@ -25,6 +25,11 @@ fn ranks_and_over_windows_equal_those_of_flink() {
 }
 
 #[test]
+fn patterns_match_the_same_rows_as_in_flink() {
+    check_file(include_str!("flink/patterns.txt"));
+}
+
+#[test]
 fn functions_and_casts_equal_those_of_flink() {
     check_file(include_str!("flink/scalars.txt"));
 }

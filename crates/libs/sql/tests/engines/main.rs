@@ -6,5 +6,6 @@ mod duckdb;
 mod events;
 mod expressions;
 mod flink;
+mod patterns;
 mod queries;
 mod run;
