@@ -99,6 +99,7 @@ fn line(plan: &Plan) -> String {
         }
         Step::Union => "Union".into(),
         Step::LogTime => "LogTime".into(),
+        Step::LocalTime { time, zone } => format!("LocalTime '{zone}'") + &names("", &[*time]),
         Step::Windows { time, window, partition } => {
             format!("Windows {}", windows(*window, &input[*time])) + &names("partition=", partition)
         }

@@ -19,6 +19,7 @@ mod plan;
 mod rewrite;
 mod source;
 mod value;
+mod zone;
 
 pub use bind::{Catalog, Statement};
 pub use decimal::Decimal;

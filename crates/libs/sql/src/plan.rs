@@ -107,6 +107,12 @@ pub(crate) enum Step {
     Union,
     /// PROCTIME(): appends log time, and replaces the watermark by that of log time.
     LogTime,
+    /// Appends `time` as the local time of a zone, to which the watermark then applies. Only a window
+    /// function follows it.
+    LocalTime {
+        time: usize,
+        zone: String,
+    },
     /// Appends `window_start`, `window_end` and `window_time`, once for each window of the row.
     /// `partition` is that of a session.
     Windows {

@@ -13,6 +13,7 @@ use crate::plan::{JoinKind, Plan, Step};
 use crate::rewrite::build::WINDOW_COLUMNS;
 use crate::rewrite::join::temporal;
 use crate::value::{Column, Type};
+use crate::zone::Zones;
 
 /// Widens the types of `columns` so that they also hold `row`.
 fn widen(columns: &mut [Column], row: &[Expr], span: Span) -> Result<()> {
@@ -86,8 +87,15 @@ pub(super) fn windows(input: Relation, call: &Windows, budget: &mut Budget) -> R
         name.hidden |= WINDOW_COLUMNS.contains(&name.column.as_str());
     }
     names.extend(WINDOW_COLUMNS.map(Name::new));
-    let plan = input.plan.driven_by(time).then(Step::Windows { time, window, partition });
-    Ok(Relation { plan, names })
+    let plan = input.plan.driven_by(time);
+    let Some(zone) = &call.zone else {
+        return Ok(Relation { plan: plan.then(Step::Windows { time, window, partition }), names });
+    };
+    Zones::default().get(&zone.value).or_else(|message| fail(zone.span, message))?;
+    let local = plan.columns.len();
+    let plan = plan.then(Step::LocalTime { time, zone: zone.value.clone() });
+    let plan = plan.then(Step::Windows { time: local, window, partition });
+    Ok(Relation { plan: plan.pick((0..=names.len()).filter(|n| *n != local)), names })
 }
 
 pub(super) fn join(

@@ -348,7 +348,8 @@ impl<'a> Navigator<'a> {
         let (variable, expr) = match arguments(call)?[..] {
             [Some(ast)] => self.argument(ast)?,
             [None] if function == Count => {
-                self.argument(&ast::Expr::value(ast::Value::Boolean(true)))?
+                let (all, expr) = self.argument(&ast::Expr::value(ast::Value::Boolean(true)))?;
+                (starred(call).map_or(Ok(all), |name| self.variable(name))?, expr)
             }
             _ => return fail(span, format!("expected {}(value)", name_of(call))),
         };
@@ -450,7 +451,18 @@ fn name_of(call: &Function) -> String {
     call.name.to_string().replace('`', "").to_uppercase()
 }
 
-/// The arguments of a call; None stands for `*`.
+/// The variable of `COUNT(A.*)`.
+fn starred(call: &Function) -> Option<&Ident> {
+    let FunctionArguments::List(list) = &call.args else { return None };
+    match &list.args[..] {
+        [FunctionArg::Unnamed(FunctionArgExpr::QualifiedWildcard(name))] if name.0.len() == 1 => {
+            name.0[0].as_ident()
+        }
+        _ => None,
+    }
+}
+
+/// The arguments of a call; None stands for `*` or `A.*`.
 fn arguments(call: &Function) -> Result<Vec<Option<&ast::Expr>>> {
     let refusal = |what: &str| {
         let message = format!("in MATCH_RECOGNIZE, {} does not support {what}", name_of(call));
@@ -467,6 +479,7 @@ fn arguments(call: &Function) -> Result<Vec<Option<&ast::Expr>>> {
     let arguments = list.args.iter().map(|argument| match argument {
         FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) => Ok(Some(expr)),
         FunctionArg::Unnamed(FunctionArgExpr::Wildcard) => Ok(None),
+        _ if starred(call).is_some() => Ok(None),
         other => Err(refusal(&format!("`{other}`; name a column"))),
     });
     arguments.collect()

@@ -198,6 +198,9 @@ impl<'a> Builder<'a> {
             Step::Join { kind, keys, condition, timing } => {
                 join(&plan.inputs, *kind, keys, condition.clone(), *timing, deferred)
             }
+            Step::LocalTime { time, zone } => {
+                Box::new(group::LocalTime { time: *time, zone: zone.clone() })
+            }
             Step::Match(pattern) => Box::new(Recognizer::new(pattern)),
             Step::Over { time, partition, frame, calls } => {
                 Box::new(Over::new(*time, partition, *frame, calls))

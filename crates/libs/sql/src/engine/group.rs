@@ -17,6 +17,7 @@ use crate::expr::{EvalError, TIMES};
 use crate::plan::{Aggregation, Call, Window};
 use crate::rewrite::scalar::MAX_DURATION;
 use crate::value::{Row, Value};
+use crate::zone::Zone;
 
 /// GROUP BY without a window.
 pub(super) struct Grouping {
@@ -273,6 +274,38 @@ impl Stage for Assign {
 }
 
 impl Stateful for Assign {
+    fn parts(&mut self, _: &mut dyn FnMut(&mut dyn Part)) {}
+}
+
+/// Appends the local time of a row, and translates the watermark to local time.
+pub(super) struct LocalTime {
+    pub(super) time: usize,
+    pub(super) zone: String,
+}
+
+impl LocalTime {
+    fn zone(&self, out: &Out) -> Result<Zone, EvalError> {
+        out.zones.get(&self.zone).map_err(|message| EvalError(message.into()))
+    }
+}
+
+impl Stage for LocalTime {
+    fn change(&mut self, _: Port, mut change: Change<Row>, out: &mut Out) -> Result<(), Stop> {
+        let local = self.zone(out)?.local(time_of(&change.row, self.time)?);
+        change.row.push(Value::Int(local));
+        out.push(change)
+    }
+
+    fn watermark(&mut self, time: Time, out: &mut Out) -> Result<Option<Time>, Stop> {
+        // No row is near such a watermark, and the sums below could overflow.
+        if !(TIMES.start() - MAX_DURATION..TIMES.end() + MAX_DURATION).contains(&time) {
+            return Ok(Some(time));
+        }
+        Ok(Some(self.zone(out)?.least_local_from(time + 1) - 1))
+    }
+}
+
+impl Stateful for LocalTime {
     fn parts(&mut self, _: &mut dyn FnMut(&mut dyn Part)) {}
 }
 

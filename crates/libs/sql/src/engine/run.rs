@@ -15,6 +15,7 @@ use crate::decode::Event;
 use crate::pace::Pace;
 use crate::plan::{Plan, Query, Step};
 use crate::value::{Row, Value};
+use crate::zone::Zones;
 
 /// During the work on one event, the state is measured again after so many steps.
 const MEASURE_STEPS: u64 = 64;
@@ -93,6 +94,16 @@ impl Stateful for Saved {
                 _ => {}
             }
         }
+    }
+}
+
+/// The same with the rules of time zones, which are in `Out` because expressions read them.
+struct Zoned<'a>(&'a mut Saved, &'a mut Zones);
+
+impl Stateful for Zoned<'_> {
+    fn parts(&mut self, visit: &mut dyn FnMut(&mut dyn Part)) {
+        self.0.parts(visit);
+        visit(self.1);
     }
 }
 
@@ -316,7 +327,7 @@ impl Engine {
     /// and replaces the earlier ones.
     pub fn checkpoint(&mut self, full: bool) -> Vec<u8> {
         self.changed_bytes = 0;
-        let mut checkpoint = self.saved.checkpoint(full);
+        let mut checkpoint = Zoned(&mut self.saved, &mut self.out.zones).checkpoint(full);
         checkpoint.extend(self.layout.to_le_bytes());
         checkpoint
     }
@@ -330,8 +341,9 @@ impl Engine {
         let state = checkpoint.strip_suffix(&self.layout.to_le_bytes()).ok_or_else(|| {
             RunError::Checkpoint("it belongs to another query, or to another version".to_owned())
         })?;
-        self.saved.restore(state).map_err(|error| RunError::Checkpoint(error.to_string()))?;
-        self.state_bytes = self.saved.state_bytes();
+        let mut saved = Zoned(&mut self.saved, &mut self.out.zones);
+        saved.restore(state).map_err(|error| RunError::Checkpoint(error.to_string()))?;
+        self.state_bytes = saved.state_bytes();
         Ok(())
     }
 
@@ -368,7 +380,8 @@ impl Engine {
     }
 
     fn measure(&mut self) -> Result<(), Stop> {
-        (self.state_bytes, self.changed_bytes) = (0, 0);
+        self.state_bytes = self.out.zones.bytes();
+        self.changed_bytes = self.out.zones.changed_bytes();
         for &index in &self.stages {
             let Work::Stage(stage) = &mut self.saved.nodes[index].work else { continue };
             let (bytes, changed) = stage.sizes();

@@ -5,6 +5,7 @@ use quorate_dataflow::{Change, END, Stateful, Time, Weigh};
 use crate::expr::{EvalError, Expr, Input};
 use crate::pace::{Pace, REPORT_STEPS};
 use crate::value::{Row, Value};
+use crate::zone::Zones;
 
 /// Why the work on an event ends early.
 #[derive(Debug, PartialEq)]
@@ -43,6 +44,7 @@ pub(super) struct Out {
     pub(super) late: bool,
     /// Whether a stage waits for [`Stage::settle`].
     pub(super) unsettled: bool,
+    pub(super) zones: Zones,
 }
 
 impl Out {
@@ -81,7 +83,7 @@ impl Out {
     #[inline]
     pub(super) fn eval(&mut self, expr: &Expr, row: &[Value]) -> Result<Value, Stop> {
         let input = Input::new(row, self.work_max.saturating_sub(self.work));
-        let input = input.paced(&self.pace, self.query_bytes());
+        let input = input.paced(&self.pace, self.query_bytes()).zoned(&self.zones);
         let (value, steps) = (expr.eval(&input), input.steps());
         self.spend(steps)?;
         Ok(value?)

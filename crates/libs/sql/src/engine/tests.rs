@@ -2,6 +2,7 @@
 //! `tests/engines/` compares the results themselves.
 
 mod patterns;
+mod zones;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};

@@ -171,6 +171,8 @@ static TABLE: &[(&str, &str, Rule)] = &[
     ("TIMESTAMPDIFF", "unit, time, time", Custom(times::difference)),
     ("DATE_FORMAT", "time, constant STRING", Custom(|a| times::format(a, 1))),
     ("FROM_UNIXTIME", "integer, [constant STRING]", Custom(|a| times::format(a, SECOND))),
+    ("CONVERT_TZ", "STRING, STRING, STRING", Custom(super::zones::convert)),
+    ("CONVERT_TZ", "time, STRING, STRING", Custom(super::zones::convert)),
     ("TO_TIMESTAMP_LTZ", "number, [integer]", Custom(times::from_number)),
     ("TO_TIMESTAMP", "STRING, [constant STRING]", Custom(|a| times::parse(a, Type::Timestamp, |time| time))),
     ("TO_DATE", "STRING, [constant STRING]", Custom(|a| times::parse(a, Type::Date, midnight))),

@@ -7,6 +7,7 @@ use std::cell::Cell;
 use super::scalar::{Outcome, failure, weight};
 use crate::pace::{Pace, REPORT_STEPS};
 use crate::value::Value;
+use crate::zone::Zones;
 
 /// A step of the engine takes about 100 ns; a tick is the work on one byte.
 const STEP_TICKS: u64 = 32;
@@ -20,17 +21,32 @@ pub(crate) struct Input<'a> {
     reported: Cell<u64>,
     /// With the memory of the query.
     pace: Option<(&'a Pace, usize)>,
+    /// None while a query is planned.
+    pub(super) zones: Option<&'a Zones>,
 }
 
 impl<'a> Input<'a> {
     pub(crate) fn new(values: &'a [Value], max_steps: u64) -> Self {
         let due = Cell::new(max_steps.min(REPORT_STEPS));
-        Self { values, ticks: Cell::new(0), max_steps, due, reported: Cell::new(0), pace: None }
+        Self {
+            values,
+            ticks: Cell::new(0),
+            max_steps,
+            due,
+            reported: Cell::new(0),
+            pace: None,
+            zones: None,
+        }
     }
 
     /// Reports long work. If `pace` ends it, it counts as beyond the limit.
     pub(crate) const fn paced(mut self, pace: &'a Pace, bytes: usize) -> Self {
         self.pace = Some((pace, bytes));
+        self
+    }
+
+    pub(crate) const fn zoned(mut self, zones: &'a Zones) -> Self {
+        self.zones = Some(zones);
         self
     }
 

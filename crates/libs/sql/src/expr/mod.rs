@@ -24,6 +24,7 @@ mod tests;
 mod times;
 mod tree;
 mod types;
+mod zones;
 
 pub(crate) use calendar::TIMES;
 pub(crate) use convert::{parse_value, parse_whole};

@@ -324,6 +324,9 @@ fn keyword_function(ast: &Ast) -> Result<Form<'_>, String> {
                 Form::call(if matches!(ast, Ast::Ceil { .. }) { "CEIL" } else { "FLOOR" }, &[expr]);
             if *unit == DateTimeField::NoDateTime { call } else { call.with_unit(unit) }
         }
+        Ast::AtTimeZone { timestamp, time_zone } => {
+            Form::call("CONVERT_TZ", &[timestamp]).with(text_literal("UTC")).and([&**time_zone])
+        }
         Ast::Position { expr, r#in } => Form::call("POSITION", &[expr, r#in]),
         Ast::Substring { expr, substring_from, substring_for, .. } => {
             let call = match substring_from {
@@ -362,7 +365,6 @@ fn unsupported(ast: &Ast) -> &'static str {
         Ast::Cast { .. } | Ast::Convert { .. } => {
             "this conversion is not supported; use CAST(value AS type)"
         }
-        Ast::AtTimeZone { .. } => "time zones are not supported; all times are in UTC",
         Ast::Floor { .. } | Ast::Ceil { .. } => {
             "a number of places is not supported here; use ROUND or TRUNCATE"
         }

@@ -156,6 +156,12 @@ fn operator(plan: &Plan, inputs: &[View], script: &mut Script<'_>) -> Result<Vie
                 "Flink drops other rows as late, and orders rows with equal times differently",
             );
         }
+        (Step::LocalTime { .. }, _) => {
+            return refuse(
+                "ZONE of a window",
+                "Flink has one zone for a whole job; set 'table.local-time-zone' by hand",
+            );
+        }
         (Step::Match(_), _) => {
             return refuse(
                 "MATCH_RECOGNIZE",

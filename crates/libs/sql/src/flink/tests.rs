@@ -107,6 +107,8 @@ fn a_refusal_names_the_construct() {
         SELECT pos FROM a → the column `pos` of `a`
         SELECT PROCTIME() FROM a → PROCTIME()
         SELECT * FROM a MATCH_RECOGNIZE (ORDER BY ts MEASURES n AS n PATTERN (A)) → MATCH_RECOGNIZE
+        SELECT k FROM TUMBLE(TABLE a, DESCRIPTOR(ts), INTERVAL '1' DAY, ZONE => 'CET') → ZONE of a window
+        SELECT CONVERT_TZ(k, 'UTC', 'CET') FROM a → CONVERT_TZ of
         SELECT * FROM lax → 'on-error' = 'skip' of `lax`
         SELECT * FROM odd → the stream 'a b'
         INSERT INTO STREAM 'out' SELECT * FROM typed → the stream 'out'

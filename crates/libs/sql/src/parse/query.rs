@@ -82,13 +82,14 @@ pub(crate) struct Windows {
     pub(crate) partition: Vec<Ident>,
     pub(crate) time: Ident,
     pub(crate) intervals: Vec<Expr>,
+    pub(crate) zone: Option<Ident>,
 }
 
-/// The window table functions and their parameters. OFFSET is optional.
+/// The window table functions and their parameters. OFFSET and ZONE are optional.
 const FUNCTIONS: [(&str, &[&str]); 4] = [
-    ("TUMBLE", &["DATA", "TIMECOL", "SIZE", "OFFSET"]),
-    ("HOP", &["DATA", "TIMECOL", "SLIDE", "SIZE", "OFFSET"]),
-    ("CUMULATE", &["DATA", "TIMECOL", "STEP", "SIZE", "OFFSET"]),
+    ("TUMBLE", &["DATA", "TIMECOL", "SIZE", "OFFSET", "ZONE"]),
+    ("HOP", &["DATA", "TIMECOL", "SLIDE", "SIZE", "OFFSET", "ZONE"]),
+    ("CUMULATE", &["DATA", "TIMECOL", "STEP", "SIZE", "OFFSET", "ZONE"]),
     ("SESSION", &["DATA", "TIMECOL", "GAP"]),
 ];
 
@@ -294,6 +295,7 @@ impl Reader<'_> {
         let usage = format!("{name} takes {}", parameters.join(", "));
         let mut data = None;
         let mut time = None;
+        let mut zone = None;
         let mut intervals = vec![None; parameters.len()];
         let mut given = Vec::new();
         self.tuple(|reader| {
@@ -315,17 +317,18 @@ impl Reader<'_> {
                     time = Some(reader.name()?);
                     reader.expect(")")?;
                 }
+                _ if parameters[index] == "ZONE" => zone = Some(reader.string()?),
                 _ => intervals[index] = Some(*reader.expr()?),
             }
             Ok(())
         })?;
-        let complete =
-            (0..parameters.len()).all(|n| given.contains(&n) || parameters[n] == "OFFSET");
+        let complete = (0..parameters.len())
+            .all(|n| given.contains(&n) || matches!(parameters[n], "OFFSET" | "ZONE"));
         let (Some((table, partition)), Some(time), true) = (data, time, complete) else {
             return fail(function.span, format!("an argument is missing; {usage}"));
         };
         let intervals = intervals.into_iter().flatten().collect();
-        Ok(Table::Windows(Box::new(Windows { function, table, partition, time, intervals })))
+        Ok(Table::Windows(Box::new(Windows { function, table, partition, time, intervals, zone })))
     }
 
     fn table_argument(&mut self, session: bool) -> Result<(Table, Vec<Ident>)> {

@@ -128,6 +128,9 @@ fn columns_of(step: &Step, inputs: &[Plan]) -> Vec<Column> {
             outputs.for_each(|column| add(column.name.clone(), &column.ty));
             add("MATCH_ROWTIME()".into(), &Type::Timestamp);
         }
+        Step::LocalTime { time, zone } => {
+            add(format!("{} AT TIME ZONE '{zone}'", input[*time].name), &Type::Timestamp);
+        }
         Step::LogTime => add("PROCTIME()".into(), &Type::Timestamp),
         Step::Aggregate { calls, .. } | Step::WindowAggregate { calls, .. } => {
             calls.iter().for_each(|call| add(call.label(input), &call.ty));

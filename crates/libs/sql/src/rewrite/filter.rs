@@ -88,7 +88,9 @@ fn distribute(plan: &mut Plan, conditions: &mut Vec<Expr>, free: bool) -> Vec<Ve
         }
         Step::Windows { window: Window::Session { .. }, .. }
         | Step::WindowAggregate { window: Window::Session { .. }, .. } => Vec::new(),
-        Step::LogTime | Step::Windows { .. } => vec![take(conditions, |n| n < width)],
+        Step::LogTime | Step::LocalTime { .. } | Step::Windows { .. } => {
+            vec![take(conditions, |n| n < width)]
+        }
         Step::Aggregate { keys, .. } | Step::WindowAggregate { keys, .. } if !keys.is_empty() => {
             let mut below = take(conditions, |n| n < keys.len());
             below.iter_mut().for_each(|condition| condition.renumber(|n| keys[n]));

@@ -170,6 +170,7 @@ impl<'a> Reads<'a> {
             Step::Scan { .. } | Step::Values(_) | Step::Union | Step::LogTime => {}
             // Its input keeps all columns in their order.
             Step::Match(_) => {}
+            Step::LocalTime { time, .. } => left.push(time),
             Step::Filter(condition) => reads.exprs = std::slice::from_mut(condition),
             Step::Project(exprs) => reads.exprs = exprs,
             Step::Windows { time, partition, .. } => {

@@ -128,6 +128,7 @@ impl Plan {
             Step::LogTime => {
                 [keep(&|_, role| role.is_clock()), vec![Role::Clock { driving: true }]].concat()
             }
+            Step::LocalTime { time, .. } => [&input[..], &[input[*time]]].concat(),
             Step::Windows { .. } => {
                 input.iter().map(|role| Role::Spent.only_if(role.is_time())).chain(WINDOW).collect()
             }

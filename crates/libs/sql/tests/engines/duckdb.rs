@@ -69,10 +69,10 @@ fn check(
     Ok(expected.len())
 }
 
-struct DuckDb(Child);
+pub(crate) struct DuckDb(Child);
 
 impl DuckDb {
-    fn start() -> Option<Self> {
+    pub(crate) fn start() -> Option<Self> {
         let named = env::var("QUORATE_DUCKDB_PYTHON").ok();
         let python = || Command::new(named.as_deref().unwrap_or("python3"));
         if !python().args(["-c", "import duckdb"]).output().is_ok_and(|out| out.status.success()) {
@@ -84,7 +84,7 @@ impl DuckDb {
         Some(Self(child.expect("Python has just run")))
     }
 
-    fn run(&mut self, sql: &str) -> Checked<Table> {
+    pub(crate) fn run(&mut self, sql: &str) -> Checked<Table> {
         writeln!(self.0.stdin.as_mut().expect("it is piped"), "{}", serde_json::to_string(sql)?)?;
         let mut line = String::new();
         BufReader::new(self.0.stdout.as_mut().expect("it is piped")).read_line(&mut line)?;

@@ -25,6 +25,11 @@ fn ranks_and_over_windows_equal_those_of_flink() {
 }
 
 #[test]
+fn times_in_other_zones_equal_those_of_flink() {
+    check_file(include_str!("flink/zones.txt"));
+}
+
+#[test]
 fn patterns_match_the_same_rows_as_in_flink() {
     check_file(include_str!("flink/patterns.txt"));
 }

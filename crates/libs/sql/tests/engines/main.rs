@@ -9,3 +9,4 @@ mod flink;
 mod patterns;
 mod queries;
 mod run;
+mod zones;

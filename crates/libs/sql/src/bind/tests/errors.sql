@@ -113,7 +113,9 @@ SELECT SUM(v) OVER (ORDER BY k) FROM a;
 SELECT * FROM TUMBLE(a, DESCRIPTOR(ts), INTERVAL '1' DAY);
 --| line 1, column 22: expected TABLE, found `a`
 SELECT * FROM HOP(TABLE a, DESCRIPTOR(ts), INTERVAL '1' DAY);
---| line 1, column 15: an argument is missing; HOP takes DATA, TIMECOL, SLIDE, SIZE, OFFSET
+--| line 1, column 15: an argument is missing; HOP takes DATA, TIMECOL, SLIDE, SIZE, OFFSET, ZONE
+SELECT * FROM TUMBLE(TABLE a, DESCRIPTOR(ts), INTERVAL '1' DAY, ZONE => 'Berlin');
+--| line 1, column 73: unknown time zone "Berlin"; use a name such as 'Europe/Berlin', or '+01:00'
 SELECT * FROM HOP(TABLE a, DESCRIPTOR(ts), INTERVAL '1' SECOND, INTERVAL '1' DAY);
 --| line 1, column 15: a row would be in more than 10000 windows
 SELECT * FROM CUMULATE(TABLE a, DESCRIPTOR(ts), INTERVAL '7' HOUR, INTERVAL '1' DAY);

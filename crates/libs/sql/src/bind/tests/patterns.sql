@@ -75,8 +75,6 @@ SELECT * FROM a MATCH_RECOGNIZE (ORDER BY ts MEASURES SUM(LAST(v)) AS v PATTERN 
 --| line 1, column 64: FIRST, LAST, PREV and aggregates cannot be nested, except for FIRST or LAST directly in PREV
 SELECT * FROM a MATCH_RECOGNIZE (ORDER BY ts MEASURES COUNT(DISTINCT v) AS v PATTERN (A));
 --| line 1, column 55: in MATCH_RECOGNIZE, COUNT does not support DISTINCT
-SELECT * FROM a MATCH_RECOGNIZE (ORDER BY ts MEASURES COUNT(A.*) AS v PATTERN (A));
---| line 1, column 55: in MATCH_RECOGNIZE, COUNT does not support `A.*`; name a column
 SELECT * FROM a MATCH_RECOGNIZE (ORDER BY ts MEASURES LAST(v, 1001) AS v PATTERN (A));
 --| line 1, column 63: expected a constant from 0 to 1000
 SELECT * FROM a MATCH_RECOGNIZE (ORDER BY ts MEASURES NEXT(v) AS v PATTERN (A));
