@@ -191,6 +191,11 @@ impl<K: Data + Ord, V, A: Aggregate<V>> KeyedAggregate<K, V, A> {
         Self { function, groups: State::default() }
     }
 
+    /// The aggregate function.
+    pub const fn function(&mut self) -> &mut A {
+        &mut self.function
+    }
+
     /// The current result of a key.
     pub fn get(&self, key: &K) -> Option<A::Out> {
         self.groups.get(key).map(|(_, accumulator)| self.function.result(accumulator))

@@ -1,6 +1,7 @@
 //! A plan as text, for EXPLAIN.
 
 use crate::plan::{Frame, Pattern, Plan, Query, Skip, SortKey, Step, Timing, Window};
+use crate::rewrite::roles::UNLIMITED;
 use crate::source::Source;
 use crate::value::Column;
 
@@ -100,6 +101,25 @@ fn line(plan: &Plan) -> String {
         Step::Union => "Union".into(),
         Step::LogTime => "LogTime".into(),
         Step::LocalTime { time, zone } => format!("LocalTime '{zone}'") + &names("", &[*time]),
+        Step::Stamp(stamp) => format!("Stamp {stamp:?}"),
+        Step::Settle { time } => format!("Settle{}", names("time=", &[*time])),
+        Step::SetOperation { except, all } => {
+            format!(
+                "{}{}",
+                if *except { "Except" } else { "Intersect" },
+                if *all { " all" } else { "" }
+            )
+        }
+        Step::Unnest { column, outer, .. } => {
+            format!("Unnest{}", if *outer { " left" } else { "" }) + &names("", &[*column])
+        }
+        Step::Analytic { partition, order: keys, calls, limit, window_end, .. } => {
+            format!("{}Analytic", if window_end.is_some() { "Window" } else { "" })
+                + &(if *limit == UNLIMITED { String::new() } else { format!(" limit={limit}") })
+                + &names("partition=", partition)
+                + &order(keys, input)
+                + &list("calls=", calls.iter().map(|call| call.label(input)))
+        }
         Step::Windows { time, window, partition } => {
             format!("Windows {}", windows(*window, &input[*time])) + &names("partition=", partition)
         }
@@ -120,18 +140,19 @@ fn line(plan: &Plan) -> String {
                 + if *numbered { " numbered" } else { "" }
         }
         Step::Match(pattern) => recognize(pattern),
-        Step::Over { time, partition, frame, calls } => {
+        Step::Over { time, ties, partition, frame, calls } => {
+            let time = SortKey { column: *time, descending: false, nulls_first: true };
             let (unit, extent) = match frame {
                 Frame::Rows(rows) => ("rows", rows.map(|rows| rows.to_string())),
                 Frame::Range(range) => ("range", range.map(duration)),
             };
             format!("Over {unit}={}", extent.as_deref().unwrap_or("unbounded"))
                 + &names("partition=", partition)
-                + &names("order=", &[*time])
+                + &order(&[&[time], &ties[..]].concat(), input)
                 + &list("calls=", calls.iter().map(|call| call.label(input)))
         }
         Step::Join { kind, keys, condition, timing } => {
-            let mut both = plan.columns.clone();
+            let mut both = [&input[..], &plan.inputs[1].columns].concat();
             for (index, column) in both.iter_mut().enumerate() {
                 column.name.insert_str(0, if index < input.len() { "l." } else { "r." });
             }
@@ -177,5 +198,6 @@ fn timed(timing: Timing, left: &[Column], right: &[Column]) -> (&'static str, Op
         Timing::Window { ends } => ("WindowJoin", Some(pair(ends, "="))),
         Timing::AsOf { times } => ("TemporalJoin", Some(pair(times, "<="))),
         Timing::Latest => ("TemporalJoin", Some("latest".into())),
+        Timing::Recorded => ("LookupJoin", None),
     }
 }

@@ -113,6 +113,25 @@ pub(crate) enum Step {
         time: usize,
         zone: String,
     },
+    /// Appends a time of the moment at which the row passes. A retraction gets that of its row.
+    Stamp(Stamp),
+    /// For a query that ends: makes any TIMESTAMP column without NULL a time attribute. Its watermark
+    /// moves only at the end of the input, and an input that updates is passed on only then.
+    Settle {
+        time: usize,
+    },
+    /// INTERSECT or EXCEPT of two inputs with equal types. Without `all`, the result has no duplicates.
+    SetOperation {
+        except: bool,
+        all: bool,
+    },
+    /// Repeats a row for each element of an array or entry of a map, and appends it and its number
+    /// from 1. If `outer`, a row without any gets NULL for both. The column becomes NULL unless `kept`.
+    Unnest {
+        column: usize,
+        outer: bool,
+        kept: bool,
+    },
     /// Appends `window_start`, `window_end` and `window_time`, once for each window of the row.
     /// `partition` is that of a session.
     Windows {
@@ -146,8 +165,8 @@ pub(crate) enum Step {
         numbered: bool,
         window_end: Option<usize>,
     },
-    /// Gives the left columns, then the right ones, which is also what `condition` sees. The keys of
-    /// a pair have one type, and NULL matches nothing.
+    /// Gives the left columns, then the right ones or the mark. `condition` sees the columns of both
+    /// inputs. The keys of a pair have one type, and NULL matches nothing.
     Join {
         kind: JoinKind,
         keys: Vec<(usize, usize)>,
@@ -156,13 +175,31 @@ pub(crate) enum Step {
     },
     /// MATCH_RECOGNIZE. Gives the partition, the `outputs`, and the time that decided the match.
     Match(Box<Pattern>),
-    /// Appends one column for each call, in the order of `time`.
+    /// Appends one column for each call, in the order of `time` and then of `ties`.
     Over {
         time: usize,
+        ties: Vec<SortKey>,
         partition: Vec<usize>,
         frame: Frame,
         calls: Vec<OverCall>,
     },
+    /// OVER in any order: appends one column for each call, computed from the whole partition. If the
+    /// only call is a rank, only rows up to `limit` are given. `window_end` is as in `TopN`.
+    Analytic {
+        partition: Vec<usize>,
+        order: Vec<SortKey>,
+        extent: Extent,
+        calls: Vec<OverCall>,
+        limit: u64,
+        window_end: Option<usize>,
+    },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Stamp {
+    LogTime,
+    /// That of the input; NULL before the first.
+    Watermark,
 }
 
 /// What MATCH_RECOGNIZE searches for. It reads all columns of its input.
@@ -281,6 +318,10 @@ pub(crate) struct Call {
     pub(crate) distinct: bool,
     /// A BOOLEAN column.
     pub(crate) filter: Option<usize>,
+    /// An INT column: how often a value counts in a percentile.
+    pub(crate) frequency: Option<usize>,
+    /// The order of the values, if it matters; then that of their arrival.
+    pub(crate) order: Vec<SortKey>,
     /// The type of the result.
     pub(crate) ty: Type,
 }
@@ -292,6 +333,35 @@ pub(crate) enum Aggregation {
     Avg,
     Min,
     Max,
+    /// The variance, or with `root` the standard deviation.
+    Spread {
+        sample: bool,
+        root: bool,
+    },
+    /// Interpolates, unless it is `discrete`.
+    Percentile {
+        fraction: f64,
+        discrete: bool,
+    },
+    /// A map from each value to its count.
+    Collect,
+    /// These three also take NULL, if they respect `nulls`.
+    First {
+        nulls: bool,
+    },
+    Last {
+        nulls: bool,
+    },
+    Array {
+        nulls: bool,
+    },
+}
+
+impl Aggregation {
+    /// Whether the result depends on the order of the values.
+    pub(crate) const fn is_ordered(self) -> bool {
+        matches!(self, Self::First { .. } | Self::Last { .. } | Self::Array { .. })
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -300,6 +370,17 @@ pub(crate) enum JoinKind {
     Left,
     Right,
     Full,
+    /// Each left row once, with a mark: a BOOLEAN that tells whether it has a partner.
+    Mark,
+    /// As `Mark`, but only the rows with TRUE, or only those with FALSE.
+    Semi,
+    Anti,
+}
+
+impl JoinKind {
+    pub(crate) const fn marks(self) -> bool {
+        matches!(self, Self::Mark | Self::Semi | Self::Anti)
+    }
 }
 
 /// Which rows of a join can meet. `times` are a column of the left input and one of the right.
@@ -315,6 +396,8 @@ pub(crate) enum Timing {
     AsOf { times: (usize, usize) },
     /// FOR SYSTEM_TIME AS OF PROCTIME(): as `AsOf`, but in the order of the log. The watermark is the left one.
     Latest,
+    /// The same for a table without a key: a left row meets all rows that the table has when it arrives.
+    Recorded,
 }
 
 /// The rows before the current one that an OVER aggregate includes; None is UNBOUNDED PRECEDING.
@@ -324,11 +407,47 @@ pub(crate) enum Frame {
     Range(Option<i64>),
 }
 
+/// Any frame. Its bounds are offsets from the current row in the direction of the order; None is UNBOUNDED.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct Extent {
+    pub(crate) unit: Unit,
+    pub(crate) start: Option<i64>,
+    pub(crate) end: Option<i64>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Unit {
+    Rows,
+    /// Values of the only sort key, unless the offsets are 0.
+    Range,
+    /// Runs of rows with equal sort keys.
+    Groups,
+}
+
+impl Extent {
+    /// The same frame, if it can be computed from the rows so far.
+    pub(crate) fn preceding(self) -> Option<Frame> {
+        let length = self.start.map(|start| -start);
+        match self.unit {
+            _ if self.end != Some(0) || self.start > Some(0) => None,
+            Unit::Rows => Some(Frame::Rows(length.map(i64::unsigned_abs))),
+            Unit::Range => Some(Frame::Range(length)),
+            Unit::Groups => None,
+        }
+    }
+}
+
 /// Offsets are at most 10,000.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum OverCall {
     Aggregate(Call),
     RowNumber,
+    Rank,
+    DenseRank,
+    /// These three need the whole partition.
+    Ntile(u64),
+    PercentRank,
+    CumeDist,
     Lag {
         column: usize,
         offset: u64,

@@ -2,21 +2,22 @@
 //!
 //! Each definition is planned once, and its plan is copied for each use.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use sqlparser::ast::{Ident, OrderByExpr};
 use sqlparser::tokenizer::Span;
 
 use super::pattern::recognize;
 use super::relation::{Budget, Name, Relation, unknown};
-use super::select::{Ordered, limited, select};
-use super::{from, source};
+use super::scope::{Outer, Subplan};
+use super::select::{Nesting, Selected, limited, select};
+use super::{correlation, from, source};
 use crate::error::{Result, SqlError, fail};
-use crate::expr::position;
+use crate::expr::{Expr, position};
 use crate::pace::Pace;
-use crate::parse::MAX_TOKENS;
-use crate::parse::query::{Alias, Item, Join, Query, Select, Table, Term};
+use crate::parse::query::{Alias, Item, Join, Query, Select, SetOperator, Subquery, Table, Term};
 use crate::parse::statement::{Definition, Syntax, parse};
+use crate::parse::{MAX_TOKENS, hints};
 use crate::plan::{self, Step};
 use crate::rewrite::roles::UNLIMITED;
 
@@ -24,6 +25,7 @@ use crate::rewrite::roles::UNLIMITED;
 const MAX_DEPTH: usize = 16;
 /// The tokens of all definitions that a statement uses.
 const MAX_DEFINITION_TOKENS: usize = 4 * MAX_TOKENS;
+const MAX_NOTED_HINTS: usize = 8;
 
 pub(super) struct Binder<'a> {
     definitions: &'a BTreeMap<String, String>,
@@ -39,10 +41,14 @@ pub(super) struct Binder<'a> {
 }
 
 impl<'a> Binder<'a> {
-    pub(super) fn new(definitions: &'a BTreeMap<String, String>, pace: &Pace) -> Self {
+    pub(super) fn new(
+        definitions: &'a BTreeMap<String, String>,
+        pace: &Pace,
+        now: Option<i64>,
+    ) -> Self {
         // A caller that has read the definitions has a copy of them.
         let held_bytes = 2 * definitions.values().map(String::len).sum::<usize>();
-        let budget = Budget::new(pace.clone(), held_bytes);
+        let budget = Budget::new(pace.clone(), held_bytes, now);
         Self {
             definitions,
             used: Vec::new(),
@@ -75,24 +81,39 @@ impl<'a> Binder<'a> {
     }
 
     /// Plans the query of a statement.
-    pub(super) fn outermost(&mut self, query: &Query, continuous: bool) -> Result<plan::Query> {
+    pub(super) fn outermost(
+        &mut self,
+        query: &Query,
+        continuous: bool,
+        text: &str,
+    ) -> Result<plan::Query> {
+        self.budget.ends = !continuous;
         let (relation, table) = if continuous {
             (self.query(query)?, None)
         } else {
-            let (relation, table) = self.unlimited(query)?;
-            (relation, Some(table))
+            let (selected, table) = self.unlimited(query, None)?;
+            (selected.relation, Some(table))
         };
         let columns = relation.columns();
         let plan = relation.plan.complete();
         self.budget.charge(&plan, query.span)?;
-        if plan.operators().any(|it| matches!(it.step, Step::TopN { limit: UNLIMITED, .. })) {
-            let message = "ROW_NUMBER needs a limit such as `<= 10`, in QUALIFY or in the WHERE of the \
-                next query, unless it sorts by one time attribute, ascending";
+        let is_unlimited =
+            |step: &_| matches!(step, Step::TopN { limit: UNLIMITED, window_end: None, .. });
+        if continuous && plan.operators().any(|it| is_unlimited(&it.step)) {
+            let message = "in a continuous query, ROW_NUMBER needs a limit such as `<= 10`, in QUALIFY or in \
+                the WHERE of the next query, unless its order begins with a time attribute, ascending";
             return fail(self.rank.unwrap_or(query.span), message);
         }
-        let definitions =
+        let definitions: Vec<_> =
             self.used.iter().map(|(name, _)| self.definitions[name].clone()).collect();
-        Ok(plan::Query { plan, columns, table, definitions, uses: self.uses(), notes: Vec::new() })
+        let hints: BTreeSet<_> =
+            definitions.iter().map(String::as_str).chain([text]).flat_map(hints).collect();
+        let notes = hints
+            .iter()
+            .take(MAX_NOTED_HINTS)
+            .map(|it| format!("the hint {it} has no effect"))
+            .collect();
+        Ok(plan::Query { plan, columns, table, definitions, uses: self.uses(), notes })
     }
 
     fn nested<T>(&mut self, span: Span, bind: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
@@ -156,13 +177,31 @@ impl<'a> Binder<'a> {
     }
 
     fn query(&mut self, query: &Query) -> Result<Relation> {
-        let (relation, table) = self.unlimited(query)?;
+        self.correlated(query, None).map(|(relation, ..)| relation)
+    }
+
+    /// As `limited` returns it, and whether it has at most one row for each row of the `outer` query.
+    fn correlated(
+        &mut self,
+        query: &Query,
+        outer: Option<&Outer<'_>>,
+    ) -> Result<(Relation, Vec<Expr>, bool)> {
+        let (selected, table) = self.unlimited(query, outer)?;
+        let is_single = selected.is_single || table.limit == Some(1);
         let span = query.order.first().map_or(query.span, |key| position(&key.expr));
-        limited(relation, table, span).map_err(|error| error.or_at(query.span))
+        let limited = limited(selected, table, span, &self.budget);
+        limited
+            .map(|(relation, on)| (relation, on, is_single))
+            .map_err(|error| error.or_at(query.span))
     }
 
     /// A query without its ORDER BY, OFFSET and LIMIT, and these clauses.
-    fn unlimited(&mut self, query: &Query) -> Result<(Relation, plan::Table)> {
+    fn unlimited(
+        &mut self,
+        query: &Query,
+        around: Option<&Outer<'_>>,
+    ) -> Result<(Selected, plan::Table)> {
+        let around = around.map(|it| Outer { keyed: it.keyed || query.limit.is_some(), ..*it });
         self.nested(query.span, |binder| {
             let outer = binder.with.len();
             for (alias @ Alias { name, .. }, query) in &query.with {
@@ -174,57 +213,101 @@ impl<'a> Binder<'a> {
                 binder.with.push((name.value.clone(), relation));
             }
             let Query { order, offset, limit, .. } = query;
-            let table = |(relation, order)| {
-                (relation, plan::Table { order, offset: *offset, limit: *limit })
+            let table = |mut selected: Selected| {
+                let order = std::mem::take(&mut selected.order);
+                (selected, plan::Table { order, offset: *offset, limit: *limit })
             };
             let bound = match &query.terms[..] {
                 [(_, Term::Query(inner), _)]
                     if order.is_empty() && *offset == 0 && limit.is_none() =>
                 {
-                    binder.unlimited(inner)
+                    binder.unlimited(inner, around.as_ref())
                 }
-                [(span, Term::Select(select), _)] => binder.select(select, order, *span).map(table),
-                _ => binder.union(query).map(table),
+                [(span, Term::Select(select), _)] => {
+                    binder.select(select, order, around.as_ref(), *span).map(table)
+                }
+                _ => binder
+                    .combined(query)
+                    .map(table)
+                    .map_err(|it| out_of_reach(it, around.as_ref())),
             };
             binder.with.truncate(outer);
             bound
         })
     }
 
-    fn union(&mut self, query: &Query) -> Result<Ordered> {
-        // Removing duplicates once, at the last UNION without ALL, is enough.
-        let distinct = query.terms.iter().rposition(|(_, _, distinct)| *distinct);
+    fn combined(&mut self, query: &Query) -> Result<Selected> {
         let mut all = Relation::unit();
-        for (index, (span, term, _)) in query.terms.iter().enumerate() {
+        for (index, (span, term, operator)) in query.terms.iter().enumerate() {
             let next = match term {
-                Term::Select(select) => {
-                    self.select(select, &[], *span).map(|(relation, _)| relation)
-                }
+                Term::Select(select) => self.select(select, &[], None, *span).map(|it| it.relation),
                 Term::Values(rows) => from::values(rows, &mut self.budget),
                 Term::Query(query) => self.query(query),
             }?;
-            all = if index == 0 {
-                next
-            } else {
-                from::union(all, next, distinct == Some(index), *span)?
+            // Removing duplicates once, at the last of several unions, is enough.
+            let operators = query.terms[index + 1..].iter().map(|(.., operator)| *operator);
+            let mut unions = operators.take_while(|it| matches!(it, SetOperator::Union { .. }));
+            let operator = match operator {
+                SetOperator::Union { all } => SetOperator::Union {
+                    all: *all || unions.any(|it| it == SetOperator::Union { all: false }),
+                },
+                other => *other,
             };
+            all = if index == 0 { next } else { from::combine(all, next, operator, *span)? };
             self.budget.charge(&all.plan, *span)?;
         }
-        let everything = Select { items: vec![Item::All(query.span, None)], ..Select::default() };
-        select(all, &everything, &query.order, &mut self.budget, &mut self.rank)
+        let everything =
+            Select { items: vec![Item::All(query.span, Vec::new())], ..Select::default() };
+        select(
+            all,
+            (&everything, &query.order),
+            Nesting::default(),
+            &mut self.budget,
+            &mut self.rank,
+        )
     }
 
-    fn select(&mut self, syntax: &Select, order: &[OrderByExpr], span: Span) -> Result<Ordered> {
-        let input = self.joins(&syntax.from)?;
-        let ordered = select(input, syntax, order, &mut self.budget, &mut self.rank);
-        let ordered = ordered.map_err(|error| error.or_at(span))?;
-        self.budget.charge(&ordered.0.plan, span).map(|()| ordered)
+    fn select(
+        &mut self,
+        syntax: &Select,
+        order: &[OrderByExpr],
+        outer: Option<&Outer<'_>>,
+        span: Span,
+    ) -> Result<Selected> {
+        let input = self.joins(&syntax.from).map_err(|error| out_of_reach(error, outer))?;
+        let subplans = syntax.subqueries.iter().map(|it| self.subplan(it, &input, outer));
+        let nesting = Nesting { outer, subplans: &subplans.collect::<Result<Vec<_>>>()? };
+        let selected = select(input, (syntax, order), nesting, &mut self.budget, &mut self.rank);
+        let selected = selected.map_err(|error| error.or_at(span))?;
+        self.budget.charge(&selected.relation.plan, span).map(|()| selected)
+    }
+
+    fn subplan(
+        &mut self,
+        subquery: &Subquery,
+        input: &Relation,
+        parent: Option<&Outer<'_>>,
+    ) -> Result<Subplan> {
+        let outer = Outer { input, parent, keyed: subquery.is_scalar };
+        let (relation, on, is_single) = self.correlated(&subquery.query, Some(&outer))?;
+        correlation::subplan(subquery, relation, on, is_single)
     }
 
     fn joins(&mut self, joins: &[Join]) -> Result<Relation> {
         let mut all = Relation::unit();
         for (index, join) in joins.iter().enumerate() {
-            let mut next = self.table(&join.table, join.span)?;
+            let (mut next, lateral) = match &join.table {
+                Table::Unnest(list, numbered) => {
+                    all = from::unnest(all, (list, *numbered), join, &mut self.budget)?;
+                    self.budget.charge(&all.plan, join.span)?;
+                    continue;
+                }
+                Table::Lateral(query) if index > 0 => {
+                    let outer = Outer { input: &all, parent: None, keyed: false };
+                    self.correlated(query, Some(&outer)).map(|(next, on, _)| (next, on))?
+                }
+                table => (self.table(table, join.span)?, Vec::new()),
+            };
             if let Some(alias) = &join.alias {
                 next.rename(alias)?;
             }
@@ -233,7 +316,7 @@ impl<'a> Binder<'a> {
                 (0, _) => {
                     fail(join.span, "FOR SYSTEM_TIME AS OF belongs on the right side of a join")
                 }
-                _ => from::join(all, next, join, &mut self.budget),
+                _ => from::join(all, (next, lateral), join, &mut self.budget),
             }?;
             self.budget.charge(&all.plan, join.span)?;
         }
@@ -243,7 +326,8 @@ impl<'a> Binder<'a> {
     fn table(&mut self, table: &Table, span: Span) -> Result<Relation> {
         match table {
             Table::Named(name) => self.named(name),
-            Table::Query(query) => self.query(query),
+            Table::Query(query) | Table::Lateral(query) => self.query(query),
+            Table::Unnest(..) => fail(span, "UNNEST is not supported here; use it in a subquery"),
             Table::Joins(joins) => self.nested(span, |binder| binder.joins(joins)),
             Table::Recognize(input, clause) => {
                 recognize(&self.table(input, span)?, clause, &mut self.budget)
@@ -253,4 +337,21 @@ impl<'a> Binder<'a> {
             }
         }
     }
+}
+
+/// Explains the error for a name of an enclosing query, in a part of a subquery that does not see it.
+fn out_of_reach(mut error: SqlError, outer: Option<&Outer<'_>>) -> SqlError {
+    let name = ["unknown column `", "unknown table or column `"]
+        .iter()
+        .find_map(|start| error.message.strip_prefix(start)?.split('`').next().map(Ident::new));
+    let mut around = std::iter::successors(outer, |it| it.parent);
+    if let Some(name) =
+        name.filter(|name| around.any(|it| it.input.knows(&[name.clone(), name.clone()])))
+    {
+        error.message = format!(
+            "`{name}` of the enclosing query is not supported in FROM, WITH or a set operation of a \
+            subquery; use it in the subquery's WHERE, or write a join"
+        );
+    }
+    error
 }

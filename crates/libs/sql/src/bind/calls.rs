@@ -1,285 +1,182 @@
-//! Checks the calls that are not scalar: aggregates, OVER, PROCTIME() and windows.
+//! Checks the calls that are not scalar, and those of the clock and of windows.
 
 use sqlparser::ast::{
-    self, DuplicateTreatment, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident,
-    Spanned, WindowFrame, WindowFrameBound, WindowFrameUnits, WindowType,
+    self, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, Spanned,
 };
 use sqlparser::tokenizer::Span;
 
-use super::relation::{constant, unknown};
-use super::scope::{Deferred, Level, Located, Over, Scope, sort_key};
-use crate::error::{Result, fail, suggest};
-use crate::expr::{Expr, common_type, position};
-use crate::plan::{Aggregation, Call, Frame, OverCall, Window};
-use crate::rewrite::scalar::column;
+use super::scope::{Attached, Deferred, Level, Scope};
+use crate::error::{Result, fail};
+use crate::expr::{AGGREGATES, Expr, WINDOW_FUNCTIONS, position};
+use crate::plan::{Stamp, Window};
+use crate::rewrite::scalar::{call, column, literal};
 use crate::value::{Type, Value};
 
 /// The windows that one row is in.
 const MAX_OVERLAP: i64 = 10_000;
-/// The offset of LAG and LEAD, in rows.
-const MAX_OFFSET: i64 = 10_000;
 
-const AGGREGATES: [(&str, Aggregation); 5] = [
-    ("COUNT", Aggregation::Count),
-    ("SUM", Aggregation::Sum),
-    ("AVG", Aggregation::Avg),
-    ("MIN", Aggregation::Min),
-    ("MAX", Aggregation::Max),
-];
-const ONLY_OVER: [&str; 3] = ["ROW_NUMBER", "LAG", "LEAD"];
 const GROUP_WINDOWS: [&str; 3] = ["TUMBLE", "HOP", "SESSION"];
+
+pub(super) const AFTER_GROUPING: &str = "the select list, HAVING and ORDER BY";
 
 pub(super) fn is_proctime(ast: &ast::Expr) -> bool {
     matches!(ast, ast::Expr::Function(call) if call.to_string().eq_ignore_ascii_case("PROCTIME()"))
 }
 
-fn name_of(function: &Function) -> String {
+pub(super) fn name_of(function: &Function) -> String {
     match &function.name.0[..] {
         [ast::ObjectNamePart::Identifier(name)] => name.value.to_uppercase(),
         _ => function.name.to_string(),
     }
 }
 
-/// The arguments of a call (none for `COUNT(*)`), and whether it has DISTINCT. Refuses all other clauses.
-fn arguments(function: &Function, aggregate: bool) -> Result<(Vec<&ast::Expr>, bool)> {
+/// The arguments of a call without its clauses; none for `COUNT(*)`.
+pub(super) fn operands(function: &Function) -> Result<Vec<&ast::Expr>> {
     let name = name_of(function);
     let refuse = |what: &str| fail(function.name.span(), format!("{name} does not support {what}"));
-    let FunctionArguments::List(list) = &function.args else { return refuse("these arguments") };
-    if let Some(clause) = list.clauses.first() {
-        return refuse(&clause.to_string());
-    } else if let Some(nulls) = function.null_treatment {
-        return refuse(&nulls.to_string());
-    } else if !function.within_group.is_empty() {
-        return refuse("WITHIN GROUP");
-    } else if !aggregate && (function.filter.is_some() || list.duplicate_treatment.is_some()) {
-        return refuse("FILTER, DISTINCT or ALL");
-    }
-    let distinct = list.duplicate_treatment == Some(DuplicateTreatment::Distinct);
-    if aggregate && list.args.len() != 1 {
-        let message = format!("{name} takes 1 argument, found {}", list.args.len());
-        return fail(function.name.span(), message);
-    }
+    let list = match &function.args {
+        FunctionArguments::List(list) => list,
+        FunctionArguments::None => return Ok(Vec::new()),
+        FunctionArguments::Subquery(_) => return refuse("these arguments"),
+    };
     let mut found = Vec::new();
     for argument in &list.args {
         match argument {
             FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) => found.push(expr),
-            FunctionArg::Unnamed(FunctionArgExpr::Wildcard) if name == "COUNT" && !distinct => {}
+            FunctionArg::Unnamed(FunctionArgExpr::Wildcard)
+                if name == "COUNT"
+                    && list.args.len() == 1
+                    && list.duplicate_treatment.is_none() => {}
             other => return refuse(&format!("the argument `{other}`")),
         }
     }
-    Ok((found, distinct))
+    Ok(found)
+}
+
+/// The arguments of a call that takes no clauses.
+pub(super) fn arguments(function: &Function) -> Result<Vec<&ast::Expr>> {
+    let list = if let FunctionArguments::List(list) = &function.args { Some(list) } else { None };
+    let clause = (list.and_then(|list| list.clauses.first()).map(ToString::to_string))
+        .or(function.null_treatment.map(|nulls| nulls.to_string()))
+        .or(list.and_then(|list| list.duplicate_treatment).map(|it| it.to_string()))
+        .or(function.within_group.first().map(|_| "WITHIN GROUP".into()))
+        .or(function.filter.as_ref().map(|_| "FILTER".into()));
+    match clause {
+        Some(it) => {
+            fail(function.name.span(), format!("{} does not support {it}", name_of(function)))
+        }
+        None => operands(function),
+    }
 }
 
 impl Scope<'_> {
+    pub(super) fn needs(&self, least: Level, what: &str, clauses: &str, span: Span) -> Result<()> {
+        if self.level < least {
+            let message = format!("{what} is not allowed here, only in {clauses}; use a subquery");
+            return fail(span, message);
+        }
+        Ok(())
+    }
+
     /// None for a scalar function.
     pub(super) fn function(&mut self, function: &Function) -> Result<Option<Expr>> {
         let name = name_of(function);
         let span = function.name.span();
-        let level = self.level;
-        let needs = |least, what: &str, clauses| {
-            let message = format!("{what} is not allowed here, only in {clauses}; use a subquery");
-            if level >= least { Ok(()) } else { fail(span, message) }
-        };
         let (stem, suffix) = name.split_once('_').unwrap_or((&name, ""));
-        let (call, ty) = if let Some(window) = &function.over {
-            needs(Level::Over, "OVER", "the select list, QUALIFY and ORDER BY")?;
-            let (call, ty) = self.over_call(function, span)?;
-            (Deferred::Over(self.over(window, &call, span)?, call), ty)
-        } else if let Some((_, aggregation)) = AGGREGATES.iter().find(|(it, _)| *it == name) {
-            needs(
-                Level::Aggregates,
-                &name,
-                "the select list, HAVING and ORDER BY, outside of other aggregates",
-            )?;
-            let call = self.aggregate(function, *aggregation, span)?;
-            (Deferred::Aggregate(call.clone()), call.ty)
-        } else if ONLY_OVER.contains(&name.as_str()) {
-            return fail(span, format!("expected OVER after {name}(..)"));
-        } else if name == "PROCTIME" {
-            needs(Level::Clock, "PROCTIME()", "a SELECT or as a whole column of a source")?;
-            if !arguments(function, false)?.0.is_empty() || self.input.plan.updating {
-                return fail(
+        if function.over.is_some() {
+            self.needs(Level::Over, "OVER", "the select list, QUALIFY and ORDER BY", span)?;
+        }
+        match name.as_str() {
+            _ if AGGREGATES.contains(&name.as_str()) => self.aggregate(function, &name, span),
+            _ if function.over.is_some() => self.window_function(function, &name, span),
+            _ if WINDOW_FUNCTIONS.contains(&name.as_str()) => {
+                fail(span, format!("expected OVER after {name}(..)"))
+            }
+            "EXISTS" => self.exists(&arguments(function)?, span),
+            "GROUPING" | "GROUPING_ID" | "GROUP_ID" => {
+                self.grouping(&name, &arguments(function)?, span)
+            }
+            "PROCTIME" => {
+                self.needs(
+                    Level::Clock,
+                    "PROCTIME()",
+                    "a SELECT or as a whole column of a source",
                     span,
-                    "PROCTIME() takes no arguments, and needs an input that only inserts",
-                );
-            }
-            self.found.clock.get_or_insert(span);
-            return Ok(Some(column(self.input.names.len(), &Type::Timestamp)));
-        } else if GROUP_WINDOWS.contains(&stem) {
-            let Some(which) = ["START", "END", "ROWTIME"].iter().position(|it| *it == suffix)
-            else {
-                let expected = format!("expected {stem}_START, {stem}_END or {stem}_ROWTIME");
-                return match suffix {
-                    "PROCTIME" => {
-                        fail(span, format!("{name} is not supported; use {stem}_ROWTIME"))
-                    }
-                    _ => fail(span, expected),
-                };
-            };
-            needs(Level::Aggregates, &name, "the select list, HAVING and ORDER BY")?;
-            let (time, window) = self.time_and_window(function, stem)?;
-            (Deferred::Bound(time, window, which), Type::Timestamp)
-        } else {
-            return Ok(None);
-        };
-        self.defer(call, &ty, span).map(Some)
-    }
-
-    fn aggregate(&mut self, ast: &Function, function: Aggregation, span: Span) -> Result<Call> {
-        use Aggregation::{Avg, Count, Max, Min, Sum};
-        let (arguments, distinct) = arguments(ast, true)?;
-        let level = if ast.over.is_some() { Level::Aggregates } else { Level::Clock };
-        let mut argument = arguments.first().map(|it| self.located(it, level)).transpose()?;
-        let filter = self.condition(ast.filter.as_deref(), level)?;
-        // COUNT(1) is COUNT(*).
-        argument.take_if(|it| function == Count && !distinct && it.expr.as_integer().is_some());
-        let ty = match (function, argument.as_ref().map_or(&Type::Null, |it| &it.expr.ty)) {
-            (Count, _) => Type::BigInt,
-            (Sum, Type::Decimal(_, scale)) => Type::Decimal(38, *scale),
-            (Avg, Type::Decimal(_, scale)) => Type::Decimal(38, (*scale).max(6)),
-            (Sum | Avg, ty @ (Type::Int | Type::BigInt | Type::Double)) => ty.clone(),
-            (Sum | Avg, ty) => {
-                return fail(span, format!("{} takes a number, found {ty}", name_of(ast)));
-            }
-            (Min | Max, ty @ (Type::Array(_) | Type::Row(_))) => {
-                return fail(span, format!("{} takes a scalar, found {ty}", name_of(ast)));
-            }
-            (Min | Max, ty) => ty.clone(),
-        };
-        let mut add = |operand: Located| match ast.over {
-            Some(_) => self.over_operand(operand, span),
-            None => self.operand(operand.expr, span),
-        };
-        Ok(Call {
-            function,
-            argument: argument.map(&mut add).transpose()?,
-            distinct: distinct && !matches!(function, Min | Max),
-            filter: filter.map(add).transpose()?,
-            ty,
-        })
-    }
-
-    fn over_call(&mut self, function: &Function, span: Span) -> Result<(OverCall, Type)> {
-        let name = name_of(function);
-        if let Some((_, aggregation)) = AGGREGATES.iter().find(|(it, _)| *it == name) {
-            let call = self.aggregate(function, *aggregation, span)?;
-            return Ok((OverCall::Aggregate(call.clone()), call.ty));
-        }
-        let arguments = arguments(function, false)?.0;
-        match (name.as_str(), arguments.len()) {
-            ("ROW_NUMBER", 0) => return Ok((OverCall::RowNumber, Type::BigInt)),
-            ("ROW_NUMBER", _) => return fail(span, "ROW_NUMBER takes no arguments"),
-            ("LAG" | "LEAD", 1..=3) => {}
-            ("LAG" | "LEAD", _) => {
-                return fail(span, format!("expected {name}(value [, offset [, default]])"));
-            }
-            _ => {
-                let names = [&AGGREGATES.map(|(name, _)| name)[..], &ONLY_OVER].concat();
-                let message =
-                    format!("expected one of {} before OVER, found {name}", names.join(", "));
-                return fail(span, message + &suggest(&name, names));
-            }
-        }
-        let mut value = self.located(arguments[0], Level::Aggregates)?;
-        let offset = arguments.get(1).map_or(Ok(1), |ast| self.rows(ast, MAX_OFFSET))?;
-        let mut default = Value::Null;
-        if let Some(ast) = arguments.get(2) {
-            let expr = self.bind(ast, Level::Columns)?;
-            let Some(ty) = common_type(&value.expr.ty, &expr.ty) else {
-                return fail(
-                    position(ast),
-                    format!("expected {}, found {}", value.expr.ty, expr.ty),
-                );
-            };
-            default = constant(expr, &ty, position(ast))?;
-            value.expr = value.expr.cast(&ty).or_else(|message| fail(span, message))?;
-        }
-        let ty = value.expr.ty.clone();
-        let column = self.over_operand(value, span)?;
-        Ok(match name.as_str() {
-            "LAG" => (OverCall::Lag { column, offset, default }, ty),
-            _ => (OverCall::Lead { column, offset, default }, ty),
-        })
-    }
-
-    fn rows(&mut self, ast: &ast::Expr, most: i64) -> Result<u64> {
-        let expr = self.bind(ast, Level::Columns)?;
-        match (expr.as_integer(), expr.ty) {
-            (Some(rows @ 0..), Type::Int | Type::BigInt) if rows <= most => Ok(rows.unsigned_abs()),
-            _ => {
-                fail(position(ast), format!("expected a constant number of rows from 0 to {most}"))
-            }
-        }
-    }
-
-    fn over(&mut self, window: &WindowType, call: &OverCall, span: Span) -> Result<Over> {
-        let (mut specs, mut base) = match window {
-            WindowType::WindowSpec(spec) => (vec![spec], spec.window_name.as_ref()),
-            WindowType::NamedWindow(name) => (Vec::new(), Some(name)),
-        };
-        let mut known = self.windows;
-        while let Some(name) = base {
-            let Some(index) = known.iter().rposition(|it| it.name.value == name.value) else {
-                return unknown("window", name, known.iter().map(|it| it.name.value.as_str()));
-            };
-            // Each use binds the window's text again.
-            self.budget.spend(known[index].bytes / 4, span)?;
-            specs.push(&known[index].spec);
-            base = known[index].spec.window_name.as_ref();
-            known = &known[..index];
-        }
-        let mut partition = Vec::new();
-        let mut order = Vec::new();
-        let mut frame = None;
-        for spec in specs {
-            if !partition.is_empty() && !spec.partition_by.is_empty()
-                || !order.is_empty() && !spec.order_by.is_empty()
-                || frame.is_some() && spec.window_frame.is_some()
-            {
-                return fail(span, "a window cannot replace a clause of the window that it names");
-            }
-            let mut operand = |ast| {
-                self.located(ast, Level::Aggregates).and_then(|it| self.over_operand(it, span))
-            };
-            for ast in &spec.partition_by {
-                partition.push(operand(ast)?);
-            }
-            for key in &spec.order_by {
-                order.push(sort_key(key, operand(&key.expr)?));
-            }
-            frame = frame.or(spec.window_frame.as_ref());
-        }
-        if order.is_empty() {
-            return fail(span, "expected ORDER BY in OVER");
-        }
-        let frame = frame.map_or(Ok(Frame::Range(None)), |frame| self.frame(frame, span))?;
-        // By the standard, a frame applies only to aggregates.
-        let frame = if matches!(call, OverCall::Aggregate(_)) { frame } else { Frame::Rows(None) };
-        Ok(Over { partition, order, frame })
-    }
-
-    fn frame(&mut self, frame: &WindowFrame, span: Span) -> Result<Frame> {
-        use WindowFrameBound::{CurrentRow, Preceding};
-        use WindowFrameUnits::{Range, Rows};
-        Ok(
-            match (frame.units, &frame.start_bound, frame.end_bound.as_ref().unwrap_or(&CurrentRow))
-            {
-                (Rows, CurrentRow, CurrentRow) => Frame::Rows(Some(0)),
-                (Range, CurrentRow, CurrentRow) => Frame::Range(Some(0)),
-                (Rows, Preceding(rows), CurrentRow) => Frame::Rows(
-                    rows.as_ref().map(|ast| self.rows(ast, i32::MAX.into())).transpose()?,
-                ),
-                (Range, Preceding(range), CurrentRow) => {
-                    Frame::Range(range.as_ref().map(|ast| self.interval(ast, 0)).transpose()?)
+                )?;
+                if !arguments(function)?.is_empty() || self.input.plan.updating {
+                    let message =
+                        "PROCTIME() takes no arguments, and needs an input that only inserts";
+                    return fail(span, message);
                 }
-                _ => {
+                self.found.clock.get_or_insert(span);
+                Ok(column(self.input.names.len(), &Type::Timestamp))
+            }
+            "UNIX_TIMESTAMP" if !operands(function).is_ok_and(|it| it.is_empty()) => {
+                return Ok(None);
+            }
+            "NOW"
+            | "CURRENT_TIMESTAMP"
+            | "CURRENT_ROW_TIMESTAMP"
+            | "LOCALTIMESTAMP"
+            | "CURRENT_DATE"
+            | "CURRENT_TIME"
+            | "LOCALTIME"
+            | "UNIX_TIMESTAMP" => self.clock(function, &name, span),
+            "CURRENT_WATERMARK" => self.watermark(&arguments(function)?, span),
+            _ if GROUP_WINDOWS.contains(&stem) => {
+                let which =
+                    ["START", "END", "ROWTIME", "PROCTIME"].iter().position(|it| *it == suffix);
+                let Some(which) = which else {
                     return fail(
                         span,
-                        "expected ROWS or RANGE BETWEEN .. PRECEDING AND CURRENT ROW",
+                        format!("expected {stem}_START, {stem}_END or {stem}_ROWTIME"),
                     );
-                }
-            },
-        )
+                };
+                self.needs(Level::Aggregates, &name, AFTER_GROUPING, span)?;
+                let (time, window) = self.time_and_window(function, stem)?;
+                self.defer(Deferred::Bound(time, window, which.min(2)), &Type::Timestamp, span)
+            }
+            _ => return Ok(None),
+        }
+        .map(Some)
+    }
+
+    /// NOW() and its relatives.
+    fn clock(&mut self, function: &Function, name: &str, span: Span) -> Result<Expr> {
+        if arguments(function)?.iter().any(|precision| precision.to_string() != "3") {
+            return fail(
+                span,
+                format!("{name} has milliseconds, and takes no other precision; use CAST"),
+            );
+        }
+        let now = if let Some(now) = &self.now {
+            now.clone()
+        } else {
+            self.needs(Level::Clock, name, "the clauses of a SELECT other than FROM", span)?;
+            self.attach(Attached::Stamp(Stamp::LogTime), &Type::Timestamp, span)?
+        };
+        match name {
+            "CURRENT_DATE" => now.cast(&Type::Date),
+            "CURRENT_TIME" | "LOCALTIME" => now.cast(&Type::Date /*TIME*/),
+            "UNIX_TIMESTAMP" => {
+                Ok(call("EXTRACT", [literal(Value::String("EPOCH".into()), Type::String), now]))
+            }
+            _ => Ok(now),
+        }
+        .or_else(|message| fail(span, message))
+    }
+
+    fn watermark(&mut self, arguments: &[&ast::Expr], span: Span) -> Result<Expr> {
+        self.needs(Level::Clock, "CURRENT_WATERMARK", "a SELECT", span)?;
+        let time = match arguments {
+            [time] => self.bind(time, Level::Columns)?.as_column(),
+            _ => None,
+        };
+        let roles = self.input.plan.roles();
+        if !time.and_then(|time| roles.get(time)).is_some_and(|role| role.is_event_time()) {
+            return fail(span, "CURRENT_WATERMARK takes a column with a WATERMARK, or window_time");
+        }
+        self.attach(Attached::Stamp(Stamp::Watermark), &Type::Timestamp, span)
     }
 
     /// The time and window of a key such as `TUMBLE(ts, INTERVAL '1' HOUR)`, Flink's older syntax.
@@ -296,7 +193,7 @@ impl Scope<'_> {
 
     fn time_and_window(&mut self, function: &Function, kind: &str) -> Result<(Expr, Window)> {
         let span = function.name.span();
-        let arguments = arguments(function, false)?.0;
+        let arguments = arguments(function)?;
         let (count, usage) =
             if kind == "HOP" { (3, "time, slide, size") } else { (2, "time, interval") };
         if arguments.len() != count {

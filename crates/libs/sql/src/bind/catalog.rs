@@ -6,7 +6,7 @@ use sqlparser::ast::Ident;
 
 use super::binder::Binder;
 use crate::error::{START, SqlError, fail};
-use crate::expr::function_names;
+use crate::expr::{AGGREGATES, WINDOW_FUNCTIONS, function_names};
 use crate::pace::Pace;
 use crate::parse::statement::{Definition, Object, Options, Syntax, parse};
 use crate::parse::{KEYWORDS, RESERVED};
@@ -100,7 +100,7 @@ impl Catalog {
     }
 
     fn binder(&self) -> Binder<'_> {
-        Binder::new(&self.definitions, &self.pace)
+        Binder::new(&self.definitions, &self.pace, self.now)
     }
 
     /// Checks a CREATE SOURCE or CREATE VIEW and adds it. An existing name is an error, unless the
@@ -145,7 +145,7 @@ impl Catalog {
                 }
             }
             Syntax::Insert { name, if_not_exists, stream, options, query } => {
-                let query = binder.outermost(&query, true)?;
+                let query = binder.outermost(&query, true, sql)?;
                 let options = texts(options);
                 Statement::Insert {
                     name,
@@ -157,7 +157,7 @@ impl Catalog {
                 }
             }
             Syntax::Select { query, continuous, explain } => {
-                let query = binder.outermost(&query, continuous)?;
+                let query = binder.outermost(&query, continuous, sql)?;
                 if explain { Statement::Explain(query) } else { Statement::Select(query) }
             }
             Syntax::Drop { object, name, if_exists } => Statement::Drop { object, name, if_exists },
@@ -186,6 +186,7 @@ impl Catalog {
     /// Keywords and functions in alphabetical order, for completion.
     pub fn words() -> Vec<&'static str> {
         let words = RESERVED.split(' ').chain(KEYWORDS.split(' ')).chain(function_names());
+        let words = words.chain([AGGREGATES, WINDOW_FUNCTIONS].concat());
         words.collect::<BTreeSet<_>>().into_iter().collect()
     }
 }

@@ -1,16 +1,16 @@
-//! Plans what makes and combines tables: VALUES, UNION, window functions and joins.
+//! Plans what makes and combines tables: VALUES, set operations, window functions, UNNEST and joins.
 
 use sqlparser::ast;
 use sqlparser::tokenizer::Span;
 
 use super::calls::is_proctime;
-use super::relation::{Budget, Name, Relation, check_time, check_width, constant};
-use super::scope::{Level, Scope};
+use super::relation::{Budget, Name, Relation, check_time, check_width, constant, timed};
+use super::scope::{INNER, Level, Scope};
 use crate::error::{Result, fail};
 use crate::expr::{Expr, common_type, position};
-use crate::parse::query::{Join, Windows};
+use crate::parse::query::{Alias, Join, SetOperator, Windows};
 use crate::plan::{JoinKind, Plan, Step};
-use crate::rewrite::build::WINDOW_COLUMNS;
+use crate::rewrite::build::{WINDOW_COLUMNS, element_type};
 use crate::rewrite::join::temporal;
 use crate::value::{Column, Type};
 use crate::zone::Zones;
@@ -52,30 +52,37 @@ pub(super) fn values(rows: &[(Span, Vec<ast::Expr>)], budget: &mut Budget) -> Re
     Ok(Relation { plan: Plan::leaf(Step::Values(rows), columns), names })
 }
 
-pub(super) fn union(
+pub(super) fn combine(
     left: Relation,
     right: Relation,
-    distinct: bool,
+    operator: SetOperator,
     span: Span,
 ) -> Result<Relation> {
     let mut columns = left.plan.columns.clone();
     widen(&mut columns, &right.plan.identity(), span)?;
+    let step = match operator {
+        SetOperator::Union { .. } => Step::Union,
+        SetOperator::Intersect { all } => Step::SetOperation { except: false, all },
+        SetOperator::Except { all } => Step::SetOperation { except: true, all },
+    };
     let mut inputs = Vec::new();
     for plan in [left.plan, right.plan] {
         let casts = plan.identity().into_iter().zip(&columns).map(|(expr, it)| expr.cast(&it.ty));
         let casts = casts.collect::<Result<_, _>>().or_else(|message| fail(span, message))?;
         match plan.project(casts) {
-            Plan { step: Step::Union, inputs: parts, .. } => inputs.extend(parts),
+            Plan { step: Step::Union, inputs: parts, .. } if step == Step::Union => {
+                inputs.extend(parts)
+            }
             plan => inputs.push(plan),
         }
     }
-    let plan = Plan::node(Step::Union, inputs);
+    let plan = Plan::node(step, inputs);
+    let distinct = operator == SetOperator::Union { all: false };
     Ok(Relation { plan: if distinct { plan.distinct() } else { plan }, names: left.names })
 }
 
 pub(super) fn windows(input: Relation, call: &Windows, budget: &mut Budget) -> Result<Relation> {
     let time = input.find(None, &call.time)?;
-    check_time(&input.plan, time, "a window", call.time.span)?;
     let partition = call.partition.iter().map(|name| input.find(None, name));
     let partition = partition.collect::<Result<_>>()?;
     let intervals: Vec<_> = call.intervals.iter().collect();
@@ -87,7 +94,7 @@ pub(super) fn windows(input: Relation, call: &Windows, budget: &mut Budget) -> R
         name.hidden |= WINDOW_COLUMNS.contains(&name.column.as_str());
     }
     names.extend(WINDOW_COLUMNS.map(Name::new));
-    let plan = input.plan.driven_by(time);
+    let plan = timed(input.plan, time, "a window", call.time.span, budget)?;
     let Some(zone) = &call.zone else {
         return Ok(Relation { plan: plan.then(Step::Windows { time, window, partition }), names });
     };
@@ -98,25 +105,95 @@ pub(super) fn windows(input: Relation, call: &Windows, budget: &mut Budget) -> R
     Ok(Relation { plan: plan.pick((0..=names.len()).filter(|n| *n != local)), names })
 }
 
-pub(super) fn join(
+/// Joins each row with the elements of its own array or map.
+pub(super) fn unnest(
     left: Relation,
-    right: Relation,
+    (list, numbered): (&ast::Expr, bool),
     join: &Join,
     budget: &mut Budget,
 ) -> Result<Relation> {
-    check_width(left.names.len() + right.names.len(), join.span)?;
-    if let Some(table) = right.tables().find(|table| left.tables().any(|other| other == *table)) {
+    let expr = Scope::new(&left, budget).bind(list, Level::Columns)?;
+    let Some(element) = element_type(&expr.ty) else {
+        return fail(position(list), format!("UNNEST takes an ARRAY or a MAP, found {}", expr.ty));
+    };
+    let column = left.names.len();
+    let mut exprs = left.plan.identity();
+    let outer = join.kind == JoinKind::Left;
+    let plan = left.plan.append(expr).then(Step::Unnest { column, outer, kept: true });
+    let given = join.alias.as_ref().map_or(0, |it| it.columns.len());
+    let mut names = Vec::new();
+    match &element {
+        // One name stands for the whole ROW.
+        Type::Row(fields) if given != 1 + usize::from(numbered) || fields.len() == 1 => {
+            names.extend(fields.iter().map(|field| Name::new(&field.name)));
+            exprs.extend((0..fields.len()).map(|n| plan.column(column + 1).field(n)));
+        }
+        _ => {
+            names.push(Name::new(join.alias.as_ref().map_or("EXPR$0", |it| &it.name.value)));
+            exprs.push(plan.column(column + 1));
+        }
+    }
+    if numbered {
+        names.push(Name::new("ORDINALITY"));
+        exprs.push(plan.column(column + 2));
+    }
+    let mut right = Relation { names, ..Relation::unit() };
+    join.alias.iter().try_for_each(|alias: &Alias| right.rename(alias))?;
+    let both =
+        Relation { plan: plan.project(exprs), names: joined_names(&left.names, &right, join)? };
+    let on = Scope::new(&both, budget).condition(join.on.as_deref(), Level::Columns)?;
+    let on = on.map(|it| it.expr).filter(|on| !on.clone().conjuncts().is_empty());
+    if join.kind.pads(0)
+        || outer && on.is_some()
+        || join.natural
+        || !join.using.is_empty()
+        || join.as_of.is_some()
+    {
+        let message =
+            "this join with UNNEST is not supported; use CROSS JOIN or LEFT JOIN .. ON TRUE";
+        return fail(join.span, message);
+    }
+    Ok(Relation { plan: both.plan.filter(on), names: both.names })
+}
+
+fn joined_names(left: &[Name], right: &Relation, join: &Join) -> Result<Vec<Name>> {
+    check_width(left.len() + right.names.len(), join.span)?;
+    if let Some(table) =
+        right.tables().find(|table| left.iter().any(|it| it.table.as_deref() == Some(table)))
+    {
         return fail(join.span, format!("FROM has two tables named `{table}`; use an alias"));
+    }
+    Ok([left, &right.names].concat())
+}
+
+/// A LATERAL subquery has the conditions `lateral`, and columns for them after its named ones.
+pub(super) fn join(
+    left: Relation,
+    (right, mut lateral): (Relation, Vec<Expr>),
+    join: &Join,
+    budget: &mut Budget,
+) -> Result<Relation> {
+    if !lateral.is_empty() && (join.kind.pads(0) || join.as_of.is_some()) {
+        return fail(join.span, "this join with LATERAL is not supported; use JOIN or LEFT JOIN");
     }
     let columns = [&left.plan.columns[..], &right.plan.columns].concat();
     let mut both = Relation {
         plan: Plan::leaf(Step::Values(Vec::new()), columns),
-        names: [&left.names[..], &right.names].concat(),
+        names: joined_names(&left.names, &right, join)?,
     };
+    let names = left.names.iter().filter(|it| join.natural && !it.hidden);
+    let names = names.map(|it| ast::Ident::with_span(join.span, &it.column));
+    let shared = names.filter(|name| right.knows(std::slice::from_ref(name)));
+    let using: Vec<_> = shared.chain(join.using.iter().cloned()).collect();
     let on = Scope::new(&both, budget).condition(join.on.as_deref(), Level::Columns)?;
     let mut on = on.map(|it| it.expr.conjuncts()).unwrap_or_default();
+    let width = left.names.len();
+    lateral
+        .iter_mut()
+        .for_each(|it| it.renumber(|n| n.checked_sub(INNER).map_or(n, |n| width + n)));
+    on.append(&mut lateral);
     let mut merged = Vec::new();
-    for name in &join.using {
+    for name in &using {
         let pair = [left.find(None, name)?, left.names.len() + right.find(None, name)?];
         if both.names[pair[0]].hidden {
             return fail(name.span, format!("USING names `{}` twice", name.value));
@@ -138,8 +215,8 @@ pub(super) fn join(
                 .or_else(|it| fail(join.span, it))?
         }
     };
-    merged.extend(plan.identity());
-    let names = join.using.iter().map(|name| Name::new(&name.value)).chain(both.names).collect();
+    merged.extend(plan.identity().into_iter().take(both.names.len()));
+    let names = using.iter().map(|name| Name::new(&name.value)).chain(both.names).collect();
     Ok(Relation { plan: plan.project(merged), names })
 }
 

@@ -3,16 +3,21 @@
 //! `catalog` is the entrance. `binder` follows the nesting of queries and views, and the other files
 //! each plan one construct over inputs that are already planned.
 
+mod aggregates;
 mod automaton;
 mod binder;
 mod calls;
 mod catalog;
+mod correlation;
 mod from;
+mod group;
+mod over;
 mod pattern;
 mod relation;
 mod scope;
 mod select;
 mod source;
+mod subqueries;
 #[cfg(test)]
 mod tests;
 

@@ -11,7 +11,7 @@ use sqlparser::ast::{
 use sqlparser::tokenizer::Span;
 
 use super::automaton::compile;
-use super::relation::{Budget, Name, Relation, check_time, check_width, unknown};
+use super::relation::{Budget, Name, Relation, check_width, timed, unknown};
 use super::scope::{Scope, sort_key};
 use crate::error::{Result, fail};
 use crate::expr::{self, Expr, ExprKind, position};
@@ -91,7 +91,9 @@ pub(super) fn recognize(
         columns: Vec::new(),
     };
     let read = navigator.complete(&mut pattern);
-    let plan = measured(input.plan.clone().driven_by(time).pick(read), pattern, measures);
+    let span = position(&syntax.order[0].expr);
+    let plan = timed(input.plan.clone(), time, "ORDER BY in MATCH_RECOGNIZE", span, budget)?;
+    let plan = measured(plan.pick(read), pattern, measures);
     Ok(Relation { plan: plan.or_else(|message| fail(syntax.span, message))?, names })
 }
 
@@ -105,7 +107,6 @@ fn order(input: &Relation, syntax: &Recognize) -> Result<(usize, Vec<SortKey>)> 
         keys.push(sort_key(key, input.find(None, name)?));
     }
     let (first, span) = (keys.remove(0), position(&syntax.order[0].expr));
-    check_time(&input.plan, first.column, "ORDER BY in MATCH_RECOGNIZE", span)?;
     if first.descending {
         return fail(span, "expected the time attribute in ascending order");
     }
@@ -361,7 +362,7 @@ impl<'a> Navigator<'a> {
             (Min | Max, ty) if !matches!(ty, Type::Array(_) | Type::Row(_)) => ty.clone(),
             (_, ty) => return fail(span, format!("{} does not take {ty}", name_of(call))),
         };
-        let call = Call { function, argument: Some(0), distinct: false, filter: None, ty };
+        let call = Call::new(function, Some(0), ty);
         self.fold(variable, expr, Fold::Aggregate(call), span)
     }
 

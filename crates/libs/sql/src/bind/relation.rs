@@ -10,6 +10,7 @@ use crate::expr::{Expr, ExprKind, Input};
 use crate::pace::Pace;
 use crate::parse::query::Alias;
 use crate::plan::{Plan, Step};
+use crate::rewrite::scalar::call;
 use crate::value::{Column, Type, Value};
 
 /// The columns of one table, and the keys and calls of one SELECT.
@@ -25,6 +26,10 @@ const WORK_STEPS: u64 = 16;
 
 /// Bounds the time and memory of planning, since names let a short text stand for a large plan.
 pub(super) struct Budget {
+    /// Whether the query ends. It may then wait for the end of its input.
+    pub(super) ends: bool,
+    /// When a query that ends begins, if that is known.
+    pub(super) now: Option<i64>,
     spent: usize,
     pace: Pace,
     /// The memory of the catalog.
@@ -32,8 +37,8 @@ pub(super) struct Budget {
 }
 
 impl Budget {
-    pub(super) const fn new(pace: Pace, held_bytes: usize) -> Self {
-        Self { spent: 0, pace, held_bytes }
+    pub(super) const fn new(pace: Pace, held_bytes: usize, now: Option<i64>) -> Self {
+        Self { ends: true, now, spent: 0, pace, held_bytes }
     }
 
     /// Counts the nodes of an expression and the fields in their types.
@@ -177,6 +182,12 @@ impl Relation {
         }
     }
 
+    /// Whether a path begins with one of its columns, or with one of its tables.
+    pub(super) fn knows(&self, path: &[Ident]) -> bool {
+        self.names.iter().any(|it| !it.hidden && it.column == path[0].value)
+            || path.len() > 1 && self.tables().any(|table| table == path[0].value)
+    }
+
     pub(super) fn tables(&self) -> impl Iterator<Item = &str> {
         self.names.iter().filter_map(|name| name.table.as_deref())
     }
@@ -227,6 +238,28 @@ pub(super) fn unknown<'a, T>(
         hint = format!("; expected one of `{}`{more}", candidates.join("`, `"));
     }
     fail(name.span, format!("unknown {what} `{}`{hint}", name.value))
+}
+
+/// The plan with a watermark that applies to the column `time`, as `operator` needs it. In a query that
+/// ends, that may be any TIMESTAMP; its rows with NULL are then left out.
+pub(super) fn timed(
+    plan: Plan,
+    time: usize,
+    operator: &str,
+    span: Span,
+    budget: &Budget,
+) -> Result<Plan> {
+    match check_time(&plan, time, operator, span) {
+        Ok(()) => Ok(plan.driven_by(time)),
+        Err(error) if !budget.ends => Err(error),
+        Err(_) if plan.columns[time].ty == Type::Timestamp => {
+            let is_known = call("IS NOT NULL", [plan.column(time)]);
+            Ok(plan.filter(Some(is_known)).then(Step::Settle { time }))
+        }
+        Err(_) => {
+            fail(span, format!("{operator} needs a TIMESTAMP(3), found {}", plan.columns[time].ty))
+        }
+    }
 }
 
 /// Checks that a column can serve as the time of `operator`.

@@ -1,6 +1,6 @@
 //! Binds the expressions of one SELECT against its input.
 //!
-//! The result of an aggregate or of an OVER call is not a column of that input. It stands in the
+//! The result of an aggregate, an OVER call or a subquery is not a column of that input. It stands in the
 //! expression as a column from `DEFERRED` on, until its operator is planned.
 
 use std::collections::BTreeMap;
@@ -12,12 +12,67 @@ use super::relation::{Budget, Relation, check_width};
 use crate::error::{Result, fail};
 use crate::expr::{self, Expr, position};
 use crate::parse::query::NamedWindow;
-use crate::plan::{Call, Frame, OverCall, SortKey, Window};
+use crate::plan::{Call, Extent, JoinKind, OverCall, Plan, SortKey, Stamp, Window};
 use crate::rewrite::build::intern;
-use crate::rewrite::scalar::{MAX_DURATION, column};
+use crate::rewrite::scalar::{MAX_DURATION, column, integer};
 use crate::value::Type;
 
 pub(super) const DEFERRED: usize = 1 << 20;
+/// From here on, the columns of a subquery's result.
+pub(super) const INNER: usize = 1 << 21;
+/// In a subquery, this is added to the numbers of the enclosing query.
+pub(super) const OUTER: usize = 1 << 22;
+
+/// The columns that deferred calls, and those of enclosing queries, have become.
+pub(super) type Places = BTreeMap<usize, usize>;
+
+pub(super) fn relocate(expr: &mut Expr, places: &Places) {
+    expr.renumber(|n| *places.get(&n).unwrap_or(&n));
+}
+
+/// The queries around a subquery, from the inside.
+#[derive(Clone, Copy)]
+pub(super) struct Outer<'a> {
+    pub(super) input: &'a Relation,
+    pub(super) parent: Option<&'a Self>,
+    /// Whether the result will be grouped or limited for each outer row.
+    pub(super) keyed: bool,
+}
+
+/// A subquery, for all rows of the enclosing query at once.
+pub(super) struct Subplan {
+    pub(super) id: usize,
+    pub(super) plan: Plan,
+    /// The number of selected columns; the others serve `on`.
+    pub(super) width: usize,
+    /// Which of its rows, from `INNER` on, belong to a row of the enclosing query.
+    pub(super) on: Vec<Expr>,
+    /// If it stands for one value: that value.
+    pub(super) value: Option<Expr>,
+}
+
+/// A column that an operator appends to the rows.
+#[derive(Clone, PartialEq)]
+pub(super) enum Attached {
+    Stamp(Stamp),
+    /// With a position in `Scope::subplans`.
+    Join {
+        subplan: usize,
+        kind: JoinKind,
+        on: Vec<Expr>,
+    },
+}
+
+/// GROUP BY. Its columns are positions in `Found::operands`.
+#[derive(Default)]
+pub(super) struct Grouping {
+    pub(super) keys: Vec<usize>,
+    /// Empty without GROUP BY.
+    pub(super) sets: Vec<Vec<usize>>,
+    pub(super) window: Option<(usize, Window, Span)>,
+    /// How many deferred columns the keys have.
+    pub(super) deferred: usize,
+}
 
 #[derive(PartialEq)]
 pub(super) enum Deferred {
@@ -27,13 +82,17 @@ pub(super) enum Deferred {
     Bound(Expr, Window, usize),
     /// Its columns are positions in `Scope::over_operands`.
     Over(Over, OverCall),
+    /// The number of a row's grouping set, from 1.
+    Set,
+    /// It is computed before WHERE if it is `early`, or else after GROUP BY.
+    Attached { column: Attached, early: bool },
 }
 
 #[derive(Clone, PartialEq)]
 pub(super) struct Over {
     pub(super) partition: Vec<usize>,
     pub(super) order: Vec<SortKey>,
-    pub(super) frame: Frame,
+    pub(super) extent: Extent,
 }
 
 /// What an expression may contain. Each level includes those before it.
@@ -55,11 +114,17 @@ pub(super) struct Scope<'a> {
     pub(super) input: &'a Relation,
     pub(super) budget: &'a mut Budget,
     pub(super) windows: &'a [NamedWindow],
+    pub(super) outer: Option<&'a Outer<'a>>,
+    pub(super) subplans: &'a [Subplan],
+    /// The subqueries of the conditions that a row must fulfil, where FALSE and NULL are the same.
+    pub(super) required: Vec<usize>,
+    /// The current time, if it needs no operator.
+    pub(super) now: Option<Expr>,
     /// The select list, in the clauses that see its names.
     pub(super) aliases: Vec<(String, Expr)>,
     pub(super) level: Level,
     pub(super) found: Found,
-    mentions: BTreeMap<usize, Span>,
+    pub(super) mentions: BTreeMap<usize, Span>,
 }
 
 /// What the expressions need besides the columns of the input.
@@ -68,18 +133,35 @@ pub(super) struct Found {
     /// PROCTIME(), as the column after those of the input.
     pub(super) clock: Option<Span>,
     pub(super) deferred: Vec<(Deferred, Span)>,
+    pub(super) grouping: Grouping,
     /// The input of the aggregation: keys, arguments and filters.
     pub(super) operands: Vec<Expr>,
     /// The arguments, partitions and sort keys of OVER calls.
     pub(super) over_operands: Vec<Located>,
 }
 
+impl Found {
+    pub(super) fn exprs(&mut self) -> impl Iterator<Item = &mut Expr> {
+        let deferred = self.deferred.iter_mut().flat_map(|(deferred, _)| match deferred {
+            Deferred::Attached { column: Attached::Join { on, .. }, .. } => &mut on[..],
+            Deferred::Bound(time, ..) => std::slice::from_mut(time),
+            _ => &mut [],
+        });
+        let over = self.over_operands.iter_mut().map(|it| &mut it.expr);
+        deferred.chain(over).chain(&mut self.operands)
+    }
+}
+
 impl<'a> Scope<'a> {
     pub(super) fn new(input: &'a Relation, budget: &'a mut Budget) -> Self {
         Self {
             input,
+            now: budget.now.filter(|_| budget.ends).map(|now| integer(now, Type::Timestamp)),
             budget,
             windows: &[],
+            outer: None,
+            subplans: &[],
+            required: Vec::new(),
             aliases: Vec::new(),
             level: Level::Columns,
             found: Found::default(),
@@ -148,6 +230,28 @@ impl<'a> Scope<'a> {
         check_width(deferred.len(), span).map(|()| column(DEFERRED + index, ty))
     }
 
+    /// The level of an operand that is evaluated before OVER.
+    pub(super) fn operand_level(&self) -> Level {
+        if self.level == Level::Over { Level::Aggregates } else { self.level }
+    }
+
+    pub(super) fn attach(&mut self, column: Attached, ty: &Type, span: Span) -> Result<Expr> {
+        let early = Deferred::Attached { column: column.clone(), early: true };
+        let keys = &self.found.deferred[..self.found.grouping.deferred];
+        let early = self.level <= Level::Clock || keys.iter().any(|(it, _)| *it == early);
+        self.defer(Deferred::Attached { column, early }, ty, span)
+    }
+
+    /// A column of the input, or else of the nearest enclosing query that has it.
+    pub(super) fn column(&self, path: &[Ident]) -> Result<Expr> {
+        let around = std::iter::successors(self.outer, |outer| outer.parent).map(|it| it.input);
+        let mut inputs = std::iter::once(self.input).chain(around).enumerate();
+        let (depth, input) = inputs.find(|(_, it)| it.knows(path)).unwrap_or((0, self.input));
+        let mut expr = input.resolve(path)?;
+        expr.renumber(|n| n + depth * OUTER);
+        Ok(expr)
+    }
+
     fn name(&mut self, path: &[Ident]) -> Result<Expr> {
         let Ident { value, span, .. } = &path[0];
         let mut aliased =
@@ -163,13 +267,14 @@ impl<'a> Scope<'a> {
             }
             let mut calls = expr.reads().filter_map(|n| n.checked_sub(DEFERRED));
             if self.level < Level::Over
-                && calls.any(|n| matches!(self.found.deferred[n].0, Deferred::Over(..)))
+                && calls
+                    .any(|n| matches!(self.found.deferred.get(n), Some((Deferred::Over(..), _))))
             {
                 return fail(*span, "OVER cannot be nested; use a subquery");
             }
             return Ok(expr.clone());
         }
-        let expr = self.input.resolve(path)?;
+        let expr = self.column(path)?;
         if expr.ty.is_nested() {
             self.budget.copy(&expr, *span)?;
         }
@@ -185,7 +290,7 @@ impl expr::Scope for Scope<'_> {
             ast::Expr::Identifier(name) => self.name(std::slice::from_ref(name)).map(Some),
             ast::Expr::CompoundIdentifier(path) => self.name(path).map(Some),
             ast::Expr::Function(function) => self.function(function),
-            _ => Ok(None),
+            _ => self.subquery(ast),
         }
     }
 }

@@ -3,53 +3,60 @@
 //! All clauses are bound first. Then come the operators, in the order of the standard: WHERE, GROUP BY,
 //! HAVING, OVER, QUALIFY, the select list, DISTINCT.
 
-use std::collections::BTreeMap;
-
-use sqlparser::ast::{self, OrderByExpr};
+use sqlparser::ast::{self, Ident, OrderByExpr};
 use sqlparser::tokenizer::Span;
 
-use super::relation::{Budget, Name, Relation, check_time, check_width, unknown};
-use super::scope::{DEFERRED, Deferred, Found, Level, Located, Over, Scope, place, sort_key};
+use super::correlation::{Link, attach, decorrelate};
+use super::group::{aggregate, ordinal};
+use super::over::{numbered, overs};
+use super::relation::{Budget, Name, Relation, check_width, unknown};
+use super::scope::{Deferred, Level, Located, Outer, Scope, Subplan, place, relocate, sort_key};
 use crate::error::{Result, fail};
 use crate::expr::{Expr, position};
 use crate::parse::query::{Item, NamedWindow, Select};
-use crate::plan::{Frame, OverCall, Plan, SortKey, Step, Table, Window};
-use crate::rewrite::build::intern;
-use crate::rewrite::group::window_end;
-use crate::rewrite::roles::{Role, UNLIMITED};
-use crate::rewrite::scalar::integer;
+use crate::plan::{Frame, OverCall, SortKey, Step, Table};
+use crate::rewrite::roles::UNLIMITED;
+use crate::rewrite::scalar::{all_of, call, integer};
 use crate::value::Type;
 
-/// A relation, and the order of ORDER BY, which is not applied yet.
-pub(super) type Ordered = (Relation, Vec<SortKey>);
+/// The result of a query before ORDER BY, OFFSET and LIMIT.
+pub(super) struct Selected {
+    pub(super) relation: Relation,
+    pub(super) order: Vec<SortKey>,
+    /// Its `inner` expressions are columns of the plan.
+    pub(super) link: Link,
+    /// Whether it has at most one row for each row of the enclosing query.
+    pub(super) is_single: bool,
+}
 
-/// GROUP BY. Its columns are positions in `Found::operands`.
-#[derive(Default)]
-struct Grouping {
-    keys: Vec<usize>,
-    window: Option<(usize, Window, Span)>,
+/// What a SELECT has around and inside it.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Nesting<'a> {
+    pub(super) outer: Option<&'a Outer<'a>>,
+    pub(super) subplans: &'a [Subplan],
 }
 
 /// Sets `rank` to the position of a ROW_NUMBER that needs a limit.
 pub(super) fn select(
     input: Relation,
-    select: &Select,
-    order: &[OrderByExpr],
+    (select, order): (&Select, &[OrderByExpr]),
+    Nesting { outer, subplans }: Nesting<'_>,
     budget: &mut Budget,
     rank: &mut Option<Span>,
-) -> Result<Ordered> {
+) -> Result<Selected> {
     let mut scope = Scope::new(&input, budget);
-    scope.windows = &select.windows;
+    (scope.windows, scope.outer, scope.subplans) = (&select.windows, outer, subplans);
     for (index, NamedWindow { name, .. }) in select.windows.iter().enumerate() {
         if select.windows[..index].iter().any(|other| other.name.value == name.value) {
             return fail(name.span, format!("the window `{}` is defined twice", name.value));
         }
     }
-    let grouping = grouping(&mut scope, &select.group)?;
+    [&select.filter, &select.having].into_iter().flatten().for_each(|it| scope.require(it));
+    scope.group_by(select)?;
     let (names, mut outputs) = items(&mut scope, &select.items)?;
     let filter = scope.condition(select.filter.as_deref(), Level::Clock)?;
-    let mut having = scope.condition(select.having.as_deref(), Level::Aggregates)?;
     scope.aliases = names.iter().cloned().zip(outputs.iter().map(|it| it.expr.clone())).collect();
+    let mut having = scope.condition(select.having.as_deref(), Level::Aggregates)?;
     let mut qualify = scope.condition(select.qualify.as_deref(), Level::Over)?;
     let order = order.iter().map(|key| order_key(&mut scope, key, &mut outputs, select.distinct));
     let order = order.collect::<Result<_>>()?;
@@ -62,34 +69,54 @@ pub(super) fn select(
             an idle timeout; use window_time, or a PROCTIME() column of the source";
         return fail(span, message);
     }
+    let has = |test: fn(&Deferred) -> bool| found.deferred.iter().any(|(it, _)| test(it));
+    let groups = has(|it| !matches!(it, Deferred::Over(..) | Deferred::Attached { .. }))
+        || having.is_some()
+        || select.group.is_some();
+    let is_single = groups && select.group.is_none();
+    let keyed = groups || select.distinct || has(|it| matches!(it, Deferred::Over(..)));
+    let keyed = keyed || outer.is_some_and(|it| it.keyed);
+    let mut later: Vec<_> = outputs.iter_mut().chain(&mut having).chain(&mut qualify).collect();
+    let mut conditions = filter.map(|it| it.expr.conjuncts()).unwrap_or_default();
     let mut plan = if found.clock.is_some() { input.plan.then(Step::LogTime) } else { input.plan };
-    plan = plan.filter(filter.map(|it| it.expr));
-    let aggregates = found.deferred.iter().any(|(call, _)| !matches!(call, Deferred::Over(..)));
-    if aggregates || having.is_some() || !select.group.is_empty() {
-        let places;
-        (plan, places) = aggregate(plan, &grouping, &found)?;
-        let keys: Vec<_> = grouping.keys.iter().map(|key| &found.operands[*key]).collect();
-        let later = outputs.iter_mut().chain(&mut having).chain(&mut qualify);
-        for located in later.chain(&mut found.over_operands) {
-            regroup(located, &keys, &places, &input.names)?;
+
+    let others = later.iter_mut().map(|it| &mut it.expr).chain(found.exprs());
+    let (mut link, mut places);
+    (plan, link, places) =
+        decorrelate(plan, &mut conditions, &others.collect::<Vec<_>>(), outer, keyed);
+    plan = attach(plan, (&found, true), subplans, &mut places, budget)?;
+    let exprs = later.iter_mut().map(|it| &mut it.expr).chain(found.exprs());
+    exprs.chain(&mut conditions).chain(&mut link.inner).for_each(|it| relocate(it, &places));
+    plan = plan.filter(all_of(conditions));
+    if groups {
+        plan = aggregate(plan, &mut found, (later, &mut link), &input.names, budget)?;
+        if let Some(outer) = outer.filter(|_| is_single) {
+            plan = link.pad(plan, outer);
         }
-        plan = plan.filter(having.map(|it| it.expr));
     }
-    let (plan, places) = overs(plan, found, budget, rank)?;
-    let placed = |Located { mut expr, .. }| {
-        expr.renumber(|n| *places.get(&n).unwrap_or(&n));
+    plan = attach(plan, (&found, false), subplans, &mut places, budget)?;
+    found.exprs().for_each(|it| relocate(it, &places));
+    let placed = |Located { mut expr, .. }, places: &_| {
+        relocate(&mut expr, places);
         expr
     };
-    let plan = plan.filter(qualify.map(placed)).project(outputs.into_iter().map(placed).collect());
+    plan = plan.filter(having.map(|it| placed(it, &places)));
+    let (plan, over_places) = overs(plan, found, &link.inner, budget, rank)?;
+    places.extend(over_places);
+
+    let mut outputs: Vec<_> = outputs.into_iter().map(|it| placed(it, &places)).collect();
+    let width = outputs.len();
+    outputs.append(&mut link.inner);
+    let plan = plan.filter(qualify.map(|it| placed(it, &places))).project(outputs);
     let plan = if select.distinct { plan.distinct() } else { plan };
-    Ok((Relation { plan, names: names.into_iter().map(Name::new).collect() }, order))
+    link.inner = plan.identity().split_off(width);
+    let relation = Relation { plan, names: names.into_iter().map(Name::new).collect() };
+    Ok(Selected { relation, order, link, is_single })
 }
 
 fn items(scope: &mut Scope<'_>, items: &[Item]) -> Result<(Vec<String>, Vec<Located>)> {
-    let input = scope.input;
     let mut outputs = Vec::new();
     for item in items {
-        let before = outputs.len();
         match item {
             Item::Expr(ast, alias) => {
                 let name = alias.as_ref().or(match &**ast {
@@ -97,22 +124,14 @@ fn items(scope: &mut Scope<'_>, items: &[Item]) -> Result<(Vec<String>, Vec<Loca
                     ast::Expr::CompoundIdentifier(path) => path.last(),
                     _ => None,
                 });
-                let name = name.map_or_else(|| format!("EXPR${before}"), |name| name.value.clone());
+                let name =
+                    name.map_or_else(|| format!("EXPR${}", outputs.len()), |it| it.value.clone());
                 outputs.push((name, scope.located(ast, Level::Over)?));
             }
-            Item::All(span, table) => {
-                let names = input.names.iter().enumerate();
-                for (index, name) in names.filter(|(_, name)| name.is_in(table.as_ref())) {
-                    let mentions = [(index, *span)].into();
-                    outputs.push((
-                        name.column.clone(),
-                        Located { expr: input.plan.column(index), mentions },
-                    ));
-                }
-                match table {
-                    _ if outputs.len() > before => {}
-                    Some(table) => return unknown("table", table, input.tables()),
-                    None => return fail(*span, "expected FROM after SELECT *"),
+            Item::All(span, path) => {
+                for (name, expr) in expand(scope, path, *span)? {
+                    let mentions = expr.reads().map(|index| (index, *span)).collect();
+                    outputs.push((name, Located { expr, mentions }));
                 }
             }
         }
@@ -121,8 +140,25 @@ fn items(scope: &mut Scope<'_>, items: &[Item]) -> Result<(Vec<String>, Vec<Loca
     Ok(outputs.into_iter().unzip())
 }
 
-fn ordinal(ast: &ast::Expr) -> Option<usize> {
-    if let ast::Expr::Value(value) = ast { value.to_string().parse().ok() } else { None }
+/// The columns of `*` or `table.*`, or the fields of `row.*`.
+fn expand(scope: &mut Scope<'_>, path: &[Ident], span: Span) -> Result<Vec<(String, Expr)>> {
+    let input = scope.input;
+    let names =
+        input.names.iter().enumerate().filter(|(_, it)| path.len() < 2 && it.is_in(path.first()));
+    let columns: Vec<_> =
+        names.map(|(n, name)| (name.column.clone(), input.plan.column(n))).collect();
+    match path {
+        _ if !columns.is_empty() => return Ok(columns),
+        [] => return fail(span, "expected FROM after SELECT *"),
+        [table] if !input.knows(path) => return unknown("table", table, input.tables()),
+        _ => {}
+    }
+    let row = scope.column(path)?;
+    let Type::Row(fields) = &row.ty else {
+        return fail(span, format!("expected a table or a ROW before `.*`, found {}", row.ty));
+    };
+    check_width(fields.len(), span)?;
+    Ok(fields.iter().enumerate().map(|(n, it)| (it.name.clone(), row.clone().field(n))).collect())
 }
 
 fn order_key(
@@ -144,182 +180,37 @@ fn order_key(
     check_width(outputs.len(), span).map(|()| sort_key(key, column))
 }
 
-fn grouping(scope: &mut Scope<'_>, keys: &[ast::Expr]) -> Result<Grouping> {
-    let mut grouping = Grouping::default();
-    for key in keys {
-        let span = position(key);
-        if ordinal(key).is_some() {
-            return fail(span, "GROUP BY takes no column numbers; repeat the expression");
-        } else if let Some((time, window)) = scope.group_window(key)? {
-            if grouping.window.replace((scope.operand(time, span)?, window, span)).is_some() {
-                return fail(span, "GROUP BY takes at most one window");
-            }
-        } else {
-            let expr = scope.bind(key, Level::Clock)?;
-            intern(&mut grouping.keys, scope.operand(expr, span)?);
-        }
-    }
-    Ok(grouping)
-}
-
-/// The columns that deferred calls have become.
-type Places = BTreeMap<usize, usize>;
-
-fn aggregate(plan: Plan, grouping: &Grouping, found: &Found) -> Result<(Plan, Places)> {
-    let mut plan = plan.project(found.operands.clone());
-    let mut keys = grouping.keys.clone();
-    if let Some((time, window, span)) = grouping.window {
-        check_time(&plan, time, "a window", span)?;
-        let partition = if let Window::Session { .. } = window { keys.clone() } else { Vec::new() };
-        plan = plan.driven_by(time).then(Step::Windows { time, window, partition });
-        keys.extend(found.operands.len()..plan.columns.len());
-    }
-    let grouped = grouping.window.map(|(time, window, _)| (&found.operands[time], window));
-    let mut calls = Vec::new();
-    let mut places = Places::new();
-    for ((deferred, span), index) in found.deferred.iter().zip(DEFERRED..) {
-        let place = match deferred {
-            Deferred::Aggregate(call) => keys.len() + intern(&mut calls, call.clone()),
-            Deferred::Bound(time, window, which) if grouped == Some((time, *window)) => {
-                grouping.keys.len() + which
-            }
-            Deferred::Bound(..) => return fail(*span, "expected the same window in GROUP BY"),
-            Deferred::Over(..) => index,
-        };
-        places.insert(index, place);
-    }
-    Ok((plan.group(keys, calls), places))
-}
-
-/// Rewrites an expression over the input of an aggregation to one over its output.
-fn regroup(located: &mut Located, keys: &[&Expr], places: &Places, names: &[Name]) -> Result<()> {
-    let mut ungrouped = None;
-    located.expr.replace(&mut |part| {
-        let key = keys.iter().position(|key| *key == part && part.reads().next().is_some());
-        let place = key.or_else(|| places.get(&part.as_column()?).copied());
-        if place.is_none() {
-            ungrouped = ungrouped.or(part.as_column());
-        }
-        place.map(|place| crate::rewrite::scalar::column(place, &part.ty))
-    });
-    let Some(index) = ungrouped else { return Ok(()) };
-    let name = names.get(index).map_or("PROCTIME()", |name| &name.column);
-    let span = located.mentions.get(&index).copied().unwrap_or(Span::empty());
-    fail(span, format!("`{name}` must be in GROUP BY or inside an aggregate"))
-}
-
-/// The order of the operators for OVER calls: those that keep the time attribute come first.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Stage {
-    Preceding,
-    Following,
-    Rank,
-}
-
-/// The calls that share an operator, each with its deferred column.
-struct Shared {
-    over: Over,
-    stage: Stage,
-    span: Span,
-    calls: Vec<(usize, OverCall)>,
-}
-
-/// Appends a column for each OVER call.
-fn overs(
-    plan: Plan,
-    found: Found,
-    budget: &mut Budget,
-    rank: &mut Option<Span>,
-) -> Result<(Plan, Places)> {
-    let mut places = Places::new();
-    let count = found.deferred.iter().filter(|(it, _)| matches!(it, Deferred::Over(..))).count();
-    if count == 0 {
-        return Ok((plan, places));
-    }
-    let mut exprs = plan.identity();
-    let columns: Vec<_> =
-        found.over_operands.into_iter().map(|it| intern(&mut exprs, it.expr)).collect();
-    let mut plan = plan.project(exprs);
-    let roles = plan.roles();
-    let mut operators: Vec<Shared> = Vec::new();
-    for ((deferred, span), index) in found.deferred.into_iter().zip(DEFERRED..) {
-        let Deferred::Over(mut over, mut call) = deferred else { continue };
-        let order = over.order.iter_mut().map(|key| &mut key.column);
-        order.chain(&mut over.partition).chain(call.columns_mut()).for_each(|n| *n = columns[*n]);
-        // Alone, a ROW_NUMBER by log time may become a deduplication that keeps the watermark.
-        let running = window_end(&roles, &over.partition).is_none()
-            && ascending(&over.order)
-                .is_some_and(|n| roles[n].is_event_time() || roles[n].is_clock() && count > 1);
-        let stage = match call {
-            OverCall::RowNumber if !running => Stage::Rank,
-            OverCall::Lead { .. } => Stage::Following,
-            _ => Stage::Preceding,
-        };
-        match operators.iter_mut().find(|it| it.over == over && it.stage.max(stage) < Stage::Rank) {
-            Some(shared) => {
-                shared.stage = shared.stage.max(stage);
-                shared.calls.push((index, call));
-            }
-            None => operators.push(Shared { over, stage, span, calls: vec![(index, call)] }),
-        }
-    }
-    operators.sort_by_key(|shared| shared.stage);
-    for Shared { over, stage, span, calls } in operators {
-        let (indexes, calls): (Vec<_>, _) = calls.into_iter().unzip();
-        places.extend(indexes.into_iter().zip(plan.columns.len()..));
-        plan = if stage == Stage::Rank {
-            *rank = Some(span);
-            numbered(plan, over.partition, over.order, UNLIMITED)
-        } else {
-            let Some(time) = ascending(&over.order) else {
-                return fail(span, "expected OVER with ORDER BY one time attribute, ascending");
-            };
-            check_time(&plan, time, "ORDER BY in OVER", span)?;
-            let Over { partition, frame, .. } = over;
-            plan.driven_by(time).then(Step::Over { time, partition, frame, calls })
-        };
-        budget.charge(&plan, span)?;
-    }
-    Ok((plan, places))
-}
-
-fn ascending(order: &[SortKey]) -> Option<usize> {
-    if let [SortKey { column, descending: false, .. }] = order { Some(*column) } else { None }
-}
-
-fn numbered(plan: Plan, partition: Vec<usize>, order: Vec<SortKey>, limit: u64) -> Plan {
-    let roles = plan.roles();
-    let latest_first = matches!(order[..], [SortKey { column, descending: true, .. }]
-        if roles[column].is_time() || roles[column] == Role::Spent);
-    let window_end = window_end(&roles, &partition);
-    plan.then(Step::TopN { partition, order, latest_first, limit, numbered: true, window_end })
-}
-
-/// Applies ORDER BY, OFFSET and LIMIT to a result that changes.
+/// Applies ORDER BY, OFFSET and LIMIT to a result that changes, for each row of an enclosing query. The
+/// result has the selected columns, and then those of the link, whose conditions are returned too.
 pub(super) fn limited(
-    Relation { mut plan, names }: Relation,
+    selected: Selected,
     table: Table,
     span: Span,
-) -> Result<Relation> {
+    budget: &Budget,
+) -> Result<(Relation, Vec<Expr>)> {
+    let Selected { relation: Relation { mut plan, names }, link, .. } = selected;
+    let carried: Vec<_> = link.inner.iter().filter_map(Expr::as_column).collect();
     if let Some(limit) = table.limit {
         let number = plan.columns.len();
-        plan = numbered(plan, Vec::new(), table.order, (table.offset + limit).max(1));
+        plan = numbered(plan, carried.clone(), table.order, (table.offset + limit).max(1));
         let skipped = table.offset.max(u64::from(limit == 0));
         if skipped > 0 {
-            let operands = vec![plan.column(number), integer(skipped.cast_signed(), Type::BigInt)];
-            plan = plan.filter(Some(Expr::call(">", operands).expect("both are BIGINT")));
+            let is_kept =
+                call(">", [plan.column(number), integer(skipped.cast_signed(), Type::BigInt)]);
+            plan = plan.filter(Some(is_kept));
         }
     } else if table.offset > 0 {
         return fail(span, "in a continuous query or a subquery, OFFSET needs a LIMIT");
+    } else if plan.leading_time(&table.order).is_some() {
+        plan = plan.over(Vec::new(), &table.order, Frame::Rows(None), vec![OverCall::RowNumber]);
     } else if !table.order.is_empty() {
-        let Some(time) = ascending(&table.order).filter(|n| plan.roles()[*n].is_time()) else {
-            let message = "in a continuous query or a subquery, ORDER BY needs a LIMIT, \
-                unless it sorts by one time attribute, ascending";
+        if !budget.ends {
+            let message = "in a continuous query, ORDER BY needs a LIMIT, unless it begins with a \
+                time attribute, ascending";
             return fail(span, message);
-        };
-        let calls = vec![OverCall::RowNumber];
-        let step = Step::Over { time, partition: Vec::new(), frame: Frame::Rows(None), calls };
-        plan = plan.driven_by(time).then(step);
+        }
+        plan = numbered(plan, Vec::new(), table.order, UNLIMITED);
     }
-    Ok(Relation { plan: plan.pick(0..names.len()), names })
+    let on = link.conditions(names.len());
+    Ok((Relation { plan: plan.pick((0..names.len()).chain(carried)), names }, on))
 }

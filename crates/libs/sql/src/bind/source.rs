@@ -9,10 +9,10 @@ use super::relation::{Budget, Name, Relation, check_width, unknown};
 use super::scope::{Level, Scope};
 use crate::error::{Result, fail};
 use crate::explain::duration;
-use crate::expr::position;
+use crate::expr::{Expr, position};
 use crate::parse::statement::{Content, Schema};
 use crate::plan::{Plan, Step};
-use crate::rewrite::scalar::MAX_DURATION;
+use crate::rewrite::scalar::{MAX_DURATION, column};
 use crate::source::{Binary, Field, Origin, Selection, Source, WatermarkRule};
 use crate::value::{Column, Type};
 
@@ -63,8 +63,15 @@ pub(super) fn source(
     row.plan.columns.extend(fields.iter().map(|field| field.column.clone()));
     row.names.extend(fields.iter().map(|field| Name::new(&field.column.name)));
     let mut scope = Scope::new(&row, budget);
+    scope.now = Some(column(fields.len(), &Type::Timestamp));
     let computed = formulas.iter().map(|(_, ast)| scope.bind(ast, Level::Columns));
     let computed = computed.collect::<Result<Vec<_>>>()?;
+    if computed.iter().flat_map(Expr::reads).any(|n| n == fields.len()) {
+        let column = Column { name: "CURRENT_TIMESTAMP".into(), ty: Type::Timestamp };
+        row.plan.columns.push(column.clone());
+        row.names.push(Name { hidden: true, ..Name::new(&column.name) });
+        fields.push(Field { column, origin: Origin::RecordTime, not_null: false });
+    }
     for ((name, _), expr) in formulas.iter().zip(&computed) {
         row.plan.columns.push(Column { name: name.value.clone(), ty: expr.ty.clone() });
         row.names.push(Name::new(&name.value));
@@ -90,7 +97,7 @@ pub(super) fn source(
     let declared = schema.columns.iter().map(|(name, _)| row.find(None, name));
     let declared = declared.collect::<Result<Vec<_>>>()?;
     let names = declared.iter().map(|index| row.names[*index].clone()).collect();
-    row.plan.step = Step::Scan { source: Arc::new(source), used: vec![true; declared.len()] };
+    row.plan.step = Step::Scan { source: Arc::new(source), used: vec![true; row.names.len()] };
     Ok(Relation { plan: row.plan.pick(declared), names })
 }
 

@@ -1,23 +1,31 @@
-//! COUNT, SUM, AVG, MIN and MAX, with DISTINCT and FILTER, as one aggregate function over rows.
+//! The aggregate functions of one operator, with DISTINCT and FILTER, as one function over rows.
 //!
-//! DISTINCT needs all values of a group, and so do MIN and MAX if rows can be retracted. Each such value
-//! is an entry of its own, so that a checkpoint has only those that changed.
+//! Some calls need all values of a group: DISTINCT, percentiles and collections always, and MIN, MAX,
+//! FIRST_VALUE and LAST_VALUE if rows can be retracted. Each such value is an entry of its own, so that a
+//! checkpoint has only those that changed.
 
-use std::{cmp::Ordering, ops::Bound};
+use std::collections::BTreeSet;
+use std::ops::{Bound, Range};
+use std::{cell, cmp::Ordering};
 
 use quorate_dataflow::{Aggregate, Part, Retract, State, Weigh};
 use serde::{Deserialize, Serialize};
 
 use super::key::{Key, KeyWriter, compare};
-use super::stage::steps;
+use super::moments;
+use super::stage::{Out, Stop, steps};
 use crate::decimal::Decimal;
 use crate::expr::{EvalError, fit_decimal};
 use crate::pace::{Pace, REPORT_STEPS};
-use crate::plan::{Aggregation, Call};
+use crate::plan::{Aggregation, Call, SortKey};
 use crate::value::{Row, Type, Value};
 
-/// The number of values, and their sum or extreme.
+/// The number of values, and their sum, moments or extreme. If the order matters: the number of the
+/// chosen value's arrival, and that value.
 pub(super) type Cell = (i64, Value);
+
+/// The steps of copying an entry of an ordered call.
+const COPY_STEPS: u64 = 4;
 
 /// The accumulator of a group.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -41,10 +49,16 @@ pub(super) struct Calls {
     /// Each call, and whether it keeps all values.
     calls: Vec<(Call, bool)>,
     keeps_values: bool,
+    /// Numbers groups and arrivals.
     last_id: i64,
-    /// By group, call and value: how often it occurs, and the value.
+    /// By group, call and value: how often it occurs, and the value. For an ordered call, by group,
+    /// call, sort keys and arrival: the arrival, and a list of the value and its sort keys.
     values: State<Key, Cell>,
     writer: KeyWriter,
+    /// The steps of reading `values` that [`Calls::charge`] has yet to count.
+    searched: cell::Cell<u64>,
+    /// While it is set, results are empty and cost nothing.
+    pub(super) muted: bool,
     /// The steps that merging may still take. At 0 it stops, and the stage must fail.
     pub(super) steps_left: u64,
     /// Where merging reports its work, and the memory of the query before it began.
@@ -54,7 +68,16 @@ pub(super) struct Calls {
 
 impl Calls {
     pub(super) fn new(keys: &[usize], calls: &[Call], retracts: bool) -> Self {
-        let keeps = |call: &Call| if is_extreme(call) { retracts } else { call.distinct };
+        let keeps = |call: &Call| match call.function {
+            Aggregation::Min | Aggregation::Max => retracts,
+            Aggregation::First { .. } | Aggregation::Last { .. } => {
+                retracts || !call.order.is_empty()
+            }
+            Aggregation::Percentile { .. } | Aggregation::Collect | Aggregation::Array { .. } => {
+                true
+            }
+            _ => call.distinct,
+        };
         Self {
             keys: keys.to_vec(),
             calls: calls.iter().map(|call| (call.clone(), keeps(call))).collect(),
@@ -62,13 +85,21 @@ impl Calls {
             last_id: 0,
             values: State::default(),
             writer: KeyWriter::default(),
+            searched: cell::Cell::new(0),
+            muted: false,
             steps_left: u64::MAX,
             pace: Pace::default(),
             query_bytes: 0,
         }
     }
 
-    /// The bytes of the values that DISTINCT, MIN and MAX keep.
+    /// Counts the work of results and retractions since the last call.
+    #[inline]
+    pub(super) fn charge(&self, out: &mut Out) -> Result<(), Stop> {
+        if self.keeps_values { out.spend(self.searched.take()) } else { Ok(()) }
+    }
+
+    /// The bytes of the values that calls keep.
     pub(super) fn kept_bytes(&self) -> usize {
         self.values.bytes()
     }
@@ -103,11 +134,87 @@ impl Calls {
             }
             match call.argument.map(|column| &row[column]) {
                 None => group.cells[index].0 += sign,
-                Some(Value::Null) => {}
-                Some(value) if *keeps => self.keep(group, index, value, sign),
-                Some(value) => combine(call, &mut group.cells[index], value, sign),
+                Some(Value::Null) if !takes_null(call) => {}
+                Some(value) if call.function.is_ordered() && !keeps => {
+                    self.last_id += 1;
+                    choose(call, &mut group.cells[index], &(self.last_id, value.clone()));
+                }
+                Some(_) if call.function.is_ordered() => {
+                    let item =
+                        Value::List(call.values().map(|column| row[column].clone()).collect());
+                    if sign > 0 {
+                        self.last_id += 1;
+                        self.enqueue(group.id, index, (self.last_id, item));
+                    } else {
+                        self.dequeue(group.id, index, &item);
+                    }
+                }
+                Some(value) if *keeps => match call.frequency.map(|column| &row[column]) {
+                    None => self.keep(group, index, value, sign),
+                    Some(Value::Int(times @ 1..)) => self.keep(group, index, value, sign * times),
+                    Some(_) => {}
+                },
+                Some(value) => include(call, &mut group.cells[index], value, sign),
             }
         }
+    }
+
+    /// Writes the key of an ordered call's entry, without the arrival.
+    fn position(&mut self, id: i64, index: usize, item: &Value) -> &mut KeyWriter {
+        self.writer.start().int(id).int(index as i64);
+        for (key, column) in self.calls[index].0.order.iter().zip(1..) {
+            self.writer.sorted(items(item), &[SortKey { column, ..*key }]);
+        }
+        &mut self.writer
+    }
+
+    fn enqueue(&mut self, id: i64, index: usize, entry: Cell) {
+        let key = self.position(id, index, &entry.1).int(entry.0).key();
+        self.values.insert(key, entry);
+    }
+
+    /// Removes the earliest equal entry, which is the one that leaves a sliding frame.
+    fn dequeue(&mut self, id: i64, index: usize, item: &Value) {
+        let range = self.position(id, index, item).range();
+        let found = self.entries(range).find(|(_, (_, other))| other == item);
+        if let Some(key) = found.map(|(key, _)| key.clone()) {
+            self.values.remove(&key);
+        }
+    }
+
+    fn entries(&self, range: Range<Key>) -> impl DoubleEndedIterator<Item = (&Key, &Cell)> {
+        let count =
+            |(_, (_, value)): &(_, &Cell)| self.searched.update(|n| n + steps(value.weight()));
+        self.values.range(range).inspect(count)
+    }
+
+    /// The result of a call that is computed from all its values.
+    fn gather(&self, id: i64, index: usize) -> Value {
+        let call = &self.calls[index].0;
+        let mut writer = KeyWriter::default();
+        let range = writer.int(id).int(index as i64).range();
+        let entries = || self.entries(range.clone()).map(|(_, entry)| entry);
+        let counted =
+            || entries().map(|(count, value)| (if call.distinct { 1 } else { *count }, value));
+        let mut ordered = entries().map(|(_, item)| items(item)[0].clone());
+        let list: Vec<_> = match call.function {
+            Aggregation::First { .. } => return ordered.next().unwrap_or_default(),
+            Aggregation::Last { .. } => return ordered.next_back().unwrap_or_default(),
+            Aggregation::Percentile { fraction, discrete } => {
+                let total = counted().map(|(count, _)| count).sum();
+                return moments::percentile(counted(), total, fraction, discrete);
+            }
+            Aggregation::Collect => counted()
+                .map(|(count, it)| Value::List([it.clone(), Value::Int(count)].into()))
+                .collect(),
+            _ => {
+                let mut seen = BTreeSet::new();
+                ordered
+                    .filter(|it| !call.distinct || seen.insert(writer.start().value(it).key()))
+                    .collect()
+            }
+        };
+        if list.is_empty() { Value::Null } else { Value::List(list.into()) }
     }
 
     /// Changes how often a value occurs. The cell changes if the value appears or disappears.
@@ -123,10 +230,10 @@ impl Calls {
         let (call, _) = &self.calls[index];
         let cell = &mut group.cells[index];
         if count == change {
-            combine(call, cell, value, 1);
+            include(call, cell, value, 1);
         } else if count == 0 {
             self.values.remove(&self.writer.key());
-            combine(call, cell, value, -1);
+            include(call, cell, value, -1);
             if is_extreme(call) && cell.1 == *value {
                 let mut rest =
                     self.values.range(self.writer.start().int(group.id).int(index as i64).range());
@@ -142,19 +249,46 @@ const fn is_extreme(call: &Call) -> bool {
     matches!(call.function, Aggregation::Min | Aggregation::Max)
 }
 
-/// Adds `count` values whose sum or extreme is `value`. A negative count removes them, but leaves an
+const fn takes_null(call: &Call) -> bool {
+    use Aggregation::{Array, First, Last};
+    matches!(call.function, First { nulls: true } | Last { nulls: true } | Array { nulls: true })
+}
+
+fn items(list: &Value) -> &[Value] {
+    if let Value::List(items) = list { items } else { &[] }
+}
+
+/// Keeps the earlier or the later of two values.
+fn choose(call: &Call, cell: &mut Cell, other: &Cell) {
+    let wants_first = matches!(call.function, Aggregation::First { .. });
+    if other.0 > 0 && (cell.0 == 0 || (other.0 < cell.0) == wants_first) {
+        cell.clone_from(other);
+    }
+}
+
+/// As `combine`, for one value.
+#[inline]
+fn include(call: &Call, cell: &mut Cell, value: &Value, sign: i64) {
+    match call.function {
+        Aggregation::Spread { .. } => combine(call, cell, &moments::of(value), sign),
+        _ => combine(call, cell, value, sign),
+    }
+}
+
+/// Adds `count` values whose sum, moments or extreme is `value`. A negative count removes them, but leaves an
 /// extreme to the caller.
 pub(super) fn combine(call: &Call, cell: &mut Cell, value: &Value, count: i64) {
     cell.0 += count;
     let better = |order| count > 0 && compare(value, &cell.1) == order;
     cell.1 = match call.function {
-        Aggregation::Count => return,
+        Aggregation::Count | Aggregation::Percentile { .. } | Aggregation::Collect => return,
         _ if cell.0 == 0 => Value::Null,
         _ if cell.0 == count => value.clone(),
         Aggregation::Min if better(Ordering::Less) => value.clone(),
         Aggregation::Max if better(Ordering::Greater) => value.clone(),
-        Aggregation::Min | Aggregation::Max => return,
         Aggregation::Sum | Aggregation::Avg => sum(&cell.1, value, count > 0),
+        Aggregation::Spread { .. } => moments::plus(&cell.1, value, count > 0),
+        _ => return,
     };
 }
 
@@ -187,6 +321,9 @@ fn exact(value: &Value) -> Decimal {
 pub(super) fn finish(call: &Call, (count, value): &Cell) -> Option<Value> {
     let divisor = match call.function {
         Aggregation::Count => return Some(Value::Int(*count)),
+        Aggregation::Spread { sample, root } => {
+            return moments::spread(value, *count, sample, root, &call.ty);
+        }
         Aggregation::Sum if *count > 0 => 1,
         Aggregation::Avg if *count > 0 => *count,
         _ => return Some(value.clone()),
@@ -232,6 +369,7 @@ impl Aggregate<Row> for Calls {
                 return;
             }
             let (call, keeps) = &self.calls[index];
+            let is_ordered = call.function.is_ordered();
             if *keeps {
                 let all = self.writer.start().int(from.id).int(index as i64).range();
                 let mut rest = (Bound::Included(all.start), Bound::Excluded(all.end));
@@ -240,11 +378,16 @@ impl Aggregate<Row> for Calls {
                     let Some((key, entry)) = next else { break };
                     let (count, value) = entry.clone();
                     rest.0 = Bound::Excluded(key.clone());
-                    if !self.spend(steps(value.weight())) {
+                    if !self.spend(steps(value.weight()) + u64::from(is_ordered) * COPY_STEPS) {
                         return;
+                    } else if is_ordered {
+                        self.enqueue(into.id, index, (count, value));
+                    } else {
+                        self.keep(into, index, &value, count);
                     }
-                    self.keep(into, index, &value, count);
                 }
+            } else if is_ordered {
+                choose(call, &mut into.cells[index], &from.cells[index]);
             } else if *count > 0 {
                 combine(call, &mut into.cells[index], value, *count);
             }
@@ -252,17 +395,29 @@ impl Aggregate<Row> for Calls {
     }
 
     fn result(&self, group: &Group) -> Self::Out {
+        if self.muted {
+            return Ok(Row::new());
+        }
         let (cells, keys) = group.cells.split_at(self.calls.len());
         let mut row = Vec::with_capacity(group.cells.len());
         row.extend(keys.iter().map(|(_, value)| value.clone()));
-        for ((call, _), cell) in self.calls.iter().zip(cells) {
+        for (index, ((call, keeps), cell)) in self.calls.iter().zip(cells).enumerate() {
+            use Aggregation::{Collect, Percentile};
+            let function = call.function;
+            if *keeps && (function.is_ordered() || matches!(function, Percentile { .. } | Collect))
+            {
+                row.push(self.gather(group.id, index));
+                continue;
+            }
             row.push(finish(call, cell).ok_or_else(|| {
                 let ty = &call.ty;
                 let advice = match ty {
                     Type::Int | Type::BigInt => "; CAST the argument to a larger type",
                     _ => "",
                 };
-                EvalError(format!("overflow: a sum does not fit {ty}{advice}").into())
+                let what =
+                    if matches!(function, Aggregation::Spread { .. }) { "variance" } else { "sum" };
+                EvalError(format!("overflow: a {what} does not fit {ty}{advice}").into())
             })?);
         }
         Ok(row)

@@ -3,10 +3,12 @@
 use quorate_dataflow::{Time, Weigh};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::analytic::Analytic;
 use super::group::{self, Grouping};
 use super::join::join;
 use super::over::Over;
 use super::pattern::Recognizer;
+use super::rows::{SetOperation, Settle, Stamping, Unnest};
 use super::scan::{Reads, Scan};
 use super::stage::Stage;
 use super::top::{Emit, Ranking, TopN};
@@ -49,10 +51,12 @@ pub(super) struct Node {
 
 /// The nodes of a query, each after its inputs, and a hash of the layout of their state.
 pub(super) fn build(query: &Query) -> (Vec<Node>, u64) {
-    fn reads_log_time(plan: &Plan) -> bool {
-        plan.step == Step::LogTime && plan.updating || plan.inputs.iter().any(reads_log_time)
-    }
-    let deferred = query.table.is_some() && !reads_log_time(&query.plan);
+    let needs_changes = |plan: &Plan| match plan.step {
+        Step::LogTime => plan.updating,
+        Step::Join { timing: Timing::Recorded, .. } => plan.inputs[1].updating,
+        _ => false,
+    };
+    let deferred = query.table.is_some() && !query.plan.operators().any(needs_changes);
     let mut builder = Builder { nodes: Vec::new(), built: Vec::new(), deferred };
     let root = builder.add(&query.plan);
     if let Some(table) = &query.table
@@ -110,7 +114,9 @@ impl<'a> Builder<'a> {
         let node = &mut self.nodes[index];
         match (&plan.step, &mut node.work) {
             (Step::Scan { used, .. }, Work::Scan(scan)) => scan.also_read(used),
-            (Step::Join { timing: Timing::Latest, .. }, _) => node.clocks.truncate(1),
+            (Step::Join { timing: Timing::Latest | Timing::Recorded, .. }, _) => {
+                node.clocks.truncate(1)
+            }
             _ => {}
         }
         index
@@ -161,6 +167,7 @@ impl<'a> Builder<'a> {
     fn retracts(&self, plan: &Plan) -> bool {
         match plan.step {
             Step::Aggregate { .. } | Step::TopN { .. } if self.deferred => false,
+            Step::Analytic { .. } | Step::SetOperation { .. } if self.deferred => false,
             Step::Filter(_) | Step::Project(_) => self.retracts(&plan.inputs[0]),
             _ => plan.updating,
         }
@@ -175,6 +182,25 @@ impl<'a> Builder<'a> {
             Step::Project(exprs) => return Work::Project(projection(exprs, &plan.inputs[0])),
             Step::Union => return Work::Union,
             Step::LogTime => return Work::LogTime,
+            Step::Stamp(stamp) => Box::new(Stamping::new(*stamp, self.retracts(&plan.inputs[0]))),
+            Step::Settle { .. } => Box::new(Settle::new(self.retracts(&plan.inputs[0]))),
+            Step::SetOperation { except, all } => {
+                Box::new(SetOperation::new(*except, *all, deferred))
+            }
+            &Step::Unnest { column, outer, kept } => Box::new(Unnest { column, outer, kept }),
+            Step::Analytic { partition, order, extent, calls, limit, window_end } => {
+                let otherwise = if deferred { Emit::AtEnd } else { Emit::Changes };
+                let ranking = Ranking {
+                    partition: partition.clone(),
+                    order: order.clone(),
+                    latest_first: false,
+                    limit: *limit,
+                    numbered: false,
+                    emit: window_end.map_or(otherwise, Emit::AtWindowEnd),
+                    retracts: plan.inputs[0].updating,
+                };
+                Box::new(Analytic::new(ranking, *extent, calls))
+            }
             Step::Windows { time, window, partition } => group::windows(*time, *window, partition),
             Step::WindowAggregate { time, window, lateness, keys, calls } => {
                 group::window_aggregate(*time, *window, *lateness, keys, calls)
@@ -202,8 +228,8 @@ impl<'a> Builder<'a> {
                 Box::new(group::LocalTime { time: *time, zone: zone.clone() })
             }
             Step::Match(pattern) => Box::new(Recognizer::new(pattern)),
-            Step::Over { time, partition, frame, calls } => {
-                Box::new(Over::new(*time, partition, *frame, calls))
+            Step::Over { time, ties, partition, frame, calls } => {
+                Box::new(Over::new(*time, ties, partition, *frame, calls))
             }
         })
     }
@@ -215,7 +241,9 @@ fn sorted(order: &[SortKey]) -> impl Iterator<Item = usize> {
 
 /// As `Node::copied`, with or without repetitions.
 fn copied(step: &Step) -> Vec<Vec<usize>> {
-    let argument = |call: &Call| call.argument;
+    let arguments = |calls: &[OverCall]| -> Vec<_> {
+        calls.iter().filter_map(OverCall::as_aggregate).flat_map(Call::values).collect()
+    };
     vec![match step {
         Step::Join { keys, .. } => {
             let (left, right) = keys.iter().copied().unzip();
@@ -224,17 +252,14 @@ fn copied(step: &Step) -> Vec<Vec<usize>> {
         Step::Windows { partition, .. } => partition.clone(),
         Step::Match(pattern) => sorted(&pattern.order).chain(pattern.partition.clone()).collect(),
         Step::Aggregate { keys, calls } | Step::WindowAggregate { keys, calls, .. } => {
-            calls.iter().filter_map(argument).chain(keys.iter().copied()).collect()
+            calls.iter().flat_map(Call::values).chain(keys.iter().copied()).collect()
         }
         Step::TopN { partition, order, .. } => {
             sorted(order).chain(partition.iter().copied()).collect()
         }
-        Step::Over { partition, calls, .. } => {
-            let arguments = calls.iter().filter_map(|call| match call {
-                OverCall::Aggregate(call) => argument(call),
-                _ => None,
-            });
-            arguments.chain(partition.iter().copied()).collect()
+        Step::Over { partition, ties: order, calls, .. }
+        | Step::Analytic { partition, order, calls, .. } => {
+            sorted(order).chain(arguments(calls)).chain(partition.iter().copied()).collect()
         }
         _ => Vec::new(),
     }]

@@ -36,9 +36,11 @@ impl Grouping {
             Aggregation::Count => Value::Int(0),
             _ => Value::Null,
         };
+        let mut function = Calls::new(keys, calls, retracts);
+        function.muted = deferred;
         Self {
             keys: keys.to_vec(),
-            operator: KeyedAggregate::new(Calls::new(keys, calls, retracts)),
+            operator: KeyedAggregate::new(function),
             deferred,
             empty: keys.is_empty().then(|| calls.iter().map(nothing).collect()),
             writer: KeyWriter::default(),
@@ -53,14 +55,16 @@ impl Stage for Grouping {
             if self.deferred { Ok(()) } else { out.push(Change { kind, row: row? }) }
         };
         if change.kind.adds() {
-            self.operator.add(key, &change.row).try_for_each(emit)
+            self.operator.add(key, &change.row).try_for_each(emit)?;
         } else {
-            self.operator.retract(&key, &change.row).try_for_each(emit)
+            self.operator.retract(&key, &change.row).try_for_each(emit)?;
         }
+        self.operator.function().charge(out)
     }
 
     fn watermark(&mut self, time: Time, out: &mut Out) -> Result<Option<Time>, Stop> {
         if time == END {
+            self.operator.function().muted = false;
             if let Some(row) = self.empty.take()
                 && self.operator.get(&Key::default()).is_none()
             {
@@ -69,6 +73,7 @@ impl Stage for Grouping {
             if self.deferred
                 && let Some((_, row)) = self.operator.pop()
             {
+                self.operator.function().charge(out)?;
                 out.push(Change::insert(row?))?;
                 return Ok(None);
             }
@@ -181,7 +186,10 @@ impl<O, T: Rows> Windowing<O, T> {
             calls.pace.follow(&out.pace);
         }
         let returned = call(self);
-        out.spend((self.calls)(&mut self.operator).map_or(0, |calls| allowed - calls.steps_left))?;
+        if let Some(calls) = (self.calls)(&mut self.operator) {
+            out.spend(allowed - calls.steps_left)?;
+            calls.charge(out)?;
+        }
         for Change { kind, row: result } in self.results.drain(..) {
             for row in result.value.rows()? {
                 out.push(Change { kind, row: with_window(row, result.window) })?;

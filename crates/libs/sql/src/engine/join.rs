@@ -8,11 +8,13 @@ use quorate_dataflow::{
     Time, Weigh,
 };
 
-use super::key::{Key, KeyWriter};
+use super::key::Key;
+use super::pairing::Pairing;
+use super::semijoin::{Marking, Probing};
 use super::stage::{Out, Port, Stage, Stop, held_back, time_of};
 use crate::expr::Expr;
 use crate::plan::{JoinKind, Plan, Timing};
-use crate::value::{Row, Value};
+use crate::value::Row;
 
 /// If `deferred`, only the final result is needed.
 pub(super) fn join(
@@ -23,16 +25,13 @@ pub(super) fn join(
     timing: Timing,
     deferred: bool,
 ) -> Box<dyn Stage> {
-    let pairing = Pairing {
-        keys: <(Vec<_>, Vec<_>)>::from_iter(keys.iter().copied()).into(),
-        widths: [0, 1].map(|side| inputs[side].columns.len()),
-        outer: [JoinKind::Left, JoinKind::Right].map(|side| kind == side || kind == JoinKind::Full),
-        condition,
-        writer: KeyWriter::default(),
-    };
+    let pairing = Pairing::new(inputs, kind, keys, condition);
     let (times, lower, upper, windows) = match timing {
         Timing::Always => {
             let updating = [0, 1].map(|side| inputs[side].updating);
+            if kind.marks() {
+                return Box::new(Marking::new(pairing, updating, deferred));
+            }
             return Box::new(Regular {
                 pairing,
                 updating,
@@ -41,6 +40,7 @@ pub(super) fn join(
                 rows: Default::default(),
             });
         }
+        Timing::Recorded => return Box::new(Probing::new(pairing)),
         Timing::Latest => return Lookup::new(pairing, None, LatestJoin::default()),
         Timing::AsOf { times } => {
             return Lookup::new(pairing, Some(times.into()), AsOfJoin::default());
@@ -58,56 +58,6 @@ pub(super) fn join(
         rows: Default::default(),
         expiries: State::default(),
     })
-}
-
-/// What all joins share. Arrays have the left side first.
-struct Pairing {
-    keys: [Vec<usize>; 2],
-    widths: [usize; 2],
-    /// Whether a row without a partner is in the result.
-    outer: [bool; 2],
-    condition: Option<Expr>,
-    writer: KeyWriter,
-}
-
-impl Pairing {
-    fn key(&mut self, side: usize, row: &[Value]) -> &mut KeyWriter {
-        self.writer.of(row, &self.keys[side])
-    }
-
-    fn has_null_key(&self, side: usize, row: &[Value]) -> bool {
-        self.keys[side].iter().any(|&column| matches!(row[column], Value::Null))
-    }
-
-    /// A row with one of the other side, if they fulfil the condition.
-    fn pair(
-        &self,
-        side: usize,
-        row: &[Value],
-        other: &[Value],
-        out: &mut Out,
-    ) -> Result<Option<Row>, Stop> {
-        let pair = if side == 0 { [row, other] } else { [other, row] }.concat();
-        let Some(condition) = &self.condition else { return Ok(Some(pair)) };
-        out.handle(pair.weight())?;
-        Ok(out.holds(condition, &pair)?.then_some(pair))
-    }
-
-    /// Emits a row without a partner, if its side is outer.
-    fn alone(
-        &self,
-        side: usize,
-        kind: ChangeKind,
-        row: &[Value],
-        out: &mut Out,
-    ) -> Result<(), Stop> {
-        if !self.outer[side] {
-            return Ok(());
-        }
-        let mut padded = vec![Value::Null; self.widths[0] + self.widths[1]];
-        padded[side * self.widths[0]..][..row.len()].clone_from_slice(row);
-        out.push(Change { kind, row: padded })
-    }
 }
 
 /// A join without bounds in time. It keeps all rows.
@@ -234,13 +184,31 @@ impl Stage for Bounded {
         let end = self.pairing.key(side, &row).int(last).end();
         let mut partners = 0;
         let mut touched = Vec::new();
+        let marks = self.pairing.kind.marks();
         for (key, (candidate, others)) in self.rows[other].range(start..end) {
+            if marks {
+                if !self.pairing.meets(side, &row, candidate, out)? {
+                    continue;
+                }
+                // One partner decides, so the left row is emitted and no longer kept.
+                let left = if side == 0 { &row } else { candidate };
+                self.pairing.marked(ChangeKind::Insert, left, true, out)?;
+                if side == 0 {
+                    return Ok(());
+                }
+                touched.push(key.clone());
+                continue;
+            }
             let Some(pair) = self.pairing.pair(side, &row, candidate, out)? else { continue };
             partners += 1;
             out.push(Change::insert(pair))?;
             touched.extend((self.pairing.outer[other] && *others == 0).then(|| key.clone()));
         }
-        count_partner(&mut self.rows[other], touched, 1);
+        if marks {
+            touched.iter().for_each(|key| drop(self.rows[other].remove(key)));
+        } else {
+            count_partner(&mut self.rows[other], touched, 1);
+        }
         if last >= self.watermark {
             self.arrivals += 1;
             let key = self.pairing.key(side, &row).int(time).int(self.arrivals).key();

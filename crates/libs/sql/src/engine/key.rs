@@ -148,6 +148,11 @@ pub(super) fn compare(a: &Value, b: &Value) -> Ordering {
     }
 }
 
+/// Whether two rows have equal sort keys.
+pub(super) fn ties(a: &[Value], b: &[Value], order: &[SortKey]) -> bool {
+    order.iter().all(|key| a[key.column] == b[key.column])
+}
+
 impl Weigh for Value {
     #[inline]
     fn heap_bytes(&self) -> usize {

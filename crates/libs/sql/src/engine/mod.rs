@@ -1,8 +1,9 @@
 //! Runs a plan incrementally, one event at a time.
 //!
-//! `graph` builds the operators and `run` moves rows and watermarks through them. `group`, `join`, `top`
-//! and `over` are the operators with state. Results depend on the order of the events alone.
+//! `graph` builds the operators and `run` moves rows and watermarks through them. Most other files have
+//! one family of operators. Results depend on the order of the events alone.
 
+mod analytic;
 mod calls;
 mod graph;
 mod group;
@@ -10,10 +11,14 @@ mod interface;
 mod join;
 mod key;
 mod matcher;
+mod moments;
 mod over;
+mod pairing;
 mod pattern;
+mod rows;
 mod run;
 mod scan;
+mod semijoin;
 mod stage;
 #[cfg(test)]
 mod tests;

@@ -1,15 +1,15 @@
-//! OVER windows in the order of event time: running aggregates, ROW_NUMBER, LAG and LEAD.
+//! OVER windows in the order of event time: running aggregates, ranks, LAG and LEAD.
 //!
-//! A row waits until the watermark has passed its time; rows of equal time keep their order of arrival.
+//! A row waits until the watermark has passed its time; rows with equal sort keys keep their order of arrival.
 //! A partition numbers its rows from 0, and keeps those that a frame, LAG or LEAD still needs.
 
 use quorate_dataflow::{Aggregate, Change, END, Part, Retract, State, Stateful, Time, Weigh};
 use serde::{Deserialize, Serialize};
 
 use super::calls::{Calls, Group};
-use super::key::{Key, KeyWriter};
+use super::key::{Key, KeyWriter, ties};
 use super::stage::{Out, Port, Stage, Stop, held_back, time_of};
-use crate::plan::{Frame, OverCall};
+use crate::plan::{Frame, OverCall, SortKey};
 use crate::value::{Row, Value};
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -33,6 +33,7 @@ impl Weigh for Partition {
 
 pub(super) struct Over {
     time: usize,
+    ties: Vec<SortKey>,
     keys: Vec<usize>,
     frame: Frame,
     calls: Vec<OverCall>,
@@ -53,18 +54,27 @@ pub(super) struct Over {
 }
 
 impl Over {
-    pub(super) fn new(time: usize, keys: &[usize], frame: Frame, calls: &[OverCall]) -> Self {
+    pub(super) fn new(
+        time: usize,
+        ties: &[SortKey],
+        keys: &[usize],
+        frame: Frame,
+        calls: &[OverCall],
+    ) -> Self {
         let (mut aggregates, mut lag, mut lead) = (Vec::new(), 0, 0);
         for call in calls {
             match call {
                 OverCall::Aggregate(call) => aggregates.push(call.clone()),
                 OverCall::Lag { offset, .. } => lag = lag.max(*offset),
                 OverCall::Lead { offset, .. } => lead = lead.max(*offset),
-                OverCall::RowNumber => {}
+                // A rank continues that of the row before.
+                OverCall::Rank | OverCall::DenseRank => lag = lag.max(1),
+                _ => {}
             }
         }
         Self {
             time,
+            ties: ties.to_vec(),
             keys: keys.to_vec(),
             frame,
             calls: calls.to_vec(),
@@ -123,12 +133,22 @@ impl Over {
             out.handle(added + self.calls.len() * size_of::<Value>())?;
         }
         let results = self.aggregates.result(&partition.frame)?;
+        self.aggregates.charge(out)?;
         for mut row in peers {
             let mut results = results.iter().cloned();
+            let before = partition.next.checked_sub(1).filter(|_| self.lag > 0);
+            let before = before.and_then(|number| self.rows.get(&(partition.id, number)));
+            let ties =
+                before.filter(|it| it[self.time] == row[self.time] && ties(it, &row, &self.ties));
+            let ranks = (row.len()..).zip(&self.calls);
             row.reserve_exact(self.calls.len());
-            row.extend(self.calls.iter().map(|call| match call {
-                OverCall::Aggregate(_) => results.next().unwrap_or_default(),
-                _ => Value::Int(partition.next as i64 + 1),
+            row.extend(ranks.map(|(column, call)| {
+                match (call, ties, before.map(|it| &it[column])) {
+                    (OverCall::Aggregate(_), ..) => results.next().unwrap_or_default(),
+                    (OverCall::Rank | OverCall::DenseRank, Some(peer), _) => peer[column].clone(),
+                    (OverCall::DenseRank, _, Some(Value::Int(rank))) => Value::Int(rank + 1),
+                    _ => Value::Int(partition.next as i64 + 1),
+                }
             }));
             self.rows.insert((partition.id, partition.next), row);
             partition.next += 1;
@@ -211,7 +231,8 @@ impl Stage for Over {
             return Ok(None);
         };
         let mut peers = vec![row];
-        while matches!(self.frame, Frame::Range(_))
+        let by_range = matches!(self.frame, Frame::Range(_));
+        while (by_range || !self.ties.is_empty())
             && let Some((_, row)) = self.waiting.pop_if(|next| next.0 == time && next.1 == key)
         {
             peers.push(row);
@@ -225,7 +246,22 @@ impl Stage for Over {
             self.expiries.insert((time, key.clone()), ());
         }
         partition.time = time;
-        self.append(&mut partition, peers, out)?;
+        if !self.ties.is_empty() {
+            out.spend(4 * peers.len() as u64)?;
+            peers.sort_by_cached_key(|row| self.writer.start().sorted(row, &self.ties).key());
+            let mut rows = peers.into_iter().peekable();
+            while let Some(row) = rows.next() {
+                let mut peers = vec![row];
+                while let Some(peer) =
+                    rows.next_if(|it| by_range && ties(it, &peers[0], &self.ties))
+                {
+                    peers.push(peer);
+                }
+                self.append(&mut partition, peers, out)?;
+            }
+        } else {
+            self.append(&mut partition, peers, out)?;
+        }
         self.partitions.insert(key, partition);
         Ok(None)
     }

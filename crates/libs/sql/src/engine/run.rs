@@ -257,6 +257,7 @@ impl Engine {
         let due = !self.started || self.follows_log_time && log_time > self.saved.log_time;
         self.started = true;
         self.saved.log_time = self.saved.log_time.max(log_time);
+        self.out.log_time = self.saved.log_time;
         if due { self.propagate(false).map_err(|stop| self.error(stop)) } else { Ok(()) }
     }
 

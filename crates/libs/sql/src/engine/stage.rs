@@ -40,6 +40,7 @@ pub(super) struct Out {
     pub(super) unreported: u64,
     /// The bytes of the plan, and of the state when it was measured.
     pub(super) held_bytes: usize,
+    pub(super) log_time: Time,
     /// Whether a stage has dropped a row of the current event as late.
     pub(super) late: bool,
     /// Whether a stage waits for [`Stage::settle`].

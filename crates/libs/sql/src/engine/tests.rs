@@ -26,6 +26,26 @@ const BOUNDED: [&str; 8] = [
     "SELECT MIN(s) OVER (PARTITION BY k ORDER BY ts RANGE BETWEEN INTERVAL '1' MINUTE PRECEDING AND CURRENT ROW) FROM t",
 ];
 
+/// More of them, without checkpoints in the first format.
+const LATER_BOUNDED: [&str; 4] = [
+    "SELECT LISTAGG(s), MEDIAN(k), STDDEV(k) FROM @ GROUP BY window_start, window_end, ROLLUP (k)",
+    "SELECT s, NTILE(2) OVER (PARTITION BY window_start, window_end ORDER BY s) FROM @",
+    "SELECT s FROM @ a WHERE s NOT IN (SELECT s || 'x' FROM @ b
+     WHERE a.k = b.k AND a.window_start = b.window_start AND a.window_end = b.window_end)",
+    "SELECT s FROM t a WHERE NOT EXISTS (SELECT * FROM t b
+     WHERE a.k = b.k AND b.ts > a.ts AND b.ts < a.ts + INTERVAL '1' MINUTE)",
+];
+
+const LATER_GROWING: [&str; 7] = [
+    "SELECT s FROM t a WHERE EXISTS (SELECT * FROM t b WHERE b.s = a.s || 'x')",
+    "SELECT s FROM t EXCEPT SELECT s FROM t WHERE k < 5",
+    "SELECT ARRAY_AGG(s), COLLECT(s) FROM t GROUP BY k",
+    "SELECT LAST_VALUE(s ORDER BY k) FROM t",
+    "SELECT CUME_DIST() OVER (PARTITION BY k ORDER BY s) FROM t",
+    "SELECT k, NOW() FROM t GROUP BY k HAVING COUNT(*) > 0",
+    "SELECT a.s, b.s FROM t a JOIN (SELECT DISTINCT s FROM t) FOR SYSTEM_TIME AS OF PROCTIME() b USING (s)",
+];
+
 /// Queries whose state grows with each key.
 const GROWING: [&str; 4] = [
     "SELECT k, COUNT(*) FROM t GROUP BY k ORDER BY 2 LIMIT 3",
@@ -66,7 +86,7 @@ fn push(engine: &mut Engine, number: i64, time: i64) -> Result<Vec<Vec<Value>>, 
 
 #[test]
 fn the_watermark_releases_all_state_of_keys_that_never_return() {
-    for sql in BOUNDED {
+    for sql in BOUNDED.into_iter().chain(LATER_BOUNDED) {
         let mut engine = start(sql, Limits { state_bytes: 100_000, ..Limits::default() });
         (0..3_000).for_each(|n| drop(push(&mut engine, n, n * 1_000).expect(sql)));
         engine.advance(4_000_000).unwrap();
@@ -77,13 +97,37 @@ fn the_watermark_releases_all_state_of_keys_that_never_return() {
 #[test]
 fn a_query_stops_at_its_state_limit_with_about_that_much_memory_allocated() {
     let limit = 500_000;
-    for sql in BOUNDED.into_iter().chain(GROWING) {
+    for sql in [&BOUNDED[..], &LATER_BOUNDED, &GROWING, &LATER_GROWING].concat() {
         let mut engine = start(sql, Limits { state_bytes: limit, ..Limits::default() });
         let memory = allocation_counter::measure(|| {
             let error = (0..50_000).find_map(|n| push(&mut engine, n, n).err());
             assert_eq!(error, Some(RunError::StateLimit { limit }), "{sql}");
         });
         assert!((250_000..550_000).contains(&memory.bytes_max), "{memory:?}: {sql}");
+    }
+}
+
+#[test]
+fn a_limit_on_a_rank_bounds_the_state() {
+    let sql = "SELECT s FROM t QUALIFY DENSE_RANK() OVER (ORDER BY k DESC) <= 2";
+    let mut engine = start(sql, Limits { state_bytes: 2_000, ..Limits::default() });
+    (0..1_000).for_each(|n| drop(push(&mut engine, n, n).unwrap()));
+}
+
+#[test]
+fn the_work_on_all_values_of_a_group_or_partition_is_counted() {
+    for sql in [
+        "SELECT MEDIAN(k) FROM t",
+        "SELECT CARDINALITY(ARRAY_AGG(DISTINCT k < 0)) FROM t",
+        "SELECT NTILE(1) OVER (ORDER BY k) FROM t",
+        "SELECT k FROM t a WHERE EXISTS (SELECT * FROM t b WHERE b.k + a.k < 0)",
+    ] {
+        let steps = Arc::new(AtomicU64::new(0));
+        let counted = Arc::clone(&steps);
+        let pace = Pace::new(move |usage| counted.fetch_add(usage.steps, Relaxed) < u64::MAX);
+        let mut engine = start(sql, Limits::default()).paced(pace);
+        (0..400).for_each(|n| drop(push(&mut engine, n, n).unwrap()));
+        assert!(steps.load(Relaxed) > 400 * 400 / 4, "{steps:?}: {sql}");
     }
 }
 
@@ -256,7 +300,7 @@ fn a_time_that_would_differ_in_a_replay_is_refused() {
     assert!(error(sql).starts_with("line 1, column 8: PROCTIME() would differ"), "{}", error(sql));
     catalog().query(&sql.replace(" t ", " lenient ")).unwrap();
     let sql = "WITH c AS (SELECT k, PROCTIME() p FROM t) SELECT LAG(k) OVER (ORDER BY p)
-        FROM (SELECT k, p FROM c UNION ALL SELECT SUM(k) OVER (ORDER BY p), p FROM c)";
+        FROM (SELECT k, p FROM c UNION ALL SELECT SUM(k) OVER (ORDER BY p), p FROM c) EMIT CHANGES";
     assert!(error(sql).contains("needs a time attribute"));
 }
 

@@ -33,6 +33,46 @@ pub(super) struct Ranking {
     pub(super) retracts: bool,
 }
 
+impl Ranking {
+    /// Sorts the partitions by the end of their window.
+    pub(super) fn by_window(mut self) -> Self {
+        if let Emit::AtWindowEnd(column) = self.emit {
+            self.partition.retain(|other| *other != column);
+            self.partition.insert(0, column);
+        }
+        self
+    }
+
+    /// Writes the key of a row without its arrival, and returns its partition. None if the row is late.
+    pub(super) fn locate(
+        &self,
+        row: &[Value],
+        port: Port,
+        writer: &mut KeyWriter,
+    ) -> Result<Option<Range<Key>>, Stop> {
+        if let Emit::AtWindowEnd(column) = self.emit
+            && time_of(row, column)? - 1 <= port.watermark
+        {
+            return Ok(None);
+        }
+        let partition = writer.of(row, &self.partition).range();
+        writer.sorted(row, &self.order);
+        if self.retracts {
+            writer.values(row);
+        }
+        Ok(Some(partition))
+    }
+
+    /// The key below which partitions are due at this watermark.
+    pub(super) fn closed(&self, time: Time, writer: &mut KeyWriter) -> Option<Key> {
+        match self.emit {
+            Emit::AtWindowEnd(_) => Some(writer.start().int(time.saturating_add(1)).end()),
+            Emit::AtEnd if time == END => Some(writer.start().end()),
+            _ => None,
+        }
+    }
+}
+
 pub(super) struct TopN {
     ranking: Ranking,
     arrivals: i64,
@@ -50,13 +90,9 @@ pub(super) struct TopN {
 type Exchange = (Option<(Key, Row)>, Option<Key>);
 
 impl TopN {
-    pub(super) fn new(mut ranking: Ranking) -> Self {
-        if let Emit::AtWindowEnd(column) = ranking.emit {
-            ranking.partition.retain(|other| *other != column);
-            ranking.partition.insert(0, column);
-        }
+    pub(super) fn new(ranking: Ranking) -> Self {
         Self {
-            ranking,
+            ranking: ranking.by_window(),
             arrivals: 0,
             first: State::default(),
             others: State::default(),
@@ -134,17 +170,10 @@ impl TopN {
 impl Stage for TopN {
     fn change(&mut self, port: Port, change: Change<Row>, out: &mut Out) -> Result<(), Stop> {
         let Change { kind, row } = change;
-        if let Emit::AtWindowEnd(column) = self.ranking.emit
-            && time_of(&row, column)? - 1 <= port.watermark
-        {
+        let Some(partition) = self.ranking.locate(&row, port, &mut self.writer)? else {
             out.late = true;
             return Ok(());
-        }
-        let partition = self.writer.of(&row, &self.ranking.partition).range();
-        self.writer.sorted(&row, &self.ranking.order);
-        if self.ranking.retracts {
-            self.writer.values(&row);
-        }
+        };
         let exchange = if kind.adds() {
             self.arrivals += if self.ranking.latest_first { -1 } else { 1 };
             let key = self.writer.int(self.arrivals).key();
@@ -168,10 +197,8 @@ impl Stage for TopN {
 
     fn watermark(&mut self, time: Time, out: &mut Out) -> Result<Option<Time>, Stop> {
         if self.emitting.0 == self.emitting.1 {
-            let closed = match self.ranking.emit {
-                Emit::AtWindowEnd(_) => self.writer.start().int(time.saturating_add(1)).end(),
-                Emit::AtEnd if time == END => self.writer.start().end(),
-                _ => return Ok(Some(time)),
+            let Some(closed) = self.ranking.closed(time, &mut self.writer) else {
+                return Ok(Some(time));
             };
             let Some((_, size)) = self.sizes.pop_if(|key| *key < closed) else {
                 while self.others.pop_if(|key| *key < closed).is_some() {}

@@ -191,6 +191,35 @@ static TABLE: &[(&str, &str, Rule)] = &[
     ("MAP_FROM_ARRAYS", "ARRAY, ARRAY", Custom(maps::from_arrays)),
 ];
 
+/// The functions that `bind` checks, because they need an operator.
+pub(crate) const AGGREGATES: &[&str] = &[
+    "COUNT",
+    "SUM",
+    "AVG",
+    "MIN",
+    "MAX",
+    "STDDEV",
+    "STDDEV_POP",
+    "STDDEV_SAMP",
+    "VARIANCE",
+    "VAR_POP",
+    "VAR_SAMP",
+    "MEDIAN",
+    "PERCENTILE",
+    "PERCENTILE_CONT",
+    "PERCENTILE_DISC",
+    "FIRST_VALUE",
+    "LAST_VALUE",
+    "LISTAGG",
+    "STRING_AGG",
+    "ARRAY_AGG",
+    "COLLECT",
+    "JSON_ARRAYAGG",
+    "JSON_OBJECTAGG",
+];
+pub(crate) const WINDOW_FUNCTIONS: &[&str] =
+    &["ROW_NUMBER", "RANK", "DENSE_RANK", "PERCENT_RANK", "CUME_DIST", "NTILE", "LAG", "LEAD"];
+
 /// For completion.
 pub(crate) fn function_names() -> Vec<&'static str> {
     let mut names: Vec<_> =
@@ -292,11 +321,6 @@ fn refusal(name: &str, arguments: &[Expr]) -> String {
     let forms: Vec<_> =
         signatures().filter(|row| row.0 == name).map(|row| format!("({})", row.1)).collect();
     match (name, arguments) {
-        ("NOW" | "LOCALTIME" | "LOCALTIMESTAMP" | "CURRENT_DATE" | "CURRENT_TIME", _)
-        | ("CURRENT_TIMESTAMP" | "CURRENT_ROW_TIMESTAMP", _)
-        | ("UNIX_TIMESTAMP", []) => {
-            unrepeatable("use PROCTIME(), the time at which the event was recorded")
-        }
         ("RAND" | "RANDOM" | "RAND_INTEGER" | "UUID", _) => {
             unrepeatable("derive the value from the event's position")
         }
@@ -305,8 +329,7 @@ fn refusal(name: &str, arguments: &[Expr]) -> String {
             "cannot subtract timestamps; use TIMESTAMPDIFF(SECOND, from, to)".into()
         }
         _ if forms.is_empty() => {
-            let others =
-                ["COUNT", "SUM", "AVG", "MIN", "MAX", "ROW_NUMBER", "LAG", "LEAD", "PROCTIME"];
+            let others = [AGGREGATES, WINDOW_FUNCTIONS, &["PROCTIME", "GROUPING", "NOW"]].concat();
             format!(
                 "unknown function `{name}`{}",
                 suggest(name, others.into_iter().chain(function_names()))

@@ -4,8 +4,8 @@ use std::cmp::Ordering;
 
 use super::convert::{coerce, unify};
 use super::input::Input;
-use super::scalar::{Argument, Outcome, compare};
-use super::tree::{Code, Expr, ExprKind, Resolved, constant};
+use super::scalar::{Argument, Outcome, compare, failure};
+use super::tree::{Code, Expr, ExprKind, Resolved, constant, fold};
 use super::types::{common_type, is_number};
 use crate::value::{Type, Value};
 
@@ -144,4 +144,27 @@ pub(super) fn extreme(a: &[Expr], row: &Input<'_>, side: Ordering) -> Outcome {
         }
     }
     Ok(best.into_owned())
+}
+
+impl Expr {
+    /// Whether two values of one type are equal or both NULL, as an equation that can be a key of a join.
+    pub(crate) fn same_as(self, other: Self) -> Self {
+        let boxed = |expr: Self| {
+            let code = Code::Lazy(|a, row| Ok(Value::List([a[0].eval(row)?].into())));
+            fold("ARRAY", (Type::Array(expr.ty.clone().into()), code), vec![expr])
+        };
+        let equal = Code::Binary(|a, b, _| Ok(Value::Bool(a == b)));
+        fold("=", (Type::Boolean, equal), vec![boxed(self), boxed(other)])
+    }
+
+    /// The value of a scalar subquery that has `count` rows.
+    pub(crate) fn single(self, count: Self) -> Self {
+        let code = Code::Lazy(|a, row| match a[1].eval(row)?.int() {
+            ..=1 => a[0].eval(row),
+            count => Err(failure(format!(
+                "a scalar subquery has {count} rows; aggregate it, or add LIMIT 1"
+            ))),
+        });
+        fold("SINGLE_VALUE", (self.ty.clone(), code), vec![self, count])
+    }
 }

@@ -13,6 +13,8 @@ const SETTINGS: &str = "SET 'execution.runtime-mode' = 'streaming';
 SET 'execution.checkpointing.interval' = '10 s';
 SET 'table.local-time-zone' = 'UTC';\n\n";
 
+const UNCHECKED: &str = "it is not known to give the same rows there; move this query by hand";
+
 impl Query {
     /// A script for Flink 2.2 that computes the same rows from the same events, unless one is late
     /// or makes this query fail. It appends them to the stream `sink`, at least once, or else ends
@@ -37,7 +39,8 @@ impl Query {
         }
         let has = |test: fn(&Step) -> bool| self.plan.operators().any(|it| test(&it.step));
         if sink.is_some()
-            && (self.plan.updating || has(|step| matches!(step, Step::Aggregate { .. })))
+            && (self.plan.updating
+                || has(|step| matches!(step, Step::Aggregate { .. } | Step::SetOperation { .. })))
         {
             return refuse(
                 "INSERT of a result that updates or uses DISTINCT without a window",
@@ -141,6 +144,39 @@ fn operator(plan: &Plan, inputs: &[View], script: &mut Script<'_>) -> Result<Vie
             let range = if *limit == 1 && window_end.is_none() { "BETWEEN 0 AND" } else { "<=" };
             ("ranked", items, format!("FROM ({numbered})\nWHERE `#` {range} {limit}"))
         }
+        (Step::Join { kind, .. }, _) if kind.marks() => {
+            return refuse("IN, EXISTS, ANY or ALL with a subquery", UNCHECKED);
+        }
+        (Step::SetOperation { except, all }, [left, right]) => {
+            let [first, second] =
+                [left, right].map(|side| compared(plan, &side.columns, 0..plan.columns.len()));
+            let operator =
+                [["INTERSECT", "INTERSECT ALL"], ["EXCEPT", "EXCEPT ALL"]][usize::from(*except)];
+            let second = format!("SELECT {} FROM {}", second?.join(", "), right.name);
+            (
+                "combined",
+                first?,
+                format!("FROM {}\n{} {second}", left.name, operator[usize::from(*all)]),
+            )
+        }
+        (Step::Unnest { .. }, _) => {
+            return refuse("UNNEST, GROUPING SETS, ROLLUP or CUBE", UNCHECKED);
+        }
+        (Step::Analytic { .. }, _) => {
+            return refuse(
+                "OVER in another order than time, or with this function or frame,",
+                "a streaming job of Flink has only the top-N with ROW_NUMBER",
+            );
+        }
+        (Step::Settle { .. }, _) => {
+            return refuse("a window over a plain timestamp", "Flink needs a WATERMARK");
+        }
+        (Step::Stamp(_), _) => {
+            return refuse(
+                "CURRENT_TIMESTAMP, NOW() or CURRENT_WATERMARK",
+                "in Flink it depends on the clock of a machine; use event time",
+            );
+        }
         (Step::Join { kind, keys, condition, timing }, [left, right]) => {
             let sides = [("l", left), ("r", right)].into_iter();
             let items: Vec<_> = sides
@@ -243,8 +279,14 @@ fn group(
     let mut keys = compared(below, &input.columns, keys.iter().copied())?;
     let mut items = keys.clone();
     for call in calls {
-        let function = format!("{:?}", call.function).to_uppercase();
-        if call.ty == Type::Double && matches!(call.function, Aggregation::Sum | Aggregation::Avg) {
+        use Aggregation::{Avg, Count, Max, Min, Sum};
+        let function = call.function.name();
+        if !matches!(call.function, Count | Sum | Avg | Min | Max) {
+            let reason =
+                "its value in Flink may depend on the order of the rows, or be rounded differently";
+            return refuse(function, reason);
+        }
+        if call.ty == Type::Double && matches!(call.function, Sum | Avg) {
             let reason = "its rounding depends on the order of the rows; use a DECIMAL";
             return refuse(format!("{function} of a DOUBLE"), reason);
         }
@@ -345,7 +387,7 @@ fn conditions(
         })
     };
     match timing {
-        Timing::AsOf { .. } | Timing::Latest => {
+        Timing::AsOf { .. } | Timing::Latest | Timing::Recorded => {
             return refuse(
                 "FOR SYSTEM_TIME AS OF",
                 "from a topic, Flink would not keep the same versions of a row",

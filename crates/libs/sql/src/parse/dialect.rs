@@ -3,7 +3,8 @@
 //! The parser limits only its own recursion. A chain such as `1 + 1 + ...` needs none, but gives a
 //! tree whose `Drop` overflows the stack. So the dialect measures each node while it is parsed.
 
-use std::cell::{Cell, OnceCell};
+use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::BTreeSet;
 
 use sqlparser::ast::{CastKind, DataType, Expr, Ident};
 use sqlparser::dialect::Dialect;
@@ -52,6 +53,8 @@ pub(super) struct Flink {
     attempts: Cell<usize>,
     /// The estimated stack of the unfinished nodes, in KiB.
     stack: Cell<usize>,
+    /// The first tokens of the subqueries that were skipped, and that the reader has yet to parse.
+    pub(super) subqueries: RefCell<BTreeSet<usize>>,
     /// An error that backtracking must not hide.
     pub(super) refusal: OnceCell<SqlError>,
 }
@@ -60,6 +63,20 @@ impl Flink {
     fn refuse(&self, parser: &Parser<'_>, message: &str) -> Result<Expr, ParserError> {
         self.refusal.get_or_init(|| SqlError::at(parser.peek_token_ref().span, message));
         Err(ParserError::RecursionLimitExceeded)
+    }
+
+    /// Leaves a placeholder for a subquery, which [`subquery_id`] recognises.
+    fn skip_subquery(&self, parser: &mut Parser<'_>) -> Result<Expr, ParserError> {
+        let (start, span) = (parser.index(), parser.peek_token_ref().span);
+        let end = closing(parser, start);
+        self.attempts.update(|attempts| attempts + (end - start) / 16);
+        self.measure(parser, 0, 0, |parser| {
+            self.reentered.set(false);
+            (start..end).for_each(|_| parser.advance_token());
+            self.subqueries.borrow_mut().insert(start);
+            let id = sqlparser::ast::Value::Placeholder(start.to_string());
+            Ok(Expr::Value(id.with_span(span)))
+        })
     }
 
     fn measure(
@@ -125,7 +142,41 @@ fn cast(parser: &mut Parser<'_>) -> Result<Expr, ParserError> {
     Ok(Expr::Cast { kind, expr, data_type, format: None })
 }
 
+/// The index of the parenthesis that closes the one before `start`, or else of the end.
+fn closing(parser: &Parser<'_>, start: usize) -> usize {
+    let mut depth = 0;
+    let closes = |index: &usize| {
+        let token = &parser.token_at(*index).token;
+        depth += i32::from(*token == Token::LParen) - i32::from(*token == Token::RParen);
+        depth < 0 || *token == Token::EOF
+    };
+    (start..).find(closes).unwrap_or(start)
+}
+
+/// Whether a query begins at this token. It distinguishes `(SELECT ..) UNION ..` from `(SELECT ..) a JOIN ..`.
+pub(super) fn starts_query(parser: &Parser<'_>, index: usize) -> bool {
+    let token = |index| &parser.token_at(index).token;
+    let first = (index..).find(|index| *token(*index) != Token::LParen).unwrap_or(index);
+    is_among(token(first), "SELECT VALUES WITH")
+        && (first == index
+            || is_among(
+                token(closing(parser, index + 1) + 1),
+                "UNION INTERSECT EXCEPT MINUS ORDER LIMIT OFFSET FETCH",
+            ))
+}
+
+/// The subquery that an expression stands for.
+pub(crate) fn subquery_id(ast: &Expr) -> Option<usize> {
+    let Expr::Value(value) = ast else { return None };
+    let sqlparser::ast::Value::Placeholder(id) = &value.value else { return None };
+    id.parse().ok()
+}
+
 impl Dialect for Flink {
+    fn supports_window_function_null_treatment_arg(&self) -> bool {
+        true
+    }
+
     fn is_delimited_identifier_start(&self, c: char) -> bool {
         c == '`'
     }
@@ -163,8 +214,8 @@ impl Dialect for Flink {
         }
         let [next, after] = parser.peek_tokens_ref();
         let before = &parser.get_current_token().token;
-        if *before == Token::LParen && is_among(&next.token, "SELECT WITH") {
-            return Some(self.refuse(parser, "a subquery is supported only in FROM; use a join"));
+        if *before == Token::LParen && starts_query(parser, parser.index()) {
+            return Some(self.skip_subquery(parser));
         }
         if is_among(before, "BETWEEN") && is_among(&next.token, "SYMMETRIC") {
             let message = "BETWEEN SYMMETRIC is not supported; use LEAST and GREATEST";

@@ -7,12 +7,13 @@
 
 mod dialect;
 mod forms;
+pub(crate) mod group;
 pub(crate) mod pattern;
 pub(crate) mod query;
 mod reader;
 mod script;
 pub(crate) mod statement;
 
-pub(crate) use dialect::{KEYWORDS, RESERVED};
-pub(crate) use reader::MAX_TOKENS;
+pub(crate) use dialect::{KEYWORDS, RESERVED, subquery_id};
+pub(crate) use reader::{MAX_TOKENS, hints};
 pub use script::{Piece, split};

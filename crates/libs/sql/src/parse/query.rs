@@ -4,7 +4,8 @@ use sqlparser::ast::{Expr, Ident, OrderByExpr, WindowSpec};
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::{Span, Token};
 
-use super::dialect::is_among;
+use super::dialect::{is_among, starts_query};
+use super::group::Group;
 use super::pattern::Recognize;
 use super::reader::Reader;
 use crate::error::{Result, fail, suggest};
@@ -13,11 +14,26 @@ use crate::plan::JoinKind;
 pub(crate) struct Query {
     pub(crate) span: Span,
     pub(crate) with: Vec<(Alias, Box<Self>)>,
-    /// The parts of a union, each with whether duplicates are removed after adding it.
-    pub(crate) terms: Vec<(Span, Term, bool)>,
+    /// From left to right, each with how it is combined with those before it.
+    pub(crate) terms: Vec<(Span, Term, SetOperator)>,
     pub(crate) order: Vec<OrderByExpr>,
     pub(crate) limit: Option<u64>,
     pub(crate) offset: u64,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum SetOperator {
+    Union { all: bool },
+    Intersect { all: bool },
+    Except { all: bool },
+}
+
+/// A query inside an expression.
+pub(crate) struct Subquery {
+    pub(crate) id: usize,
+    /// Whether it stands for one value, rather than after IN, EXISTS, ANY or ALL.
+    pub(crate) is_scalar: bool,
+    pub(crate) query: Box<Query>,
 }
 
 pub(crate) enum Term {
@@ -32,10 +48,12 @@ pub(crate) struct Select {
     pub(crate) items: Vec<Item>,
     pub(crate) from: Vec<Join>,
     pub(crate) filter: Option<Box<Expr>>,
-    pub(crate) group: Vec<Expr>,
+    pub(crate) group: Option<Group>,
     pub(crate) having: Option<Box<Expr>>,
     pub(crate) windows: Vec<NamedWindow>,
     pub(crate) qualify: Option<Box<Expr>>,
+    /// Those of all clauses but FROM.
+    pub(crate) subqueries: Vec<Subquery>,
 }
 
 pub(crate) struct NamedWindow {
@@ -46,8 +64,8 @@ pub(crate) struct NamedWindow {
 }
 
 pub(crate) enum Item {
-    /// `*` or `table.*`.
-    All(Span, Option<Ident>),
+    /// `*`, or the name of a table or a ROW before `.*`.
+    All(Span, Vec<Ident>),
     Expr(Box<Expr>, Option<Ident>),
 }
 
@@ -65,6 +83,7 @@ pub(crate) struct Join {
     pub(crate) alias: Option<Alias>,
     pub(crate) on: Option<Box<Expr>>,
     pub(crate) using: Vec<Ident>,
+    pub(crate) natural: bool,
 }
 
 pub(crate) enum Table {
@@ -73,6 +92,10 @@ pub(crate) enum Table {
     Joins(Vec<Join>),
     Windows(Box<Windows>),
     Recognize(Box<Self>, Box<Recognize>),
+    /// A query that sees the tables before it.
+    Lateral(Box<Query>),
+    /// With or without ORDINALITY.
+    Unnest(Box<Expr>, bool),
 }
 
 /// A call of a window table function.
@@ -97,10 +120,30 @@ impl Reader<'_> {
     pub(super) fn query(&mut self) -> Result<Box<Query>> {
         let span = self.span();
         let with = if self.eat("WITH") { self.list(Self::named_query)? } else { Vec::new() };
-        let mut terms = vec![(self.span(), self.term()?, false)];
-        while self.eat("UNION") {
-            let distinct = self.skip("DISTINCT") || !self.eat("ALL");
-            terms.push((self.span(), self.term()?, distinct));
+        let mut terms = self.intersection()?;
+        loop {
+            let is_union = self.eat("UNION");
+            if !(is_union || self.skip("EXCEPT") || self.skip("MINUS")) {
+                break;
+            }
+            let all = !self.skip("DISTINCT") && self.eat("ALL");
+            let operator =
+                if is_union { SetOperator::Union { all } } else { SetOperator::Except { all } };
+            let (span, mut next) = (self.span(), self.intersection()?);
+            let term = if next.len() == 1 {
+                next.remove(0).1
+            } else {
+                let (with, order) = (Vec::new(), Vec::new());
+                Term::Query(Box::new(Query {
+                    span,
+                    with,
+                    terms: next,
+                    order,
+                    limit: None,
+                    offset: 0,
+                }))
+            };
+            terms.push((span, term, operator));
         }
         let mut query = Query { span, with, terms, order: Vec::new(), limit: None, offset: 0 };
         if self.eat("ORDER BY") {
@@ -118,6 +161,31 @@ impl Reader<'_> {
             self.expect(if self.sees("ROW") { "ROW ONLY" } else { "ROWS ONLY" })?;
         }
         Ok(Box::new(query))
+    }
+
+    /// INTERSECT binds more tightly than UNION and EXCEPT.
+    fn intersection(&mut self) -> Result<Vec<(Span, Term, SetOperator)>> {
+        let mut terms = vec![(self.span(), self.term()?, SetOperator::Union { all: true })];
+        while self.skip("INTERSECT") {
+            let all = !self.skip("DISTINCT") && self.eat("ALL");
+            terms.push((self.span(), self.term()?, SetOperator::Intersect { all }));
+        }
+        Ok(terms)
+    }
+
+    /// Parses the subqueries that the dialect has skipped since the token `start`.
+    fn skipped(&mut self, start: usize) -> Result<Vec<Subquery>> {
+        let end = self.parser.index();
+        let ids = self.dialect.subqueries.borrow_mut().split_off(&start);
+        let mut found = Vec::new();
+        for id in ids.into_iter().filter(|id| *id < end) {
+            let is_scalar =
+                !is_among(&self.parser.token_at(id - 2).token, "IN EXISTS ANY SOME ALL");
+            self.seek(id - 1);
+            found.push(Subquery { id, is_scalar, query: self.subquery()? });
+        }
+        self.seek(end);
+        Ok(found)
     }
 
     fn named_query(&mut self) -> Result<(Alias, Box<Query>)> {
@@ -146,13 +214,16 @@ impl Reader<'_> {
         self.expect("SELECT")?;
         let mut select = Box::<Select>::default();
         select.distinct = !self.skip("ALL") && self.skip("DISTINCT");
+        let mut start = self.parser.index();
         select.items = self.list(Self::item)?;
+        select.subqueries = self.skipped(start)?;
         if self.eat("FROM") {
             select.from = self.joins()?;
         }
+        start = self.parser.index();
         select.filter = self.clause("WHERE")?;
         if self.eat("GROUP BY") {
-            select.group = self.list(Self::key)?;
+            select.group = Some(self.group()?);
         }
         select.having = self.clause("HAVING")?;
         if self.skip("WINDOW") {
@@ -166,19 +237,12 @@ impl Reader<'_> {
             })?;
         }
         select.qualify = self.clause("QUALIFY")?;
+        select.subqueries.extend(self.skipped(start)?);
         Ok(Term::Select(select))
     }
 
     fn clause(&mut self, keyword: &'static str) -> Result<Option<Box<Expr>>> {
         self.eat(keyword).then(|| self.expr()).transpose()
-    }
-
-    fn key(&mut self) -> Result<Expr> {
-        if ["GROUPING SETS", "ROLLUP (", "CUBE ("].iter().any(|phrase| self.sees(phrase)) {
-            let message = "GROUPING SETS, ROLLUP and CUBE are not supported; use UNION ALL";
-            return fail(self.span(), message);
-        }
-        self.with(Parser::parse_expr)
     }
 
     fn row(&mut self) -> Result<(Span, Vec<Expr>)> {
@@ -191,13 +255,14 @@ impl Reader<'_> {
 
     fn item(&mut self) -> Result<Item> {
         let span = self.span();
-        if self.skip("*") {
-            return Ok(Item::All(span, None));
-        }
-        if (self.peek(1), self.peek(2)) == (&Token::Period, &Token::Mul) {
-            let table = self.name()?;
-            self.expect(". *")?;
-            return Ok(Item::All(span, Some(table)));
+        let names = (0..).step_by(2).take_while(|n| *self.peek(n + 1) == Token::Period).count();
+        if *self.peek(2 * names) == Token::Mul {
+            let mut path = Vec::new();
+            for _ in 0..names {
+                path.push(self.name()?);
+                self.expect(".")?;
+            }
+            return self.expect("*").map(|()| Item::All(span, path));
         }
         Ok(Item::Expr(self.expr()?, self.alias()?))
     }
@@ -212,15 +277,18 @@ impl Reader<'_> {
         let mut joins = Vec::new();
         loop {
             let cross = joins.is_empty() || self.eat(",") || self.skip("CROSS JOIN");
+            let natural = !cross && self.skip("NATURAL");
             let kind = if cross { Some(JoinKind::Inner) } else { self.join_kind()? };
-            let Some(kind) = kind else { return Ok(joins) };
+            let Some(kind) = kind else {
+                return if natural { self.expected("JOIN") } else { Ok(joins) };
+            };
             let span = self.span();
             let mut table = self.table()?;
             if let Some(clause) = self.recognize()? {
                 table = Table::Recognize(Box::new(table), clause);
             }
-            let mut join =
-                Join { span, kind, table, as_of: None, alias: None, on: None, using: Vec::new() };
+            let (as_of, alias, on, using) = Default::default();
+            let mut join = Join { span, kind, table, as_of, alias, on, using, natural };
             if self.skip("FOR") {
                 self.expect("SYSTEM_TIME AS OF")?;
                 join.as_of = Some(self.expr()?);
@@ -228,7 +296,7 @@ impl Reader<'_> {
             if let Some(name) = self.alias()? {
                 join.alias = Some(Alias { name, columns: self.names()? });
             }
-            if !cross {
+            if !cross && !natural {
                 join.on = self.clause("ON")?;
                 if join.on.is_none() {
                     self.expect("USING")?;
@@ -251,8 +319,17 @@ impl Reader<'_> {
     }
 
     fn table(&mut self) -> Result<Table> {
-        if self.sees_subquery() {
-            return self.subquery().map(Table::Query);
+        let lateral = self.skip("LATERAL");
+        if self.sees("(") && starts_query(&self.parser, self.parser.index() + 1) {
+            return self.subquery().map(if lateral { Table::Lateral } else { Table::Query });
+        } else if self.skip("UNNEST (") {
+            let list = self.expr()?;
+            if self.sees(",") {
+                let message = "UNNEST of several arrays is not supported; unnest one WITH ORDINALITY, \
+                    and use that as an index of the others";
+                return fail(self.span(), message);
+            }
+            return self.expect(")").map(|()| Table::Unnest(list, self.skip("WITH ORDINALITY")));
         }
         let table = if self.skip("(") {
             Table::Joins(self.joins()?)
@@ -261,36 +338,29 @@ impl Reader<'_> {
         } else if *self.peek(1) == Token::LParen {
             return self.windows();
         } else {
-            return self.name().map(Table::Named);
+            let name = self.name()?;
+            if self.sees(".") {
+                let message = "catalogs and databases are not supported; write the last name alone, \
+                    or the whole name in backticks";
+                return fail(name.span, message);
+            }
+            return Ok(Table::Named(name));
         };
         self.expect(")")?;
         Ok(table)
     }
 
-    /// Distinguishes `((SELECT ..) UNION ..)` from `((SELECT ..) a JOIN ..)`.
-    fn sees_subquery(&self) -> bool {
-        if !self.sees("( (") {
-            return self.sees("(") && is_among(self.peek(1), "SELECT VALUES WITH");
-        }
-        let mut depth = 0;
-        let after = (self.parser.index() + 1..self.tokens).find_map(|index| {
-            let token = &self.parser.token_at(index).token;
-            depth += i32::from(*token == Token::LParen) - i32::from(*token == Token::RParen);
-            (depth == 0).then(|| &self.parser.token_at(index + 1).token)
-        });
-        after.is_some_and(|token| is_among(token, "UNION ORDER LIMIT OFFSET FETCH"))
-    }
-
     fn windows(&mut self) -> Result<Table> {
-        if self.sees("UNNEST") {
-            return fail(self.span(), "UNNEST is not supported; use ARRAY_CONTAINS or array[1]");
-        }
         let function = self.name()?;
         let found = FUNCTIONS.iter().find(|(name, _)| name.eq_ignore_ascii_case(&function.value));
         let Some(&(name, parameters)) = found else {
             let hint = suggest(&function.value, FUNCTIONS.map(|(name, _)| name));
-            let expected = "expected TUMBLE, HOP, CUMULATE or SESSION";
-            return fail(function.span, format!("{expected}, found `{}`{hint}", function.value));
+            let message = format!(
+                "the table function `{}` is not supported; use TUMBLE, HOP, CUMULATE, SESSION or \
+                UNNEST, and FOR SYSTEM_TIME AS OF for a temporal table{hint}",
+                function.value
+            );
+            return fail(function.span, message);
         };
         let usage = format!("{name} takes {}", parameters.join(", "));
         let mut data = None;

@@ -20,7 +20,7 @@ const MAX_PARENTHESES: usize = 24;
 pub(super) struct Reader<'a> {
     pub(super) parser: Parser<'a>,
     pub(super) tokens: usize,
-    dialect: &'a Flink,
+    pub(super) dialect: &'a Flink,
     end: Span,
     /// What was tried in vain at the token `tried_at`.
     tried: Vec<&'static str>,
@@ -96,10 +96,13 @@ impl<'a> Reader<'a> {
     /// The error for a token that is neither `what` nor anything that was tried before.
     pub(super) fn expected<T>(&mut self, what: &'static str) -> Result<T> {
         self.note(what);
-        let unsupported = "EXCEPT INTERSECT LATERAL MINUS NATURAL TABLESAMPLE";
         let found = self.peek(0).to_string();
-        if is_among(self.peek(0), unsupported) {
-            return fail(self.span(), format!("{} is not supported", found.to_uppercase()));
+        if is_among(self.peek(0), "TABLESAMPLE") {
+            return fail(self.span(), "TABLESAMPLE is not supported; filter by MOD(position, 100)");
+        }
+        if is_among(self.peek(0), "ANTI SEMI ASOF APPLY") {
+            let instead = "use EXISTS, NOT EXISTS, LATERAL or FOR SYSTEM_TIME AS OF";
+            return fail(self.span(), format!("{found} joins are not supported; {instead}"));
         }
         let mut list = String::new();
         for (index, what) in self.tried.iter().enumerate() {
@@ -145,6 +148,12 @@ impl<'a> Reader<'a> {
             ParserError::ParserError(text) => positioned(&text, self.span()),
             _ => SqlError::at(start, "the expression is nested too deeply"),
         })
+    }
+
+    /// Continues at the token with this index.
+    pub(super) fn seek(&mut self, index: usize) {
+        (index..self.parser.index()).for_each(|_| self.parser.prev_token());
+        (self.parser.index()..index).for_each(|_| self.parser.advance_token());
     }
 
     pub(super) fn expr(&mut self) -> Result<Box<Expr>> {
@@ -224,6 +233,20 @@ fn positioned(text: &str, otherwise: Span) -> SqlError {
     SqlError::at(span, format!("expected {quote}{expected}{quote}, found {found}"))
 }
 
+/// The names of the hints in a statement, such as STATE_TTL.
+pub(crate) fn hints(text: &str) -> Vec<String> {
+    if !text.contains("/*+") {
+        return Vec::new();
+    }
+    let tokens = Tokenizer::new(&Flink::default(), text).tokenize().unwrap_or_default();
+    let name = |token: &Token| {
+        let Token::Whitespace(Whitespace::MultiLineComment(comment)) = token else { return None };
+        let name = comment.strip_prefix('+')?.trim().split(['(', ' ', ',']).next()?;
+        Some(format!("{:.40}", name.to_uppercase()))
+    };
+    tokens.iter().filter_map(name).collect()
+}
+
 fn tokenize(dialect: &Flink, text: &str) -> Result<Vec<TokenWithSpan>> {
     if text.len() > MAX_TEXT_BYTES {
         return fail(START, format!("the statement is longer than {MAX_TEXT_BYTES} bytes"));
@@ -231,10 +254,7 @@ fn tokenize(dialect: &Flink, text: &str) -> Result<Vec<TokenWithSpan>> {
     let mut tokens = Tokenizer::new(dialect, text).tokenize_with_location().map_err(|error| {
         SqlError::at(Span::new(error.location, error.location), error.message.to_lowercase())
     })?;
-    tokens.retain(|token| match &token.token {
-        Token::Whitespace(Whitespace::MultiLineComment(text)) => text.starts_with('+'),
-        other => !matches!(other, Token::Whitespace(_)),
-    });
+    tokens.retain(|token| !matches!(token.token, Token::Whitespace(_)));
     if let Some(token) = tokens.get(MAX_TOKENS) {
         return fail(token.span, format!("the statement has more than {MAX_TOKENS} tokens"));
     }
@@ -249,7 +269,6 @@ fn tokenize(dialect: &Flink, text: &str) -> Result<Vec<TokenWithSpan>> {
                 && !(*ahead(1) == Token::LParen && is_among(ahead(2), "WHERE"));
         let TokenWithSpan { token, span } = &mut tokens[index];
         match token {
-            Token::Whitespace(_) => return fail(*span, "hints are not supported"),
             Token::Word(word) if !(1..=MAX_NAME_BYTES).contains(&word.value.len()) => {
                 return fail(*span, format!("expected a name of 1 to {MAX_NAME_BYTES} bytes"));
             }

@@ -3,7 +3,9 @@
 use super::roles::Role;
 use super::scalar::column;
 use crate::expr::Expr;
-use crate::plan::{Call, JoinKind, OverCall, Plan, Step, Timing};
+use crate::plan::{
+    Aggregation, Call, Frame, JoinKind, OverCall, Plan, SortKey, Stamp, Step, Timing,
+};
 use crate::value::{Column, Type};
 
 /// Projections are not merged into expressions higher than this.
@@ -22,11 +24,20 @@ impl Plan {
 
     /// An operator with at least one input.
     pub(crate) fn node(step: Step, inputs: Vec<Self>) -> Self {
-        let updating = inputs.iter().any(|input| input.updating)
+        let followed = match step {
+            Step::Settle { .. } => &[],
+            Step::Join { timing: Timing::Recorded, .. } => &inputs[..1],
+            _ => &inputs[..],
+        };
+        let updating = followed.iter().any(|input| input.updating)
             || match &step {
+                Step::SetOperation { except, .. } => *except,
+                Step::Analytic { window_end, .. } => window_end.is_none(),
                 Step::WindowAggregate { lateness, .. } => *lateness > 0,
                 Step::Aggregate { calls, .. } => !calls.is_empty(),
-                Step::Join { kind, timing: Timing::Always, .. } => *kind != JoinKind::Inner,
+                Step::Join { kind, timing: Timing::Always, .. } => {
+                    !matches!(kind, JoinKind::Inner | JoinKind::Semi)
+                }
                 // In the order of arrival, no row displaces an earlier one.
                 Step::TopN { window_end: None, order, .. } => match order[..] {
                     [] => false,
@@ -82,6 +93,24 @@ impl Plan {
         self.then(Step::LogTime).pick((0..width).map(|n| if n == time { width } else { n }))
     }
 
+    /// The first sort key, if it is an ascending time attribute.
+    pub(crate) fn leading_time(&self, order: &[SortKey]) -> Option<usize> {
+        let first = order.first().filter(|key| !key.descending)?;
+        self.roles()[first.column].is_time().then_some(first.column)
+    }
+
+    /// OVER in an order that has a [`Plan::leading_time`].
+    pub(crate) fn over(
+        self,
+        partition: Vec<usize>,
+        order: &[SortKey],
+        frame: Frame,
+        calls: Vec<OverCall>,
+    ) -> Self {
+        let (time, ties) = (order[0].column, order[1..].to_vec());
+        self.driven_by(time).then(Step::Over { time, ties, partition, frame, calls })
+    }
+
     /// This operator and all below it, each before its inputs.
     pub(crate) fn operators(&self) -> impl Iterator<Item = &Self> {
         let mut open = vec![self];
@@ -117,7 +146,7 @@ fn columns_of(step: &Step, inputs: &[Plan]) -> Vec<Column> {
             keys.iter().map(|key| input[*key].clone()).collect()
         }
         Step::Match(pattern) => pattern.partition.iter().map(|key| input[*key].clone()).collect(),
-        Step::Join { .. } => [&input[..], &inputs[1].columns].concat(),
+        Step::Join { kind, .. } if !kind.marks() => [&input[..], &inputs[1].columns].concat(),
         _ => input.clone(),
     };
     let mut add = |text: String, ty: &Type| columns.push(labelled(text, columns.len(), ty));
@@ -136,10 +165,20 @@ fn columns_of(step: &Step, inputs: &[Plan]) -> Vec<Column> {
             calls.iter().for_each(|call| add(call.label(input), &call.ty));
         }
         Step::TopN { numbered: true, .. } => add("ROW_NUMBER()".into(), &Type::BigInt),
-        Step::Over { calls, .. } => calls.iter().for_each(|call| {
+        Step::Stamp(Stamp::LogTime) => add("CURRENT_TIMESTAMP".into(), &Type::Timestamp),
+        Step::Stamp(Stamp::Watermark) => add("CURRENT_WATERMARK".into(), &Type::Timestamp),
+        Step::Join { kind, .. } if kind.marks() => add("EXISTS".into(), &Type::Boolean),
+        Step::Unnest { column, .. } => {
+            let Column { name, ty } = &input[*column];
+            add(format!("UNNEST({name})"), &element_type(ty).expect("it is an ARRAY or a MAP"));
+            add("ORDINALITY".into(), &Type::Int);
+        }
+        Step::Over { calls, .. } | Step::Analytic { calls, .. } => calls.iter().for_each(|call| {
             let ty = match call {
                 OverCall::Aggregate(call) => &call.ty,
-                OverCall::RowNumber => &Type::BigInt,
+                OverCall::RowNumber | OverCall::Rank | OverCall::DenseRank => &Type::BigInt,
+                OverCall::Ntile(_) => &Type::BigInt,
+                OverCall::PercentRank | OverCall::CumeDist => &Type::Double,
                 OverCall::Lag { column, .. } | OverCall::Lead { column, .. } => &input[*column].ty,
             };
             add(call.label(input), ty);
@@ -152,6 +191,16 @@ fn columns_of(step: &Step, inputs: &[Plan]) -> Vec<Column> {
     columns
 }
 
+/// What UNNEST gives for an ARRAY or a MAP.
+pub(crate) fn element_type(ty: &Type) -> Option<Type> {
+    let field = |name: &str, ty: &Type| Column { name: name.into(), ty: ty.clone() };
+    match ty {
+        Type::Array(element) => Some((**element).clone()),
+        Type::Map(pair) => Some(Type::Row([field("key", &pair.0), field("value", &pair.1)].into())),
+        _ => None,
+    }
+}
+
 pub(crate) const WINDOW_COLUMNS: [&str; 3] = ["window_start", "window_end", "window_time"];
 
 impl Expr {
@@ -160,25 +209,72 @@ impl Expr {
     }
 }
 
+impl Aggregation {
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Count => "COUNT",
+            Self::Sum => "SUM",
+            Self::Avg => "AVG",
+            Self::Min => "MIN",
+            Self::Max => "MAX",
+            Self::Spread { sample: false, root: false } => "VAR_POP",
+            Self::Spread { sample: true, root: false } => "VAR_SAMP",
+            Self::Spread { sample: false, root: true } => "STDDEV_POP",
+            Self::Spread { sample: true, root: true } => "STDDEV_SAMP",
+            Self::Percentile { discrete: false, .. } => "PERCENTILE",
+            Self::Percentile { discrete: true, .. } => "PERCENTILE_DISC",
+            Self::Collect => "COLLECT",
+            Self::First { .. } => "FIRST_VALUE",
+            Self::Last { .. } => "LAST_VALUE",
+            Self::Array { .. } => "ARRAY_AGG",
+        }
+    }
+}
+
 impl Call {
+    /// A call without modifiers.
+    pub(crate) const fn new(function: Aggregation, argument: Option<usize>, ty: Type) -> Self {
+        let order = Vec::new();
+        Self { function, argument, distinct: false, filter: None, frequency: None, order, ty }
+    }
+
     pub(crate) fn label(&self, input: &[Column]) -> String {
-        let name = format!("{:?}", self.function).to_uppercase();
+        let name = self.function.name();
+        let fraction = match self.function {
+            Aggregation::Percentile { fraction, .. } => format!(", {fraction}"),
+            _ => String::new(),
+        };
         let distinct = if self.distinct { "DISTINCT " } else { "" };
         let argument = self.argument.map_or("*", |index| &input[index].name);
         let filter = self.filter.map(|index| format!(" FILTER (WHERE {})", input[index].name));
-        format!("{name}({distinct}{argument}){}", filter.unwrap_or_default())
+        format!("{name}({distinct}{argument}{fraction}){}", filter.unwrap_or_default())
     }
 
     pub(crate) fn columns_mut(&mut self) -> impl Iterator<Item = &mut usize> {
-        self.argument.iter_mut().chain(&mut self.filter)
+        let order = self.order.iter_mut().map(|key| &mut key.column);
+        self.argument.iter_mut().chain(&mut self.filter).chain(&mut self.frequency).chain(order)
+    }
+
+    /// The columns whose values it takes.
+    pub(crate) fn values(&self) -> impl Iterator<Item = usize> {
+        self.argument.into_iter().chain(self.order.iter().map(|key| key.column))
     }
 }
 
 impl OverCall {
+    pub(crate) const fn as_aggregate(&self) -> Option<&Call> {
+        if let Self::Aggregate(call) = self { Some(call) } else { None }
+    }
+
     pub(crate) fn label(&self, input: &[Column]) -> String {
         match self {
             Self::Aggregate(call) => call.label(input),
             Self::RowNumber => "ROW_NUMBER()".into(),
+            Self::Rank => "RANK()".into(),
+            Self::DenseRank => "DENSE_RANK()".into(),
+            Self::Ntile(tiles) => format!("NTILE({tiles})"),
+            Self::PercentRank => "PERCENT_RANK()".into(),
+            Self::CumeDist => "CUME_DIST()".into(),
             Self::Lag { column, offset, .. } => format!("LAG({}, {offset})", input[*column].name),
             Self::Lead { column, offset, .. } => format!("LEAD({}, {offset})", input[*column].name),
         }
@@ -187,8 +283,8 @@ impl OverCall {
     pub(crate) fn columns_mut(&mut self) -> Vec<&mut usize> {
         match self {
             Self::Aggregate(call) => call.columns_mut().collect(),
-            Self::RowNumber => Vec::new(),
             Self::Lag { column, .. } | Self::Lead { column, .. } => vec![column],
+            _ => Vec::new(),
         }
     }
 }

@@ -83,14 +83,17 @@ fn distribute(plan: &mut Plan, conditions: &mut Vec<Expr>, free: bool) -> Vec<Ve
             below.iter_mut().for_each(|condition| condition.inline(definitions));
             vec![below.into_iter().flat_map(Expr::conjuncts).collect()]
         }
-        Step::Union if weight <= MAX_COPIED_WEIGHT => {
+        Step::Union | Step::SetOperation { .. } if weight <= MAX_COPIED_WEIGHT => {
             vec![std::mem::take(conditions); plan.inputs.len()]
         }
         Step::Windows { window: Window::Session { .. }, .. }
         | Step::WindowAggregate { window: Window::Session { .. }, .. } => Vec::new(),
-        Step::LogTime | Step::LocalTime { .. } | Step::Windows { .. } => {
-            vec![take(conditions, |n| n < width)]
-        }
+        Step::LogTime
+        | Step::LocalTime { .. }
+        | Step::Stamp(_)
+        | Step::Settle { .. }
+        | Step::Unnest { .. }
+        | Step::Windows { .. } => vec![take(conditions, |n| n < width)],
         Step::Aggregate { keys, .. } | Step::WindowAggregate { keys, .. } if !keys.is_empty() => {
             let mut below = take(conditions, |n| n < keys.len());
             below.iter_mut().for_each(|condition| condition.renumber(|n| keys[n]));
@@ -103,14 +106,32 @@ fn distribute(plan: &mut Plan, conditions: &mut Vec<Expr>, free: bool) -> Vec<Ve
                 let own = condition.take().into_iter().flat_map(Expr::conjuncts);
                 *condition = all_of(own.chain(conditions.drain(..)).collect());
             }
+            conditions.retain(|it| {
+                let is_mark = |expr: &Expr| expr.as_column() == Some(width);
+                *kind = match it.as_call() {
+                    _ if *kind != JoinKind::Mark => return true,
+                    Some(("NOT", [mark])) if is_mark(mark) => JoinKind::Anti,
+                    _ if is_mark(it) => JoinKind::Semi,
+                    _ => return true,
+                };
+                false
+            });
             below.into()
         }
         Step::TopN { numbered: true, limit, .. } => {
             *limit = take_limit(conditions, width, *limit);
             Vec::new()
         }
+        Step::Analytic { calls, limit, .. }
+            if matches!(calls[..], [OverCall::Rank | OverCall::DenseRank]) =>
+        {
+            *limit = take_limit(conditions, width, *limit);
+            Vec::new()
+        }
         // The first row by event time stays an OVER, which only inserts, like Flink's deduplication.
-        Step::Over { time, partition, calls, .. } if free && *calls == [OverCall::RowNumber] => {
+        Step::Over { time, ties, partition, calls, .. }
+            if free && ties.is_empty() && *calls == [OverCall::RowNumber] =>
+        {
             if (2..UNLIMITED).contains(&take_limit(&mut conditions.clone(), width, UNLIMITED)) {
                 plan.step = Step::TopN {
                     partition: std::mem::take(partition),

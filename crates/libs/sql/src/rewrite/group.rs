@@ -18,7 +18,7 @@ impl Plan {
             return self.then(Step::Aggregate { keys, calls });
         };
         let mut own: Vec<_> = keys.iter().copied().filter(|n| !roles[*n].is_window()).collect();
-        let reads_window = calls.iter().filter_map(|it| it.argument).any(|n| roles[n].is_window());
+        let reads_window = calls.iter().flat_map(Call::values).any(|n| roles[n].is_window());
         let fused = unassigned(&self).filter(|(_, window, partition)| {
             let same = || {
                 own.iter().all(|n| partition.contains(n))
@@ -62,7 +62,9 @@ pub(crate) fn window_end(roles: &[Role], keys: &[usize]) -> Option<usize> {
 /// The allowed lateness of the rows of a window function. A session that is not `fused` has none.
 fn lateness(plan: &Plan, fused: bool) -> i64 {
     match plan.step {
-        Step::Project(_) | Step::Filter(_) => lateness(&plan.inputs[0], fused),
+        Step::Project(_) | Step::Filter(_) | Step::Unnest { .. } => {
+            lateness(&plan.inputs[0], fused)
+        }
         Step::Windows { window: Window::Session { .. }, .. } if !fused => 0,
         Step::Windows { time, .. } => match plan.inputs[0].roles()[time] {
             Role::Time { lateness } => lateness,
@@ -95,6 +97,12 @@ fn unassigned(plan: &Plan) -> Option<(Plan, Window, Vec<usize>)> {
         Step::Filter(condition) if independent(condition) => {
             let (input, window, partition) = unassigned(input)?;
             Some((input.then(plan.step.clone()), window, partition))
+        }
+        // A row without elements would no longer extend a session.
+        Step::Unnest { .. } => {
+            let (input, window, partition) = unassigned(input)?;
+            let is_fixed = !matches!(window, Window::Session { .. });
+            is_fixed.then(|| (input.then(plan.step.clone()), window, partition))
         }
         _ => None,
     }

@@ -101,7 +101,7 @@ pub(super) fn keyed(
     let mut left = inputs[0].identity();
     let mut right = inputs[1].identity();
     let width = left.len();
-    let total = width + right.len();
+    let total = width + if kind.marks() { 1 } else { right.len() };
     let mut keys = Vec::new();
     conditions.retain(|condition| {
         let key = equation(condition, width).filter(|[_, right]| accept(right));
@@ -129,6 +129,9 @@ pub(crate) fn temporal(
     if left.updating {
         return Err("the left side of FOR SYSTEM_TIME AS OF must only insert".into());
     }
+    if time.is_none() && !is_versioned(&right) {
+        return Ok(keyed(vec![left, right], kind, on, Timing::Recorded, |_| true));
+    }
     let (right, mut missing) = versions(right, time.is_none())?;
     let timing = match (time, right.roles().iter().position(|role| role.is_event_time())) {
         (None, _) => Timing::Latest,
@@ -149,6 +152,15 @@ pub(crate) fn temporal(
     match missing.first().map(|n| &columns[*n].name) {
         Some(name) => Err(format!("expected an equation with the primary key `{name}` in ON")),
         None => Ok(plan),
+    }
+}
+
+/// Whether a later row of a table replaces an earlier one with the same key.
+fn is_versioned(plan: &Plan) -> bool {
+    match &plan.step {
+        Step::Scan { source, .. } => !source.primary_key.is_empty(),
+        Step::Project(_) | Step::Filter(_) => is_versioned(&plan.inputs[0]),
+        step => matches!(step, Step::TopN { latest_first: true, limit: 1, window_end: None, .. }),
     }
 }
 

@@ -51,7 +51,7 @@ fn lower(mut plan: Plan) -> Plan {
 
 fn lower_step(mut plan: Plan) -> Plan {
     match plan.step {
-        Step::Join { timing: Timing::AsOf { .. } | Timing::Latest, .. } => plan,
+        Step::Join { timing: Timing::AsOf { .. } | Timing::Latest | Timing::Recorded, .. } => plan,
         Step::Join { kind, condition: Some(condition), timing, .. } => {
             keyed(plan.inputs, kind, condition.conjuncts(), timing, |_| true)
         }
@@ -59,14 +59,16 @@ fn lower_step(mut plan: Plan) -> Plan {
             *numbered = false;
             Plan::node(plan.step, plan.inputs).append(integer(1, Type::BigInt))
         }
-        // It numbers all rows by log time.
+        // It numbers all rows by time.
         Step::TopN { limit: UNLIMITED, window_end: None, partition, order, .. }
-            if !plan.updating =>
+            if plan.inputs[0].leading_time(&order).is_some() =>
         {
-            let time = order[0].column;
-            let calls = vec![OverCall::RowNumber];
-            let over = Step::Over { time, partition, frame: Frame::Rows(None), calls };
-            plan.inputs.remove(0).driven_by(time).then(over)
+            plan.inputs.remove(0).over(
+                partition,
+                &order,
+                Frame::Rows(None),
+                vec![OverCall::RowNumber],
+            )
         }
         _ => plan,
     }
@@ -90,6 +92,8 @@ fn wanted(step: &mut Step, needed: &Columns, widths: &[usize]) -> Vec<Columns> {
     let mut read = needed.clone();
     match step {
         Step::Scan { .. } | Step::Values(_) | Step::Union => return vec![read; widths.len()],
+        Step::SetOperation { .. } => return vec![(0..widths[0]).collect(); 2],
+        Step::Join { kind, .. } if kind.marks() => read.retain(|n| *n < widths[0]),
         Step::Project(exprs) => {
             *exprs = needed.iter().map(|n| exprs[*n].clone()).collect();
             read.clear();
@@ -110,10 +114,17 @@ fn wanted(step: &mut Step, needed: &Columns, widths: &[usize]) -> Vec<Columns> {
 /// Removes the other columns of an input, if `step` would store or copy them.
 fn narrow((plan, map): Pruned, step: &Step) -> Pruned {
     match step {
-        Step::Union | Step::Match(_) => {
+        Step::Union | Step::Match(_) | Step::SetOperation { .. } => {
             (plan.pick(map.values().copied()), map.into_keys().zip(0..).collect())
         }
-        Step::Join { .. } | Step::TopN { .. } | Step::Over { .. } | Step::Windows { .. } => {
+        Step::Join { .. }
+        | Step::TopN { .. }
+        | Step::Over { .. }
+        | Step::Analytic { .. }
+        | Step::Settle { .. }
+        | Step::Stamp(_)
+        | Step::Unnest { .. }
+        | Step::Windows { .. } => {
             let kept: Vec<_> = map.values().copied().collect::<Columns>().into_iter().collect();
             let map =
                 map.iter().map(|(old, new)| (*old, kept.partition_point(|n| n < new))).collect();
@@ -149,6 +160,15 @@ fn rebuild(mut plan: Plan, inputs: Vec<Pruned>, needed: &Columns, widths: &[usiz
         Step::Aggregate { .. } | Step::WindowAggregate { .. } | Step::Match(_) => {
             (Plan::node(plan.step, inputs), mapped(&|n| n))
         }
+        Step::Join { kind, .. } if kind.marks() => (
+            Plan::node(plan.step, inputs),
+            mapped(&|n| if n < widths[0] { moved(n) } else { width }),
+        ),
+        // Each copy of the row would count with all elements.
+        Step::Unnest { column, outer, .. } => {
+            let kept = needed.iter().any(|n| moved(*n) == column);
+            (Plan::node(Step::Unnest { column, outer, kept }, inputs), mapped(&moved))
+        }
         step => (Plan::node(step, inputs), mapped(&moved)),
     }
 }
@@ -171,6 +191,8 @@ impl<'a> Reads<'a> {
             // Its input keeps all columns in their order.
             Step::Match(_) => {}
             Step::LocalTime { time, .. } => left.push(time),
+            Step::Stamp(_) | Step::SetOperation { .. } => {}
+            Step::Settle { time: column } | Step::Unnest { column, .. } => left.push(column),
             Step::Filter(condition) => reads.exprs = std::slice::from_mut(condition),
             Step::Project(exprs) => reads.exprs = exprs,
             Step::Windows { time, partition, .. } => {
@@ -186,7 +208,13 @@ impl<'a> Reads<'a> {
                 left.extend(order.iter_mut().map(|key| &mut key.column));
                 left.extend(partition.iter_mut().chain(window_end));
             }
-            Step::Over { time, partition, calls, .. } => {
+            Step::Analytic { partition, order, calls, window_end, .. } => {
+                left.extend(calls.iter_mut().flat_map(OverCall::columns_mut));
+                left.extend(order.iter_mut().map(|key| &mut key.column));
+                left.extend(partition.iter_mut().chain(window_end));
+            }
+            Step::Over { time, ties, partition, calls, .. } => {
+                left.extend(ties.iter_mut().map(|key| &mut key.column));
                 left.extend(calls.iter_mut().flat_map(OverCall::columns_mut));
                 left.extend(partition.iter_mut().chain([time]));
             }
@@ -194,7 +222,7 @@ impl<'a> Reads<'a> {
                 let times = match timing {
                     Timing::Interval { times, .. } | Timing::AsOf { times } => Some(times),
                     Timing::Window { ends } => Some(ends),
-                    Timing::Always | Timing::Latest => None,
+                    Timing::Always | Timing::Latest | Timing::Recorded => None,
                 };
                 (reads.left, reads.right) =
                     keys.iter_mut().chain(times).map(|(a, b)| (a, b)).unzip();

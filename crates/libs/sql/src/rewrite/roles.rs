@@ -83,6 +83,7 @@ impl Plan {
             | Step::Match(_)
             | Step::Windows { window: Window::Session { .. }, .. }
             | Step::TopN { window_end: Some(_), .. }
+            | Step::Analytic { window_end: Some(_), .. }
             | Step::Join { timing: Timing::AsOf { .. }, .. } => {}
             Step::Join {
                 kind, timing: Timing::Interval { .. } | Timing::Window { .. }, ..
@@ -136,11 +137,17 @@ impl Plan {
                 let keys = keys.iter().map(|key| Role::Start.only_if(input[*key] == Role::Start));
                 keys.chain(calls.iter().map(|_| Role::Plain)).chain(WINDOW).collect()
             }
-            Step::TopN { window_end: Some(_), .. } => keep(&|_, role| role.is_window()),
+            Step::TopN { window_end: Some(_), .. } | Step::Analytic { .. } => {
+                keep(&|_, role| role.is_window())
+            }
+            Step::Settle { time } => {
+                (0..width).map(|n| Role::Time { lateness: 0 }.only_if(n == *time)).collect()
+            }
+            Step::SetOperation { .. } => Vec::new(),
             Step::Values(_) | Step::Aggregate { .. } | Step::TopN { limit: UNLIMITED, .. } => {
                 Vec::new()
             }
-            Step::Filter(_) | Step::TopN { .. } => input,
+            Step::Filter(_) | Step::TopN { .. } | Step::Stamp(_) | Step::Unnest { .. } => input,
             Step::Match(pattern) => {
                 let time = Some(input[pattern.time]).filter(|role| role.is_clock());
                 [vec![Role::Plain; width - 1], vec![time.unwrap_or(Role::Time { lateness: 0 })]]
@@ -165,7 +172,7 @@ impl Plan {
                             }
                             Timing::Window { .. } => role.is_window(),
                             Timing::AsOf { times } => n == times.0,
-                            Timing::Latest => n < left,
+                            Timing::Latest | Timing::Recorded => n < left,
                         }
                 });
                 if matches!(timing, Timing::Interval { .. }) {
@@ -181,8 +188,8 @@ impl Plan {
 }
 
 impl JoinKind {
-    /// Whether the columns of the left (0) or right (1) input are NULL in rows without a match.
+    /// Whether the columns of the left (0) or right (1) input are NULL or absent in rows without a match.
     pub(crate) fn pads(self, side: usize) -> bool {
-        self == Self::Full || self == [Self::Right, Self::Left][side]
+        self == Self::Full || self == [Self::Right, Self::Left][side] || side == 1 && self.marks()
     }
 }

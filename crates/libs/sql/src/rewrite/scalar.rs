@@ -7,8 +7,17 @@ pub(crate) fn column(index: usize, ty: &Type) -> Expr {
     Expr { ty: ty.clone(), kind: ExprKind::Column(index) }
 }
 
-pub(crate) fn integer(value: i64, ty: Type) -> Expr {
-    Expr { ty, kind: ExprKind::Literal(Value::Int(value)) }
+pub(crate) const fn literal(value: Value, ty: Type) -> Expr {
+    Expr { ty, kind: ExprKind::Literal(value) }
+}
+
+pub(crate) const fn integer(value: i64, ty: Type) -> Expr {
+    literal(Value::Int(value), ty)
+}
+
+/// A call that the planner makes itself, with arguments that fit.
+pub(crate) fn call<const N: usize>(name: &str, arguments: [Expr; N]) -> Expr {
+    Expr::call(name, arguments.into()).expect("the arguments fit")
 }
 
 /// The AND of all conditions in their order, as a balanced tree.
@@ -31,11 +40,13 @@ impl Expr {
         if let ExprKind::Literal(Value::Int(value)) = self.kind { Some(value) } else { None }
     }
 
+    pub(crate) fn as_call(&self) -> Option<(&'static str, &[Self])> {
+        let ExprKind::Call(function, operands) = &self.kind else { return None };
+        Some((function.name(), operands))
+    }
+
     pub(crate) fn as_binary(&self) -> Option<(&'static str, &Self, &Self)> {
-        match (&self.kind, self.operands()) {
-            (ExprKind::Call(function, _), [a, b]) => Some((function.name(), a, b)),
-            _ => None,
-        }
+        if let (name, [a, b]) = self.as_call()? { Some((name, a, b)) } else { None }
     }
 
     /// A timestamp column plus a constant number of milliseconds.

@@ -20,6 +20,7 @@ database = duckdb.connect(config={"threads": 1, "autoinstall_known_extensions": 
 database.execute("""
     SET default_null_order = 'nulls_first_on_asc_last_on_desc';
     SET integer_division = true;
+    SET order_by_non_integer_literal = true;
     CREATE MACRO flink_greatest(a, b) AS CASE WHEN a >= b THEN a WHEN a < b THEN b END;
     CREATE MACRO flink_least(a, b) AS CASE WHEN a <= b THEN a WHEN a > b THEN b END;
     CREATE MACRO flink_concat(a, b) AS a || b;

@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 
 use crate::events::Events;
 use crate::expressions::{Dice, dialects};
-use crate::queries::generate;
+use crate::queries::{Generated, generate};
 use crate::run::{Checked, Log, Table, report, rounded, same_rows};
 
 /// So many consecutive seeds share their events.
@@ -29,9 +29,9 @@ fn generated_queries_give_the_results_of_duckdb() {
         let events = Events::generate(seeds[0] / QUERIES_PER_LOG);
         duckdb.run(&events.tables).expect("the events can be loaded");
         for &seed in seeds {
-            let (select, order) = generate(&Dice::new(seed), events.late);
+            let Generated { select, order, must_end } = generate(&Dice::new(seed), events.late);
             let [ours, theirs] = dialects(&select);
-            match check(&events.log, &mut duckdb, [&ours, &theirs], order) {
+            match check(&events.log, &mut duckdb, [&ours, &theirs], order, must_end) {
                 Ok(rows) => sizes.push(rows),
                 Err(error) => failures
                     .push(format!("QUORATE_SQL_FIRST={seed} QUORATE_SQL_SEEDS=1\n{ours}\n{error}")),
@@ -53,12 +53,15 @@ fn check(
     duckdb: &mut DuckDb,
     [ours, theirs]: [&str; 2],
     order: Option<String>,
+    must_end: bool,
 ) -> Checked<usize> {
     // DuckDB has other rules for the types of numbers; ours are compared with Flink's.
     let round = |table| rounded(table, |_| true);
     let expected = round(duckdb.run(theirs)?);
     same_rows("final rows", &round(log.final_rows(ours)?), &expected)?;
-    same_rows("changes", &round(log.folded_changes(ours)?), &expected)?;
+    if !must_end {
+        same_rows("changes", &round(log.folded_changes(ours)?), &expected)?;
+    }
     if let Some(order) = order {
         let ours = round(log.final_rows(&format!("{ours} {order}"))?);
         let theirs = round(duckdb.run(&format!("{theirs} {order}"))?);

@@ -181,7 +181,40 @@ impl Dice {
             _ => over.to_owned(),
         };
         let call = format!("({}{argument}){tail}", self.pick(&["", "", "DISTINCT "]));
-        match (self.between(0, 8), ty) {
+        // The offset keeps a value from lying on a step, where the last bit would decide.
+        let steps = |call: String| (format!("(FLOOR({call} * 64 + 0.0137e0) / 64)"), Ty::Double);
+        let is_number = matches!(ty, Ty::Int | Ty::Double);
+        let double = format!("CAST({argument} AS DOUBLE)");
+        match (self.between(0, 12), ty) {
+            (9, _) if is_number => {
+                let name = self.pick(&[
+                    "VAR_POP",
+                    "VAR_SAMP",
+                    "VARIANCE",
+                    "STDDEV_POP",
+                    "STDDEV_SAMP",
+                    "STDDEV",
+                ]);
+                steps(format!("{name}({}{double}){tail}", self.pick(&["", "", "DISTINCT "])))
+            }
+            (10, _) if is_number => {
+                let fraction = self.pick(&["0", "0.25", "0.3", "0.5", "1"]);
+                steps(format!("«PERCENTILE¦quantile_cont»({double}, {fraction}){tail}"))
+            }
+            (11, _) if over.is_empty() && self.one_in(2) => {
+                let fraction = self.pick(&["0", "0.25", "0.5", "1"]);
+                (
+                    format!("PERCENTILE_DISC({fraction}) WITHIN GROUP (ORDER BY {argument}){tail}"),
+                    ty,
+                )
+            }
+            (11, _) => (
+                format!(
+                    "CARDINALITY(«COLLECT({argument}){tail}¦coalesce(histogram({argument}){tail}, map())»)«¦::INT»"
+                ),
+                Ty::Int,
+            ),
+            (12, _) if over.is_empty() => self.ordered(scope, &self.order(scope), &tail),
             (0, _) => (format!("COUNT(*){tail}"), Ty::Int),
             (1 | 2, _) => (format!("COUNT{call}"), Ty::Int),
             (3 | 4, Ty::Int) => (format!("SUM{call}«¦::BIGINT»"), ty),
@@ -193,6 +226,32 @@ impl Dice {
             }
             (5 | 6, Ty::Double) => (format!("(FLOOR(AVG{call} * 64) / 64)"), ty),
             _ => (format!("{}{call}", self.pick(&["MIN", "MAX"])), ty),
+        }
+    }
+
+    /// An aggregate whose value depends on the `order` inside it, or on that of its OVER clause.
+    pub(crate) fn ordered(&self, scope: &[Typed], order: &str, tail: &str) -> Typed {
+        let (value, ty) = self.any(scope, 0);
+        let text = self.expression(scope, Ty::String, 1);
+        let end = self.pick(&["FIRST", "LAST"]);
+        match self.between(0, 3) {
+            0 => (format!("«LISTAGG¦string_agg»({text}, '-' {order}){tail}"), Ty::String),
+            1 => (format!("(ARRAY_AGG({value} {order}){tail})[2]"), ty),
+            2 => {
+                let theirs =
+                    format!("list_filter(list({value} {order}){tail}, lambda x: x IS NOT NULL)");
+                let index = if end == "FIRST" { 1 } else { -1 };
+                (format!("«{end}_VALUE({value} {order}){tail}¦{theirs}[{index}]»"), ty)
+            }
+            _ => {
+                let index = if end == "FIRST" { 1 } else { -1 };
+                (
+                    format!(
+                        "«{end}_VALUE({value} RESPECT NULLS {order}){tail}¦(list({value} {order}){tail})[{index}]»"
+                    ),
+                    ty,
+                )
+            }
         }
     }
 

@@ -35,6 +35,11 @@ fn patterns_match_the_same_rows_as_in_flink() {
 }
 
 #[test]
+fn aggregates_grouping_sets_and_subqueries_equal_those_of_flink() {
+    check_file(include_str!("flink/aggregates.txt"));
+}
+
+#[test]
 fn functions_and_casts_equal_those_of_flink() {
     check_file(include_str!("flink/scalars.txt"));
 }

@@ -33,7 +33,7 @@ impl Log {
     /// The result of a SELECT without EMIT CHANGES.
     pub(crate) fn final_rows(&self, sql: &str) -> Checked<Table> {
         let query = self.catalog.query(sql)?;
-        let changes = self.changes(&query, None)?;
+        let changes = self.changes(&query, sql)?;
         fold(&query, &changes)?;
         Ok(changes.iter().map(|change| cells(&query, &change.row)).collect())
     }
@@ -41,21 +41,22 @@ impl Log {
     /// The rows that remain after all changes of a SELECT with EMIT CHANGES.
     pub(crate) fn folded_changes(&self, sql: &str) -> Checked<Table> {
         let query = self.catalog.query(&format!("{sql} EMIT CHANGES"))?;
-        let changes = self.changes(&query, None)?;
-        let restored = self.changes(&query, Some(Rng::new(0).stream(sql)))?;
+        fold(&query, &self.changes(&query, sql)?)
+    }
+
+    /// The changes of a query, which are the same with restores.
+    fn changes(&self, query: &Query, sql: &str) -> Checked<Vec<Change<Row>>> {
+        let changes = self.run(query, None)?;
+        let restored = self.run(query, Some(Rng::new(0).stream(sql)))?;
         let length = changes.len().max(restored.len());
         if let Some(at) = (0..length).find(|&at| changes.get(at) != restored.get(at)) {
             let (plain, restored) = (changes.get(at), restored.get(at));
             return Err(format!("change {at} is {plain:?}, but {restored:?} with restores").into());
         }
-        fold(&query, &changes)
+        Ok(changes)
     }
 
-    fn changes(
-        &self,
-        query: &Query,
-        mut crashes: Option<Rng>,
-    ) -> Result<Vec<Change<Row>>, RunError> {
+    fn run(&self, query: &Query, mut crashes: Option<Rng>) -> Result<Vec<Change<Row>>, RunError> {
         let mut engine = Engine::new(query, Limits::default());
         let mut checkpoints = Vec::new();
         let mut changes = Vec::new();

@@ -23,8 +23,10 @@ CREATE TABLE t (k INT);
 --| line 1, column 8: expected SOURCE, VIEW or QUERY, found `TABLE`
 EXPLAIN SHOW VIEWS;
 --| line 1, column 9: expected SELECT or INSERT after EXPLAIN
-SELECT TUMBLE_PROCTIME(p, INTERVAL '1' HOUR) FROM a;
---| line 1, column 8: TUMBLE_PROCTIME is not supported; use TUMBLE_ROWTIME
+SELECT * FROM shop.orders;
+--| line 1, column 15: catalogs and databases are not supported; write the last name alone, or the whole name in backticks
+SELECT * FROM a, LATERAL TABLE(rates(ts));
+--| line 1, column 32: the table function `rates` is not supported; use TUMBLE, HOP, CUMULATE, SESSION or UNNEST, and FOR SYSTEM_TIME AS OF for a temporal table
 
 -- Names and types.
 
@@ -62,8 +64,22 @@ SELECT k FROM a WHERE COUNT(*) > 1;
 --| line 1, column 23: COUNT is not allowed here, only in the select list, HAVING and ORDER BY, outside of other aggregates; use a subquery
 SELECT SUM(MAX(v)) FROM a;
 --| line 1, column 12: MAX is not allowed here, only in the select list, HAVING and ORDER BY, outside of other aggregates; use a subquery
-SELECT k FROM a GROUP BY 1;
---| line 1, column 26: GROUP BY takes no column numbers; repeat the expression
+SELECT k FROM a GROUP BY 2;
+--| line 1, column 26: expected a column number from 1 to 1
+SELECT *, k FROM a GROUP BY 2;
+--| line 1, column 29: GROUP BY cannot count the columns of `*`; name the column
+SELECT GROUPING(v) FROM a GROUP BY ROLLUP (k);
+--| line 1, column 17: the arguments of GROUPING must be keys of GROUP BY
+SELECT (SELECT k, w FROM b) FROM a;
+--| line 1, column 9: expected one column in a scalar subquery, found 2
+SELECT k IN (SELECT k, w FROM b) FROM a;
+--| line 1, column 14: the subquery has 2 columns; select one, or use IN with a ROW of as many
+SELECT (SELECT MAX(w) FROM b WHERE w = v) FROM a GROUP BY k;
+--| line 1, column 9: `v` must be in GROUP BY or inside an aggregate
+SELECT (SELECT w FORM b) FROM a;
+--| line 1, column 23: expected `,`, FROM, WHERE, GROUP BY, HAVING, QUALIFY, UNION, ORDER BY, LIMIT or `)`, found `b` after `FORM`; did you mean `FROM`?
+SELECT PERCENTILE(v, 1.5) FROM a;
+--| line 1, column 8: expected a fraction from 0 to 1
 SELECT k FROM a ORDER BY 2;
 --| line 1, column 26: expected a column number from 1 to 1
 SELECT DISTINCT k FROM a ORDER BY v;
@@ -71,45 +87,53 @@ SELECT DISTINCT k FROM a ORDER BY v;
 
 -- Clauses that are not supported are never ignored.
 
-SELECT * FROM a WHERE k IN (SELECT k FROM b);
---| line 1, column 29: a subquery is supported only in FROM; use a join
-SELECT * FROM a WHERE NOT EXISTS (SELECT k FROM b);
---| line 1, column 35: a subquery is supported only in FROM; use a join
-SELECT k FROM a EXCEPT SELECT k FROM b;
---| line 1, column 17: EXCEPT is not supported
-SELECT * FROM a NATURAL JOIN b;
---| line 1, column 17: NATURAL is not supported
+SELECT * FROM a JOIN b ON a.k IN (SELECT k FROM b);
+--| line 1, column 35: a subquery is not supported here; use it in the select list, WHERE or HAVING
+SELECT * FROM a ORDER BY (SELECT MAX(k) FROM b);
+--| line 1, column 27: a subquery is not supported here; use it in the select list, WHERE or HAVING
+SELECT * FROM a WHERE EXISTS (SELECT * FROM (SELECT * FROM b WHERE w = a.v));
+--| line 1, column 72: `a` of the enclosing query is not supported in FROM, WITH or a set operation of a subquery; use it in the subquery's WHERE, or write a join
+SELECT * FROM a TABLESAMPLE BERNOULLI(10);
+--| line 1, column 17: TABLESAMPLE is not supported; filter by MOD(position, 100)
+SELECT * FROM a RIGHT JOIN LATERAL (SELECT w FROM b WHERE w = v) ON TRUE;
+--| line 1, column 28: this join with LATERAL is not supported; use JOIN or LEFT JOIN
+SELECT * FROM orders LEFT JOIN UNNEST(customer.tags) AS t (tag) ON tag = 'a';
+--| line 1, column 32: this join with UNNEST is not supported; use CROSS JOIN or LEFT JOIN .. ON TRUE
 SELECT * FROM a ANTI JOIN b USING (k);
---| line 1, column 17: expected `,`, JOIN, WHERE, GROUP BY, HAVING, QUALIFY, UNION, ORDER BY, LIMIT, EMIT or the end of the statement, found `ANTI`
+--| line 1, column 17: ANTI joins are not supported; use EXISTS, NOT EXISTS, LATERAL or FOR SYSTEM_TIME AS OF
 SELECT * FROM a, UNNEST(k);
---| line 1, column 18: UNNEST is not supported; use ARRAY_CONTAINS or array[1]
-SELECT /*+ STATE_TTL('a' = '1d') */ k FROM a;
---| line 1, column 8: hints are not supported
-SELECT k FROM a GROUP BY ROLLUP (k);
---| line 1, column 26: GROUPING SETS, ROLLUP and CUBE are not supported; use UNION ALL
+--| line 1, column 25: UNNEST takes an ARRAY or a MAP, found INT
+SELECT k FROM a GROUP BY CUBE (k, k, k, k, k, k, k, k, k);
+--| line 1, column 58: GROUP BY has more than 256 grouping sets, or 8192 keys in all of them
 SELECT k FROM a FETCH FIRST 1 ROW WITH TIES;
 --| line 1, column 35: expected ONLY, found `WITH`
 SELECT SUM(v ORDER BY k) FROM a;
---| line 1, column 8: SUM does not support ORDER BY k
+--| line 1, column 8: SUM does not support ORDER BY
 SELECT SUM(v) FILTER ( FROM a;
 --| line 1, column 22: expected `,`, FROM, WHERE, GROUP BY, HAVING, QUALIFY, UNION, ORDER BY, LIMIT, EMIT or the end of the statement, found `(`
-SELECT COUNT(DISTINCT k, v) FROM a;
---| line 1, column 8: COUNT takes 1 argument, found 2
+SELECT SUM(k, v) FROM a;
+--| line 1, column 8: expected SUM(value)
+SELECT SUM(k) IGNORE NULLS FROM a;
+--| line 1, column 8: SUM does not support IGNORE NULLS or RESPECT NULLS
 SELECT LAG(v) IGNORE NULLS OVER (ORDER BY ts) FROM a;
 --| line 1, column 8: LAG does not support IGNORE NULLS
-SELECT RANK() OVER (ORDER BY v) FROM a;
---| line 1, column 8: expected one of COUNT, SUM, AVG, MIN, MAX, ROW_NUMBER, LAG, LEAD before OVER, found RANK
-SELECT SUM(v) OVER (ORDER BY ts ROWS BETWEEN 1 PRECEDING AND 1 FOLLOWING) FROM a;
---| line 1, column 8: expected ROWS or RANGE BETWEEN .. PRECEDING AND CURRENT ROW
+SELECT NTH_VALUE(k, 2) OVER (ORDER BY v) FROM a;
+--| line 1, column 8: NTH_VALUE is not supported before OVER; use an aggregate or one of ROW_NUMBER, RANK, DENSE_RANK, PERCENT_RANK, CUME_DIST, NTILE, LAG, LEAD
+SELECT SUM(v) OVER (ORDER BY k ROWS BETWEEN 1 FOLLOWING AND CURRENT ROW) FROM a;
+--| line 1, column 8: the frame ends before it starts
+SELECT SUM(v) OVER (ORDER BY note RANGE 1 PRECEDING) FROM a;
+--| line 1, column 8: RANGE with an offset needs one sort key: a number, a DATE or a TIMESTAMP(3)
+SELECT SUM(v) OVER (ORDER BY ts ROWS BETWEEN 1 PRECEDING AND 1 FOLLOWING) FROM a EMIT CHANGES;
+--| line 1, column 8: in a continuous query, OVER needs ORDER BY a time attribute, ascending, and ROWS or RANGE that end at the current row; or else both bounds of a window in PARTITION BY
 SELECT k FROM a ORDER BY k EMIT CHANGES;
---| line 1, column 26: in a continuous query or a subquery, ORDER BY needs a LIMIT, unless it sorts by one time attribute, ascending
+--| line 1, column 26: in a continuous query, ORDER BY needs a LIMIT, unless it begins with a time attribute, ascending
 
 -- Time.
 
-SELECT * FROM ranked;
---| line 1, column 15: ROW_NUMBER needs a limit such as `<= 10`, in QUALIFY or in the WHERE of the next query, unless it sorts by one time attribute, ascending
-SELECT SUM(v) OVER (ORDER BY k) FROM a;
---| line 1, column 8: ORDER BY in OVER needs a time attribute: a column with a WATERMARK, window_time or PROCTIME()
+SELECT * FROM ranked EMIT CHANGES;
+--| line 1, column 15: in a continuous query, ROW_NUMBER needs a limit such as `<= 10`, in QUALIFY or in the WHERE of the next query, unless its order begins with a time attribute, ascending
+SELECT SUM(v) OVER (ORDER BY k) FROM a EMIT CHANGES;
+--| line 1, column 8: in a continuous query, ORDER BY in OVER needs a time attribute: a column with a WATERMARK, window_time or PROCTIME()
 SELECT * FROM TUMBLE(a, DESCRIPTOR(ts), INTERVAL '1' DAY);
 --| line 1, column 22: expected TABLE, found `a`
 SELECT * FROM HOP(TABLE a, DESCRIPTOR(ts), INTERVAL '1' DAY);
@@ -122,9 +146,9 @@ SELECT * FROM CUMULATE(TABLE a, DESCRIPTOR(ts), INTERVAL '7' HOUR, INTERVAL '1' 
 --| line 1, column 77: expected a size that is a multiple of the step
 SELECT * FROM TUMBLE(TABLE a, DESCRIPTOR(ts), INTERVAL '0' DAY);
 --| line 1, column 56: expected a positive interval
-SELECT * FROM TUMBLE(TABLE newest, DESCRIPTOR(ts), INTERVAL '1' DAY);
+SELECT * FROM TUMBLE(TABLE newest, DESCRIPTOR(ts), INTERVAL '1' DAY) EMIT CHANGES;
 --| line 1, column 47: a window needs an input that only inserts, but this one updates
-SELECT * FROM TUMBLE((SELECT a.ts FROM a, b), DESCRIPTOR(ts), INTERVAL '1' DAY);
+SELECT * FROM TUMBLE((SELECT a.ts FROM a, b), DESCRIPTOR(ts), INTERVAL '1' DAY) EMIT CHANGES;
 --| line 1, column 58: a window needs a time attribute: a column with a WATERMARK, window_time or PROCTIME(); such a column becomes a plain timestamp after a computation, a regular join, GROUP BY or LEAD, and beside PROCTIME()
 SELECT TUMBLE_END(ts, INTERVAL '2' DAY) FROM a GROUP BY TUMBLE(ts, INTERVAL '1' DAY);
 --| line 1, column 8: expected the same window in GROUP BY

@@ -64,6 +64,10 @@ fn no_expression_overflows_the_stack_even_in_the_deepest_view() {
         ("", "[1]"),
         ("", "::INT"),
         ("", " UNION SELECT 1"),
+        ("", " INTERSECT SELECT 1"),
+        ("(SELECT ", ")"),
+        ("v NOT IN (SELECT ", " FROM b)"),
+        ("ABS(ABS(ABS(ABS(ABS(ABS(ABS(ABS((SELECT ", ")))))))))"),
     ] {
         for (calls, count) in [(0, 7), (0, 23), (0, 99), (0, 1200), (11, 4), (11, 12), (11, 99)] {
             let before = "ABS(".repeat(calls) + &open.repeat(count);
@@ -202,7 +206,9 @@ fn check(plan: &Plan) {
             }
         }
         Step::Windows { time, .. } | Step::Over { time, .. } => bounded(0, *time),
-        Step::TopN { window_end: Some(end), .. } => bounded(0, *end),
+        Step::TopN { window_end: Some(end), .. } | Step::Analytic { window_end: Some(end), .. } => {
+            bounded(0, *end)
+        }
         Step::WindowAggregate { .. } | Step::LogTime => assert!(!plan.inputs[0].updating),
         Step::Join { keys, timing, .. } => {
             assert!(keys.iter().all(|(l, r)| inputs[*l].ty == plan.inputs[1].columns[*r].ty));

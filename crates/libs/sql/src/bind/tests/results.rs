@@ -118,3 +118,86 @@ fn joins_keep_their_columns_and_bounds() {
         "12",
     );
 }
+
+#[test]
+fn keys_can_be_named_by_alias_or_number_and_a_column_has_priority() {
+    gives("SELECT v / 20 AS size, COUNT(*) AS n FROM a GROUP BY size HAVING n > 1", "0 2, 1 2");
+    gives("SELECT v / 20, COUNT(*) FROM a GROUP BY 1", "0 2, 1 2, 2 1");
+    gives("SELECT k * 0 AS k, COUNT(*) FROM a GROUP BY k", "0 1, 0 4");
+    gives(
+        "SELECT (SELECT MAX(w) FROM b WHERE b.k = a.k) AS m, COUNT(*) FROM a GROUP BY m",
+        "- 1, 200 4",
+    );
+}
+
+#[test]
+fn the_empty_grouping_set_has_a_row_without_input() {
+    gives("SELECT k, COUNT(*) FROM a WHERE v < 0 GROUP BY ROLLUP (k)", "- 0");
+    gives("SELECT COUNT(*), GROUP_ID() FROM a GROUP BY GROUPING SETS ((), ())", "5 0, 5 1");
+    gives("SELECT COUNT(*) FROM a GROUP BY ()", "5");
+}
+
+#[test]
+fn a_row_of_values_is_in_a_subquery_by_the_rules_for_null() {
+    gives("SELECT v FROM a WHERE (k, v * 10) IN (SELECT k, w FROM b)", "10");
+    gives("SELECT v FROM a WHERE (k, v) NOT IN (SELECT k, NULLIF(w, 100) FROM b)", "20");
+    gives("SELECT v FROM a WHERE v IN ((SELECT 5) UNION (SELECT 40))", "40, 5");
+}
+
+#[test]
+fn a_scalar_subquery_fails_only_for_a_row_that_finds_several() {
+    let sql = "SELECT (SELECT v FROM a WHERE a.k = b.k - 1) FROM b";
+    gives(sql, "-, -, 20");
+    let error = try_rows(&catalog().query(&sql.replace(" - 1", "")).unwrap()).unwrap_err();
+    assert!(error.to_string().contains("a scalar subquery has 4 rows"), "{error}");
+}
+
+#[test]
+fn a_lookup_without_a_key_meets_all_rows_that_were_recorded_before() {
+    let sql = "SELECT w, v FROM b LEFT JOIN a FOR SYSTEM_TIME AS OF b.p ON a.k = b.k";
+    gives(sql, "100 -, 200 10, 200 30, 200 5, 300 -");
+    gives(
+        "SELECT w, n FROM b JOIN (SELECT k, COUNT(*) n FROM a GROUP BY k) FOR SYSTEM_TIME AS OF b.p c USING (k)",
+        "200 3",
+    );
+    gives("SELECT x.v, y.v FROM a x JOIN a FOR SYSTEM_TIME AS OF x.p y ON x.v = y.v", "");
+}
+
+#[test]
+fn the_current_time_is_that_of_the_query_if_it_ends_and_else_that_of_the_event() {
+    let mut catalog = catalog();
+    catalog.set_now(10_000);
+    catalog
+        .define("CREATE SOURCE s (v INT, at AS NOW() + INTERVAL '1' SECOND) FROM STREAM a")
+        .unwrap();
+    let rows = |sql: &str| try_rows(&catalog.query(sql).unwrap()).unwrap();
+    let recent = "SELECT v, CURRENT_TIMESTAMP FROM a WHERE ts > now() - INTERVAL '1' SECOND";
+    assert_eq!(rows(recent), "40 10000");
+    assert_eq!(rows(&format!("{recent} EMIT CHANGES")), "10 2000, 40 8000");
+    assert_eq!(rows("SELECT at FROM s WHERE v = 40"), "9000");
+    // Each retraction has the time of its row.
+    let counts = "SELECT COUNT(*), NOW() FROM b GROUP BY k HAVING k = 1 EMIT CHANGES";
+    assert_eq!(rows(counts), "1 1000, 1 1000, 2 6000");
+}
+
+#[test]
+fn natural_joins_fields_of_rows_and_hints_are_accepted() {
+    gives(
+        "SELECT * FROM (SELECT k, v FROM a WHERE v = 5) NATURAL JOIN (SELECT w, k FROM b)",
+        "1 5 100, 1 5 200",
+    );
+    gives("SELECT t.r.* FROM (SELECT ROW(k, v) AS r FROM a WHERE k = 2) t", "2 20");
+    let query = catalog().query("SELECT /*+ STATE_TTL('a' = '1d') */ k FROM a").unwrap();
+    assert_eq!(query.notes(), ["the hint STATE_TTL has no effect"]);
+}
+
+#[test]
+fn a_variance_survives_a_large_mean_and_a_value_that_has_left() {
+    let exact = "SELECT VAR_SAMP(v + 9000000000000000000), STDDEV_POP(v * 100000000000000000 / 4) FROM a WHERE v <= 30 AND v >= 10";
+    gives(exact, "100 204124145231931508");
+    gives("SELECT CAST(VAR_SAMP(v + 1e15) AS INT) FROM a WHERE v IN (10, 20, 30)", "100");
+    gives(
+        "SELECT CAST(VAR_POP(IF(v = 30, 1e9, v)) OVER (ORDER BY ts ROWS 1 PRECEDING) AS BIGINT) AS x FROM a QUALIFY x < 1000",
+        "0, 25, 306, 56",
+    );
+}

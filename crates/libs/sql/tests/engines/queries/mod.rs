@@ -6,11 +6,20 @@
 use crate::events::{LATENESS, interval};
 use crate::expressions::{Dice, Ty, Typed};
 
+mod nested;
+
 const BOUNDS: &str = "window_start, window_end";
 
-/// A SELECT, and sometimes an ORDER BY with a LIMIT for it.
-pub(crate) fn generate(dice: &Dice, late: bool) -> (String, Option<String>) {
-    let mut generator = Generator { dice, late, tables: Vec::new(), joins: 0 };
+pub(crate) struct Generated {
+    pub(crate) select: String,
+    /// Sometimes an ORDER BY with a LIMIT for it.
+    pub(crate) order: Option<String>,
+    /// Whether it has a construct that only a query that ends may have.
+    pub(crate) must_end: bool,
+}
+
+pub(crate) fn generate(dice: &Dice, late: bool) -> Generated {
+    let mut generator = Generator { dice, late, tables: Vec::new(), joins: 0, must_end: false };
     let result = generator.relation(dice.pick(&[1, 1, 2, 2, 3, 3, 4]));
     let mut columns = result.scope("");
     if dice.one_in(4) {
@@ -26,7 +35,8 @@ pub(crate) fn generate(dice: &Dice, late: bool) -> (String, Option<String>) {
     });
     let with = if generator.tables.is_empty() { "" } else { "WITH " };
     let tables = generator.tables.join(",\n");
-    (format!("{with}{tables}\nSELECT {} FROM {}", list(&columns), result.name), order)
+    let select = format!("{with}{tables}\nSELECT {} FROM {}", list(&columns), result.name);
+    Generated { select, order, must_end: generator.must_end }
 }
 
 #[derive(Clone, Default)]
@@ -133,11 +143,15 @@ struct Generator<'a> {
     tables: Vec<String>,
     /// Joins multiply rows, so a query has at most two.
     joins: u32,
+    must_end: bool,
 }
 
 impl Generator<'_> {
     /// Any relation; most of them retract rows.
     fn relation(&mut self, depth: i64) -> Relation {
+        if depth > 0 && self.dice.one_in(2) {
+            return self.nested(depth);
+        }
         let choice = self.dice.between(0, 21);
         match choice {
             0 if depth == 0 => self.values(),
@@ -189,6 +203,7 @@ impl Generator<'_> {
                 let other = self.timed(0);
                 self.union(&input, &other, "UNION ALL")
             }
+            8 if !self.late => self.unnest(&input),
             _ => self.project(&input),
         }
     }
@@ -291,7 +306,12 @@ impl Generator<'_> {
     }
 
     /// The outputs and the clauses after WHERE of an aggregation by `keys`, and maybe by another key.
-    fn grouping(&self, input: &Relation, keys: &mut Vec<Typed>) -> (Vec<Typed>, String) {
+    fn grouping(
+        &self,
+        input: &Relation,
+        keys: &mut Vec<Typed>,
+        sessions: bool,
+    ) -> (Vec<Typed>, String) {
         let dice = self.dice;
         let scope = input.scope("");
         if dice.one_in(3) {
@@ -306,7 +326,7 @@ impl Generator<'_> {
         outputs.extend((0..dice.between(0, 4)).map(|_| dice.aggregate(&scope, "")));
         let mut clauses = String::new();
         if !keys.is_empty() {
-            clauses += &format!(" GROUP BY {}", list(keys));
+            clauses += &format!(" GROUP BY {}", self.sets(keys, &mut outputs, sessions));
             clauses += &self
                 .filter("HAVING", &[("COUNT(*)".to_owned(), Ty::Int), dice.aggregate(&scope, "")]);
         }
@@ -315,7 +335,7 @@ impl Generator<'_> {
 
     fn aggregate(&mut self, input: &Relation) -> Relation {
         let mut keys = input.columns[..self.dice.pick(&[0, 1, 1])].to_vec();
-        let (outputs, clauses) = self.grouping(input, &mut keys);
+        let (outputs, clauses) = self.grouping(input, &mut keys, false);
         let filter = self.filter("WHERE", &input.scope(""));
         self.add("", &outputs, None, &format!("{}{filter}{clauses}", input.name))
     }
@@ -349,7 +369,7 @@ impl Generator<'_> {
         keys.extend(
             ["window_start", "window_end", "window_time"].map(|key| (key.to_owned(), Ty::Time)),
         );
-        let (mut outputs, clauses) = self.grouping(input, &mut keys);
+        let (mut outputs, clauses) = self.grouping(input, &mut keys, window.function == "SESSION");
         outputs.retain(|output| output.0 != "window_time");
         let filter = self.filter("WHERE", &input.scope(""));
         // If the keys are the partition, the filter applies before sessions are formed.
@@ -402,10 +422,17 @@ impl Generator<'_> {
         // Rows of equal time are in the order of arrival, which DuckDB knows only for events.
         let by_rows = input.streams.len() == 1 && !dice.one_in(3);
         let partition = dice.pick(&["", "PARTITION BY k "]);
+        let ties = dice.maybe(
+            3,
+            format!(", {}", &dice.order(&input.columns[..2.min(input.columns.len())])[9..]),
+        );
         let order =
-            format!(" OVER ({partition}ORDER BY ts{}", if by_rows { "«¦, pos»" } else { "" });
+            format!(" OVER ({partition}ORDER BY ts{ties}{}", if by_rows { "«¦, pos»" } else { "" });
         let mut outputs = self.outputs(&input.columns, 0);
-        if by_rows && dice.one_in(2) {
+        if dice.one_in(5) {
+            let rank = |name| (format!("{name}() OVER ({partition}ORDER BY ts{ties})"), Ty::Int);
+            outputs.extend(["RANK", "DENSE_RANK"].map(rank));
+        } else if by_rows && dice.one_in(2) {
             for _ in 0..dice.between(1, 3) {
                 let (value, ty) = dice.any(&input.columns, 1);
                 let function = if may_lead { dice.pick(&["LAG", "LEAD", "LEAD"]) } else { "LAG" };
@@ -422,8 +449,12 @@ impl Generator<'_> {
                 ("RANGE", interval(length * 1000))
             };
             let start = dice.pick(&["UNBOUNDED", &start, &start]);
+            let start = if by_rows || ties.is_empty() { start } else { "UNBOUNDED" };
             let over = format!("{order} {unit} BETWEEN {start} PRECEDING AND CURRENT ROW)");
             outputs.extend((0..dice.between(1, 3)).map(|_| dice.aggregate(&input.columns, &over)));
+            outputs.extend(
+                (by_rows && dice.one_in(2)).then(|| dice.ordered(&input.columns, "", &over)),
+            );
         }
         self.add("", &outputs, (!may_lead).then_some("ts"), &input.without_late())
     }

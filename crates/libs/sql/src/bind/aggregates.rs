@@ -1,0 +1,308 @@
+//! Checks the calls of aggregates, with or without OVER.
+//!
+//! Those that make a text are a scalar function of ARRAY_AGG, so that the engine has few kinds of state.
+
+use std::collections::BTreeMap;
+
+use sqlparser::ast::{
+    self, DuplicateTreatment, Function, FunctionArgumentClause, FunctionArguments, NullTreatment,
+    OrderByExpr,
+};
+use sqlparser::tokenizer::Span;
+
+use super::calls::{AFTER_GROUPING, operands};
+use super::relation::constant;
+use super::scope::{Deferred, Level, Located, Scope, sort_key};
+use crate::error::{Result, fail};
+use crate::expr::{Expr, ExprKind, exact_digits};
+use crate::plan::{Aggregation, Call, OverCall, SortKey};
+use crate::rewrite::scalar::{all_of, call, integer, literal};
+use crate::value::{Type, Value};
+
+/// One call while it is checked.
+struct Caller<'s, 'a> {
+    scope: &'s mut Scope<'a>,
+    ast: &'s Function,
+    name: &'s str,
+    span: Span,
+    /// All columns that its parts name, for an error about GROUP BY.
+    mentions: BTreeMap<usize, Span>,
+    distinct: bool,
+    /// Whether it says RESPECT NULLS or IGNORE NULLS. A function that uses it takes it.
+    nulls: Option<bool>,
+    conditions: Vec<Expr>,
+    order: Vec<(&'s OrderByExpr, Expr)>,
+}
+
+impl Scope<'_> {
+    pub(super) fn aggregate(&mut self, ast: &Function, name: &str, span: Span) -> Result<Expr> {
+        self.needs(
+            Level::Aggregates,
+            name,
+            &format!("{AFTER_GROUPING}, outside of other aggregates"),
+            span,
+        )?;
+        let FunctionArguments::List(list) = &ast.args else {
+            return fail(span, format!("expected arguments after {name}"));
+        };
+        let mut caller = Caller {
+            scope: self,
+            ast,
+            name,
+            span,
+            mentions: BTreeMap::new(),
+            distinct: list.duplicate_treatment == Some(DuplicateTreatment::Distinct),
+            nulls: ast.null_treatment.map(|it| it == NullTreatment::RespectNulls),
+            conditions: Vec::new(),
+            order: Vec::new(),
+        };
+        let mut order = &ast.within_group;
+        for clause in &list.clauses {
+            match clause {
+                FunctionArgumentClause::IgnoreOrRespectNulls(nulls) => {
+                    caller.nulls = Some(*nulls == NullTreatment::RespectNulls);
+                }
+                FunctionArgumentClause::OrderBy(keys) if order.is_empty() => order = keys,
+                other => return fail(span, format!("{name} does not support {other}")),
+            }
+        }
+        for key in order {
+            let expr = caller.bind(&key.expr)?;
+            caller.order.push((key, expr));
+        }
+        if let Some(filter) = caller.scope.condition(ast.filter.as_deref(), caller.level())? {
+            caller.mentions.extend(filter.mentions);
+            caller.conditions.push(filter.expr);
+        }
+        let arguments = operands(ast)?.into_iter().map(|it| caller.bind(it));
+        let arguments = arguments.collect::<Result<Vec<_>>>()?;
+        let result = caller.check(arguments, !list.args.is_empty())?;
+        if caller.nulls.is_some() {
+            return fail(span, format!("{name} does not support IGNORE NULLS or RESPECT NULLS"));
+        }
+        Ok(result)
+    }
+}
+
+impl Caller<'_, '_> {
+    const fn level(&self) -> Level {
+        if self.ast.over.is_some() { Level::Aggregates } else { Level::Clock }
+    }
+
+    fn bind(&mut self, ast: &ast::Expr) -> Result<Expr> {
+        let Located { expr, mentions } = self.scope.located(ast, self.level())?;
+        self.mentions.extend(mentions);
+        Ok(expr)
+    }
+
+    fn typed<T>(&self, outcome: Result<T, String>) -> Result<T> {
+        outcome.or_else(|message| fail(self.span, format!("in {}: {message}", self.name)))
+    }
+
+    fn check(&mut self, mut arguments: Vec<Expr>, has_any: bool) -> Result<Expr> {
+        use Aggregation::{Avg, Collect, Count, First, Last, Max, Min, Spread, Sum};
+        let (name, span) = (self.name, self.span);
+        let text = |text: &str| literal(Value::String(text.into()), Type::String);
+        let is_true = |flag: &Expr| flag.kind == ExprKind::Literal(Value::Bool(true));
+        if name == "COUNT" && arguments.len() > 1 {
+            self.conditions.extend(arguments.iter().map(|it| call("IS NOT NULL", [it.clone()])));
+            arguments = vec![self.typed(Expr::call("ROW", arguments))?];
+        }
+        match (name, &arguments[..]) {
+            ("COUNT", []) if has_any => self.emit(Count, None, Type::BigInt),
+            // COUNT(1) is COUNT(*).
+            ("COUNT", [a]) if !self.distinct && a.as_integer().is_some() => {
+                self.emit(Count, None, Type::BigInt)
+            }
+            ("COUNT", [a]) => self.emit(Count, Some(a), Type::BigInt),
+            ("MIN" | "MAX", [a]) if a.ty.is_nested() => {
+                fail(span, format!("{name} takes a scalar, found {}", a.ty))
+            }
+            ("MIN" | "MAX", [a]) => {
+                self.distinct = false;
+                self.emit(if name == "MIN" { Min } else { Max }, Some(a), a.ty.clone())
+            }
+            ("SUM", [a]) => self.emit(Sum, Some(a), self.widened(a, 0)?),
+            ("AVG", [a]) => self.emit(Avg, Some(a), self.widened(a, 6)?),
+            (
+                "STDDEV" | "STDDEV_POP" | "STDDEV_SAMP" | "VARIANCE" | "VAR_POP" | "VAR_SAMP",
+                [a],
+            ) => {
+                let function =
+                    Spread { sample: !name.ends_with("POP"), root: name.starts_with('S') };
+                self.emit(function, Some(a), self.widened(a, 6)?)
+            }
+            ("MEDIAN", [a]) => {
+                self.percentiles(a, &literal(Value::Double(0.5), Type::Double), None)
+            }
+            ("PERCENTILE", [a, fraction]) => self.percentiles(a, fraction, None),
+            ("PERCENTILE", [a, fraction, frequency]) => {
+                self.percentiles(a, fraction, Some(frequency))
+            }
+            ("PERCENTILE_CONT" | "PERCENTILE_DISC", [fraction]) if matches!(&self.order[..], [(key, _)] if !sort_key(key, 0).descending) =>
+            {
+                let (_, value) = self.order.remove(0);
+                self.percentiles(&value, fraction, None)
+            }
+            ("FIRST_VALUE" | "LAST_VALUE", [a]) if !self.distinct => {
+                let nulls = self.nulls.take().unwrap_or(false);
+                self.emit(
+                    if name == "FIRST_VALUE" { First { nulls } } else { Last { nulls } },
+                    Some(a),
+                    a.ty.clone(),
+                )
+            }
+            ("ARRAY_AGG", [a]) => {
+                let nulls = self.nulls.take().unwrap_or(true);
+                self.array(a, nulls)
+            }
+            ("LISTAGG" | "STRING_AGG", [a, rest @ ..]) if rest.len() < 2 => {
+                let separator = rest.first().cloned().unwrap_or_else(|| text(","));
+                let separator = literal(constant(separator, &Type::String, span)?, Type::String);
+                let texts = self.array(&self.typed(a.clone().cast(&Type::String))?, false)?;
+                Ok(call("ARRAY_JOIN", [texts, separator]))
+            }
+            ("COLLECT", [a]) => {
+                let ty = self.typed(Expr::call("MAP", vec![a.clone(), integer(1, Type::Int)]))?.ty;
+                let empty = literal(Value::List([].into()), ty.clone());
+                Ok(call("COALESCE", [self.emit(Collect, Some(a), ty)?, empty]))
+            }
+            ("JSON_ARRAYAGG", [a, nulls]) => {
+                let array = self.array(a, is_true(nulls))?;
+                Ok(call(
+                    "COALESCE",
+                    [self.typed(Expr::call("JSON_STRING", vec![array]))?, text("[]")],
+                ))
+            }
+            ("JSON_OBJECTAGG", [key, value, nulls]) if key.ty == Type::String && !self.distinct => {
+                self.conditions
+                    .extend((!is_true(nulls)).then(|| call("IS NOT NULL", [value.clone()])));
+                let arrays = vec![self.array(key, true)?, self.array(value, true)?];
+                let map = self.typed(Expr::call("MAP_FROM_ARRAYS", arrays))?;
+                Ok(call(
+                    "COALESCE",
+                    [self.typed(Expr::call("JSON_STRING", vec![map]))?, text("{}")],
+                ))
+            }
+            _ => {
+                let usage = match name {
+                    "COUNT" => "(*) or COUNT([DISTINCT] value, ..)",
+                    "PERCENTILE" => "(number, fraction [, frequency])",
+                    "PERCENTILE_CONT" | "PERCENTILE_DISC" => {
+                        "(fraction) WITHIN GROUP (ORDER BY value), ascending"
+                    }
+                    "LISTAGG" | "STRING_AGG" => "(value [, separator])",
+                    "JSON_OBJECTAGG" => "(KEY string VALUE value)",
+                    _ => "(value)",
+                };
+                fail(span, format!("expected {name}{usage}"))
+            }
+        }
+    }
+
+    /// The type of a sum of this number, with at least so many places if it is a DECIMAL.
+    fn widened(&self, number: &Expr, places: u8) -> Result<Type> {
+        match &number.ty {
+            Type::Decimal(_, scale) => Ok(Type::Decimal(38, places.max(*scale))),
+            ty if *ty == Type::Double || exact_digits(ty).is_some() => Ok(ty.clone()),
+            ty => fail(self.span, format!("{} takes a number, found {ty}", self.name)),
+        }
+    }
+
+    fn array(&mut self, element: &Expr, nulls: bool) -> Result<Expr> {
+        let ty = self.typed(Expr::call("ARRAY", vec![element.clone()]))?.ty;
+        self.emit(Aggregation::Array { nulls }, Some(element), ty)
+    }
+
+    /// One percentile, or an array of them for an array of fractions.
+    fn percentiles(
+        &mut self,
+        value: &Expr,
+        fractions: &Expr,
+        frequency: Option<&Expr>,
+    ) -> Result<Expr> {
+        let discrete = self.name == "PERCENTILE_DISC";
+        let mut value = value.clone();
+        if !discrete {
+            self.widened(&value, 0)?;
+            value = self.typed(value.cast(&Type::Double))?;
+        }
+        let frequency = match frequency {
+            Some(it) if !matches!(exact_digits(&it.ty), Some((_, 0))) => {
+                return fail(
+                    self.span,
+                    format!("expected an integer as the frequency, found {}", it.ty),
+                );
+            }
+            Some(it) => Some(self.operand(self.typed(it.clone().cast(&Type::Int))?)?),
+            None => None,
+        };
+        let is_array = matches!(fractions.ty, Type::Array(_));
+        let ty = if is_array { Type::Array(Type::Double.into()) } else { Type::Double };
+        let fractions = constant(fractions.clone(), &ty, self.span)?;
+        let mut results = Vec::new();
+        for fraction in if let Value::List(all) = &fractions {
+            &all[..]
+        } else {
+            std::slice::from_ref(&fractions)
+        } {
+            let &Value::Double(fraction @ 0.0..=1.0) = fraction else {
+                return fail(self.span, "expected a fraction from 0 to 1");
+            };
+            let call = self.call(
+                Aggregation::Percentile { fraction, discrete },
+                Some(&value),
+                value.ty.clone(),
+            )?;
+            results.push(self.defer(Call { frequency, ..call })?);
+        }
+        match results.first().cloned() {
+            Some(first) if !is_array => Ok(first),
+            // Without values, the result is NULL rather than an array of NULL.
+            Some(first) => {
+                let array = self.typed(Expr::call("ARRAY", results))?;
+                Ok(call("IF", [call("IS NULL", [first]), literal(Value::Null, Type::Null), array]))
+            }
+            None => fail(self.span, "expected at least one fraction"),
+        }
+    }
+
+    fn operand(&mut self, expr: Expr) -> Result<usize> {
+        match self.ast.over {
+            Some(_) => self
+                .scope
+                .over_operand(Located { expr, mentions: self.mentions.clone() }, self.span),
+            None => self.scope.operand(expr, self.span),
+        }
+    }
+
+    fn call(&mut self, function: Aggregation, argument: Option<&Expr>, ty: Type) -> Result<Call> {
+        if !self.order.is_empty() && !function.is_ordered() {
+            return fail(self.span, format!("{} does not support ORDER BY", self.name));
+        }
+        let argument = argument.map(|it| self.operand(it.clone())).transpose()?;
+        let filter = all_of(self.conditions.clone()).map(|it| self.operand(it)).transpose()?;
+        let order = self
+            .order
+            .clone()
+            .into_iter()
+            .map(|(key, expr)| Ok(sort_key(key, self.operand(expr)?)));
+        let order = order.collect::<Result<Vec<SortKey>>>()?;
+        Ok(Call { distinct: self.distinct, filter, order, ..Call::new(function, argument, ty) })
+    }
+
+    fn defer(&mut self, call: Call) -> Result<Expr> {
+        let ty = call.ty.clone();
+        match &self.ast.over {
+            Some(window) => {
+                self.scope.defer_over(window, OverCall::Aggregate(call), &ty, self.span)
+            }
+            None => self.scope.defer(Deferred::Aggregate(call), &ty, self.span),
+        }
+    }
+
+    fn emit(&mut self, function: Aggregation, argument: Option<&Expr>, ty: Type) -> Result<Expr> {
+        let call = self.call(function, argument, ty)?;
+        self.defer(call)
+    }
+}

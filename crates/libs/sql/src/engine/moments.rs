@@ -1,0 +1,169 @@
+//! The arithmetic of variances and percentiles.
+//!
+//! A variance is (n·Σx² − (Σx)²) / n², so that values can be merged and retracted. In plain doubles that
+//! formula cancels badly. Here the sums of exact numbers are exact, and those of doubles have 106 bits
+//! (Dekker, "A floating-point technique for extending the available precision", 1971).
+
+use ethnum::I256;
+
+use crate::decimal::Decimal;
+use crate::expr::{fit_decimal, fit_integer};
+use crate::value::{Type, Value};
+
+/// The unevaluated sum of a double and a much smaller one.
+#[derive(Clone, Copy)]
+struct Pair(f64, f64);
+
+impl Pair {
+    fn of_sum(a: f64, b: f64) -> Self {
+        let sum = a + b;
+        let part = sum - a;
+        Self(sum, (a - (sum - part)) + (b - part))
+    }
+
+    fn plus(self, other: Self, sign: f64) -> Self {
+        let Self(high, low) = Self::of_sum(self.0, sign * other.0);
+        Self::of_sum(high, low + (self.1 + sign * other.1))
+    }
+
+    fn times(self, other: Self) -> Self {
+        let high = self.0 * other.0;
+        Self::of_sum(high, self.0.mul_add(other.0, -high) + (self.0 * other.1 + self.1 * other.0))
+    }
+}
+
+/// The sum of some values, and that of their squares.
+enum Moments {
+    /// Of the digits without the point, and the scale of the values.
+    Exact(I256, I256, u8),
+    Rounded(Pair, Pair),
+    Overflow,
+}
+
+impl Moments {
+    fn read(value: &Value) -> Self {
+        use Value::{Decimal, Double};
+        let Value::List(parts) = value else { return Self::Overflow };
+        match &parts[..] {
+            [Decimal(sum), Decimal(squares)] => {
+                Self::Exact(sum.unscaled(), squares.unscaled(), sum.scale())
+            }
+            &[Double(a), Double(b), Double(c), Double(d)] => Self::Rounded(Pair(a, b), Pair(c, d)),
+            _ => Self::Overflow,
+        }
+    }
+
+    fn write(self) -> Value {
+        Value::List(match self {
+            Self::Exact(sum, squares, scale) => {
+                [Decimal::wide(sum, scale), Decimal::wide(squares, 0)].map(Value::Decimal).into()
+            }
+            Self::Rounded(Pair(a, b), Pair(c, d)) => [a, b, c, d].map(Value::Double).into(),
+            Self::Overflow => [].into(),
+        })
+    }
+}
+
+/// The moments of one number.
+pub(super) fn of(value: &Value) -> Value {
+    let exact = |digits: I256, scale| Moments::Exact(digits, digits * digits, scale);
+    match value {
+        Value::Double(x) => Moments::Rounded(Pair(*x, 0.0), Pair(*x, 0.0).times(Pair(*x, 0.0))),
+        Value::Decimal(number) => exact(number.unscaled(), number.scale()),
+        Value::Int(number) => exact((*number).into(), 0),
+        _ => Moments::Overflow,
+    }
+    .write()
+}
+
+/// Adds or removes moments.
+pub(super) fn plus(total: &Value, other: &Value, adds: bool) -> Value {
+    let sign = if adds { 1_i8 } else { -1 };
+    match (Moments::read(total), Moments::read(other)) {
+        (Moments::Exact(a, b, scale), Moments::Exact(c, d, _)) => {
+            b.checked_add(d * I256::from(sign)).map_or(Moments::Overflow, |squares| {
+                Moments::Exact(a + c * I256::from(sign), squares, scale)
+            })
+        }
+        (Moments::Rounded(a, b), Moments::Rounded(c, d)) => {
+            Moments::Rounded(a.plus(c, sign.into()), b.plus(d, sign.into()))
+        }
+        _ => Moments::Overflow,
+    }
+    .write()
+}
+
+/// The variance or its root. As in Flink, that of integers is truncated. None if it does not fit `ty`.
+pub(super) fn spread(
+    moments: &Value,
+    count: i64,
+    sample: bool,
+    root: bool,
+    ty: &Type,
+) -> Option<Value> {
+    let freedom = count - i64::from(sample);
+    if freedom <= 0 {
+        return Some(Value::Null);
+    }
+    match (Moments::read(moments), ty) {
+        (Moments::Overflow, _) => None,
+        (Moments::Rounded(sum, squares), _) => {
+            let scatter = squares.times(Pair(count as f64, 0.0)).plus(sum.times(sum), -1.0).0;
+            let variance = scatter.max(0.0) / (count as f64 * freedom as f64) + 0.0;
+            scatter
+                .is_finite()
+                .then(|| Value::Double(if root { variance.sqrt() } else { variance }))
+        }
+        (Moments::Exact(sum, squares, scale), _) => {
+            let scatter = squares.checked_mul(count.into())?.checked_sub(sum.checked_mul(sum)?)?;
+            let places = if let Type::Decimal(_, places) = ty { *places } else { 0 };
+            // With one more digit than the result has, which decides its rounding.
+            let digits = u32::from(places + 1) * if root { 2 } else { 1 };
+            let (ten, given) = (I256::new(10), 2 * u32::from(scale));
+            let variance = scatter.checked_mul(ten.checked_pow(digits.saturating_sub(given))?)?
+                / (I256::from(count) * I256::from(freedom))
+                / ten.checked_pow(given.saturating_sub(digits))?;
+            let longer = if root { square_root(variance) } else { variance };
+            match ty {
+                Type::Decimal(..) => fit_decimal(Decimal::wide((longer + 5) / 10, places), ty).ok(),
+                _ => fit_integer((longer / 10).try_into().ok()?, ty).ok(),
+            }
+        }
+    }
+}
+
+/// Rounded down, by Newton's method from above.
+fn square_root(number: I256) -> I256 {
+    let mut root = I256::ONE << (257 - number.leading_zeros()).div_ceil(2);
+    while root > 0 && number / root < root {
+        root = (root + number / root) / 2;
+    }
+    root
+}
+
+/// PERCENTILE_DISC or PERCENTILE_CONT (SQL:2016 part 2, 10.9) of ascending values with their counts.
+pub(super) fn percentile<'a>(
+    values: impl Iterator<Item = (i64, &'a Value)>,
+    total: i64,
+    fraction: f64,
+    discrete: bool,
+) -> Value {
+    let mut passed = 0;
+    let mut ends = values.map(|(count, value)| {
+        passed += count;
+        (passed as f64, value)
+    });
+    if discrete {
+        let found = ends.find(|(end, _)| end / total as f64 >= fraction);
+        return found.map_or(Value::Null, |(_, value)| value.clone());
+    }
+    let position = fraction * (total - 1) as f64;
+    match ends.find(|(end, _)| *end > position.floor()) {
+        Some((end, &Value::Double(low))) if end <= position.ceil() => {
+            let Some((_, &Value::Double(high))) = ends.next() else { return Value::Double(low) };
+            let weight = position.fract();
+            Value::Double(((1.0 - weight) * low + weight * high).clamp(low, high) + 0.0)
+        }
+        found => found.map_or(Value::Null, |(_, value)| value.clone()),
+    }
+}

@@ -1,0 +1,192 @@
+//! Small operators that treat each row as a whole: UNNEST, INTERSECT and EXCEPT, the current time, and
+//! the wait for the end of the input.
+
+use quorate_dataflow::{Change, ChangeKind, END, Part, State, Stateful, Time};
+
+use super::key::{Key, KeyWriter};
+use super::stage::{Out, Port, Stage, Stop};
+use crate::expr::TIMES;
+use crate::plan::Stamp;
+use crate::value::{Row, Value};
+
+/// As `Step::Unnest`.
+pub(super) struct Unnest {
+    pub(super) column: usize,
+    pub(super) outer: bool,
+    pub(super) kept: bool,
+}
+
+impl Stage for Unnest {
+    fn change(&mut self, _: Port, change: Change<Row>, out: &mut Out) -> Result<(), Stop> {
+        let Change { kind, mut row } = change;
+        let list = &mut row[self.column];
+        let list = if self.kept { list.clone() } else { std::mem::take(list) };
+        let mut emit =
+            |added: [Value; 2]| out.push(Change { kind, row: [&row, &added[..]].concat() });
+        match list {
+            Value::List(items) if !items.is_empty() => {
+                items.iter().zip(1..).try_for_each(|(item, n)| emit([item.clone(), Value::Int(n)]))
+            }
+            _ if self.outer => emit([Value::Null, Value::Null]),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Stateful for Unnest {
+    fn parts(&mut self, _: &mut dyn FnMut(&mut dyn Part)) {}
+}
+
+/// INTERSECT or EXCEPT.
+pub(super) struct SetOperation {
+    except: bool,
+    all: bool,
+    /// Whether only final rows are emitted.
+    deferred: bool,
+    /// Each row, and how often each side has it.
+    rows: State<Key, (Row, i64, i64)>,
+    writer: KeyWriter,
+}
+
+impl SetOperation {
+    pub(super) fn new(except: bool, all: bool, deferred: bool) -> Self {
+        Self { except, all, deferred, rows: State::default(), writer: KeyWriter::default() }
+    }
+
+    /// How often the result has a row (SQL:2016 part 2, 7.17).
+    fn copies(&self, counts: [i64; 2]) -> i64 {
+        let [left, right] = counts.map(|count| if self.all { count } else { count.min(1) });
+        if self.except { (left - right).max(0) } else { left.min(right) }
+    }
+}
+
+impl Stage for SetOperation {
+    fn change(&mut self, port: Port, change: Change<Row>, out: &mut Out) -> Result<(), Stop> {
+        let key = self.writer.start().values(&change.row).key();
+        let mut counts = self.rows.remove(&key).map_or([0; 2], |(_, left, right)| [left, right]);
+        let before = self.copies(counts);
+        counts[port.side] += if change.kind.adds() { 1 } else { -1 };
+        let after = self.copies(counts);
+        if !self.deferred && after != before {
+            let kind = if after > before { ChangeKind::Insert } else { ChangeKind::Delete };
+            out.push(Change { kind, row: change.row.clone() })?;
+        }
+        if counts != [0; 2] {
+            self.rows.insert(key, (change.row, counts[0], counts[1]));
+        }
+        Ok(())
+    }
+
+    fn watermark(&mut self, time: Time, out: &mut Out) -> Result<Option<Time>, Stop> {
+        let Some((_, (row, left, right))) = self.rows.pop_if(|_| self.deferred && time == END)
+        else {
+            return Ok(Some(time));
+        };
+        (0..self.copies([left, right])).try_for_each(|_| out.push(Change::insert(row.clone())))?;
+        Ok(None)
+    }
+}
+
+impl Stateful for SetOperation {
+    fn parts(&mut self, visit: &mut dyn FnMut(&mut dyn Part)) {
+        visit(&mut self.rows);
+    }
+}
+
+/// Equal rows in the order of their arrival, each with a value.
+#[derive(Default)]
+struct Bag {
+    arrivals: i64,
+    rows: State<Key, Row>,
+    writer: KeyWriter,
+}
+
+impl Bag {
+    fn add(&mut self, row: &[Value], value: Row) {
+        self.arrivals += 1;
+        self.rows.insert(self.writer.start().values(row).int(self.arrivals).key(), value);
+    }
+
+    fn remove(&mut self, row: &[Value]) -> Option<Row> {
+        self.rows.pop_in(self.writer.start().values(row).range()).map(|(_, value)| value)
+    }
+
+    fn parts(&mut self, visit: &mut dyn FnMut(&mut dyn Part)) {
+        visit(&mut self.arrivals);
+        visit(&mut self.rows);
+    }
+}
+
+/// As `Step::Stamp`.
+pub(super) struct Stamping {
+    stamp: Stamp,
+    /// If rows can be retracted: the stamp of each.
+    given: Option<Bag>,
+}
+
+impl Stamping {
+    pub(super) fn new(stamp: Stamp, retracts: bool) -> Self {
+        Self { stamp, given: retracts.then(Bag::default) }
+    }
+}
+
+impl Stage for Stamping {
+    fn change(&mut self, port: Port, mut change: Change<Row>, out: &mut Out) -> Result<(), Stop> {
+        let time = if self.stamp == Stamp::LogTime { out.log_time } else { port.watermark };
+        let mut stamp = if TIMES.contains(&time) { Value::Int(time) } else { Value::Null };
+        match &mut self.given {
+            Some(given) if change.kind.adds() => given.add(&change.row, vec![stamp.clone()]),
+            Some(given) => {
+                stamp = given.remove(&change.row).and_then(|mut it| it.pop()).unwrap_or(stamp)
+            }
+            None => {}
+        }
+        change.row.push(stamp);
+        out.push(change)
+    }
+}
+
+impl Stateful for Stamping {
+    fn parts(&mut self, visit: &mut dyn FnMut(&mut dyn Part)) {
+        self.given.iter_mut().for_each(|given| given.parts(visit));
+    }
+}
+
+/// As `Step::Settle`.
+pub(super) struct Settle {
+    /// If rows can be retracted: all of them.
+    waiting: Option<Bag>,
+}
+
+impl Settle {
+    pub(super) fn new(retracts: bool) -> Self {
+        Self { waiting: retracts.then(Bag::default) }
+    }
+}
+
+impl Stage for Settle {
+    fn change(&mut self, _: Port, change: Change<Row>, out: &mut Out) -> Result<(), Stop> {
+        match &mut self.waiting {
+            Some(waiting) if change.kind.adds() => waiting.add(&change.row, change.row.clone()),
+            Some(waiting) => drop(waiting.remove(&change.row)),
+            None => out.push(Change::insert(change.row))?,
+        }
+        Ok(())
+    }
+
+    fn watermark(&mut self, time: Time, out: &mut Out) -> Result<Option<Time>, Stop> {
+        if time < END {
+            return Ok(Some(Time::MIN));
+        }
+        match self.waiting.as_mut().and_then(|waiting| waiting.rows.pop_if(|_| true)) {
+            Some((_, row)) => out.push(Change::insert(row)).map(|()| None),
+            None => Ok(Some(END)),
+        }
+    }
+}
+
+impl Stateful for Settle {
+    fn parts(&mut self, visit: &mut dyn FnMut(&mut dyn Part)) {
+        self.waiting.iter_mut().for_each(|waiting| waiting.parts(visit));
+    }
+}

@@ -1,0 +1,176 @@
+//! Joins whose right side is only looked up: those for IN and EXISTS, and those with a table without a key.
+//!
+//! The right side keeps each distinct row once, with its count. It has only the columns that the join
+//! reads, so that it is often no larger than the set of its keys.
+
+use quorate_dataflow::{Change, ChangeKind, END, Part, State, Stateful, Time, Weigh};
+
+use super::key::Key;
+use super::pairing::Pairing;
+use super::stage::{Out, Port, Stage, Stop};
+use crate::plan::JoinKind;
+use crate::value::Row;
+
+/// Rows by key and content, each with a number.
+type Counted = State<Key, (Row, i64)>;
+
+/// Counts a change of the right side. Returns whether its row has appeared or disappeared.
+fn count(rows: &mut Counted, pairing: &mut Pairing, change: &Change<Row>) -> bool {
+    let Change { kind, row } = change;
+    if pairing.has_null_key(1, row) {
+        return false;
+    }
+    let key = pairing.key(1, row).values(row).key();
+    let before = rows.remove(&key).map_or(0, |(_, count)| count);
+    let after = before + if kind.adds() { 1 } else { -1 };
+    if after > 0 {
+        rows.insert(key, (row.clone(), after));
+    }
+    before == 0 || after == 0
+}
+
+/// A mark, semi or anti join without bounds in time.
+pub(super) struct Marking {
+    pairing: Pairing,
+    updating: [bool; 2],
+    /// Whether all rows wait for the end.
+    deferred: bool,
+    arrivals: i64,
+    /// As in a regular join; the number is that of the row's distinct partners.
+    left: Counted,
+    right: Counted,
+}
+
+impl Marking {
+    pub(super) fn new(pairing: Pairing, updating: [bool; 2], deferred: bool) -> Self {
+        let (left, right) = Default::default();
+        Self { pairing, updating, deferred, arrivals: 0, left, right }
+    }
+
+    /// Whether a left row must be kept.
+    fn keeps(&self, partners: i64) -> bool {
+        partners == 0 || self.deferred || self.updating[1]
+    }
+
+    fn change_left(
+        &mut self,
+        Change { kind, row }: Change<Row>,
+        out: &mut Out,
+    ) -> Result<(), Stop> {
+        let mut partners = 0;
+        for (_, (other, _)) in self.right.range(self.pairing.key(0, &row).range()) {
+            partners += i64::from(self.pairing.meets(0, &row, other, out)?);
+            if partners > 0 && !self.updating[1] {
+                break;
+            }
+        }
+        if !self.deferred {
+            self.pairing.marked(kind, &row, partners > 0, out)?;
+        }
+        if self.updating[0] {
+            self.pairing.writer.values(&row);
+        }
+        if !kind.adds() {
+            self.left.pop_in(self.pairing.writer.range());
+        } else if self.keeps(partners) {
+            self.arrivals += 1;
+            self.left.insert(self.pairing.writer.int(self.arrivals).key(), (row, partners));
+        }
+        Ok(())
+    }
+}
+
+impl Stage for Marking {
+    fn change(&mut self, port: Port, change: Change<Row>, out: &mut Out) -> Result<(), Stop> {
+        if port.side == 0 {
+            return self.change_left(change, out);
+        } else if !count(&mut self.right, &mut self.pairing, &change) {
+            return Ok(());
+        }
+        let adds = change.kind.adds();
+        let kinds = match self.pairing.kind {
+            JoinKind::Mark => [ChangeKind::UpdateBefore, ChangeKind::UpdateAfter],
+            _ => [ChangeKind::Delete, ChangeKind::Insert],
+        };
+        let mut touched = Vec::new();
+        for (key, (row, partners)) in self.left.range(self.pairing.key(1, &change.row).range()) {
+            if self.pairing.meets(0, row, &change.row, out)? {
+                if !self.deferred && *partners == i64::from(!adds) {
+                    self.pairing.marked(kinds[0], row, !adds, out)?;
+                    self.pairing.marked(kinds[1], row, adds, out)?;
+                }
+                out.handle(key.weight())?;
+                touched.push(key.clone());
+            }
+        }
+        for key in touched {
+            let (row, before) = self.left.remove(&key).expect("it was just found");
+            let partners = before + if adds { 1 } else { -1 };
+            if self.keeps(partners) {
+                self.left.insert(key, (row, partners));
+            }
+        }
+        Ok(())
+    }
+
+    fn watermark(&mut self, time: Time, out: &mut Out) -> Result<Option<Time>, Stop> {
+        let Some((_, (row, partners))) = self.left.pop_if(|_| self.deferred && time == END) else {
+            return Ok(Some(time));
+        };
+        self.pairing.marked(ChangeKind::Insert, &row, partners > 0, out).map(|()| None)
+    }
+}
+
+impl Stateful for Marking {
+    fn parts(&mut self, visit: &mut dyn FnMut(&mut dyn Part)) {
+        visit(&mut self.arrivals);
+        visit(&mut self.left);
+        visit(&mut self.right);
+    }
+}
+
+/// `Timing::Recorded`.
+pub(super) struct Probing {
+    pairing: Pairing,
+    table: Counted,
+    /// The table's changes from the current event, which its own rows must not meet.
+    unsettled: Vec<Change<Row>>,
+}
+
+impl Probing {
+    pub(super) fn new(pairing: Pairing) -> Self {
+        Self { pairing, table: State::default(), unsettled: Vec::new() }
+    }
+}
+
+impl Stage for Probing {
+    fn change(&mut self, port: Port, change: Change<Row>, out: &mut Out) -> Result<(), Stop> {
+        if port.side == 1 {
+            out.bytes += change.weight();
+            out.unsettled = true;
+            self.unsettled.push(change);
+            return out.reserve(0);
+        }
+        let mut is_alone = true;
+        for (_, (other, count)) in self.table.range(self.pairing.key(0, &change.row).range()) {
+            if let Some(pair) = self.pairing.pair(0, &change.row, other, out)? {
+                is_alone = false;
+                (0..*count).try_for_each(|_| out.push(Change::insert(pair.clone())))?;
+            }
+        }
+        if is_alone { self.pairing.alone(0, ChangeKind::Insert, &change.row, out) } else { Ok(()) }
+    }
+
+    fn settle(&mut self, out: &mut Out) {
+        for change in std::mem::take(&mut self.unsettled) {
+            out.bytes -= change.weight();
+            count(&mut self.table, &mut self.pairing, &change);
+        }
+    }
+}
+
+impl Stateful for Probing {
+    fn parts(&mut self, visit: &mut dyn FnMut(&mut dyn Part)) {
+        visit(&mut self.table);
+    }
+}
