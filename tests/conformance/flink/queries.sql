@@ -62,3 +62,7 @@ QUALIFY ROW_NUMBER() OVER (PARTITION BY window_start, window_end ORDER BY id DES
 SELECT * FROM (SELECT id, price FROM bids ORDER BY price DESC, id LIMIT 1);
 SELECT * FROM (SELECT id, price FROM bids ORDER BY price DESC, id LIMIT 3 OFFSET 1);
 SELECT item FROM bids UNION SELECT item FROM asks;
+SELECT item, qty FROM bids INTERSECT SELECT item, qty FROM asks;
+SELECT item FROM bids INTERSECT ALL SELECT item FROM asks WHERE qty > 1;
+SELECT item, qty + 1 FROM bids EXCEPT SELECT item, qty FROM asks;
+SELECT item FROM bids EXCEPT ALL SELECT item FROM asks;

@@ -19,6 +19,8 @@ pub struct Query {
     pub(crate) table: Option<Table>,
     pub(crate) definitions: Vec<String>,
     pub(crate) uses: Vec<String>,
+    /// Whether it has a subquery in an expression, or LATERAL. Its plan shows them only as joins.
+    pub(crate) has_subquery: bool,
     pub(crate) notes: Vec<String>,
 }
 

@@ -36,6 +36,7 @@ pub(super) struct Binder<'a> {
     budget: Budget,
     depth: usize,
     tokens: usize,
+    has_subquery: bool,
     /// The position of the last ROW_NUMBER that needs a limit, or of the view that contains it.
     rank: Option<Span>,
 }
@@ -56,6 +57,7 @@ impl<'a> Binder<'a> {
             budget,
             depth: 0,
             tokens: 0,
+            has_subquery: false,
             rank: None,
         }
     }
@@ -113,7 +115,15 @@ impl<'a> Binder<'a> {
             .take(MAX_NOTED_HINTS)
             .map(|it| format!("the hint {it} has no effect"))
             .collect();
-        Ok(plan::Query { plan, columns, table, definitions, uses: self.uses(), notes })
+        Ok(plan::Query {
+            plan,
+            columns,
+            table,
+            definitions,
+            uses: self.uses(),
+            has_subquery: self.has_subquery,
+            notes,
+        })
     }
 
     fn nested<T>(&mut self, span: Span, bind: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
@@ -186,6 +196,7 @@ impl<'a> Binder<'a> {
         query: &Query,
         outer: Option<&Outer<'_>>,
     ) -> Result<(Relation, Vec<Expr>, bool)> {
+        self.has_subquery |= outer.is_some();
         let (selected, table) = self.unlimited(query, outer)?;
         let is_single = selected.is_single || table.limit == Some(1);
         let span = query.order.first().map_or(query.span, |key| position(&key.expr));

@@ -37,6 +37,9 @@ impl Query {
                 "a streaming job of Flink does not sort it",
             );
         }
+        if self.has_subquery {
+            return refuse("a subquery in an expression, or LATERAL,", UNCHECKED);
+        }
         let has = |test: fn(&Step) -> bool| self.plan.operators().any(|it| test(&it.step));
         if sink.is_some()
             && (self.plan.updating
@@ -85,6 +88,10 @@ fn translate<'p>(
 ) -> Result<View> {
     if let Some((_, view)) = known.iter().find(|(other, _)| *other == plan) {
         return Ok(view.clone());
+    }
+    // Before its input, which would be refused for the array.
+    if matches!(plan.step, Step::Unnest { .. }) {
+        return refuse("UNNEST, GROUPING SETS, ROLLUP or CUBE", UNCHECKED);
     }
     let mut inputs = Vec::new();
     for input in &plan.inputs {
@@ -144,9 +151,6 @@ fn operator(plan: &Plan, inputs: &[View], script: &mut Script<'_>) -> Result<Vie
             let range = if *limit == 1 && window_end.is_none() { "BETWEEN 0 AND" } else { "<=" };
             ("ranked", items, format!("FROM ({numbered})\nWHERE `#` {range} {limit}"))
         }
-        (Step::Join { kind, .. }, _) if kind.marks() => {
-            return refuse("IN, EXISTS, ANY or ALL with a subquery", UNCHECKED);
-        }
         (Step::SetOperation { except, all }, [left, right]) => {
             let [first, second] =
                 [left, right].map(|side| compared(plan, &side.columns, 0..plan.columns.len()));
@@ -158,9 +162,6 @@ fn operator(plan: &Plan, inputs: &[View], script: &mut Script<'_>) -> Result<Vie
                 first?,
                 format!("FROM {}\n{} {second}", left.name, operator[usize::from(*all)]),
             )
-        }
-        (Step::Unnest { .. }, _) => {
-            return refuse("UNNEST, GROUPING SETS, ROLLUP or CUBE", UNCHECKED);
         }
         (Step::Analytic { .. }, _) => {
             return refuse(
@@ -284,7 +285,9 @@ fn group(
         if !matches!(call.function, Count | Sum | Avg | Min | Max) {
             let reason =
                 "its value in Flink may depend on the order of the rows, or be rounded differently";
-            return refuse(function, reason);
+            let texts = matches!(call.function, Aggregation::Array { .. });
+            let name = if texts { "ARRAY_AGG, LISTAGG or a JSON aggregate" } else { function };
+            return refuse(name, reason);
         }
         if call.ty == Type::Double && matches!(call.function, Sum | Avg) {
             let reason = "its rounding depends on the order of the rows; use a DECIMAL";

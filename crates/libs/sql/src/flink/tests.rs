@@ -106,6 +106,15 @@ fn a_refusal_names_the_construct() {
         SELECT SUBSTRING(k, n) FROM a → SUBSTRING of
         SELECT pos FROM a → the column `pos` of `a`
         SELECT PROCTIME() FROM a → PROCTIME()
+        SELECT NOW() FROM a → CURRENT_TIMESTAMP, NOW()
+        SELECT n FROM a WHERE k IN (SELECT k FROM b) → a subquery
+        SELECT (SELECT COUNT(*) FROM b WHERE b.k = a.k) FROM a → a subquery
+        SELECT x FROM a, UNNEST(ARRAY[n, 1]) AS x → UNNEST
+        SELECT k, COUNT(*) FROM a GROUP BY GROUPING SETS (k, (k, n)) → UNNEST, GROUPING SETS
+        SELECT RANK() OVER (ORDER BY n) FROM a → OVER in another order
+        SELECT LISTAGG(k) FROM a GROUP BY n → ARRAY_AGG
+        SELECT STDDEV(n) FROM a GROUP BY k → STDDEV_SAMP
+        INSERT INTO STREAM 'out' SELECT k FROM a INTERSECT SELECT k FROM b → INSERT of
         SELECT * FROM a MATCH_RECOGNIZE (ORDER BY ts MEASURES n AS n PATTERN (A)) → MATCH_RECOGNIZE
         SELECT k FROM TUMBLE(TABLE a, DESCRIPTOR(ts), INTERVAL '1' DAY, ZONE => 'CET') → ZONE of a window
         SELECT CONVERT_TZ(k, 'UTC', 'CET') FROM a → CONVERT_TZ of
