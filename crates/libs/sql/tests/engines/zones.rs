@@ -25,7 +25,7 @@ const CHANGES: [(&str, i64); 8] = [
 /// The function and its intervals; for DuckDB, the start and end of window `n` of the time `l`.
 const WINDOWS: [(&str, &str, &str); 4] = [
     ("TUMBLE", "INTERVAL '1' DAY", "d, d + INTERVAL 1 DAY WHERE n = 0"),
-    ("TUMBLE", "INTERVAL '1' HOUR", "h, h + INTERVAL 1 HOUR WHERE n = 0"),
+    ("TUMBLE", "INTERVAL '20' MINUTE", "m, m + INTERVAL 20 MINUTE WHERE n = 0"),
     ("HOP", "INTERVAL '1' DAY, INTERVAL '2' DAY", "d - to_days(n), d + to_days(2 - n) WHERE n < 2"),
     ("CUMULATE", "INTERVAL '6' HOUR, INTERVAL '1' DAY", "d, d + to_hours(6 * n + 6) e WHERE e > l"),
 ];
@@ -48,7 +48,8 @@ fn local_times_and_their_windows_equal_those_of_duckdb() -> Checked<()> {
         let log = Log::new(&source, times.iter().map(event).collect());
         duckdb.run(&format!(
             "CREATE OR REPLACE TABLE t AS SELECT epoch_ms(unnest({times:?})) ts,
-             timezone('{zone}', timezone('UTC', ts)) l, date_trunc('day', l)::TIMESTAMP d, date_trunc('hour', l) h"
+             timezone('{zone}', timezone('UTC', ts)) l, date_trunc('day', l)::TIMESTAMP d,
+             time_bucket(INTERVAL 20 MINUTE, l) m"
         ))?;
         let mut check = |ours: &str, theirs: &str| {
             same_rows(&format!("{zone}: {ours}"), &log.folded_changes(ours)?, &duckdb.run(theirs)?)
