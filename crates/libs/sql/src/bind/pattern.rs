@@ -11,14 +11,15 @@ use sqlparser::ast::{
 use sqlparser::tokenizer::Span;
 
 use super::automaton::compile;
+use super::calls::name_of;
 use super::relation::{Budget, Name, Relation, check_width, timed, unknown};
 use super::scope::{Scope, sort_key};
 use crate::error::{Result, fail};
-use crate::expr::{self, Expr, ExprKind, position};
+use crate::expr::{self, AGGREGATES, Expr, ExprKind, is_number, position};
 use crate::parse::pattern::{AfterMatch, Recognize};
 use crate::plan::{Aggregation, Call, Fold, Pattern, Plan, Register, Skip, SortKey, Step};
 use crate::rewrite::build::intern;
-use crate::rewrite::scalar::column;
+use crate::rewrite::scalar::{column, literal};
 use crate::value::{Column, Type, Value};
 
 /// The offset of FIRST, LAST and PREV, in rows.
@@ -201,7 +202,7 @@ impl<'a> Navigator<'a> {
                 return fail(name.span, format!("DEFINE has `{}` twice", name.value));
             }
         }
-        let always = || Expr { ty: Type::Boolean, kind: ExprKind::Literal(Value::Bool(true)) };
+        let always = || literal(Value::Bool(true), Type::Boolean);
         Ok(conditions.into_iter().map(|condition| condition.unwrap_or_else(always)).collect())
     }
 
@@ -344,26 +345,59 @@ impl<'a> Navigator<'a> {
         self.fold(variable, expr, fold, span)
     }
 
-    fn aggregate(&mut self, call: &Function, function: Aggregation, span: Span) -> Result<Expr> {
-        use Aggregation::{Avg, Count, Max, Min, Sum};
+    fn aggregate(&mut self, call: &Function, name: &str, span: Span) -> Result<Expr> {
+        use Aggregation::{Array, Avg, Count, Max, Min, Spread, Sum};
+        let function = match name {
+            "COUNT" => Count,
+            "SUM" => Sum,
+            "AVG" => Avg,
+            "MIN" => Min,
+            "MAX" => Max,
+            "ARRAY_AGG" => Array { nulls: true },
+            "LISTAGG" => return self.joined(call, span),
+            _ if name.starts_with("STDDEV") || name.starts_with("VAR") => {
+                Spread { sample: !name.ends_with("POP"), root: name.starts_with('S') }
+            }
+            _ => {
+                let instead = "use FIRST, LAST, or UNNEST of an ARRAY_AGG";
+                return fail(
+                    span,
+                    format!("{name} in MATCH_RECOGNIZE is not supported; {instead}"),
+                );
+            }
+        };
         let (variable, expr) = match arguments(call)?[..] {
             [Some(ast)] => self.argument(ast)?,
             [None] if function == Count => {
                 let (all, expr) = self.argument(&ast::Expr::value(ast::Value::Boolean(true)))?;
                 (starred(call).map_or(Ok(all), |name| self.variable(name))?, expr)
             }
-            _ => return fail(span, format!("expected {}(value)", name_of(call))),
+            _ => return fail(span, format!("expected {name}(value)")),
         };
         let ty = match (function, &expr.ty) {
             (Count, _) => Type::BigInt,
+            (Array { .. }, _) => typed(Expr::call("ARRAY", vec![expr.clone()]), span)?.ty,
+            (Min | Max, ty) if !ty.is_nested() => ty.clone(),
             (Sum, Type::Decimal(_, scale)) => Type::Decimal(38, *scale),
-            (Avg, Type::Decimal(_, scale)) => Type::Decimal(38, (*scale).max(6)),
-            (Sum | Avg, Type::Int | Type::BigInt | Type::Double) => expr.ty.clone(),
-            (Min | Max, ty) if !matches!(ty, Type::Array(_) | Type::Row(_)) => ty.clone(),
-            (_, ty) => return fail(span, format!("{} does not take {ty}", name_of(call))),
+            (_, Type::Decimal(_, scale)) => Type::Decimal(38, (*scale).max(6)),
+            (_, ty) if is_number(ty) => ty.clone(),
+            (_, ty) => return fail(span, format!("{name} does not take {ty}")),
         };
-        let call = Call::new(function, Some(0), ty);
-        self.fold(variable, expr, Fold::Aggregate(call), span)
+        self.fold(variable, expr, Fold::Aggregate(Call::new(function, Some(0), ty)), span)
+    }
+
+    /// LISTAGG.
+    fn joined(&mut self, call: &Function, span: Span) -> Result<Expr> {
+        let (ast, separator) = match arguments(call)?[..] {
+            [Some(ast)] => (ast, literal(Value::String(",".into()), Type::String)),
+            [Some(ast), Some(separator)] => (ast, expr::bind(separator, self)?),
+            _ => return fail(span, "expected LISTAGG(value [, separator])"),
+        };
+        let (variable, expr) = self.argument(ast)?;
+        let ty = Type::Array(Type::String.into());
+        let fold = Fold::Aggregate(Call::new(Aggregation::Array { nulls: false }, Some(0), ty));
+        let texts = self.fold(variable, typed(expr.cast(&Type::String), span)?, fold, span)?;
+        typed(Expr::call("ARRAY_JOIN", vec![texts, separator]), span)
     }
 
     fn classifier(&mut self, call: &Function, span: Span) -> Result<Expr> {
@@ -401,15 +435,13 @@ impl<'a> Navigator<'a> {
                 self.fold(variable, expr, fold, span)
             }
             "PREV" => self.previous(call, span),
-            "COUNT" => self.aggregate(call, Aggregation::Count, span),
-            "SUM" => self.aggregate(call, Aggregation::Sum, span),
-            "AVG" => self.aggregate(call, Aggregation::Avg, span),
-            "MIN" => self.aggregate(call, Aggregation::Min, span),
-            "MAX" => self.aggregate(call, Aggregation::Max, span),
+            name if AGGREGATES.contains(&name) => self.aggregate(call, name, span),
             "CLASSIFIER" => self.classifier(call, span),
             "MATCH_ROWTIME" => self.match_time(call, DECIDED, span),
             "MATCH_PROCTIME" => self.match_time(call, CLOCK, span),
-            "PROCTIME" => refuse("PROCTIME() in MATCH_RECOGNIZE", "use MATCH_PROCTIME()"),
+            "PROCTIME" | "NOW" | "CURRENT_TIMESTAMP" => {
+                refuse("a clock in MATCH_RECOGNIZE", "use MATCH_PROCTIME()")
+            }
             "NEXT" => refuse("NEXT", "add a variable for the next row to the pattern"),
             "MATCH_NUMBER" => refuse("MATCH_NUMBER", "use ROW_NUMBER by MATCH_ROWTIME()"),
             _ => return Ok(None),
@@ -448,8 +480,8 @@ const fn type_of<'a>(fold: &'a Fold, argument: &'a Expr) -> &'a Type {
     if let Fold::Aggregate(call) = fold { &call.ty } else { &argument.ty }
 }
 
-fn name_of(call: &Function) -> String {
-    call.name.to_string().replace('`', "").to_uppercase()
+fn typed(outcome: Result<Expr, String>, span: Span) -> Result<Expr> {
+    outcome.or_else(|message| fail(span, message))
 }
 
 /// The variable of `COUNT(A.*)`.

@@ -254,7 +254,7 @@ const fn takes_null(call: &Call) -> bool {
     matches!(call.function, First { nulls: true } | Last { nulls: true } | Array { nulls: true })
 }
 
-fn items(list: &Value) -> &[Value] {
+pub(super) fn items(list: &Value) -> &[Value] {
     if let Value::List(items) = list { items } else { &[] }
 }
 
@@ -268,7 +268,7 @@ fn choose(call: &Call, cell: &mut Cell, other: &Cell) {
 
 /// As `combine`, for one value.
 #[inline]
-fn include(call: &Call, cell: &mut Cell, value: &Value, sign: i64) {
+pub(super) fn include(call: &Call, cell: &mut Cell, value: &Value, sign: i64) {
     match call.function {
         Aggregation::Spread { .. } => combine(call, cell, &moments::of(value), sign),
         _ => combine(call, cell, value, sign),
@@ -277,7 +277,7 @@ fn include(call: &Call, cell: &mut Cell, value: &Value, sign: i64) {
 
 /// Adds `count` values whose sum, moments or extreme is `value`. A negative count removes them, but leaves an
 /// extreme to the caller.
-pub(super) fn combine(call: &Call, cell: &mut Cell, value: &Value, count: i64) {
+fn combine(call: &Call, cell: &mut Cell, value: &Value, count: i64) {
     cell.0 += count;
     let better = |order| count > 0 && compare(value, &cell.1) == order;
     cell.1 = match call.function {

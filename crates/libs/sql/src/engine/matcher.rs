@@ -10,11 +10,12 @@ use std::ops::Range;
 use quorate_dataflow::{Time, Weigh};
 use serde::{Deserialize, Serialize};
 
-use super::calls::{Cell, combine, finish};
+use super::calls::{Cell, finish, include, items};
 use super::key::{Key, KeyWriter};
 use super::stage::{Out, Stop};
 use crate::expr::EvalError;
-use crate::plan::{Aggregation, Fold, Pattern, Register, Skip};
+use crate::plan::Aggregation::{self, Max, Min, Sum};
+use crate::plan::{Fold, Pattern, Register, Skip};
 use crate::value::{Row, Value};
 
 /// One way to map the rows so far.
@@ -212,7 +213,7 @@ impl Matcher {
             }
         }
         let mut cells = before.to_vec();
-        out.handle(size_of_val(before))?;
+        out.handle(size_of_val(before) + before.heap_bytes())?;
         self.update(0..self.pattern.deciding, variable, &mut cells, out)?;
         let base = self.row.len() - self.places.len();
         for &register in reads {
@@ -252,11 +253,15 @@ impl Matcher {
                     cells.rotate_left(1);
                 }
                 Fold::Aggregate(call) => match value()? {
-                    Value::Null => {}
+                    Value::Null if call.function != (Aggregation::Array { nulls: true }) => {}
+                    value if call.function.is_ordered() => {
+                        let all = items(&cells[0].1).iter().cloned().chain([value]);
+                        cells[0].1 = Value::List(all.collect());
+                    }
                     value => {
-                        combine(call, &mut cells[0], &value, 1);
+                        include(call, &mut cells[0], &value, 1);
                         // A count that nothing needs would keep branches apart.
-                        if !matches!(call.function, Aggregation::Count | Aggregation::Avg) {
+                        if matches!(call.function, Sum | Min | Max) {
                             cells[0].0 = 1;
                         }
                     }

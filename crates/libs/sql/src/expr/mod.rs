@@ -35,4 +35,4 @@ pub use json::write::write_row;
 pub(crate) use scalar::{EvalError, fit_decimal, fit_integer, map};
 pub(crate) use syntax::{Scope, bind, cost, position};
 pub(crate) use tree::{Expr, ExprKind};
-pub(crate) use types::{common_type, exact_digits, parse_type};
+pub(crate) use types::{common_type, exact_digits, is_number, parse_type};

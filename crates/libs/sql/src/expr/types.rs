@@ -29,7 +29,7 @@ pub(super) fn check_nesting(ty: Type) -> Result<Type, String> {
     Ok(ty)
 }
 
-pub(super) fn is_number(ty: &Type) -> bool {
+pub(crate) fn is_number(ty: &Type) -> bool {
     matches!(ty, Type::Int | Type::BigInt | Type::Double | Type::Decimal(..))
 }
 

@@ -63,7 +63,7 @@ impl Mapping<'_> {
 /// An expression, and its value. `@` stands for a variable.
 type Term = (&'static str, fn(Mapping<'_>, &str) -> Option<i64>);
 
-const TERMS: [Term; 17] = [
+const TERMS: [Term; 18] = [
     ("v", |m, _| m.last("*", 0)),
     ("@.v", |m, x| m.last(x, 0)),
     ("FIRST(@.v)", |m, x| m.first(x, 0)),
@@ -75,6 +75,7 @@ const TERMS: [Term; 17] = [
     ("PREV(FIRST(@.v))", |m, x| m.before(m.of(x).first(), 1)),
     ("COUNT(*)", |m, _| Some(m.variables.len() as i64)),
     ("COUNT(@.*)", |m, x| Some(m.of(x).len() as i64)),
+    ("ARRAY_AGG(@.v)[2]", |m, x| m.first(x, 1)),
     ("COUNT(@.v)", |m, x| Some(m.values(x).len() as i64)),
     ("SUM(@.v - 1)", |m, x| Some(m.sum(x)? - m.values(x).len() as i64)),
     ("AVG(@.v)", |m, x| Some(m.sum(x)? / m.values(x).len() as i64)),

@@ -81,3 +81,5 @@ SELECT * FROM a MATCH_RECOGNIZE (ORDER BY ts MEASURES NEXT(v) AS v PATTERN (A));
 --| line 1, column 55: NEXT is not supported; add a variable for the next row to the pattern
 SELECT * FROM a MATCH_RECOGNIZE (ORDER BY ts MEASURES MATCH_NUMBER() AS v PATTERN (A));
 --| line 1, column 55: MATCH_NUMBER is not supported; use ROW_NUMBER by MATCH_ROWTIME()
+SELECT * FROM a MATCH_RECOGNIZE (ORDER BY ts MEASURES MEDIAN(v) AS v PATTERN (A));
+--| line 1, column 55: MEDIAN in MATCH_RECOGNIZE is not supported; use FIRST, LAST, or UNNEST of an ARRAY_AGG
