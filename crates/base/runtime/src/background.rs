@@ -3,6 +3,9 @@
 //! Jobs also yield to each other. One that pauses keeps its thread and its stack, and another thread
 //! takes its place, so the number of jobs that run at a time never changes. New jobs and paused ones
 //! each get half of the time: a short job does not wait for a whole round of long ones.
+//!
+//! Even with a low priority, a busy thread gets a tenth of a processor, and delays others until its
+//! slice ends. So jobs measure how long they wait for a processor, and work that can wait then rests.
 
 use std::{
     cell::RefCell,
@@ -21,7 +24,15 @@ const STACK_BYTES: usize = 64 << 20;
 /// How long a job runs before it should yield.
 const TURN: Duration = Duration::from_millis(10);
 
-type Job = Box<dyn FnOnce() + Send>;
+/// On an idle machine, a job waits no longer than this and a quarter of its work.
+const USUAL_WAIT: Duration = Duration::from_micros(200);
+
+/// The rest after a longer wait, as a multiple of the excess, and the longest rest.
+const REST_FACTOR: u32 = 4;
+const REST_MAX: Duration = Duration::from_millis(250);
+
+/// A job, and when it was queued.
+type Job = (Box<dyn FnOnce() + Send>, Instant);
 
 thread_local! {
     /// The threads that this one belongs to, and when its turn began.
@@ -44,6 +55,9 @@ struct Queues {
     paused: VecDeque<mpsc::Sender<()>>,
     /// Until then, new jobs go first.
     resume_at: Option<Instant>,
+    rest_until: Option<Instant>,
+    /// When a job last ended or paused.
+    freed_at: Option<Instant>,
     is_closed: bool,
 }
 
@@ -82,9 +96,16 @@ impl Background {
         let mut queues = self.0.queues();
         // Without threads, which is after a simulation, the job is dropped.
         if !queues.is_closed {
-            queues.new.push_back(Box::new(job));
+            queues.new.push_back((Box::new(job), Instant::now()));
             self.0.changed.notify_one();
         }
+    }
+
+    /// Until when work that can wait should queue no job, because the processors are busy with other
+    /// threads. It is at most 250 ms ahead.
+    #[must_use]
+    pub fn rest_until(&self) -> Option<Instant> {
+        self.0.queues().rest_until.filter(|until| *until > Instant::now())
     }
 
     /// Whether the calling job has run for 10 ms, and should yield. False outside of a job.
@@ -105,6 +126,24 @@ impl Background {
     }
 }
 
+impl Queues {
+    /// Notes the end of a job that has used so much processor time. Waiting for other jobs does not count.
+    fn ended(&mut self, queued: Instant, used: Duration, now: Instant) {
+        let ready = self.freed_at.replace(now).map_or(queued, |freed| freed.max(queued));
+        let excess = (now - ready).saturating_sub(used + used / 4 + USUAL_WAIT);
+        if !excess.is_zero() {
+            let until = self.rest_until.map_or(now, |until| until.max(now)) + excess * REST_FACTOR;
+            self.rest_until = Some(until.min(now + REST_MAX));
+        }
+    }
+}
+
+/// That of the calling thread.
+fn processor_time() -> Duration {
+    let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
+    Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec as u32)
+}
+
 impl Shared {
     fn queues(&self) -> MutexGuard<'_, Queues> {
         self.queues.lock().unwrap_or_else(PoisonError::into_inner)
@@ -114,9 +153,11 @@ impl Shared {
         let shared = Arc::clone(self);
         let work = move || {
             prepare();
-            while let Some(job) = shared.next() {
-                CURRENT.set(Some((Arc::clone(&shared), Instant::now())));
+            while let Some((job, queued)) = shared.next() {
+                let (began, used) = (Instant::now(), processor_time());
+                CURRENT.set(Some((Arc::clone(&shared), began)));
                 let _logged = catch_unwind(AssertUnwindSafe(job));
+                shared.queues().ended(queued, processor_time() - used, Instant::now());
             }
         };
         thread::Builder::new().name(self.name.clone()).stack_size(STACK_BYTES).spawn(work).map(drop)
@@ -141,6 +182,7 @@ impl Shared {
             let (sender, resumed) = mpsc::channel();
             queues.paused.push_back(sender);
             queues.resume_at = Some(Instant::now() + used.max(TURN));
+            queues.freed_at = Some(Instant::now());
             drop(queues);
             self.changed.notify_one();
             let _disconnected = resumed.recv();
@@ -166,6 +208,21 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
     use super::*;
+
+    #[test]
+    fn only_waiting_for_a_processor_calls_for_a_rest() {
+        let (start, mut queues) = (Instant::now(), Queues::default());
+        let at = |micros| start + Duration::from_micros(micros);
+        let work = Duration::from_millis(4);
+        queues.ended(at(0), work, at(5_200));
+        // The second job has waited for the first.
+        queues.ended(at(0), work, at(10_000));
+        assert_eq!(queues.rest_until, None);
+        queues.ended(at(20_000), work, at(27_200));
+        assert_eq!(queues.rest_until, Some(at(35_200)));
+        queues.ended(at(30_000), work, at(9_000_000));
+        assert_eq!(queues.rest_until, Some(at(9_250_000)));
+    }
 
     #[test]
     fn long_jobs_take_turns_with_each_other_and_with_new_ones_but_never_overlap() {

@@ -96,6 +96,8 @@ impl Input {
         if let Some((since, index)) = self.resting {
             sleep_until(since + PAUSE).await;
             self.wait(index).await;
+        } else if let Some(until) = self.pool.rest_until() {
+            sleep_until(until).await;
         }
         // Events after this head are recorded at its time or later.
         let head = self.node.view().head().map_err(|error| from_store_error(&error))?;

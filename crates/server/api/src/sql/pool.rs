@@ -117,6 +117,11 @@ impl Pool {
         })
     }
 
+    /// Until when a query that is catching up leaves the processors to requests.
+    pub(super) fn rest_until(&self) -> Option<Instant> {
+        self.0.threads.rest_until()
+    }
+
     /// Drops a value that is large or deeply nested.
     pub fn discard(&self, value: impl Send + 'static) {
         self.0.threads.spawn(move || drop(value));
