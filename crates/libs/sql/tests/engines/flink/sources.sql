@@ -15,3 +15,13 @@ CREATE SOURCE edges (n INT, ts TIMESTAMP(3), WATERMARK FOR ts AS ts) FROM STREAM
 
 CREATE SOURCE things (i INT, b BIGINT, d DECIMAL(8, 3), f DOUBLE, s STRING, num STRING, ok BOOLEAN,
   t TIMESTAMP(3), place ROW<city STRING, zip INT>, list ARRAY<INT>) FROM STREAM 'things';
+
+-- Those of docs/reference/sql.md, without what needs a cluster.
+CREATE SOURCE purchases (id BIGINT, product STRING, amount DECIMAL(10, 2), customer ROW<name STRING, city STRING>, ts TIMESTAMP(3),
+  arrived AS PROCTIME(), WATERMARK FOR ts AS ts - INTERVAL '5' SECOND) FROM STREAM 'purchases';
+CREATE SOURCE offers (product STRING, price DECIMAL(10, 2), ts TIMESTAMP(3), PRIMARY KEY (product) NOT ENFORCED,
+  WATERMARK FOR ts AS ts) FROM STREAM 'offers';
+CREATE VIEW minutes AS
+SELECT product, window_start AS since, window_end AS until, window_time AS ts, SUM(amount) AS total
+FROM TABLE(TUMBLE(TABLE purchases, DESCRIPTOR(ts), INTERVAL '1' MINUTE))
+GROUP BY product, window_start, window_end, window_time;

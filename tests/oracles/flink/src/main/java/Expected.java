@@ -31,6 +31,11 @@ public class Expected {
                     cases.add(keep ? old : query + "\n----\n" + table(tables.executeSql(query)));
                 } catch (Exception error) {
                     var cause = ExceptionUtils.findThrowable(error, inner -> inner.getCause() == null);
+                    if (file.equals("examples.txt") || file.equals("differences.txt")) {
+                        var reason = cause.orElse(error).toString().lines().findFirst().orElse("");
+                        cases.add(query + "\n----\nrefused: " + reason.substring(0, Math.min(reason.length(), 200)).strip());
+                        continue;
+                    }
                     System.err.println(query + "\n" + cause.orElse(error) + "\n");
                     cases.add(query);
                     status = 1;
